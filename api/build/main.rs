@@ -1,6 +1,6 @@
-//! Compiles the protos and turns each RPC's `allow` option into a static table of who may call it.
+//! Compiles the protos and generates the access table from each RPC's `allow` and `route` options.
 //!
-//! The build fails for an RPC that names nobody, so that a new one cannot be forgotten.
+//! The build fails for an RPC without an allowed role, so that authorization cannot be forgotten.
 
 mod stubs;
 
@@ -14,8 +14,8 @@ use std::{
     path::PathBuf,
 };
 
-/// Messages with the contents of secrets: `src/quiet.rs` prints them without.
-const QUIET: [&str; 11] = [
+/// Messages that contain secrets. `src/redact.rs` implements their `Debug`.
+const REDACTED: [&str; 11] = [
     ".shoal.v1.CreatePayloadRequest",
     ".shoal.v1.GetPayloadResponse",
     ".shoal.v1.GetUnlockKeyResponse",
@@ -67,10 +67,10 @@ fn main() -> Result<(), Box<dyn Error>> {
             ".shoal.v1.RaftEnvelope",
             ".shoal.v1.RaftSnapshotChunk",
         ])
-        .skip_debug(QUIET)
+        .skip_debug(REDACTED)
         .file_descriptor_set_path(&descriptors)
         .compile_protos(&protos, &["proto".to_owned()])
-        .map_err(name_package)?;
+        .map_err(add_install_hint)?;
     let buildkit =
         ["control", "filesync", "gateway", "secrets"].map(|name| format!("proto/buildkit/{name}.proto"));
     config()
@@ -80,7 +80,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             ".moby.filesync.v1.CredentialsResponse",
         ])
         .compile_protos(&buildkit, &["proto/buildkit".to_owned()])
-        .map_err(name_package)?;
+        .map_err(add_install_hint)?;
     let pool = DescriptorPool::decode(fs::read(&descriptors)?.as_slice())?;
     fs::write(out.join("access_table.rs"), access_table(&pool)?)?;
     fs::write(out.join("request_ids.rs"), request_ids(&pool)?)?;
@@ -95,8 +95,9 @@ fn config() -> prost_build::Config {
     config
 }
 
-/// Debian has the protos that come with protoc in a package of their own. The error for a missing protoc names its package.
-fn name_package(error: io::Error) -> Box<dyn Error> {
+/// Adds the package to install if protoc's standard protos are missing; Debian packages them separately. The
+/// error for a missing protoc already names its package.
+fn add_install_hint(error: io::Error) -> Box<dyn Error> {
     if error
         .to_string()
         .contains("google/protobuf/descriptor.proto: File not found")
@@ -107,7 +108,7 @@ fn name_package(error: io::Error) -> Box<dyn Error> {
     error.into()
 }
 
-/// A Rust slice of (path, allowed roles, route), sorted by path for a binary search.
+/// Generates a slice of (path, allowed roles, route), sorted by path for binary search.
 fn access_table(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
     let allow = pool
         .get_extension_by_name("shoal.v1.allow")
@@ -119,13 +120,11 @@ fn access_table(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
     for service in pool.services() {
         for method in service.methods() {
             let path = format!("/{}/{}", service.full_name(), method.name());
-            let roles = allowed(&allow, &method)?;
+            let roles = allowed_roles(&allow, &method)?;
             if roles.is_empty() {
-                return Err(
-                    format!("{path} names no role that may call it: add `option (allow) = …`").into(),
-                );
+                return Err(format!("{path} has no allowed role: add `option (allow) = …`").into());
             }
-            rows.push((path, roles.join(", "), routed(&route, &method)?));
+            rows.push((path, roles.join(", "), method_route(&route, &method)?));
         }
     }
     rows.sort();
@@ -137,7 +136,8 @@ fn access_table(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
     Ok(text)
 }
 
-/// A Rust slice of (path, number of the field `request_id`) for the RPCs whose requests have one, sorted by path.
+/// Generates a slice of (path, field number of `request_id`) for the RPCs whose requests have that field,
+/// sorted by path.
 fn request_ids(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
     let mut rows = Vec::new();
     for service in pool.services() {
@@ -159,7 +159,10 @@ fn request_ids(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
     Ok(text)
 }
 
-fn allowed(allow: &ExtensionDescriptor, method: &MethodDescriptor) -> Result<Vec<String>, Box<dyn Error>> {
+fn allowed_roles(
+    allow: &ExtensionDescriptor,
+    method: &MethodDescriptor,
+) -> Result<Vec<String>, Box<dyn Error>> {
     let options: DynamicMessage = method.options();
     let Value::List(values) = options.get_extension(allow).into_owned() else {
         return Err("option shoal.v1.allow is not a list".into());
@@ -177,17 +180,16 @@ fn allowed(allow: &ExtensionDescriptor, method: &MethodDescriptor) -> Result<Vec
         .collect()
 }
 
-fn routed(route: &ExtensionDescriptor, method: &MethodDescriptor) -> Result<&'static str, Box<dyn Error>> {
+fn method_route(
+    route: &ExtensionDescriptor,
+    method: &MethodDescriptor,
+) -> Result<&'static str, Box<dyn Error>> {
     let options: DynamicMessage = method.options();
     match options.get_extension(route).as_enum_number() {
         Some(1) => Ok("Route::Here"),
         Some(2) => Ok("Route::Read"),
         Some(3) => Ok("Route::Leader"),
         Some(4) => Ok("Route::Node"),
-        _ => Err(format!(
-            "{} does not say which node answers: add `option (route) = …`",
-            method.full_name()
-        )
-        .into()),
+        _ => Err(format!("{} has no route: add `option (route) = …`", method.full_name()).into()),
     }
 }

@@ -1,9 +1,10 @@
-//! Measures acknowledged writes of 1 KB: `writes shoal|etcd SECONDS ROUND PLACE...` prints how many there were a second.
+//! Benchmarks acknowledged 1 KB writes: `writes shoal|etcd SECONDS ROUND ENDPOINT...` prints writes per
+//! second.
 //!
-//! 64 clients write one after the other, each to one of the places: sockets of managers, or addresses of etcd's members.
-//! Shoal keeps a config, etcd a key with a value. Nothing is read, and every write is of something new.
+//! Each of 64 clients writes sequentially to one endpoint: a manager's socket or an etcd member's address. A
+//! write creates a new config in Shoal or a new key in etcd. Nothing is read.
 
-#![expect(clippy::print_stdout, reason = "a tool for people at a terminal")]
+#![expect(clippy::print_stdout, reason = "a command-line tool")]
 
 use hyper_util::rt::TokioIo;
 use shoal_api::v1::{self, payloads_client::PayloadsClient};
@@ -23,7 +24,7 @@ const CLIENTS: usize = 64;
 
 const BYTES: usize = 1024;
 
-/// `etcdserverpb.PutRequest`, as far as it is needed here.
+/// The required subset of `etcdserverpb.PutRequest`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Put {
     #[prost(bytes = "vec", tag = "1")]
@@ -32,9 +33,9 @@ struct Put {
     value: Vec<u8>,
 }
 
-/// Whatever it answers: that it does is the acknowledgement.
+/// The response. Its fields are ignored; receiving it is the acknowledgement.
 #[derive(Clone, PartialEq, prost::Message)]
-struct PutDone {}
+struct PutResponse {}
 
 #[derive(Clone)]
 enum Client {
@@ -44,16 +45,18 @@ enum Client {
 
 #[tokio::main]
 async fn main() -> Outcome<()> {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let [kind, seconds, round, places @ ..] = words.as_slice() else {
-        return Err("expected shoal or etcd, seconds, a round's name, and places".into());
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let [kind, seconds, round, endpoints @ ..] = args.as_slice() else {
+        return Err("usage: writes shoal|etcd SECONDS ROUND ENDPOINT...".into());
     };
     let time = Duration::from_secs(seconds.parse()?);
     let mut clients = JoinSet::new();
-    for (number, place) in places.iter().cycle().take(CLIENTS).enumerate() {
+    for (number, endpoint) in endpoints.iter().cycle().take(CLIENTS).enumerate() {
         let client = match kind.as_str() {
-            "shoal" => Client::Shoal(PayloadsClient::new(socket(place.clone()).await?)),
-            "etcd" => Client::Etcd(Grpc::new(Endpoint::from_shared(place.clone())?.connect().await?)),
+            "shoal" => Client::Shoal(PayloadsClient::new(connect_socket(endpoint.clone()).await?)),
+            "etcd" => Client::Etcd(Grpc::new(
+                Endpoint::from_shared(endpoint.clone())?.connect().await?,
+            )),
             other => return Err(format!("expected shoal or etcd, found {other:?}").into()),
         };
         clients.spawn(write(client, format!("w{round}-{number}"), time));
@@ -66,7 +69,7 @@ async fn main() -> Outcome<()> {
     Ok(())
 }
 
-async fn socket(path: String) -> Outcome<Channel> {
+async fn connect_socket(path: String) -> Outcome<Channel> {
     let connector = tower::service_fn(move |_| {
         let path = path.clone();
         async move { Ok::<_, io::Error>(TokioIo::new(UnixStream::connect(path).await?)) }
@@ -75,19 +78,19 @@ async fn socket(path: String) -> Outcome<Channel> {
     Ok(endpoint.connect_with_connector(connector).await?)
 }
 
-/// One after the other until the time is over; says how many.
+/// Writes sequentially until `time` has elapsed. Returns the number of writes.
 async fn write(mut client: Client, name: String, time: Duration) -> Outcome<u32> {
-    let (begun, text) = (Instant::now(), "x".repeat(BYTES));
+    let (start, text) = (Instant::now(), "x".repeat(BYTES));
     let mut count = 0;
-    while begun.elapsed() < time {
-        client.once(format!("{name}-{count}"), &text).await?;
+    while start.elapsed() < time {
+        client.write_one(format!("{name}-{count}"), &text).await?;
         count += 1;
     }
     Ok(count)
 }
 
 impl Client {
-    async fn once(&mut self, name: String, text: &str) -> Outcome<()> {
+    async fn write_one(&mut self, name: String, text: &str) -> Outcome<()> {
         match self {
             Self::Shoal(client) => {
                 let spec = v1::PayloadSpec {
@@ -109,7 +112,7 @@ impl Client {
                     value: text.as_bytes().to_vec(),
                 };
                 let path = PathAndQuery::from_static("/etcdserverpb.KV/Put");
-                let codec: ProstCodec<Put, PutDone> = ProstCodec::default();
+                let codec: ProstCodec<Put, PutResponse> = ProstCodec::default();
                 client.unary(tonic::Request::new(put), path, codec).await?;
             }
         }

@@ -1,20 +1,21 @@
-//! Lists in bounded messages: items are made one by one and gathered until a batch is full.
+//! Splits a list into batches of bounded size.
 //!
-//! Used by servers for every list and snapshot; at no time is more than one batch in memory.
+//! Servers use it for every list and snapshot. Items are produced lazily, so only one batch is in memory at a
+//! time.
 
 use crate::limits::{BATCH_BYTES, BATCH_OBJECTS};
 pub use prost::Message as BatchItem;
 
-/// Gathers items into batches below the bound of a message.
+/// An iterator that groups items into batches that fit in one message.
 #[derive(Debug)]
 pub struct Batches<I: Iterator> {
     items: I,
-    carried: Option<I::Item>,
+    pending: Option<I::Item>,
 }
 
 impl<I: Iterator<Item: BatchItem>> Batches<I> {
     pub fn new(items: I) -> Self {
-        Self { items, carried: None }
+        Self { items, pending: None }
     }
 }
 
@@ -24,11 +25,11 @@ impl<I: Iterator<Item: BatchItem>> Iterator for Batches<I> {
     fn next(&mut self) -> Option<Self::Item> {
         let mut batch = Vec::new();
         let mut bytes = 0;
-        while let Some(item) = self.carried.take().or_else(|| self.items.next()) {
+        while let Some(item) = self.pending.take().or_else(|| self.items.next()) {
             let size = item.encoded_len();
             let full = batch.len() >= BATCH_OBJECTS || bytes + size > BATCH_BYTES;
             if full && !batch.is_empty() {
-                self.carried = Some(item);
+                self.pending = Some(item);
                 break;
             }
             bytes += size;
@@ -44,7 +45,7 @@ mod tests {
     use crate::v1::StringList;
 
     #[test]
-    fn batches_are_bounded_by_count_and_bytes_and_lose_nothing() {
+    fn batches_are_bounded_by_count_and_size() {
         let item = |bytes: usize| StringList {
             values: vec!["x".repeat(bytes)],
         };
@@ -55,10 +56,10 @@ mod tests {
             (vec![2 * BATCH_BYTES, 1], vec![1, 1]),
             (vec![], vec![]),
         ] {
-            let found: Vec<_> = Batches::new(sizes.iter().map(|size| item(*size)))
+            let lengths: Vec<_> = Batches::new(sizes.iter().map(|size| item(*size)))
                 .map(|batch| batch.len())
                 .collect();
-            assert_eq!(found, expect, "{} items", sizes.len());
+            assert_eq!(lengths, expect, "{} items", sizes.len());
         }
     }
 }

@@ -1,6 +1,6 @@
-//! The part of BuildKit's protocol by which its clients build images here, generated from `proto/buildkit`.
+//! The subset of BuildKit's protocol that its clients need to build images, generated from `proto/buildkit`.
 //!
-//! Names of packages, services and numbers of fields are BuildKit's; only `shoal-docker` speaks it.
+//! Package names, service names and field numbers are BuildKit's. Only `shoal-docker` uses it.
 
 #![allow(
     clippy::allow_attributes,
@@ -13,25 +13,25 @@
     reason = "generated code"
 )]
 
-/// How times are sent.
+/// The timestamp type used in these messages.
 pub use prost_types::Timestamp;
 
-/// The daemon's side.
+/// The control service, served by the daemon.
 pub mod control {
     tonic::include_proto!("moby.buildkit.v1");
 }
 
-/// The daemon's side, for a client that steers its build.
+/// The gateway service, served by the daemon for clients that drive their own build.
 pub mod gateway {
     tonic::include_proto!("moby.buildkit.v1.frontend");
 }
 
-/// The client's side.
+/// The file transfer services, served by the client.
 pub mod filesync {
     tonic::include_proto!("moby.filesync.v1");
 }
 
-/// The client's side.
+/// The secrets service, served by the client.
 pub mod secrets {
     tonic::include_proto!("moby.buildkit.secrets.v1");
 }

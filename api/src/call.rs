@@ -1,7 +1,7 @@
-//! Reaching the managers of a cluster: their addresses, and a connection to one that answers.
+//! Connects to the managers of a cluster.
 //!
-//! Used by workers, clients, machines that join, and managers among themselves. Whom a call is for and what it may do is
-//! decided elsewhere. The addresses can be replaced at any time; the next connection uses the new ones.
+//! Used by workers, clients, joining nodes and other managers. Routing and authorization happen elsewhere.
+//! The address list can be replaced at any time and applies to the next connection.
 
 mod connect;
 mod error;
@@ -12,7 +12,7 @@ mod tests;
 pub use error::CallError;
 
 use crate::identity::{
-    IdentityError, JoinToken, LiveCredentials, client_config, joining_config, server_name_of,
+    IdentityError, JoinToken, LiveCredentials, client_config, joining_config, manager_server_name,
 };
 use connect::{Target, Timeouts};
 use shoal_core::model::ClusterId;
@@ -28,13 +28,14 @@ use tokio::{
 };
 use tonic::transport::Channel;
 
-/// How long to look for a manager that answers.
-pub const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
+/// Timeout for finding a reachable manager.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A manager that has not answered after this is given company: a round trip across the world with its handshake.
-const NEXT_AFTER: Duration = Duration::from_millis(300);
+/// Delay before the next manager is tried in parallel. Allows for an intercontinental round trip and
+/// handshake.
+const NEXT_ATTEMPT_DELAY: Duration = Duration::from_millis(300);
 
-/// A connection to a manager. It connects again by itself, to the same address.
+/// A connection to a manager. Reconnects to the same address automatically.
 #[derive(Clone, Debug)]
 pub struct Connection {
     pub channel: Channel,
@@ -42,39 +43,40 @@ pub struct Connection {
     pub address: String,
 }
 
-/// The managers of one cluster, as this process knows them. Cheap to clone; clones share the addresses.
+/// The known managers of one cluster. Cheap to clone; clones share the address list.
 #[derive(Clone, Debug)]
 pub struct Managers(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
     addresses: watch::Sender<Vec<String>>,
-    experience: Mutex<Experience>,
+    history: Mutex<ConnectHistory>,
     target: Target,
 }
 
-/// What earlier connections have shown.
+/// Outcomes of earlier connections, used to order the next attempts.
 #[derive(Debug, Default)]
-struct Experience {
-    /// The last one that answered.
-    answered: Option<String>,
-    /// Those that answered and could not help.
+struct ConnectHistory {
+    /// The last address that accepted a connection.
+    last_connected: Option<String>,
+    /// Managers that were reachable but could not serve a request.
     avoided: BTreeSet<String>,
 }
 
-impl Experience {
-    /// The last good one first, then the others as given, last those to be avoided.
+impl ConnectHistory {
+    /// Returns the addresses in the order to try: the last connected one, the others as given, then the
+    /// avoided ones.
     fn order(&self, addresses: &[String]) -> Vec<String> {
         let rank = |address: &&String| match self.avoided.contains(*address) {
             true => 2,
-            false => u8::from(self.answered.as_ref() != Some(*address)),
+            false => u8::from(self.last_connected.as_ref() != Some(*address)),
         };
         let mut order: Vec<&String> = addresses.iter().collect();
         order.sort_by_key(rank);
         order.into_iter().cloned().collect()
     }
 
-    /// Whoever was avoided before is tried again once there is nobody else.
+    /// Marks `address` as avoided. Once all addresses are avoided, the earlier marks are cleared.
     fn avoid(&mut self, address: &str, addresses: &[String]) {
         self.avoided.insert(address.to_owned());
         if addresses.iter().all(|known| self.avoided.contains(known)) {
@@ -84,31 +86,32 @@ impl Experience {
 }
 
 impl Managers {
-    /// For a member or an administrator. `addresses` are `host:port`, the one to prefer first.
+    /// Creates a client for a node or an administrator. `addresses` are `host:port`, in order of preference.
     pub fn new(
         addresses: Vec<String>,
         credentials: &Arc<LiveCredentials>,
         cluster: &ClusterId,
     ) -> Result<Self, IdentityError> {
-        let target = Target::new(client_config(credentials)?, server_name_of(cluster));
-        Ok(Self::at(addresses, target))
+        let target = Target::new(client_config(credentials)?, manager_server_name(cluster));
+        Ok(Self::with_target(addresses, target))
     }
 
-    /// For a machine that is no member yet. It shows no certificate, and believes only the root that the token names.
+    /// Creates a client for a joining node. It presents no certificate and trusts only the root CA pinned by
+    /// the token.
     pub fn joining(addresses: Vec<String>, token: &JoinToken) -> Result<Self, IdentityError> {
         let (tls, name) = joining_config(token.root_digest())?;
-        Ok(Self::at(addresses, Target::new(tls, name)))
+        Ok(Self::with_target(addresses, Target::new(tls, name)))
     }
 
-    fn at(addresses: Vec<String>, target: Target) -> Self {
+    fn with_target(addresses: Vec<String>, target: Target) -> Self {
         Self(Arc::new(Inner {
             addresses: watch::Sender::new(addresses),
-            experience: Mutex::default(),
+            history: Mutex::default(),
             target,
         }))
     }
 
-    /// Replaces the addresses. Connections that are open stay.
+    /// Replaces the addresses. Open connections are not affected.
     pub fn set(&self, addresses: Vec<String>) {
         self.0.addresses.send_if_modified(|known| {
             let changed = *known != addresses;
@@ -117,25 +120,26 @@ impl Managers {
         });
     }
 
-    /// The addresses, and whenever they are replaced by others.
+    /// Returns a receiver for the address list and its changes.
     pub fn subscribe(&self) -> watch::Receiver<Vec<String>> {
         self.0.addresses.subscribe()
     }
 
-    /// Connects to any manager: the last good one, and if it does not answer soon, the others beside it.
+    /// Connects to any manager. Starts with the last connected one and, if that is slow, tries the others in
+    /// parallel.
     pub async fn connect(&self) -> Result<Connection, CallError> {
         let addresses = self.0.addresses.borrow().clone();
-        let order = self.experience().order(&addresses);
+        let order = self.history().order(&addresses);
         let mut failures = Vec::new();
-        let connecting = self.first_to_answer(&order, &mut failures);
-        if let Ok(Some(connection)) = timeout(CONNECT_PATIENCE, connecting).await {
-            self.experience().answered = Some(connection.address.clone());
+        let connecting = self.connect_first(&order, &mut failures);
+        if let Ok(Some(connection)) = timeout(CONNECT_TIMEOUT, connecting).await {
+            self.history().last_connected = Some(connection.address.clone());
             return Ok(connection);
         }
-        Err(CallError::of_failures(order, failures))
+        Err(CallError::from_failures(order, failures))
     }
 
-    /// Connects to the manager at this address.
+    /// Connects to the manager at `address`.
     pub async fn connect_to(&self, address: &str) -> Result<Connection, CallError> {
         self.0
             .target
@@ -143,45 +147,42 @@ impl Managers {
             .await
     }
 
-    /// Connects to the manager at this address for a stream that cannot be resumed, such as that of `shoal exec`. The
-    /// connection survives a longer stall of the manager than others do.
+    /// Connects to the manager at `address` for a stream that cannot be resumed, such as `shoal exec`. The
+    /// connection tolerates longer stalls than others do.
     pub async fn connect_for_stream(&self, address: &str) -> Result<Connection, CallError> {
         self.0.target.connect(address.to_owned(), Timeouts::STREAM).await
     }
 
-    /// This manager answers and cannot help, for example because it has no leader: others are tried first.
+    /// Tries this manager last from now on. Use it when a manager is reachable but cannot serve requests, for
+    /// example because it has no leader.
     pub fn avoid(&self, address: &str) {
         let addresses = self.0.addresses.borrow().clone();
-        self.experience().avoid(address, &addresses);
+        self.history().avoid(address, &addresses);
     }
 
-    /// `None` once all have failed.
-    async fn first_to_answer(
-        &self,
-        addresses: &[String],
-        failures: &mut Vec<CallError>,
-    ) -> Option<Connection> {
+    /// Returns the first connection to succeed, or `None` if all attempts fail.
+    async fn connect_first(&self, addresses: &[String], failures: &mut Vec<CallError>) -> Option<Connection> {
         let mut untried = addresses.iter();
-        let mut tries = JoinSet::new();
+        let mut attempts = JoinSet::new();
         loop {
             let next = untried.next();
             if let Some(address) = next.cloned() {
                 let target = self.0.target.clone();
-                tries.spawn(async move { target.connect(address, Timeouts::FAILOVER).await });
+                attempts.spawn(async move { target.connect(address, Timeouts::FAILOVER).await });
             }
             tokio::select! {
-                done = tries.join_next() => match done? {
+                done = attempts.join_next() => match done? {
                     Ok(Ok(connection)) => return Some(connection),
                     Ok(Err(error)) => failures.push(error),
                     Err(panic) => std::panic::resume_unwind(panic.into_panic()),
                 },
-                () = sleep(NEXT_AFTER), if next.is_some() => {}
+                () = sleep(NEXT_ATTEMPT_DELAY), if next.is_some() => {}
             }
         }
     }
 
-    /// What is inside is whole whatever its last holder did: every change is one assignment or insertion.
-    fn experience(&self) -> MutexGuard<'_, Experience> {
-        self.0.experience.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Locks the history. Ignoring a poisoned lock is safe: each update is a single assignment or insertion.
+    fn history(&self) -> MutexGuard<'_, ConnectHistory> {
+        self.0.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

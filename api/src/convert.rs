@@ -1,8 +1,8 @@
-//! Between core's nouns and the messages of `v1`, both ways.
+//! Conversions between core's model types and the protobuf messages in `v1`.
 //!
-//! Core to wire cannot fail; wire to core can, and names the field by its path. Everything is checked
-//! here, so that what comes out of a conversion is a valid value of its type; whether a spec makes
-//! sense is `shoal_core::validate`'s business.
+//! Converting to protobuf cannot fail. Converting from protobuf can, and the error names the field by its
+//! path. The result is always a valid value of its type; semantic checks of a spec belong to
+//! `shoal_core::validate`.
 
 mod batch;
 mod cluster;
@@ -13,11 +13,11 @@ mod error;
 mod network;
 mod node;
 mod object;
-mod own;
 mod payload;
 mod raft;
 mod service;
 mod stack;
+mod standalone;
 mod tables;
 mod task;
 #[cfg(test)]
@@ -25,14 +25,14 @@ mod tests;
 mod user;
 
 pub use batch::snapshot_batches;
-pub use dispatch::{AssignmentsJoiner, assignments_parts, reports_from_wire};
-pub use error::{Details, HINT_RETRY, details_of, malformed_details, refusal_details, status};
+pub use dispatch::{AssignmentsJoiner, reports_from_wire, split_assignments};
+pub use error::{Details, HINT_RETRY, error_details, malformed_details, refusal_details, status};
 pub use object::events_from_wire;
 pub use raft::{raft_envelope, raft_message};
 
 use std::time::Duration;
 
-/// A message that is no value of the noun it should be.
+/// A message that cannot be converted to its model type.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {reason}")]
 pub struct Malformed {
@@ -49,7 +49,7 @@ impl Malformed {
         }
     }
 
-    /// The same fault seen from one message further out.
+    /// Prefixes the field path with the enclosing message's `field`.
     #[must_use]
     pub(crate) fn within(mut self, field: &str) -> Self {
         self.field = if self.field.is_empty() {
@@ -61,7 +61,7 @@ impl Malformed {
     }
 }
 
-/// Both directions of an enum whose variants have the same names.
+/// Implements conversions in both directions between two enums with the same variant names.
 macro_rules! same_variants {
     ($core:ty, $wire:ty, $($variant:ident),+ $(,)?) => {
         impl From<$core> for $wire {
@@ -78,7 +78,7 @@ macro_rules! same_variants {
             fn try_from(value: $wire) -> Result<Self, Self::Error> {
                 match value {
                     $(<$wire>::$variant => Ok(Self::$variant),)+
-                    <$wire>::Unspecified => Err(crate::convert::Malformed::new("", "is not given")),
+                    <$wire>::Unspecified => Err(crate::convert::Malformed::new("", "is not set")),
                 }
             }
         }
@@ -86,33 +86,33 @@ macro_rules! same_variants {
 }
 use same_variants;
 
-/// An enum's number on the wire as the core's enum.
-fn enumerated<Wire, Core>(number: i32, field: &str) -> Result<Core, Malformed>
+/// Converts a protobuf enum number to core's enum.
+fn parse_enum<Wire, Core>(number: i32, field: &str) -> Result<Core, Malformed>
 where
     Wire: TryFrom<i32> + TryInto<Core, Error = Malformed>,
 {
     let Ok(wire) = Wire::try_from(number) else {
         return Err(Malformed::new(
             field,
-            format!("value {number} is not known: the sender is newer"),
+            format!("unknown value {number}: the sender is newer"),
         ));
     };
     wire.try_into().map_err(|e| e.within(field))
 }
 
-/// The same where what was written before there was a choice says nothing.
-fn enumerated_or_default<Wire, Core>(number: Option<i32>, field: &str) -> Result<Core, Malformed>
+/// Like `parse_enum`, but an absent field, as written by older versions, yields the default.
+fn parse_enum_or_default<Wire, Core>(number: Option<i32>, field: &str) -> Result<Core, Malformed>
 where
     Wire: TryFrom<i32> + TryInto<Core, Error = Malformed>,
     Core: Default,
 {
     number.map_or_else(
         || Ok(Core::default()),
-        |number| enumerated::<Wire, _>(number, field),
+        |number| parse_enum::<Wire, _>(number, field),
     )
 }
 
-/// A message field that must be there.
+/// Converts a required message field.
 fn required<Wire, Core>(value: Option<Wire>, field: &str) -> Result<Core, Malformed>
 where
     Wire: TryInto<Core, Error = Malformed>,
@@ -123,7 +123,7 @@ where
         .map_err(|e| e.within(field))
 }
 
-/// A message field that may be missing.
+/// Converts an optional message field.
 fn optional<Wire, Core>(value: Option<Wire>, field: &str) -> Result<Option<Core>, Malformed>
 where
     Wire: TryInto<Core, Error = Malformed>,
@@ -133,7 +133,7 @@ where
         .transpose()
 }
 
-/// A repeated field.
+/// Converts a repeated field.
 fn repeated<Wire, Core>(values: Vec<Wire>, field: &str) -> Result<Vec<Core>, Malformed>
 where
     Wire: TryInto<Core, Error = Malformed>,
@@ -141,36 +141,40 @@ where
     values
         .into_iter()
         .enumerate()
-        .map(|(at, value)| value.try_into().map_err(|e| e.within(&format!("{field}[{at}]"))))
+        .map(|(index, value)| {
+            value
+                .try_into()
+                .map_err(|e| e.within(&format!("{field}[{index}]")))
+        })
         .collect()
 }
 
-/// Text in the form of its type: an id.
-fn parsed<T: std::str::FromStr<Err: ToString>>(text: &str, field: &str) -> Result<T, Malformed> {
+/// Parses a string field, such as an ID.
+fn parse_field<T: std::str::FromStr<Err: ToString>>(text: &str, field: &str) -> Result<T, Malformed> {
     text.parse().map_err(|e: T::Err| Malformed::new(field, e))
 }
 
-fn parsed_optional<T>(text: Option<&str>, field: &str) -> Result<Option<T>, Malformed>
+fn parse_optional<T>(text: Option<&str>, field: &str) -> Result<Option<T>, Malformed>
 where
     T: std::str::FromStr<Err: ToString>,
 {
-    text.map(|text| parsed(text, field)).transpose()
+    text.map(|text| parse_field(text, field)).transpose()
 }
 
-/// A list of texts in the form of their type: addresses, ranges.
-fn parsed_list<T>(list: &[String], field: &str) -> Result<Vec<T>, Malformed>
+/// Parses a repeated string field, such as addresses or subnets.
+fn parse_list<T>(list: &[String], field: &str) -> Result<Vec<T>, Malformed>
 where
     T: std::str::FromStr<Err: ToString>,
 {
-    let one = |(at, text): (usize, &String)| parsed(text, &format!("{field}[{at}]"));
+    let one = |(index, text): (usize, &String)| parse_field(text, &format!("{field}[{index}]"));
     list.iter().enumerate().map(one).collect()
 }
 
-fn texts<T: ToString>(list: &[T]) -> Vec<String> {
+fn to_strings<T: ToString>(list: &[T]) -> Vec<String> {
     list.iter().map(ToString::to_string).collect()
 }
 
-/// Nanoseconds; a duration beyond 584 years, which no spec can ask for, becomes that.
+/// Converts to nanoseconds, saturating at about 584 years, which no valid spec reaches.
 fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }

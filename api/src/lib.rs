@@ -1,8 +1,8 @@
-//! The wire and the replicated disk: protos and their stubs, conversions to core's nouns, identities.
+//! The gRPC API and the replicated storage format: generated stubs, conversions to core's model types, and
+//! TLS identities.
 //!
-//! Called by the manager, the worker, the node and the CLI. Only this crate knows protobuf: the others
-//! use the messages, clients and servers of `v1` and convert at their border. Only `call` opens
-//! connections; nothing here listens.
+//! Used by the manager, the worker, the node and the CLI. Other crates use the messages, clients and servers
+//! in `v1` and convert at their boundary. Only `call` opens connections; nothing in this crate listens.
 
 pub mod access;
 pub mod batch;
@@ -12,7 +12,7 @@ pub mod convert;
 pub mod identity;
 pub mod limits;
 pub mod logs;
-mod quiet;
+mod redact;
 pub mod storage;
 pub mod stub;
 pub mod v1;

@@ -1,28 +1,27 @@
-//! Bounds on what travels, each with its reason.
+//! API versions and size limits of messages.
 //!
-//! Both ends set them on every client and server (`max_decoding_message_size`), so that no message, and
-//! no memory it asks for, is unbounded.
+//! Every client and server sets `max_decoding_message_size`, so that memory use per message is bounded.
 
-/// The newest version of the wire that this build speaks.
+/// The newest API version that this build supports.
 pub const API_VERSION: u32 = 1;
 
-/// The oldest version of the wire that this build still answers.
+/// The oldest API version that this build supports.
 pub const MIN_API_VERSION: u32 = 1;
 
-/// Largest message either side takes: a user's transaction of 4 MiB (the limit that the machine enforces
-/// with its number) and four times that for what frames it: a whole stack with its answer fits, a list
-/// or an assignment is split below it.
+/// Maximum message size: four times the state machine's 4 MiB limit for a transaction, to allow for overhead.
+/// A whole stack or its response fits; lists and assignments are split.
 pub const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
-/// Where senders of batches (lists, snapshots, assignments) start the next one: well below the maximum,
-/// so that a last large object still fits.
+/// Size at which a batch (of a list, snapshot or assignment) is closed. Well below the maximum, so that one
+/// large object still fits.
 pub const BATCH_BYTES: usize = 1 << 20;
 
-/// Objects in one batch: as many small ones as keep the first answer quick.
+/// Maximum number of objects in a batch, small enough that the first response arrives quickly.
 pub const BATCH_OBJECTS: usize = 500;
 
-/// Bytes in one chunk of a log, exec or archive stream: a pipe's worth.
+/// Size of one chunk of a log, exec or archive stream: the capacity of a pipe.
 pub const CHUNK_BYTES: usize = 64 << 10;
 
-/// Chunks buffered per stream and direction before its sender waits: 1 MiB, enough to fill a link's delay.
+/// Chunks buffered per stream and direction before the sender blocks. 1 MiB is enough to cover a link's
+/// latency.
 pub const STREAM_CHUNKS: usize = 16;

@@ -1,20 +1,21 @@
-//! Reads a stream of logs and, while following, reopens it when the manager restarts.
+//! Reads a log stream and, while following, reopens it when the manager restarts.
 //!
-//! Managers send a cursor with each batch. The next request carries these cursors, so no line is lost or repeated.
+//! Managers send a cursor with each batch. The next request carries these cursors, so no line is lost or
+//! repeated.
 
 use crate::{
-    convert::details_of,
+    convert::error_details,
     v1::{ErrorCode, LogsRequest, LogsResponse, logs_response::Response},
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::{Status, Streaming};
 
-/// How long a manager is waited for. Allows for a reboot of the only one.
+/// How long to keep reconnecting. Allows for a reboot of the only manager.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(120);
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The responses to one request for logs. `open` sends a request to a manager.
+/// The responses to one logs request. `open` sends a request to a manager.
 #[derive(Debug)]
 pub struct LogReader<Open> {
     open: Open,
@@ -32,7 +33,7 @@ where
     pub async fn open(mut request: LogsRequest, mut open: Open) -> Result<Self, Status> {
         let stream = open(request.clone()).await?.into_inner();
         let options = request.options.get_or_insert_default();
-        // A task without a cursor has shown no lines yet, so a later request reads it from its start.
+        // A task without a cursor has produced no lines yet, so a later request reads its log from the start.
         options.tail = None;
         Ok(Self {
             can_resume: options.follow,
@@ -52,7 +53,7 @@ where
                     {
                         match lines.cursor {
                             Some(cursor) => drop(self.request.cursors.insert(lines.task.clone(), cursor)),
-                            // Older managers send none.
+                            // Older managers send no cursor.
                             None => self.can_resume = false,
                         }
                     }
@@ -84,7 +85,7 @@ where
 fn is_transient(status: &Status) -> bool {
     std::error::Error::source(status).is_some()
         || matches!(
-            details_of(status).code(),
+            error_details(status).code(),
             ErrorCode::NotLeader | ErrorCode::Unavailable
         )
 }

@@ -1,23 +1,23 @@
-//! The bytes of log entries and snapshots, as the replicated disk keeps them.
+//! Encodes and decodes Raft log entries and snapshots.
 //!
-//! Called by the manager's machine through its `Codec` trait. Entries and snapshots carry a version: a
-//! reader that meets a higher one stops rather than drop what it does not know. Sealing is the log
-//! store's business; nothing here is secret or checked against tampering.
+//! The manager's state machine calls it through its `Codec` trait. Entries and snapshots carry a format
+//! version: a reader stops at a newer one instead of dropping unknown data. Encryption and integrity checks
+//! belong to the log store.
 
 use crate::{convert::Malformed, v1};
 use prost::Message;
 use raft::eraftpb::ConfChangeV2;
 use shoal_core::{
     model::{RequestId, Timestamp, WallTime},
-    store::{Change, DigestCheck, ENTRY_VERSION, Entry, Export, Object, ObjectKey, RequestOutcome},
+    store::{Change, DigestCheck, ENTRY_VERSION, Entry, Object, ObjectKey, RequestOutcome, StoreExport},
 };
 
-/// Bytes that are no entry or snapshot, or one of a newer format.
+/// The bytes are not a valid entry or snapshot, or use a newer format.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
-    #[error("it is cut off or damaged")]
+    #[error("it is truncated or corrupt")]
     Protobuf(#[source] prost::DecodeError),
-    #[error("it is no membership change")]
+    #[error("it is not a membership change")]
     Raft(#[source] prost011::DecodeError),
     #[error("{0}")]
     Malformed(#[source] Malformed),
@@ -57,8 +57,8 @@ pub fn encode_entry(entry: &Entry) -> Vec<u8> {
     .encode_to_vec()
 }
 
-/// Reads an entry. One of a newer format comes back without its changes, so that the caller, who knows
-/// its index, can stop with the right words: `apply` refuses it by its `min_version`.
+/// Decodes an entry. An entry in a newer format is returned without its changes: `apply` rejects it by its
+/// `min_version`, and the caller can then report the log index.
 pub fn decode_entry(bytes: &[u8]) -> Result<Entry, StorageError> {
     let stored = v1::StoredEntry::decode(bytes).map_err(StorageError::Protobuf)?;
     let newer = stored.min_version > ENTRY_VERSION;
@@ -69,21 +69,25 @@ pub fn decode_entry(bytes: &[u8]) -> Result<Entry, StorageError> {
         planned_after: stored.planned_after,
         at: Timestamp(stored.at),
         wall: WallTime(stored.wall),
-        request: stored.request.as_deref().map(request_id).transpose()?,
-        check: stored.check.map(check).transpose()?,
+        request: stored.request.as_deref().map(parse_request_id).transpose()?,
+        check: stored.check.map(parse_digest_check).transpose()?,
         changes: if newer {
             Vec::new()
         } else {
-            stored.changes.into_iter().map(change).collect::<Result<_, _>>()?
+            stored
+                .changes
+                .into_iter()
+                .map(parse_change)
+                .collect::<Result<_, _>>()?
         },
     })
 }
 
-fn request_id(text: &str) -> Result<RequestId, Malformed> {
+fn parse_request_id(text: &str) -> Result<RequestId, Malformed> {
     text.parse().map_err(|e| Malformed::new("request", e))
 }
 
-fn digest(bytes: &[u8]) -> Result<[u8; 32], Malformed> {
+fn parse_digest(bytes: &[u8]) -> Result<[u8; 32], Malformed> {
     if let Ok(digest) = bytes.try_into() {
         return Ok(digest);
     }
@@ -93,29 +97,30 @@ fn digest(bytes: &[u8]) -> Result<[u8; 32], Malformed> {
     ))
 }
 
-fn check(check: v1::DigestCheck) -> Result<DigestCheck, Malformed> {
+fn parse_digest_check(check: v1::DigestCheck) -> Result<DigestCheck, Malformed> {
     Ok(DigestCheck {
         index: check.index,
         version: check.version,
-        digest: digest(&check.digest)?,
+        digest: parse_digest(&check.digest)?,
     })
 }
 
-fn change(stored: v1::StoredChange) -> Result<Change, Malformed> {
+fn parse_change(stored: v1::StoredChange) -> Result<Change, Malformed> {
     match stored.change {
         Some(v1::stored_change::Change::Put(object)) => Object::try_from(object).map(Change::Put),
         Some(v1::stored_change::Change::Delete(key)) => ObjectKey::try_from(key).map(Change::Delete),
-        None => Err(Malformed::new("changes", "one is of a kind not known here")),
+        None => Err(Malformed::new("changes", "has an entry of an unknown kind")),
     }
 }
 
-/// A change of Raft's members, as the Raft library wrote it into its own entry.
+/// Decodes a membership change, as the Raft library encoded it in its own entry.
 pub fn decode_member_change(bytes: &[u8]) -> Result<ConfChangeV2, StorageError> {
     <ConfChangeV2 as prost011::Message>::decode(bytes).map_err(StorageError::Raft)
 }
 
-/// Written piece by piece: a repeated field may be, and the state is there a third time otherwise.
-pub fn encode_snapshot(export: &Export) -> Vec<u8> {
+/// Encodes a snapshot. Repeated fields are appended one item at a time, which protobuf allows, to avoid a
+/// third copy of the state in memory.
+pub fn encode_snapshot(export: &StoreExport) -> Vec<u8> {
     let mut bytes = v1::StoredSnapshot {
         min_version: export.version,
         epoch: export.epoch,
@@ -152,7 +157,7 @@ pub fn encode_snapshot(export: &Export) -> Vec<u8> {
     bytes
 }
 
-pub fn decode_snapshot(bytes: &[u8]) -> Result<Export, StorageError> {
+pub fn decode_snapshot(bytes: &[u8]) -> Result<StoreExport, StorageError> {
     let stored = v1::StoredSnapshot::decode(bytes).map_err(StorageError::Protobuf)?;
     if stored.min_version > ENTRY_VERSION {
         return Err(StorageError::TooNew {
@@ -166,16 +171,16 @@ pub fn decode_snapshot(bytes: &[u8]) -> Result<Export, StorageError> {
             at: stored.at.map(Timestamp),
             created,
         };
-        Ok((request_id(&stored.request)?, outcome))
+        Ok((parse_request_id(&stored.request)?, outcome))
     };
-    Ok(Export {
+    Ok(StoreExport {
         epoch: stored.epoch,
         index: stored.index,
         last_effective: stored.last_effective,
         now: Timestamp(stored.now),
         version: stored.min_version,
         digest_version: stored.digest_version,
-        digest: digest(&stored.digest)?,
+        digest: parse_digest(&stored.digest)?,
         requests: stored
             .requests
             .into_iter()

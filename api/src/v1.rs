@@ -1,6 +1,6 @@
 //! The messages, clients and servers of the package `shoal.v1`, generated from `proto/shoal/v1`.
 //!
-//! The protos carry the documentation. A service `Control` gives `control_client::ControlClient` and
+//! The documentation is in the proto files. A service `Control` generates `control_client::ControlClient` and
 //! `control_server::{Control, ControlServer}`, and so on.
 
 #![allow(

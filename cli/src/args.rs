@@ -1,12 +1,12 @@
-//! The command line as a tree: nouns, their verbs, and the flags that every command takes.
+//! The command tree and the global flags.
 //!
-//! Parsed by `main`, carried out by `verb`. Nothing is read or asked here.
+//! `main` parses it and `commands` executes it. Nothing here does I/O.
 
-use crate::{connect::HostArgs, verb};
+use crate::{commands, connect::HostArgs};
 use clap::{CommandFactory, Parser, Subcommand};
 use std::ffi::OsString;
 
-/// Runs compose-style stacks on one machine or many.
+/// Run Compose stacks on one machine or a cluster
 #[derive(Clone, Debug, Parser)]
 #[command(
     name = "shoal",
@@ -22,128 +22,128 @@ pub(crate) struct Arguments {
     pub(crate) command: Command,
 }
 
-// `defer`, here and in the verbs: only the flags of the command that is called are prepared.
+// With `defer`, here and in the subcommands, clap builds the flags of the invoked command only.
 #[derive(Clone, Debug, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum Command {
     /// Run a one-node cluster on this machine
     #[command(subcommand)]
-    Dev(verb::dev::Verb),
+    Dev(commands::dev::DevCommand),
     /// Manage the cluster
     #[command(subcommand)]
-    Cluster(verb::cluster::Verb),
-    /// Manage contexts: clusters that you reach by name
+    Cluster(commands::cluster::ClusterCommand),
+    /// Manage contexts (named connections to clusters)
     #[command(subcommand)]
-    Context(verb::context::Verb),
+    Context(commands::context::ContextCommand),
     /// Manage services
     #[command(subcommand)]
-    Service(verb::service::Verb),
-    /// Manage stacks: the services of compose files
+    Service(commands::service::ServiceCommand),
+    /// Manage stacks deployed from Compose files
     #[command(subcommand)]
-    Stack(verb::stack::Verb),
+    Stack(commands::stack::StackCommand),
     /// Manage networks
     #[command(subcommand)]
-    Network(verb::network::Verb),
+    Network(commands::network::NetworkCommand),
     /// Manage secrets
     #[command(subcommand)]
-    Secret(verb::payload::Verb<verb::payload::Secret>),
+    Secret(commands::payload::PayloadCommand<commands::payload::Secret>),
     /// Manage configs
     #[command(subcommand)]
-    Config(verb::payload::Verb<verb::payload::Config>),
+    Config(commands::payload::PayloadCommand<commands::payload::Config>),
     /// Manage nodes
     #[command(subcommand)]
-    Node(verb::node::Verb),
+    Node(commands::node::NodeCommand),
     /// Manage users and their client certificates
     #[command(subcommand)]
-    User(verb::user::Verb),
+    User(commands::user::UserCommand),
     /// Build an image from a Dockerfile
-    Build(Box<verb::build::BuildArgs>),
+    Build(Box<commands::build::BuildArgs>),
     /// Manage a node's build cache
-    Builder(verb::builder::Builder),
+    Builder(commands::builder::BuilderArgs),
     /// Manage a node's images
-    Image(verb::image::Images),
+    Image(commands::image::ImageArgs),
     /// List a node's images
-    Images(verb::OnNode<verb::image::ls::LsArgs>),
+    Images(commands::OnNode<commands::image::ls::LsArgs>),
     /// Pull an image from a registry
-    Pull(verb::OnNode<verb::image::pull::PullArgs>),
+    Pull(commands::OnNode<commands::image::pull::PullArgs>),
     /// Push an image to its registry
-    Push(verb::OnNode<verb::image::push::PushArgs>),
-    /// Give an image another name
-    Tag(verb::OnNode<verb::image::tag::TagArgs>),
-    /// Remove images
-    Rmi(verb::OnNode<verb::image::rm::RmArgs>),
+    Push(commands::OnNode<commands::image::push::PushArgs>),
+    /// Create a tag that refers to an image
+    Tag(commands::OnNode<commands::image::tag::TagArgs>),
+    /// Remove one or more images
+    Rmi(commands::OnNode<commands::image::rm::RmArgs>),
     /// Log in to a registry
-    Login(verb::login::LoginArgs),
+    Login(commands::login::LoginArgs),
     /// Log out from a registry
-    Logout(verb::logout::LogoutArgs),
+    Logout(commands::logout::LogoutArgs),
     /// Manage a node's volumes
-    Volume(verb::volume::Volumes),
-    /// Show and free the disk space of a node
-    System(verb::system::System),
+    Volume(commands::volume::VolumeArgs),
+    /// Show and reclaim a node's disk space
+    System(commands::system::SystemArgs),
     /// List a node's containers
-    Ps(verb::ps::PsArgs),
+    Ps(commands::ps::PsArgs),
     /// Fetch the logs of a task
-    Logs(verb::logs::LogsArgs),
-    /// Show what happens in the cluster as it happens
-    Events(verb::events::EventsArgs),
+    Logs(commands::logs::LogsArgs),
+    /// Stream events from the cluster
+    Events(commands::events::EventsArgs),
     /// Create and run a new container from an image
-    Run(Box<verb::run::RunArgs>),
+    Run(Box<commands::run::RunArgs>),
     /// Create a new container without starting it
-    Create(Box<verb::run::CreateArgs>),
+    Create(Box<commands::run::CreateArgs>),
     /// Start one or more stopped containers
-    Start(verb::container::StartArgs),
+    Start(commands::container::StartArgs),
     /// Stop one or more running containers
-    Stop(verb::container::StopArgs),
+    Stop(commands::container::StopArgs),
     /// Restart one or more containers
-    Restart(verb::container::StopArgs),
+    Restart(commands::container::StopArgs),
     /// Rename a container
-    Rename(verb::container::RenameArgs),
-    /// Remove one or more containers, with everything that they wrote
-    Rm(verb::container::RmArgs),
+    Rename(commands::container::RenameArgs),
+    /// Remove one or more containers and their writable layers
+    Rm(commands::container::RmArgs),
     /// Block until one or more containers stop, then print their exit codes
-    Wait(verb::container::WaitArgs),
+    Wait(commands::container::WaitArgs),
     /// Update the configuration of one or more containers
-    Update(verb::container::UpdateArgs),
+    Update(commands::container::UpdateArgs),
     /// List the port mappings of a container
-    Port(verb::container::PortArgs),
+    Port(commands::container::PortArgs),
     /// Attach standard input, output and error to a running container
-    Attach(verb::attach::AttachArgs),
+    Attach(commands::attach::AttachArgs),
     /// Execute a command in a running container
-    Exec(verb::exec::ExecArgs),
-    /// Send a signal to running containers (SIGKILL if none is named)
-    Kill(verb::kill::KillArgs),
-    /// Pause all processes of containers
-    Pause(verb::pause::PauseArgs),
-    /// Let paused containers go on
-    Unpause(verb::pause::PauseArgs),
-    /// Display the processes of a container
-    Top(verb::top::TopArgs),
-    /// Display what containers use, as it changes
-    Stats(verb::stats::StatsArgs),
-    /// Copy files between a container and this machine
-    #[command(long_about = verb::cp::LONG_ABOUT)]
-    Cp(verb::cp::CpArgs),
-    /// List what a container changed of its image's files
-    Diff(verb::diff::DiffArgs),
+    Exec(commands::exec::ExecArgs),
+    /// Send a signal to one or more running containers (default: SIGKILL)
+    Kill(commands::kill::KillArgs),
+    /// Pause all processes in one or more containers
+    Pause(commands::pause::PauseArgs),
+    /// Unpause all processes in one or more containers
+    Unpause(commands::pause::PauseArgs),
+    /// Display the running processes of a container
+    Top(commands::top::TopArgs),
+    /// Display a live stream of container resource usage
+    Stats(commands::stats::StatsArgs),
+    /// Copy files between a container and the local filesystem
+    #[command(long_about = commands::cp::LONG_ABOUT)]
+    Cp(commands::cp::CpArgs),
+    /// List changes to files and directories in a container's filesystem
+    Diff(commands::diff::DiffArgs),
     /// Create an image from a container's changes
-    Commit(verb::commit::CommitArgs),
-    /// Write a container's files as a tar archive
-    Export(verb::export::ExportArgs),
+    Commit(commands::commit::CommitArgs),
+    /// Export a container's filesystem as a tar archive
+    Export(commands::export::ExportArgs),
     /// Display detailed information on tasks, services, nodes or networks
-    Inspect(verb::inspect::InspectArgs),
-    /// Show a summary of a node
-    Info(verb::OnNode<verb::info::InfoArgs>),
+    Inspect(commands::inspect::InspectArgs),
+    /// Display information about a node
+    Info(commands::OnNode<commands::info::InfoArgs>),
     /// Show the versions of the client and the daemon
-    Version(verb::version::VersionArgs),
+    Version(commands::version::VersionArgs),
     /// Generate the completion script for a shell
-    Completion(verb::completion::CompletionArgs),
+    Completion(commands::completion::CompletionArgs),
 }
 
-/// Is it `run` that these words ask for, whatever else is wrong with them?
-pub(crate) fn is_run(words: impl IntoIterator<Item = OsString>) -> bool {
+/// Returns whether the command line invokes `run`, even if it is otherwise invalid.
+pub(crate) fn is_run(args: impl IntoIterator<Item = OsString>) -> bool {
     let matches = Arguments::command()
         .ignore_errors(true)
-        .try_get_matches_from(words);
+        .try_get_matches_from(args);
     matches.is_ok_and(|matches| matches.subcommand_name() == Some("run"))
 }
 
@@ -155,27 +155,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tree_is_sound() {
+    fn command_tree_is_valid() {
         Arguments::command().debug_assert();
     }
 
-    /// The comment of deferred flags would take the place of their command's description, if it began with `///`.
+    /// A `///` comment on a deferred flags struct would replace its command's description.
     #[test]
-    fn deferred_flags_leave_descriptions_alone() {
+    fn deferred_flags_keep_command_descriptions() {
         let described =
             |command: &clap::Command| (command.get_about().cloned(), command.get_long_about().cloned());
-        let mut open = vec![Arguments::command()];
-        while let Some(mut command) = open.pop() {
+        let mut pending = vec![Arguments::command()];
+        while let Some(mut command) = pending.pop() {
             let before = described(&command);
-            // Builds this command, and unlike `build` none below it.
+            // Builds this command but, unlike `build`, not its subcommands.
             command.render_usage();
             assert_eq!(described(&command), before, "{}", command.get_name());
-            open.extend(command.get_subcommands().cloned());
+            pending.extend(command.get_subcommands().cloned());
         }
     }
 
     #[test]
-    fn usage_errors_and_what_people_type() {
+    fn parses_service_stack_and_network_commands() {
         for (line, valid) in [
             (
                 "service create --name web -e A=1 -p 80:80 --mount type=tmpfs,dst=/x busybox sleep 9",
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn shortcuts_for_images_and_info() {
+    fn parses_image_shortcuts_and_info() {
         for (line, valid) in [
             ("pull -q --node two app:1", true),
             ("push app:1", true),
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn events_and_logs() {
+    fn parses_events_and_logs() {
         for (line, valid) in [
             (
                 "service logs --grep 5\\d\\d --since 5m --until 1m --details -t web",
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_configs_and_isolation() {
+    fn parses_secret_config_and_isolation_flags() {
         for (line, valid) in [
             (
                 "service create --secret x --config source=y,target=/etc/y busybox",
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn members_of_a_cluster() {
+    fn parses_node_cluster_and_volume_commands() {
         for (line, valid) in [
             ("node update --role manager two", true),
             ("node demote --force two three", true),
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn ways_into_a_container() {
+    fn parses_container_commands() {
         for (line, valid) in [
             (
                 "run --rm -it --network front -e A=1 -v ./x:/x -p 8080:80 --name me img sh -c ls",
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_run_is_told_from_other_errors() {
+    fn detects_run_in_invalid_command_lines() {
         for (line, expect) in [
             ("run", true),
             ("run --nonsense img", true),
@@ -445,15 +445,15 @@ mod tests {
             ("service create --name run", false),
             ("--nonsense", false),
         ] {
-            let words = ["shoal"].into_iter().chain(line.split(' '));
-            assert_eq!(is_run(words.map(OsString::from)), expect, "{line}");
+            let args = ["shoal"].into_iter().chain(line.split(' '));
+            assert_eq!(is_run(args.map(OsString::from)), expect, "{line}");
         }
     }
 
     #[track_caller]
     fn check(line: &str, valid: bool) {
-        let words = ["shoal"].into_iter().chain(line.split(' '));
-        let parsed = Arguments::try_parse_from(crate::argv::separated(words.map(OsString::from)));
+        let args = ["shoal"].into_iter().chain(line.split(' '));
+        let parsed = Arguments::try_parse_from(crate::argv::insert_separator(args.map(OsString::from)));
         assert_eq!(parsed.is_ok(), valid, "{line}: {parsed:?}");
     }
 }

@@ -1,64 +1,69 @@
-//! Where our own flags end and a program's begin.
+//! Separates Shoal's flags from the arguments of the container's command.
 //!
-//! As with Docker, everything behind the image or the container is the program's, also what we have a flag for: in
-//! `run postgres -c max_connections=200` it is not the processor shares. The parser is told so by a `--`.
+//! As in Docker, everything after the image or container belongs to the command, even if it looks like one of
+//! our flags: in `run postgres -c max_connections=200`, `-c` is not `--cpu-shares`. Inserting `--` makes clap
+//! parse it that way.
 
 use crate::args::Arguments;
 use clap::{Arg, Command, CommandFactory};
 use std::ffi::OsString;
 
-/// The command line with a `--` in front of a program's words, where it has any.
-pub(crate) fn separated(words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
-    let mut words: Vec<OsString> = words.into_iter().collect();
-    if let Some(at) = program(&words).filter(|at| words.get(*at).is_some_and(|word| word != "--")) {
-        words.insert(at, "--".into());
+/// Returns the command line with `--` inserted before the container's arguments, if there are any.
+pub(crate) fn insert_separator(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+    let mut args: Vec<OsString> = args.into_iter().collect();
+    if let Some(index) =
+        trailing_args_start(&args).filter(|index| args.get(*index).is_some_and(|token| token != "--"))
+    {
+        args.insert(index, "--".into());
     }
-    words
+    args
 }
 
-/// The place behind the image or the container of a command that takes a program's words.
-fn program(words: &[OsString]) -> Option<usize> {
+/// Returns the index after the image or container, if the command takes trailing arguments.
+fn trailing_args_start(args: &[OsString]) -> Option<usize> {
     let mut command = Arguments::command();
-    let mut at = 1;
-    while let Some(word) = words.get(at) {
-        let word = word.to_string_lossy();
-        at += 1;
-        if word == "--" {
+    let mut position = 1;
+    while let Some(token) = args.get(position) {
+        let token = token.to_string_lossy();
+        position += 1;
+        if token == "--" {
             return None;
         }
-        if let Some(flag) = word.strip_prefix('-').filter(|flag| !flag.is_empty()) {
-            at += usize::from(takes_the_next(&command, flag));
-        } else if let Some(inner) = command.find_subcommand_mut(word.as_ref()) {
+        if let Some(flag) = token.strip_prefix('-').filter(|flag| !flag.is_empty()) {
+            position += usize::from(consumes_next_arg(&command, flag));
+        } else if let Some(inner) = command.find_subcommand_mut(token.as_ref()) {
             command = std::mem::take(inner);
             if !command.has_subcommands() {
-                // Its flags are deferred.
+                // The command's flags are deferred, so build them now.
                 command.build();
             }
         } else {
             let last = command.get_positionals().skip(1).last();
-            return last.filter(|last| last.is_trailing_var_arg_set()).map(|_| at);
+            return last
+                .filter(|last| last.is_trailing_var_arg_set())
+                .map(|_| position);
         }
     }
     None
 }
 
-/// Is the next word this flag's value? `flag` has lost its first dash.
-fn takes_the_next(command: &Command, flag: &str) -> bool {
+/// Returns whether the next argument is this flag's value. `flag` is passed without its first dash.
+fn consumes_next_arg(command: &Command, flag: &str) -> bool {
     let takes = |arg: &Arg| arg.get_action().takes_values() && !arg.is_require_equals_set();
     if let Some(long) = flag.strip_prefix('-') {
         let has_name = |arg: &&Arg| {
-            let others = arg.get_all_aliases().unwrap_or_default();
-            arg.get_long() == Some(long) || others.contains(&long)
+            let aliases = arg.get_all_aliases().unwrap_or_default();
+            arg.get_long() == Some(long) || aliases.contains(&long)
         };
         return command.get_arguments().find(has_name).is_some_and(takes);
     }
     for (index, short) in flag.char_indices() {
         let has_name = |arg: &&Arg| {
-            let others = arg.get_all_short_aliases().unwrap_or_default();
-            arg.get_short() == Some(short) || others.contains(&short)
+            let aliases = arg.get_all_short_aliases().unwrap_or_default();
+            arg.get_short() == Some(short) || aliases.contains(&short)
         };
         if command.get_arguments().find(has_name).is_some_and(takes) {
-            // What stands behind it in the same word is its value.
+            // Any remaining characters in the same argument are the value.
             return index + short.len_utf8() == flag.len();
         }
     }
@@ -70,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_behind_the_image_is_the_programs() {
+    fn arguments_after_image_belong_to_container() {
         for (line, expect) in [
             ("run img", None),
             ("run img sh -c x", Some("sh -c x")),
@@ -89,16 +94,16 @@ mod tests {
             ("service update --image img web", None),
             ("ps -q", None),
         ] {
-            let words = || ["shoal"].into_iter().chain(line.split(' ')).map(OsString::from);
+            let args = || ["shoal"].into_iter().chain(line.split(' ')).map(OsString::from);
             let expect = expect.map_or_else(
-                || words().collect(),
+                || args().collect(),
                 |program| {
                     let own = line.strip_suffix(program).unwrap();
                     let line = format!("shoal {own}-- {program}");
                     line.split(' ').map(OsString::from).collect::<Vec<_>>()
                 },
             );
-            assert_eq!(separated(words()), expect, "{line}");
+            assert_eq!(insert_separator(args()), expect, "{line}");
         }
     }
 }

@@ -1,14 +1,14 @@
-//! What a shell offers on Tab: commands, flags, and the names that the cluster knows.
+//! Shell completion of commands, flags and object names.
 //!
-//! A shell that sourced `shoal completion SHELL` runs this program for each Tab. Somebody is typing, so names are waited
-//! for only a moment, and whatever goes wrong is no candidate and no message.
+//! A shell that sourced `shoal completion SHELL` runs this program on each Tab. Because the user is typing,
+//! lookups time out quickly, and errors yield no candidates and no message.
 
 use crate::{
     args::Arguments,
+    commands::{container, network, node, payload, service, stack, user},
     connect::{Connection, HostArgs},
-    verb::{container, network, node, payload, service, stack, user},
+    response::rpc_error,
     view,
-    wire::refused,
 };
 use anyhow::{Context, Result};
 use clap::{Args, CommandFactory, FromArgMatches};
@@ -20,13 +20,13 @@ use shoal_api::v1;
 use shoal_core::model::PayloadKind;
 use std::{env, time::Duration};
 
-/// Says to this program that a shell asks, and which one.
-pub(crate) const VARIABLE: &str = "SHOAL_COMPLETE";
+/// The environment variable that requests completion and names the shell.
+pub(crate) const COMPLETE_VAR: &str = "SHOAL_COMPLETE";
 
-/// Longest wait for names; a manager on this machine answers in a few milliseconds.
-const PATIENCE: Duration = Duration::from_millis(400);
+/// Timeout for looking up names. A local manager responds in a few milliseconds.
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// Of what the names are wanted.
+/// The kind of object whose names are completed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Names {
     Containers,
@@ -42,31 +42,33 @@ pub(crate) enum Names {
     Volumes,
 }
 
-/// For `#[arg(add = names(…))]`.
-pub(crate) fn names(of: Names) -> ArgValueCandidates {
+/// Returns a completer for object names, for `#[arg(add = names(…))]`.
+pub(crate) fn names(kind: Names) -> ArgValueCandidates {
     ArgValueCandidates::new(move || {
-        let found = found(of).unwrap_or_default().into_iter();
-        found
-            .map(|(name, what)| CompletionCandidate::new(name).help((!what.is_empty()).then(|| what.into())))
+        let candidates = lookup_names(kind).unwrap_or_default().into_iter();
+        candidates
+            .map(|(name, description)| {
+                CompletionCandidate::new(name).help((!description.is_empty()).then(|| description.into()))
+            })
             .collect()
     })
 }
 
-/// The words among the values of a flag that takes others too.
-pub(crate) fn words(words: &'static [&'static str]) -> ArgValueCandidates {
+/// Returns a completer for the keywords of a flag that also accepts other values.
+pub(crate) fn keywords(words: &'static [&'static str]) -> ArgValueCandidates {
     ArgValueCandidates::new(move || words.iter().map(CompletionCandidate::new).collect())
 }
 
-/// Answers a shell, if it is one that asks. Before anything is written or started.
-pub(crate) fn answered() -> Result<bool> {
-    let folder = env::current_dir().ok();
-    let answer = CompleteEnv::with_factory(Arguments::command)
-        .var(VARIABLE)
-        .try_complete(env::args_os(), folder.as_deref());
-    answer.context("cannot answer the shell")
+/// Handles a completion request and returns whether there was one. Must run before any output.
+pub(crate) fn try_complete() -> Result<bool> {
+    let dir = env::current_dir().ok();
+    let result = CompleteEnv::with_factory(Arguments::command)
+        .var(COMPLETE_VAR)
+        .try_complete(env::args_os(), dir.as_deref());
+    result.context("shell completion failed")
 }
 
-fn found(of: Names) -> Result<Vec<(String, String)>> {
+fn lookup_names(of: Names) -> Result<Vec<(String, String)>> {
     if matches!(of, Names::Contexts) {
         let names = crate::context::names()?.into_iter();
         return Ok(names.map(|name| (name, String::new())).collect());
@@ -75,15 +77,15 @@ fn found(of: Names) -> Result<Vec<(String, String)>> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let asked = async {
+    let lookup = async {
         let connection = Connection::open(&host).await?;
-        ask(&connection, of).await
+        fetch_names(&connection, of).await
     };
-    let answer = runtime.block_on(async { tokio::time::timeout(PATIENCE, asked).await });
-    answer.context("the daemon took too long")?
+    let result = runtime.block_on(async { tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await });
+    result.context("the daemon took too long")?
 }
 
-/// The flags that choose a daemon, as far as they are typed. The line stands behind a `--`.
+/// Returns the connection flags typed so far. The command line being completed follows `--`.
 fn typed_host() -> HostArgs {
     let words = env::args_os().skip_while(|word| word != "--").skip(1);
     let command = HostArgs::augment_args(clap::Command::new("shoal"))
@@ -94,8 +96,8 @@ fn typed_host() -> HostArgs {
     host.unwrap_or_default()
 }
 
-/// Names, and a word on each.
-async fn ask(connection: &Connection, of: Names) -> Result<Vec<(String, String)>> {
+/// Returns names, each with a short description.
+async fn fetch_names(connection: &Connection, of: Names) -> Result<Vec<(String, String)>> {
     Ok(match of {
         Names::Contexts => Vec::new(),
         Names::Users => user::names_and_roles(connection).await?,
@@ -149,8 +151,8 @@ async fn ask(connection: &Connection, of: Names) -> Result<Vec<(String, String)>
         }
         Names::Images => {
             let request = v1::ImageListRequest::default();
-            let answer = connection.local().image_list(request).await.map_err(refused)?;
-            let images = answer.into_inner().images.into_iter();
+            let response = connection.local().image_list(request).await.map_err(rpc_error)?;
+            let images = response.into_inner().images.into_iter();
             images
                 .flat_map(|image| image.references)
                 .map(|name| (name, String::new()))
@@ -158,8 +160,8 @@ async fn ask(connection: &Connection, of: Names) -> Result<Vec<(String, String)>
         }
         Names::Volumes => {
             let request = v1::VolumeListRequest {};
-            let answer = connection.local().volume_list(request).await.map_err(refused)?;
-            let volumes = answer.into_inner().volumes.into_iter();
+            let response = connection.local().volume_list(request).await.map_err(rpc_error)?;
+            let volumes = response.into_inner().volumes.into_iter();
             volumes.map(|volume| (volume.name, String::new())).collect()
         }
     })

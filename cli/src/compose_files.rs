@@ -1,7 +1,7 @@
-//! The files, variables and flags that a compose file is read with.
+//! Loads Compose files, with their variables and the related flags.
 //!
-//! Without `-c` the file is looked for by Compose's default names, here and in the folders above, with its
-//! override beside it. What the reader says goes to standard error, errors last.
+//! Without `-c`, Compose's default file names are searched in the current directory and its parents, and an
+//! override file next to the match is included. Diagnostics go to standard error, errors last.
 
 use crate::{failure::hinted, output::note_line};
 use anyhow::{Context, Result};
@@ -15,69 +15,72 @@ use std::{
     path::{Path, PathBuf},
 };
 
-// The flags of the verbs that read compose files.
+// The flags of commands that read Compose files.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct ComposeArgs {
-    /// Compose file, or - for standard input; later ones are merged on top
+    /// Path to a Compose file, or - for standard input; later files override earlier ones
     #[arg(short = 'c', long = "compose-file", value_name = "FILE")]
     files: Vec<String>,
-    /// File of variables (default: .env beside the compose file)
+    /// File of variables for interpolation (default: .env next to the Compose file)
     #[arg(long = "env-file", value_name = "FILE")]
     env_files: Option<Vec<String>>,
-    /// Profile to switch on
+    /// Enable a profile
     #[arg(long = "profile", value_name = "NAME")]
     profiles: Vec<String>,
-    /// Where relative paths of the file begin (default: its folder)
+    /// Base directory for relative paths (default: the Compose file's directory)
     #[arg(long, value_name = "FOLDER")]
     project_directory: Option<PathBuf>,
-    /// What cannot be carried out is an error, not a warning
+    /// Treat unsupported options as errors instead of warnings
     #[arg(long)]
     strict: bool,
 }
 
-/// What the stack is called.
+/// The sources of the stack's name.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Name<'a> {
-    /// It wins over the files' own.
-    pub(crate) given: Option<&'a str>,
-    /// Where neither says.
-    pub(crate) otherwise: Option<&'a str>,
+pub(crate) struct StackName<'a> {
+    /// Overrides the name in the files.
+    pub(crate) explicit: Option<&'a str>,
+    /// Used if neither the command line nor the files set a name.
+    pub(crate) fallback: Option<&'a str>,
 }
 
 impl ComposeArgs {
-    /// Reads the files; messages have been printed when this returns.
-    pub(crate) fn load(&self, name: Name<'_>, skip_interpolation: bool) -> Result<Loaded> {
+    /// Loads the files and prints all diagnostics.
+    pub(crate) fn load(&self, name: StackName<'_>, skip_interpolation: bool) -> Result<Loaded> {
         let paths = if self.files.is_empty() {
             default_files()?
         } else {
             self.files.clone()
         };
-        let folder = match &self.project_directory {
-            Some(folder) => folder.clone(),
+        let dir = match &self.project_directory {
+            Some(dir) => dir.clone(),
             None => paths
                 .first()
                 .filter(|path| *path != "-")
                 .and_then(|path| Path::new(path).parent())
                 .map_or_else(|| PathBuf::from("."), Path::to_owned),
         };
-        let folder = if folder.as_os_str().is_empty() {
+        let dir = if dir.as_os_str().is_empty() {
             Path::new(".")
         } else {
-            &folder
+            &dir
         };
-        let folder =
-            fs::canonicalize(folder).with_context(|| format!("there is no folder {}", folder.display()))?;
-        let project_dir = folder
+        let dir =
+            fs::canonicalize(dir).with_context(|| format!("cannot find the directory {}", dir.display()))?;
+        let project_dir = dir
             .to_str()
-            .context("the project's folder has a name that is not text")?
+            .context("the project directory's path is not valid UTF-8")?
             .to_owned();
-        let files = paths.iter().map(|path| source(path)).collect::<Result<_>>()?;
+        let files = paths
+            .iter()
+            .map(|path| read_source(path))
+            .collect::<Result<_>>()?;
         let options = Options {
             files,
             project_dir,
-            name: name.given.map(str::to_owned),
-            default_name: name.otherwise.map(str::to_owned),
-            // A variable that is no text cannot be put into a text.
+            name: name.explicit.map(str::to_owned),
+            default_name: name.fallback.map(str::to_owned),
+            // Variables that are not valid UTF-8 cannot be interpolated.
             environment: env::vars_os()
                 .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
                 .collect(),
@@ -86,8 +89,8 @@ impl ComposeArgs {
             strict: self.strict,
             skip_interpolation,
         };
-        let mut loaded = shoal_compose::load(&options, &mut Disk);
-        loaded.stack.iter_mut().for_each(keep_files);
+        let mut loaded = shoal_compose::load(&options, &mut LocalFiles);
+        loaded.stack.iter_mut().for_each(disable_create_for_files);
         let (errors, warnings): (Vec<_>, Vec<_>) = loaded
             .diagnostics
             .iter()
@@ -108,18 +111,18 @@ impl ComposeArgs {
     }
 }
 
-/// A folder can be made on a node that lacks it. Where a file is meant, an empty folder in its place would mislead the
-/// program: the task is refused there instead.
-fn keep_files(stack: &mut StackSpec) {
+/// Disables `create` for binds whose source is a file. A node can create a missing directory, but an empty
+/// directory in place of a file would mislead the program, so the task is rejected instead.
+fn disable_create_for_files(stack: &mut StackSpec) {
     let services = stack.services.values_mut();
     for mount in services.flat_map(|service| &mut service.task.container.mounts) {
         if let MountSource::Bind { path, create, .. } = &mut mount.source {
-            *create &= !fs::metadata(path).is_ok_and(|found| !found.is_dir());
+            *create &= !fs::metadata(path).is_ok_and(|metadata| !metadata.is_dir());
         }
     }
 }
 
-fn source(path: &str) -> Result<SourceFile> {
+fn read_source(path: &str) -> Result<SourceFile> {
     let bytes = match path {
         "-" => read_bounded(io::stdin().lock()).context("cannot read standard input")?,
         _ => fs::File::open(path)
@@ -133,7 +136,7 @@ fn source(path: &str) -> Result<SourceFile> {
     })
 }
 
-/// One byte more than the reader takes, so that it is the reader who refuses and says why.
+/// Reads up to one byte over the limit, so that the Compose loader detects and reports an oversized file.
 fn read_bounded(input: impl Read) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     input
@@ -142,35 +145,38 @@ fn read_bounded(input: impl Read) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The default file of this folder or the nearest above, with its override.
+/// Returns the default Compose file in the current directory or its nearest parent, and its override file.
 fn default_files() -> Result<Vec<String>> {
-    let here = env::current_dir().context("the current folder is gone")?;
-    for folder in here.ancestors() {
-        let Some(index) = DEFAULT_FILES.iter().position(|name| folder.join(name).is_file()) else {
+    let cwd = env::current_dir().context("cannot determine the current directory")?;
+    for dir in cwd.ancestors() {
+        let Some(index) = DEFAULT_FILES.iter().position(|name| dir.join(name).is_file()) else {
             continue;
         };
-        let shown = |name: &str| {
-            if folder == here {
+        let display_path = |name: &str| {
+            if dir == cwd {
                 name.to_owned()
             } else {
-                folder.join(name).display().to_string()
+                dir.join(name).display().to_string()
             }
         };
-        let mut files = vec![shown(DEFAULT_FILES[index])];
-        let over = OVERRIDE_FILES.iter().find(|name| folder.join(name).is_file());
-        files.extend(over.map(|name| shown(name)));
+        let mut files = vec![display_path(DEFAULT_FILES[index])];
+        let override_file = OVERRIDE_FILES.iter().find(|name| dir.join(name).is_file());
+        files.extend(override_file.map(|name| display_path(name)));
         return Ok(files);
     }
     Err(hinted(
-        format!("there is no {} here or above", DEFAULT_FILES.join(", ")),
+        format!(
+            "there is no {} in this directory or its parents",
+            DEFAULT_FILES.join(", ")
+        ),
         "Name a compose file with -c.",
     ))
 }
 
-/// Further files that the reader asks for: env files, included ones, contents of secrets and configs.
-struct Disk;
+/// Reads the other files that the loader needs: env files, includes, secrets and configs.
+struct LocalFiles;
 
-impl Files for Disk {
+impl Files for LocalFiles {
     fn read(&mut self, path: &str) -> Result<Vec<u8>, FileError> {
         match fs::File::open(path).and_then(read_bounded) {
             Ok(bytes) if bytes.len() > MAX_FILE_BYTES => Err(FileError::Unreadable(format!(
@@ -188,27 +194,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_can_be_made_elsewhere_and_a_file_cannot() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("compose.yaml");
-        fs::write(folder.path().join("site.conf"), "").unwrap();
-        fs::create_dir(folder.path().join("data")).unwrap();
+    fn bind_create_is_disabled_for_files_only() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("compose.yaml");
+        fs::write(dir.path().join("site.conf"), "").unwrap();
+        fs::create_dir(dir.path().join("data")).unwrap();
         let text = "services: {web: {image: web, volumes: ['./site.conf:/a', './data:/b', './new:/c']}}";
         fs::write(&file, text).unwrap();
         let args = ComposeArgs {
             files: vec![file.display().to_string()],
             ..ComposeArgs::default()
         };
-        let name = Name {
-            given: Some("app"),
-            otherwise: None,
+        let name = StackName {
+            explicit: Some("app"),
+            fallback: None,
         };
         let stack = args.load(name, false).unwrap().stack.unwrap();
         let mounts = stack.services["web"].task.container.mounts.iter();
-        let made = mounts.map(|mount| match &mount.source {
+        let creates = mounts.map(|mount| match &mount.source {
             MountSource::Bind { create, .. } => *create,
             other => panic!("{other:?}"),
         });
-        assert_eq!(made.collect::<Vec<_>>(), [false, true, true]);
+        assert_eq!(creates.collect::<Vec<_>>(), [false, true, true]);
     }
 }

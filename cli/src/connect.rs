@@ -1,21 +1,20 @@
-//! Which manager is asked, and how it is reached.
+//! Selects a daemon and connects to it.
 //!
-//! `--host` or `--context`, else `SHOAL_HOST`, else `SHOAL_CONTEXT`, else what `context use` chose, else the socket of this
-//! machine's daemon (the installed one, else the one of `dev up`). A socket is local and needs no certificate; TCP is mutual TLS. What
-//! fails here says why and what to do.
+//! The order of precedence is `--host` or `--context`, `SHOAL_HOST`, `SHOAL_CONTEXT`, the context set by
+//! `context use`, and the local socket (of the installed daemon, or else of `dev up`). Unix sockets need no
+//! certificate; TCP uses mutual TLS.
 
-mod patience;
 mod remote;
+mod slow_notice;
 mod tls;
 
 use crate::{
     complete::{Names, names},
-    context::{Context as Named, Pem, chosen},
+    context::{Context as Named, Pem, current_context},
     failure::{hinted, usage},
 };
 use anyhow::{Context, Result};
 use hyper_util::rt::TokioIo;
-use patience::Patient;
 use remote::Remote;
 use shoal_api::{
     access::FIRST_TRY,
@@ -27,6 +26,7 @@ use shoal_api::{
         users_client::UsersClient, watch_client::WatchClient,
     },
 };
+use slow_notice::SlowNotice;
 use std::{
     env, io,
     path::{Path, PathBuf},
@@ -41,27 +41,27 @@ use tonic::{
 };
 use tower::{BoxError, Service};
 
-/// The socket of an installed daemon, and the one of `dev up`.
+/// The sockets of an installed daemon and of `dev up`.
 pub(crate) const SOCKET: &str = "/run/shoal/shoal.sock";
 pub(crate) const DEV_SOCKET: &str = "/run/shoal-dev/shoal.sock";
 
-/// Longest wait for a connection: a manager across the world answers in less.
+/// Connection timeout. Enough for an intercontinental link.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Where a daemon listens.
+/// The address of a daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Host {
     Socket(PathBuf),
     Tcp {
-        /// `host:port` of managers, the one that was named first.
+        /// The managers' `host:port` addresses, starting with the one that the user specified.
         addresses: Vec<String>,
         files: TlsFiles,
-        /// The context that they are from.
+        /// The context that these settings came from.
         context: Option<String>,
     },
 }
 
-/// The client's certificate, its key and the cluster's root.
+/// The client certificate, its key and the cluster's root CA.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TlsFiles {
     pub(crate) ca: Option<Pem>,
@@ -69,44 +69,44 @@ pub(crate) struct TlsFiles {
     pub(crate) key: Option<Pem>,
 }
 
-// The flags that choose; as Docker's they stand before the command (`service create` has a --host of its own).
+// The connection flags. As in Docker, they precede the command (`service create` has its own `--host`).
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct HostArgs {
-    /// Daemon to ask: unix:///path or tcp://host:2377 [env: SHOAL_HOST]
+    /// Daemon to connect to: unix:///path or tcp://host:2377 [env: SHOAL_HOST]
     #[arg(short = 'H', long, value_name = "HOST", conflicts_with = "context")]
     pub(crate) host: Option<String>,
-    /// Context to use (`shoal context ls` shows them) [env: SHOAL_CONTEXT]
+    /// Context to use (see `shoal context ls`) [env: SHOAL_CONTEXT]
     #[arg(long, value_name = "NAME", add = names(Names::Contexts))]
     pub(crate) context: Option<String>,
-    /// The cluster's root certificate, for tcp://
+    /// Path to the cluster's root CA certificate, for tcp://
     #[arg(long, value_name = "FILE")]
     tlscacert: Option<PathBuf>,
-    /// The client's certificate, for tcp://
+    /// Path to the TLS client certificate, for tcp://
     #[arg(long, value_name = "FILE")]
     tlscert: Option<PathBuf>,
-    /// The client's key, for tcp://
+    /// Path to the TLS client key, for tcp://
     #[arg(long, value_name = "FILE")]
     tlskey: Option<PathBuf>,
 }
 
 impl HostArgs {
-    /// The daemon that is meant.
+    /// Returns the daemon to connect to.
     pub(crate) fn resolve(&self) -> Result<Host> {
         let mut files = TlsFiles {
             ca: self.tlscacert.clone().map(Pem::File),
             cert: self.tlscert.clone().map(Pem::File),
             key: self.tlskey.clone().map(Pem::File),
         };
-        if let Some(host) = self.chosen_host() {
-            return parse(&host, files);
+        if let Some(host) = self.selected_host() {
+            return parse_host(&host, files);
         }
-        if let Some(name) = self.chosen_context() {
+        if let Some(name) = self.selected_context() {
             let context = Named::read(&name)?;
             files.ca = files.ca.or(context.ca);
             files.cert = files.cert.or(context.cert);
             files.key = files.key.or(context.key);
-            let mut host = parse(&context.host, files)?;
+            let mut host = parse_host(&context.host, files)?;
             if let Host::Tcp {
                 addresses,
                 context: from,
@@ -138,28 +138,28 @@ impl HostArgs {
 }
 
 impl HostArgs {
-    /// What was typed wins over the environment, a context over `SHOAL_HOST` too: else a command would
-    /// reach another cluster than the one that its line names.
-    fn chosen_host(&self) -> Option<String> {
-        let from_env = || variable("SHOAL_HOST").filter(|_| self.context.is_none());
+    /// Returns the host from `--host` or `SHOAL_HOST`. `--context` overrides `SHOAL_HOST`, so that a command
+    /// never reaches a different cluster than its command line names.
+    fn selected_host(&self) -> Option<String> {
+        let from_env = || env_var("SHOAL_HOST").filter(|_| self.context.is_none());
         self.host.clone().or_else(from_env)
     }
 
-    /// The context in use, if it is one that decides.
-    pub(crate) fn chosen_context(&self) -> Option<String> {
-        let kept = || chosen().filter(|_| env::var_os("SHOAL_RUN_DIR").is_none());
-        let chosen = self.context.clone().or_else(|| variable("SHOAL_CONTEXT"));
-        let chosen = chosen.or_else(kept);
-        chosen.filter(|_| self.chosen_host().is_none())
+    /// Returns the context in use, or `None` if there is none or a host overrides it.
+    pub(crate) fn selected_context(&self) -> Option<String> {
+        let saved = || current_context().filter(|_| env::var_os("SHOAL_RUN_DIR").is_none());
+        let chosen = self.context.clone().or_else(|| env_var("SHOAL_CONTEXT"));
+        let chosen = chosen.or_else(saved);
+        chosen.filter(|_| self.selected_host().is_none())
     }
 }
 
-fn variable(name: &str) -> Option<String> {
+fn env_var(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// `unix:///path`, `/path`, `tcp://host:port`, `host:port`.
-fn parse(text: &str, files: TlsFiles) -> Result<Host> {
+/// Parses `unix:///path`, `/path`, `tcp://host:port` or `host:port`.
+fn parse_host(text: &str, files: TlsFiles) -> Result<Host> {
     if let Some(path) = text
         .strip_prefix("unix://")
         .or(text.starts_with('/').then_some(text))
@@ -191,7 +191,7 @@ fn parse(text: &str, files: TlsFiles) -> Result<Host> {
     )))
 }
 
-/// How requests travel.
+/// The transport for requests.
 #[derive(Clone, Debug)]
 pub(crate) enum Transport {
     Socket(Channel),
@@ -213,31 +213,31 @@ impl Service<Request<Body>> for Transport {
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         match self {
             Self::Socket(channel) => {
-                // A request is made once on a socket.
-                let answer = channel.call(first_try(request));
-                Box::pin(async move { Ok(answer.await?) })
+                // Requests on a socket are never retried.
+                let response = channel.call(mark_first_try(request));
+                Box::pin(async move { Ok(response.await?) })
             }
             Self::Remote(remote) => remote.call(request),
         }
     }
 }
 
-/// Says that no earlier try of the request is on its way.
-fn first_try(mut request: Request<Body>) -> Request<Body> {
+/// Marks the request as the first attempt: no earlier attempt can be in flight.
+fn mark_first_try(mut request: Request<Body>) -> Request<Body> {
     request
         .headers_mut()
         .insert(FIRST_TRY, HeaderValue::from_static("true"));
     request
 }
 
-/// What the clients of all services are made of.
-type Patience = Patient<Transport>;
+/// The channel type of all gRPC clients.
+type ClientChannel = SlowNotice<Transport>;
 
-/// The connection of a command.
+/// A command's connection to a daemon.
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
-    channel: Patience,
-    /// The node whose own things are meant, if not that of the daemon.
+    channel: ClientChannel,
+    /// The target of node-local calls, if it is not the daemon's own node.
     node: Option<HeaderValue>,
     is_remote: bool,
 }
@@ -256,24 +256,24 @@ impl Connection {
             }
         };
         Ok(Self {
-            channel: Patient::new(transport, daemon),
+            channel: SlowNotice::new(transport, daemon),
             node: None,
             is_remote: matches!(host, Host::Tcp { .. }),
         })
     }
 
-    /// Returns whether the daemon may be on another machine than this client.
+    /// Returns whether the daemon may be on a different machine than this client.
     pub(crate) fn is_remote(&self) -> bool {
         self.is_remote
     }
 
-    /// The name of the node whose containers are meant.
+    /// Returns the name of the target node, or `self`.
     pub(crate) fn node_name(&self) -> String {
         let named = self.node.as_ref().and_then(|name| name.to_str().ok());
         named.unwrap_or("self").to_owned()
     }
 
-    /// For the images, volumes and containers of this node.
+    /// Directs node-local calls (images, volumes, containers) to `node`.
     pub(crate) fn for_node(mut self, node: &str) -> Result<Self> {
         let name = HeaderValue::from_str(node);
         self.node =
@@ -283,48 +283,48 @@ impl Connection {
         Ok(self)
     }
 
-    pub(crate) fn control(&self) -> ControlClient<Patience> {
+    pub(crate) fn control(&self) -> ControlClient<ClientChannel> {
         ControlClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
-    pub(crate) fn containers(&self) -> ContainersClient<Patience> {
+    pub(crate) fn containers(&self) -> ContainersClient<ClientChannel> {
         ContainersClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
-    pub(crate) fn payloads(&self) -> PayloadsClient<Patience> {
+    pub(crate) fn payloads(&self) -> PayloadsClient<ClientChannel> {
         PayloadsClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
-    pub(crate) fn users(&self) -> UsersClient<Patience> {
+    pub(crate) fn users(&self) -> UsersClient<ClientChannel> {
         UsersClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
-    pub(crate) fn watch(&self) -> WatchClient<Patience> {
+    pub(crate) fn watch(&self) -> WatchClient<ClientChannel> {
         WatchClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
-    pub(crate) fn logs(&self) -> LogsClient<Patience> {
+    pub(crate) fn logs(&self) -> LogsClient<ClientChannel> {
         LogsClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
-    pub(crate) fn exec(&self) -> ExecClient<Patience> {
+    pub(crate) fn exec(&self) -> ExecClient<ClientChannel> {
         ExecClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
-    pub(crate) fn images(&self) -> ImagesClient<Patience> {
+    pub(crate) fn images(&self) -> ImagesClient<ClientChannel> {
         ImagesClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
-    pub(crate) fn local(&self) -> LocalClient<Patience> {
+    pub(crate) fn local(&self) -> LocalClient<ClientChannel> {
         LocalClient::new(self.channel.clone().for_node(self.node.clone()))
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
-    pub(crate) fn ca(&self) -> CaClient<Patience> {
+    pub(crate) fn ca(&self) -> CaClient<ClientChannel> {
         CaClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
-    pub(crate) fn bootstrap(&self) -> BootstrapClient<Patience> {
+    pub(crate) fn bootstrap(&self) -> BootstrapClient<ClientChannel> {
         BootstrapClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 }
@@ -333,58 +333,61 @@ impl Connection {
 async fn socket(path: &Path) -> Result<Channel> {
     let first = tokio::net::UnixStream::connect(path)
         .await
-        .map_err(|error| explain(path, &error))?;
-    // The first connection is the one that was tried; a lost one is made anew.
+        .map_err(|error| socket_error(path, &error))?;
+    // Use the stream opened above first; reconnect if it is lost.
     let first = std::sync::Arc::new(std::sync::Mutex::new(Some(first)));
     let path = path.to_owned();
     let connector = tower::service_fn(move |_| {
-        let kept = first.lock().ok().and_then(|mut first| first.take());
+        let initial = first.lock().ok().and_then(|mut first| first.take());
         let path = path.clone();
         async move {
-            let stream = match kept {
+            let stream = match initial {
                 Some(stream) => stream,
                 None => tokio::net::UnixStream::connect(path).await?,
             };
             Ok::<_, io::Error>(TokioIo::new(stream))
         }
     });
-    // The address is only a name: the connector knows the way.
+    // The URI is a placeholder; the connector opens the socket.
     Endpoint::from_static("http://shoald.local")
         .connect_timeout(CONNECT_TIMEOUT)
         .connect_with_connector(connector)
         .await
-        .context("the daemon's socket answers, but does not speak Shoal's protocol")
+        .context("connected to the daemon's socket, but it does not use Shoal's protocol")
 }
 
 #[cfg(not(unix))]
-#[expect(clippy::unused_async, reason = "the other systems' form awaits")]
+#[expect(clippy::unused_async, reason = "must match the Unix version")]
 async fn socket(path: &Path) -> Result<Channel> {
     Err(hinted(
-        format!("there are no sockets such as {} on this system", path.display()),
-        "name a manager: --host tcp://host:2377",
+        format!(
+            "Unix sockets such as {} are not supported on this system",
+            path.display()
+        ),
+        "Specify a manager with --host tcp://host:2377",
     ))
 }
 
-/// Why a socket cannot be used, and what to do about it.
-#[cfg_attr(not(unix), expect(dead_code, reason = "sockets are Unix'"))]
-fn explain(path: &Path, error: &io::Error) -> anyhow::Error {
-    let shown = path.display();
+/// Returns an error for a failed socket connection, with a hint on how to fix it.
+#[cfg_attr(not(unix), expect(dead_code, reason = "only used on Unix"))]
+fn socket_error(path: &Path, error: &io::Error) -> anyhow::Error {
+    let display = path.display();
     match error.kind() {
         io::ErrorKind::NotFound => hinted(
-            format!("no daemon serves {shown}: there is no such socket"),
+            format!("no daemon serves {display}: there is no such socket"),
             "Start a one-node cluster on this machine with `shoal dev up`, or the daemon of a server, `shoald`;\n\
              or name another daemon with --host or SHOAL_HOST.",
         ),
         io::ErrorKind::ConnectionRefused => hinted(
-            format!("nobody answers on {shown}: the daemon that made the socket is gone"),
-            "Start it again as it was started: `shoal dev up` or `shoald`. Its containers went on without it.",
+            format!("connection refused on {display}: the daemon is not running"),
+            "Restart it with `shoal dev up` or `shoald`, as before. Its containers are still running.",
         ),
         io::ErrorKind::PermissionDenied => hinted(
-            format!("you may not use {shown}"),
+            format!("permission denied on {display}"),
             "Run the command as root (sudo), or let the group shoal use it: as root `groupadd -f shoal` and \
              `usermod -aG shoal USER`;\nthen start the daemon again, which gives its socket to that group, and log in again.",
         ),
-        _ => hinted(format!("cannot connect to {shown}: {error}"), ""),
+        _ => hinted(format!("cannot connect to {display}: {error}"), ""),
     }
 }
 
@@ -393,7 +396,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_as_written() {
+    fn parses_host_formats() {
         for (text, expect) in [
             ("unix:///run/x.sock", "unix /run/x.sock"),
             ("/run/x.sock", "unix /run/x.sock"),
@@ -406,7 +409,7 @@ mod tests {
             ("http://x", "usage"),
             ("x:port", "usage"),
         ] {
-            let got = match parse(text, TlsFiles::default()) {
+            let got = match parse_host(text, TlsFiles::default()) {
                 Ok(Host::Socket(path)) => format!("unix {}", path.display()),
                 Ok(Host::Tcp { addresses, .. }) => format!("tcp {}", addresses.concat()),
                 Err(_) => "usage".to_owned(),
@@ -416,17 +419,17 @@ mod tests {
     }
 
     #[test]
-    fn each_failure_says_what_to_do() {
+    fn socket_errors_include_hints() {
         for (kind, expect) in [
             (io::ErrorKind::NotFound, "shoal dev up"),
-            (io::ErrorKind::ConnectionRefused, "went on without it"),
-            // The group is not made by anybody else.
+            (io::ErrorKind::ConnectionRefused, "still running"),
+            // Nothing else creates this group.
             (io::ErrorKind::PermissionDenied, "groupadd -f shoal"),
         ] {
-            let said = explain(Path::new("/run/shoal/shoal.sock"), &kind.into()).to_string();
+            let message = socket_error(Path::new("/run/shoal/shoal.sock"), &kind.into()).to_string();
             assert!(
-                said.contains("/run/shoal/shoal.sock") && said.contains(expect),
-                "{said}"
+                message.contains("/run/shoal/shoal.sock") && message.contains(expect),
+                "{message}"
             );
         }
     }

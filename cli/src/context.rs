@@ -1,13 +1,14 @@
-//! Named ways to clusters: `~/.config/shoal/contexts/NAME.toml` with a host and a client's certificates.
+//! Contexts: named cluster connections, stored as `~/.config/shoal/contexts/NAME.toml` with a host and client
+//! credentials.
 //!
-//! `cluster client-cert` writes one, `context import` takes it in, `connect` uses it. A certificate stands
-//! in the file itself, or the file names another; relative paths start in the folder of contexts.
+//! `cluster client-cert` generates one, `context import` stores it and `connect` uses it. Certificates are
+//! inline or in separate files; relative paths are resolved against the contexts directory.
 
 use crate::failure::hinted;
 use crate::input::{read_commented, read_text};
 use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
-use shoal_core::written::Comments;
+use shoal_core::syntax::CommentStyle;
 use std::{
     env, fs,
     io::Write,
@@ -21,12 +22,12 @@ pub(crate) struct Context {
     pub(crate) ca: Option<Pem>,
     pub(crate) cert: Option<Pem>,
     pub(crate) key: Option<Pem>,
-    /// `host:port` of the managers as they were last heard of; any of them will do.
+    /// The last known `host:port` addresses of the managers. Any of them can be used.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) managers: Vec<String>,
 }
 
-/// PEM text, or the file that holds it.
+/// Inline PEM text, or the path of a PEM file.
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq, Eq)]
 #[serde(from = "String", into = "String")]
 pub(crate) enum Pem {
@@ -62,38 +63,38 @@ impl Pem {
     }
 }
 
-/// For messages: never the text, which may be a key.
+/// Never prints inline text, which may be a private key.
 impl std::fmt::Display for Pem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::File(path) => write!(f, "{}", path.display()),
-            Self::Text(_) => f.write_str("the context's own"),
+            Self::Text(_) => f.write_str("(inline in the context)"),
         }
     }
 }
 
 impl Context {
-    /// The context of this name, its paths absolute.
+    /// Reads the named context and makes its paths absolute.
     pub(crate) fn read(name: &str) -> Result<Self> {
-        let folder = folder();
-        let path = path_of(name)?;
+        let dir = contexts_dir();
+        let path = context_path(name)?;
         if !path.exists() {
             return Err(hinted(
                 format!("there is no context {name:?}"),
                 format!(
-                    "`shoal context ls` shows those of {}. Make one: `shoal cluster client-cert` on a manager writes it,\n\
-                     `shoal context import {name} FILE` takes it in.",
-                    folder.display()
+                    "`shoal context ls` lists the contexts in {}. To create one, run `shoal cluster \
+                     client-cert` on a manager,\nthen `shoal context import {name} FILE`.",
+                    dir.display()
                 ),
             ));
         }
-        let text = read_commented(&path, Comments::Trailing)
+        let text = read_commented(&path, CommentStyle::Trailing)
             .with_context(|| format!("cannot read {}", path.display()))?;
         let mut context =
             Self::parse(&text).with_context(|| format!("{} is not a context", path.display()))?;
         for file in [&mut context.ca, &mut context.cert, &mut context.key] {
             if let Some(Pem::File(path)) = file {
-                *path = folder.join(&*path);
+                *path = dir.join(&*path);
             }
         }
         Ok(context)
@@ -101,7 +102,7 @@ impl Context {
 
     pub(crate) fn parse(text: &str) -> Result<Self> {
         let text = text.replace("\r\n", "\n");
-        // The parser's own message quotes the line, which may hold a key.
+        // The parser's own message quotes the line, which may contain a key.
         toml::from_str(&text).map_err(|error| {
             let before = error
                 .span()
@@ -111,53 +112,54 @@ impl Context {
         })
     }
 
-    pub(crate) fn text(&self) -> Result<String> {
+    pub(crate) fn to_toml(&self) -> Result<String> {
         Ok(toml::to_string(self)?)
     }
 
-    /// Keeps it under this name, which must be free; it may hold a key and is the user's alone.
+    /// Saves the context under a new name. The file may contain a key, so only its owner can read it.
     pub(crate) fn save(&self, name: &str) -> Result<PathBuf> {
-        let path = path_of(name)?;
-        let folder = folder();
-        create_private_dir(&folder)?;
+        let path = context_path(name)?;
+        let dir = contexts_dir();
+        create_private_dir(&dir)?;
         if path.exists() {
             bail!("there is a context {name:?} already; `shoal context rm {name}` removes it");
         }
-        write_private(&path, &self.text()?)?;
+        write_private(&path, &self.to_toml()?)?;
         Ok(path)
     }
 }
 
-/// Keeps where the managers of a context are.
-pub(crate) fn follow_managers(name: &str, managers: &[String]) -> Result<()> {
-    let path = path_of(name)?;
-    let shown = path.display();
-    let text = read_commented(&path, Comments::Trailing).with_context(|| format!("cannot read {shown}"))?;
+/// Saves the managers' addresses in a context.
+pub(crate) fn save_managers(name: &str, managers: &[String]) -> Result<()> {
+    let path = context_path(name)?;
+    let display = path.display();
+    let text =
+        read_commented(&path, CommentStyle::Trailing).with_context(|| format!("cannot read {display}"))?;
     let mut context = Context::parse(&text)?;
     if context.managers == managers {
         return Ok(());
     }
     context.managers = managers.to_vec();
-    // Replaced whole, and never by two commands at once into one file.
+    // Replace the file atomically. The PID keeps concurrent commands from sharing a temporary file.
     let staged = path.with_extension(format!("new-{}", std::process::id()));
-    write_private(&staged, &context.text()?)?;
-    fs::rename(&staged, &path).with_context(|| format!("cannot replace {shown}"))
+    write_private(&staged, &context.to_toml()?)?;
+    fs::rename(&staged, &path).with_context(|| format!("cannot replace {display}"))
 }
 
-/// The context that `context use` chose, if any.
-pub(crate) fn chosen() -> Option<String> {
-    let name = read_text(choice()).ok()?.trim().to_owned();
+/// Returns the context set by `context use`, if any.
+pub(crate) fn current_context() -> Option<String> {
+    let name = read_text(current_context_path()).ok()?.trim().to_owned();
     Some(name).filter(|name| !name.is_empty())
 }
 
-/// Keeps the choice; none is the daemon of this machine.
-pub(crate) fn choose(name: Option<&str>) -> Result<()> {
-    let path = choice();
-    let kept = match name {
+/// Sets the current context. `None` selects the local daemon.
+pub(crate) fn set_current_context(name: Option<&str>) -> Result<()> {
+    let path = current_context_path();
+    let result = match name {
         Some(name) => fs::write(&path, format!("{name}\n")),
         None => fs::remove_file(&path),
     };
-    match kept {
+    match result {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(error).with_context(|| format!("cannot change {}", path.display()))
         }
@@ -165,27 +167,27 @@ pub(crate) fn choose(name: Option<&str>) -> Result<()> {
     }
 }
 
-fn choice() -> PathBuf {
-    folder().with_file_name("context")
+fn current_context_path() -> PathBuf {
+    contexts_dir().with_file_name("context")
 }
 
-/// Removes the context of this name.
+/// Removes the named context.
 pub(crate) fn remove(name: &str) -> Result<()> {
     Context::read(name)?;
-    if chosen().as_deref() == Some(name) {
-        choose(None)?;
+    if current_context().as_deref() == Some(name) {
+        set_current_context(None)?;
     }
-    let path = path_of(name)?;
+    let path = context_path(name)?;
     fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))
 }
 
-/// The names of all contexts, sorted.
+/// Returns the names of all contexts, sorted.
 pub(crate) fn names() -> Result<Vec<String>> {
-    let folder = folder();
-    let entries = match fs::read_dir(&folder) {
+    let dir = contexts_dir();
+    let entries = match fs::read_dir(&dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(error).with_context(|| format!("cannot read {}", folder.display())),
+        Err(error) => return Err(error).with_context(|| format!("cannot read {}", dir.display())),
     };
     let mut names = Vec::new();
     for entry in entries {
@@ -196,30 +198,30 @@ pub(crate) fn names() -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// Creates a folder and its missing parents, which only their owner may enter.
+/// Creates a directory and its missing parents, accessible only to the owner.
 pub(crate) fn create_private_dir(path: &Path) -> Result<()> {
     let mut builder = fs::DirBuilder::new();
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
     let created = builder.recursive(true).create(path);
-    created.with_context(|| format!("cannot make {}", path.display()))
+    created.with_context(|| format!("cannot create {}", path.display()))
 }
 
-/// A new file that only its owner may read.
+/// Writes a new file that only the owner can read.
 pub(crate) fn write_private(path: &Path, text: &str) -> Result<()> {
     let mut options = fs::File::options();
     options.write(true).create_new(true);
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let shown = path.display();
+    let display = path.display();
     let mut file = options
         .open(path)
-        .with_context(|| format!("cannot make {shown}"))?;
+        .with_context(|| format!("cannot create {display}"))?;
     file.write_all(text.as_bytes())
-        .with_context(|| format!("cannot write {shown}"))
+        .with_context(|| format!("cannot write {display}"))
 }
 
-fn path_of(name: &str) -> Result<PathBuf> {
+fn context_path(name: &str) -> Result<PathBuf> {
     let valid = name.starts_with(|c: char| c.is_ascii_alphanumeric())
         && name
             .chars()
@@ -229,10 +231,10 @@ fn path_of(name: &str) -> Result<PathBuf> {
             "a context is named with letters, digits, '-', '_' and '.'; found {name:?}"
         )));
     }
-    Ok(folder().join(format!("{name}.toml")))
+    Ok(contexts_dir().join(format!("{name}.toml")))
 }
 
-fn folder() -> PathBuf {
+fn contexts_dir() -> PathBuf {
     let config = env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
     let home = || {
         env::var_os("HOME")
@@ -247,21 +249,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_context_names_its_parts_or_holds_them() {
+    fn parses_inline_and_file_certificates() {
         let context = Context::parse("host = \"tcp://a:1\"\nca = \"ca.pem\"").unwrap();
         assert_eq!(context.host, "tcp://a:1");
         assert_eq!(context.ca, Some(Pem::File("ca.pem".into())));
         assert!(Context::parse("host = \"x\"\nkeys = \"y\"").is_err());
         assert!(Context::read("../../etc/passwd").is_err());
-        let whole = Context {
+        let inline = Context {
             host: "tcp://a:1".to_owned(),
             ca: Some(Pem::Text("-----BEGIN CERTIFICATE-----\nMIIB\n".to_owned())),
             ..Context::default()
         };
-        assert_eq!(Context::parse(&whole.text().unwrap()).unwrap(), whole);
+        assert_eq!(Context::parse(&inline.to_toml().unwrap()).unwrap(), inline);
         assert!(
-            !whole.ca.unwrap().to_string().contains("MIIB"),
-            "a key is never shown"
+            !inline.ca.unwrap().to_string().contains("MIIB"),
+            "inline PEM must not be displayed"
         );
     }
 }

@@ -1,9 +1,9 @@
-//! Keeps the client from writing a core dump, which would put secrets, registry passwords and unlock keys on a disk.
+//! Disables core dumps, which would write secrets, registry passwords and unlock keys to disk.
 //!
-//! Called once at the start. The kernel resets the setting at `exec`, so programs that the client starts are not affected;
+//! Called once at startup. The kernel resets the dumpable flag on `exec`, so child processes are unaffected;
 //! they would inherit a lowered `RLIMIT_CORE`.
 
-/// If the kernel refuses, the client warns and works all the same.
+/// Disables core dumps. On failure, prints a warning and continues.
 #[cfg(target_os = "linux")]
 pub(crate) fn forbid() {
     use rustix::process::{DumpableBehavior, set_dumpable_behavior};
@@ -14,6 +14,6 @@ pub(crate) fn forbid() {
     }
 }
 
-/// Only Linux has this setting.
+/// Does nothing: only Linux has this setting.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn forbid() {}

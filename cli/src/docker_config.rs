@@ -1,7 +1,6 @@
-//! The registry logins of Docker's client: `~/.docker/config.json` and the credential helpers that it names.
+//! Registry credentials in Docker's `~/.docker/config.json` and its credential helpers.
 //!
-//! Read and written as Docker does it, so that whoever is logged in there is logged in here, and the other way round.
-//! Whatever else stands in the file stays.
+//! The format is Docker's, so both clients share their logins. Other contents of the file are preserved.
 
 mod helper;
 
@@ -10,21 +9,21 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use helper::Helper;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
-use shoal_core::registry::HUB;
+use shoal_core::registry::DOCKER_HUB;
 use std::{
     env, fmt, fs, io,
     path::{Path, PathBuf},
 };
 
-/// What Docker calls Docker Hub in this file.
+/// Docker's key for Docker Hub in this file.
 const HUB_KEY: &str = "https://index.docker.io/v1/";
 
-/// One login; as JSON it is Docker's `AuthConfig`.
+/// Credentials for one registry. Serializes as Docker's `AuthConfig`.
 #[derive(Clone, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Login {
     pub(crate) username: String,
     pub(crate) password: String,
-    /// In place of a password.
+    /// Used instead of a password.
     #[serde(rename = "identitytoken")]
     pub(crate) identity_token: String,
     #[serde(rename = "registrytoken")]
@@ -37,10 +36,10 @@ impl fmt::Debug for Login {
     }
 }
 
-/// Where a login went.
+/// Where credentials were stored.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Kept {
-    /// As plain text in the file.
+pub(crate) enum CredentialStore {
+    /// Unencrypted in the config file.
     File(PathBuf),
     Helper,
 }
@@ -52,15 +51,15 @@ pub(crate) struct DockerConfig {
 }
 
 impl DockerConfig {
-    /// The file of `DOCKER_CONFIG`, else that of the user's home; an absent one is empty.
+    /// Reads the file in `DOCKER_CONFIG`, or else in the home directory. A missing file counts as empty.
     pub(crate) fn open() -> Result<Self> {
-        let folder = match env::var_os("DOCKER_CONFIG").filter(|folder| !folder.is_empty()) {
-            Some(folder) => PathBuf::from(folder),
+        let dir = match env::var_os("DOCKER_CONFIG").filter(|dir| !dir.is_empty()) {
+            Some(dir) => PathBuf::from(dir),
             None => env::home_dir()
                 .context("expected the variable HOME or DOCKER_CONFIG, to find Docker's config.json")?
                 .join(".docker"),
         };
-        Self::read(folder.join("config.json"))
+        Self::read(dir.join("config.json"))
     }
 
     fn read(path: PathBuf) -> Result<Self> {
@@ -70,7 +69,7 @@ impl DockerConfig {
         };
         let json = match text.trim() {
             "" => Map::new(),
-            // The error's place is enough: its text could quote a password.
+            // Report only the position: the error text could quote a password.
             text => serde_json::from_str(text).map_err(|error| {
                 let (line, column) = (error.line(), error.column());
                 anyhow!(
@@ -82,10 +81,10 @@ impl DockerConfig {
         Ok(Self { path, json })
     }
 
-    /// The login for a registry, named by its host.
+    /// Returns the credentials for a registry host.
     pub(crate) fn login(&self, registry: &str) -> Result<Option<Login>> {
         if let Some(helper) = self.helper(registry) {
-            return helper.get(key_of(registry));
+            return helper.get(config_key(registry));
         }
         let Some((key, entry)) = self.entry(registry) else {
             return Ok(None);
@@ -109,26 +108,26 @@ impl DockerConfig {
                 .decode(pair)
                 .ok()
                 .and_then(|bytes| String::from_utf8(bytes).ok());
-            let shown = self.path.display();
+            let display = self.path.display();
             let (username, password) = decoded
                 .as_deref()
                 .and_then(|pair| pair.split_once(':'))
                 .with_context(|| {
-                    format!("{shown}: expected NAME:PASSWORD in base64 as \"auth\" of {key:?}")
+                    format!("{display}: expected NAME:PASSWORD in base64 as \"auth\" of {key:?}")
                 })?;
             login.username = username.to_owned();
             login.password = password.trim_end_matches('\0').to_owned();
         }
-        // Docker leaves an empty entry where a helper has the login.
+        // Docker writes an empty entry when a helper stores the credentials.
         Ok((login != Login::default()).then_some(login))
     }
 
-    /// Keeps a login in place of the one before.
-    pub(crate) fn keep(&mut self, registry: &str, login: &Login) -> Result<Kept> {
+    /// Stores credentials, replacing any previous ones.
+    pub(crate) fn store(&mut self, registry: &str, login: &Login) -> Result<CredentialStore> {
         let helper = self.helper(registry);
         let entry = match &helper {
             Some(helper) => {
-                helper.store(key_of(registry), login)?;
+                helper.store(config_key(registry), login)?;
                 json!({})
             }
             None => {
@@ -142,7 +141,7 @@ impl DockerConfig {
         };
         let key = self
             .entry(registry)
-            .map_or(key_of(registry), |(key, _)| key)
+            .map_or(config_key(registry), |(key, _)| key)
             .to_owned();
         let auths = self.json.entry("auths").or_insert_with(|| json!({}));
         if !auths.is_object() {
@@ -151,18 +150,18 @@ impl DockerConfig {
         auths[key] = entry;
         self.write()?;
         Ok(match helper {
-            Some(_) => Kept::Helper,
-            None => Kept::File(self.path.clone()),
+            Some(_) => CredentialStore::Helper,
+            None => CredentialStore::File(self.path.clone()),
         })
     }
 
-    /// Forgets a login; says whether there was one.
-    pub(crate) fn forget(&mut self, registry: &str) -> Result<bool> {
-        let mut known = false;
+    /// Removes credentials. Returns whether there were any.
+    pub(crate) fn erase(&mut self, registry: &str) -> Result<bool> {
+        let mut existed = false;
         if let Some(helper) = self.helper(registry) {
-            known = helper.get(key_of(registry))?.is_some();
-            if known {
-                helper.erase(key_of(registry))?;
+            existed = helper.get(config_key(registry))?.is_some();
+            if existed {
+                helper.erase(config_key(registry))?;
             }
         }
         if let Some(key) = self.entry(registry).map(|(key, _)| key.to_owned()) {
@@ -170,56 +169,57 @@ impl DockerConfig {
                 auths.remove(&key);
             }
             self.write()?;
-            known = true;
+            existed = true;
         }
-        Ok(known)
+        Ok(existed)
     }
 
-    /// The helper that has the logins of a registry: its own, else the one for all.
+    /// Returns the credential helper for a registry: from `credHelpers`, or else `credsStore`.
     fn helper(&self, registry: &str) -> Option<Helper> {
-        let own = self.json.get("credHelpers").and_then(Value::as_object);
-        let own = own.and_then(|helpers| {
-            let mut by_host = helpers.iter().filter(|(key, _)| host_of(key) == registry);
-            let exact = helpers.get(key_of(registry));
+        let specific = self.json.get("credHelpers").and_then(Value::as_object);
+        let specific = specific.and_then(|helpers| {
+            let mut by_host = helpers.iter().filter(|(key, _)| registry_host(key) == registry);
+            let exact = helpers.get(config_key(registry));
             exact.or_else(|| by_host.next().map(|(_, name)| name))
         });
-        let name = own.or_else(|| self.json.get("credsStore"))?.as_str()?;
+        let name = specific.or_else(|| self.json.get("credsStore"))?.as_str()?;
         (!name.is_empty()).then(|| Helper::new(name))
     }
 
-    /// Older clients wrote addresses where newer ones write hosts.
+    /// Returns the `auths` entry for a registry. Older clients use URLs as keys, newer ones hosts.
     fn entry(&self, registry: &str) -> Option<(&str, &Value)> {
         let auths = self.json.get("auths")?.as_object()?;
-        let exact = auths.get_key_value(key_of(registry));
-        let found = exact.or_else(|| auths.iter().find(|(key, _)| host_of(key) == registry));
+        let exact = auths.get_key_value(config_key(registry));
+        let found = exact.or_else(|| auths.iter().find(|(key, _)| registry_host(key) == registry));
         found.map(|(key, entry)| (key.as_str(), entry))
     }
 
     fn write(&self) -> Result<()> {
-        // A link leads to the file that is meant.
+        // Follow symlinks, so that the target is replaced and not the link.
         let path = fs::canonicalize(&self.path).unwrap_or_else(|_absent| self.path.clone());
-        let shown = path.display();
-        let folder = path.parent().unwrap_or(Path::new("."));
-        crate::context::create_private_dir(folder)?;
+        let display = path.display();
+        let dir = path.parent().unwrap_or(Path::new("."));
+        crate::context::create_private_dir(dir)?;
         let mut text = Vec::new();
         let tabs = serde_json::ser::PrettyFormatter::with_indent(b"\t");
         self.json
             .serialize(&mut serde_json::Serializer::with_formatter(&mut text, tabs))?;
-        let fresh = path.with_file_name(format!("config.json.{}", std::process::id()));
-        crate::context::write_private(&fresh, &String::from_utf8(text)?)?;
-        fs::rename(&fresh, &path).with_context(|| format!("cannot write {shown}"))
+        let temp_path = path.with_file_name(format!("config.json.{}", std::process::id()));
+        crate::context::write_private(&temp_path, &String::from_utf8(text)?)?;
+        fs::rename(&temp_path, &path).with_context(|| format!("cannot write {display}"))
     }
 }
 
-fn key_of(registry: &str) -> &str {
-    if registry == HUB { HUB_KEY } else { registry }
+fn config_key(registry: &str) -> &str {
+    if registry == DOCKER_HUB { HUB_KEY } else { registry }
 }
 
-/// The host of what stands in the file or is typed: `https://registry.example/v1/` is `registry.example`.
-pub(crate) fn host_of(server: &str) -> &str {
+/// Returns the host of a config key or server argument: `https://registry.example/v1/` becomes
+/// `registry.example`.
+pub(crate) fn registry_host(server: &str) -> &str {
     let rest = server.split_once("://").map_or(server, |(_, rest)| rest);
     match rest.split('/').next().unwrap_or_default() {
-        "" | "index.docker.io" | "registry-1.docker.io" => HUB,
+        "" | "index.docker.io" | "registry-1.docker.io" => DOCKER_HUB,
         host => host,
     }
 }
@@ -229,11 +229,11 @@ mod tests {
     use super::*;
 
     fn config(text: &str) -> (tempfile::TempDir, DockerConfig) {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("config.json");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("config.json");
         fs::write(&path, text).unwrap();
         let config = DockerConfig::read(path).unwrap();
-        (folder, config)
+        (dir, config)
     }
 
     fn login(username: &str, password: &str) -> Login {
@@ -245,9 +245,9 @@ mod tests {
     }
 
     #[test]
-    fn logins_are_found_as_docker_and_older_clients_wrote_them() {
+    fn reads_current_and_legacy_entries() {
         // "ada:pass:word" and "ada:" in base64.
-        let (_folder, config) = config(
+        let (_dir, config) = config(
             r#"{"auths": {
                 "r.example:5000": {"auth": "YWRhOnBhc3M6d29yZA=="},
                 "https://old.example/v1/": {"username": "u", "password": "p"},
@@ -276,20 +276,20 @@ mod tests {
     }
 
     #[test]
-    fn a_login_is_written_beside_what_is_there_and_forgotten_again() {
-        let (folder, mut config) =
+    fn store_and_erase_preserve_other_entries() {
+        let (dir, mut config) =
             config(r#"{"auths": {"other": {"auth": "YTpi"}}, "HttpHeaders": {"A": "b"}}"#);
-        let path = folder.path().join("config.json");
-        let kept = config.keep("docker.io", &login("ada", "secret")).unwrap();
-        assert_eq!(kept, Kept::File(path.clone()));
+        let path = dir.path().join("config.json");
+        let store = config.store("docker.io", &login("ada", "secret")).unwrap();
+        assert_eq!(store, CredentialStore::File(path.clone()));
         let written: Value = serde_json::from_str(&fs::read_to_string(&path).unwrap()).unwrap();
         // "ada:secret" in base64.
         assert_eq!(written["auths"][HUB_KEY], json!({"auth": "YWRhOnNlY3JldA=="}));
         assert_eq!(written["HttpHeaders"]["A"], "b");
-        let mut again = DockerConfig::read(path.clone()).unwrap();
-        assert_eq!(again.login("docker.io").unwrap(), Some(login("ada", "secret")));
-        assert!(again.forget("docker.io").unwrap());
-        assert!(!again.forget("docker.io").unwrap());
+        let mut reloaded = DockerConfig::read(path.clone()).unwrap();
+        assert_eq!(reloaded.login("docker.io").unwrap(), Some(login("ada", "secret")));
+        assert!(reloaded.erase("docker.io").unwrap());
+        assert!(!reloaded.erase("docker.io").unwrap());
         let left = DockerConfig::read(path.clone()).unwrap();
         assert_eq!(left.login("docker.io").unwrap(), None);
         assert_eq!(left.login("other").unwrap(), Some(login("a", "b")));
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_of_what_is_typed() {
+    fn extracts_registry_host() {
         for (typed, expect) in [
             ("", "docker.io"),
             ("docker.io", "docker.io"),
@@ -309,14 +309,14 @@ mod tests {
             ("http://localhost:5000", "localhost:5000"),
             ("ghcr.io/owner", "ghcr.io"),
         ] {
-            assert_eq!(host_of(typed), expect, "{typed}");
+            assert_eq!(registry_host(typed), expect, "{typed}");
         }
     }
 
     #[test]
-    fn a_registrys_own_helper_wins_over_the_store_and_the_store_over_the_file() {
-        // No such helpers exist, so the error names the one that was chosen.
-        let (_folder, config) = config(
+    fn cred_helpers_override_creds_store_and_file() {
+        // These helpers do not exist, so the error shows which one was selected.
+        let (_dir, config) = config(
             r#"{
                 "auths": {"own.example": {"auth": "YTpi"}, "other.example": {"auth": "YTpi"}, "file.example": {"auth": "YTpi"}},
                 "credsStore": "absent-store",
@@ -340,20 +340,20 @@ mod tests {
                 "{registry}: {error}"
             );
         }
-        // As in Docker, an empty name chooses the file.
+        // As in Docker, an empty helper name selects the file.
         assert_eq!(config.login("file.example").unwrap(), Some(login("a", "b")));
     }
 
     #[test]
-    fn a_login_is_not_written_to_the_file_when_its_helper_fails() {
+    fn helper_failure_does_not_fall_back_to_file() {
         let text = r#"{"credHelpers": {"own.example": "absent-own"}}"#;
-        let (folder, mut config) = config(text);
-        let path = folder.path().join("config.json");
-        assert!(config.keep("own.example", &login("a", "b")).is_err());
+        let (dir, mut config) = config(text);
+        let path = dir.path().join("config.json");
+        assert!(config.store("own.example", &login("a", "b")).is_err());
         assert_eq!(fs::read_to_string(&path).unwrap(), text);
         assert_eq!(
-            config.keep("other.example", &login("a", "b")).unwrap(),
-            Kept::File(path)
+            config.store("other.example", &login("a", "b")).unwrap(),
+            CredentialStore::File(path)
         );
     }
 }

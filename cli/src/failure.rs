@@ -1,7 +1,7 @@
-//! How a command fails: what is said, and the exit code.
+//! Error messages and exit codes of commands.
 //!
-//! 2 for a usage error, 1 for a failure, a program's own code for `exec`. A refusal of a manager keeps its
-//! field, further faults and hint.
+//! The exit code is 2 for a usage error, 1 for a failure, and the program's own for `exec`. Errors from a
+//! manager keep their field, additional errors and hint.
 
 use crate::output::{note, one_line};
 use std::fmt;
@@ -9,10 +9,10 @@ use std::fmt;
 /// The exit code of a usage error.
 pub(crate) const USAGE: u8 = 2;
 
-/// The exit code of `run` if the container was never run, for whatever reason; Docker's.
+/// The exit code of `run` if the container never ran, as in Docker.
 pub(crate) const NOT_RUN: u8 = 125;
 
-/// Ends the program with this code and says nothing more.
+/// Exits with this code without printing an error.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Exit(pub(crate) u8);
 
@@ -24,7 +24,7 @@ impl fmt::Display for Exit {
 
 impl std::error::Error for Exit {}
 
-/// Flags that do not go together or make no sense: exit code 2.
+/// Invalid or conflicting flags. Exits with code 2.
 #[derive(Clone, Debug)]
 pub(crate) struct Usage(pub(crate) String);
 
@@ -36,7 +36,7 @@ impl fmt::Display for Usage {
 
 impl std::error::Error for Usage {}
 
-/// Something went wrong, and this is what to do about it.
+/// An error with a hint on how to fix it.
 #[derive(Clone, Debug)]
 pub(crate) struct Hinted {
     pub(crate) message: String,
@@ -59,7 +59,7 @@ pub(crate) fn usage(message: impl Into<String>) -> anyhow::Error {
     Usage(message.into()).into()
 }
 
-/// Creates an error of one line, followed by the hint.
+/// Creates a one-line error followed by a hint.
 pub(crate) fn hinted(message: impl Into<String>, hint: impl Into<String>) -> anyhow::Error {
     Hinted {
         message: one_line(&message.into()),
@@ -68,8 +68,8 @@ pub(crate) fn hinted(message: impl Into<String>, hint: impl Into<String>) -> any
     .into()
 }
 
-/// The transport's own words say nothing; its deepest cause does.
-pub(crate) fn innermost<'a>(error: &'a (dyn std::error::Error + 'static)) -> String {
+/// Returns the message of the root cause. The outer transport errors are uninformative.
+pub(crate) fn root_cause<'a>(error: &'a (dyn std::error::Error + 'static)) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
         error = source;
@@ -77,7 +77,7 @@ pub(crate) fn innermost<'a>(error: &'a (dyn std::error::Error + 'static)) -> Str
     error.to_string()
 }
 
-/// What is printed to standard error, and the exit code.
+/// Returns the text for standard error and the exit code.
 pub(crate) fn report(error: &anyhow::Error) -> (Option<String>, u8) {
     if let Some(Exit(code)) = error.downcast_ref() {
         return (None, *code);
@@ -95,8 +95,8 @@ pub(crate) fn report(error: &anyhow::Error) -> (Option<String>, u8) {
     (Some(format!("shoal: {text}")), code)
 }
 
-/// The failures of a command that takes several names: the others are tried all the same, as with Docker. All
-/// are said, and the last one is the command's own.
+/// Collects the errors of a command that takes several names. As in Docker, the remaining names are still
+/// processed. Every error is printed, and the last one is the command's result.
 #[derive(Debug, Default)]
 pub(crate) struct Failures(Option<anyhow::Error>);
 
@@ -109,12 +109,12 @@ impl Failures {
         }
     }
 
-    /// What came of one of the names, if anything did.
-    pub(crate) fn sort<T>(&mut self, outcome: anyhow::Result<T>) -> Option<T> {
+    /// Returns the value on success, or records the error.
+    pub(crate) fn record<T>(&mut self, outcome: anyhow::Result<T>) -> Option<T> {
         outcome.map_err(|error| self.add(error)).ok()
     }
 
-    pub(crate) fn end(self) -> anyhow::Result<()> {
+    pub(crate) fn finish(self) -> anyhow::Result<()> {
         self.0.map_or(Ok(()), Err)
     }
 }
@@ -124,26 +124,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_failure_is_the_commands_own() {
+    fn last_failure_is_the_result() {
         let mut failures = Failures::default();
-        assert_eq!(failures.sort(Ok(1)), Some(1));
-        assert_eq!(failures.sort::<i32>(Err(usage("first"))), None);
-        assert_eq!(failures.sort::<i32>(Err(hinted("second", ""))), None);
-        assert_eq!(failures.sort(Ok(2)), Some(2));
-        assert_eq!(report(&failures.end().unwrap_err()).1, 1);
-        assert!(Failures::default().end().is_ok());
+        assert_eq!(failures.record(Ok(1)), Some(1));
+        assert_eq!(failures.record::<i32>(Err(usage("first"))), None);
+        assert_eq!(failures.record::<i32>(Err(hinted("second", ""))), None);
+        assert_eq!(failures.record(Ok(2)), Some(2));
+        assert_eq!(report(&failures.finish().unwrap_err()).1, 1);
+        assert!(Failures::default().finish().is_ok());
     }
     use anyhow::Context;
 
     #[test]
-    fn quoted_text_begins_no_line() {
+    fn line_breaks_in_messages_become_spaces() {
         let plain = anyhow::anyhow!("a\nb").context("c\nd");
         assert_eq!(report(&plain).0.unwrap(), "shoal: c d: a b");
         assert_eq!(report(&hinted("a\nb", "hint")).0.unwrap(), "shoal: a b\nhint");
     }
 
     #[test]
-    fn codes_and_texts() {
+    fn reports_text_and_exit_code() {
         let failed: anyhow::Error = hinted("no daemon", "start one");
         assert_eq!(
             report(&failed),

@@ -1,8 +1,8 @@
-//! `--filter KEY=VALUE`: values of one key are alternatives, different keys must all match.
+//! `--filter KEY=VALUE`: values of the same key are ORed, different keys are ANDed.
 //!
-//! Every list says which keys it knows, and how a thing matches one of them.
+//! Each list command supplies its valid keys and how an item matches them.
 
-/// One filter as written.
+/// One `KEY=VALUE` filter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Filter {
     key: String,
@@ -23,10 +23,10 @@ impl std::str::FromStr for Filter {
     }
 }
 
-// The flag of every list.
+// The `--filter` flag of list commands.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct FilterArgs {
-    /// Only show what matches: KEY=VALUE; the same key again is an alternative
+    /// Filter output by KEY=VALUE; repeat a key to match any of its values
     #[arg(short, long = "filter", value_name = "FILTER")]
     filters: Vec<Filter>,
 }
@@ -38,7 +38,7 @@ impl From<Vec<Filter>> for FilterArgs {
 }
 
 impl FilterArgs {
-    /// Checks the keys, so that a misspelt one is not "nothing matches".
+    /// Rejects unknown keys, so that a typo does not silently match nothing.
     pub(crate) fn check(&self, keys: &[&str]) -> anyhow::Result<()> {
         match self
             .filters
@@ -54,7 +54,7 @@ impl FilterArgs {
         }
     }
 
-    /// All of them, for a daemon that filters itself.
+    /// Returns all filters, for filtering by the daemon.
     pub(crate) fn pairs(&self) -> Vec<(String, String)> {
         let pairs = self.filters.iter();
         pairs
@@ -62,14 +62,14 @@ impl FilterArgs {
             .collect()
     }
 
-    /// The values of one key, for a daemon that filters itself.
+    /// Returns the values of one key, for filtering by the daemon.
     pub(crate) fn values(&self, key: &str) -> Vec<String> {
         let same = self.filters.iter().filter(|filter| filter.key == key);
         same.map(|filter| filter.value.clone()).collect()
     }
 
-    /// Does a thing pass? `matches` says whether it matches one key and value.
-    pub(crate) fn pass(&self, matches: impl Fn(&str, &str) -> bool) -> bool {
+    /// Returns whether an item passes all filters. `matches` tests the item against one key and value.
+    pub(crate) fn accepts(&self, matches: impl Fn(&str, &str) -> bool) -> bool {
         self.filters.iter().all(|filter| {
             let mut same = self.filters.iter().filter(|other| other.key == filter.key);
             same.any(|other| matches(&other.key, &other.value))
@@ -77,11 +77,11 @@ impl FilterArgs {
     }
 }
 
-/// `label=KEY` or `label=KEY=VALUE`.
-pub(crate) fn label_matches(labels: &shoal_core::model::Labels, wanted: &str) -> bool {
-    match wanted.split_once('=') {
-        Some((key, value)) => labels.get(key).is_some_and(|found| found == value),
-        None => labels.contains_key(wanted),
+/// Matches `label=KEY` or `label=KEY=VALUE`.
+pub(crate) fn label_matches(labels: &shoal_core::model::Labels, filter: &str) -> bool {
+    match filter.split_once('=') {
+        Some((key, value)) => labels.get(key).is_some_and(|actual| actual == value),
+        None => labels.contains_key(filter),
     }
 }
 
@@ -90,11 +90,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn same_key_or_different_key_and() {
+    fn same_key_is_or_and_different_keys_are_and() {
         let args = |texts: &[&str]| FilterArgs {
             filters: texts.iter().map(|text| text.parse().unwrap()).collect(),
         };
-        let thing = |key: &str, value: &str| matches!((key, value), ("name", "web") | ("mode", "global"));
+        let item = |key: &str, value: &str| matches!((key, value), ("name", "web") | ("mode", "global"));
         for (texts, expect) in [
             (&[][..], true),
             (&["name=web"], true),
@@ -103,7 +103,7 @@ mod tests {
             (&["name=web", "mode=global"], true),
             (&["name=web", "mode=replicated"], false),
         ] {
-            assert_eq!(args(texts).pass(thing), expect, "{texts:?}");
+            assert_eq!(args(texts).accepts(item), expect, "{texts:?}");
         }
         assert!(args(&["nmae=web"]).check(&["name"]).is_err());
         assert!("novalue".parse::<Filter>().is_err());

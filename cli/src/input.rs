@@ -1,15 +1,15 @@
-//! Reads the text files that users write, in the encodings that editors and PowerShell save them in.
+//! Reads user-written text files in the encodings that editors and PowerShell produce.
 //!
 //! Compose files and Dockerfiles are decoded by their own crates, with the same functions.
 
-use shoal_core::written::{Comments, decode, decode_with_comments};
+use shoal_core::syntax::{CommentStyle, decode, decode_with_comments};
 use std::{
     fs::File,
     io::{self, BufRead, Read},
     path::Path,
 };
 
-/// Far more than any context, certificate, env file or `config.json` has.
+/// Far larger than any context, certificate, env file or `config.json`.
 const MAX_BYTES: u64 = 16 << 20;
 
 /// Reads a file whose format has no comments.
@@ -22,15 +22,15 @@ pub(crate) fn read_text_from(source: impl Read) -> io::Result<String> {
 }
 
 /// Reads a file whose comments may be in any encoding.
-pub(crate) fn read_commented(path: impl AsRef<Path>, comments: Comments) -> io::Result<String> {
+pub(crate) fn read_commented(path: impl AsRef<Path>, comments: CommentStyle) -> io::Result<String> {
     read_commented_from(File::open(path)?, comments)
 }
 
-pub(crate) fn read_commented_from(source: impl Read, comments: Comments) -> io::Result<String> {
+pub(crate) fn read_commented_from(source: impl Read, comments: CommentStyle) -> io::Result<String> {
     decode_with_comments(&read_bytes(source)?, comments).map_err(invalid)
 }
 
-/// Reads the first line without waiting for the end of the input, and returns it without its line end.
+/// Reads the first line without waiting for the end of the input, and strips the line ending.
 pub(crate) fn read_line_from(source: impl BufRead, max_bytes: u64) -> io::Result<String> {
     let mut line = Vec::new();
     source.take(max_bytes).read_until(b'\n', &mut line)?;
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_read_as_windows_saves_it() {
+    fn reads_utf8_and_utf16_with_bom() {
         let units = || "\u{feff}key\r\nmore".encode_utf16();
         for bytes in [
             b"key".to_vec(),
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endless_file_is_refused() {
+    fn rejects_endless_file() {
         let error = read_text("/dev/zero").unwrap_err();
         assert_eq!(error.to_string(), "it is larger than 16 MiB");
     }

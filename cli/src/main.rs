@@ -1,10 +1,12 @@
-//! `shoal`: the client. Parses the command line, asks a daemon, prints the answer.
+//! The `shoal` client: parses the command line, calls a daemon and prints the result.
 //!
-//! One file a verb below `verb/`; nothing here decides anything about a cluster. Exit codes: 2 for a usage
-//! error, 1 for a failure, the program's own for `exec` and `run`, and 125 where `run` ran none.
+//! Each command has its own file under `commands/`; the client holds no cluster logic. Exit codes: 2 for a
+//! usage error, 1 for a failure, the program's own for `exec` and `run`, and 125 if `run` never started the
+//! program.
 
 mod args;
 mod argv;
+mod commands;
 mod complete;
 mod compose_files;
 mod connect;
@@ -17,41 +19,40 @@ mod input;
 mod output;
 mod progress;
 mod registry_login;
+mod response;
 mod signals;
 mod spec;
 mod terminal;
 mod units;
-mod verb;
 mod view;
-mod wire;
 
 use clap::Parser as _;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
     core_dump::forbid();
-    match complete::answered() {
+    match complete::try_complete() {
         Ok(false) => {}
         Ok(true) => return ExitCode::SUCCESS,
         Err(error) => return finish(Err(error)),
     }
-    let arguments = match args::Arguments::try_parse_from(argv::separated(std::env::args_os())) {
+    let arguments = match args::Arguments::try_parse_from(argv::insert_separator(std::env::args_os())) {
         Ok(arguments) => arguments,
-        Err(error) => return refuse(&error),
+        Err(error) => return report_parse_error(&error),
     };
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return finish(Err(error.into())),
     };
-    let done = runtime.block_on(verb::run(arguments));
-    // A thread may still read standard input: nobody waits for its next line.
+    let result = runtime.block_on(commands::run(arguments));
+    // A thread may be blocked reading standard input; do not wait for it.
     runtime.shutdown_background();
-    finish(done)
+    finish(result)
 }
 
-/// Help and versions are asked for with an error too.
-fn refuse(error: &clap::Error) -> ExitCode {
-    // Nothing can be done if that fails.
+/// Prints a clap error and returns its exit code. clap also reports `--help` and `--version` as errors.
+fn report_parse_error(error: &clap::Error) -> ExitCode {
+    // A failure to print cannot be reported.
     drop(error.print());
     match error.exit_code() {
         0 => ExitCode::SUCCESS,
@@ -60,8 +61,8 @@ fn refuse(error: &clap::Error) -> ExitCode {
     }
 }
 
-fn finish(done: anyhow::Result<()>) -> ExitCode {
-    let Err(error) = done else {
+fn finish(result: anyhow::Result<()>) -> ExitCode {
+    let Err(error) = result else {
         return ExitCode::SUCCESS;
     };
     let (text, code) = failure::report(&error);

@@ -1,7 +1,7 @@
-//! What a command prints: lists as tables, JSON lines or templates, and inspected objects.
+//! Formats command output: lists as tables, JSON lines or templates, and inspected objects.
 //!
-//! Pure but for `print`: a verb makes a `Listing` or JSON values, and a `Format` turns them into text.
-//! Layout, keys and template functions are those that users of `docker` know.
+//! A command builds a `Listing` or JSON values, and a `Format` renders them as text. Layout, keys and
+//! template functions follow `docker`.
 
 mod listing;
 mod table;
@@ -16,16 +16,16 @@ use serde_json::Value;
 use std::borrow::Cow;
 use std::io::{ErrorKind, Write};
 
-/// How a list is to be shown.
+/// The output format of a list.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Format {
     #[default]
     Table,
-    /// One object a line.
+    /// One JSON object per line.
     Json,
     /// A table with these columns.
-    TableOf(Template),
-    Each(Template),
+    CustomTable(Template),
+    Template(Template),
 }
 
 impl std::str::FromStr for Format {
@@ -37,20 +37,20 @@ impl std::str::FromStr for Format {
             "" | "table" => Ok(Self::Table),
             "json" => Ok(Self::Json),
             _ => match text.strip_prefix("table ") {
-                Some(columns) => columns.trim().parse().map(Self::TableOf),
-                None => text.parse().map(Self::Each),
+                Some(columns) => columns.trim().parse().map(Self::CustomTable),
+                None => text.parse().map(Self::Template),
             },
         }
     }
 }
 
-/// Objects in full: a JSON array, or a template each. A null stands for what an object of its kind can have and this
-/// one lacks: JSON leaves the key out, and a template tells it from a key that is misspelt.
-pub(crate) fn inspected(objects: &[Value], format: Option<&Template>) -> Result<String> {
+/// Renders objects as a JSON array, or each with a template. A null marks an optional key that is absent:
+/// JSON omits it, and templates can distinguish it from a misspelled key.
+pub(crate) fn render_inspect(objects: &[Value], format: Option<&Template>) -> Result<String> {
     match format {
         None => {
-            let shown = objects.iter().map(present).collect();
-            Ok(format!("{}\n", indented(&shown)?))
+            let values = objects.iter().map(without_nulls).collect();
+            Ok(format!("{}\n", pretty_json(&values)?))
         }
         Some(template) => {
             let mut out = String::new();
@@ -63,17 +63,17 @@ pub(crate) fn inspected(objects: &[Value], format: Option<&Template>) -> Result<
     }
 }
 
-/// The object without what it lacks.
-fn present(object: &Value) -> Value {
-    let mut shown = object.clone();
-    if let Value::Object(map) = &mut shown {
+/// Returns the object without its null fields.
+fn without_nulls(object: &Value) -> Value {
+    let mut copy = object.clone();
+    if let Value::Object(map) = &mut copy {
         map.retain(|_, value| !value.is_null());
     }
-    shown
+    copy
 }
 
-/// JSON as Docker prints it: four spaces.
-fn indented(value: &Value) -> Result<String> {
+/// Formats JSON as Docker does, indented by four spaces.
+fn pretty_json(value: &Value) -> Result<String> {
     let mut bytes = Vec::new();
     let formatter = serde_json::ser::PrettyFormatter::with_indent(b"    ");
     let mut serializer = serde_json::Serializer::with_formatter(&mut bytes, formatter);
@@ -81,22 +81,22 @@ fn indented(value: &Value) -> Result<String> {
     String::from_utf8(bytes).context("cannot write JSON")
 }
 
-/// To standard output. A reader that has gone (`| head`) ends the program quietly.
+/// Prints to standard output. A closed pipe (`| head`) exits the program quietly.
 pub(crate) fn print(text: &str) -> Result<()> {
-    print_bytes(visible(text).as_bytes())
+    print_bytes(escape_controls(text).as_bytes())
 }
 
-/// Text with its control characters spelled out, but for line feeds and tabs: a host's name, a task's error or
-/// an image's label is somebody else's text, and must not move the cursor or rename the window of who reads it.
-/// Spelled as JSON spells them, so that JSON stays JSON.
-pub(crate) fn visible(text: &str) -> Cow<'_, str> {
-    let acts = |c: char| c.is_control() && !matches!(c, '\n' | '\t');
-    if !text.contains(acts) {
+/// Escapes control characters other than line feed and tab. Host names, task errors and image labels are
+/// untrusted and must not move the cursor or retitle the terminal. The escapes are JSON's, so JSON stays
+/// valid.
+pub(crate) fn escape_controls(text: &str) -> Cow<'_, str> {
+    let needs_escape = |c: char| c.is_control() && !matches!(c, '\n' | '\t');
+    if !text.contains(needs_escape) {
         return Cow::Borrowed(text);
     }
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
-        if acts(c) {
+        if needs_escape(c) {
             out.push_str(&format!("\\u{:04x}", u32::from(c)));
         } else {
             out.push(c);
@@ -105,11 +105,11 @@ pub(crate) fn visible(text: &str) -> Cow<'_, str> {
     Cow::Owned(out)
 }
 
-/// Returns text for one table cell, field or message: like [`visible`], with spaces for line breaks and tabs, and with
-/// the Unicode controls spelled out that would reverse the rest of the line.
+/// Returns text for a table cell, field or message. Like [`escape_controls`], but also replaces line breaks
+/// and tabs with spaces and escapes Unicode bidirectional controls.
 pub(crate) fn one_line(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    for c in visible(text).chars() {
+    for c in escape_controls(text).chars() {
         match c {
             '\n' | '\t' | '\u{2028}' | '\u{2029}' => out.push(' '),
             '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
@@ -121,7 +121,7 @@ pub(crate) fn one_line(text: &str) -> String {
     out
 }
 
-/// Lays out named values, one per line, and omits empty ones.
+/// Formats named values, one per line, omitting empty ones.
 pub(crate) fn fields<'a>(rows: impl IntoIterator<Item = (&'a str, String)>) -> String {
     let rows = rows.into_iter().filter(|(_, value)| !value.is_empty());
     let lines = rows.map(|(name, value)| format!("{:<15}{}\n", format!("{name}:"), one_line(&value)));
@@ -132,16 +132,16 @@ pub(crate) fn print_bytes(bytes: &[u8]) -> Result<()> {
     let mut out = std::io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(crate::failure::Exit(0).into()),
-        done => done.context("cannot write to standard output"),
+        result => result.context("cannot write to standard output"),
     }
 }
 
-/// To standard error; nothing can be done if that fails.
+/// Prints to standard error, ignoring failures.
 pub(crate) fn note(text: &str) {
-    drop(writeln!(std::io::stderr().lock(), "{}", visible(text)));
+    drop(writeln!(std::io::stderr().lock(), "{}", escape_controls(text)));
 }
 
-/// Writes exactly one line to standard error, for a message that quotes text from elsewhere.
+/// Prints exactly one line to standard error, for a message that quotes untrusted text.
 pub(crate) fn note_line(text: &str) {
     note(&one_line(text));
 }
@@ -151,25 +151,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_field_is_one_line() {
+    fn field_stays_on_one_line() {
         let rows = [("Labels", "a=b\nName:\tforged\r\u{2028}\u{202e}"), ("Stack", "")];
         let shown = fields(rows.map(|(name, value)| (name, value.to_owned())));
         assert_eq!(shown, "Labels:        a=b Name: forged\\u000d \\u202e\n");
     }
 
     #[test]
-    fn control_characters_are_spelled_out() {
+    fn control_characters_are_escaped() {
         for (text, expect) in [
             ("plain ü\n\tnext", "plain ü\n\tnext"),
             ("\u{1b}]0;title\u{7}", "\\u001b]0;title\\u0007"),
             ("a\rb\u{8}", "a\\u000db\\u0008"),
-            // The one-character form of the same sequences, which JSON leaves as it is.
+            // The single-character (C1) form of these sequences, which JSON does not escape.
             ("\u{9b}31m\u{7f}", "\\u009b31m\\u007f"),
         ] {
-            assert_eq!(visible(text), expect, "{text:?}");
+            assert_eq!(escape_controls(text), expect, "{text:?}");
         }
         let json = serde_json::json!({ "Hostname": "\u{9b}2J\u{1b}[2J" });
-        let shown: Value = serde_json::from_str(&visible(&json.to_string())).unwrap();
+        let shown: Value = serde_json::from_str(&escape_controls(&json.to_string())).unwrap();
         assert_eq!(shown, json);
     }
 }

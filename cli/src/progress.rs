@@ -1,18 +1,18 @@
-//! How far services have come, from the events of the watch: pure, so that it can be tested line by line.
+//! Tracks the convergence of services from watch events. Pure, so that it can be tested event by event.
 //!
-//! A service has converged when every slot's newest task runs the current revision, nothing older runs, no
-//! update is under way, and every task has outlived the monitor period. It has failed when its update was paused, a slot keeps
-//! failing, or something only a user can mend has held it up for a while: then waiting longer helps nobody.
-//! A job has converged when it has completed.
+//! A service has converged when the newest task of every slot runs the current revision, no older task runs,
+//! no update is in progress, and every task has outlived the monitor period. A job has converged when it has
+//! completed. A service has failed when its update is paused, a slot keeps failing, or it stays blocked on a
+//! problem that only a user can fix.
 
 mod follow;
-mod gone;
+mod removal;
 mod screen;
 mod task;
 mod watch;
 
-pub(crate) use follow::{Follow, follow};
-pub(crate) use gone::{GoneArgs, until_gone};
+pub(crate) use follow::{FollowOptions, follow};
+pub(crate) use removal::{RemovalArgs, wait_for_removal};
 pub(crate) use screen::Screen;
 pub(crate) use watch::Watch;
 
@@ -26,102 +26,103 @@ use std::{
 };
 use task::{describe, is_done, is_on_down_node, repeated_failure, wait_text};
 
-/// How long all must have run together, however short the monitor period is.
+/// Minimum time that all tasks must run together, however short the monitor period is.
 const STABLE_FOR: Duration = Duration::from_secs(1);
-/// How long a wait that only a user can end is watched.
-const USER_PATIENCE: Duration = Duration::from_secs(10);
-/// Tasks of one slot that could not even be started, after which it will not heal by itself.
-const REJECTIONS: usize = 3;
-/// Tasks of one slot that ended by themselves: more, since a program may wait for another by failing.
-const FAILURES: usize = 6;
-/// Slots shown one by one; more are counted by their state.
-const SLOTS_SHOWN: usize = 16;
+/// How long to wait on a problem that only a user can fix.
+const BLOCKED_TIMEOUT: Duration = Duration::from_secs(10);
+/// Number of rejected tasks in one slot after which the wait fails.
+const MAX_REJECTIONS: usize = 3;
+/// Number of failed tasks in one slot after which the wait fails. Higher than `MAX_REJECTIONS`, because a
+/// program may fail repeatedly while it waits for another service.
+const MAX_FAILURES: usize = 6;
+/// Maximum number of slots listed individually. Above it, slots are counted by state.
+const MAX_LISTED_SLOTS: usize = 16;
 
-/// What came of the waiting.
+/// The result of waiting for convergence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Converged,
     Failed(String),
 }
 
-/// The services watched, by id.
+/// The progress of the watched services, by ID.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
-    services: BTreeMap<String, Watched>,
-    /// What is told now happens now, and is not how things stood before.
+    services: BTreeMap<String, ServiceProgress>,
+    /// Whether the snapshot has ended, so that events describe new changes.
     live: bool,
 }
 
 #[derive(Debug, Default)]
-struct Watched {
+struct ServiceProgress {
     service: Option<Service>,
     removed: bool,
     tasks: BTreeMap<TaskId, Task>,
     /// Tasks of the current revision that failed, by slot.
     failures: BTreeMap<Slot, Vec<TaskId>>,
-    /// Failures in a row before anybody watched, by slot: with another one they count.
+    /// Consecutive failures before the watch started, by slot. They count once the slot fails again.
     failed_before: BTreeMap<Slot, usize>,
-    /// For each running task: when it was first seen running, and how long it had run by then.
+    /// For each running task: when it was first seen running, and its uptime at that point.
     uptimes: BTreeMap<TaskId, (Duration, Duration)>,
     /// A rollback was seen in progress, so its monitor period applies.
     is_rollback: bool,
     complete_since: Option<Duration>,
-    /// All had run for long enough before anybody watched.
-    ran_before: bool,
+    /// Whether all tasks were already stable when the watch started.
+    was_stable: bool,
     blocked_since: Option<Duration>,
-    /// Why the update that was watched is taken back.
+    /// The reason why the watched update is being rolled back.
     rolled_back: Option<String>,
 }
 
-/// One thing the watch said.
+/// An event from the watch.
 #[derive(Clone, Debug)]
-pub(crate) enum Seen {
+pub(crate) enum WatchEvent {
     Service(Box<Service>),
     ServiceRemoved(String),
     Task(Box<Task>),
     TaskRemoved(Box<Task>),
-    /// Forget everything: a snapshot follows.
+    /// Discard all state: a new snapshot follows.
     Reset,
-    /// That is how things stood at this cluster time; from here on they happen.
+    /// The end of the snapshot, taken at this cluster time. Later events are live changes.
     SnapshotEnd {
         now: Timestamp,
     },
 }
 
 impl Progress {
-    /// Watches these services (ids).
+    /// Creates a tracker for the services with these IDs.
     pub(crate) fn new(ids: &[String]) -> Self {
-        let watched = ids.iter().map(|id| (id.clone(), Watched::default()));
+        let watched = ids.iter().map(|id| (id.clone(), ServiceProgress::default()));
         Self {
             services: watched.collect(),
             live: false,
         }
     }
 
-    /// Takes an event in; the lines are what a plain (no terminal) progress says about it.
-    pub(crate) fn handle(&mut self, seen: Seen, now: Duration) -> Vec<String> {
+    /// Applies an event. Returns the lines to print when the output is not a terminal.
+    pub(crate) fn handle(&mut self, event: WatchEvent, now: Duration) -> Vec<String> {
         let mut lines = Vec::new();
-        match seen {
-            Seen::Reset => {
+        match event {
+            WatchEvent::Reset => {
                 self.live = false;
                 self.services.values_mut().for_each(|watched| {
-                    // Nothing in a snapshot says it.
+                    // Keep the rollback reason, which a snapshot does not contain.
                     let rolled_back = watched.rolled_back.take();
-                    *watched = Watched {
+                    *watched = ServiceProgress {
                         rolled_back,
-                        ..Watched::default()
+                        ..ServiceProgress::default()
                     };
                 });
             }
-            Seen::SnapshotEnd { now: cluster_time } => {
+            WatchEvent::SnapshotEnd { now: cluster_time } => {
                 self.live = true;
                 for watched in self.services.values_mut() {
-                    watched.ran_before = watched.is_complete() && watched.have_run_since(cluster_time);
-                    watched.note_uptimes(now, cluster_time);
-                    watched.failed_before = watched.failing();
+                    watched.was_stable = watched.is_complete() && watched.all_stable_at(cluster_time);
+                    watched.record_uptimes(now, cluster_time);
+                    watched.failed_before = watched.failure_streaks();
                 }
             }
-            Seen::Service(service) => {
+            WatchEvent::Service(service) => {
                 if let Some(watched) = self.services.get_mut(service.id.as_str()) {
                     if watched
                         .service
@@ -131,16 +132,16 @@ impl Progress {
                         watched.failures.clear();
                         watched.failed_before.clear();
                     }
-                    watched.note_rollback(&service);
+                    watched.record_rollback(&service);
                     watched.service = Some(*service);
                 }
             }
-            Seen::ServiceRemoved(id) => {
+            WatchEvent::ServiceRemoved(id) => {
                 if let Some(watched) = self.services.get_mut(&id) {
                     watched.removed = true;
                 }
             }
-            Seen::Task(task) => {
+            WatchEvent::Task(task) => {
                 if let Some(watched) = self.services.get_mut(task.service.as_str()) {
                     if task.status.state == TaskState::Running {
                         watched
@@ -148,31 +149,31 @@ impl Progress {
                             .entry(task.id.clone())
                             .or_insert((now, Duration::ZERO));
                     }
-                    lines.extend(watched.take(*task, self.live));
+                    lines.extend(watched.update_task(*task, self.live));
                 }
             }
-            Seen::TaskRemoved(task) => {
+            WatchEvent::TaskRemoved(task) => {
                 if let Some(watched) = self.services.get_mut(task.service.as_str()) {
                     watched.tasks.remove(&task.id);
                     watched.uptimes.remove(&task.id);
                 }
             }
         }
-        self.look(now);
+        self.update_timers(now);
         lines
     }
 
-    /// Notes since when things are as they are.
-    fn look(&mut self, now: Duration) {
+    /// Updates the times since which each service has been complete or blocked.
+    fn update_timers(&mut self, now: Duration) {
         for watched in self.services.values_mut() {
             let keep = |since: Option<Duration>, holds: bool| if holds { since.or(Some(now)) } else { None };
             watched.complete_since = keep(watched.complete_since, watched.is_complete());
-            watched.ran_before &= watched.complete_since.is_some();
-            watched.blocked_since = keep(watched.blocked_since, watched.blocked().is_some());
+            watched.was_stable &= watched.complete_since.is_some();
+            watched.blocked_since = keep(watched.blocked_since, watched.blocked_reason().is_some());
         }
     }
 
-    /// What came of it, once that can be said.
+    /// Returns the outcome, or `None` if it is still open.
     pub(crate) fn outcome(&self, now: Duration) -> Option<Outcome> {
         if !self.live {
             return None;
@@ -180,13 +181,13 @@ impl Progress {
         if let Some(reason) = self.services.values().find_map(|watched| watched.failure(now)) {
             return Some(Outcome::Failed(reason));
         }
-        let stable = |watched: &Watched| watched.stable_at().is_some_and(|at| now >= at);
+        let stable = |watched: &ServiceProgress| watched.stable_at().is_some_and(|at| now >= at);
         self.services.values().all(stable).then_some(Outcome::Converged)
     }
 
-    /// What becomes of services that have failed, and who goes on.
-    pub(crate) fn advice(&self) -> &'static str {
-        let is_paused = |watched: &Watched| {
+    /// Returns the hint to print after a failure.
+    pub(crate) fn failure_hint(&self) -> &'static str {
+        let is_paused = |watched: &ServiceProgress| {
             let update = watched
                 .service
                 .as_ref()
@@ -199,49 +200,53 @@ impl Progress {
             .values()
             .any(|watched| watched.rolled_back.is_some())
         {
-            "`shoal service history` shows what was tried, and `shoal service ps` how it failed."
+            "Run `shoal service history` to see the revisions, and `shoal service ps` to see why the \
+             update failed."
         } else if self.services.values().any(is_paused) {
-            "It goes on with `shoal service resume` or another `shoal service update`, or back with `shoal service rollback`; `shoal service ps` says more."
+            "Continue with `shoal service resume` or another `shoal service update`, or revert with \
+             `shoal service rollback`. See `shoal service ps` for details."
         } else if self
             .services
             .values()
             .any(|watched| watched.final_failure().is_some())
         {
-            "The change is stored. `shoal service logs` and `shoal service ps` say more; `shoal service update --force` starts it again."
+            "The change is stored. See `shoal service logs` and `shoal service ps` for details; `shoal \
+             service update --force` starts it again."
         } else {
-            "The change is stored and the cluster goes on trying. `shoal service ps` and `shoal service why` say more."
+            "The change is stored and the cluster keeps retrying. See `shoal service ps` and `shoal \
+             service why` for details."
         }
     }
 
-    /// When the outcome may change without an event.
+    /// Returns the next time at which the outcome can change without an event.
     pub(crate) fn next_deadline(&self) -> Option<Duration> {
-        let stable: Option<Vec<_>> = self.services.values().map(Watched::stable_at).collect();
+        let stable: Option<Vec<_>> = self.services.values().map(ServiceProgress::stable_at).collect();
         let blocked = self.services.values().filter_map(|watched| watched.blocked_since);
-        // The last to become stable decides; the first to run out of patience does.
+        // Success needs the last service to become stable; failure needs only the first to time out.
         let stable = stable.into_iter().flatten().max();
-        let given_up = blocked.min().map(|since| since + USER_PATIENCE);
-        [stable, given_up].into_iter().flatten().min()
+        let timeout_at = blocked.min().map(|since| since + BLOCKED_TIMEOUT);
+        [stable, timeout_at].into_iter().flatten().min()
     }
 
-    /// The block shown on a terminal.
+    /// Returns the lines to display on a terminal.
     pub(crate) fn block(&self) -> Vec<String> {
-        self.services.values().flat_map(Watched::block).collect()
+        self.services.values().flat_map(ServiceProgress::block).collect()
     }
 
-    /// One line per service: what a plain progress ends with.
+    /// Returns one line per service, printed last when the output is not a terminal.
     pub(crate) fn summary(&self) -> Vec<String> {
-        self.services.values().map(Watched::headline).collect()
+        self.services.values().map(ServiceProgress::headline).collect()
     }
 }
 
-impl Watched {
+impl ServiceProgress {
     fn name(&self) -> &str {
         self.service
             .as_ref()
             .map_or("service", |service| &service.spec.name)
     }
 
-    /// Exit code 0 counts too where the program is meant to keep running.
+    /// Returns whether the task failed. Exit code 0 is a failure too if the program is meant to keep running.
     fn has_failed(&self, task: &Task) -> bool {
         let must_run = self
             .service
@@ -252,17 +257,18 @@ impl Watched {
         has_failed || (state == TaskState::Complete && must_run)
     }
 
-    /// How often the tasks of each slot have failed in a row, where the last one of this revision did.
-    fn failing(&self) -> BTreeMap<Slot, usize> {
+    /// Returns the number of consecutive failures of each slot that has a failed task of this revision and is
+    /// not running again yet.
+    fn failure_streaks(&self) -> BTreeMap<Slot, usize> {
         let revision = self.service.as_ref().map(|service| service.revision);
         let ours = self.tasks.values().filter(|task| Some(task.revision) == revision);
         let failed = ours.filter(|task| self.has_failed(task));
         let slots: BTreeSet<&Slot> = failed.map(|task| &task.slot).collect();
-        let newest = self.newest();
-        let waits = newest
+        let newest = self.newest_tasks();
+        let waiting = newest
             .into_iter()
             .filter(|(slot, task)| slots.contains(slot) && task.status.state < TaskState::Running);
-        waits
+        waiting
             .map(|(slot, task)| {
                 (
                     slot.clone(),
@@ -272,11 +278,11 @@ impl Watched {
             .collect()
     }
 
-    /// When it counts that all is well. What has completed cannot fail any more.
+    /// Returns when the service counts as stable. A completed job cannot fail, so it needs no delay.
     fn stable_at(&self) -> Option<Duration> {
         let mode = self.service.as_ref().map(|service| service.spec.mode);
         let is_final = matches!(mode, Some(Mode::ReplicatedJob { .. }));
-        let wait = if is_final || self.ran_before {
+        let wait = if is_final || self.was_stable {
             Duration::ZERO
         } else {
             STABLE_FOR
@@ -303,8 +309,8 @@ impl Watched {
         ends.max().unwrap_or_default()
     }
 
-    /// Records how long the running tasks of a snapshot have run.
-    fn note_uptimes(&mut self, now: Duration, cluster_time: Timestamp) {
+    /// Records the uptimes of the running tasks in a snapshot.
+    fn record_uptimes(&mut self, now: Duration, cluster_time: Timestamp) {
         let running = self
             .tasks
             .values()
@@ -313,15 +319,16 @@ impl Watched {
         self.uptimes = uptimes.collect();
     }
 
-    /// Is every slot's newest task at least as old as what counts as stable?
-    fn have_run_since(&self, now: Timestamp) -> bool {
-        let newest = self.newest();
+    /// Returns whether the newest task of every slot has run for at least `STABLE_FOR`.
+    fn all_stable_at(&self, now: Timestamp) -> bool {
+        let newest = self.newest_tasks();
         let mut tasks = newest.values();
         tasks.all(|task| task.status.at.after(STABLE_FOR) <= now)
     }
 
-    /// A rollback that a user asked for is no failure; it leaves a revision to go back to.
-    fn note_rollback(&mut self, service: &Service) {
+    /// Records a rollback. One requested by a user is not a failure; it is recognized by leaving a previous
+    /// revision.
+    fn record_rollback(&mut self, service: &Service) {
         let update = service.update.as_ref();
         self.is_rollback |= update.is_some_and(|update| update.state == UpdateState::RollingBack);
         let Some(update) = update.filter(|_| service.previous_revision.is_none()) else {
@@ -339,7 +346,7 @@ impl Watched {
         }
     }
 
-    fn take(&mut self, task: Task, live: bool) -> Option<String> {
+    fn update_task(&mut self, task: Task, live: bool) -> Option<String> {
         let current = self
             .service
             .as_ref()
@@ -349,7 +356,7 @@ impl Watched {
             return None;
         }
         if self.has_failed(&task) {
-            // Failures that the history holds may long be mended.
+            // Failures in the snapshot may have been fixed long ago.
             if !live {
                 return None;
             }
@@ -366,14 +373,14 @@ impl Watched {
         changed.then(|| format!("{}: {text}", self.slot_name(&task.slot)))
     }
 
-    /// The newest task of each slot, by slot: of those that shall run, if there are any.
-    fn newest(&self) -> BTreeMap<&Slot, &Task> {
+    /// Returns the newest task of each slot, preferring tasks that are desired to run.
+    fn newest_tasks(&self) -> BTreeMap<&Slot, &Task> {
         let mut newest: BTreeMap<&Slot, &Task> = BTreeMap::new();
         for task in self.tasks.values().filter(|task| !is_on_down_node(task)) {
-            let known = newest.entry(&task.slot).or_insert(task);
+            let best = newest.entry(&task.slot).or_insert(task);
             let rank = |task: &Task| (task.desired <= DesiredState::Running, task.sequence);
-            if rank(task) > rank(known) {
-                *known = task;
+            if rank(task) > rank(best) {
+                *best = task;
             }
         }
         newest
@@ -387,61 +394,62 @@ impl Watched {
             return true;
         }
         let updating = service.update.as_ref().is_some_and(|update| {
-            let under_way = matches!(update.state, UpdateState::Updating | UpdateState::RollingBack);
-            update.revision == service.revision && under_way
+            let in_progress = matches!(update.state, UpdateState::Updating | UpdateState::RollingBack);
+            update.revision == service.revision && in_progress
         });
         if updating {
             return false;
         }
-        let newest = self.newest();
+        let newest = self.newest_tasks();
         let done = newest.values().filter(|task| is_done(task, service)).count();
-        // Nothing that is on its way out may still run beside its successor.
+        // A task that is shutting down must not still run next to its replacement.
         let old_runs = self.tasks.values().any(|task| {
             !task.status.state.is_terminal() && task.desired > DesiredState::Running && !is_on_down_node(task)
         });
         match service.spec.mode {
             Mode::Replicated { replicas } => {
-                let wanted = usize::try_from(replicas).unwrap_or(usize::MAX);
+                let desired = usize::try_from(replicas).unwrap_or(usize::MAX);
                 let alive = newest
                     .values()
                     .filter(|task| !task.status.state.is_terminal())
                     .count();
-                done >= wanted && alive <= wanted && !old_runs
+                done >= desired && alive <= desired && !old_runs
             }
-            Mode::Global => done > 0 && done == self.nodes_of_global(service) && !old_runs,
+            Mode::Global => done > 0 && done == self.global_node_count(service) && !old_runs,
             Mode::ReplicatedJob { completions, .. } => {
                 done >= usize::try_from(completions).unwrap_or(usize::MAX)
             }
-            Mode::GlobalJob => done > 0 && done == self.nodes_of_job(service),
+            Mode::GlobalJob => done > 0 && done == self.job_node_count(service),
         }
     }
 
-    /// Counts the nodes on which a global service runs or has ended for good. Drained and lost nodes do not count.
-    fn nodes_of_global(&self, service: &Service) -> usize {
+    /// Counts the nodes on which a global service runs or has ended permanently. Drained and lost nodes do
+    /// not count.
+    fn global_node_count(&self, service: &Service) -> usize {
         let counts = |task: &&&Task| {
             let has_ended =
                 restart::ended_by_itself(task) && restart::is_final(&service.spec.task.restart, task);
             task.desired <= DesiredState::Running || (has_ended && task.revision == service.revision)
         };
-        self.newest().values().filter(counts).count()
+        self.newest_tasks().values().filter(counts).count()
     }
 
-    /// On how many nodes a global job runs or has ended: not those that were lost, nor those of an earlier run.
-    fn nodes_of_job(&self, service: &Service) -> usize {
+    /// Counts the nodes on which a global job runs or has ended. Lost nodes and earlier runs do not count.
+    fn job_node_count(&self, service: &Service) -> usize {
         let counts = |task: &&&Task| {
             let is_open = task.desired <= DesiredState::Running || restart::ended_by_itself(task);
             task.revision == service.revision && is_open
         };
-        self.newest().values().filter(counts).count()
+        self.newest_tasks().values().filter(counts).count()
     }
 
-    /// What holds the service up that only a user can mend.
-    fn blocked(&self) -> Option<String> {
+    /// Returns the problem that blocks the service, if only a user can fix it.
+    fn blocked_reason(&self) -> Option<String> {
         let update = self.service.as_ref().and_then(|service| service.update.as_ref());
         if let Some(reason) = update.and_then(|update| update.blocked()) {
             return Some(format!("the update of {} cannot finish: {reason}", self.name()));
         }
-        self.newest().values().find_map(|task| {
+        self.newest_tasks().values().find_map(|task| {
             let wait = task.wait.as_ref()?;
             let name = self.slot_name(&task.slot);
             (wait.code.owner() == WaitOwner::User).then(|| format!("{name} waits: {}", wait_text(task)))
@@ -453,7 +461,7 @@ impl Watched {
         let name = &service.spec.name;
         let update = service.update.as_ref();
         if let Some(update) = update.filter(|update| update.revision == service.revision) {
-            let what = match update.state {
+            let operation = match update.state {
                 UpdateState::Paused => Some("update"),
                 UpdateState::RollbackPaused => Some("rollback"),
                 UpdateState::Updating
@@ -461,14 +469,14 @@ impl Watched {
                 | UpdateState::RollingBack
                 | UpdateState::RolledBack => None,
             };
-            if let Some(what) = what {
-                return Some(format!("the {what} of {name} is paused: {}", update.message));
+            if let Some(operation) = operation {
+                return Some(format!("the {operation} of {name} is paused: {}", update.message));
             }
         }
         if let Some(reason) = self.rolled_back.as_ref().filter(|_| self.is_complete()) {
             return Some(format!("{name} runs its earlier revision again: {reason}"));
         }
-        // A job may fail as often as it was allowed to.
+        // A job may fail up to its `max_attempts`.
         let policy = &service.spec.task.restart;
         let has_limit = service.spec.mode.is_job() && policy.max_attempts.is_some();
         for (slot, failed) in self.failures.iter().filter(|_| !has_limit) {
@@ -478,7 +486,7 @@ impl Watched {
                 .filter(|task| task.status.state == TaskState::Rejected)
                 .count();
             let before = self.failed_before.get(slot).copied().unwrap_or_default();
-            if rejected >= REJECTIONS || failed.len().saturating_add(before) >= FAILURES {
+            if rejected >= MAX_REJECTIONS || failed.len().saturating_add(before) >= MAX_FAILURES {
                 return Some(repeated_failure(&self.slot_name(slot), last));
             }
         }
@@ -486,13 +494,13 @@ impl Watched {
             return Some(reason);
         }
         let since = self.blocked_since?;
-        (now >= since + USER_PATIENCE).then(|| self.blocked().unwrap_or_default())
+        (now >= since + BLOCKED_TIMEOUT).then(|| self.blocked_reason().unwrap_or_default())
     }
 
-    /// A failure that the restart policy does not retry.
+    /// Returns a failure that the restart policy does not retry.
     fn final_failure(&self) -> Option<String> {
         let service = self.service.as_ref()?;
-        let (slot, task) = self.newest().into_iter().find(|(_, task)| {
+        let (slot, task) = self.newest_tasks().into_iter().find(|(_, task)| {
             let failed = matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
             failed && task.revision == service.revision && restart::is_final(&service.spec.task.restart, task)
         })?;
@@ -501,18 +509,18 @@ impl Watched {
     }
 
     fn headline(&self) -> String {
-        let newest = self.newest();
+        let newest = self.newest_tasks();
         let Some(service) = &self.service else {
             return "waiting for the service".to_owned();
         };
         let done: Vec<_> = newest.values().filter(|task| is_done(task, service)).collect();
-        // Programs of other services may end as well, if their restart policy lets them.
+        // Tasks of other modes may complete too, if the restart policy allows it.
         let have_ended = !done.is_empty() && done.iter().all(|task| task.status.state == TaskState::Complete);
-        let wanted = match service.spec.mode {
+        let desired = match service.spec.mode {
             Mode::Replicated { replicas } => replicas.to_string(),
             Mode::ReplicatedJob { completions, .. } => completions.to_string(),
-            Mode::Global => self.nodes_of_global(service).to_string(),
-            Mode::GlobalJob => self.nodes_of_job(service).to_string(),
+            Mode::Global => self.global_node_count(service).to_string(),
+            Mode::GlobalJob => self.job_node_count(service).to_string(),
         };
         let state = if service.spec.mode.is_job() || have_ended {
             "completed"
@@ -529,17 +537,17 @@ impl Watched {
         if before > 0 {
             let (name, updated) = (self.name(), done.len());
             return format!(
-                "{name}: {updated} of {wanted} updated, {} running{suffix}",
+                "{name}: {updated} of {desired} updated, {} running{suffix}",
                 updated + before
             );
         }
-        format!("{}: {} of {wanted} {state}{suffix}", self.name(), done.len())
+        format!("{}: {} of {desired} {state}{suffix}", self.name(), done.len())
     }
 
     fn block(&self) -> Vec<String> {
         let mut lines = vec![self.headline()];
-        let newest = self.newest();
-        if newest.len() > SLOTS_SHOWN {
+        let newest = self.newest_tasks();
+        if newest.len() > MAX_LISTED_SLOTS {
             let mut counts: BTreeMap<TaskState, usize> = BTreeMap::new();
             for task in newest.values() {
                 *counts.entry(task.status.state).or_default() += 1;
@@ -549,13 +557,13 @@ impl Watched {
                 .map(|(state, count)| format!("{count} {}", state.name()))
                 .collect();
             lines.push(format!("  {}", counts.join(", ")));
-            lines.extend(self.blocked().map(|text| format!("  {text}")));
+            lines.extend(self.blocked_reason().map(|text| format!("  {text}")));
             return lines;
         }
         for (slot, task) in newest {
             let name = self.slot_name(slot);
             lines.push(format!("  {name}  {}", describe(task)));
-            // The newest task of a slot that keeps failing says nothing yet; the last failure does.
+            // In a slot that keeps failing, the newest task has no error yet, so show the last failure.
             let last = self.failures.get(slot).and_then(|failed| failed.last());
             if let Some(failed) = last
                 .and_then(|id| self.tasks.get(id))

@@ -1,18 +1,19 @@
-//! The signals that ask a client to end, for the commands that do something first.
+//! Termination signals, for commands that clean up before they exit.
 //!
-//! Once one of them was listened to it ends the process no longer by itself: whoever waits after that listens too.
+//! Once a handler is installed, the signal does not terminate the process any more, so every later wait must
+//! listen for it too.
 
 use crate::failure::Exit;
 use anyhow::Result;
 use futures::Stream;
 
-/// SIGINT, SIGTERM and the SIGHUP of a terminal that is closed, from now on.
+/// A listener for SIGINT, SIGTERM and SIGHUP (closed terminal).
 #[cfg(unix)]
 #[derive(Debug)]
 pub(crate) struct Endings {
     interrupt: tokio::signal::unix::Signal,
     terminate: tokio::signal::unix::Signal,
-    /// None for a command that shall outlive its terminal.
+    /// `None` if the command should outlive its terminal.
     hangup: Option<tokio::signal::unix::Signal>,
 }
 
@@ -30,7 +31,7 @@ impl Endings {
         })
     }
 
-    /// The exit code of a process that the next one ends.
+    /// Waits for the next signal and returns the corresponding exit code.
     pub(crate) async fn next(&mut self) -> Exit {
         let hangup = async {
             match &mut self.hangup {
@@ -46,19 +47,19 @@ impl Endings {
     }
 }
 
-/// Was the program started with SIGHUP ignored, as `nohup` does? Whoever listens to a signal is no longer known to have
-/// ignored it, so the first look counts: before anybody listens.
+/// Returns whether the process was started with SIGHUP ignored, as by `nohup`. Installing a handler erases
+/// that information, so the first result is cached and the first call must precede any handler.
 #[cfg(unix)]
 pub(crate) fn outlives_terminal() -> bool {
     static IGNORED: std::sync::OnceLock<bool> = std::sync::OnceLock::new();
     *IGNORED.get_or_init(|| {
-        // Only Linux tells; on the other systems a closed terminal always counts.
+        // Only Linux exposes this; on other systems SIGHUP is always handled.
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         ignores_hangup(&status)
     })
 }
 
-/// proc_pid_status(5): the mask of ignored signals, in hexadecimal; SIGHUP is the first of them.
+/// Parses the hexadecimal mask of ignored signals (see proc_pid_status(5)). SIGHUP is the lowest bit.
 #[cfg(unix)]
 fn ignores_hangup(status: &str) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -66,14 +67,14 @@ fn ignores_hangup(status: &str) -> bool {
     mask.is_some_and(|mask| mask & 1 == 1)
 }
 
-/// Ctrl-C, which is all there is.
+/// A listener for Ctrl-C, the only signal on this platform.
 #[cfg(not(unix))]
 #[derive(Debug)]
 pub(crate) struct Endings;
 
 #[cfg(not(unix))]
 impl Endings {
-    #[expect(clippy::unnecessary_wraps, reason = "the other systems' form can fail")]
+    #[expect(clippy::unnecessary_wraps, reason = "must match the Unix version")]
     pub(crate) fn listen() -> Result<Self> {
         Ok(Self)
     }
@@ -87,16 +88,16 @@ impl Endings {
 }
 
 impl Endings {
-    /// One after the other, without end.
+    /// Returns an endless stream of signals.
     pub(crate) fn into_stream(self) -> impl Stream<Item = Exit> {
-        futures::stream::unfold(self, |mut endings| async {
-            Some((endings.next().await, endings))
+        futures::stream::unfold(self, |mut signals| async {
+            Some((signals.next().await, signals))
         })
     }
 }
 
-/// The next one from now on.
-pub(crate) async fn ended_by() -> Result<Exit> {
+/// Waits for the next termination signal.
+pub(crate) async fn wait_for_signal() -> Result<Exit> {
     Ok(Endings::listen()?.next().await)
 }
 
@@ -105,7 +106,7 @@ mod tests {
     use super::ignores_hangup;
 
     #[test]
-    fn nohup_is_seen_in_the_mask_of_ignored_signals() {
+    fn detects_ignored_sighup() {
         for (status, expect) in [
             ("SigBlk:\t0000000000000001\nSigIgn:\t0000000000000000\n", false),
             ("SigIgn:\t0000000000001001\nSigCgt:\t0000000000000000\n", true),

@@ -1,7 +1,6 @@
-//! From flags to specs: what `service create` makes and `service update` changes.
+//! Converts flags to specs for `service create` and `service update`.
 //!
-//! Pure. Values are parsed by clap (a wrong one is a usage error); what they mean for a cluster is judged
-//! by the managers.
+//! clap parses the values, so an invalid one is a usage error. The managers do the semantic validation.
 
 mod devices;
 mod io_flags;
@@ -21,10 +20,10 @@ mod values;
 pub(crate) use isolation::IsolationFlags;
 pub(crate) use lists::{CreateLists, UpdateLists, add_mounts, remove_keys};
 pub(crate) use log_flags::LogFlags;
-pub(crate) use mounts::volume;
-pub(crate) use names::{invented_name, run_name};
-pub(crate) use networks::{joined_text, mode_name};
+pub(crate) use mounts::parse_volume;
+pub(crate) use names::{random_container_name, random_service_name};
+pub(crate) use networks::{describe_networks, mode_name};
 pub(crate) use payloads::file_name;
-pub(crate) use ports::ports_text;
-pub(crate) use task_flags::{HealthFlags, TaskFlags, Words, words};
-pub(crate) use values::{Pair, not_built, pair};
+pub(crate) use ports::format_ports;
+pub(crate) use task_flags::{CommandLine, HealthFlags, TaskFlags, parse_command_line};
+pub(crate) use values::{Pair, parse_pair, unsupported};

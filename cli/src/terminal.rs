@@ -1,6 +1,6 @@
-//! The caller's terminal: is there one, how large is it, raw mode while a container has it.
+//! Terminal detection, size, raw mode and confirmation prompts.
 //!
-//! Raw mode is given back when the guard goes, whatever ends the command.
+//! Guards restore the terminal's settings on drop, however the command ends.
 
 mod detach;
 
@@ -9,14 +9,14 @@ pub(crate) use detach::DetachKeys;
 use anyhow::{Context, Result};
 use std::io::{BufRead, IsTerminal, Read};
 
-/// Characters of a terminal.
+/// The size of a terminal, in characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Size {
     pub(crate) rows: u16,
     pub(crate) columns: u16,
 }
 
-/// What is assumed where nothing says.
+/// The size to assume if it cannot be queried.
 const DEFAULT: Size = Size {
     rows: 24,
     columns: 80,
@@ -34,17 +34,20 @@ pub(crate) fn stdin_is_terminal() -> bool {
     std::io::stdin().is_terminal()
 }
 
-/// An answer is a letter or a word.
-const ANSWER_BYTES: u64 = 4096;
+/// Maximum length of a response to a prompt.
+const MAX_ANSWER_BYTES: u64 = 4096;
 
-/// Asks before something is removed; as with Docker, whatever is not yes is no. Standard input need not be a terminal.
+/// Prompts for confirmation. As in Docker, anything but yes means no. Standard input need not be a terminal.
 pub(crate) fn confirm(warning: &str) -> Result<bool> {
     crate::output::print(&format!(
         "{}\nAre you sure you want to continue? [y/N] ",
         warning.trim_end()
     ))?;
     let mut answer = String::new();
-    let read = std::io::stdin().lock().take(ANSWER_BYTES).read_line(&mut answer);
+    let read = std::io::stdin()
+        .lock()
+        .take(MAX_ANSWER_BYTES)
+        .read_line(&mut answer);
     read.context("cannot read the answer")?;
     if !answer.ends_with('\n') {
         crate::output::print("\n")?;
@@ -52,8 +55,9 @@ pub(crate) fn confirm(warning: &str) -> Result<bool> {
     Ok(is_yes(&answer))
 }
 
-/// The same at a terminal only. Elsewhere a missing `--force` is an error, so that no script takes a removal for done.
-pub(crate) fn confirm_or_refuse(force: bool, removed: &str) -> Result<bool> {
+/// Like `confirm`, but without a terminal a missing `--force` is an error, so that a script cannot mistake a
+/// skipped removal for success.
+pub(crate) fn confirm_or_require_force(force: bool, removed: &str) -> Result<bool> {
     if force {
         return Ok(true);
     }
@@ -85,45 +89,45 @@ mod system {
         }
     }
 
-    /// Raw mode of standard input, until dropped.
+    /// A guard that keeps standard input in raw mode until dropped.
     #[derive(Debug)]
     pub(crate) struct Raw {
-        before: Termios,
+        original: Termios,
     }
 
     impl Raw {
         pub(crate) fn enter() -> Result<Self> {
-            let before = tcgetattr(std::io::stdin()).context("cannot read the terminal's settings")?;
-            let mut raw = before.clone();
+            let original = tcgetattr(std::io::stdin()).context("cannot read the terminal's settings")?;
+            let mut raw = original.clone();
             raw.make_raw();
             tcsetattr(std::io::stdin(), OptionalActions::Now, &raw)
                 .context("cannot set the terminal to raw mode")?;
-            Ok(Self { before })
+            Ok(Self { original })
         }
     }
 
     impl Drop for Raw {
         fn drop(&mut self) {
-            // The terminal may be gone; then there is nothing to give back.
-            tcsetattr(std::io::stdin(), OptionalActions::Now, &self.before).ok();
+            // Ignore errors: the terminal may be gone.
+            tcsetattr(std::io::stdin(), OptionalActions::Now, &self.original).ok();
         }
     }
 
-    /// What is typed is not shown, until dropped.
+    /// A guard that disables echo until dropped.
     #[derive(Debug)]
     pub(crate) struct Hidden {
-        _back: Raw,
+        _restore: Raw,
     }
 
     impl Hidden {
         pub(crate) fn enter() -> Result<Self> {
-            let before = tcgetattr(std::io::stdin()).context("cannot read the terminal's settings")?;
-            let mut hidden = before.clone();
+            let original = tcgetattr(std::io::stdin()).context("cannot read the terminal's settings")?;
+            let mut hidden = original.clone();
             hidden.local_modes.remove(LocalModes::ECHO);
             tcsetattr(std::io::stdin(), OptionalActions::Now, &hidden)
-                .context("cannot hide what is typed")?;
+                .context("cannot disable terminal echo")?;
             Ok(Self {
-                _back: Raw { before },
+                _restore: Raw { original },
             })
         }
     }
@@ -143,7 +147,7 @@ mod system {
 
     impl Raw {
         pub(crate) fn enter() -> Result<Self> {
-            bail!("terminals are not supported on this system yet; leave -t away")
+            bail!("terminals are not supported on this system yet; omit -t")
         }
     }
 
@@ -164,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_yes_is_yes() {
+    fn only_y_and_yes_confirm() {
         for (answer, expect) in [
             ("y\n", true),
             (" YES\r\n", true),

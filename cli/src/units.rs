@@ -1,16 +1,16 @@
-//! Times and sizes in words, as Docker's users read them; and durations and sizes as they write them.
+//! Formats and parses times, durations and sizes in Docker's notation.
 //!
-//! Pure: "now" is an argument.
+//! Pure: the current time is an argument.
 
-use shoal_compose::scaled;
+use shoal_compose::parse_scaled;
 use shoal_core::model::{CpuNanos, WallTime};
 use std::time::Duration;
 
-/// `5 minutes`, `About an hour`: how long something took, roughly.
+/// Formats an approximate duration: `5 minutes`, `About an hour`.
 pub(crate) fn human_duration(duration: Duration) -> String {
     let seconds = duration.as_secs();
     let minutes = seconds / 60;
-    // To the nearest hour, as Docker rounds.
+    // Round to the nearest hour, as Docker does.
     let hours = (seconds + 1800) / 3600;
     match (seconds, minutes, hours) {
         (0, ..) => "Less than a second".to_owned(),
@@ -27,7 +27,7 @@ pub(crate) fn human_duration(duration: Duration) -> String {
     }
 }
 
-/// `5 minutes ago`; a time in the future is now, since clocks differ.
+/// Formats an age: `5 minutes ago`. A future time counts as now, to allow for clock skew.
 pub(crate) fn ago(then: WallTime, now: WallTime) -> String {
     format!("{} ago", human_duration(since(then, now)))
 }
@@ -36,17 +36,17 @@ pub(crate) fn since(then: WallTime, now: WallTime) -> Duration {
     Duration::from_nanos(u64::try_from(now.0.saturating_sub(then.0)).unwrap_or(0))
 }
 
-/// `4.26MB`: three digits, powers of 1000, as in `image ls`.
+/// Formats a size with three digits in powers of 1000, as in `image ls`: `4.26MB`.
 pub(crate) fn human_size(bytes: u64) -> String {
-    size(bytes, 1000, ["B", "kB", "MB", "GB", "TB", "PB", "EB"], 3)
+    format_size(bytes, 1000, ["B", "kB", "MB", "GB", "TB", "PB", "EB"], 3)
 }
 
-/// `1.523MiB`: four digits, powers of 1024, as in `stats`.
+/// Formats a size with four digits in powers of 1024, as in `stats`: `1.523MiB`.
 pub(crate) fn memory_size(bytes: u64) -> String {
-    size(bytes, 1024, ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"], 4)
+    format_size(bytes, 1024, ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"], 4)
 }
 
-fn size(bytes: u64, base: u64, units: [&str; 7], significant: u32) -> String {
+fn format_size(bytes: u64, base: u64, units: [&str; 7], significant: u32) -> String {
     let mut unit = 0;
     let mut divisor = 1_u64;
     while unit + 1 < units.len() && bytes / divisor >= base {
@@ -71,13 +71,13 @@ fn size(bytes: u64, base: u64, units: [&str; 7], significant: u32) -> String {
     format!("{text}{}", units[unit])
 }
 
-/// RFC 3339 with nanoseconds, UTC.
+/// Formats a time as RFC 3339 in UTC, with up to nanosecond precision.
 pub(crate) fn rfc3339(time: WallTime) -> String {
     jiff::Timestamp::from_nanosecond(i128::from(time.0))
         .map_or_else(|_| String::new(), |time| time.to_string())
 }
 
-/// The same with nine digits always, so that times stand below one another.
+/// Like `rfc3339`, but always with nine fractional digits, so that times align.
 pub(crate) fn rfc3339_nanos(time: WallTime) -> String {
     const PRINTER: jiff::fmt::temporal::DateTimePrinter =
         jiff::fmt::temporal::DateTimePrinter::new().precision(Some(9));
@@ -85,7 +85,7 @@ pub(crate) fn rfc3339_nanos(time: WallTime) -> String {
         .map_or_else(|_| String::new(), |time| PRINTER.timestamp_to_string(&time))
 }
 
-/// `2026-11-21 04:05:06 +0000 UTC`, as `docker ps` prints times.
+/// Formats a time as `docker ps` does: `2026-11-21 04:05:06 +0000 UTC`.
 pub(crate) fn docker_time(time: WallTime) -> String {
     jiff::Timestamp::from_nanosecond(i128::from(time.0)).map_or_else(
         |_| String::new(),
@@ -93,26 +93,26 @@ pub(crate) fn docker_time(time: WallTime) -> String {
     )
 }
 
-/// A flag's duration, as in a compose file.
+/// Parses a duration in Compose syntax.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     shoal_compose::parse_duration(text)
         .ok_or_else(|| format!("expected a duration such as 10s, 1m30s or 500ms, found {text:?}"))
 }
 
-/// `0.5` of a processor.
+/// Parses a number of CPUs such as `0.5`.
 pub(crate) fn parse_cpus(text: &str) -> Result<CpuNanos, String> {
-    scaled(text, 1_000_000_000)
+    parse_scaled(text, 1_000_000_000)
         .map(CpuNanos)
         .ok_or_else(|| format!("expected a number of cpus such as 0.5 or 2, found {text:?}"))
 }
 
-/// A point in time for `--since`: RFC 3339, seconds since 1970, or a duration before now.
+/// Parses a time for `--since`: RFC 3339, a date, Unix seconds, or a duration before `now`.
 pub(crate) fn parse_time(text: &str, now: WallTime) -> Result<WallTime, String> {
     if let Ok(duration) = parse_duration(text) {
         let nanos = i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX);
         return Ok(WallTime(now.0.saturating_sub(nanos)));
     }
-    if let Some(nanos) = scaled(text, 1_000_000_000) {
+    if let Some(nanos) = parse_scaled(text, 1_000_000_000) {
         return Ok(WallTime(i64::try_from(nanos).unwrap_or(i64::MAX)));
     }
     let date = format!("{text}T00:00:00Z");
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_in_words() {
+    fn formats_durations() {
         for (seconds, expect) in [
             (0, "Less than a second"),
             (1, "1 second"),
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes() {
+    fn formats_sizes() {
         for (bytes, expect) in [
             (0, "0B"),
             (999, "999B"),
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_and_times_as_written() {
+    fn parses_durations_and_times() {
         for (text, expect) in [
             ("10s", Some(10_000)),
             ("1m30s", Some(90_000)),
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn times_shown() {
+    fn formats_times() {
         let time = WallTime(1_700_000_000_123_000_000);
         assert_eq!(rfc3339(time), "2023-11-14T22:13:20.123Z");
         assert_eq!(docker_time(time), "2023-11-14 22:13:20 +0000 UTC");

@@ -1,6 +1,6 @@
-//! Nouns as rows and as Docker-shaped JSON: pure functions, one file a noun.
+//! Renders objects as table rows and as Docker-compatible JSON.
 //!
-//! Called by the verbs; what a noun means is not decided here.
+//! Pure functions, with one file per kind of object.
 
 pub(crate) mod container;
 pub(crate) mod disk;
@@ -21,26 +21,26 @@ pub(crate) mod volume;
 use serde_json::{Value, json};
 use shoal_core::model::{Labels, Meta};
 
-/// Characters of an id in a table, as Docker shortens them.
-const SHORT_ID: usize = 12;
+/// Length of an ID in a table, as in Docker.
+const SHORT_ID_LEN: usize = 12;
 
-pub(crate) fn short_id(id: &str, whole: bool) -> String {
-    if whole {
+pub(crate) fn short_id(id: &str, no_trunc: bool) -> String {
+    if no_trunc {
         id.to_owned()
     } else {
-        id.chars().take(SHORT_ID).collect()
+        id.chars().take(SHORT_ID_LEN).collect()
     }
 }
 
-/// A text cut to a width, its end marked.
-pub(crate) fn ellipsis(text: &str, width: usize, whole: bool) -> String {
-    if whole || text.chars().count() <= width {
+/// Truncates `text` to `width` characters, ending in an ellipsis.
+pub(crate) fn ellipsis(text: &str, width: usize, no_trunc: bool) -> String {
+    if no_trunc || text.chars().count() <= width {
         return text.to_owned();
     }
     text.chars().take(width - 1).chain(['…']).collect()
 }
 
-pub(crate) fn labels_text(labels: &Labels) -> String {
+pub(crate) fn format_labels(labels: &Labels) -> String {
     let pairs: Vec<_> = labels
         .iter()
         .map(|(key, value)| format!("{key}={value}"))
@@ -48,7 +48,7 @@ pub(crate) fn labels_text(labels: &Labels) -> String {
     pairs.join(",")
 }
 
-/// The head of every inspected object.
+/// Returns the fields common to all inspected objects.
 pub(crate) fn meta_json(id: &str, meta: &Meta) -> serde_json::Map<String, Value> {
     let mut object = serde_json::Map::new();
     object.insert("ID".to_owned(), json!(id));
@@ -64,20 +64,20 @@ pub(crate) fn meta_json(id: &str, meta: &Meta) -> serde_json::Map<String, Value>
     object
 }
 
-/// Takes away keys that say nothing, as Docker's `omitempty` does.
-pub(crate) fn pruned(value: Value) -> Value {
+/// Removes keys with empty values, like `omitempty` in Docker.
+pub(crate) fn omit_empty(value: Value) -> Value {
     match value {
         Value::Object(map) => Value::Object(
             map.into_iter()
-                .map(|(key, value)| (key, pruned(value)))
-                .filter(|(_, value)| !says_nothing(value))
+                .map(|(key, value)| (key, omit_empty(value)))
+                .filter(|(_, value)| !is_empty_value(value))
                 .collect(),
         ),
         other => other,
     }
 }
 
-fn says_nothing(value: &Value) -> bool {
+fn is_empty_value(value: &Value) -> bool {
     match value {
         Value::Null => true,
         Value::Array(items) => items.is_empty(),

@@ -1,4 +1,4 @@
-//! What bash offers on Tab once it has sourced `shoal completion bash`, with and without a daemon that answers.
+//! Tests bash completion from `shoal completion bash`, without a daemon and with an unresponsive one.
 
 use std::{
     os::unix::net::UnixListener,
@@ -7,8 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Sources the script, completes the line as bash would on Tab, and prints the candidates one a line.
-const ASK: &str = r#"
+/// A script that sources the completion, completes the line as Tab would, and prints one candidate per line.
+const COMPLETE_SCRIPT: &str = r#"
 source <(shoal completion bash)
 COMP_WORDS=("$@")
 COMP_CWORD=$(($# - 1))
@@ -20,35 +20,39 @@ function=$(complete -p shoal | sed 's/.*-F \([^ ]*\).*/\1/')
 printf '%s\n' "${COMPREPLY[@]}"
 "#;
 
-fn offered(folder: &Path, words: &[&str]) -> Vec<String> {
+fn complete(dir: &Path, words: &[&str]) -> Vec<String> {
     let program = Path::new(env!("CARGO_BIN_EXE_shoal"));
     let path = format!(
         "{}:{}",
-        program.parent().expect("a program is in a folder").display(),
+        program
+            .parent()
+            .expect("the binary has a parent directory")
+            .display(),
         std::env::var("PATH").expect("bash is on the PATH")
     );
     let output = Command::new("bash")
-        .args(["-c", ASK, "bash", "shoal"])
+        .args(["-c", COMPLETE_SCRIPT, "bash", "shoal"])
         .args(words)
         .env_clear()
-        .env("HOME", folder)
+        .env("HOME", dir)
         .env("PATH", path)
-        .env("SHOAL_HOST", format!("unix://{}", folder.join("s").display()))
-        .current_dir(folder)
+        .env("SHOAL_HOST", format!("unix://{}", dir.join("s").display()))
+        .current_dir(dir)
         .output()
         .expect("bash runs");
     assert!(output.status.success(), "{output:?}");
-    let said = String::from_utf8(output.stdout).expect("names are text");
-    said.lines()
+    let stdout = String::from_utf8(output.stdout).expect("candidates are UTF-8");
+    stdout
+        .lines()
         .filter(|line| !line.is_empty())
         .map(str::to_owned)
         .collect()
 }
 
 #[test]
-fn commands_flags_and_values_are_offered() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path();
+fn completes_commands_flags_and_values() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path();
     for (words, expect) in [
         (&["net"][..], &["network"][..]),
         (&["network", "i"], &["inspect"]),
@@ -70,27 +74,27 @@ fn commands_flags_and_values_are_offered() {
         (&["service", "create", "--endpoint-mode", "v"], &["vip"]),
         (&["nonsense", "x"], &[]),
     ] {
-        assert_eq!(offered(path, words), expect, "{words:?}");
+        assert_eq!(complete(path, words), expect, "{words:?}");
     }
 }
 
 #[test]
-fn names_are_asked_for_and_waited_for_only_a_moment() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path();
+fn completes_names_and_times_out_quietly() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path();
     let contexts = path.join(".config/shoal/contexts");
     std::fs::create_dir_all(&contexts).unwrap();
     for name in ["prod", "preview", "lab"] {
         let file = contexts.join(format!("{name}.toml"));
         std::fs::write(file, "host = \"unix:///nowhere\"\n").unwrap();
     }
-    assert_eq!(offered(path, &["--context", "pr"]), ["preview", "prod"]);
-    assert_eq!(offered(path, &["context", "rm", "l"]), ["lab"]);
-    // No daemon: no names, and no message in the middle of somebody's line.
-    assert_eq!(offered(path, &["service", "rm", "w"]), [""; 0]);
-    // One that accepts and says nothing.
+    assert_eq!(complete(path, &["--context", "pr"]), ["preview", "prod"]);
+    assert_eq!(complete(path, &["context", "rm", "l"]), ["lab"]);
+    // Without a daemon there are no names, and no error message in the user's command line.
+    assert_eq!(complete(path, &["service", "rm", "w"]), [""; 0]);
+    // A daemon that accepts the connection but never responds.
     let _listener = UnixListener::bind(path.join("s")).unwrap();
-    let asked = Instant::now();
-    assert_eq!(offered(path, &["exec", "w"]), [""; 0]);
-    assert!(asked.elapsed() < Duration::from_secs(5), "{:?}", asked.elapsed());
+    let start = Instant::now();
+    assert_eq!(complete(path, &["exec", "w"]), [""; 0]);
+    assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
 }

@@ -1,6 +1,6 @@
-//! The client writes no core dump, and leaves the limit on core dumps alone for the programs that it starts.
+//! Tests that the client writes no core dump, and that child processes keep the core dump limit.
 //!
-//! No daemon is needed: a secret is read before one is asked.
+//! No daemon is needed: the client reads a secret before it connects.
 
 #![cfg(target_os = "linux")]
 
@@ -12,8 +12,8 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// The client with core dumps allowed, so that only the process itself can prevent one.
-fn shoal(folder: &Path, words: &[&str]) -> Command {
+/// Returns the client command with core dumps allowed, so that only the process itself can prevent one.
+fn shoal(dir: &Path, words: &[&str]) -> Command {
     let mut command = Command::new("sh");
     command
         .args([
@@ -23,18 +23,18 @@ fn shoal(folder: &Path, words: &[&str]) -> Command {
             env!("CARGO_BIN_EXE_shoal"),
         ])
         .args(words)
-        .current_dir(folder)
-        .env("HOME", folder)
-        .env("SHOAL_HOST", format!("unix://{}", folder.join("s").display()));
+        .current_dir(dir)
+        .env("HOME", dir)
+        .env("SHOAL_HOST", format!("unix://{}", dir.join("s").display()));
     command
 }
 
 #[test]
-fn a_client_that_holds_a_secret_dumps_no_core() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut client = shoal(folder.path(), &["secret", "create", "key", "-"]);
+fn client_holding_a_secret_dumps_no_core() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut client = shoal(dir.path(), &["secret", "create", "key", "-"]);
     let mut client = client.stdin(Stdio::piped()).spawn().unwrap();
-    // More than a pipe holds: the write returns only after the client has read a part.
+    // More than a pipe holds, so the write returns only after the client has started reading.
     let mut input = client.stdin.take().unwrap();
     input.write_all(&vec![b's'; 400_000]).unwrap();
     kill_process(Pid::from_child(&client), Signal::ABORT).unwrap();
@@ -44,11 +44,11 @@ fn a_client_that_holds_a_secret_dumps_no_core() {
 }
 
 #[test]
-fn a_program_that_the_client_starts_keeps_the_limit_on_core_dumps() {
-    let folder = tempfile::tempdir().unwrap();
+fn child_process_keeps_core_limit() {
+    let dir = tempfile::tempdir().unwrap();
     // This is how `dev up` starts its daemon.
     let words = ["dev", "detached", "sh", "-c", "ulimit -c"];
-    let output = shoal(folder.path(), &words).output().unwrap();
+    let output = shoal(dir.path(), &words).output().unwrap();
     assert_eq!(
         String::from_utf8_lossy(&output.stdout),
         "unlimited\n",

@@ -1,6 +1,4 @@
-//! The program itself, where there is no daemon to ask: exit codes, and words that say what to do.
-//!
-//! Whoever has none, or the wrong one, must be told what to do about it.
+//! Tests the client without a daemon: exit codes, and error messages with hints.
 
 use rustix::{
     fs::{CWD, FileType, Mode, OFlags, mknodat},
@@ -12,31 +10,31 @@ use std::{
     process::{Command, Output},
 };
 
-fn command(folder: &Path, words: &[&str]) -> Command {
+fn command(dir: &Path, words: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_shoal"));
     command
         .args(words)
-        .current_dir(folder)
+        .current_dir(dir)
         .env_clear()
-        .env("HOME", folder)
-        .env("SHOAL_HOST", format!("unix://{}", folder.join("s").display()));
+        .env("HOME", dir)
+        .env("SHOAL_HOST", format!("unix://{}", dir.join("s").display()));
     command
 }
 
-fn shoal(folder: &Path, words: &[&str]) -> Output {
-    let output = command(folder, words).output();
+fn shoal(dir: &Path, words: &[&str]) -> Output {
+    let output = command(dir, words).output();
     output.expect("the program was built for this test")
 }
 
-/// The same with a terminal as its standard input, at which somebody types.
-fn at_a_terminal(folder: &Path, words: &[&str], typed: &[u8]) -> Output {
+/// Runs the client with a terminal as standard input, and types `typed` into it.
+fn shoal_with_tty(dir: &Path, words: &[&str], typed: &[u8]) -> Output {
     let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
     grantpt(&terminal).expect("a terminal");
     unlockpt(&terminal).expect("a terminal");
     let name = ptsname(&terminal, Vec::new()).expect("a terminal");
     let input = rustix::fs::open(name, OFlags::RDWR | OFlags::NOCTTY, Mode::empty()).expect("a terminal");
     rustix::io::write(&terminal, typed).expect("a terminal");
-    command(folder, words)
+    command(dir, words)
         .stdin(input)
         .output()
         .expect("the program was built for this test")
@@ -44,32 +42,32 @@ fn at_a_terminal(folder: &Path, words: &[&str], typed: &[u8]) -> Output {
 
 #[track_caller]
 fn check(output: &Output, code: i32, expect: &[&str]) {
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "{stderr}");
     for text in expect {
-        assert!(said.contains(text), "{text:?} in {said}");
+        assert!(stderr.contains(text), "{text:?} in {stderr}");
     }
 }
 
 #[test]
-fn each_way_to_have_no_daemon_says_what_to_do() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path();
+fn connection_errors_include_hints() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path();
     check(
         &shoal(path, &["ps"]),
         1,
         &["there is no such socket", "shoal dev up"],
     );
-    // A daemon that was killed leaves its socket behind. A listener that is closed here would stay open in a process that
-    // another test is starting.
+    // A killed daemon leaves its socket behind. Use mknod, because a listener closed here could stay open in
+    // a process that another test is spawning.
     mknodat(CWD, path.join("s"), FileType::Socket, Mode::RWXU, 0).unwrap();
     check(
         &shoal(path, &["node", "ls"]),
         1,
-        &["nobody answers", "went on without it"],
+        &["connection refused", "still running"],
     );
     std::fs::remove_file(path.join("s")).unwrap();
-    // Something else listens there and hangs up.
+    // Another program listens on the socket and hangs up.
     let listener = UnixListener::bind(path.join("s")).unwrap();
     let other = std::thread::spawn(move || drop(listener.accept()));
     let output = shoal(path, &["service", "ls"]);
@@ -80,8 +78,8 @@ fn each_way_to_have_no_daemon_says_what_to_do() {
 
 #[test]
 fn usage_errors_exit_with_2() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path();
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path();
     for (words, expect) in [
         (&["service", "create"][..], "<IMAGE>"),
         (&["nonsense"], "nonsense"),
@@ -110,9 +108,9 @@ fn usage_errors_exit_with_2() {
 }
 
 #[test]
-fn a_run_that_runs_nothing_exits_with_125() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path();
+fn failed_run_exits_with_125() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path();
     for (words, expect) in [
         (&["run"][..], "<IMAGE>"),
         (&["run", "--nonsense", "img"], "--nonsense"),
@@ -126,9 +124,9 @@ fn a_run_that_runs_nothing_exits_with_125() {
 }
 
 #[test]
-fn a_secret_is_checked_before_a_daemon_is_asked() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path();
+fn secret_is_validated_before_connecting() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path();
     std::fs::write(path.join("large"), vec![0; 512_001]).unwrap();
     for (words, code, expect) in [
         (
@@ -151,30 +149,30 @@ fn a_secret_is_checked_before_a_daemon_is_asked() {
 }
 
 #[test]
-fn what_would_be_removed_is_asked_at_a_terminal_and_refused_elsewhere() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path();
-    for noun in ["volume", "network", "secret", "config"] {
-        let words = [noun, "prune"];
+fn prune_prompts_on_a_terminal_and_needs_force_elsewhere() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path();
+    for kind in ["volume", "network", "secret", "config"] {
+        let words = [kind, "prune"];
         check(&shoal(path, &words), 2, &["--force"]);
-        let declined = at_a_terminal(path, &words, b"n\n");
+        let declined = shoal_with_tty(path, &words, b"n\n");
         check(&declined, 0, &[]);
-        let asked = String::from_utf8_lossy(&declined.stdout);
+        let prompt = String::from_utf8_lossy(&declined.stdout);
         assert!(
-            asked.starts_with("WARNING! This will remove all ") && asked.contains("[y/N]"),
-            "{asked}"
+            prompt.starts_with("WARNING! This will remove all ") && prompt.contains("[y/N]"),
+            "{prompt}"
         );
-        // A daemon is asked only then.
+        // The client connects only after the confirmation.
         let no_daemon = ["there is no such socket"];
-        check(&at_a_terminal(path, &words, b"y\n"), 1, &no_daemon);
-        check(&shoal(path, &[noun, "prune", "--force"]), 1, &no_daemon);
+        check(&shoal_with_tty(path, &words, b"y\n"), 1, &no_daemon);
+        check(&shoal(path, &[kind, "prune", "--force"]), 1, &no_daemon);
     }
 }
 
 #[test]
-fn compose_files_are_judged_without_a_daemon() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path();
+fn compose_files_are_validated_without_a_daemon() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path();
     check(
         &shoal(path, &["stack", "config"]),
         1,

@@ -34,4 +34,4 @@ pub use parse::{MAX_ALIASED_BYTES, MAX_DEPTH, MAX_FILE_BYTES, MAX_NODES};
 pub use payloads::SecretSource;
 pub use report::{Diagnostic, Severity};
 pub use service::{Build, BuildSecret, parse_tmpfs};
-pub use shoal_core::written::{parse_duration, scaled};
+pub use shoal_core::syntax::{parse_duration, parse_scaled};

@@ -25,7 +25,7 @@ use crate::{
 use shoal_core::{
     limits,
     model::{ServiceSpec, StackSpec},
-    written::{Comments, decode_with_comments},
+    syntax::{CommentStyle, decode_with_comments},
 };
 use sources::{FileContext, FileResolver};
 use std::cell::RefCell;
@@ -158,7 +158,11 @@ fn file_location(reader: &mut Reader<'_>, name: &str) -> Location {
 }
 
 /// Reads a file and decodes it as text.
-pub(crate) fn read_text(files: &mut dyn Files, path: &str, comments: Comments) -> Result<String, FileError> {
+pub(crate) fn read_text(
+    files: &mut dyn Files,
+    path: &str,
+    comments: CommentStyle,
+) -> Result<String, FileError> {
     decode_with_comments(&files.read(path)?, comments).map_err(FileError::Unreadable)
 }
 
@@ -169,7 +173,7 @@ fn load_and_merge(
 ) -> Option<Node> {
     let mut trees = Vec::new();
     for file in &options.files {
-        match decode_with_comments(&file.bytes, Comments::Trailing) {
+        match decode_with_comments(&file.bytes, CommentStyle::Trailing) {
             Ok(text) => trees.extend(parse_file(reader, &file.name, &text)),
             Err(message) => {
                 let at = file_location(reader, &file.name);

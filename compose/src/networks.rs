@@ -11,7 +11,7 @@ use crate::{
 use ipnet::IpNet;
 use shoal_core::{
     model::{NetworkDriver, NetworkSpec, StackNetwork, StackSpec},
-    written::nearest,
+    syntax::nearest,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -139,7 +139,7 @@ fn read(reader: &mut Reader<'_>, name: &str, field: &Field<'_>) -> DeclaredNetwo
     let with_v6 = spec.subnets.iter().any(|subnet| subnet.addr().is_ipv6());
     spec.ipv6_names = Some(with_v6 || spec.without_ipv4);
     // On a host LAN (macvlan, ipvlan), other machines cannot use a range that the cluster allocated.
-    spec.ipv6 = with_v6 || spec.without_ipv4 || !spec.driver.is_on_wire();
+    spec.ipv6 = with_v6 || spec.without_ipv4 || !spec.driver.is_underlay();
     if let Some((enabled, value)) = ipv6 {
         spec.ipv6 = enabled;
         spec.ipv6_names = Some(enabled);

@@ -9,7 +9,7 @@ use crate::{
     paths,
     reader::{Field, Reader},
 };
-use shoal_core::model::{Content, PayloadKind, PayloadSpec, StackPayload, StackSpec};
+use shoal_core::model::{PayloadContent, PayloadKind, PayloadSpec, StackPayload, StackSpec};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A declared secret or config.
@@ -34,7 +34,7 @@ pub enum SecretSource {
     /// An absolute path.
     File(String),
     /// The value of a variable.
-    Value(Content),
+    Value(PayloadContent),
 }
 
 /// Secrets and configs, by their keys in the file.
@@ -209,7 +209,7 @@ impl DeclaredPayload<'_> {
         }
         StackPayload::Own {
             spec: self.spec,
-            content: content.map(Content::from),
+            content: content.map(PayloadContent::from),
         }
     }
 }

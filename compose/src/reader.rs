@@ -11,7 +11,7 @@ use crate::{
 };
 use shoal_core::{
     model::{Bytes, CpuNanos},
-    written::{nearest, parse_duration, scaled},
+    syntax::{nearest, parse_duration, parse_scaled},
 };
 use std::{collections::BTreeMap, str::FromStr, time::Duration};
 
@@ -230,7 +230,7 @@ impl Reader<'_> {
     pub(crate) fn cpus(&mut self, field: &Field<'_>) -> Option<CpuNanos> {
         const EXPECTED: &str = "a number of cpus such as 0.5 or 2";
         match &field.node.value {
-            Value::Scalar(scalar) => match scaled(scalar.text.trim(), 1_000_000_000).map(CpuNanos) {
+            Value::Scalar(scalar) => match parse_scaled(scalar.text.trim(), 1_000_000_000).map(CpuNanos) {
                 Some(cpus) => Some(cpus),
                 None => self.expected(field, EXPECTED),
             },

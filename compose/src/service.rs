@@ -39,7 +39,7 @@ use limits::ResourceSettings;
 use network::NetworkKeys;
 use shoal_core::{
     model::{Addresses, ContainerSpec, Labels, Mode, RestartCondition, RestartPolicy, ServiceSpec, TaskSpec},
-    written::nearest,
+    syntax::nearest,
 };
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

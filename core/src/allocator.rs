@@ -1,21 +1,21 @@
-//! Gives subnets to networks, addresses to tasks and services, and ports to those that ask for any.
+//! Allocates subnets to networks, addresses to tasks and services, and dynamic published ports.
 //!
-//! Called by `request` for networks and services and by the orchestrators for tasks; both write what it gave in the
-//! same transaction. What is held is read from the view; what rests stands in the network's status. It never takes
-//! anything from a holder.
+//! `request` calls it for networks and services, the orchestrators for tasks; both store the result in the
+//! same transaction. Allocated addresses are read from the store view, quarantined ones from the network's
+//! status. The allocator never revokes an allocation.
 
 mod numbers;
 mod ports;
+mod quarantine;
 mod ranges;
 pub(crate) mod reserved;
-mod rest;
 mod subnets;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use numbers::{Lack, Numbers, seconds};
-pub(crate) use ports::{Asked, Going, meet as addresses_meet, ports};
-pub(crate) use ranges::{addresses, for_anybody, gateways};
-pub use rest::{Dropped, REST};
-pub(crate) use rest::{hint_of_late, late};
-pub(crate) use subnets::{Taken, network_met, route_in, route_met};
+pub(crate) use numbers::{AddressAllocator, AddressesExhausted, seconds_until};
+pub(crate) use ports::{PendingServices, RequestedPorts, allocate_ports, host_ips_overlap as addresses_meet};
+pub use quarantine::{QUARANTINE_PERIOD, TableProgress};
+pub(crate) use quarantine::{lagging_node_hint, lagging_node_message};
+pub(crate) use ranges::{addresses, dynamic_ranges, gateways};
+pub(crate) use subnets::{UsedSubnets, conflicting_route, largest_route_in, overlapping_network};

@@ -1,7 +1,7 @@
-//! What must hold of addresses and network tables after any history, said as faults.
+//! Invariant checks for addresses and network tables. Each check returns a list of violations.
 //!
-//! Called by the tests of this crate and by the simulator after every entry; it costs the whole state. The product
-//! itself never calls it.
+//! Called after every entry by this crate's tests and by the simulator. The checks scan the whole state;
+//! production code never calls them.
 
 mod registers;
 
@@ -11,14 +11,14 @@ use crate::{
     allocator,
     dispatcher::{NetworkTables, tables_for},
     model::{Attachment, DesiredState, Network, NodeId, Task},
-    store::{Holder, StoreView, held_by_task},
+    store::{AddressHolder, StoreView, held_by_task},
 };
 use ipnet::IpNet;
 use std::{collections::BTreeMap, fmt::Debug, net::IpAddr};
 
-/// Two holders of one address, addresses outside of their network's ranges, ranges that meet.
+/// Checks for duplicate addresses, addresses outside their network's subnets, and overlapping subnets.
 pub fn addresses(view: &StoreView) -> Vec<String> {
-    let mut faults = Vec::new();
+    let mut violations = Vec::new();
     let ranges: Vec<(IpNet, &Network)> = view
         .networks()
         .flat_map(|network| network.status.ranges().map(|net| (net, network.as_ref())))
@@ -27,110 +27,131 @@ pub fn addresses(view: &StoreView) -> Vec<String> {
         for (other, owner) in &ranges[..n] {
             if range.contains(other) || other.contains(range) {
                 let names = (&network.spec.name, &owner.spec.name);
-                faults.push(format!("{range} of {:?} meets {other} of {:?}", names.0, names.1));
+                violations.push(format!(
+                    "{range} of {:?} overlaps {other} of {:?}",
+                    names.0, names.1
+                ));
             }
         }
     }
     for network in view.networks() {
-        let mut numbers: BTreeMap<u32, Vec<&Holder>> = BTreeMap::new();
+        let mut numbers: BTreeMap<u32, Vec<&AddressHolder>> = BTreeMap::new();
         for (number, holder) in view.holders(&network.id) {
             numbers.entry(number).or_default().push(holder);
         }
         for (number, holders) in numbers.iter().filter(|(_, holders)| holders.len() > 1) {
-            if !is_shared_rightly(view, network, *number, holders) {
+            if !is_valid_sharing(view, network, *number, holders) {
                 let name = &network.spec.name;
-                faults.push(format!("number {number} of {name:?} is held by {holders:?}"));
+                violations.push(format!("number {number} of {name:?} is held by {holders:?}"));
             }
         }
     }
     let of_tasks = view.tasks().flat_map(|task| held_by_task(task));
     let of_services = view.services().flat_map(|service| &service.endpoint.vips);
-    for place in of_tasks.chain(of_services) {
-        if !is_of_its_network(view, place) {
-            faults.push(format!("not an address of its network: {place:?}"));
+    for attachment in of_tasks.chain(of_services) {
+        if !matches_network(view, attachment) {
+            violations.push(format!("not an address of its network: {attachment:?}"));
         }
     }
-    faults
+    violations
 }
 
-/// A service that reserved a number has it together with the one task that shall run with it, and with such as are about to
-/// end.
-fn is_shared_rightly(view: &StoreView, network: &Network, number: u32, holders: &[&Holder]) -> bool {
+/// Returns whether the holders may share the number: a reserving service, at most one task that should run,
+/// and any tasks that are stopping.
+fn is_valid_sharing(view: &StoreView, network: &Network, number: u32, holders: &[&AddressHolder]) -> bool {
     let (mut reserving, mut live) = (0, 0);
     for holder in holders {
         match holder {
-            Holder::Service(service) => {
+            AddressHolder::Service(service) => {
                 let service = view.service(service);
                 let reserved = service.into_iter().flat_map(|service| &service.endpoint.reserved);
-                let is_this = |place: &&Attachment| (&place.network, place.number) == (&network.id, number);
+                let is_this = |attachment: &&Attachment| {
+                    (&attachment.network, attachment.number) == (&network.id, number)
+                };
                 reserving += if reserved.filter(is_this).count() == 1 {
                     1
                 } else {
                     2
                 };
             }
-            Holder::Task(task) => {
-                let shall_run = |task: &&std::sync::Arc<Task>| task.desired <= DesiredState::Running;
-                live += usize::from(view.task(task).filter(shall_run).is_some());
+            AddressHolder::Task(task) => {
+                let should_run = |task: &&std::sync::Arc<Task>| task.desired <= DesiredState::Running;
+                live += usize::from(view.task(task).filter(should_run).is_some());
             }
         }
     }
     reserving <= 1 && live <= 1 && (reserving == 1 || live == 0)
 }
 
-/// Its addresses are those of its number, or one of them is and the user chose the other.
-fn is_of_its_network(view: &StoreView, place: &Attachment) -> bool {
-    let Some(network) = view.network(&place.network).filter(|_| place.number > 0) else {
+/// Returns whether the addresses match the attachment's number. The IPv6 address may instead be a static one.
+fn matches_network(view: &StoreView, attachment: &Attachment) -> bool {
+    let Some(network) = view
+        .network(&attachment.network)
+        .filter(|_| attachment.number > 0)
+    else {
         return false;
     };
-    let (own, given) = (allocator::addresses(network, place.number), place.addresses);
-    let chosen = given.v6.filter(|_| own.v4 == given.v4);
+    let (mapped, actual) = (
+        allocator::addresses(network, attachment.number),
+        attachment.addresses,
+    );
+    let chosen = actual.v6.filter(|_| mapped.v4 == actual.v4);
     let is_in = |v6| {
         network
             .status
             .ranges()
             .any(|range| range.contains(&IpAddr::V6(v6)))
     };
-    own == given || chosen.is_some_and(is_in)
+    mapped == actual || chosen.is_some_and(is_in)
 }
 
-/// How what a node holds differs from what a state says it shall hold, and tasks that shall stop and are still offered.
-pub fn tables(view: &StoreView, node: &NodeId, held: &NetworkTables) -> Vec<String> {
-    let shall = tables_for(view, node);
-    let mut faults = Vec::new();
-    if held.pools != shall.pools {
-        faults.push(format!("pools: {:?} for {:?}", held.pools, shall.pools));
+/// Compares a node's tables with those derived from the store, and checks that stopping tasks are draining.
+pub fn tables(view: &StoreView, node: &NodeId, actual: &NetworkTables) -> Vec<String> {
+    let expected = tables_for(view, node);
+    let mut violations = Vec::new();
+    if actual.pools != expected.pools {
+        violations.push(format!(
+            "pools: found {:?}, expected {:?}",
+            actual.pools, expected.pools
+        ));
     }
-    differences("network", &held.networks, &shall.networks, &mut faults);
-    differences("service", &held.services, &shall.services, &mut faults);
-    differences("endpoint", &held.endpoints, &shall.endpoints, &mut faults);
-    differences("node", &held.nodes, &shall.nodes, &mut faults);
-    differences("place", &held.places, &shall.places, &mut faults);
-    for (id, _) in held.endpoints.iter().filter(|(_, endpoint)| !endpoint.draining) {
+    differences("network", &actual.networks, &expected.networks, &mut violations);
+    differences("service", &actual.services, &expected.services, &mut violations);
+    differences(
+        "endpoint",
+        &actual.endpoints,
+        &expected.endpoints,
+        &mut violations,
+    );
+    differences("node", &actual.nodes, &expected.nodes, &mut violations);
+    differences("place", &actual.places, &expected.places, &mut violations);
+    for (id, _) in actual.endpoints.iter().filter(|(_, endpoint)| !endpoint.draining) {
         let offered = view
             .task(id)
             .is_some_and(|task| task.desired <= DesiredState::Running);
         if !offered {
-            faults.push(format!("endpoint {id:?} shall stop and is still offered"));
+            violations.push(format!("endpoint {id:?} should stop but is not draining"));
         }
     }
-    faults
+    violations
 }
 
 fn differences<K: Ord + Debug, V: PartialEq + Debug>(
-    noun: &str,
-    held: &BTreeMap<K, V>,
-    shall: &BTreeMap<K, V>,
-    faults: &mut Vec<String>,
+    kind: &str,
+    actual: &BTreeMap<K, V>,
+    expected: &BTreeMap<K, V>,
+    violations: &mut Vec<String>,
 ) {
-    for (key, value) in held {
-        match shall.get(key) {
-            None => faults.push(format!("{noun} {key:?} is held and gone: {value:?}")),
-            Some(other) if other != value => faults.push(format!("{noun} {key:?}: {value:?} for {other:?}")),
+    for (key, value) in actual {
+        match expected.get(key) {
+            None => violations.push(format!("{kind} {key:?} is stale: {value:?}")),
+            Some(other) if other != value => {
+                violations.push(format!("{kind} {key:?}: found {value:?}, expected {other:?}"))
+            }
             Some(_) => {}
         }
     }
-    for key in shall.keys().filter(|key| !held.contains_key(key)) {
-        faults.push(format!("{noun} {key:?} is missing"));
+    for key in expected.keys().filter(|key| !actual.contains_key(key)) {
+        violations.push(format!("{kind} {key:?} is missing"));
     }
 }

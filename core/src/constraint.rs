@@ -1,18 +1,18 @@
-//! Placement constraints: `node.labels.zone==a`, read once and matched against nodes.
+//! Parses placement constraints such as `node.labels.zone==a` and matches them against nodes.
 //!
-//! Swarm's language: `==` and `!=` only, all of them must hold, values compare without case, a label
-//! that a node lacks is the empty text, `node.ip` takes an address or a network in CIDR form.
+//! The syntax is Swarm's: only `==` and `!=`, all constraints must hold, values are case-insensitive, a
+//! missing label is the empty string, and `node.ip` takes an address or a CIDR network.
 
 use crate::model::{Node, Role};
 use std::{fmt, net::IpAddr, str::FromStr};
 
-/// One constraint.
+/// A parsed placement constraint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Constraint {
     key: Key,
-    /// `==` rather than `!=`.
+    /// True for `==`, false for `!=`.
     equal: bool,
-    /// As written.
+    /// The value as the user wrote it.
     value: String,
 }
 
@@ -28,14 +28,14 @@ enum Key {
     Ip(Network),
 }
 
-/// An address and how many of its leading bits count.
+/// An address with a prefix length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Network {
     address: IpAddr,
     bits: u8,
 }
 
-/// A text that is no constraint.
+/// An error from parsing a constraint.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseConstraintError {
     #[error("expected <key>==<value> or <key>!=<value>, found {text:?}")]
@@ -92,7 +92,7 @@ fn split(text: &str) -> Option<(&str, bool, &str)> {
     Some((text[..at].trim(), equal, text[at + 2..].trim()))
 }
 
-/// Prefixes compare without case, a label's own name with it.
+/// Parses a label key. The prefix is case-insensitive; the label name is not.
 fn label_key(key: &str, lower: &str) -> Option<Key> {
     let name = |prefix: &str| {
         lower
@@ -106,7 +106,7 @@ fn label_key(key: &str, lower: &str) -> Option<Key> {
 }
 
 impl Constraint {
-    /// Does the node meet it? A node that has not described itself has empty values.
+    /// Returns whether the node satisfies the constraint. A node without a description has empty values.
     pub fn matches(&self, node: &Node) -> bool {
         let described = node.description.as_ref();
         let same = |found: Option<&str>| found.unwrap_or("").eq_ignore_ascii_case(&self.value);
@@ -117,7 +117,7 @@ impl Constraint {
             Key::Os => same(described.map(|d| d.platform.os.as_str())),
             Key::Arch => {
                 let found = described.map_or("", |d| d.platform.arch.as_str());
-                normal_arch(found).eq_ignore_ascii_case(normal_arch(&self.value))
+                normalize_arch(found).eq_ignore_ascii_case(normalize_arch(&self.value))
             }
             Key::NodeLabel(name) => same(node.spec.labels.get(name).map(String::as_str)),
             Key::EngineLabel(name) => same(
@@ -148,8 +148,8 @@ impl fmt::Display for Constraint {
     }
 }
 
-/// Reads stored constraints. They were validated before they were stored, so that one that cannot be
-/// read is unheard of; no node meets it, rather than every one.
+/// Parses stored constraints. They were validated when stored; should one fail to parse anyway, it matches no
+/// node.
 pub fn parse_all(texts: &[String]) -> Vec<Constraint> {
     let never = || Constraint {
         key: Key::NodeId,
@@ -169,8 +169,8 @@ fn role_name(role: Role) -> &'static str {
     }
 }
 
-/// The names that `uname` and image indexes give the same architecture.
-pub(crate) fn normal_arch(arch: &str) -> &str {
+/// Maps a `uname` architecture name to the name used in image indexes.
+pub(crate) fn normalize_arch(arch: &str) -> &str {
     match arch {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
@@ -190,10 +190,14 @@ impl FromStr for Network {
             None => (text, None),
         };
         let address: IpAddr = address.parse().or(Err(fail()))?;
-        let most = if address.is_ipv4() { 32 } else { 128 };
+        let max_bits = if address.is_ipv4() { 32 } else { 128 };
         let bits = match bits {
-            Some(bits) => bits.parse().ok().filter(|bits| *bits <= most).ok_or_else(fail)?,
-            None => most,
+            Some(bits) => bits
+                .parse()
+                .ok()
+                .filter(|bits| *bits <= max_bits)
+                .ok_or_else(fail)?,
+            None => max_bits,
         };
         Ok(Self { address, bits })
     }

@@ -1,10 +1,11 @@
-//! How a container of a node's own stands, as Docker's users know it.
+//! The state of a standalone container, in Docker's terms.
 //!
-//! Derived from its last tasks whenever it is asked; nothing here is stored. Called by the shell for reading.
+//! Derived on demand from the container's latest tasks; nothing here is stored. Called by the I/O layer to
+//! serve reads.
 
 use crate::{
     model::{OUT_OF_MEMORY, RestartCondition, Service, Task, TaskState, TaskStatus, WallTime},
-    orchestrator::own,
+    orchestrator::standalone,
     store::StoreView,
 };
 use std::{sync::Arc, time::Duration};
@@ -19,39 +20,39 @@ use std::{sync::Arc, time::Duration};
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ContainerPhase {
-    /// Its program has not run yet, or could not be run.
+    /// The process has not started yet, or failed to start.
     Created,
     Running,
     Restarting,
     Exited,
 }
 
-/// A container and its last run.
+/// The state of a container and of its latest run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ContainerState {
     pub phase: ContainerPhase,
-    /// Of the last run that ended.
+    /// Exit code of the last finished run.
     pub exit_code: Option<i32>,
-    /// Why the last run failed, or what is wrong with the present one.
+    /// Why the last run failed, or the error of the current run.
     pub error: Option<String>,
     pub out_of_memory: bool,
-    /// Of the last run.
+    /// Start time of the latest run.
     pub started: Option<WallTime>,
-    /// Of the last run that ended.
+    /// End time of the last finished run.
     pub finished: Option<WallTime>,
-    /// Restarts by policy since a user started it.
+    /// Number of restarts by policy since a user last started the container.
     pub restarts: u32,
-    /// The task of the last run.
+    /// The latest task.
     pub task: Option<Arc<Task>>,
 }
 
-/// The container of this service.
+/// Returns the state of the standalone container that `service` represents.
 pub fn state(view: &StoreView, service: &Service) -> ContainerState {
     let mut tasks: Vec<&Arc<Task>> = view.tasks_of_service(&service.id).collect();
     tasks.sort_by_key(|task| task.sequence);
     let last = tasks.last().copied();
     let ended = tasks.iter().rev().find(|task| task.status.state.is_terminal());
-    // A task that is held back until its delay is over has not run yet: what it follows says how that went.
+    // A task waiting out its restart delay has not run yet, so report its predecessor's run.
     let run = tasks.iter().rev().find(|task| has_run(&task.status));
     let status = ended.map(|task| &task.status);
     let error = last.and_then(|task| task.status.error.clone());
@@ -69,25 +70,25 @@ pub fn state(view: &StoreView, service: &Service) -> ContainerState {
     }
 }
 
-/// Does it run, or will it without being asked?
+/// Returns whether the container is running or will start without user action.
 pub fn is_up(view: &StoreView, service: &Service) -> bool {
-    own::is_up(view, service)
+    standalone::is_up(view, service)
 }
 
-/// Shall it be started when its node's daemon starts? With the policy `always` that is so although its user stopped it, as
-/// in Docker.
+/// Returns whether the container should be started when its node's daemon starts. As in Docker, the `always`
+/// policy does so even if the user stopped it.
 pub fn starts_with_its_node(view: &StoreView, service: &Service) -> bool {
-    let own = service.spec.own.as_ref();
+    let standalone = service.spec.own.as_ref();
     let is_always = service.spec.task.restart.condition == RestartCondition::Any
-        && own.is_some_and(|own| !own.unless_stopped);
+        && standalone.is_some_and(|standalone| !standalone.unless_stopped);
     is_always && !is_up(view, service) && state(view, service).phase == ContainerPhase::Exited
 }
 
 fn phase(view: &StoreView, service: &Service, last: &Task) -> ContainerPhase {
-    let is_up = own::is_up(view, service);
+    let is_up = standalone::is_up(view, service);
     if has_run(&last.status) && !last.status.state.is_terminal() {
         ContainerPhase::Running
-    } else if is_up && (follows_another(view, service, last) || last.status.state.is_terminal()) {
+    } else if is_up && (is_restart(view, service, last) || last.status.state.is_terminal()) {
         ContainerPhase::Restarting
     } else if last.status.state.is_terminal() && has_run(&last.status) {
         ContainerPhase::Exited
@@ -100,21 +101,21 @@ fn phase(view: &StoreView, service: &Service, last: &Task) -> ContainerPhase {
     }
 }
 
-/// Had the container a task before this one since a user started it?
-fn follows_another(view: &StoreView, service: &Service, task: &Task) -> bool {
-    let own = service.spec.own.as_ref();
-    let earlier = own.map_or(0, |own| own.earlier_tasks);
+/// Returns whether another task preceded this one since a user last started the container.
+fn is_restart(view: &StoreView, service: &Service, task: &Task) -> bool {
+    let standalone = service.spec.own.as_ref();
+    let earlier = standalone.map_or(0, |standalone| standalone.earlier_tasks);
     let mut tasks = view.tasks_of_service(&service.id);
     tasks.any(|other| other.sequence > earlier && other.sequence < task.sequence)
 }
 
-/// Was there ever a process? One that ends at once may have ended before anybody heard that it ran, and then only its id
-/// says so.
+/// Returns whether the task ever had a process. A short-lived one may exit before it is reported as running,
+/// leaving only its pid.
 pub fn has_run(status: &TaskStatus) -> bool {
     status.pid.is_some() || status.started.is_some() || status.state == TaskState::Running
 }
 
-/// By the clock of its node. Managers keep the time that has passed since, which no clock moves.
+/// Returns the start time on the node's clock, computed from the monotonic run duration that managers record.
 fn started_at(status: &TaskStatus) -> WallTime {
     let ran = status
         .started

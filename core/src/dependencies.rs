@@ -1,8 +1,8 @@
-//! Whether the services that another one depends on have come far enough for its tasks to start, and the reverse order in
-//! which the services of a removed stack end.
+//! Service dependencies: decides whether a service's tasks may start, and the reverse order in which a
+//! removed stack's services stop.
 //!
-//! Pure functions of a view. The planner asks again when one of these services or its tasks changed, and clears
-//! `Service.awaits_dependencies` once nothing is awaited any more; the slot orchestrator holds the tasks until then.
+//! The planner re-evaluates a service when a dependency or its tasks change, and clears
+//! `Service.awaits_dependencies` once all are met. Until then the slot orchestrator holds the tasks.
 
 pub(crate) mod recovery;
 
@@ -21,18 +21,18 @@ use std::{
     time::Duration,
 };
 
-/// Docker's, where a container's spec has none.
-const STOP_GRACE: Duration = Duration::from_secs(10);
+/// Docker's default stop grace period.
+const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(10);
 
-/// How much longer than its grace a service may take to end: its node has to hear of it and to report.
-const ENDING: Duration = Duration::from_secs(10);
+/// Time allowed on top of the grace period for the node to receive the stop and report the result.
+const STOP_REPORT_MARGIN: Duration = Duration::from_secs(10);
 
-/// What the service's tasks wait for, in words; `None` once they may start.
-pub fn awaited(view: &StoreView, service: &Service) -> Option<String> {
+/// Describes the service's unmet dependencies, or returns `None` if its tasks may start.
+pub fn describe_unmet(view: &StoreView, service: &Service) -> Option<String> {
     let unmet = service.spec.depends_on.iter().filter_map(|dependency| {
-        // One that was removed since no longer counts.
+        // A dependency that has been removed is ignored.
         let other = view.service_by_name(&dependency.service)?;
-        (!is_met(view, other, dependency.condition)).then(|| sentence(view, other, dependency.condition))
+        (!is_met(view, other, dependency.condition)).then(|| describe_wait(view, other, dependency.condition))
     });
     let unmet: Vec<String> = unmet.collect();
     (!unmet.is_empty()).then(|| unmet.join("; "))
@@ -56,10 +56,11 @@ pub(crate) fn transitive(view: &StoreView, service: &Service) -> BTreeSet<String
     names
 }
 
-/// For services that are removed together: those that others of them depend on, and what they outlive.
+/// Computes the stop order of services that are removed together. Returns a `Removal` for each one that has
+/// dependents.
 ///
-/// A service waits for its direct dependents, which wait for theirs. It is given the time that the longest chain of its
-/// dependents may take.
+/// A service waits for its direct dependents, which wait for theirs. Its deadline allows for the longest
+/// chain of dependents.
 pub(crate) fn removals(services: &[Arc<Service>], now: Timestamp) -> BTreeMap<ServiceId, Removal> {
     let by_name: BTreeMap<&str, &Service> = services
         .iter()
@@ -83,11 +84,16 @@ pub(crate) fn removals(services: &[Arc<Service>], now: Timestamp) -> BTreeMap<Se
     let mut removals: BTreeMap<ServiceId, Removal> = BTreeMap::new();
     // In topological order. The members of a cycle never become ready, so they do not wait for each other.
     while let Some(dependent) = ready.pop() {
-        let grace = dependent.spec.task.container.stop_grace.unwrap_or(STOP_GRACE);
+        let grace = dependent
+            .spec
+            .task
+            .container
+            .stop_grace
+            .unwrap_or(DEFAULT_STOP_GRACE);
         let ends = removals
             .get(&dependent.id)
             .map_or(now, |own| own.until)
-            .after(grace + ENDING);
+            .after(grace + STOP_REPORT_MARGIN);
         for other in dependencies(dependent) {
             let removal = removals.entry(other.id.clone()).or_insert_with(|| Removal {
                 after: BTreeSet::new(),
@@ -103,7 +109,7 @@ pub(crate) fn removals(services: &[Arc<Service>], now: Timestamp) -> BTreeMap<Se
     removals
 }
 
-/// Have the services ended that a service outlives, or taken too long?
+/// Returns whether all dependents have stopped or the deadline has passed.
 pub(crate) fn may_be_removed(view: &StoreView, removal: &Removal, now: Timestamp) -> bool {
     let has_ended = |id: &ServiceId| {
         view.service(id).is_none() && view.tasks_of_service(id).all(|task| is_stopped(view, task))
@@ -111,14 +117,15 @@ pub(crate) fn may_be_removed(view: &StoreView, removal: &Removal, now: Timestamp
     removal.until <= now || removal.after.iter().all(has_ended)
 }
 
-/// Can this change of a task alter what is said here of its service? One side is absent where it was created or deleted.
-pub(crate) fn matters(old: Option<&Task>, new: Option<&Task>) -> bool {
-    let far = |task: &Task| task.status.state >= TaskState::Running;
+/// Returns whether a task change can affect dependencies on its service. `old` is `None` on creation, `new`
+/// on deletion.
+pub(crate) fn affects_dependents(old: Option<&Task>, new: Option<&Task>) -> bool {
+    let has_started = |task: &Task| task.status.state >= TaskState::Running;
     match (old, new) {
         (_, None) => true,
-        (None, Some(new)) => far(new),
+        (None, Some(new)) => has_started(new),
         (Some(old), Some(new)) => {
-            (far(new) && old.status.state != new.status.state) || is_live(old) != is_live(new)
+            (has_started(new) && old.status.state != new.status.state) || is_live(old) != is_live(new)
         }
     }
 }
@@ -127,10 +134,10 @@ fn is_met(view: &StoreView, other: &Service, condition: StartCondition) -> bool 
     let mut current = current_tasks(view, other);
     let is_job = other.spec.mode.is_job();
     match condition {
-        // Compose, too, does not wait for a service that shall have no container.
+        // Like Compose, do not wait for a service scaled to zero.
         _ if other.spec.mode.replicas() == Some(0) => true,
         StartCondition::Started => current.any(has_run),
-        // A job's task may have done its work before anybody saw it run.
+        // A job's task may complete before it is ever reported as running.
         StartCondition::Healthy => current.any(|task| {
             let state = task.status.state;
             state == TaskState::Running || (is_job && state == TaskState::Complete)
@@ -154,16 +161,18 @@ fn is_complete(view: &StoreView, other: &Service) -> bool {
         Mode::GlobalJob => {
             let is_done = |slot: &Slot| complete.contains(slot);
             let mut live = current_tasks(view, other).filter(|task| is_live(task));
-            // A node that is gone, or takes no tasks any more, need not complete.
-            let mut wanted = view.nodes().filter(|node| global::wants(view, other, &node.id));
+            // Nodes that are gone or no longer eligible need not complete.
+            let mut eligible = view
+                .nodes()
+                .filter(|node| global::is_eligible(view, other, &node.id));
             !complete.is_empty()
                 && live.all(|task| is_done(&task.slot))
-                && wanted.all(|node| is_done(&Slot::Node(node.id.clone())))
+                && eligible.all(|node| is_done(&Slot::Node(node.id.clone())))
         }
     }
 }
 
-fn sentence(view: &StoreView, other: &Service, condition: StartCondition) -> String {
+fn describe_wait(view: &StoreView, other: &Service, condition: StartCondition) -> String {
     let condition = match condition {
         StartCondition::Started => "start",
         StartCondition::Healthy => "be healthy",
@@ -183,7 +192,7 @@ fn sentence(view: &StoreView, other: &Service, condition: StartCondition) -> Str
     }
 }
 
-/// A short program may have ended before anybody saw it run.
+/// Returns whether the task has started. A short one may complete before it is reported as running.
 fn has_run(task: &Task) -> bool {
     task.status.started.is_some() || matches!(task.status.state, TaskState::Running | TaskState::Complete)
 }

@@ -1,20 +1,21 @@
-//! Which of a node's CDI devices a container gets.
+//! Selects the CDI devices that a container gets on a node.
 //!
-//! Pure. The scheduler asks with what the nodes report, the worker with what its node has when the container is made.
+//! The scheduler calls it with the devices that nodes report, the worker with those present when it creates
+//! the container.
 
 use crate::model::{CdiDevices, GpuChoice, GpuRequest};
 use std::collections::BTreeSet;
 
-/// The class of graphics cards, behind their vendor: `nvidia.com/gpu`.
+/// The CDI class of GPUs, which follows the vendor: `nvidia.com/gpu`.
 const GPU: &str = "/gpu";
 
-/// The device that stands for all of its kind, as the vendors' tools write it.
+/// The device name that vendor tools use for all devices of a kind.
 const ALL: &str = "all";
 
-/// The vendor whose cards are taken where a node has several and none is named, as Docker does.
-const FIRST_VENDOR: &str = "nvidia.com";
+/// The vendor preferred when a node has several and the request names none, as in Docker.
+const PREFERRED_VENDOR: &str = "nvidia.com";
 
-/// Is it the full name of a CDI device, `vendor.com/class=name`?
+/// Returns whether `text` is a fully qualified CDI device name, `vendor.com/class=name`.
 pub fn is_device_name(text: &str) -> bool {
     let Some((kind, name)) = text.split_once('=') else {
         return false;
@@ -23,7 +24,7 @@ pub fn is_device_name(text: &str) -> bool {
         return false;
     };
     let starts = |text: &str| text.starts_with(|c: char| c.is_ascii_alphabetic());
-    let word = |text: &str, also: &str| {
+    let is_valid_part = |text: &str, also: &str| {
         let edge = |c: char| c.is_ascii_alphanumeric();
         text.starts_with(edge)
             && text.ends_with(edge)
@@ -31,19 +32,24 @@ pub fn is_device_name(text: &str) -> bool {
                 .chars()
                 .all(|c| c.is_ascii_alphanumeric() || also.contains(c))
     };
-    starts(vendor) && word(vendor, "_-.") && starts(class) && word(class, "_-") && word(name, "_-.:")
+    starts(vendor)
+        && is_valid_part(vendor, "_-.")
+        && starts(class)
+        && is_valid_part(class, "_-")
+        && is_valid_part(name, "_-.:")
 }
 
-/// The full names of the devices asked for, each once, or what of them is not `present`.
-pub fn choose(asked: &CdiDevices, present: &[String]) -> Result<Vec<String>, String> {
+/// Returns the deduplicated full names of the requested devices, or a description of the first one not
+/// `present`.
+pub fn choose(requested: &CdiDevices, present: &[String]) -> Result<Vec<String>, String> {
     let mut chosen = Vec::new();
-    for name in &asked.names {
+    for name in &requested.names {
         if !present.contains(name) {
             return Err(format!("device {name}"));
         }
         chosen.push(name.clone());
     }
-    for request in &asked.gpus {
+    for request in &requested.gpus {
         chosen.extend(gpus(request, present).ok_or_else(|| describe(request))?);
     }
     let mut seen = BTreeSet::new();
@@ -51,10 +57,10 @@ pub fn choose(asked: &CdiDevices, present: &[String]) -> Result<Vec<String>, Str
     Ok(chosen)
 }
 
-/// What is asked for, in the words of the flags.
-pub(crate) fn listed(asked: &CdiDevices) -> impl Iterator<Item = String> {
-    let names = asked.names.iter().map(|name| format!("device {name}"));
-    names.chain(asked.gpus.iter().map(describe))
+/// Describes each requested device, in the terms of the CLI flags.
+pub(crate) fn describe_all(requested: &CdiDevices) -> impl Iterator<Item = String> {
+    let names = requested.names.iter().map(|name| format!("device {name}"));
+    names.chain(requested.gpus.iter().map(describe))
 }
 
 fn describe(request: &GpuRequest) -> String {
@@ -70,7 +76,7 @@ fn describe(request: &GpuRequest) -> String {
     }
 }
 
-/// `None` if no vendor's cards meet the request.
+/// Returns the GPUs for a request, or `None` if no vendor's devices satisfy it.
 fn gpus(request: &GpuRequest, present: &[String]) -> Option<Vec<String>> {
     let kinds: BTreeSet<&str> = present
         .iter()
@@ -87,7 +93,7 @@ fn gpus(request: &GpuRequest, present: &[String]) -> Option<Vec<String>> {
             kinds.into_iter().filter(named).collect()
         }
     };
-    kinds.sort_by_key(|kind| !kind.starts_with(FIRST_VENDOR));
+    kinds.sort_by_key(|kind| !kind.starts_with(PREFERRED_VENDOR));
     kinds
         .into_iter()
         .find_map(|kind| of_kind(kind, &request.choice, present))
@@ -99,7 +105,7 @@ fn of_kind(kind: &str, choice: &GpuChoice, present: &[String]) -> Option<Vec<Str
         .filter_map(|name| name.strip_prefix(kind)?.strip_prefix('='))
         .collect();
     let full = |name: &str| format!("{kind}={name}");
-    // A card has several names: its index, its UUID.
+    // A GPU is listed under both its index and its UUID; count only the indices.
     let mut indices: Vec<u32> = names.iter().filter_map(|name| name.parse().ok()).collect();
     indices.sort_unstable();
     let has_all = names.contains(&ALL);
@@ -107,7 +113,7 @@ fn of_kind(kind: &str, choice: &GpuChoice, present: &[String]) -> Option<Vec<Str
         GpuChoice::All if has_all => Some(vec![full(ALL)]),
         GpuChoice::All if indices.is_empty() => Some(names.into_iter().map(full).collect()),
         GpuChoice::All => Some(indices.iter().map(|index| full(&index.to_string())).collect()),
-        // Where the driver does not tell them apart, there is one device for all.
+        // A driver that does not distinguish GPUs exposes a single `all` device.
         GpuChoice::Count(count) if indices.is_empty() && has_all && *count > 0 => Some(vec![full(ALL)]),
         GpuChoice::Count(count) => {
             let count = usize::try_from(*count).ok()?;
@@ -136,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_those_of_the_specification() {
+    fn device_names_follow_cdi_spec() {
         for (text, valid) in [
             ("nvidia.com/gpu=0", true),
             ("nvidia.com/gpu=GPU-1f0e:3", true),
@@ -157,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn gpus_are_chosen_as_docker_chooses_them() {
+    fn selects_gpus_like_docker() {
         let nvidia = texts(&[
             "nvidia.com/gpu=0",
             "nvidia.com/gpu=1",
@@ -196,31 +202,31 @@ mod tests {
                 Some("nvidia.com/gpu=all"),
             ),
         ] {
-            let asked = CdiDevices {
+            let requested = CdiDevices {
                 names: Vec::new(),
                 gpus: vec![GpuRequest {
                     vendor: vendor.to_owned(),
                     choice,
                 }],
             };
-            let chosen = choose(&asked, present).ok().map(|names| names.join(" "));
-            assert_eq!(chosen.as_deref(), expect, "{asked:?}");
+            let chosen = choose(&requested, present).ok().map(|names| names.join(" "));
+            assert_eq!(chosen.as_deref(), expect, "{requested:?}");
         }
     }
 
     #[test]
-    fn what_is_missing_is_named() {
-        let mut asked = CdiDevices {
+    fn error_names_missing_device() {
+        let mut requested = CdiDevices {
             names: texts(&["a.com/b=1", "a.com/b=1"]),
             gpus: Vec::new(),
         };
         let present = texts(&["a.com/b=1"]);
-        assert_eq!(choose(&asked, &present), Ok(present.clone()));
-        assert_eq!(choose(&asked, &[]), Err("device a.com/b=1".to_owned()));
-        asked.gpus.push(GpuRequest {
+        assert_eq!(choose(&requested, &present), Ok(present.clone()));
+        assert_eq!(choose(&requested, &[]), Err("device a.com/b=1".to_owned()));
+        requested.gpus.push(GpuRequest {
             vendor: "nvidia".to_owned(),
             choice: GpuChoice::Count(2),
         });
-        assert_eq!(choose(&asked, &present), Err("2 nvidia GPUs".to_owned()));
+        assert_eq!(choose(&requested, &present), Err("2 nvidia GPUs".to_owned()));
     }
 }

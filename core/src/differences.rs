@@ -1,24 +1,24 @@
-//! What differs between two specs or revisions of a service, in the words of a compose file.
+//! Describes the differences between two specs or revisions of a service, using compose file keys.
 //!
-//! Shown to users by `stack deploy --plan` and `service history`. Values that may be secrets are never shown.
+//! Shown by `stack deploy --plan` and `service history`. Values that may be secret are never included.
 
 use crate::model::{ContainerSpec, Mode, PayloadKind, PayloadUse, Revision, ServiceSpec, StackRevision};
 use std::collections::BTreeSet;
 
-/// The specs are the same, and what their secrets or configs stand for is not.
+/// Reported when the specs are equal but the content of their secrets or configs differs.
 pub(crate) const CONTENT: &str = "content of secrets or configs";
 
-/// Nothing that has a name here.
+/// Reported when only options without a label of their own differ.
 pub(crate) const OTHER: &str = "other options";
 
-/// What differs between two revisions of one service, one line each.
-pub fn of_revisions(old: &Revision, new: &Revision) -> Vec<String> {
+/// Returns one line for each difference between two revisions of a service.
+pub fn between_revisions(old: &Revision, new: &Revision) -> Vec<String> {
     let spec = |revision: &Revision| ServiceSpec {
         task: revision.task.clone(),
         ports: revision.ports.clone(),
         ..ServiceSpec::default()
     };
-    let mut lines = of_specs(&spec(old), &spec(new));
+    let mut lines = between_specs(&spec(old), &spec(new));
     let same_uses = old.task.container.payloads == new.task.container.payloads;
     if same_uses && old.payloads != new.payloads {
         lines.push(CONTENT.to_owned());
@@ -30,19 +30,19 @@ pub fn of_revisions(old: &Revision, new: &Revision) -> Vec<String> {
     lines
 }
 
-/// What differs between two revisions of one stack, one line for each service.
-pub fn of_stacks(old: &StackRevision, new: &StackRevision) -> Vec<String> {
+/// Returns one line for each service that differs between two revisions of a stack.
+pub fn between_stacks(old: &StackRevision, new: &StackRevision) -> Vec<String> {
     let (was, is) = (&old.spec.services, &new.spec.services);
     let mut lines = Vec::new();
     for name in was.keys().chain(is.keys()).collect::<BTreeSet<_>>() {
-        let what = match (was.get(name), is.get(name)) {
+        let change = match (was.get(name), is.get(name)) {
             (None, _) => "added".to_owned(),
             (_, None) => "removed".to_owned(),
             (Some(was), Some(is)) if was == is => continue,
-            (Some(was), Some(is)) => of_specs(was, is).join(", "),
+            (Some(was), Some(is)) => between_specs(was, is).join(", "),
         };
-        let what = if what.is_empty() { OTHER } else { &what };
-        lines.push(format!("{name} ({what})"));
+        let change = if change.is_empty() { OTHER } else { &change };
+        lines.push(format!("{name} ({change})"));
     }
     if old.payloads != new.payloads {
         lines.push(CONTENT.to_owned());
@@ -53,72 +53,72 @@ pub fn of_stacks(old: &StackRevision, new: &StackRevision) -> Vec<String> {
     lines
 }
 
-/// What differs between two specs of one service, in the words of the file.
-pub(crate) fn of_specs(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
+/// Returns one line for each difference between two specs of a service.
+pub(crate) fn between_specs(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
     let mut lines = Vec::new();
-    let mut say = |differs: bool, line: String| {
+    let mut push_if = |differs: bool, line: String| {
         if differs {
             lines.push(line);
         }
     };
     if let (Some(was), Some(is)) = (old.mode.replicas(), new.mode.replicas()) {
-        say(was != is, format!("replicas: {was} -> {is}"));
+        push_if(was != is, format!("replicas: {was} -> {is}"));
     }
     if let (Mode::ReplicatedJob { concurrent: was, .. }, Mode::ReplicatedJob { concurrent: is, .. }) =
         (old.mode, new.mode)
     {
-        say(was != is, format!("tasks at a time: {was} -> {is}"));
+        push_if(was != is, format!("tasks at a time: {was} -> {is}"));
     }
     let (was, is) = (&old.task.container, &new.task.container);
-    say(
+    push_if(
         was.image != is.image,
         format!("image: {} -> {}", was.image, is.image),
     );
     let moved = was.image == is.image && was.image_digest != is.image_digest;
-    say(
+    push_if(
         moved,
-        format!("image: {} now stands for another digest", is.image),
+        format!("image: {} now resolves to another digest", is.image),
     );
     for name in was.env.keys().chain(is.env.keys()).collect::<BTreeSet<_>>() {
-        // Values may be secrets: only names are shown.
-        say(
+        // Values may be secret, so show only names.
+        push_if(
             was.env.get(name) != is.env.get(name),
             format!("environment: {name}"),
         );
     }
-    say(
+    push_if(
         (&was.command, &was.args) != (&is.command, &is.args),
         "command".to_owned(),
     );
-    say(was.mounts != is.mounts, "volumes".to_owned());
-    say(was.health != is.health, "healthcheck".to_owned());
-    say(old.ports != new.ports, "ports".to_owned());
-    say(
+    push_if(was.mounts != is.mounts, "volumes".to_owned());
+    push_if(was.health != is.health, "healthcheck".to_owned());
+    push_if(old.ports != new.ports, "ports".to_owned());
+    push_if(
         (was.network, &was.network_service, &old.task.networks)
             != (is.network, &is.network_service, &new.task.networks),
         "networks".to_owned(),
     );
-    say(old.endpoint_mode != new.endpoint_mode, "endpoint mode".to_owned());
-    say(old.labels != new.labels, "labels".to_owned());
-    say(
+    push_if(old.endpoint_mode != new.endpoint_mode, "endpoint mode".to_owned());
+    push_if(old.labels != new.labels, "labels".to_owned());
+    push_if(
         (&old.task.reservations, &old.task.generic_reservations)
             != (&new.task.reservations, &new.task.generic_reservations)
             || was.limits != is.limits,
         "resources".to_owned(),
     );
-    say(old.task.placement != new.task.placement, "placement".to_owned());
-    say(old.task.restart != new.task.restart, "restart policy".to_owned());
-    say(old.update != new.update, "update config".to_owned());
-    say(old.rollback != new.rollback, "rollback config".to_owned());
-    say(old.depends_on != new.depends_on, "depends_on".to_owned());
+    push_if(old.task.placement != new.task.placement, "placement".to_owned());
+    push_if(old.task.restart != new.task.restart, "restart policy".to_owned());
+    push_if(old.update != new.update, "update config".to_owned());
+    push_if(old.rollback != new.rollback, "rollback config".to_owned());
+    push_if(old.depends_on != new.depends_on, "depends_on".to_owned());
     for (kind, name) in [(PayloadKind::Secret, "secrets"), (PayloadKind::Config, "configs")] {
         let of_kind = |spec: &ContainerSpec| -> Vec<PayloadUse> {
             let uses = spec.payloads.iter().filter(|used| used.kind == kind);
             uses.cloned().collect()
         };
-        say(of_kind(was) != of_kind(is), name.to_owned());
+        push_if(of_kind(was) != of_kind(is), name.to_owned());
     }
-    lines.extend(options(was, is).map(str::to_owned));
+    lines.extend(changed_options(was, is).map(str::to_owned));
     lines
 }
 
@@ -131,8 +131,8 @@ fn security_options(spec: &ContainerSpec) -> (bool, bool, bool, [&Option<String>
     )
 }
 
-/// The plain keys of a container that differ.
-fn options(was: &ContainerSpec, is: &ContainerSpec) -> impl Iterator<Item = &'static str> {
+/// Returns the compose keys of the simple container options that differ.
+fn changed_options(was: &ContainerSpec, is: &ContainerSpec) -> impl Iterator<Item = &'static str> {
     [
         (was.extra_hosts != is.extra_hosts, "extra_hosts"),
         (was.dns.servers != is.dns.servers, "dns"),

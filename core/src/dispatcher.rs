@@ -1,26 +1,26 @@
-//! What workers are told and what they tell: assignments as numbered diffs, and reports.
+//! The manager-worker protocol: assignments go down as positioned diffs, and status reports come up.
 //!
-//! `Sessions` runs on every manager against its applied store and decides which assignments each node's
-//! session is sent; `report` runs on the leader and decides what a report changes. Neither sends
-//! anything. A worker refuses a position older than the one it holds.
+//! `Sessions` runs on every manager and computes each node's assignments from the applied store. `report`
+//! runs on the leader and computes the effect of a report. Neither performs I/O. A worker rejects a position
+//! older than its own.
 
 mod assignment;
 mod batch;
 mod names;
-mod opening;
-mod reach;
 pub mod report;
+mod scope;
+mod session_start;
 mod sessions;
 mod tables;
 #[cfg(test)]
 mod tests;
 
-pub use assignment::{Assignments, Position, TaskAssignment, contents};
-pub use opening::Opening;
-pub use reach::tables_for;
+pub use assignment::{Assignments, Position, TaskAssignment, payload_contents};
 pub use report::TaskReport;
+pub use scope::tables_for;
+pub use session_start::SessionStart;
 pub use sessions::Sessions;
 pub use tables::{
-    NetworkTables, TableEndpoint, TableNames, TableNetwork, TableNode, TablePlace, TableService, TableUse,
-    TableWire, TablesDiff,
+    NetworkTables, TableEndpoint, TableNames, TableNetwork, TableNode, TablePlacement, TableService,
+    TableServiceNetwork, TableUnderlay, TablesDiff,
 };

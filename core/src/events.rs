@@ -1,49 +1,50 @@
-//! What happens in the cluster, in the words that people read: `shoal events`.
+//! User-facing cluster events, as shown by `shoal events`.
 //!
-//! Made from the store's changes by `of_changes`, the same on every manager, so that a reader can go on with another one.
-//! Where Docker has a word for something, it is the one used here. Pure: managers keep and send what comes out.
+//! `from_changes` derives them from store changes, identically on every manager, so a client can resume on
+//! another one. Event names match Docker's where Docker has one. Buffering and delivery are left to the
+//! manager.
 
 mod derive;
+mod docker_names;
 mod filter;
 mod removed;
 #[cfg(test)]
 mod tests;
-mod words;
 
-pub use derive::of_changes;
+pub use derive::from_changes;
 pub use filter::{EventFilter, FilterError};
 pub use removed::RemovedOwners;
 
 use crate::model::{Labels, WallTime};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Something that happened to one object.
+/// An event about one object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterEvent {
-    /// The Raft index of the entry that made it so: with the epoch, where a reader resumes.
+    /// Raft index of the entry that caused the event. Together with the epoch, it is a client's resume point.
     pub index: u64,
     pub wall: WallTime,
-    pub action: Action,
-    pub object: Reference,
-    /// What the object belongs to: a task's service and node, and the stack of either.
-    pub related: Vec<Reference>,
-    /// Further facts: an exit code, or the old and the new value of what was changed.
+    pub action: EventAction,
+    pub object: ObjectRef,
+    /// Related objects: a task's service and node, and the stack of a task or service.
+    pub related: Vec<ObjectRef>,
+    /// Details such as an exit code, or the old and new values of a change.
     pub attributes: BTreeMap<&'static str, String>,
-    /// The user's labels on the object; on a task those of its service, which its other tasks share.
+    /// The object's user labels. A task has its service's labels, shared with the service's other tasks.
     pub labels: Arc<Labels>,
 }
 
-/// An object as events name it.
+/// The kind, id and name of an object in an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reference {
-    pub subject: Subject,
+pub struct ObjectRef {
+    pub subject: EventSubject,
     pub id: String,
     pub name: String,
 }
 
-/// The kinds of objects that events tell of.
+/// The kinds of objects that have events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Subject {
+pub enum EventSubject {
     Cluster,
     Config,
     Network,
@@ -55,7 +56,7 @@ pub enum Subject {
     User,
 }
 
-impl Subject {
+impl EventSubject {
     pub const ALL: [Self; 9] = [
         Self::Cluster,
         Self::Config,
@@ -68,7 +69,7 @@ impl Subject {
         Self::User,
     ];
 
-    /// The word of `type=` and of the output.
+    /// Returns the name used in output and in the `type=` filter.
     pub fn name(self) -> &'static str {
         match self {
             Self::Cluster => "cluster",
@@ -85,13 +86,13 @@ impl Subject {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Action {
+pub enum EventAction {
     Create,
     Update,
     Remove,
-    /// A task's container runs.
+    /// A task's container started.
     Start,
-    /// A node that was cut off from all managers started a task's container again.
+    /// A node without contact to any manager restarted a task's container.
     Restart,
     /// The first successful health check.
     Healthy,
@@ -99,11 +100,11 @@ pub enum Action {
     Unhealthy,
     /// The kernel killed a process of the task because it ran out of memory.
     OutOfMemory,
-    /// A task ended, whatever the reason.
+    /// A task ended for any reason.
     Die,
 }
 
-impl Action {
+impl EventAction {
     pub const ALL: [Self; 9] = [
         Self::Create,
         Self::Update,
@@ -116,7 +117,7 @@ impl Action {
         Self::Die,
     ];
 
-    /// The word of `event=` and of the output.
+    /// Returns the name used in output and in the `event=` filter.
     pub fn name(self) -> &'static str {
         match self {
             Self::Create => "create",
@@ -133,21 +134,21 @@ impl Action {
 }
 
 impl ClusterEvent {
-    /// Everything that is shown beside type, action and id.
-    pub fn shown(&self) -> BTreeMap<String, String> {
-        let own = (!self.object.name.is_empty()).then(|| ("name".to_owned(), self.object.name.clone()));
+    /// Returns all attributes that are displayed after the type, action and id.
+    pub fn display_attributes(&self) -> BTreeMap<String, String> {
+        let name = (!self.object.name.is_empty()).then(|| ("name".to_owned(), self.object.name.clone()));
         let related = self
             .related
             .iter()
             .map(|other| (other.subject.name().to_owned(), other.name.clone()));
-        let further = self.attributes.iter();
-        let further = further.map(|(key, value)| ((*key).to_owned(), value.clone()));
-        related.chain(further).chain(own).collect()
+        let attributes = self.attributes.iter();
+        let attributes = attributes.map(|(key, value)| ((*key).to_owned(), value.clone()));
+        related.chain(attributes).chain(name).collect()
     }
 
-    /// About the memory that it takes, for whoever keeps many.
-    pub fn weight(&self) -> usize {
-        let reference = |of: &Reference| of.id.len() + of.name.len();
+    /// Returns the approximate memory usage in bytes, for bounding event buffers.
+    pub fn approximate_size(&self) -> usize {
+        let reference = |of: &ObjectRef| of.id.len() + of.name.len();
         let references: usize = self.related.iter().map(reference).sum();
         let attributes: usize = self.attributes.values().map(String::len).sum();
         let labels: usize = self
@@ -160,5 +161,5 @@ impl ClusterEvent {
     }
 }
 
-/// What a text or a reference takes beside its characters: pointers, lengths and what the allocator keeps.
+/// Estimated bytes per string or reference beyond its characters: pointers, lengths and allocator overhead.
 const PART_OVERHEAD: usize = 64;

@@ -1,10 +1,10 @@
-//! Why a service is not what it shall be: `service why`.
+//! Explains why a service has not converged, for `service why`.
 //!
-//! Reads a view and says, freshly, what each waiting task waits for, whose turn it is, and what went
-//! wrong last. Called by the shell for reading; nothing here is stored.
+//! Computes on demand what each task is waiting for, which component has to act, and the last failure. Called
+//! by the I/O layer to serve reads; nothing here is stored.
 
 use crate::{
-    allocator::Numbers,
+    allocator::AddressAllocator,
     dependencies,
     model::{
         DesiredState, Mode, NodeId, RevisionKey, Service, Slot, Task, TaskId, TaskState, Timestamp,
@@ -12,11 +12,11 @@ use crate::{
     },
     orchestrator::{
         drain,
-        job::is_of_run,
-        slot::{Standing, has_place, standing_of},
+        job::in_current_run,
+        slot::{SlotState, is_desired, state_of},
         tasks::is_live,
     },
-    scheduler::{self, Demand, table::NodeTable},
+    scheduler::{self, Requirements, table::NodeTable},
     store::StoreView,
 };
 use std::{
@@ -25,37 +25,37 @@ use std::{
     time::Duration,
 };
 
-/// Reasons listed at most: a reader needs the first few of a thousand alike.
+/// Maximum number of reasons listed. Large services repeat the same reason many times.
 const MAX_REASONS: usize = 100;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServiceWhy {
+pub struct ServiceExplanation {
     pub running: u32,
     pub desired: u32,
-    /// One line that answers "why is it not converged?", or that it is.
+    /// A one-line summary: "converged", or why the service is not.
     pub summary: String,
-    pub reasons: Vec<Reason>,
+    pub reasons: Vec<WaitReason>,
 }
 
-/// Why one task, or the whole service, waits.
+/// Why one task, or the whole service, is waiting.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reason {
+pub struct WaitReason {
     pub task: Option<TaskId>,
     pub slot: Option<Slot>,
     pub node: Option<NodeId>,
-    /// A wait code's name, or a state's: `failed` and the like for a task that ended, `preparing` and the like for one that
-    /// its node is at.
+    /// The name of a wait code or of a task state, such as `failed` for a finished task or `preparing` for
+    /// one in progress on its node.
     pub code: &'static str,
-    /// Absent where nobody need move.
+    /// The component that has to act; `None` if no action is needed.
     pub owner: Option<WaitOwner>,
     pub age: Duration,
     pub detail: String,
 }
 
-/// How many tasks of a service run, and how many shall.
+/// Returns a service's running and desired task counts.
 pub fn counts(view: &StoreView, service: &Service) -> (u32, u32) {
     let live = || view.tasks_of_service(&service.id).filter(|task| is_live(task));
-    // A slot has two of them for a moment where an update starts the new task first.
+    // Count slots, because a start-first update briefly runs two tasks in one.
     let running = live()
         .filter(|task| task.status.state == TaskState::Running)
         .map(|task| &task.slot)
@@ -63,7 +63,7 @@ pub fn counts(view: &StoreView, service: &Service) -> (u32, u32) {
         .len();
     let desired = match service.spec.mode {
         Mode::Replicated { replicas } => replicas,
-        // As in Swarm: how many may run at a time, also once the job is done.
+        // As in Swarm, this is the concurrency limit, even after the job is done.
         Mode::ReplicatedJob { concurrent, .. } => concurrent,
         Mode::GlobalJob => count(live().map(|task| &task.slot).collect::<BTreeSet<_>>().len()),
         Mode::Global => {
@@ -71,7 +71,7 @@ pub fn counts(view: &StoreView, service: &Service) -> (u32, u32) {
             count(
                 slots
                     .values()
-                    .filter(|tasks| is_wanted(view, service, tasks))
+                    .filter(|tasks| should_run(view, service, tasks))
                     .count(),
             )
         }
@@ -80,32 +80,32 @@ pub fn counts(view: &StoreView, service: &Service) -> (u32, u32) {
 }
 
 /// Returns whether a slot of a global service should run. That includes one whose task failed and is not restarted.
-fn is_wanted(view: &StoreView, service: &Service, tasks: &[Arc<Task>]) -> bool {
+fn should_run(view: &StoreView, service: &Service, tasks: &[Arc<Task>]) -> bool {
     let is_missing =
-        |last: &Arc<Task>| last.status.state != TaskState::Complete && has_place(view, service, &last.slot);
+        |last: &Arc<Task>| last.status.state != TaskState::Complete && is_desired(view, service, &last.slot);
     tasks.iter().any(|task| is_live(task)) || tasks.last().is_some_and(is_missing)
 }
 
-/// How many tasks of a job's current run have completed; 0 for any other service.
+/// Returns the number of completed tasks in a job's current run, or 0 for other services.
 pub fn completed(view: &StoreView, service: &Service) -> u32 {
     if !service.spec.mode.is_job() {
         return 0;
     }
     let complete = view
         .tasks_of_service(&service.id)
-        .filter(|task| is_of_run(service, task) && task.status.state == TaskState::Complete);
+        .filter(|task| in_current_run(service, task) && task.status.state == TaskState::Complete);
     count(complete.map(|task| &task.slot).collect::<BTreeSet<_>>().len())
 }
 
-/// Explains a service as it is at `now`.
-pub fn service(view: &StoreView, service: &Service, now: Timestamp) -> ServiceWhy {
+/// Explains the state of a service at `now`.
+pub fn service(view: &StoreView, service: &Service, now: Timestamp) -> ServiceExplanation {
     let (running, desired) = counts(view, service);
     let mut reasons = update_reason(view, service, now);
-    let mut fresh = Fresh::default();
+    let mut cache = DiagnosisCache::default();
     for tasks in by_slot(view, service).values() {
-        reasons.extend(slot_reason(view, tasks, now, &mut fresh));
+        reasons.extend(slot_reason(view, tasks, now, &mut cache));
     }
-    // A job's task is meant to complete.
+    // Completion is not a problem for a job's task.
     let is_job = service.spec.mode.is_job();
     reasons.retain(|reason| !is_job || reason.code != TaskState::Complete.name());
     let mut summary = summary(service, running, desired, &reasons);
@@ -114,7 +114,7 @@ pub fn service(view: &StoreView, service: &Service, now: Timestamp) -> ServiceWh
         summary = job_summary(service, (desired, completed), open.then_some(summary));
     }
     reasons.truncate(MAX_REASONS);
-    ServiceWhy {
+    ServiceExplanation {
         running,
         desired,
         summary,
@@ -125,7 +125,7 @@ pub fn service(view: &StoreView, service: &Service, now: Timestamp) -> ServiceWh
 fn by_slot<'a>(view: &'a StoreView, service: &Service) -> BTreeMap<&'a Slot, Vec<Arc<Task>>> {
     let mut slots: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for task in view.tasks_of_service(&service.id) {
-        if is_of_run(service, task) {
+        if in_current_run(service, task) {
             slots.entry(&task.slot).or_default().push(task.clone());
         }
     }
@@ -135,7 +135,7 @@ fn by_slot<'a>(view: &'a StoreView, service: &Service) -> BTreeMap<&'a Slot, Vec
     slots
 }
 
-fn update_reason(view: &StoreView, service: &Service, now: Timestamp) -> Vec<Reason> {
+fn update_reason(view: &StoreView, service: &Service, now: Timestamp) -> Vec<WaitReason> {
     let Some(update) = &service.update else {
         return Vec::new();
     };
@@ -146,12 +146,12 @@ fn update_reason(view: &StoreView, service: &Service, now: Timestamp) -> Vec<Rea
         UpdateState::RollingBack => ("rolling-back", WaitOwner::Updater),
         UpdateState::RollbackPaused => ("rollback-paused", WaitOwner::User),
     };
-    // The tasks of the old revision run on meanwhile, so that none of them says it.
+    // The old revision's tasks keep running, so none of them reports the unmet dependencies.
     let awaited = service
         .awaits_dependencies
-        .then(|| dependencies::awaited(view, service))
+        .then(|| dependencies::describe_unmet(view, service))
         .flatten();
-    vec![Reason {
+    vec![WaitReason {
         task: None,
         slot: None,
         node: None,
@@ -162,43 +162,48 @@ fn update_reason(view: &StoreView, service: &Service, now: Timestamp) -> Vec<Rea
     }]
 }
 
-/// The scheduler's verdicts, worked out once a revision, or once a task that is born with its node.
+/// Caches scheduling failures per revision, and per node for tasks that are created with one.
 #[derive(Default)]
-struct Fresh {
+struct DiagnosisCache {
     table: Option<NodeTable>,
-    verdicts: BTreeMap<(RevisionKey, Option<NodeId>), String>,
-    numbers: Numbers,
+    failures: BTreeMap<(RevisionKey, Option<NodeId>), String>,
+    allocator: AddressAllocator,
 }
 
-impl Fresh {
-    /// Which of the task's networks have no address free.
-    fn lack(&mut self, view: &StoreView, task: &Task, now: Timestamp) -> Option<String> {
+impl DiagnosisCache {
+    /// Describes which of the task's networks have no free address.
+    fn address_exhaustion(&mut self, view: &StoreView, task: &Task, now: Timestamp) -> Option<String> {
         let revision = view.revision(&task.revision_key())?;
-        self.numbers.tell(view, &revision.networks, now)
+        self.allocator.describe_exhaustion(view, &revision.networks, now)
     }
 
-    fn verdict(&mut self, view: &StoreView, task: &Task, now: Timestamp) -> String {
+    fn scheduling_failure(&mut self, view: &StoreView, task: &Task, now: Timestamp) -> String {
         let key = (task.revision_key(), task.node.clone());
         let table = self.table.get_or_insert_with(|| NodeTable::of(view, now));
-        if let Some(verdict) = scheduler::volumes::verdict(table, view, task, now) {
-            return verdict;
+        if let Some(failure) = scheduler::volumes::diagnose(table, view, task, now) {
+            return failure;
         }
-        if let Some(verdict) = self.verdicts.get(&key) {
-            return verdict.clone();
+        if let Some(failure) = self.failures.get(&key) {
+            return failure.clone();
         }
-        let verdict = view.revision(&key.0).map_or_else(String::new, |revision| {
-            scheduler::verdict(table, &Demand::of(view, revision), key.1.as_ref())
+        let failure = view.revision(&key.0).map_or_else(String::new, |revision| {
+            scheduler::diagnose(table, &Requirements::of(view, revision), key.1.as_ref())
         });
-        self.verdicts.insert(key, verdict.clone());
-        verdict
+        self.failures.insert(key, failure.clone());
+        failure
     }
 }
 
-fn slot_reason(view: &StoreView, tasks: &[Arc<Task>], now: Timestamp, fresh: &mut Fresh) -> Option<Reason> {
+fn slot_reason(
+    view: &StoreView,
+    tasks: &[Arc<Task>],
+    now: Timestamp,
+    cache: &mut DiagnosisCache,
+) -> Option<WaitReason> {
     let task = match tasks.iter().rev().find(|task| is_live(task)) {
         Some(live) => live,
         None => {
-            let ended = standing_of(view, tasks.iter()) == Standing::Ended;
+            let ended = state_of(view, tasks.iter()) == SlotState::Ended;
             let last = tasks
                 .iter()
                 .rev()
@@ -208,46 +213,48 @@ fn slot_reason(view: &StoreView, tasks: &[Arc<Task>], now: Timestamp, fresh: &mu
     };
     let service = view.service(&task.service)?;
     if let Some(eviction) = drain::planned_eviction(view, service, task) {
-        return Some(Reason {
+        return Some(WaitReason {
             code: "moving",
             owner: Some(WaitOwner::Orchestrator),
             detail: format!(
                 "{}; it moves once other replicas have started",
                 eviction.message()
             ),
-            ..under_way(task, now)
+            ..in_progress_reason(task, now)
         });
     }
     let Some(wait) = &task.wait else {
         let running = task.status.state == TaskState::Running;
         return (!running).then(|| {
             let before = tasks.iter().filter(|old| old.revision == task.revision);
-            with_failure(under_way(task, now), before, task)
+            with_failure(in_progress_reason(task, now), before, task)
         });
     };
-    let mut detail = if is_schedulers(wait.code) {
-        fresh.verdict(view, task, now)
-    } else if wait.code == WaitCode::NoAddress && !has_chosen_address(view, task) {
-        // Only the leader knows what the nodes have dropped: it writes who is late into the wait.
-        let rested = || {
+    let mut detail = if is_scheduler_wait(wait.code) {
+        cache.scheduling_failure(view, task, now)
+    } else if wait.code == WaitCode::NoAddress && !has_static_address(view, task) {
+        // Only the leader knows which nodes are lagging; it records them in the wait's detail.
+        let quarantined = || {
             format!(
-                "{}: one that has rested is given when every node has dropped it",
+                "{}: a quarantined address is reused once every node has dropped it",
                 wait.detail
             )
         };
-        fresh.lack(view, task, now).unwrap_or_else(rested)
+        cache
+            .address_exhaustion(view, task, now)
+            .unwrap_or_else(quarantined)
     } else {
         wait.detail.clone()
     };
     if let Some(not_before) = task.not_before.filter(|_| wait.code == WaitCode::RestartDelay) {
-        // Whole milliseconds: finer says nothing to a reader.
+        // Round to milliseconds for display.
         let left = u64::try_from(not_before.since(now).as_millis()).unwrap_or(u64::MAX);
         detail = format!("starts in {:?}", Duration::from_millis(left));
     }
     if detail.is_empty() {
         detail.clone_from(&task.status.message);
     }
-    let reason = Reason {
+    let reason = WaitReason {
         task: Some(task.id.clone()),
         slot: Some(task.slot.clone()),
         node: task.node.clone(),
@@ -259,12 +266,12 @@ fn slot_reason(view: &StoreView, tasks: &[Arc<Task>], now: Timestamp, fresh: &mu
     Some(with_failure(reason, tasks.iter(), task))
 }
 
-/// Whatever the newest task does just now, the failure of the one before it is what a user looks for.
+/// Appends the most recent error among the earlier tasks, which is usually what the user is looking for.
 fn with_failure<'t>(
-    mut reason: Reason,
+    mut reason: WaitReason,
     tasks: impl DoubleEndedIterator<Item = &'t Arc<Task>>,
     task: &Task,
-) -> Reason {
+) -> WaitReason {
     let mut before = tasks.rev().skip_while(|old| old.id != task.id).skip(1);
     if let Some(error) = before.find_map(|old| old.status.error.as_deref()) {
         let separator = if reason.detail.is_empty() { "" } else { "; " };
@@ -273,15 +280,15 @@ fn with_failure<'t>(
     reason
 }
 
-/// What it waits for is then said on the task.
-fn has_chosen_address(view: &StoreView, task: &Task) -> bool {
+/// Returns whether the service has a static address. The task's wait then already holds the detail.
+fn has_static_address(view: &StoreView, task: &Task) -> bool {
     let service = view.service(&task.service);
     service.is_some_and(|service| !service.endpoint.reserved.is_empty())
 }
 
-/// It waits for nothing that has a name, and does not run yet: its node is at it.
-fn under_way(task: &Task, now: Timestamp) -> Reason {
-    Reason {
+/// Returns the reason for a task that has no wait code and is still being started by its node.
+fn in_progress_reason(task: &Task, now: Timestamp) -> WaitReason {
+    WaitReason {
         task: Some(task.id.clone()),
         slot: Some(task.slot.clone()),
         node: task.node.clone(),
@@ -292,22 +299,22 @@ fn under_way(task: &Task, now: Timestamp) -> Reason {
     }
 }
 
-fn ended_reason(task: &Task, now: Timestamp) -> Reason {
+fn ended_reason(task: &Task, now: Timestamp) -> WaitReason {
     let error = task.status.error.as_deref().unwrap_or("");
-    Reason {
+    WaitReason {
         task: Some(task.id.clone()),
         slot: Some(task.slot.clone()),
         node: task.node.clone(),
         code: task.status.state.name(),
         owner: (task.status.state != TaskState::Complete).then_some(WaitOwner::User),
         age: now.since(task.status.at),
-        detail: format!("its restart policy starts no other {error}")
+        detail: format!("its restart policy allows no further attempt {error}")
             .trim_end()
             .to_owned(),
     }
 }
 
-fn is_schedulers(code: WaitCode) -> bool {
+fn is_scheduler_wait(code: WaitCode) -> bool {
     matches!(
         code,
         WaitCode::NoReadyNode
@@ -319,7 +326,7 @@ fn is_schedulers(code: WaitCode) -> bool {
     )
 }
 
-fn summary(service: &Service, running: u32, desired: u32, reasons: &[Reason]) -> String {
+fn summary(service: &Service, running: u32, desired: u32, reasons: &[WaitReason]) -> String {
     let waiting = reasons.iter().filter(|reason| reason.task.is_some());
     let mut kinds: BTreeMap<&str, usize> = BTreeMap::new();
     for reason in waiting {
@@ -346,7 +353,7 @@ fn summary(service: &Service, running: u32, desired: u32, reasons: &[Reason]) ->
     }
 }
 
-/// How far a job is, and what holds it up if anything does.
+/// Summarizes a job's progress and anything that blocks it.
 fn job_summary(service: &Service, (live, completed): (u32, u32), waits: Option<String>) -> String {
     let total = service
         .spec

@@ -1,8 +1,8 @@
-//! Placement by the sources of bind mounts.
+//! Placement by bind mount sources.
 //!
-//! Nodes report the state of the paths that tasks have asked for (`NodeDescription::host_paths`). A worker that lacks a path
-//! asks the leader before it creates the folder or rejects the task. The leader has the other nodes report that path, and
-//! [`misplaced`] then decides whether the task moves on.
+//! Nodes report the state of the paths that tasks use (`NodeDescription::host_paths`). A worker that lacks a
+//! path asks the leader before it creates the directory or rejects the task. The leader has the other nodes
+//! report that path, and [`misplaced`] then decides whether the task should move.
 
 use crate::{
     constraint::{self, Constraint},
@@ -12,7 +12,7 @@ use crate::{
 };
 use std::{path::Path, sync::Arc};
 
-/// Returns the sources of a container's binds, each with whether it may be created.
+/// Returns the source of each bind mount and whether it may be created.
 pub fn binds(spec: &ContainerSpec) -> impl Iterator<Item = (&String, bool)> {
     spec.mounts.iter().filter_map(|mount| match &mount.source {
         MountSource::Bind { path, create, .. } => Some((path, *create)),
@@ -20,8 +20,8 @@ pub fn binds(spec: &ContainerSpec) -> impl Iterator<Item = (&String, bool)> {
     })
 }
 
-/// Returns the sources of a task's binds on its node, with placeholders filled in.
-pub fn of_task(view: &StoreView, task: &Task) -> Vec<String> {
+/// Returns the sources of a task's bind mounts on its node, with templates expanded.
+pub fn task_paths(view: &StoreView, task: &Task) -> Vec<String> {
     let Some(revision) = view.revision(&task.revision_key()) else {
         return Vec::new();
     };
@@ -34,7 +34,7 @@ pub fn of_task(view: &StoreView, task: &Task) -> Vec<String> {
     names.into_iter().filter(|name| volumes::is_path(name)).collect()
 }
 
-/// Returns the ready nodes that could run the task instead of its own.
+/// Returns the other ready nodes that could run the task.
 pub fn alternatives(view: &StoreView, task: &Task) -> Vec<NodeId> {
     let Some(revision) = view.revision(&task.revision_key()) else {
         return Vec::new();
@@ -46,7 +46,8 @@ pub fn alternatives(view: &StoreView, task: &Task) -> Vec<NodeId> {
         .collect()
 }
 
-/// Returns a missing path for whose sake the task, which has no container yet, belongs on another node.
+/// Returns a path that is missing on the task's node and requires moving the task. Applies only before its
+/// container exists.
 pub fn misplaced(view: &StoreView, task: &Task) -> Option<String> {
     if task.status.state > TaskState::Preparing || !is_movable(view.service(&task.service)?) {
         return None;
@@ -54,8 +55,8 @@ pub fn misplaced(view: &StoreView, task: &Task) -> Option<String> {
     let node = view.node(task.node.as_ref()?)?;
     let spec = &view.revision(&task.revision_key())?.task;
     let is_missing = |path: &String| state(node, path) == Some(HostPath::Missing);
-    let first_missing = of_task(view, task).into_iter().find(is_missing)?;
-    let homes = volumes::homes(view, task);
+    let first_missing = task_paths(view, task).into_iter().find(is_missing)?;
+    let homes = volumes::locations(view, task);
     if homes.iter().any(|home| home.node == node.id) {
         return None;
     }
@@ -72,9 +73,10 @@ pub(crate) fn is_movable(service: &Service) -> bool {
     !service.spec.mode.is_global() && service.spec.own.is_none()
 }
 
-/// Returns the paths that exist on a node which meets the constraints, so that nodes without them are passed over.
+/// Returns the paths that exist on some node that meets the constraints. The scheduler skips nodes without
+/// them.
 ///
-/// A folder that Shoal created for one replica does not keep another replica from creating its own.
+/// A directory that Shoal created for one replica does not keep another replica from creating its own.
 pub(crate) fn required(view: &StoreView, spec: &ContainerSpec, constraints: &[Constraint]) -> Vec<String> {
     let exists = |path: &str, create: bool| {
         matching(view, constraints).any(|node| match state(node, path) {
@@ -89,12 +91,12 @@ pub(crate) fn required(view: &StoreView, spec: &ContainerSpec, constraints: &[Co
         .collect()
 }
 
-/// Returns whether the path is, or is about to become, a data folder on a node's own disk.
+/// Returns whether the path is, or is about to become, a data directory on a node's local disk.
 pub(crate) fn is_data(view: &StoreView, path: &str) -> bool {
     let mut states = view.nodes().filter_map(|node| state(node, path)).peekable();
     let is_reported = states.peek().is_some();
     (is_reported && states.all(|state| state != HostPath::Present))
-        || view.nodes().any(|node| in_project_folder(node, path))
+        || view.nodes().any(|node| in_project_dir(node, path))
 }
 
 /// Returns the state that the node reported for the path.
@@ -102,10 +104,10 @@ pub fn state(node: &Node, path: &str) -> Option<HostPath> {
     node.description.as_ref()?.host_paths.get(path).copied()
 }
 
-/// Returns whether the path is in a project's data folder on this node.
-pub fn in_project_folder(node: &Node, path: &str) -> bool {
-    let mut folders = Path::new(path).ancestors().filter_map(Path::to_str);
-    folders.any(|folder| state(node, folder) == Some(HostPath::Project))
+/// Returns whether the path is inside a project's data directory on this node.
+pub fn in_project_dir(node: &Node, path: &str) -> bool {
+    let mut dirs = Path::new(path).ancestors().filter_map(Path::to_str);
+    dirs.any(|dir| state(node, dir) == Some(HostPath::Project))
 }
 
 fn matching<'a>(view: &'a StoreView, constraints: &'a [Constraint]) -> impl Iterator<Item = &'a Arc<Node>> {

@@ -1,8 +1,8 @@
-//! The pure half of Shoal: nouns, the replicated store, and every decision the managers take.
+//! The pure core of Shoal: model types, the replicated store, and all decisions that managers make.
 //!
-//! Called by the manager's machine, by the worker's reconciler and by the compose reader. Nothing here
-//! reads a clock, a file, a socket or a random source: time, ids and input are arguments, so that a run
-//! can be replayed and the same state always gives the same bytes.
+//! Used by the manager's state machine, the worker's reconciler and the compose loader. This crate performs
+//! no I/O and has no clock or random source. Time, ids and input are arguments, so a run can be replayed and
+//! the same state always produces the same bytes.
 
 pub mod allocator;
 pub mod check;
@@ -21,11 +21,10 @@ mod log_pattern;
 pub mod model;
 pub mod node_identity;
 mod orchestrator;
-mod placeholders;
 pub mod planner;
 mod reaper;
-pub mod refusal;
 pub mod registry;
+pub mod rejection;
 pub mod request;
 pub mod resolve;
 pub mod restart;
@@ -34,11 +33,12 @@ mod scheduler;
 pub mod seccomp;
 pub mod stack_history;
 pub mod store;
+pub mod syntax;
+mod templates;
 mod updater;
 pub mod validate;
 mod volumes;
 pub mod waiting;
-pub mod written;
 
 pub use log_pattern::{PatternError, log_pattern};
 pub use reaper::ORPHAN_AFTER;

@@ -1,45 +1,49 @@
-//! Limits on the number of things in a request, checked before any other work on it.
+//! Limits on the number of items in a request, checked before any other work on it.
 //!
-//! The checks here only count, so clients and managers run them first. They apply to new requests; stored objects are never
-//! checked again. Limits on single fields are in `validate`. `docs/limits.md` lists all of them.
+//! These checks only count, so clients and managers run them first. They apply to new requests; stored
+//! objects are never checked again. Limits on single fields are in `validate`. `docs/limits.md` lists all of
+//! them.
 
 use crate::{
     model::{Mode, ServiceSpec, StackSpec},
-    refusal::FieldFault,
+    rejection::FieldError,
 };
 
-/// Replicas or completions of one service, of one stack, and added by one request: the largest cluster that is planned for.
+/// Maximum replicas or completions per service, per stack, and added by one request. Matches the largest
+/// supported cluster.
 pub const MAX_REPLICAS: u32 = 100_000;
 
-/// Published ports of one service: ranges of a few hundred are in use, and each is a rule of every node.
+/// Maximum published ports per service. Ranges of a few hundred occur in practice, and each port is a rule on
+/// every node.
 pub const MAX_PORTS: usize = 1024;
 
-/// Published ports of all services of one stack.
+/// Maximum published ports across all services of a stack.
 pub const MAX_STACK_PORTS: usize = 16 * MAX_PORTS;
 
-/// Items of any other list of a service: mounts, secrets and configs, devices, dependencies.
+/// Maximum length of a service's other lists: mounts, secrets and configs, devices, dependencies.
 pub const MAX_ITEMS: usize = 4096;
 
-/// Constraints of one service: each is evaluated on every node.
+/// Maximum constraints per service. Each is evaluated on every node.
 pub const MAX_CONSTRAINTS: usize = 1024;
 
-/// Spread preferences of one service: each is a level of the scheduler's tree.
+/// Maximum spread preferences per service. Each adds a level to the scheduler's tree.
 pub const MAX_PREFERENCES: usize = 64;
 
-/// Services of one stack, and its secrets and configs together: each is two of a transaction's `MAX_CHANGES`.
+/// Maximum services per stack, and maximum secrets and configs combined. Each counts twice against a
+/// transaction's `MAX_CHANGES`.
 pub const MAX_STACK_OBJECTS: usize = 4096;
 
-/// Networks of one stack: each subnet is compared with those of all other networks.
+/// Maximum networks per stack. Each subnet is compared with those of all other networks.
 pub const MAX_STACK_NETWORKS: usize = 1024;
 
-/// Users of one cluster.
+/// Maximum users per cluster.
 pub const MAX_USERS: usize = 4096;
 
-/// Valid certificates of one user: each change writes all of them again.
+/// Maximum valid certificates per user. Every change rewrites all of them.
 pub const MAX_CERTIFICATES: usize = 1024;
 
 /// Returns the limits that a service or a standalone container exceeds.
-pub fn service(spec: &ServiceSpec) -> Vec<FieldFault> {
+pub fn service(spec: &ServiceSpec) -> Vec<FieldError> {
     let (container, placement) = (&spec.task.container, &spec.task.placement);
     let counts = [
         ("ports", spec.ports.len(), MAX_PORTS),
@@ -80,16 +84,16 @@ pub fn service(spec: &ServiceSpec) -> Vec<FieldFault> {
 }
 
 /// Returns the limits that a stack or one of its services exceeds.
-pub fn stack(spec: &StackSpec) -> Vec<FieldFault> {
-    let mut faults = Vec::new();
+pub fn stack(spec: &StackSpec) -> Vec<FieldError> {
+    let mut errors = Vec::new();
     for (name, one) in &spec.services {
-        faults.extend(service(one).into_iter().map(|fault| FieldFault {
-            field: format!("services.{name}.{}", fault.field),
-            ..fault
+        errors.extend(service(one).into_iter().map(|error| FieldError {
+            field: format!("services.{name}.{}", error.field),
+            ..error
         }));
     }
-    if !faults.is_empty() {
-        return faults;
+    if !errors.is_empty() {
+        return errors;
     }
     let services = spec.services.values();
     let ports = services.clone().map(|service| service.ports.len()).sum();
@@ -130,8 +134,8 @@ pub fn encoded_bytes(spec: &ServiceSpec) -> usize {
     postcard::to_extend(spec, Vec::new()).map_or(0, |bytes| bytes.len())
 }
 
-/// Returns the fault of a mode with too many replicas or completions.
-pub(crate) fn mode(mode: Mode) -> Option<FieldFault> {
+/// Returns an error if the mode has too many replicas or completions.
+pub(crate) fn mode(mode: Mode) -> Option<FieldError> {
     match mode {
         Mode::Replicated { replicas } => exceeded("mode.replicated.replicas", replicas, MAX_REPLICAS, ""),
         Mode::ReplicatedJob { completions, .. } => {
@@ -141,7 +145,7 @@ pub(crate) fn mode(mode: Mode) -> Option<FieldFault> {
     }
 }
 
-/// Returns the number of slots that a mode asks for. A global service asks for none: the nodes decide.
+/// Returns the number of slots that a mode requests, or 0 for a global mode, where it depends on the nodes.
 pub(crate) fn replicas(mode: Mode) -> u64 {
     match mode {
         Mode::Replicated { replicas } => replicas.into(),
@@ -150,8 +154,8 @@ pub(crate) fn replicas(mode: Mode) -> u64 {
     }
 }
 
-fn exceeded<N: Ord + std::fmt::Display>(field: &str, count: N, max: N, unit: &str) -> Option<FieldFault> {
-    (count > max).then(|| FieldFault {
+fn exceeded<N: Ord + std::fmt::Display>(field: &str, count: N, max: N, unit: &str) -> Option<FieldError> {
+    (count > max).then(|| FieldError {
         unsupported: false,
         field: field.to_owned(),
         message: format!("expected at most {max}{unit}, found {count}"),

@@ -1,9 +1,9 @@
-//! Which nodes are alive: a table in the leader's memory, touched by heartbeats, never replicated.
+//! Node failure detection: an in-memory table on the leader, refreshed by heartbeats and never replicated.
 //!
-//! A node that misses three heartbeats is down. A new leader, and one whose own loop stood still, starts
-//! every expiry anew with a grace. If too many nodes fall silent together, the fault is rather the leader's or the
-//! network's: they are called silent, which takes no task from them, and only after a while are they believed dead.
-//! Called by the planner, which writes the verdicts.
+//! A node that misses three heartbeats is down. A new leader, or one whose own loop stalled, resets all
+//! expiries with a grace period. If too many nodes go silent together, the leader or the network is the
+//! likelier fault: they are marked silent, keep their tasks, and are declared down only after a pause. The
+//! planner stores the verdicts.
 
 use crate::model::{NodeId, Timestamp};
 use std::{
@@ -11,22 +11,22 @@ use std::{
     time::Duration,
 };
 
-/// Missed heartbeats that make a node down, as in Swarm.
-pub const MISSED: u32 = 3;
+/// Number of missed heartbeats after which a node is down, as in Swarm.
+pub const MAX_MISSED_HEARTBEATS: u32 = 3;
 
-/// Periods a node has to come back to a new leader: election and reconnecting come on top of a heartbeat.
-pub const GRACE: u32 = 2 * MISSED;
+/// Heartbeat periods that a node has to reach a new leader, allowing for the election and for reconnecting.
+pub const GRACE_PERIODS: u32 = 2 * MAX_MISSED_HEARTBEATS;
 
-/// A mass silence is believed after this.
+/// How long evictions pause when many nodes go silent together.
 pub const EVICTION_PAUSE: Duration = Duration::from_secs(60);
 
-/// Periods that are left to the last ones of a mass silence when most of them have come back: a manager that dies silences the
-/// nodes that were connected to it, until they have found another one.
-const STRAGGLERS: u32 = 2;
+/// Heartbeat periods left to the remaining nodes once most silent nodes are back. A failed manager silences
+/// its workers until they connect to another one.
+const STRAGGLER_PERIODS: u32 = 2;
 
-/// How many of so many nodes may fall silent together and be believed dead at once: a third. A leader's host often does not
-/// fail alone, so that of five it is two.
-fn most_down_together(total: usize) -> usize {
+/// Returns how many of `total` nodes may go silent together without pausing evictions: a third, but two of
+/// five, because a leader's host often does not fail alone.
+fn max_down_together(total: usize) -> usize {
     match total {
         0 | 1 => 0,
         2..=4 => 1,
@@ -34,66 +34,66 @@ fn most_down_together(total: usize) -> usize {
     }
 }
 
-/// The heartbeat period for a cluster of this size: a thousand heartbeats a second is what one leader
-/// shall have to take at most.
+/// Returns the heartbeat period for a cluster of this size, so that the leader receives at most 1,000
+/// heartbeats per second.
 pub fn period(configured: Duration, nodes: usize) -> Duration {
     configured.max(Duration::from_millis(u64::try_from(nodes).unwrap_or(u64::MAX)))
 }
 
-/// When each node that is believed alive expires.
+/// The heartbeat expiry of each node that is considered alive.
 #[derive(Debug, Default)]
 pub struct Liveness {
     expiries: BTreeMap<NodeId, Timestamp>,
     by_expiry: BTreeSet<(Timestamp, NodeId)>,
     paused_since: Option<Timestamp>,
-    /// Since when no more are silent than may be down together, while evictions are paused.
+    /// During a pause, when the number of silent nodes fell back within the limit.
     few_since: Option<Timestamp>,
-    /// When to look whether nodes have come back, while evictions are paused.
-    look_at: Option<Timestamp>,
-    /// Nobody expires before.
-    grace: Timestamp,
-    /// Overdue nodes that were called silent already.
+    /// During a pause, when to check next whether nodes have come back.
+    recheck_at: Option<Timestamp>,
+    /// End of the grace period. No node expires earlier.
+    grace_until: Timestamp,
+    /// Overdue nodes that were already reported as silent.
     silent: BTreeSet<NodeId>,
 }
 
-/// What has to be written about overdue nodes.
+/// The state changes to store for overdue nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verdicts {
+pub struct LivenessVerdicts {
     pub down: Vec<NodeId>,
-    /// Overdue, but evictions are paused.
+    /// Overdue nodes that keep their tasks because evictions are paused.
     pub silent: Vec<NodeId>,
-    /// How many nodes were silent of how many, where evictions are paused.
+    /// The number of silent nodes and of all nodes, if evictions are paused.
     pub paused: Option<(usize, usize)>,
 }
 
 impl Liveness {
-    /// Starts every expiry anew with a grace.
+    /// Resets every expiry to the end of a new grace period.
     pub fn restart(&mut self, nodes: impl Iterator<Item = NodeId>, now: Timestamp, period: Duration) {
         *self = Self::default();
-        self.grace = now.after(period * GRACE);
+        self.grace_until = now.after(period * GRACE_PERIODS);
         for node in nodes {
-            self.expire_at(node, self.grace);
+            self.expire_at(node, self.grace_until);
         }
     }
 
-    /// What was judged may not have been written: those watched that are not known expire as soon as a grace is over,
-    /// and who was called silent is called so again.
-    pub fn judge_again(&mut self, nodes: impl Iterator<Item = NodeId>, now: Timestamp) {
+    /// Recovers from verdicts that may not have been committed. Nodes in `nodes` that are not tracked expire
+    /// when the grace period ends, and silent nodes are reported again.
+    pub fn requeue(&mut self, nodes: impl Iterator<Item = NodeId>, now: Timestamp) {
         self.silent.clear();
         for node in nodes {
             if !self.expiries.contains_key(&node) {
-                self.expire_at(node, now.max(self.grace));
+                self.expire_at(node, now.max(self.grace_until));
             }
         }
     }
 
-    /// A sign of life.
-    pub fn heard(&mut self, node: &NodeId, now: Timestamp, period: Duration) {
+    /// Records a heartbeat.
+    pub fn heartbeat(&mut self, node: &NodeId, now: Timestamp, period: Duration) {
         self.silent.remove(node);
-        self.expire_at(node.clone(), now.after(period * MISSED));
+        self.expire_at(node.clone(), now.after(period * MAX_MISSED_HEARTBEATS));
     }
 
-    /// The node is down or gone, and known to be.
+    /// Stops tracking a node that is known to be down or removed.
     pub fn forget(&mut self, node: &NodeId) {
         self.silent.remove(node);
         if let Some(at) = self.expiries.remove(node) {
@@ -108,55 +108,55 @@ impl Liveness {
         self.by_expiry.insert((at, node));
     }
 
-    /// Judges the nodes that are overdue. Those called down are forgotten.
-    pub fn judge(&mut self, now: Timestamp, period: Duration) -> Verdicts {
-        let overdue = self.before(now);
+    /// Returns the verdicts on overdue nodes, and stops tracking those declared down.
+    pub fn evaluate(&mut self, now: Timestamp, period: Duration) -> LivenessVerdicts {
+        let overdue = self.expiring_by(now);
         if overdue.is_empty() {
-            self.go_on();
-            return Verdicts::default();
+            self.resume_evictions();
+            return LivenessVerdicts::default();
         }
-        // Those that fell silent together are late by one heartbeat within a period of each other.
-        let late = self.before(now.after(period)).len();
+        // Nodes that went silent together expire within one period of each other.
+        let late = self.expiring_by(now.after(period)).len();
         let total = self.expiries.len();
-        // Nobody is left to take over from the last one: its tasks are best where they are.
-        let together = late > most_down_together(total);
+        // This also holds for the last node: no other could take over its tasks.
+        let together = late > max_down_together(total);
         if together || self.paused_since.is_some() {
             let since = *self.paused_since.get_or_insert(now);
             let few = self.few_since.filter(|_| !together);
             self.few_since = (!together).then(|| few.unwrap_or(now));
-            let most_are_back = few.is_some_and(|few| few.after(period * STRAGGLERS) <= now);
+            let most_are_back = few.is_some_and(|few| few.after(period * STRAGGLER_PERIODS) <= now);
             if now < since.after(EVICTION_PAUSE) && !most_are_back {
-                self.look_at = Some(now.after(period));
+                self.recheck_at = Some(now.after(period));
                 let silent: Vec<_> = overdue
                     .into_iter()
                     .filter(|node| self.silent.insert(node.clone()))
                     .collect();
-                return Verdicts {
+                return LivenessVerdicts {
                     down: Vec::new(),
                     silent,
                     paused: Some((late, total)),
                 };
             }
-            self.go_on();
+            self.resume_evictions();
         }
         for node in &overdue {
             self.forget(node);
         }
-        Verdicts {
+        LivenessVerdicts {
             down: overdue,
-            ..Verdicts::default()
+            ..LivenessVerdicts::default()
         }
     }
 
-    /// Evictions are not paused any more.
-    fn go_on(&mut self) {
+    /// Ends the eviction pause.
+    fn resume_evictions(&mut self) {
         self.paused_since = None;
         self.few_since = None;
-        self.look_at = None;
+        self.recheck_at = None;
     }
 
     /// Returns the nodes that expire by this time.
-    pub(crate) fn before(&self, at: Timestamp) -> Vec<NodeId> {
+    pub(crate) fn expiring_by(&self, at: Timestamp) -> Vec<NodeId> {
         self.by_expiry
             .iter()
             .take_while(|(expiry, _)| *expiry <= at)
@@ -164,12 +164,12 @@ impl Liveness {
             .collect()
     }
 
-    /// Since when evictions are paused, if they are.
+    /// Returns when the current eviction pause began.
     pub fn paused_since(&self) -> Option<Timestamp> {
         self.paused_since
     }
 
-    /// When to judge next though nothing is heard.
+    /// Returns when `evaluate` must be called next, even if no heartbeat arrives.
     pub fn next_deadline(&self) -> Option<Timestamp> {
         let next = self
             .by_expiry
@@ -177,7 +177,7 @@ impl Liveness {
             .find(|(_, node)| !self.silent.contains(node));
         let next = next.map(|(at, _)| *at);
         let end = self.paused_since.map(|since| since.after(EVICTION_PAUSE));
-        [next, end, self.look_at].into_iter().flatten().min()
+        [next, end, self.recheck_at].into_iter().flatten().min()
     }
 }
 
@@ -201,104 +201,107 @@ mod tests {
         (liveness, nodes)
     }
 
-    fn hear(liveness: &mut Liveness, nodes: &[NodeId], from: u64, to: u64) {
+    fn send_heartbeats(liveness: &mut Liveness, nodes: &[NodeId], from: u64, to: u64) {
         for second in from..=to {
             for node in nodes {
-                liveness.heard(node, at(second), PERIOD);
+                liveness.heartbeat(node, at(second), PERIOD);
             }
         }
     }
 
     #[test]
-    fn three_missed_heartbeats_are_down() {
+    fn down_after_three_missed_heartbeats() {
         let (mut liveness, nodes) = cluster(6);
-        hear(&mut liveness, &nodes, 1, 1);
-        hear(&mut liveness, &nodes[1..], 2, 4);
+        send_heartbeats(&mut liveness, &nodes, 1, 1);
+        send_heartbeats(&mut liveness, &nodes[1..], 2, 4);
         assert_eq!(liveness.next_deadline(), Some(at(4)));
-        assert_eq!(liveness.judge(at(3), PERIOD), Verdicts::default());
-        assert_eq!(liveness.judge(at(4), PERIOD).down, vec![nodes[0].clone()]);
-        assert_eq!(liveness.judge(at(5), PERIOD), Verdicts::default());
+        assert_eq!(liveness.evaluate(at(3), PERIOD), LivenessVerdicts::default());
+        assert_eq!(liveness.evaluate(at(4), PERIOD).down, vec![nodes[0].clone()]);
+        assert_eq!(liveness.evaluate(at(5), PERIOD), LivenessVerdicts::default());
     }
 
     #[test]
-    fn a_new_leader_gives_grace() {
+    fn new_leader_grants_grace_period() {
         let (mut liveness, nodes) = cluster(2);
-        hear(&mut liveness, &nodes[1..], 1, 6);
-        assert_eq!(liveness.judge(at(5), PERIOD), Verdicts::default());
-        assert_eq!(liveness.judge(at(6), PERIOD).down, nodes[..1].to_vec());
+        send_heartbeats(&mut liveness, &nodes[1..], 1, 6);
+        assert_eq!(liveness.evaluate(at(5), PERIOD), LivenessVerdicts::default());
+        assert_eq!(liveness.evaluate(at(6), PERIOD).down, nodes[..1].to_vec());
     }
 
     #[test]
-    fn the_only_node_may_take_its_time() {
+    fn only_node_is_down_only_after_pause() {
         let (mut liveness, nodes) = cluster(1);
-        assert_eq!(liveness.judge(at(6), PERIOD).silent, nodes);
+        assert_eq!(liveness.evaluate(at(6), PERIOD).silent, nodes);
         assert_eq!(
-            liveness.judge(at(65), PERIOD),
-            Verdicts {
+            liveness.evaluate(at(65), PERIOD),
+            LivenessVerdicts {
                 paused: Some((1, 1)),
-                ..Verdicts::default()
+                ..LivenessVerdicts::default()
             }
         );
-        assert_eq!(liveness.judge(at(66), PERIOD).down, nodes);
+        assert_eq!(liveness.evaluate(at(66), PERIOD).down, nodes);
     }
 
     #[test]
-    fn a_verdict_that_came_to_nothing_is_under_the_grace_too() {
+    fn discarded_verdict_respects_grace_period() {
         let (mut liveness, nodes) = cluster(6);
-        hear(&mut liveness, &nodes[1..], 1, 6);
-        assert_eq!(liveness.judge(at(6), PERIOD).down, nodes[..1].to_vec());
-        // The verdict is on its way when the loop finds that it stood still, and is thrown away then.
+        send_heartbeats(&mut liveness, &nodes[1..], 1, 6);
+        assert_eq!(liveness.evaluate(at(6), PERIOD).down, nodes[..1].to_vec());
+        // The verdict is in flight when the loop detects that it stalled, and is discarded.
         liveness.restart(nodes[1..].iter().cloned(), at(20), PERIOD);
-        liveness.judge_again(nodes.iter().cloned(), at(20));
-        hear(&mut liveness, &nodes[1..], 20, 26);
-        assert_eq!(liveness.judge(at(25), PERIOD), Verdicts::default());
-        assert_eq!(liveness.judge(at(26), PERIOD).down, nodes[..1].to_vec());
-        liveness.judge_again(nodes.iter().cloned(), at(27));
-        assert_eq!(liveness.judge(at(27), PERIOD).down, nodes[..1].to_vec());
+        liveness.requeue(nodes.iter().cloned(), at(20));
+        send_heartbeats(&mut liveness, &nodes[1..], 20, 26);
+        assert_eq!(liveness.evaluate(at(25), PERIOD), LivenessVerdicts::default());
+        assert_eq!(liveness.evaluate(at(26), PERIOD).down, nodes[..1].to_vec());
+        liveness.requeue(nodes.iter().cloned(), at(27));
+        assert_eq!(liveness.evaluate(at(27), PERIOD).down, nodes[..1].to_vec());
     }
 
     #[test]
-    fn a_mass_silence_pauses_evictions_for_a_while() {
+    fn mass_silence_pauses_evictions() {
         let (mut liveness, nodes) = cluster(6);
-        hear(&mut liveness, &nodes, 1, 1);
-        hear(&mut liveness, &nodes[3..], 2, 4);
-        let verdicts = liveness.judge(at(4), PERIOD);
+        send_heartbeats(&mut liveness, &nodes, 1, 1);
+        send_heartbeats(&mut liveness, &nodes[3..], 2, 4);
+        let verdicts = liveness.evaluate(at(4), PERIOD);
         assert_eq!(verdicts.silent, nodes[..3].to_vec());
         assert_eq!((verdicts.down.len(), verdicts.paused), (0, Some((3, 6))));
-        hear(&mut liveness, &nodes[3..], 5, 63);
-        assert!(liveness.judge(at(63), PERIOD).silent.is_empty(), "said once");
-        hear(&mut liveness, &nodes[3..], 64, 64);
-        assert_eq!(liveness.judge(at(64), PERIOD).down, nodes[..3].to_vec());
+        send_heartbeats(&mut liveness, &nodes[3..], 5, 63);
+        assert!(
+            liveness.evaluate(at(63), PERIOD).silent.is_empty(),
+            "reported only once"
+        );
+        send_heartbeats(&mut liveness, &nodes[3..], 64, 64);
+        assert_eq!(liveness.evaluate(at(64), PERIOD).down, nodes[..3].to_vec());
         assert_eq!(liveness.paused_since(), None);
     }
 
     #[test]
-    fn who_stays_silent_when_the_others_are_back_is_down() {
+    fn straggler_is_down_once_others_return() {
         let (mut liveness, nodes) = cluster(6);
-        hear(&mut liveness, &nodes, 1, 1);
-        hear(&mut liveness, &nodes[3..], 2, 4);
-        assert_eq!(liveness.judge(at(4), PERIOD).silent, nodes[..3].to_vec());
+        send_heartbeats(&mut liveness, &nodes, 1, 1);
+        send_heartbeats(&mut liveness, &nodes[3..], 2, 4);
+        assert_eq!(liveness.evaluate(at(4), PERIOD).silent, nodes[..3].to_vec());
         assert_eq!(liveness.next_deadline(), Some(at(5)));
-        // The first one was the manager of the two others.
-        hear(&mut liveness, &nodes[1..], 5, 7);
+        // The other two nodes were connected to the manager on the first.
+        send_heartbeats(&mut liveness, &nodes[1..], 5, 7);
         for second in 5..7 {
-            assert_eq!(liveness.judge(at(second), PERIOD).down, []);
+            assert_eq!(liveness.evaluate(at(second), PERIOD).down, []);
             assert_eq!(liveness.next_deadline(), Some(at(second + 1)));
         }
-        assert_eq!(liveness.judge(at(7), PERIOD).down, nodes[..1].to_vec());
+        assert_eq!(liveness.evaluate(at(7), PERIOD).down, nodes[..1].to_vec());
         assert_eq!(liveness.paused_since(), None);
     }
 
     #[test]
-    fn one_of_two_may_always_die() {
+    fn one_of_two_nodes_is_down_without_pause() {
         let (mut liveness, nodes) = cluster(2);
-        hear(&mut liveness, &nodes, 1, 1);
-        hear(&mut liveness, &nodes[1..], 2, 4);
-        assert_eq!(liveness.judge(at(4), PERIOD).down, nodes[..1].to_vec());
+        send_heartbeats(&mut liveness, &nodes, 1, 1);
+        send_heartbeats(&mut liveness, &nodes[1..], 2, 4);
+        assert_eq!(liveness.evaluate(at(4), PERIOD).down, nodes[..1].to_vec());
     }
 
     #[test]
-    fn a_new_leader_believes_that_the_old_ones_host_and_another_died() {
+    fn pause_threshold_depends_on_cluster_size() {
         for (count, dead, paused) in [
             (3, 1, false),
             (3, 2, true),
@@ -307,8 +310,8 @@ mod tests {
             (5, 3, true),
         ] {
             let (mut liveness, nodes) = cluster(count);
-            hear(&mut liveness, &nodes[dead..], 1, 6);
-            let verdicts = liveness.judge(at(6), PERIOD);
+            send_heartbeats(&mut liveness, &nodes[dead..], 1, 6);
+            let verdicts = liveness.evaluate(at(6), PERIOD);
             assert_eq!(verdicts.paused.is_some(), paused, "{dead} of {count}");
             assert_eq!(
                 verdicts.down.len(),

@@ -1,28 +1,28 @@
-//! The pattern of `logs --grep`: a regular expression that takes linear time on any input.
+//! The pattern of `logs --grep`: a regular expression that runs in linear time on any input.
 //!
-//! Checked by the client and by the manager, so that a bad one is refused before anything is opened; searched for by the
-//! nodes, so that only hits travel.
+//! The client and the manager validate it before any log is opened. The nodes apply it, so only matching
+//! lines are sent.
 
 use regex::bytes::{Regex, RegexBuilder};
 
-/// Longest pattern in bytes: far more than anybody types.
-const MOST_BYTES: usize = 4096;
-/// Memory of a compiled pattern, as the library has it: each task's reader has one of its own.
-const MOST_COMPILED: usize = 10 << 20;
+/// Maximum pattern length in bytes; far above normal use.
+const MAX_PATTERN_BYTES: usize = 4096;
+/// Memory limit of a compiled pattern, the `regex` crate's default. Each task's log reader compiles its own.
+const MAX_COMPILED_BYTES: usize = 10 << 20;
 
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum PatternError {
-    #[error("expected a regular expression of at most {MOST_BYTES} bytes, found {found}")]
+    #[error("expected a regular expression of at most {MAX_PATTERN_BYTES} bytes, found {found}")]
     TooLong { found: usize },
     #[error("expected a regular expression: {0}")]
     Invalid(#[from] regex::Error),
 }
 
 pub fn log_pattern(text: &str) -> Result<Regex, PatternError> {
-    if text.len() > MOST_BYTES {
+    if text.len() > MAX_PATTERN_BYTES {
         return Err(PatternError::TooLong { found: text.len() });
     }
-    Ok(RegexBuilder::new(text).size_limit(MOST_COMPILED).build()?)
+    Ok(RegexBuilder::new(text).size_limit(MAX_COMPILED_BYTES).build()?)
 }
 
 #[cfg(test)]
@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bad_patterns_are_refused() {
+    fn rejects_invalid_patterns() {
         for (text, valid) in [
             ("GET /.* 5\\d\\d", true),
             ("(?i)error|warn", true),

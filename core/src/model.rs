@@ -1,8 +1,8 @@
-//! The nouns of a cluster, one file each.
+//! The cluster's model types, one file per object.
 //!
-//! Every object has an id, a `Meta`, a spec that only a user writes and a status that only the system
-//! writes. These are plain values: validation lives in `validate`, storage in `store`, decisions beside
-//! them. Protobuf forms live in the `api` crate alone.
+//! Every object has an id, a `Meta`, a spec that only users write and a status that only the system writes.
+//! These are plain values: validation is in `validate`, storage in `store`, and the protobuf forms in the
+//! `api` crate.
 
 pub mod bytes;
 pub mod cluster;
@@ -14,17 +14,17 @@ pub mod key;
 pub mod meta;
 pub mod network;
 pub mod node;
-pub mod own;
 pub mod payload;
 pub mod project;
 pub mod resources;
 pub mod service;
 pub mod stack;
+pub mod standalone;
 pub mod task;
 pub mod time;
+pub mod underlay;
 pub mod user;
 pub mod wait;
-pub mod wire;
 
 pub use bytes::Bytes;
 pub use cluster::{Cluster, ClusterSpec, ClusterStatus, ExternalCa, JoinTokens};
@@ -44,15 +44,17 @@ pub use key::{PublicKey, PublicKeyError};
 pub use meta::{Labels, Meta, Version};
 pub use network::{
     AddressPools, Addresses, Attachment, ENCRYPTED, EndpointMode, INGRESS, MacAddress, Network,
-    NetworkDriver, NetworkSpec, NetworkStatus, NetworkUse, ResolvedUse, Rest, ServiceEndpoint,
+    NetworkDriver, NetworkSpec, NetworkStatus, NetworkUse, QuarantinedRange, ResolvedNetworkUse,
+    ServiceEndpoint,
 };
 pub use node::{
     Availability, HostPath, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS, MAX_NODE_VOLUMES, ManagerStatus, Node,
     NodeDescription, NodeEncryption, NodeProblem, NodeSpec, NodeState, NodeStatus, PathFault, Platform, Role,
     host_of,
 };
-pub use own::{LiveLimits, OwnContainer, StopOptions, anonymous_volume};
-pub use payload::{Content, Payload, PayloadKey, PayloadKind, PayloadSpec, PayloadUse, PayloadVersion};
+pub use payload::{
+    Payload, PayloadContent, PayloadKey, PayloadKind, PayloadSpec, PayloadUse, PayloadVersion,
+};
 pub use project::{
     PROJECT_CONTENT, PROJECT_FOLDER_LABEL, PROJECT_REPOSITORY, PROJECT_SEED_LABEL, is_project_image,
     project_digest,
@@ -66,11 +68,14 @@ pub use service::{
 pub use stack::{
     STACK_IMAGE_LABEL, STACK_LABEL, Stack, StackNetwork, StackPayload, StackRevision, StackSpec,
 };
+pub use standalone::{LiveLimits, StandaloneSpec, StopOptions, anonymous_volume};
 pub use task::{
-    CONTAINER_LOST, DesiredState, NODE_DOWN, OUT_OF_MEMORY, Restarts, Slot, Task, TaskState, TaskStatus,
-    UNHEALTHY,
+    CONTAINER_LOST, DesiredState, NODE_DOWN, OUT_OF_MEMORY, RestartHistory, Slot, Task, TaskState,
+    TaskStatus, UNHEALTHY,
 };
 pub use time::{Timestamp, WallTime};
+pub use underlay::{
+    IpvlanFlag, IpvlanMode, MacvlanMode, UNDERLAY_OPTIONS, UnderlayConfig, UnderlayError, UnderlayKind,
+};
 pub use user::{Credential, User};
 pub use wait::{Wait, WaitCode, WaitOwner};
-pub use wire::{IpvlanFlag, IpvlanMode, MacvlanMode, WIRE_OPTIONS, Wire, WireError, WireKind};

@@ -1,34 +1,36 @@
-//! Keeps host names and addresses unique among the nodes that are not down. The node that had one first keeps it.
+//! Keeps host names and addresses unique among nodes that are not down. The first node to use one keeps it.
 //!
-//! The dispatcher calls `check` for every session. The leader calls `resolve` before it stores a description, which also
-//! settles claims that reach different managers at the same moment.
+//! The dispatcher calls `check` for every session. The leader calls `resolve` before it stores a description,
+//! which also settles claims that reach different managers at the same time.
 
 use crate::{
     model::{Node, NodeDescription, NodeId, NodeProblem, NodeState},
-    refusal::{Refusal, RefusalCode},
+    rejection::{Rejection, RejectionCode},
     store::StoreView,
 };
 
-/// Refuses a session whose address is another node's, or whose host name is and that has no earlier name to keep.
+/// Rejects a session if another node has its address, or has its host name and the node has no previous name
+/// to fall back on.
 ///
-/// A live node that still has another address in the store is admitted until `resolve` has released that one. Two nodes that
-/// swap addresses would otherwise block each other.
-pub fn check(view: &StoreView, id: &NodeId, hostname: &str, address: &str) -> Result<(), Refusal> {
-    let refuse = |problem: NodeProblem| {
-        Err(Refusal::new(RefusalCode::Conflict, problem.what).with_hint(problem.remedy))
+/// A live node that still has a different address in the store is admitted until `resolve` has released that
+/// one. Two nodes that swap addresses would otherwise block each other.
+pub fn check(view: &StoreView, id: &NodeId, hostname: &str, address: &str) -> Result<(), Rejection> {
+    let reject = |problem: NodeProblem| {
+        Err(Rejection::new(RejectionCode::Conflict, problem.what).with_hint(problem.remedy))
     };
     if let Some(holder) = holder(view, id, address, address_of)
         && held(view, id, address_of).is_none()
     {
-        return refuse(address_taken(address, holder));
+        return reject(address_taken(address, holder));
     }
     match holder(view, id, hostname, hostname_of) {
-        Some(holder) if previous_name(view, id).is_none() => refuse(name_taken(hostname, holder)),
+        Some(holder) if previous_name(view, id).is_none() => reject(name_taken(hostname, holder)),
         Some(_) | None => Ok(()),
     }
 }
 
-/// Removes from a description what belongs to another node, and records that as a problem.
+/// Removes a host name or address that belongs to another node from a description, and records the conflict
+/// as a problem.
 pub(crate) fn resolve(view: &StoreView, id: &NodeId, description: &mut NodeDescription) {
     if let Some(holder) = holder(view, id, &description.hostname, hostname_of) {
         description
@@ -83,7 +85,7 @@ fn previous_name<'v>(view: &'v StoreView, id: &NodeId) -> Option<&'v str> {
 fn name_taken(hostname: &str, holder: &NodeId) -> NodeProblem {
     NodeProblem {
         what: format!("this machine's host name {hostname:?} belongs to node {holder}"),
-        remedy: "give this machine a host name of its own".to_owned(),
+        remedy: "give this machine a unique host name".to_owned(),
     }
 }
 

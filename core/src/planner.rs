@@ -1,73 +1,73 @@
-//! The leader's planner: composes every component over one view, from what is dirty. The machine calls
-//! only this, and only while it leads:
-//! - `lead` when its own term's first entry is applied; `replan` when anything in flight was dropped.
-//! - `observe` with the events of every user's entry as it enters the overlay. Its own plans it knows.
-//! - `handle` with what sessions say; then `turn` while `has_work`, and again at `next_deadline`.
+//! The leader's planner: runs all control-plane components over the dirty objects of one view. The state
+//! machine calls it only while it leads:
+//! - `lead` once its term's first entry is applied, and `replan` when an in-flight entry was dropped.
+//! - `observe` with the events of each user entry as it enters the overlay. The planner tracks its own plans.
+//! - `handle` with input from sessions; then `turn` while `has_work`, and again at `next_deadline`.
 //!
-//! It remembers nothing that it could not make anew from a view, but the liveness of nodes, what they
-//! last said of themselves and of their tables, and reports not yet planned.
+//! All its state can be rebuilt from a view, except node liveness, the nodes' last descriptions and applied
+//! table positions, and reports not yet planned.
 
+mod applied_tables;
 mod awaiting;
 mod dirty;
 mod draft;
-mod in_force;
 mod moved_managers;
 mod sessions;
 
 pub(crate) use draft::Draft;
-pub use sessions::{PlannerInput, Refuse};
+pub use sessions::{PlannerInput, PlannerInputError};
 
 use crate::{
-    allocator::{Dropped, Numbers},
+    allocator::{AddressAllocator, TableProgress},
     dependencies,
     liveness::{self, Liveness},
     model::{IdGen, Mode, NetworkId, NodeId, Service, ServiceId, Slot, Timestamp, WallTime},
-    orchestrator::{drain, global, job, own, replicated, slot, slot::Standing},
+    orchestrator::{drain, global, job, replicated, slot, slot::SlotState, standalone},
     reaper,
     scheduler::Scheduler,
     store::{Change, Event, StoreView},
     updater,
 };
-use dirty::{Dirty, Timer};
-use in_force::InForce;
+use applied_tables::AppliedTables;
+use dirty::{DirtySet, Timer};
 use moved_managers::MovedManagers;
-use sessions::Sessions;
+use sessions::SessionInputs;
 use std::time::Duration;
 
-/// What one turn wants changed.
+/// The changes that one turn proposes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// Sorted by kind and id; at most one an object.
+    /// Sorted by kind and id, with at most one change per object.
     pub changes: Vec<Change>,
-    /// The budget ended before the work did: call again.
+    /// Whether the budget ran out with work remaining, so another turn is needed.
     pub more: bool,
-    /// The reports of these `PlannerInput::ReportReader` are in this plan or need no change: their workers may
-    /// be answered once everything in flight up to this plan is durable.
+    /// The `PlannerInput::ReportReader` that this plan includes or that need no change. They may be
+    /// acknowledged once all entries in flight up to this plan are durable.
     pub reports_taken: Vec<u64>,
-    /// How many nodes are silent of how many, where evictions are paused for it.
+    /// The number of silent nodes and of all nodes, if evictions are paused.
     pub evictions_paused: Option<(usize, usize)>,
 }
 
-/// What a turn needs beside the view.
+/// The inputs of a turn other than the view.
 #[derive(Debug)]
 pub struct TurnContext<'a> {
     pub ids: &'a mut IdGen,
-    /// Cluster time: that of the entry which the plan becomes, or earlier.
+    /// Cluster time, no later than that of the entry which will hold the plan.
     pub now: Timestamp,
     pub wall: WallTime,
-    /// How many slots, tasks and nodes it may look at, about a microsecond or a few each.
+    /// The number of slots, tasks and nodes that the turn may process, at a few microseconds each.
     pub budget: usize,
 }
 
 #[derive(Debug, Default)]
 pub struct Planner {
-    dirty: Dirty,
+    dirty: DirtySet,
     scheduler: Scheduler,
     liveness: Liveness,
     moved_managers: MovedManagers,
-    in_force: InForce,
-    sessions: Sessions,
-    /// Of the view last seen.
+    applied_tables: AppliedTables,
+    sessions: SessionInputs,
+    /// The heartbeat period according to the latest view.
     period: Duration,
 }
 
@@ -76,21 +76,22 @@ impl Planner {
         Self::default()
     }
 
-    /// Takes over: everything is dirty, and every node has a grace to come back.
+    /// Starts planning as the new leader: marks everything dirty and gives every node a grace period to
+    /// reconnect.
     pub fn lead(&mut self, view: &StoreView, now: Timestamp) {
         *self = Self::default();
-        self.moved_managers = MovedManagers::of(view);
+        self.moved_managers = MovedManagers::from_view(view);
         self.replan(view, now);
         self.restart_liveness(view, now);
     }
 
-    /// Throws away what was derived from plans that did not happen. What sessions said stays; reports that
-    /// were in such a plan come again, since nobody answered them.
+    /// Discards state derived from plans that were not committed. Session input is kept. Reports in those
+    /// plans were never acknowledged, so workers resend them.
     pub fn replan(&mut self, view: &StoreView, now: Timestamp) {
         self.period = heartbeat_period(view);
-        self.sessions.say_again(view);
-        self.liveness.judge_again(watched(view), now);
-        self.in_force.begin_round(view, now);
+        self.sessions.requeue(view);
+        self.liveness.requeue(watched_nodes(view), now);
+        self.applied_tables.begin_round(view, now);
         self.scheduler.restart(view);
         self.dirty.restart(view);
         for task in view.tasks() {
@@ -98,12 +99,13 @@ impl Planner {
         }
     }
 
-    /// Starts every node's expiry anew: for a new leader, and for one whose own loop stood still.
+    /// Resets every node's heartbeat expiry. Used by a new leader, and by one whose own loop stalled.
     pub fn restart_liveness(&mut self, view: &StoreView, now: Timestamp) {
-        self.liveness.restart(watched(view), now, heartbeat_period(view));
+        self.liveness
+            .restart(watched_nodes(view), now, heartbeat_period(view));
     }
 
-    /// Takes note of changes made by others than the planner.
+    /// Marks the objects dirty that changes from outside the planner affect.
     pub fn observe(&mut self, view: &StoreView, events: &[Event]) {
         for event in events {
             self.dirty.observe(view, event, &mut self.scheduler);
@@ -112,25 +114,31 @@ impl Planner {
         self.period = heartbeat_period(view);
     }
 
-    /// Takes in what a session says.
-    pub fn handle(&mut self, view: &StoreView, input: PlannerInput, now: Timestamp) -> Result<(), Refuse> {
-        if let PlannerInput::Heartbeat { node, in_force } = &input {
-            self.in_force.heard(view, node, *in_force, now);
-            self.moved_managers.heard(node);
+    /// Processes input from a worker session.
+    pub fn handle(
+        &mut self,
+        view: &StoreView,
+        input: PlannerInput,
+        now: Timestamp,
+    ) -> Result<(), PlannerInputError> {
+        if let PlannerInput::Heartbeat { node, applied_tables } = &input {
+            self.applied_tables.heartbeat(view, node, *applied_tables, now);
+            self.moved_managers.heartbeat(node);
         }
         self.sessions.handle(view, input, &mut self.liveness, now)
     }
 
-    /// Which of the addresses that were given back the live nodes have dropped from their tables.
-    pub fn dropped(&mut self, view: &StoreView, now: Timestamp) -> Dropped {
-        self.in_force.dropped(view, now)
+    /// Returns how far the live nodes have applied their network tables, which determines when quarantines
+    /// end.
+    pub fn table_progress(&mut self, view: &StoreView, now: Timestamp) -> TableProgress {
+        self.applied_tables.progress(view, now)
     }
 
     pub fn has_work(&self) -> bool {
         self.dirty.has_work() || self.scheduler.has_work() || self.sessions.has_work()
     }
 
-    /// When to take a turn though nothing happens.
+    /// Returns when the next turn is due even if nothing changes.
     pub fn next_deadline(&self) -> Option<Timestamp> {
         [self.dirty.next_timer(), self.liveness.next_deadline()]
             .into_iter()
@@ -138,30 +146,31 @@ impl Planner {
             .min()
     }
 
-    /// How often workers shall be heard of, for `Welcome`.
+    /// Returns the heartbeat period to send to workers in `Welcome`.
     pub fn heartbeat_period(&self) -> Duration {
         self.period
     }
 
-    /// Plans for what is dirty, within the budget. `view` is the overlay: the applied state and what is in
-    /// flight; the plan must be put in flight, or `replan` be called. The same view, memory and context give the same plan.
+    /// Plans for the dirty objects, within the budget. `view` is the overlay: the applied state plus the
+    /// entries in flight. The caller must propose the plan or call `replan`. The result is deterministic
+    /// given the view, the planner's state and the context.
     pub fn turn(&mut self, view: &StoreView, ctx: TurnContext<'_>) -> Plan {
-        let numbers = Numbers::new(self.dropped(view, ctx.now));
-        let mut draft = Draft::new(view, numbers, ctx.ids, ctx.now, ctx.wall);
+        let allocator = AddressAllocator::new(self.table_progress(view, ctx.now));
+        let mut draft = Draft::new(view, allocator, ctx.ids, ctx.now, ctx.wall);
         let awaited = self
             .moved_managers
             .postpone(&mut draft, &mut self.liveness, self.period);
         self.dirty.nodes.extend(awaited);
-        let verdicts = self.liveness.judge(ctx.now, self.period);
+        let verdicts = self.liveness.evaluate(ctx.now, self.period);
         let nodes = self.sessions.write_verdicts(&mut draft, &verdicts);
         let (changed, reports_taken, used) = self.sessions.write(&mut draft, ctx.budget);
         if !(nodes.is_empty() && changed.is_empty()) {
             // A node that this turn declares down is no longer waited for.
-            let dropped = self.dropped(draft.view(), ctx.now);
-            draft.set_dropped(dropped);
+            let progress = self.table_progress(draft.view(), ctx.now);
+            draft.set_table_progress(progress);
         }
         self.dirty.nodes.extend(nodes.into_iter().chain(changed));
-        self.absorb(&mut draft, Scheduling::Elsewhere);
+        self.mark_touched(&mut draft, ChangeSource::Other);
         self.dirty.fire(ctx.now);
         let mut left = ctx.budget.saturating_sub(used);
         while left > 0 {
@@ -179,39 +188,39 @@ impl Planner {
         }
     }
 
-    /// Does one piece of work; says what it cost, 0 if there was none.
+    /// Performs one unit of work and returns its cost, or 0 if there was none.
     fn step(&mut self, draft: &mut Draft<'_>, budget: usize) -> usize {
         if let Some(node) = self.dirty.nodes.pop_first() {
-            return self.dirty.spread_node(draft.view(), &node, &mut self.scheduler);
+            return self.dirty.expand_node(draft.view(), &node, &mut self.scheduler);
         }
         if let Some(service) = self.dirty.sweeps.pop_first() {
-            return self.dirty.spread_service(draft.view(), &service);
+            return self.dirty.expand_service(draft.view(), &service);
         }
         if let Some(service) = self.dirty.dependencies.pop_first() {
-            self.look_at_dependencies(draft, &service);
+            self.reconcile_dependencies(draft, &service);
             return 1;
         }
         if let Some((service, slot)) = self.dirty.slots.pop_first() {
-            self.look_at_slot(draft, &service, &slot);
-            self.absorb(draft, Scheduling::Elsewhere);
+            self.reconcile_slot(draft, &service, &slot);
+            self.mark_touched(draft, ChangeSource::Other);
             return 1;
         }
         if let Some(service) = self.dirty.services.pop_first() {
             let before = draft.len();
-            self.look_at_service(draft, &service, budget);
-            self.absorb(draft, Scheduling::Elsewhere);
+            self.reconcile_service(draft, &service, budget);
+            self.mark_touched(draft, ChangeSource::Other);
             return 1 + draft.len().saturating_sub(before);
         }
         if let Some(service) = self.dirty.updates.pop_first() {
             let before = draft.len();
-            self.look_at_update(draft, &service, budget);
-            self.absorb(draft, Scheduling::Elsewhere);
+            self.reconcile_update(draft, &service, budget);
+            self.mark_touched(draft, ChangeSource::Other);
             return 1 + draft.len().saturating_sub(before);
         }
         if let Some(service) = self.dirty.drains.pop_first() {
             let before = draft.len();
-            self.look_at_drain(draft, &service, budget);
-            self.absorb(draft, Scheduling::Elsewhere);
+            self.reconcile_drain(draft, &service, budget);
+            self.mark_touched(draft, ChangeSource::Other);
             return 1 + draft.len().saturating_sub(before);
         }
         if let Some(service) = self.dirty.revisions.pop_first() {
@@ -219,30 +228,30 @@ impl Planner {
             return 1;
         }
         if let Some(service) = self.dirty.removals.pop_first() {
-            self.look_at_removal(draft, &service);
+            self.reconcile_removal(draft, &service);
             return 1;
         }
         if let Some(network) = self.dirty.networks.pop_first() {
-            return self.look_at_network(draft, &network, budget);
+            return self.reconcile_network(draft, &network, budget);
         }
         if self.scheduler.has_work() {
             let used = self.scheduler.run(draft, budget);
-            self.absorb(draft, Scheduling::Here);
+            self.mark_touched(draft, ChangeSource::Scheduler);
             return used.max(1);
         }
         0
     }
 
-    fn look_at_slot(&mut self, draft: &mut Draft<'_>, id: &ServiceId, slot: &Slot) {
-        let mut lack = None;
-        let again_at = match draft.view().service(id).cloned() {
+    fn reconcile_slot(&mut self, draft: &mut Draft<'_>, id: &ServiceId, slot: &Slot) {
+        let mut exhausted = None;
+        let retry_at = match draft.view().service(id).cloned() {
             None => reaper::remove_slot(draft, id, slot),
             Some(service) => {
                 let outcome = slot::reconcile(draft, &service, slot, self.dirty.awaiting.detail(id));
                 let is_counted = match service.spec.mode {
-                    Mode::Replicated { .. } => outcome.standing == Standing::Vacant,
-                    // A task that ended makes room for the next.
-                    Mode::ReplicatedJob { .. } => outcome.standing != Standing::Live,
+                    Mode::Replicated { .. } => outcome.state == SlotState::Vacant,
+                    // A finished task frees capacity for the next.
+                    Mode::ReplicatedJob { .. } => outcome.state != SlotState::Live,
                     Mode::Global | Mode::GlobalJob => false,
                 };
                 if is_counted || service.spec.own.is_some() {
@@ -252,50 +261,51 @@ impl Planner {
                     self.dirty.updates.insert(id.clone());
                 }
                 self.dirty.slot_waits(id, slot, &outcome.waits);
-                lack = outcome.waits.lack;
-                if outcome.standing != Standing::Live && reaper::goes_with_its_task(draft.view(), &service) {
-                    if outcome.standing == Standing::Ended {
+                exhausted = outcome.waits.exhausted;
+                if outcome.state != SlotState::Live && reaper::should_auto_remove(draft.view(), &service) {
+                    if outcome.state == SlotState::Ended {
                         self.remove_ended(draft, &service, slot);
                     } else if draft.view().tasks_of_slot(id, slot).next().is_none() {
-                        // A surplus task was the last to end: the slot that ended before it decides.
+                        // A surplus task finished last. Recheck the slots that finished earlier, which
+                        // trigger the removal.
                         let others = draft.view().tasks_of_service(id);
                         self.dirty
                             .slots
                             .extend(others.map(|task| (id.clone(), task.slot.clone())));
                     }
                 }
-                outcome.waits.again_at
+                outcome.waits.retry_at
             }
         };
-        self.dirty.feeds(id, slot, lack);
+        self.dirty.set_address_wait(id, slot, exhausted);
         self.scheduler.slot_changed(draft.view(), id, slot);
-        if let Some(at) = again_at {
+        if let Some(at) = retry_at {
             self.dirty.wake_at(at, Timer::Slot(id.clone(), slot.clone()));
         }
     }
 
-    /// Removes a service that goes with its task, in a later entry than the one that says how the task ended: whoever
-    /// watches would only be told that both are gone.
+    /// Removes a `REMOVE_AT_END` service, in a later entry than its task's final status. Otherwise watchers
+    /// would see only the deletions.
     fn remove_ended(&mut self, draft: &mut Draft<'_>, service: &Service, slot: &Slot) {
         let ends = draft
             .view()
             .tasks_of_service(&service.id)
             .map(|task| task.status.at);
-        let told_at = ends.max().unwrap_or_default().after(Duration::from_millis(1));
-        match told_at > draft.now {
+        let remove_at = ends.max().unwrap_or_default().after(Duration::from_millis(1));
+        match remove_at > draft.now {
             true => self
                 .dirty
-                .wake_at(told_at, Timer::Slot(service.id.clone(), slot.clone())),
+                .wake_at(remove_at, Timer::Slot(service.id.clone(), slot.clone())),
             false => self.remove_service(draft, service),
         }
     }
 
-    fn look_at_service(&mut self, draft: &mut Draft<'_>, id: &ServiceId, budget: usize) {
+    fn reconcile_service(&mut self, draft: &mut Draft<'_>, id: &ServiceId, budget: usize) {
         let Some(service) = draft.view().service(id).cloned() else {
             return;
         };
-        if let Some(own) = &service.spec.own {
-            return own::reconcile(draft, &service, own);
+        if let Some(standalone) = &service.spec.own {
+            return standalone::reconcile(draft, &service, standalone);
         }
         match service.spec.mode {
             Mode::Replicated { replicas } => {
@@ -320,8 +330,8 @@ impl Planner {
         }
     }
 
-    /// Removes a service of a removed stack once those that depend on it have ended.
-    fn look_at_removal(&mut self, draft: &mut Draft<'_>, id: &ServiceId) {
+    /// Removes a service of a removed stack once its dependents have stopped.
+    fn reconcile_removal(&mut self, draft: &mut Draft<'_>, id: &ServiceId) {
         let service = draft.view().service(id).cloned();
         let Some((service, removal)) =
             service.and_then(|service| Some((service.clone(), service.removal.clone()?)))
@@ -341,27 +351,27 @@ impl Planner {
         self.scheduler.service_changed();
     }
 
-    /// Lets the tasks of a service go once nothing is awaited any more, else notes what is.
-    fn look_at_dependencies(&mut self, draft: &mut Draft<'_>, id: &ServiceId) {
+    /// Releases a service's tasks once its dependencies are met, or records the unmet ones.
+    fn reconcile_dependencies(&mut self, draft: &mut Draft<'_>, id: &ServiceId) {
         let service = draft.view().service(id).cloned();
         let Some(service) = service.filter(|service| service.awaits_dependencies) else {
-            self.dirty.awaiting.forget(id);
+            self.dirty.awaiting.remove(id);
             return;
         };
-        if let Some(detail) = dependencies::awaited(draft.view(), &service) {
-            if self.dirty.awaiting.note(&service, detail) {
+        if let Some(detail) = dependencies::describe_unmet(draft.view(), &service) {
+            if self.dirty.awaiting.insert(&service, detail) {
                 self.dirty.sweeps.insert(id.clone());
             }
             return;
         }
-        self.dirty.awaiting.forget(id);
+        self.dirty.awaiting.remove(id);
         let mut next = Service::clone(&service);
         next.awaits_dependencies = false;
-        self.dirty.service(&next);
+        self.dirty.mark_service(&next);
         draft.put_service(next);
     }
 
-    fn look_at_update(&mut self, draft: &mut Draft<'_>, id: &ServiceId, budget: usize) {
+    fn reconcile_update(&mut self, draft: &mut Draft<'_>, id: &ServiceId, budget: usize) {
         let Some(service) = draft.view().service(id).cloned() else {
             return;
         };
@@ -371,67 +381,69 @@ impl Planner {
         } else if draft.len() != before {
             self.dirty.updates.insert(id.clone());
         }
-        // It went back to another revision, or its slots need no longer keep what the update is known by.
+        // Recheck the service after a rollback, or once its slots no longer need to keep history for the
+        // updater.
         let next = draft.view().service(id).cloned();
         if let Some(next) = next
             && (next.revision, slot::is_updating(&next)) != (service.revision, slot::is_updating(&service))
         {
-            self.dirty.service(&next);
+            self.dirty.mark_service(&next);
         }
     }
 
-    fn look_at_drain(&mut self, draft: &mut Draft<'_>, id: &ServiceId, budget: usize) {
+    fn reconcile_drain(&mut self, draft: &mut Draft<'_>, id: &ServiceId, budget: usize) {
         let service = draft.view().service(id).cloned();
         let progress = service.map(|service| drain::reconcile(draft, &service, budget));
         let progress = progress.unwrap_or_default();
         if !progress.is_pending {
             self.dirty.draining.remove(id);
         }
-        if let Some(at) = progress.again_at {
+        if let Some(at) = progress.retry_at {
             self.dirty.wake_at(at, Timer::Drain(id.clone()));
         }
     }
 
-    /// Gives addresses to who waits for one of the network, as long as there are any, and lets a removed network go.
-    fn look_at_network(&mut self, draft: &mut Draft<'_>, id: &NetworkId, budget: usize) -> usize {
+    /// Allocates a network's free addresses to waiting tasks, and deletes the network if it was removed and
+    /// is unused.
+    fn reconcile_network(&mut self, draft: &mut Draft<'_>, id: &NetworkId, budget: usize) -> usize {
         if let Some(at) = reaper::reap_network(draft, id) {
             self.dirty.wake_at(at, Timer::Network(id.clone()));
         }
         let mut used = 1;
-        while let Some((service, slot)) = self.dirty.hungry(id) {
+        while let Some((service, slot)) = self.dirty.first_address_waiter(id) {
             if used > budget {
                 self.dirty.networks.insert(id.clone());
                 break;
             }
             used += 1;
-            self.look_at_slot(draft, &service, &slot);
-            self.absorb(draft, Scheduling::Elsewhere);
-            if self.dirty.hungry(id) == Some((service, slot)) {
-                // It got none, so that nobody behind it would.
+            self.reconcile_slot(draft, &service, &slot);
+            self.mark_touched(draft, ChangeSource::Other);
+            if self.dirty.first_address_waiter(id) == Some((service, slot)) {
+                // This slot got no address, so no later one would.
                 break;
             }
         }
         used
     }
 
-    /// Marks dirty what the plan itself has changed.
-    fn absorb(&mut self, draft: &mut Draft<'_>, scheduling: Scheduling) {
+    /// Marks the objects dirty that the plan's own changes affect.
+    fn mark_touched(&mut self, draft: &mut Draft<'_>, source: ChangeSource) {
         for touched in draft.take_touched() {
             self.dirty
-                .touch(draft.view(), &touched, &mut self.scheduler, scheduling);
+                .touch(draft.view(), &touched, &mut self.scheduler, source);
         }
     }
 }
 
-/// Who changed a task: the scheduler has counted its own placements already.
+/// Whether the scheduler made a change. It has already accounted for its own placements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Scheduling {
-    Here,
-    Elsewhere,
+pub(crate) enum ChangeSource {
+    Scheduler,
+    Other,
 }
 
-/// The nodes whose silence would be noticed.
-fn watched(view: &StoreView) -> impl Iterator<Item = NodeId> {
+/// Returns the nodes whose heartbeats are tracked.
+fn watched_nodes(view: &StoreView) -> impl Iterator<Item = NodeId> {
     view.nodes()
         .filter(|node| sessions::is_watched(node))
         .map(|node| node.id.clone())

@@ -1,8 +1,8 @@
-//! Forgets what nobody needs: ended tasks beyond the history limit, tasks of removed services, tasks of
-//! nodes that are gone, revisions that nothing names, removed networks whose addresses have rested, and services that go
+//! Garbage collection of the store: finished tasks beyond the history limit, tasks of removed services and
+//! nodes, unreferenced revisions, removed networks whose quarantine has ended, and services that are removed
 //! with their only task.
 //!
-//! Called by the planner slot by slot and service by service. It never stops a task that shall run.
+//! The planner calls it per slot and per service. It never stops a task that should run.
 
 use crate::{
     containers,
@@ -10,37 +10,37 @@ use crate::{
         DesiredState, Mode, NODE_DOWN, NetworkId, PayloadKey, REMOVE_AT_END, RestartCondition, Service,
         ServiceId, Slot, Task, TaskState, Timestamp, WaitCode,
     },
-    orchestrator::tasks::{NodeStanding, is_live, is_unassigned, node_standing, of_slot, stop},
+    orchestrator::tasks::{TaskNode, is_live, is_unassigned, slot_tasks, stop, task_node},
     planner::Draft,
     store::{ObjectKey, StoreView},
     waiting,
 };
 use std::{collections::BTreeSet, time::Duration};
 
-/// A task on a node that has been down this long is given up for lost; Swarm's figure.
+/// How long a node must be down before its tasks are orphaned, as in Swarm.
 pub const ORPHAN_AFTER: Duration = Duration::from_secs(24 * 3600);
 
-/// Revisions of a service kept though no task names them, for its history and for a way back.
+/// Number of revisions per service kept for history and rollback even if no task uses them.
 const REVISIONS_KEPT: usize = 5;
 
-/// Ended tasks kept per slot where there is no cluster object yet; Swarm's figure.
+/// Finished tasks kept per slot if there is no cluster object yet, as in Swarm.
 const DEFAULT_HISTORY: u32 = 5;
 
-/// Forgets what the slot no longer needs, but for the last `keep` ended tasks. Says when to look again.
+/// Deletes a slot's surplus tasks, keeping at least `keep` finished ones. Returns when to check again.
 pub(crate) fn reap_slot(
     draft: &mut Draft<'_>,
     service: &Service,
     slot: &Slot,
     keep: usize,
 ) -> Option<Timestamp> {
-    let mut again_at = None;
-    for task in of_slot(draft.view(), service, slot) {
-        let at = give_up(draft, &task);
-        again_at = [again_at, at].into_iter().flatten().min();
+    let mut retry_at = None;
+    for task in slot_tasks(draft.view(), service, slot) {
+        let at = orphan_if_lost(draft, &task);
+        retry_at = [retry_at, at].into_iter().flatten().min();
     }
-    let tasks = of_slot(draft.view(), service, slot);
+    let tasks = slot_tasks(draft.view(), service, slot);
     for task in tasks.iter().filter(|task| task.desired == DesiredState::Remove) {
-        forget_removed(draft, task);
+        delete_if_stopped(draft, task);
     }
     let ended: Vec<_> = tasks
         .iter()
@@ -54,41 +54,43 @@ pub(crate) fn reap_slot(
     for task in ended.iter().take(ended.len().saturating_sub(keep)) {
         draft.delete_task(&task.id);
     }
-    again_at
+    retry_at
 }
 
-/// Stops and forgets the slot of a service that was removed.
+/// Stops and deletes the tasks in a slot of a removed service.
 pub(crate) fn remove_slot(draft: &mut Draft<'_>, service: &ServiceId, slot: &Slot) -> Option<Timestamp> {
-    let mut again_at = None;
+    let mut retry_at = None;
     let tasks: Vec<_> = draft.view().tasks_of_slot(service, slot).cloned().collect();
     for task in tasks {
         stop(draft, &task, DesiredState::Remove, "its service was removed");
         let Some(task) = draft.view().task(&task.id).cloned() else {
             continue;
         };
-        let at = give_up(draft, &task);
-        again_at = [again_at, at].into_iter().flatten().min();
+        let at = orphan_if_lost(draft, &task);
+        retry_at = [retry_at, at].into_iter().flatten().min();
         if let Some(task) = draft.view().task(&task.id).cloned() {
-            forget_removed(draft, &task);
+            delete_if_stopped(draft, &task);
         }
     }
-    again_at
+    retry_at
 }
 
-/// Shall the service go now that its one task has ended? Only one that says so, and that could get no other task.
-pub(crate) fn goes_with_its_task(view: &StoreView, service: &Service) -> bool {
-    let asked = service.spec.labels.contains_key(REMOVE_AT_END) && service.stack.is_none();
+/// Returns whether a `REMOVE_AT_END` service should be removed: its only task has finished and it can get no
+/// other.
+pub(crate) fn should_auto_remove(view: &StoreView, service: &Service) -> bool {
+    let requested = service.spec.labels.contains_key(REMOVE_AT_END) && service.stack.is_none();
     let is_one = service.spec.mode == Mode::Replicated { replicas: 1 } || service.spec.own.is_some();
     let alone = is_one && service.spec.task.restart.condition == RestartCondition::None;
-    asked && alone && {
+    requested && alone && {
         let mut tasks = view.tasks_of_service(&service.id).peekable();
-        // Why the program of a container could not be run is told to whoever started it, who removes it then.
+        // Keep a standalone container that failed to start, so that its client can read the error and then
+        // remove it.
         let has_run = |task: &Task| service.spec.own.is_none() || containers::has_run(&task.status);
         tasks.peek().is_some() && tasks.all(|task| task.status.state.is_terminal() && has_run(task))
     }
 }
 
-/// Deletes the revisions that nothing names and history does not keep.
+/// Deletes the revisions that are neither referenced nor kept as history.
 pub(crate) fn reap_revisions(draft: &mut Draft<'_>, id: &ServiceId) {
     let view = draft.view();
     let service = view.service(id);
@@ -97,18 +99,18 @@ pub(crate) fn reap_revisions(draft: &mut Draft<'_>, id: &ServiceId) {
     if numbers.len() <= kept {
         return;
     }
-    let named = named_revisions(view, id);
+    let referenced = referenced_revisions(view, id);
     let current = service.map(|service| service.revision);
-    // A rollback leads to it.
+    // Keep the rollback target.
     let previous = service.and_then(|service| service.previous_revision);
-    let unnamed: Vec<u64> = numbers
+    let unreferenced: Vec<u64> = numbers
         .into_iter()
-        .filter(|number| !named.contains(number))
+        .filter(|number| !referenced.contains(number))
         .filter(|number| Some(*number) != current && Some(*number) != previous)
         .collect();
-    for number in unnamed
+    for number in unreferenced
         .iter()
-        .take(unnamed.len().saturating_sub(kept.saturating_sub(1)))
+        .take(unreferenced.len().saturating_sub(kept.saturating_sub(1)))
     {
         let key = crate::model::RevisionKey {
             service: id.clone(),
@@ -125,18 +127,18 @@ pub(crate) fn reap_revisions(draft: &mut Draft<'_>, id: &ServiceId) {
     }
 }
 
-/// Deletes a version of a secret or config that no revision names any more, unless it is the newest.
+/// Deletes a payload version that no revision refers to, unless it is the newest.
 fn reap_payload_version(draft: &mut Draft<'_>, key: PayloadKey) {
     let view = draft.view();
     let payload = view.payload(&key.payload);
     let is_newest = payload.is_some_and(|payload| payload.version == key.number);
-    if !is_newest && !view.is_payload_named(&key) && view.payload_version(&key).is_some() {
+    if !is_newest && !view.is_payload_referenced(&key) && view.payload_version(&key).is_some() {
         draft.delete(ObjectKey::PayloadVersion(key));
     }
 }
 
-/// Deletes a removed network once nobody holds an address of it and none rests. Says when that will be, if it is only
-/// the rest that is missing.
+/// Deletes a removed network once no address is held or quarantined. If only a quarantine remains, returns
+/// when it ends.
 pub(crate) fn reap_network(draft: &mut Draft<'_>, id: &NetworkId) -> Option<Timestamp> {
     let network = draft
         .view()
@@ -145,36 +147,36 @@ pub(crate) fn reap_network(draft: &mut Draft<'_>, id: &NetworkId) -> Option<Time
     if draft.view().holders(id).next().is_some() {
         return None;
     }
-    let rests = draft.resting_until(network);
-    if rests.is_none() {
+    let quarantined_until = draft.quarantined_until(network);
+    if quarantined_until.is_none() {
         draft.delete(ObjectKey::Network(id.clone()));
     }
-    rests
+    quarantined_until
 }
 
-fn named_revisions(view: &StoreView, id: &ServiceId) -> BTreeSet<u64> {
+fn referenced_revisions(view: &StoreView, id: &ServiceId) -> BTreeSet<u64> {
     view.tasks_of_service(id).map(|task| task.revision).collect()
 }
 
-fn forget_removed(draft: &mut Draft<'_>, task: &Task) {
-    let gone = matches!(node_standing(draft.view(), task), NodeStanding::Gone);
+fn delete_if_stopped(draft: &mut Draft<'_>, task: &Task) {
+    let gone = matches!(task_node(draft.view(), task), TaskNode::Gone);
     if task.status.state.is_terminal() || is_unassigned(task) || gone {
         draft.delete_task(&task.id);
     }
 }
 
-/// Marks a task that will never be heard of again; says when one of a lost node would be.
-fn give_up(draft: &mut Draft<'_>, task: &Task) -> Option<Timestamp> {
+/// Marks a stopping task on a lost node as orphaned, or returns when it will be.
+fn orphan_if_lost(draft: &mut Draft<'_>, task: &Task) -> Option<Timestamp> {
     if task.status.state.is_terminal() || is_unassigned(task) || is_live(task) {
         return None;
     }
-    let due = match node_standing(draft.view(), task) {
-        NodeStanding::There(_) => return None,
-        NodeStanding::Down(node) => node.status.at.after(ORPHAN_AFTER),
-        NodeStanding::Gone => draft.now,
+    let due = match task_node(draft.view(), task) {
+        TaskNode::Up(_) => return None,
+        TaskNode::Down(node) => node.status.at.after(ORPHAN_AFTER),
+        TaskNode::Gone => draft.now,
     };
     if due > draft.now {
-        // Clients that wait for the task to stop learn from this that it will not.
+        // This lets clients that wait for the task to stop see that it cannot.
         let mut next = task.clone();
         next.wait = Some(waiting::wait(task, WaitCode::Stopping, NODE_DOWN, draft.now));
         draft.put_task(next);

@@ -1,42 +1,42 @@
-//! Which registry an image comes from, and the login that the cluster keeps for it.
+//! Determines an image's registry, and looks up the cluster's stored credentials for it.
 //!
-//! A login is a secret called `login:HOST`, which no container can have. A manager uses it to ask what a tag stands for, and
-//! gives it to a node that has to fetch an image from that registry. Its content is read by the runtime alone.
+//! Credentials are stored as a secret named `login:HOST`, which no container may mount. Managers use them to
+//! resolve tags, and pass them to nodes that pull from that registry. Only the runtime parses their content.
 
 use crate::{
-    model::{Content, Labels, Payload, PayloadKey, PayloadKind, PayloadSpec},
+    model::{Labels, Payload, PayloadContent, PayloadKey, PayloadKind, PayloadSpec},
     request::Request,
     store::StoreView,
 };
 use std::sync::Arc;
 
-/// Docker Hub, which is meant where an image names no registry.
-pub const HUB: &str = "docker.io";
+/// Docker Hub, the default for images that name no registry.
+pub const DOCKER_HUB: &str = "docker.io";
 
-/// Begins the names of secrets that are logins; no other secret has a colon in its name.
-const LOGIN: &str = "login:";
+/// Name prefix of secrets that hold registry credentials. No other secret name contains a colon.
+const LOGIN_PREFIX: &str = "login:";
 
-/// The registry of a secret that is a login for one.
-pub fn login_of(secret: &str) -> Option<&str> {
-    secret.strip_prefix(LOGIN)
+/// Returns the registry whose credentials the named secret holds, if it is such a secret.
+pub fn login_registry(secret: &str) -> Option<&str> {
+    secret.strip_prefix(LOGIN_PREFIX)
 }
 
-fn stored<'a>(view: &'a StoreView, registry: &str) -> Option<&'a Arc<Payload>> {
-    view.payload_by_name(PayloadKind::Secret, &format!("{LOGIN}{registry}"))
+fn login_secret<'a>(view: &'a StoreView, registry: &str) -> Option<&'a Arc<Payload>> {
+    view.payload_by_name(PayloadKind::Secret, &format!("{LOGIN_PREFIX}{registry}"))
 }
 
-/// The host, with its port, of the registry that an image reference names.
-pub fn registry_of(image: &str) -> &str {
+/// Returns the registry host, with its port, of an image reference.
+pub fn image_registry(image: &str) -> &str {
     match image.split_once('/') {
-        Some(("index.docker.io", _)) => HUB,
+        Some(("index.docker.io", _)) => DOCKER_HUB,
         Some((host, _)) if host.contains(['.', ':']) || host == "localhost" => host,
-        Some(_) | None => HUB,
+        Some(_) | None => DOCKER_HUB,
     }
 }
 
-/// The login that is kept for the registry of an image.
-pub fn login_for<'a>(view: &'a StoreView, image: &str) -> Option<&'a Content> {
-    let payload = stored(view, registry_of(image))?;
+/// Returns the stored credentials for an image's registry.
+pub fn login_for<'a>(view: &'a StoreView, image: &str) -> Option<&'a PayloadContent> {
+    let payload = login_secret(view, image_registry(image))?;
     let newest = PayloadKey {
         payload: payload.id.clone(),
         number: payload.version,
@@ -44,9 +44,9 @@ pub fn login_for<'a>(view: &'a StoreView, image: &str) -> Option<&'a Content> {
     Some(&view.payload_version(&newest)?.content)
 }
 
-/// The write that keeps a login in place of the one before, if there was one.
-pub fn keep_login(view: &StoreView, registry: &str, content: Content) -> Request {
-    match stored(view, registry) {
+/// Returns the request that stores or replaces a registry's credentials.
+pub fn store_login_request(view: &StoreView, registry: &str, content: PayloadContent) -> Request {
+    match login_secret(view, registry) {
         Some(payload) => Request::UpdatePayload {
             kind: PayloadKind::Secret,
             reference: payload.id.to_string(),
@@ -57,7 +57,7 @@ pub fn keep_login(view: &StoreView, registry: &str, content: Content) -> Request
         None => Request::CreatePayload {
             spec: PayloadSpec {
                 kind: PayloadKind::Secret,
-                name: format!("{LOGIN}{registry}"),
+                name: format!("{LOGIN_PREFIX}{registry}"),
                 labels: Labels::new(),
                 template: false,
             },
@@ -68,10 +68,10 @@ pub fn keep_login(view: &StoreView, registry: &str, content: Content) -> Request
 
 #[cfg(test)]
 mod tests {
-    use super::registry_of;
+    use super::image_registry;
 
     #[test]
-    fn the_registry_is_what_looks_like_a_host() {
+    fn first_component_is_registry_if_host_like() {
         for (image, expect) in [
             ("nginx", "docker.io"),
             ("nginx:1.27", "docker.io"),
@@ -83,7 +83,7 @@ mod tests {
             ("registry:5000/app", "registry:5000"),
             ("[::1]:5000/app", "[::1]:5000"),
         ] {
-            assert_eq!(registry_of(image), expect, "{image}");
+            assert_eq!(image_registry(image), expect, "{image}");
         }
     }
 }

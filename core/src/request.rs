@@ -1,8 +1,8 @@
-//! What users ask for, as pure transactions over a view of the store.
+//! User requests, planned as pure transactions over a store view.
 //!
-//! The machine plans a request against its overlay and proposes the changes as one entry; the shell
-//! plans with nothing proposed to show what would change. A reference is an id, a name or an
-//! unambiguous prefix of an id. Image digests are resolved before a request gets here.
+//! The state machine plans a request against its overlay and proposes the changes as one entry. For a dry
+//! run, the I/O layer plans without proposing. A `reference` is an id, a name or an unambiguous id prefix.
+//! Image digests are resolved before a request gets here.
 
 mod cluster;
 mod container;
@@ -13,7 +13,7 @@ mod network;
 mod node;
 mod pause;
 mod payload;
-mod powers;
+mod privileges;
 mod replicas;
 mod service;
 mod stack;
@@ -24,14 +24,14 @@ mod user;
 mod volumes;
 
 use crate::{
-    allocator::Dropped,
+    allocator::TableProgress,
     model::{
-        Cluster, ClusterSpec, Content, IdGen, Labels, ManagerStatus, NetworkId, NetworkSpec, Node, NodeId,
-        NodeSpec, PayloadId, PayloadKind, PayloadSpec, Role, ServiceId, ServiceSpec, StackId, StackSpec,
-        Timestamp, Version, WallTime,
+        Cluster, ClusterSpec, IdGen, Labels, ManagerStatus, NetworkId, NetworkSpec, Node, NodeId, NodeSpec,
+        PayloadContent, PayloadId, PayloadKind, PayloadSpec, Role, ServiceId, ServiceSpec, StackId,
+        StackSpec, Timestamp, Version, WallTime,
     },
-    refusal::{Refusal, RefusalCode},
-    resolve::ContainersOf,
+    rejection::{Rejection, RejectionCode},
+    resolve::ContainerScope,
     store::{Change, StoreView},
 };
 pub use cluster::{UNLOCK_KEY_DIGITS, UNLOCK_KEY_PREFIX, upgrade};
@@ -40,10 +40,10 @@ pub use pause::UpdateTarget;
 use transaction::Transaction;
 pub use user::UserChange;
 
-/// Changes in one user's transaction; a larger one would hold up everyone else's.
+/// Maximum number of changes in one transaction. A larger one would delay all other requests.
 pub const MAX_CHANGES: usize = 10_000;
 
-/// One user's write.
+/// A write request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
     CreateService {
@@ -51,55 +51,55 @@ pub enum Request {
     },
     UpdateService {
         reference: String,
-        /// The version that the spec was made from.
+        /// The version that the spec is based on.
         version: Version,
         spec: ServiceSpec,
-        /// Replace all tasks although nothing about them changed.
+        /// Replaces all tasks even if nothing changed.
         force: bool,
     },
     RemoveService {
         reference: String,
     },
-    /// Takes the task spec, ports, networks, secrets and configs of an earlier revision back.
+    /// Restores the task spec, ports, networks, secrets and configs of an earlier revision.
     RollbackService {
         reference: String,
         version: Version,
-        /// Absent: the revision before the last update.
+        /// Defaults to the revision before the last update.
         to: Option<u64>,
     },
-    /// Stops replacing tasks, or continues with it.
+    /// Pauses or resumes an update.
     PauseUpdate {
         target: UpdateTarget,
         resume: bool,
     },
-    /// All or none.
+    /// Scales several services atomically.
     ScaleServices {
-        /// Reference and replicas.
+        /// Pairs of service reference and replica count.
         scales: Vec<(String, u32)>,
     },
-    /// A container of a node's own, started if its mode says so.
+    /// Creates a standalone container, and starts it if its mode has a replica.
     CreateContainer {
         spec: ServiceSpec,
-        /// Another node may have it if the one that the spec names does not fit.
-        elsewhere: bool,
+        /// Allows another node to be chosen if the one in the spec is not eligible.
+        any_node: bool,
     },
     ChangeContainer {
-        of: ContainersOf,
-        /// A name, an id or the beginning of one.
+        of: ContainerScope,
+        /// A name, id or id prefix.
         reference: String,
         change: ContainerChange,
     },
     DeployStack {
         spec: StackSpec,
-        /// Remove services of the stack that the spec no longer names.
+        /// Removes the stack's services that are not in the spec.
         prune: bool,
     },
     /// Deploys an earlier revision again.
     RollbackStack {
         reference: String,
-        /// Absent: the revision before the current one.
+        /// Defaults to the revision before the current one.
         to: Option<u64>,
-        /// Remove services that the revision did not have.
+        /// Removes the services that are not in that revision.
         prune: bool,
     },
     RemoveStack {
@@ -108,23 +108,24 @@ pub enum Request {
     CreateNetwork {
         spec: NetworkSpec,
     },
-    /// Only one that no service uses.
+    /// Fails if a service uses the network.
     RemoveNetwork {
         reference: String,
     },
     CreatePayload {
         spec: PayloadSpec,
-        content: Content,
+        content: PayloadContent,
     },
     UpdatePayload {
         kind: PayloadKind,
         reference: String,
         version: Version,
         labels: Labels,
-        /// Absent: it stays. Another one rolls the services that use the payload.
-        content: Option<Content>,
+        /// `None` keeps the content. New content triggers a rolling update of the services that use the
+        /// payload.
+        content: Option<PayloadContent>,
     },
-    /// Only one that no service uses.
+    /// Fails if a service uses the payload.
     RemovePayload {
         kind: PayloadKind,
         reference: String,
@@ -134,7 +135,7 @@ pub enum Request {
         version: Version,
         spec: NodeSpec,
     },
-    /// Only a node that is down, and no manager, unless forced. Never the last manager.
+    /// Unless forced, the node must be down and not a manager. The last manager can never be removed.
     RemoveNode {
         reference: String,
         force: bool,
@@ -143,46 +144,46 @@ pub enum Request {
         version: Version,
         spec: ClusterSpec,
     },
-    /// The first entry of a cluster: the cluster itself and its first node.
+    /// The first entry of a cluster, which creates the cluster object and its first node.
     Bootstrap {
         cluster: Box<Cluster>,
         node: Box<Node>,
     },
-    /// A node that showed a join token. Nothing happens if it is known already.
+    /// Adds a node that presented a join token. Does nothing if the node already exists.
     AddNode {
         node: Box<Node>,
-        /// Refused if another node that is not down has it.
+        /// Rejected if another node that is not down has this name.
         hostname: String,
-        /// `host[:port]` by which others shall reach it, likewise; of a manager with the port.
+        /// The advertised `host[:port]`, with the port for a manager. Must be unique, like the host name.
         address: String,
     },
-    /// The public key that a node has shown, as the digest of it.
+    /// Records the digest of the public key that a node presented.
     RecordKey {
         node: NodeId,
         digest: [u8; 32],
     },
-    /// A manager says that it runs, and where.
+    /// Records that a node's manager is running, and its address.
     Announce {
         node: NodeId,
         manager: ManagerStatus,
         /// As in `RecordKey`.
         key_digest: [u8; 32],
     },
-    /// This member was removed from Raft: its node is no manager any more.
+    /// Records that this member was removed from Raft, so its node is not a manager.
     Retire {
         node: NodeId,
         raft_id: u64,
     },
-    /// Makes the join token of a role invalid, and a new one.
+    /// Replaces the join token of a role.
     RotateJoinToken {
         role: Role,
     },
-    /// Replaces the unlock key. Refused while autolock is off.
+    /// Replaces the unlock key. Rejected while autolock is off.
     RotateUnlockKey,
     ChangeUser(UserChange),
 }
 
-/// What a request did.
+/// The result of a successful request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {
     Done,
@@ -192,10 +193,10 @@ pub enum Response {
     },
     Container {
         id: ServiceId,
-        /// Was it not yet as it was asked for?
+        /// False if the container was already in the requested state.
         changed: bool,
     },
-    /// In the order asked.
+    /// The ids in request order.
     Scaled {
         ids: Vec<ServiceId>,
     },
@@ -214,12 +215,12 @@ pub enum Response {
     },
     Payload {
         id: PayloadId,
-        /// The names of those that are updated with it.
+        /// The names of the services that the change updates.
         services: Vec<String>,
     },
 }
 
-/// What a stack's deploy or removal does to one of its own networks.
+/// The effect of a stack's deploy or removal on one of its own networks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StackNetworkChange {
     /// The stored name.
@@ -229,15 +230,15 @@ pub struct StackNetworkChange {
     pub details: Vec<String>,
 }
 
-/// What a stack's deploy or removal does to one service.
+/// The effect of a stack's deploy or removal on one service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StackChange {
     /// The stored name, `<stack>_<name>`.
     pub service: String,
-    /// Of a service that existed before, or was just created.
+    /// The id of the existing or newly created service.
     pub service_id: Option<ServiceId>,
     pub action: StackAction,
-    /// What differs, one line each (`image: a -> b`; `replicas: scaled by hand to 5`).
+    /// One line per difference (`image: a -> b`; `replicas: scaled by hand to 5`).
     pub details: Vec<String>,
 }
 
@@ -249,44 +250,44 @@ pub enum StackAction {
     Keep,
 }
 
-/// What planning a request needs beside the view: fresh ids, the two times, and the entry format.
+/// The inputs for planning a request, other than the view.
 #[derive(Debug)]
 pub struct RequestContext<'a> {
     pub ids: &'a mut IdGen,
     pub now: Timestamp,
-    pub dropped: Dropped,
+    pub table_progress: TableProgress,
     pub wall: WallTime,
     /// The newest entry format that every manager reads.
     pub version: u32,
 }
 
-/// Validates everything, then says what to change; nothing is half done.
+/// Validates a request and returns its changes and response. On error there are no changes.
 pub fn plan(
     view: &StoreView,
     request: &Request,
     ctx: &mut RequestContext<'_>,
-) -> Result<(Vec<Change>, Response), Refusal> {
+) -> Result<(Vec<Change>, Response), Rejection> {
     let mut tx = Transaction::new(view, ctx);
     let response = write(&mut tx, request)?;
     let version = tx.version;
     let changes = tx.finish();
     formats::check(&changes, version)?;
-    powers::check(view, &changes)?;
+    privileges::check(view, &changes)?;
     replicas::check(view, &changes)?;
     if changes.len() > MAX_CHANGES {
-        return Err(Refusal::new(
-            RefusalCode::TooLarge,
+        return Err(Rejection::new(
+            RejectionCode::TooLarge,
             format!(
                 "the request makes {} changes; at most {MAX_CHANGES} fit one transaction",
                 changes.len()
             ),
         )
-        .with_hint("split it"));
+        .with_hint("split it into smaller requests"));
     }
     Ok((changes, response))
 }
 
-fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Refusal> {
+fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Rejection> {
     match request {
         Request::CreateService { spec } => service::create(tx, spec),
         Request::UpdateService {
@@ -294,7 +295,12 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Refusa
             version,
             spec,
             force,
-        } => service::update(tx, reference, *version, &service::Wanted { spec, force: *force }),
+        } => service::update(
+            tx,
+            reference,
+            *version,
+            &service::ServiceUpdate { spec, force: *force },
+        ),
         Request::RemoveService { reference } => service::remove(tx, reference),
         Request::RollbackService {
             reference,
@@ -303,7 +309,7 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Refusa
         } => service::roll_back(tx, reference, *version, *to),
         Request::PauseUpdate { target, resume } => pause::set(tx, target, *resume),
         Request::ScaleServices { scales } => service::scale(tx, scales),
-        Request::CreateContainer { spec, elsewhere } => container::create(tx, spec, *elsewhere),
+        Request::CreateContainer { spec, any_node } => container::create(tx, spec, *any_node),
         Request::ChangeContainer {
             of,
             reference,
@@ -323,8 +329,8 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Refusa
             content,
         } => {
             let content = content.as_ref();
-            let wanted = payload::Wanted { labels, content };
-            payload::update(tx, *kind, (reference, *version), wanted)
+            let update = payload::PayloadUpdate { labels, content };
+            payload::update(tx, *kind, (reference, *version), update)
         }
         Request::RemovePayload { kind, reference } => payload::remove(tx, *kind, reference),
         Request::UpdateNode {
@@ -353,15 +359,15 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Refusa
     }
 }
 
-/// Refuses a write made from a version that is no longer the current one.
-fn check_version(noun: &str, name: &str, found: Version, current: Version) -> Result<(), Refusal> {
+/// Rejects a write that is based on an outdated version.
+fn check_version(kind: &str, name: &str, found: Version, current: Version) -> Result<(), Rejection> {
     if found == current {
         return Ok(());
     }
-    Err(Refusal::new(
-        RefusalCode::Stale,
+    Err(Rejection::new(
+        RejectionCode::Stale,
         format!(
-            "{noun} {name:?} was changed by someone else: the update was made from version {}, the current one is {}",
+            "{kind} {name:?} was changed by someone else: the update was made from version {}, the current one is {}",
             found.0, current.0
         ),
     )

@@ -1,24 +1,25 @@
-//! References: an id, a name or an unambiguous prefix of an id, looked for in that order. A task's name is its service's
-//! and its slot's, as in `web.3`.
+//! Resolves references to objects: by id, then by name, then by unambiguous id prefix. A task's name is its
+//! service and slot, as in `web.3`.
 //!
-//! Called by `request` for writes and by the shell for reads, so that both find the same object.
+//! Used by `request` for writes and by the I/O layer for reads, so that both find the same object.
 
 use crate::{
     model::{
         Network, Node, NodeId, NodeState, Payload, PayloadKind, Service, Slot, Stack, Task, TaskState,
         container_id, service_of_container,
     },
-    orchestrator::own::last_task,
-    refusal::{Refusal, RefusalCode},
+    orchestrator::standalone::last_task,
+    rejection::{Rejection, RejectionCode},
     store::StoreView,
 };
 use std::sync::Arc;
 
-/// How many matches of an ambiguous prefix are named.
-const NAMED: usize = 3;
+/// Maximum number of matches listed for an ambiguous reference.
+const MAX_LISTED_MATCHES: usize = 3;
 
-/// A service, else a container of a node's own: that verbs for services say of it what to use instead, or work on it.
-pub fn service<'a>(view: &'a StoreView, reference: &str) -> Result<&'a Arc<Service>, Refusal> {
+/// Resolves a service. Also finds standalone containers, so that service commands can act on them or suggest
+/// the right command.
+pub fn service<'a>(view: &'a StoreView, reference: &str) -> Result<&'a Arc<Service>, Rejection> {
     let id = reference.parse().ok().or_else(|| service_of_container(reference));
     if let Some(found) = id.and_then(|id| view.service(&id)) {
         return Ok(found);
@@ -28,14 +29,14 @@ pub fn service<'a>(view: &'a StoreView, reference: &str) -> Result<&'a Arc<Servi
     }
     let is_named = |container: &&Arc<Service>| container.spec.name == reference;
     if view.containers().any(|container| is_named(&container)) {
-        return one(
+        return unique_match(
             "container",
             reference,
             view.containers().filter(is_named),
-            whole_id,
+            full_id,
         );
     }
-    one(
+    unique_match(
         "service",
         reference,
         view.services().filter(|s| s.id.as_str().starts_with(reference)),
@@ -43,68 +44,73 @@ pub fn service<'a>(view: &'a StoreView, reference: &str) -> Result<&'a Arc<Servi
     )
 }
 
-/// Whose containers are meant by name.
+/// The nodes on which a container name is looked up.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ContainersOf {
+pub enum ContainerScope {
     Node(NodeId),
-    /// Those of this node first, then those of all others.
+    /// This node first, then all others.
     NodeFirst(NodeId),
     Cluster,
 }
 
-/// A container of a node's own: by its id or that of its service, by its name, or by the beginning of an id.
+/// Resolves a standalone container by container id, service id, name or id prefix.
 pub fn container<'a>(
     view: &'a StoreView,
-    of: &ContainersOf,
+    scope: &ContainerScope,
     reference: &str,
-) -> Result<&'a Arc<Service>, Refusal> {
+) -> Result<&'a Arc<Service>, Rejection> {
     let id = service_of_container(reference).or_else(|| reference.parse().ok());
     let by_id = id.and_then(|id| view.service(&id));
     if let Some(found) = by_id.filter(|service| service.spec.own.is_some()) {
         return Ok(found);
     }
-    // Docker's clients put one before it.
+    // Docker's clients prefix names with a slash.
     let name = reference.strip_prefix('/').unwrap_or(reference);
-    let (first, others) = match of {
-        ContainersOf::Node(node) => (Some(node), false),
-        ContainersOf::NodeFirst(node) => (Some(node), true),
-        ContainersOf::Cluster => (None, true),
+    let (first, others) = match scope {
+        ContainerScope::Node(node) => (Some(node), false),
+        ContainerScope::NodeFirst(node) => (Some(node), true),
+        ContainerScope::Cluster => (None, true),
     };
     if let Some(found) = first.and_then(|node| view.container_by_name(node, name)) {
         return Ok(found);
     }
-    let is_there = |container: &&Arc<Service>| {
-        let own = container.spec.own.as_ref();
-        others || own.is_some_and(|own| Some(&own.node) == first)
+    let in_scope = |container: &&Arc<Service>| {
+        let standalone = container.spec.own.as_ref();
+        others || standalone.is_some_and(|standalone| Some(&standalone.node) == first)
     };
-    let is_named = |container: &&Arc<Service>| container.spec.name == name && is_there(container);
+    let is_named = |container: &&Arc<Service>| container.spec.name == name && in_scope(container);
     if view.containers().any(|container| is_named(&container)) {
-        return one(
+        return unique_match(
             "container",
             reference,
             view.containers().filter(is_named),
-            whole_id,
+            full_id,
         );
     }
-    let begins = |container: &&Arc<Service>| {
+    let has_prefix = |container: &&Arc<Service>| {
         let id = &container.id;
-        is_there(container) && (container_id(id).starts_with(name) || id.as_str().starts_with(name))
+        in_scope(container) && (container_id(id).starts_with(name) || id.as_str().starts_with(name))
     };
-    one("container", reference, view.containers().filter(begins), whole_id)
+    unique_match(
+        "container",
+        reference,
+        view.containers().filter(has_prefix),
+        full_id,
+    )
 }
 
-fn whole_id(container: &Arc<Service>) -> String {
+fn full_id(container: &Arc<Service>) -> String {
     container_id(&container.id)
 }
 
-pub fn stack<'a>(view: &'a StoreView, reference: &str) -> Result<&'a Arc<Stack>, Refusal> {
+pub fn stack<'a>(view: &'a StoreView, reference: &str) -> Result<&'a Arc<Stack>, Rejection> {
     if let Some(found) = reference.parse().ok().and_then(|id| view.stack(&id)) {
         return Ok(found);
     }
     if let Some(found) = view.stack_by_name(reference) {
         return Ok(found);
     }
-    one(
+    unique_match(
         "stack",
         reference,
         view.stacks().filter(|s| s.id.as_str().starts_with(reference)),
@@ -112,31 +118,31 @@ pub fn stack<'a>(view: &'a StoreView, reference: &str) -> Result<&'a Arc<Stack>,
     )
 }
 
-/// A network. One that is removed and whose addresses still rest is not found.
-pub fn network<'a>(view: &'a StoreView, reference: &str) -> Result<&'a Arc<Network>, Refusal> {
-    let there = |network: &&Arc<Network>| !network.status.removed;
+/// Resolves a network. Networks pending deletion are not found.
+pub fn network<'a>(view: &'a StoreView, reference: &str) -> Result<&'a Arc<Network>, Rejection> {
+    let exists = |network: &&Arc<Network>| !network.status.removed;
     let by_id = reference.parse().ok().and_then(|id| view.network(&id));
-    if let Some(found) = by_id.filter(there) {
+    if let Some(found) = by_id.filter(exists) {
         return Ok(found);
     }
     if let Some(found) = view.network_by_name(reference) {
         return Ok(found);
     }
-    one(
+    unique_match(
         "network",
         reference,
         view.networks()
-            .filter(|n| there(n) && n.id.as_str().starts_with(reference)),
+            .filter(|n| exists(n) && n.id.as_str().starts_with(reference)),
         |n| n.spec.name.clone(),
     )
 }
 
-/// A secret or a config.
+/// Resolves a secret or a config.
 pub fn payload<'a>(
     view: &'a StoreView,
     kind: PayloadKind,
     reference: &str,
-) -> Result<&'a Arc<Payload>, Refusal> {
+) -> Result<&'a Arc<Payload>, Rejection> {
     let of_kind = |payload: &&Arc<Payload>| payload.spec.kind == kind;
     let by_id = reference.parse().ok().and_then(|id| view.payload(&id));
     if let Some(found) = by_id.filter(of_kind) {
@@ -145,7 +151,7 @@ pub fn payload<'a>(
     if let Some(found) = view.payload_by_name(kind, reference) {
         return Ok(found);
     }
-    one(
+    unique_match(
         kind.name(),
         reference,
         view.payloads()
@@ -154,22 +160,22 @@ pub fn payload<'a>(
     )
 }
 
-/// A node, by id, host name (which several may share) or prefix of an id.
-pub fn node<'a>(view: &'a StoreView, reference: &str) -> Result<&'a Arc<Node>, Refusal> {
+/// Resolves a node by id, host name (which several may share) or id prefix.
+pub fn node<'a>(view: &'a StoreView, reference: &str) -> Result<&'a Arc<Node>, Rejection> {
     if let Some(found) = reference.parse().ok().and_then(|id| view.node(&id)) {
         return Ok(found);
     }
     let named = |node: &&Arc<Node>| node.description.as_ref().is_some_and(|d| d.hostname == reference);
     let id = |node: &Arc<Node>| node.id.to_string();
-    // A machine that has left and joined again is listed twice.
+    // A machine that left and rejoined is listed twice, so prefer nodes that are not down.
     let is_current = |node: &&Arc<Node>| named(node) && node.status.state != NodeState::Down;
     if view.nodes().any(|node| is_current(&node)) {
-        return one("node", reference, view.nodes().filter(is_current), id);
+        return unique_match("node", reference, view.nodes().filter(is_current), id);
     }
     if view.nodes().any(|node| named(&node)) {
-        return one("node", reference, view.nodes().filter(named), id);
+        return unique_match("node", reference, view.nodes().filter(named), id);
     }
-    one(
+    unique_match(
         "node",
         reference,
         view.nodes().filter(|n| n.id.as_str().starts_with(reference)),
@@ -177,8 +183,9 @@ pub fn node<'a>(view: &'a StoreView, reference: &str) -> Result<&'a Arc<Node>, R
     )
 }
 
-/// By its id, its name, the name of its container (`SERVICE.SLOT.ID`), or the beginning of its id or of its container's.
-pub fn task<'a>(view: &'a StoreView, reference: &str) -> Result<&'a Arc<Task>, Refusal> {
+/// Resolves a task by id, name, container name (`SERVICE.SLOT.ID`), or a prefix of its id or its container's
+/// id.
+pub fn task<'a>(view: &'a StoreView, reference: &str) -> Result<&'a Arc<Task>, Rejection> {
     let id = reference.rsplit('.').next().unwrap_or(reference);
     if let Some(found) = id.parse().ok().and_then(|id| view.task(&id)) {
         return Ok(found);
@@ -186,11 +193,11 @@ pub fn task<'a>(view: &'a StoreView, reference: &str) -> Result<&'a Arc<Task>, R
     if let Some(found) = task_by_name(view, reference) {
         return Ok(found);
     }
-    let container = container(view, &ContainersOf::Cluster, reference).ok();
+    let container = container(view, &ContainerScope::Cluster, reference).ok();
     if let Some(found) = container.and_then(|container| last_task(view, container)) {
         return Ok(found);
     }
-    one(
+    unique_match(
         "task",
         reference,
         view.tasks().filter(|t| {
@@ -201,14 +208,14 @@ pub fn task<'a>(view: &'a StoreView, reference: &str) -> Result<&'a Arc<Task>, R
     )
 }
 
-/// `SERVICE.SLOT`, of a global service `SERVICE.NODE`: the slot's task that runs, else its newest that has not ended, else
-/// its newest.
+/// Resolves `SERVICE.SLOT`, or `SERVICE.NODE` for a global service. Prefers the slot's running task, then its
+/// newest unfinished one, then its newest.
 fn task_by_name<'a>(view: &'a StoreView, reference: &str) -> Option<&'a Arc<Task>> {
-    let (name, place) = reference.rsplit_once('.')?;
+    let (name, slot_name) = reference.rsplit_once('.')?;
     let service = service(view, name).ok()?;
-    let slot = match place.parse() {
+    let slot = match slot_name.parse() {
         Ok(number) => Slot::Replica(number),
-        Err(_) => Slot::Node(node(view, place).ok()?.id.clone()),
+        Err(_) => Slot::Node(node(view, slot_name).ok()?.id.clone()),
     };
     view.tasks_of_slot(&service.id, &slot).max_by_key(|task| {
         let state = task.status.state;
@@ -216,33 +223,45 @@ fn task_by_name<'a>(view: &'a StoreView, reference: &str) -> Option<&'a Arc<Task
     })
 }
 
-fn one<'a, T: 'a>(
-    noun: &str,
+fn unique_match<'a, T: 'a>(
+    kind: &str,
     reference: &str,
     matches: impl Iterator<Item = &'a Arc<T>>,
     name: impl Fn(&Arc<T>) -> String,
-) -> Result<&'a Arc<T>, Refusal> {
-    // Nothing is a prefix of everything.
+) -> Result<&'a Arc<T>, Rejection> {
+    // An empty reference would be a prefix of every id, so it matches nothing.
     let mut found: Vec<_> = matches
-        .take(if reference.is_empty() { 0 } else { NAMED + 1 })
+        .take(if reference.is_empty() {
+            0
+        } else {
+            MAX_LISTED_MATCHES + 1
+        })
         .collect();
     match found.len() {
         1 => Ok(found.remove(0)),
-        0 => Err(Refusal::new(
-            RefusalCode::NotFound,
-            format!("there is no {noun} {reference:?}"),
+        0 => Err(Rejection::new(
+            RejectionCode::NotFound,
+            format!("there is no {kind} {reference:?}"),
         )),
         count => {
-            let names: Vec<String> = found.iter().take(NAMED).map(|found| name(found)).collect();
-            let more = if count > NAMED { " and others" } else { "" };
-            Err(Refusal::new(
-                RefusalCode::Invalid,
+            let names: Vec<String> = found
+                .iter()
+                .take(MAX_LISTED_MATCHES)
+                .map(|found| name(found))
+                .collect();
+            let more = if count > MAX_LISTED_MATCHES {
+                " and others"
+            } else {
+                ""
+            };
+            Err(Rejection::new(
+                RejectionCode::Invalid,
                 format!(
-                    "{reference:?} stands for more than one {noun}: {}{more}",
+                    "{reference:?} matches more than one {kind}: {}{more}",
                     names.join(", ")
                 ),
             )
-            .with_hint("give the whole id"))
+            .with_hint("use the full id"))
         }
     }
 }
@@ -252,10 +271,10 @@ mod tests {
     use super::*;
     use crate::{
         model::*,
-        store::{Applied, Entry, Store},
+        store::{ApplyOutcome, Entry, Store},
     };
 
-    fn a_service(ids: &mut IdGen, name: &str) -> Service {
+    fn new_service(ids: &mut IdGen, name: &str) -> Service {
         Service {
             id: ServiceId::mint(ids),
             meta: Meta::default(),
@@ -279,7 +298,7 @@ mod tests {
         }
     }
 
-    fn a_task(ids: &mut IdGen, service: &Service, slot: Slot, (state, sequence): (TaskState, u64)) -> Task {
+    fn new_task(ids: &mut IdGen, service: &Service, slot: Slot, (state, sequence): (TaskState, u64)) -> Task {
         Task {
             id: TaskId::mint(ids),
             meta: Meta::default(),
@@ -305,19 +324,19 @@ mod tests {
             not_before: None,
             network_container: None,
             sequence,
-            restarts: Restarts::default(),
+            restarts: RestartHistory::default(),
             wait: None,
             stop: Default::default(),
         }
     }
 
     #[test]
-    fn a_task_has_the_name_of_its_service_and_slot() {
+    fn resolves_task_by_service_and_slot() {
         use TaskState::{Complete, Failed, Running, Starting};
         let mut ids = IdGen::from_number(1);
-        let web = a_service(&mut ids, "web");
-        let dotted = a_service(&mut ids, "a.b");
-        let of = |ids: &mut IdGen, slot: u32, at| a_task(ids, &web, Slot::Replica(slot), at);
+        let web = new_service(&mut ids, "web");
+        let dotted = new_service(&mut ids, "a.b");
+        let of = |ids: &mut IdGen, slot: u32, at| new_task(ids, &web, Slot::Replica(slot), at);
         let mut tasks = [
             of(&mut ids, 1, (Failed, 1)),
             of(&mut ids, 1, (Running, 2)),
@@ -326,7 +345,7 @@ mod tests {
             of(&mut ids, 2, (Failed, 5)),
             of(&mut ids, 3, (Failed, 6)),
             of(&mut ids, 3, (Complete, 7)),
-            a_task(&mut ids, &dotted, Slot::Replica(1), (Running, 8)),
+            new_task(&mut ids, &dotted, Slot::Replica(1), (Running, 8)),
         ];
         tasks[4].status.container = Some("c0ffee00".to_owned());
         let container_name = format!("web.3.{}", tasks[5].id);
@@ -339,7 +358,7 @@ mod tests {
             changes,
             ..Entry::default()
         };
-        assert!(matches!(store.apply(1, 1, entry), Applied::Took(_)));
+        assert!(matches!(store.apply(1, 1, entry), ApplyOutcome::Applied(_)));
         let by_id = format!("{}.1", web.id);
         for (reference, sequence) in [
             ("web.1", Some(2)),
@@ -358,7 +377,7 @@ mod tests {
             let found = task(store.view(), reference).ok().map(|task| task.sequence);
             assert_eq!(found, sequence, "{reference}");
         }
-        let refusal = task(store.view(), "web.4").unwrap_err();
-        assert_eq!(refusal.code, RefusalCode::NotFound);
+        let rejection = task(store.view(), "web.4").unwrap_err();
+        assert_eq!(rejection.code, RejectionCode::NotFound);
     }
 }

@@ -1,60 +1,68 @@
-//! When a task that has ended is followed by another one, and after which delay.
+//! The restart policy: decides whether a finished task is replaced, and after what delay.
 //!
-//! Pure functions of the task and its revision's policy: the history they need travels in the task, so
-//! that a new leader decides alike. Called by the slot orchestrator; it never looks at other tasks.
+//! These are pure functions of the task and its policy. The restart history is stored in the task, so a new
+//! leader decides the same way. Called by the slot orchestrator.
 
-use crate::model::{CONTAINER_LOST, RestartCondition, RestartPolicy, Restarts, Task, TaskState, Timestamp};
+use crate::model::{
+    CONTAINER_LOST, RestartCondition, RestartHistory, RestartPolicy, Task, TaskState, Timestamp,
+};
 use std::time::Duration;
 
-/// Without a delay of the user's, the first restart comes after this; each further one in a row doubles it.
-pub const FIRST_DELAY: Duration = Duration::from_secs(1);
+/// Initial backoff if the policy sets no delay. It doubles with each consecutive restart.
+pub const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 
-/// The doubling stops here: a service that cannot start is tried once a minute for ever.
-pub const DELAY_CAP: Duration = Duration::from_secs(60);
+/// Maximum backoff: a service that cannot start is retried once a minute indefinitely.
+pub const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
-/// A task that ran this long was well: the doubling starts anew.
-const RAN_WELL: Duration = DELAY_CAP;
+/// A task that ran this long resets the backoff.
+const BACKOFF_RESET_AFTER: Duration = MAX_BACKOFF;
 
-/// Most restart times kept for a policy with a window; more attempts than this within one count as this.
-const RECENT_KEPT: usize = 64;
+/// Maximum number of restart times kept for a policy with a window. It also caps `max_attempts` for such a
+/// policy.
+const MAX_RECENT_RESTARTS: usize = 64;
 
-/// What follows the end of a task.
+/// Whether a finished task is restarted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Decision {
-    /// Nothing: the slot has ended.
+pub enum RestartDecision {
+    /// No restart: the slot has ended.
     Final,
-    Again {
+    Restart {
         not_before: Timestamp,
-        restarts: Restarts,
+        restarts: RestartHistory,
     },
 }
 
-/// Decides for a task that ended by itself. Judged at the time of its end, so that the answer never changes.
-pub fn decide(policy: &RestartPolicy, task: &Task) -> Decision {
+/// Decides whether to restart a task that exited on its own. Uses the task's end time, so the result never
+/// changes.
+pub fn decide(policy: &RestartPolicy, task: &Task) -> RestartDecision {
     if is_final(policy, task) {
-        return Decision::Final;
+        return RestartDecision::Final;
     }
     let ended = task.status.at;
     let old = &task.restarts;
     if was_lost(task) {
-        return Decision::Again {
+        return RestartDecision::Restart {
             not_before: ended,
             restarts: old.clone(),
         };
     }
-    let well = task
+    let was_stable = task
         .status
         .started
-        .is_some_and(|started| ended.since(started) >= RAN_WELL);
-    let streak = if well { 1 } else { old.streak.saturating_add(1) };
-    let mut recent = counted(policy, old, ended);
+        .is_some_and(|started| ended.since(started) >= BACKOFF_RESET_AFTER);
+    let streak = if was_stable {
+        1
+    } else {
+        old.streak.saturating_add(1)
+    };
+    let mut recent = restarts_in_window(policy, old, ended);
     if policy.window.is_some() {
         recent.push(ended);
-        recent.drain(..recent.len().saturating_sub(RECENT_KEPT));
+        recent.drain(..recent.len().saturating_sub(MAX_RECENT_RESTARTS));
     }
-    Decision::Again {
-        not_before: ended.after(policy.delay.unwrap_or_else(|| doubled(streak))),
-        restarts: Restarts {
+    RestartDecision::Restart {
+        not_before: ended.after(policy.delay.unwrap_or_else(|| backoff(streak))),
+        restarts: RestartHistory {
             count: old.count.saturating_add(1),
             streak,
             recent,
@@ -62,7 +70,8 @@ pub fn decide(policy: &RestartPolicy, task: &Task) -> Decision {
     }
 }
 
-/// Does nothing follow this task? Also true of one that never may be followed, though it was stopped or lost.
+/// Returns whether the policy rules out a successor. With the condition `none`, that includes stopped and
+/// lost tasks.
 pub fn is_final(policy: &RestartPolicy, task: &Task) -> bool {
     let done = match policy.condition {
         RestartCondition::None => true,
@@ -72,7 +81,7 @@ pub fn is_final(policy: &RestartPolicy, task: &Task) -> bool {
     done || (ended_by_itself(task) && !was_lost(task) && exhausted(policy, task))
 }
 
-/// Returns whether the task ended without a request of the managers.
+/// Returns whether the task ended without the managers requesting it.
 pub fn ended_by_itself(task: &Task) -> bool {
     matches!(
         task.status.state,
@@ -87,19 +96,21 @@ pub fn was_lost(task: &Task) -> bool {
 }
 
 fn exhausted(policy: &RestartPolicy, task: &Task) -> bool {
-    let Some(most) = policy.max_attempts.filter(|most| *most > 0) else {
+    let Some(max) = policy.max_attempts.filter(|max| *max > 0) else {
         return false;
     };
     if policy.window.is_some() {
-        let most = usize::try_from(most).unwrap_or(usize::MAX).min(RECENT_KEPT);
-        counted(policy, &task.restarts, task.status.at).len() >= most
+        let max = usize::try_from(max)
+            .unwrap_or(usize::MAX)
+            .min(MAX_RECENT_RESTARTS);
+        restarts_in_window(policy, &task.restarts, task.status.at).len() >= max
     } else {
-        task.restarts.count >= most
+        task.restarts.count >= max
     }
 }
 
-/// The restarts that the policy's window still holds.
-fn counted(policy: &RestartPolicy, restarts: &Restarts, at: Timestamp) -> Vec<Timestamp> {
+/// Returns the restart times that are still within the policy's window.
+fn restarts_in_window(policy: &RestartPolicy, restarts: &RestartHistory, at: Timestamp) -> Vec<Timestamp> {
     let window = policy.window.unwrap_or(Duration::ZERO);
     restarts
         .recent
@@ -109,9 +120,9 @@ fn counted(policy: &RestartPolicy, restarts: &Restarts, at: Timestamp) -> Vec<Ti
         .collect()
 }
 
-fn doubled(streak: u32) -> Duration {
+fn backoff(streak: u32) -> Duration {
     let doublings = streak.saturating_sub(1).min(16);
-    FIRST_DELAY.saturating_mul(1 << doublings).min(DELAY_CAP)
+    INITIAL_BACKOFF.saturating_mul(1 << doublings).min(MAX_BACKOFF)
 }
 
 #[cfg(test)]

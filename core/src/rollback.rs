@@ -1,18 +1,19 @@
-//! A service as it was with an earlier revision: what tasks are made from goes back, all else stays.
+//! Restores a service to an earlier revision. Only the revision's contents change; replicas, labels and other
+//! settings stay.
 //!
-//! Called for a user's request and by the updater when an update fails. It keeps addresses that the service has and
-//! still needs; what it no longer needs rests.
+//! Called for user requests, and by the updater when an update fails. Addresses that are still needed are
+//! kept, and the others are quarantined.
 
 use crate::{
     model::{FailureAction, RestartCondition, RevisionKey, Service, Task, TaskState, UpdateState},
-    orchestrator::tasks::{has_closed_node, is_live, is_unassigned},
-    refusal::{Refusal, RefusalCode},
-    request::endpoint::{Allocation, in_networks},
+    orchestrator::tasks::{has_unschedulable_node, is_live, is_unassigned},
+    rejection::{Rejection, RejectionCode},
+    request::endpoint::{AllocationContext, build_resolved},
     restart,
     store::StoreView,
 };
 
-/// Returns the revision that a rollback should lead to once the current one is replaced.
+/// Returns the revision to roll back to once the current one is replaced.
 pub(crate) fn last_good(view: &StoreView, service: &Service) -> u64 {
     match service.previous_revision {
         Some(previous) if !has_run(view, service) => previous,
@@ -38,15 +39,15 @@ pub(crate) fn has_run(view: &StoreView, service: &Service) -> bool {
         }
         Some(UpdateState::Updating | UpdateState::Paused) => {
             // Tasks that have no usable node are no evidence against the revision.
-            let mut placed =
-                tasks().filter(|task| is_live(task) && !is_unassigned(task) && !has_closed_node(view, task));
+            let mut placed = tasks()
+                .filter(|task| is_live(task) && !is_unassigned(task) && !has_unschedulable_node(view, task));
             any_ran && placed.all(|task| task.revision == service.revision && ran_well(view, service, task))
         }
     }
 }
 
-/// Returns whether the service came to its current revision by a rollback.
-pub(crate) fn went_back(service: &Service) -> bool {
+/// Returns whether the service reached its current revision by a rollback.
+pub(crate) fn was_rolled_back(service: &Service) -> bool {
     let state = service.update.as_ref().map(|update| update.state);
     matches!(
         state,
@@ -73,43 +74,47 @@ fn ran_well(view: &StoreView, service: &Service, task: &Task) -> bool {
     end.since(started) > service.spec.update.monitor || (!has_failed && task.restarts.count == 0)
 }
 
-/// The service on one of its revisions. The caller says what its update status is, and stores it.
-pub(crate) fn to(from: &mut Allocation<'_>, service: &Service, number: u64) -> Result<Service, Refusal> {
+/// Returns the service restored to revision `number`. The caller sets its update status and stores it.
+pub(crate) fn restore(
+    ctx: &mut AllocationContext<'_>,
+    service: &Service,
+    number: u64,
+) -> Result<Service, Rejection> {
     let key = RevisionKey {
         service: service.id.clone(),
         number,
     };
     let name = &service.spec.name;
-    let Some(revision) = from.view.revision(&key) else {
-        let kept = from.view.revisions_of_service(&service.id);
+    let Some(revision) = ctx.view.revision(&key) else {
+        let kept = ctx.view.revisions_of_service(&service.id);
         let kept: Vec<String> = kept.map(|revision| revision.key.number.to_string()).collect();
         let message = format!(
             "service {name:?} has no revision {number}; it has {}",
             kept.join(", ")
         );
-        return Err(Refusal::new(RefusalCode::NotFound, message));
+        return Err(Rejection::new(RejectionCode::NotFound, message));
     };
-    let is_there = |id| {
-        from.view
+    let exists = |id| {
+        ctx.view
             .network(id)
             .is_some_and(|network| !network.status.removed)
     };
-    if !revision.networks.iter().all(|used| is_there(&used.network)) {
+    if !revision.networks.iter().all(|used| exists(&used.network)) {
         let message = format!("revision {number} of service {name:?} used a network that was removed since");
-        return Err(Refusal::new(RefusalCode::NotFound, message)
-            .with_hint("update the service instead, or go back to another revision"));
+        return Err(Rejection::new(RejectionCode::NotFound, message)
+            .with_hint("update the service instead, or roll back to another revision"));
     }
     let mut next = service.clone();
     next.spec.task = revision.task.clone();
-    // Numbers that were chosen stay the system's choice where they are the same.
+    // Keep dynamic ports dynamic in the spec if the allocated ports are unchanged.
     if revision.ports != service.endpoint.ports {
         next.spec.ports.clone_from(&revision.ports);
     }
-    next.endpoint = in_networks(from, &next.spec, revision.networks.clone(), Some(service))?;
+    next.endpoint = build_resolved(ctx, &next.spec, revision.networks.clone(), Some(service))?;
     next.payloads.clone_from(&revision.payloads);
     next.revision = number;
-    // It was let start before, unless no task of it ever was.
-    let has_run = from
+    // Do not wait for dependencies again if a task of this revision has already started.
+    let has_run = ctx
         .view
         .tasks_of_service(&service.id)
         .any(|task| task.revision == number && task.status.started.is_some());

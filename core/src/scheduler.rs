@@ -1,88 +1,88 @@
-//! Gives every task that needs one a node: filters first, then the least loaded of what is left.
+//! The scheduler: assigns tasks to nodes by filtering the nodes and then picking the least loaded.
 //!
-//! Tasks of one revision are one group: alike, so that they are filtered and ranked together, and if one
-//! finds no node, none does. A group that found none is parked until a node changes in a way that would
-//! let it in. Called by the planner; each task is placed once, and never moved for balance.
+//! Tasks of one revision are identical, so they are filtered and ranked as a group; if one finds no node,
+//! none does. Such a group is parked until a node changes in a way that could admit it. Called by the
+//! planner. A task is placed once and never rebalanced.
 
-mod demand;
 pub(crate) mod filter;
 mod generic;
 mod rank;
+mod requirements;
 mod successor;
 pub(crate) mod table;
 pub(crate) mod volumes;
 
-pub(crate) use demand::Demand;
-pub(crate) use filter::Refused;
+pub(crate) use filter::Rejections;
+pub(crate) use requirements::Requirements;
 
 use crate::{
     model::{GenericResources, NodeId, RevisionKey, ServiceId, Slot, Task, TaskId, TaskState, WaitCode},
     orchestrator::{
-        sharing::awaits_network,
+        sharing::awaits_shared_container,
         tasks::{is_live, is_unassigned, lacks_address},
     },
     planner::Draft,
     store::StoreView,
     waiting,
 };
-use rank::Chooser;
+use rank::NodeSelector;
 use std::collections::{BTreeMap, BTreeSet};
-use successor::{predecessor, predecessor_runs};
+use successor::{predecessor, predecessor_stopping};
 use table::NodeTable;
-use volumes::Waiting;
+use volumes::VolumeWaiters;
 
-/// What waits for a node, and what is known of the nodes. All of it can be made anew from a view.
+/// The scheduling queues and the node cache. All of it can be rebuilt from a view.
 #[derive(Debug, Default)]
 pub(crate) struct Scheduler {
     table: NodeTable,
     stale: BTreeSet<NodeId>,
     pending: BTreeMap<RevisionKey, BTreeSet<TaskId>>,
-    parked: BTreeMap<RevisionKey, Parked>,
-    /// Their node was given before, and does not take them now.
+    parked: BTreeMap<RevisionKey, ParkedGroup>,
+    /// Preassigned tasks whose node cannot accept them now.
     parked_on: BTreeMap<NodeId, BTreeSet<TaskId>>,
-    by_volume: Waiting,
+    by_volume: VolumeWaiters,
 }
 
 #[derive(Debug)]
-struct Parked {
-    demand: Demand,
+struct ParkedGroup {
+    requirements: Requirements,
     tasks: BTreeSet<TaskId>,
-    refused: Refused,
+    rejections: Rejections,
 }
 
 impl Scheduler {
-    /// Starts over: knows nothing, and takes every node for changed.
+    /// Discards all state and marks every node as changed.
     pub(crate) fn restart(&mut self, view: &StoreView) {
         *self = Self::default();
         self.stale = view.nodes().map(|node| node.id.clone()).collect();
     }
 
-    /// Something about the node or its tasks changed.
+    /// Marks a node as stale after it or its tasks changed.
     pub(crate) fn node_changed(&mut self, node: &NodeId) {
         self.stale.insert(node.clone());
     }
 
-    /// A service was changed or removed by others than the scheduler.
+    /// Records that a service was changed or removed outside the scheduler.
     pub(crate) fn service_changed(&mut self) {
-        self.by_volume.again = true;
+        self.by_volume.retry = true;
     }
 
-    /// A task changed: take it up if it needs a node, and forget it if it does not.
+    /// Queues a changed task if it needs a node, and dequeues it otherwise.
     pub(crate) fn task_changed(&mut self, task: &Task) {
         self.forget(task);
-        if is_unassigned(task) && is_live(task) && !lacks_address(task) && !awaits_network(task) {
+        if is_unassigned(task) && is_live(task) && !lacks_address(task) && !awaits_shared_container(task) {
             let group = self.pending.entry(task.revision_key()).or_default();
             group.insert(task.id.clone());
         }
     }
 
-    /// A slot was put in order. Whether its old task holds back the new one may be otherwise than it was
-    /// said: then the new one is taken up again, if only to say what holds it back now.
+    /// Requeues a reconciled slot's pending task if its recorded wait disagrees with whether its predecessor
+    /// is still stopping.
     pub(crate) fn slot_changed(&mut self, view: &StoreView, service: &ServiceId, slot: &Slot) {
         for task in view.tasks_of_slot(service, slot) {
             let code = task.wait.as_ref().map(|wait| wait.code);
-            let said = code == Some(WaitCode::OldTaskStopping);
-            if task.status.state == TaskState::Pending && said != predecessor_runs(view, task) {
+            let recorded = code == Some(WaitCode::OldTaskStopping);
+            if task.status.state == TaskState::Pending && recorded != predecessor_stopping(view, task) {
                 self.task_changed(task);
             }
         }
@@ -103,9 +103,9 @@ impl Scheduler {
         }
     }
 
-    /// Is there anything that a run would do now?
+    /// Returns whether `run` has anything to do.
     pub(crate) fn has_work(&self) -> bool {
-        let again = self.by_volume.again && !self.by_volume.is_empty();
+        let again = self.by_volume.retry && !self.by_volume.is_empty();
         !self.pending.is_empty() || again || (self.any_waits() && !self.stale.is_empty())
     }
 
@@ -113,7 +113,7 @@ impl Scheduler {
         !(self.parked.is_empty() && self.parked_on.is_empty() && self.by_volume.is_empty())
     }
 
-    /// Places what can be placed, within `budget` tasks; says how many it looked at.
+    /// Schedules up to `budget` tasks and returns how many were processed.
     pub(crate) fn run(&mut self, draft: &mut Draft<'_>, budget: usize) -> usize {
         self.refresh(draft);
         let mut used = 0;
@@ -126,9 +126,9 @@ impl Scheduler {
         used
     }
 
-    /// Learns anew what changed, and takes up again what a changed node would let in.
+    /// Refreshes stale nodes, and requeues the parked tasks that they might now accept.
     fn refresh(&mut self, draft: &Draft<'_>) {
-        if self.by_volume.again || !self.stale.is_empty() {
+        if self.by_volume.retry || !self.stale.is_empty() {
             for (key, tasks) in self.by_volume.take() {
                 self.pending.entry(key).or_default().extend(tasks);
             }
@@ -136,18 +136,18 @@ impl Scheduler {
         for node in std::mem::take(&mut self.stale) {
             self.table.refresh(draft.view(), &node, draft.now);
             if let Some(tasks) = self.parked_on.remove(&node) {
-                self.take_up(draft.view(), tasks);
+                self.requeue(draft.view(), tasks);
             }
             let entry = self.table.get(&node);
             let open: Vec<_> = self
                 .parked
                 .iter_mut()
                 .filter_map(|(key, parked)| {
-                    let verdict = entry.map(|entry| filter::check(entry, &parked.demand));
-                    let again = match verdict {
+                    let result = entry.map(|entry| filter::check(entry, &parked.requirements));
+                    let again = match result {
                         Some(Ok(())) => true,
-                        Some(Err(filter)) => parked.refused.moves(&node, Some(filter)),
-                        None => parked.refused.moves(&node, None),
+                        Some(Err(filter)) => parked.rejections.update(&node, Some(filter)),
+                        None => parked.rejections.update(&node, None),
                     };
                     again.then(|| key.clone())
                 })
@@ -160,7 +160,7 @@ impl Scheduler {
         }
     }
 
-    fn take_up(&mut self, view: &StoreView, tasks: BTreeSet<TaskId>) {
+    fn requeue(&mut self, view: &StoreView, tasks: BTreeSet<TaskId>) {
         for task in tasks.iter().filter_map(|id| view.task(id)) {
             self.pending
                 .entry(task.revision_key())
@@ -179,8 +179,8 @@ impl Scheduler {
         let Some(revision) = draft.view().revision(key) else {
             return 1;
         };
-        let demand = Demand::of(draft.view(), revision);
-        let mut chooser = Chooser::new(&self.table, &demand);
+        let requirements = Requirements::of(draft.view(), revision);
+        let mut selector = NodeSelector::new(&self.table, &requirements);
         let mut used = 0;
         while used < budget {
             let Some(id) = tasks.pop_first() else {
@@ -191,25 +191,26 @@ impl Scheduler {
                 continue;
             };
             if let Some(node) = &task.node {
-                self.run_preassigned(draft, &task, node, &demand);
-            } else if self.run_by_volumes(draft, &task, &demand) {
-                // It may have taken room that the chooser counts on.
-                chooser = Chooser::new(&self.table, &demand);
-            } else if let Some(node) = chooser.next(&self.table, &demand) {
-                let generic = self.place(&node, &demand);
-                chooser.placed(&self.table, &node, &demand);
+                self.run_preassigned(draft, &task, node, &requirements);
+            } else if self.run_by_volumes(draft, &task, &requirements) {
+                // The placement may have used resources that the selector has cached.
+                selector = NodeSelector::new(&self.table, &requirements);
+            } else if let Some(node) = selector.next(&self.table, &requirements) {
+                let generic = self.place(&node, &requirements);
+                selector.placed(&self.table, &node, &requirements);
                 assign(draft, &task, node, generic);
-            } else if demand.has_data || predecessor(draft.view(), &task).is_some() {
-                let refused = chooser.refused(&self.table);
-                hold_back(draft, &id, refused.code(), refused.tell(&demand));
+            } else if requirements.has_data || predecessor(draft.view(), &task).is_some() {
+                let rejections = selector.rejections(&self.table);
+                mark_pending(draft, &id, rejections.code(), rejections.describe(&requirements));
                 self.by_volume.add(&task);
             } else {
-                let refused = chooser.refused(&self.table);
+                let rejections = selector.rejections(&self.table);
                 tasks.insert(id);
-                return used - 1 + self.park(draft, (key, tasks), (demand, refused), budget - used + 1);
+                return used - 1
+                    + self.park(draft, (key, tasks), (requirements, rejections), budget - used + 1);
             }
-            if self.run_in_place(draft, &task.id, &demand) {
-                chooser = Chooser::new(&self.table, &demand);
+            if self.run_in_place(draft, &task.id, &requirements) {
+                selector = NodeSelector::new(&self.table, &requirements);
             }
         }
         if !tasks.is_empty() {
@@ -218,16 +219,17 @@ impl Scheduler {
         used
     }
 
-    /// Parks up to `budget` tasks of a group that no node takes, and returns their number. The others stay pending.
+    /// Parks up to `budget` tasks of a group that no node accepts, and returns their number. The others stay
+    /// pending.
     fn park(
         &mut self,
         draft: &mut Draft<'_>,
         (key, mut tasks): (&RevisionKey, BTreeSet<TaskId>),
-        (demand, refused): (Demand, Refused),
+        (requirements, rejections): (Requirements, Rejections),
         budget: usize,
     ) -> usize {
         let mut parked = match self.parked.remove(key) {
-            Some(group) if group.refused.code() == refused.code() => group.tasks,
+            Some(group) if group.rejections.code() == rejections.code() => group.tasks,
             // Tasks that were parked for another reason get the new one.
             Some(mut group) => {
                 tasks.append(&mut group.tasks);
@@ -235,11 +237,11 @@ impl Scheduler {
             }
             None => BTreeSet::new(),
         };
-        let detail = refused.tell(&demand);
+        let detail = rejections.describe(&requirements);
         let count = tasks.len().min(budget);
         let mut successors = BTreeSet::new();
         for id in std::iter::from_fn(|| tasks.pop_first()).take(count) {
-            // It may take the place of its predecessor, so it needs a decision of its own.
+            // A task with a predecessor may take its place, so it is decided individually.
             let view = draft.view();
             if view
                 .task(&id)
@@ -248,44 +250,59 @@ impl Scheduler {
                 successors.insert(id);
                 continue;
             }
-            hold_back(draft, &id, refused.code(), detail.clone());
+            mark_pending(draft, &id, rejections.code(), detail.clone());
             parked.insert(id);
         }
         tasks.extend(successors);
         if !tasks.is_empty() {
             self.pending.insert(key.clone(), tasks);
         }
-        let group = Parked {
-            demand,
+        let group = ParkedGroup {
+            requirements,
             tasks: parked,
-            refused,
+            rejections,
         };
         self.parked.insert(key.clone(), group);
         count
     }
 
-    /// Counts a placement, and gives the generic resources that go with it. Whoever was held back before may now be held
-    /// back for another reason.
-    fn place(&mut self, node: &NodeId, demand: &Demand) -> GenericResources {
-        let generic = self.table.place(node, demand);
+    /// Accounts for a placement and returns its generic resources. Marks the node stale, since the reason why
+    /// other tasks wait may have changed.
+    fn place(&mut self, node: &NodeId, requirements: &Requirements) -> GenericResources {
+        let generic = self.table.place(node, requirements);
         if self.any_waits() {
             self.stale.insert(node.clone());
         }
         generic
     }
 
-    fn run_preassigned(&mut self, draft: &mut Draft<'_>, task: &Task, node: &NodeId, demand: &Demand) {
-        let mut refused = Refused::default();
-        match self.table.get(node).map(|entry| filter::check(entry, demand)) {
+    fn run_preassigned(
+        &mut self,
+        draft: &mut Draft<'_>,
+        task: &Task,
+        node: &NodeId,
+        requirements: &Requirements,
+    ) {
+        let mut rejections = Rejections::default();
+        match self
+            .table
+            .get(node)
+            .map(|entry| filter::check(entry, requirements))
+        {
             Some(Ok(())) => {
-                let generic = self.place(node, demand);
+                let generic = self.place(node, requirements);
                 assign(draft, task, node.clone(), generic);
                 return;
             }
-            Some(Err(filter)) => refused.add(filter, node),
-            None => refused.add_closed(1),
+            Some(Err(filter)) => rejections.add(filter, node),
+            None => rejections.add_unschedulable(1),
         }
-        hold_back(draft, &task.id, refused.code(), refused.tell(demand));
+        mark_pending(
+            draft,
+            &task.id,
+            rejections.code(),
+            rejections.describe(requirements),
+        );
         self.parked_on
             .entry(node.clone())
             .or_default()
@@ -293,23 +310,23 @@ impl Scheduler {
     }
 }
 
-/// What the filters say of a demand now, in words; of the one node, for a task that is born with it.
-pub(crate) fn verdict(table: &NodeTable, demand: &Demand, node: Option<&NodeId>) -> String {
+/// Describes the current filter results for these requirements, on `node` alone if the task is preassigned.
+pub(crate) fn diagnose(table: &NodeTable, requirements: &Requirements, node: Option<&NodeId>) -> String {
     let free = "a node has room for it now";
     if let Some((id, entry)) = node.and_then(|id| Some((id, table.get(id)?))) {
-        let mut refused = Refused::default();
-        return match filter::check(entry, demand) {
+        let mut rejections = Rejections::default();
+        return match filter::check(entry, requirements) {
             Ok(()) => free.to_owned(),
             Err(filter) => {
-                refused.add(filter, id);
-                refused.tell(demand)
+                rejections.add(filter, id);
+                rejections.describe(requirements)
             }
         };
     }
-    let mut chooser = Chooser::new(table, demand);
-    match chooser.next(table, demand) {
+    let mut selector = NodeSelector::new(table, requirements);
+    match selector.next(table, requirements) {
         Some(_) => free.to_owned(),
-        None => chooser.refused(table).tell(demand),
+        None => selector.rejections(table).describe(requirements),
     }
 }
 
@@ -333,24 +350,24 @@ fn assign(draft: &mut Draft<'_>, task: &Task, node: NodeId, generic: GenericReso
     next.wait = Some(waiting::wait(task, WaitCode::NodeNotTaken, "", draft.now));
     draft.put_task(next);
     if let Some(service) = draft.view().service(&task.service).cloned() {
-        crate::volumes::remember(draft, &service, &task.slot);
+        crate::volumes::record_location(draft, &service, &task.slot);
     }
 }
 
-/// Says why a task has no node yet. Only a change of the code is written: how many nodes refused it for
-/// what may change with every event, and `explain` says it freshly.
-fn hold_back(draft: &mut Draft<'_>, id: &TaskId, mut code: WaitCode, mut detail: String) {
+/// Marks a task as pending and records why. It is rewritten only if the wait code changes: the per-filter
+/// node counts may change with every event, and `explain` recomputes them.
+fn mark_pending(draft: &mut Draft<'_>, id: &TaskId, mut code: WaitCode, mut detail: String) {
     let Some(task) = draft.view().task(id).cloned() else {
         return;
     };
-    if predecessor_runs(draft.view(), &task) {
-        // What it needs is likely what the slot's old task still has.
+    if predecessor_stopping(draft.view(), &task) {
+        // The slot's old task probably still holds the resources that this one needs.
         code = WaitCode::OldTaskStopping;
         detail = "the slot's old task has not stopped yet".to_owned();
     }
-    let told = task.wait.as_ref().filter(|wait| wait.code == code);
-    // What a user can do about a volume's node depends on the node's state.
-    let same = told.is_some_and(|wait| code != WaitCode::VolumeNode || wait.detail == detail);
+    let current = task.wait.as_ref().filter(|wait| wait.code == code);
+    // The advice for a volume wait depends on the node's state, so compare the detail too.
+    let same = current.is_some_and(|wait| code != WaitCode::VolumeNode || wait.detail == detail);
     if same && task.status.state == TaskState::Pending {
         return;
     }

@@ -1,12 +1,13 @@
-//! A container's own seccomp profile: its size limit, and the checks that need no node.
+//! Custom seccomp profiles: their size limit, and the checks that need no node.
 //!
-//! Clients call `Seccomp::from_json` and the managers validate again. Only a node compiles a profile, so names of
-//! capabilities and architectures, and the size of the compiled filter, are checked there.
+//! Clients call `Seccomp::from_json`, and managers validate again. Only a node compiles a profile, so
+//! capability and architecture names and the compiled filter's size are checked there.
 
 use serde_json::{Map, Value};
 use thiserror::Error;
 
-/// Without white space. Docker's default profile has about 10 KiB, and every revision of a service holds a copy.
+/// Maximum profile size without whitespace. Docker's default is about 10 KiB, and every revision of a service
+/// holds a copy.
 pub const MAX_PROFILE_BYTES: usize = 64 * 1024;
 
 const PROFILE_KEYS: [&str; 6] = [
@@ -23,7 +24,7 @@ const RULE_KEYS: [&str; 8] = [
 const ARGUMENT_KEYS: [&str; 4] = ["index", "value", "valueTwo", "op"];
 const CONDITION_KEYS: [&str; 3] = ["caps", "arches", "minKernel"];
 
-/// `SCMP_ACT_NOTIFY` is missing: it needs a listener.
+/// The supported actions. `SCMP_ACT_NOTIFY` is excluded because it needs a listener.
 const ACTIONS: [&str; 8] = [
     "SCMP_ACT_ALLOW",
     "SCMP_ACT_ERRNO",
@@ -54,7 +55,7 @@ pub enum Seccomp {
     Profile(String),
 }
 
-/// Why a text is not a usable profile.
+/// An invalid seccomp profile.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("the seccomp profile is not valid: {reason}")]
 pub struct ProfileError {
@@ -62,9 +63,9 @@ pub struct ProfileError {
 }
 
 impl Seccomp {
-    /// Checks a profile and removes its white space, so that reformatting the file replaces no task.
+    /// Validates a profile and strips its whitespace, so that reformatting the file replaces no task.
     pub fn from_json(json: &str) -> Result<Self, ProfileError> {
-        // The original is parsed, so that an error names its line.
+        // Parse the original, so that errors have the right line number.
         check_form(json)?;
         let compact = compact(json);
         check_size(&compact)?;
@@ -125,7 +126,7 @@ fn check_rule(field: &str, rule: &Value) -> Result<(), String> {
     Ok(())
 }
 
-/// An unknown key is refused, because a misspelt condition would silently allow more.
+/// Rejects unknown keys, because a misspelt condition would silently allow more.
 fn object(field: &str, value: &Value, keys: &[&str]) -> Result<(), String> {
     let found = value.as_object().map(Map::keys);
     let mut found = found.ok_or_else(|| format!("{field}: expected an object"))?;
@@ -146,14 +147,14 @@ fn list<'a>(field: &str, value: &'a Value) -> Result<&'a [Value], String> {
     }
 }
 
-fn one_of(field: &str, value: &Value, words: &[&str]) -> Result<(), String> {
-    if value.as_str().is_some_and(|word| words.contains(&word)) {
+fn one_of(field: &str, value: &Value, allowed: &[&str]) -> Result<(), String> {
+    if value.as_str().is_some_and(|word| allowed.contains(&word)) {
         return Ok(());
     }
     let found = value.to_string();
     Err(format!(
         "{field}: expected one of {}, found {found:.64}",
-        words.join(", ")
+        allowed.join(", ")
     ))
 }
 
@@ -188,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_profile_is_refused_with_its_field() {
+    fn errors_name_the_invalid_field() {
         let rule = |more: &str| {
             with_rule(&format!(
                 r#"{{"names":["mkdir"],"action":"SCMP_ACT_LOG",{more}}}"#

@@ -1,52 +1,54 @@
-//! The earlier deploys of a stack: which are kept, and the spec that deploys one of them again.
+//! A stack's deploy history: which revisions are kept, and how one is restored.
 //!
-//! A revision names versions of secrets and configs and holds no content. The revisions of the services keep those versions
-//! alive, so a secret that was removed with its last user is really gone.
+//! A stack revision refers to versions of secrets and configs but holds no content. Only service revisions
+//! keep those versions alive, so a secret removed with its last user is really gone.
 
 use crate::{
     model::{
-        Content, PayloadKey, PayloadSpec, Service, Stack, StackPayload, StackRevision, StackSpec, TaskSpec,
+        PayloadContent, PayloadKey, PayloadSpec, Service, Stack, StackPayload, StackRevision, StackSpec,
+        TaskSpec,
     },
-    refusal::{Refusal, RefusalCode},
+    rejection::{Rejection, RejectionCode},
     rollback,
     store::StoreView,
 };
 
-/// The entry format since which a revision records that it failed.
-const FAILED_REVISIONS: u32 = 12;
+/// The entry format that added `StackRevision::failed`.
+const FORMAT_FAILED_REVISIONS: u32 = 12;
 
-/// As many as a service keeps.
+/// Number of earlier revisions kept, the same as for a service.
 const REVISIONS_KEPT: usize = 5;
 
-/// Every deploy writes the history into its entry, which must stay well below the 16 MiB of a message.
-const MAX_BYTES: usize = 2 << 20;
+/// Maximum encoded size of the history. Every deploy's entry contains it, and must stay well below the 16 MiB
+/// message limit.
+const MAX_HISTORY_BYTES: usize = 2 << 20;
 
-/// All revisions that are kept, oldest first. The last one is current.
+/// Returns all stored revisions, oldest first. The last one is current.
 pub fn revisions(view: &StoreView, stack: &Stack) -> Vec<StackRevision> {
     let current = StackRevision {
         number: stack.revision,
         deployed_at: stack.meta.updated_at,
         spec: stack.spec.clone(),
         payloads: payload_versions(view, &stack.spec),
-        failed: view.version() >= FAILED_REVISIONS && has_failed(view, stack),
+        failed: view.version() >= FORMAT_FAILED_REVISIONS && has_failed(view, stack),
     };
     stack.history.iter().cloned().chain([current]).collect()
 }
 
-/// The history of the stack `old` once `new` is deployed.
+/// Returns the history of the stack `old` after `new` is deployed.
 pub(crate) fn after_deploy(
     (before, old): (&StoreView, &Stack),
     (after, new): (&StoreView, &StackSpec),
 ) -> Vec<StackRevision> {
     // Repeating a deploy that fails must not push out the revision that worked.
     let is_repeated = old.spec == *new && payload_versions(before, new) == payload_versions(after, new);
-    // Docker's client creates the services one by one, so the stack's spec has none.
+    // Docker's client creates services individually, which leaves the stack's spec empty.
     if is_repeated || old.spec.services.is_empty() {
         return old.history.clone();
     }
     let mut history = revisions(before, old);
     while history.len() > REVISIONS_KEPT || is_too_large(&history) {
-        // The target of a rollback is dropped last.
+        // Drop the rollback target last.
         let is_target = history.len() > 1 && history.iter().rposition(|revision| !revision.failed) == Some(0);
         history.remove(usize::from(is_target));
     }
@@ -73,11 +75,12 @@ fn was_rolled_back(service: &Service, deployed: &TaskSpec, payloads: &[PayloadKe
         force_update: deployed.force_update,
         ..service.spec.task.clone()
     };
-    rollback::went_back(service) && (current != *deployed || service.payloads.iter().any(is_older))
+    rollback::was_rolled_back(service) && (current != *deployed || service.payloads.iter().any(is_older))
 }
 
-/// The spec of revision `to`, or of the last one that ran, with the contents of its secrets and configs.
-pub(crate) fn restored(view: &StoreView, stack: &Stack, to: Option<u64>) -> Result<StackSpec, Refusal> {
+/// Returns the spec of revision `to`, or of the last one that did not fail, with the contents of its secrets
+/// and configs.
+pub(crate) fn restored(view: &StoreView, stack: &Stack, to: Option<u64>) -> Result<StackSpec, Rejection> {
     let revision = find(stack, to)?;
     let mut restored = revision.spec.clone();
     for declared in restored.secrets.values_mut().chain(restored.configs.values_mut()) {
@@ -88,7 +91,7 @@ pub(crate) fn restored(view: &StoreView, stack: &Stack, to: Option<u64>) -> Resu
     Ok(restored)
 }
 
-fn find(stack: &Stack, to: Option<u64>) -> Result<&StackRevision, Refusal> {
+fn find(stack: &Stack, to: Option<u64>) -> Result<&StackRevision, Rejection> {
     let name = &stack.spec.name;
     let mut history = stack.history.iter();
     let found = match to {
@@ -103,12 +106,16 @@ fn find(stack: &Stack, to: Option<u64>) -> Result<&StackRevision, Refusal> {
             Some(to) if to == stack.revision => format!("stack {name:?} is at revision {to} already"),
             Some(to) => format!("stack {name:?} has no revision {to}"),
         };
-        Refusal::new(RefusalCode::NotFound, message)
+        Rejection::new(RejectionCode::NotFound, message)
             .with_hint(format!("`shoal stack history {name}` lists its revisions"))
     })
 }
 
-fn content_at(view: &StoreView, revision: &StackRevision, spec: &PayloadSpec) -> Result<Content, Refusal> {
+fn content_at(
+    view: &StoreView,
+    revision: &StackRevision,
+    spec: &PayloadSpec,
+) -> Result<PayloadContent, Rejection> {
     let payload = view.payload_by_name(spec.kind, &spec.name);
     let key = payload.and_then(|payload| revision.payloads.iter().find(|key| key.payload == payload.id));
     let version = key.and_then(|key| view.payload_version(key)).ok_or_else(|| {
@@ -118,13 +125,13 @@ fn content_at(view: &StoreView, revision: &StackRevision, spec: &PayloadSpec) ->
             spec.name,
             revision.number
         );
-        Refusal::new(RefusalCode::NotFound, message)
+        Rejection::new(RejectionCode::NotFound, message)
             .with_hint("deploy the compose file of that revision instead")
     })?;
     Ok(version.content.clone())
 }
 
-/// The newest versions of the stack's own secrets and configs.
+/// Returns the newest versions of the stack's own secrets and configs.
 fn payload_versions(view: &StoreView, stack: &StackSpec) -> Vec<PayloadKey> {
     let declared = stack.secrets.values().chain(stack.configs.values());
     let own = declared.filter_map(|declared| match declared {
@@ -139,5 +146,5 @@ fn payload_versions(view: &StoreView, stack: &StackSpec) -> Vec<PayloadKey> {
 }
 
 fn is_too_large(history: &[StackRevision]) -> bool {
-    postcard::to_extend(history, Vec::new()).is_ok_and(|bytes| bytes.len() > MAX_BYTES)
+    postcard::to_extend(history, Vec::new()).is_ok_and(|bytes| bytes.len() > MAX_HISTORY_BYTES)
 }

@@ -1,8 +1,8 @@
-//! The replicated state: sorted copy-on-write tables, changed only by `apply`.
+//! The replicated store: sorted copy-on-write tables that only `apply` changes.
 //!
-//! The machine feeds it committed entries in the order of the log; everyone else reads a `StoreView`.
-//! Apply is deterministic and cannot fail: members that have applied the same log hold the same state,
-//! and their digests say so. It never plans, validates or looks at a clock.
+//! The state machine applies committed entries in log order; everything else reads a `StoreView`. Applying is
+//! deterministic and infallible, so members that have applied the same log have the same state and digest.
+//! The store never plans, validates or reads a clock.
 
 mod digest;
 mod entry;
@@ -16,36 +16,39 @@ mod view;
 
 pub use digest::DIGEST_VERSION;
 pub use entry::{
-    Applied, DigestCheck, DropReason, ENTRY_VERSION, Entry, Event, EventKind, OLDEST_VERSION, RequestOutcome,
+    ApplyOutcome, DigestCheck, DropReason, ENTRY_VERSION, Entry, Event, EventKind, OLDEST_VERSION,
+    RequestOutcome,
 };
-pub use export::{Export, ImportError};
-pub use numbers::Holder;
+pub use export::{ImportError, StoreExport};
+pub use numbers::AddressHolder;
 pub(crate) use numbers::held_by_task;
-pub use object::{Change, Kind, Object, ObjectKey};
-pub use tables::{REQUESTS_KEPT_FOR, UNTIMED_REQUESTS_KEPT};
+pub use object::{Change, Object, ObjectKey, ObjectKind};
+pub use tables::{MAX_UNTIMED_REQUESTS, REQUEST_RETENTION};
 pub use view::StoreView;
 
-use digest::Sum;
+use digest::HashSum;
 
 /// The applied state and its digest.
 #[derive(Clone, Debug, Default)]
 pub struct Store {
     view: StoreView,
-    sum: Sum,
+    sum: HashSum,
 }
 
 impl Store {
-    /// The state before the first entry.
+    /// Creates an empty store.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Carries out one entry, if its fences hold. `index` and `raft_term` are those of the Raft entry.
-    pub fn apply(&mut self, index: u64, raft_term: u64, entry: Entry) -> Applied {
+    /// Applies one entry if its fencing checks pass. `index` and `raft_term` are those of the Raft entry.
+    pub fn apply(&mut self, index: u64, raft_term: u64, entry: Entry) -> ApplyOutcome {
         let request = entry.request.clone();
-        let mut forgotten = Vec::new();
-        let applied = self.view.apply_and_tell(index, raft_term, entry, &mut forgotten);
-        if let Applied::Took(events) = &applied {
+        let mut expired = Vec::new();
+        let applied = self
+            .view
+            .apply_tracking_expiry(index, raft_term, entry, &mut expired);
+        if let ApplyOutcome::Applied(events) = &applied {
             for event in events {
                 self.sum.record(event);
             }
@@ -54,19 +57,19 @@ impl Store {
             {
                 self.sum.add_request((request, outcome));
             }
-            for (request, outcome) in &forgotten {
+            for (request, outcome) in &expired {
                 self.sum.subtract_request((request, outcome));
             }
         }
         applied
     }
 
-    /// Passes a Raft entry that carries no transaction.
+    /// Advances past a Raft entry that carries no transaction.
     pub fn skip(&mut self, index: u64) {
         self.view.skip(index);
     }
 
-    /// A snapshot; O(1).
+    /// Returns a snapshot in O(1).
     pub fn snapshot(&self) -> StoreView {
         self.view.clone()
     }
@@ -75,7 +78,7 @@ impl Store {
         &self.view
     }
 
-    /// Equal on all members that have applied the same entries.
+    /// Returns the state digest, which is equal on all members that have applied the same entries.
     pub fn digest(&self) -> [u8; 32] {
         self.sum.finish(&self.view)
     }

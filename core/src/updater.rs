@@ -1,9 +1,9 @@
-//! Rolls a service's slots over to its current revision, after an update or back after a rollback, as Swarm does.
+//! The updater: rolls a service's slots to its current revision after an update or a rollback, as Swarm does.
 //!
-//! Everything is read from the store, so that a new leader goes on where the old one stopped. Called by
-//! the planner for services whose update is under way; restarts of its tasks stay the orchestrator's.
+//! All state is in the store, so a new leader continues where the old one stopped. The planner calls it for
+//! services with an update in progress. Restarting failed tasks remains the orchestrator's job.
 
-mod survey;
+mod progress;
 
 use crate::{
     model::{
@@ -11,68 +11,67 @@ use crate::{
         UpdateOrder, UpdateState, UpdateStatus,
     },
     orchestrator::{
-        slot::{has_place, is_updating},
-        tasks::{Heritage, create, has_closed_node, stop},
+        slot::{is_desired, is_updating},
+        tasks::{InheritedState, create, has_unschedulable_node, stop},
     },
     planner::Draft,
     rollback,
     store::StoreView,
 };
-use survey::{OldSlot, Survey};
+use progress::{OldSlot, UpdateProgress};
 
-/// Takes the next steps of a service's update, replacing at most `budget` slots. Says when to look again though nothing
-/// happens.
+/// Advances a service's update, replacing at most `budget` slots. Returns when to run again even if nothing
+/// changes.
 ///
-/// ```text
-/// updating ─┬─ too many new tasks failed while they were watched ──► paused (until the user updates again), or
-///           │                                                        rolling back, which the same diagram describes
-///           ├─ as many slots under way, or resting for the delay, as the parallelism allows ──► wait
-///           ├─ a slot still old ──► stop-first: stop its task, make the new one, held until the old has stopped
-///           │                       start-first: make the new one; the slot's orchestrator stops the old when it runs
-///           └─ none left ──► watch the last for the monitor period ──► completed, or rolled back
-/// ```
+/// The first case that applies wins, for updates and rollbacks alike:
+/// - Too many new tasks failed while monitored: pause until the user updates again, or roll back.
+/// - The slots in progress or in their delay use up the parallelism: wait.
+/// - A slot is still old. With stop-first, stop its task and create the new one, which is held until the old
+///   one has stopped. With start-first, create the new one; the slot orchestrator stops the old one once it
+///   runs.
+/// - No old slot is left: monitor the last one, then finish.
 pub(crate) fn reconcile(draft: &mut Draft<'_>, service: &Service, budget: usize) -> Option<Timestamp> {
     let update = service.update.as_ref().filter(|_| is_updating(service))?;
     let config = config(service, update);
-    let survey = Survey::of(draft.view(), service, (update, config));
-    if let Some(failed) = survey.too_many_failures(config) {
+    let progress = UpdateProgress::of(draft.view(), service, (update, config));
+    if let Some(failed) = progress.too_many_failures(config) {
         fail(draft, service, config, failed);
         return None;
     }
-    let mut noted = update.clone();
-    noted.set_blocked(blocked(draft.view(), &survey).as_deref());
-    if noted != *update {
+    let mut annotated = update.clone();
+    annotated.set_blocked(blocked(draft.view(), &progress).as_deref());
+    if annotated != *update {
         draft.put_service(Service {
-            update: Some(noted),
+            update: Some(annotated),
             ..service.clone()
         });
         return None;
     }
-    if service.awaits_dependencies && !survey.old.is_empty() {
-        // What runs stays until the new revision may start; what never ran is of no use any more. Where nothing is left to
-        // replace, the update does not depend on others.
-        for old in survey.old.iter().filter(|old| old.is_idle).take(budget) {
+    if service.awaits_dependencies && !progress.old.is_empty() {
+        // Running tasks stay until the new revision may start; idle slots can be replaced now. With nothing
+        // left to replace, the update does not wait for dependencies.
+        for old in progress.old.iter().filter(|old| old.is_idle).take(budget) {
             replace(draft, service, old, UpdateOrder::StopFirst);
         }
         return None;
     }
-    if survey.old.is_empty() {
-        let waits = survey.under_way > 0
-            || !survey.kept.is_empty()
-            || (survey.skipped > 0 && survey.resting.is_empty());
+    if progress.old.is_empty() {
+        let waits = progress.in_progress > 0
+            || !progress.blocking_nodes.is_empty()
+            || (progress.skipped > 0 && progress.delay_ends.is_empty());
         return if waits {
             None
         } else {
-            watch_last(draft, service, update, config)
+            monitor_last(draft, service, update, config)
         };
     }
-    let resting = survey.resting.iter().filter(|until| **until > draft.now);
-    let (resting, again_at) = (resting.clone().count(), resting.min().copied());
-    let free = parallelism(config).saturating_sub(survey.under_way + resting);
-    for old in survey.old.iter().take(free.min(budget)) {
+    let delayed = progress.delay_ends.iter().filter(|until| **until > draft.now);
+    let (delayed, retry_at) = (delayed.clone().count(), delayed.min().copied());
+    let free = parallelism(config).saturating_sub(progress.in_progress + delayed);
+    for old in progress.old.iter().take(free.min(budget)) {
         replace(draft, service, old, order(service, config));
     }
-    again_at.filter(|_| free == 0)
+    retry_at.filter(|_| free == 0)
 }
 
 /// Returns how many slots may be replaced at a time.
@@ -83,7 +82,7 @@ pub(crate) fn parallelism(config: &UpdateConfig) -> usize {
     }
 }
 
-/// Returns the order in effect. Only one task at a time can have a fixed address.
+/// Returns the effective update order. A static address forces stop-first, since only one task can hold it.
 pub(crate) fn order(service: &Service, config: &UpdateConfig) -> UpdateOrder {
     match service.endpoint.reserved.is_empty() {
         true => config.order,
@@ -92,11 +91,11 @@ pub(crate) fn order(service: &Service, config: &UpdateConfig) -> UpdateOrder {
 }
 
 /// Returns why the update cannot finish, once only tasks on paused or unreachable nodes are left to replace.
-fn blocked(view: &StoreView, survey: &Survey) -> Option<String> {
-    if !survey.old.is_empty() || survey.under_way > 0 {
+fn blocked(view: &StoreView, progress: &UpdateProgress) -> Option<String> {
+    if !progress.old.is_empty() || progress.in_progress > 0 {
         return None;
     }
-    let node = view.node(survey.kept.first()?)?;
+    let node = view.node(progress.blocking_nodes.first()?)?;
     let name = node
         .description
         .as_ref()
@@ -107,13 +106,13 @@ fn blocked(view: &StoreView, survey: &Survey) -> Option<String> {
             format!("node {name} does not respond and keeps its old task")
         }
     };
-    Some(match survey.kept.len() - 1 {
+    Some(match progress.blocking_nodes.len() - 1 {
         0 => reason,
         others => format!("{reason} (and {others} more)"),
     })
 }
 
-/// A rollback has options of its own.
+/// Returns the options that apply: `spec.rollback` during a rollback, otherwise `spec.update`.
 pub(crate) fn config<'a>(service: &'a Service, update: &UpdateStatus) -> &'a UpdateConfig {
     match update.state {
         UpdateState::RollingBack | UpdateState::RollbackPaused | UpdateState::RolledBack => {
@@ -124,26 +123,27 @@ pub(crate) fn config<'a>(service: &'a Service, update: &UpdateStatus) -> &'a Upd
 }
 
 fn replace(draft: &mut Draft<'_>, service: &Service, old: &OldSlot, order: UpdateOrder) {
-    let has_successor = has_place(draft.view(), service, &old.slot);
-    // A task that does not run serves nobody, so that nothing is gained by keeping it.
+    let has_successor = is_desired(draft.view(), service, &old.slot);
+    // Only a running task is worth keeping.
     let serving = old
         .live
         .as_ref()
         .filter(|live| has_successor && live.status.state == TaskState::Running);
-    // The successor cannot take its place on a paused node, so it keeps running until the successor has another node.
+    // The successor cannot use a paused node, so the old task keeps running until the successor has another
+    // one.
     let awaits_node = order == UpdateOrder::StopFirst
         && service.endpoint.reserved.is_empty()
-        && serving.is_some_and(|live| has_closed_node(draft.view(), live));
+        && serving.is_some_and(|live| has_unschedulable_node(draft.view(), live));
     let stays = awaits_node || (order == UpdateOrder::StartFirst && serving.is_some());
     if let Some(live) = old.live.as_ref().filter(|_| !stays) {
         stop(draft, live, DesiredState::Shutdown, "replaced by the update");
     }
     if has_successor {
-        create(draft, service, &old.slot, Heritage::default());
+        create(draft, service, &old.slot, InheritedState::default());
     }
 }
 
-/// Does what the user asked for when an update fails.
+/// Applies the update's failure action.
 fn fail(draft: &mut Draft<'_>, service: &Service, config: &UpdateConfig, failed: &Task) {
     let error = failed
         .status
@@ -162,17 +162,17 @@ fn fail(draft: &mut Draft<'_>, service: &Service, config: &UpdateConfig, failed:
         FailureAction::Pause | FailureAction::Continue => format!("update paused {reason}"),
         FailureAction::Rollback => match roll_back(draft, service, format!("update rolled back {reason}")) {
             Ok(next) => return draft.put_service(next),
-            Err(why) => format!("update paused, since {why}, {reason}"),
+            Err(error) => format!("update paused, since {error}, {reason}"),
         },
     };
     finish(draft, service, UpdateState::Paused, message);
 }
 
-/// The service on its previous revision, or why that cannot be.
+/// Returns the service restored to its previous revision, or why that is impossible.
 fn roll_back(draft: &mut Draft<'_>, service: &Service, message: String) -> Result<Service, String> {
     let number = service
         .previous_revision
-        .ok_or("there is no revision to go back to")?;
+        .ok_or("there is no revision to roll back to")?;
     let status = UpdateStatus {
         state: UpdateState::RollingBack,
         message,
@@ -182,10 +182,10 @@ fn roll_back(draft: &mut Draft<'_>, service: &Service, message: String) -> Resul
         finished_at: None,
         monitor_until: None,
     };
-    let mut next =
-        rollback::to(&mut draft.allocation(), service, number).map_err(|refusal| refusal.to_string())?;
+    let mut next = rollback::restore(&mut draft.allocation(), service, number)
+        .map_err(|rejection| rejection.to_string())?;
     next.update = Some(status);
-    // Going back once more would lead to what has just failed.
+    // Another rollback would return to the revision that just failed.
     next.previous_revision = None;
     Ok(next)
 }
@@ -195,7 +195,7 @@ fn is_rolling_back(service: &Service) -> bool {
     state == Some(UpdateState::RollingBack)
 }
 
-fn watch_last(
+fn monitor_last(
     draft: &mut Draft<'_>,
     service: &Service,
     update: &UpdateStatus,

@@ -1,7 +1,7 @@
-//! What a spec must be before it is stored: every fault is collected, each with the path of its field.
+//! Validates specs before they are stored. All errors are collected, each with the path of its field.
 //!
-//! Called by `request` on every user's write, and by the CLI's and compose's tests; nothing downstream
-//! checks again. What is known but not built yet is refused here as unsupported, with its field.
+//! Called by `request` on every user write, and by the CLI's and compose's tests. Nothing downstream
+//! validates again. Features that are known but not implemented are reported as unsupported.
 
 mod capabilities;
 mod container;
@@ -26,65 +26,65 @@ pub use stack::stack;
 use crate::{
     devices::is_device_name,
     model::{
-        ClusterSpec, ClusterStatus, Content, GenericAmount, Labels, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS,
-        MAX_NODE_VOLUMES, NodeDescription, NodeSpec, PayloadSpec,
+        ClusterSpec, ClusterStatus, GenericAmount, Labels, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS,
+        MAX_NODE_VOLUMES, NodeDescription, NodeSpec, PayloadContent, PayloadSpec,
     },
-    refusal::FieldFault,
+    rejection::FieldError,
 };
 use std::{fmt::Display, time::Duration};
 
-/// Bytes of all labels, or of all environment variables, of one object: they are replicated and kept in
-/// memory.
+/// Maximum total size of one object's labels, or of its environment variables. They are replicated and kept
+/// in memory.
 const MAX_TEXT_BYTES: usize = 64 * 1024;
 
-/// The longest host name of Linux is 64 bytes, of DNS 253.
-const MAX_WORD_BYTES: usize = 255;
+/// Maximum length of a name-like string. Linux host names have at most 64 bytes, DNS names 253.
+const MAX_NAME_BYTES: usize = 255;
 
-/// Routes that a node may report: every new network is compared with them.
+/// Maximum routes that a node may report. Every new network is compared with them.
 pub const MAX_ROUTES: usize = 1024;
-/// Nodes that a node reaches badly: more than there are in the largest clusters.
+/// Maximum faulty paths that a node may report; more than the largest clusters have nodes.
 pub const MAX_PATHS: usize = 1024;
 
-/// Problems that a node may report: a person reads them.
+/// Maximum problems that a node may report. They are meant to be read by a person.
 pub const MAX_PROBLEMS: usize = 64;
 
-/// CDI devices that a node may report, and names of one generic resource: each card has several, each part of it too.
+/// Maximum CDI devices per node, and names per generic resource. Each GPU and each of its partitions has
+/// several names.
 pub const MAX_DEVICES: usize = 1024;
 
-/// Kinds of generic resources of one node or task.
+/// Maximum kinds of generic resources per node or task.
 pub const MAX_GENERIC_KINDS: usize = 64;
 
-/// Bytes of a problem, or of what would help.
+/// Maximum length of a problem's description or remedy.
 const MAX_PROBLEM_BYTES: usize = 1024;
 
-/// Faults that are collected of one object; users see only the first few.
-const MAX_FAULTS: usize = 1000;
+/// Maximum errors collected per object. Users see only the first few.
+const MAX_ERRORS: usize = 1000;
 
-/// The check of a signal that a user names.
-pub fn signal(signal: &str) -> Vec<FieldFault> {
-    let mut faults = Faults::default();
-    names::check_signal(&mut faults, "signal", signal);
-    faults.found
+/// Validates a signal name or number.
+pub fn signal(signal: &str) -> Vec<FieldError> {
+    let mut errors = FieldErrors::default();
+    names::check_signal(&mut errors, "signal", signal);
+    errors.list
 }
 
-/// The checks of a node's spec.
-pub fn node(spec: &NodeSpec) -> Vec<FieldFault> {
-    let mut faults = Faults::default();
-    labels(&mut faults, "labels", &spec.labels);
-    faults.found
+/// Validates a node spec.
+pub fn node(spec: &NodeSpec) -> Vec<FieldError> {
+    let mut errors = FieldErrors::default();
+    labels(&mut errors, "labels", &spec.labels);
+    errors.list
 }
 
-/// The checks of a secret or config, and of its content where there is another one.
-pub fn payload(spec: &PayloadSpec, content: Option<&Content>) -> Vec<FieldFault> {
-    let mut faults = Faults::default();
-    payload::check(&mut faults, spec, content);
-    faults.found
+/// Validates a secret or config, and its content if given.
+pub fn payload(spec: &PayloadSpec, content: Option<&PayloadContent>) -> Vec<FieldError> {
+    let mut errors = FieldErrors::default();
+    payload::check(&mut errors, spec, content);
+    errors.list
 }
 
-/// The checks of what a node says of itself: it is stored by every manager and shown to users, and a node may be
-/// in anybody's hands.
-pub fn description(description: &NodeDescription) -> Vec<FieldFault> {
-    let mut faults = Faults::default();
+/// Validates a node's description. Every manager stores it and users see it, and the node is untrusted.
+pub fn description(description: &NodeDescription) -> Vec<FieldError> {
+    let mut errors = FieldErrors::default();
     for (field, text) in [
         ("hostname", &description.hostname),
         ("os", &description.platform.os),
@@ -92,34 +92,34 @@ pub fn description(description: &NodeDescription) -> Vec<FieldFault> {
         ("engine_version", &description.engine_version),
         ("address", &description.address),
     ] {
-        if text.len() > MAX_WORD_BYTES || text.chars().any(char::is_control) {
+        if text.len() > MAX_NAME_BYTES || text.chars().any(char::is_control) {
             let found = format!("{} bytes: {:.64?}", text.len(), text);
-            faults.expected(field, "one line of at most 255 bytes", found);
+            errors.expected(field, "one line of at most 255 bytes", found);
         }
     }
-    labels(&mut faults, "engine_labels", &description.engine_labels);
+    labels(&mut errors, "engine_labels", &description.engine_labels);
     if description.routes.len() > MAX_ROUTES {
-        faults.expected("routes", "at most 1024", description.routes.len());
+        errors.expected("routes", "at most 1024", description.routes.len());
     }
     if description.paths.len() > MAX_PATHS {
-        faults.expected("paths", "at most 1024", description.paths.len());
+        errors.expected("paths", "at most 1024", description.paths.len());
     }
     if description.problems.len() > MAX_PROBLEMS {
-        faults.expected("problems", "at most 64", description.problems.len());
+        errors.expected("problems", "at most 64", description.problems.len());
     }
     if description.volumes.len() > MAX_NODE_VOLUMES {
-        faults.expected("volumes", "at most 500", description.volumes.len());
+        errors.expected("volumes", "at most 500", description.volumes.len());
     }
-    let is_long = |name: &&String| name.len() > MAX_WORD_BYTES;
+    let is_long = |name: &&String| name.len() > MAX_NAME_BYTES;
     if let Some(name) = description.volumes.iter().find(is_long) {
         let found = format!("{} bytes: {name:.64?}", name.len());
-        faults.expected("volumes", "names of at most 255 bytes", found);
+        errors.expected("volumes", "names of at most 255 bytes", found);
     }
     for (n, problem) in description.problems.iter().enumerate() {
         for (part, text) in [("what", &problem.what), ("remedy", &problem.remedy)] {
             if text.len() > MAX_PROBLEM_BYTES || text.chars().any(char::is_control) {
                 let found = format!("{} bytes: {text:.64?}", text.len());
-                faults.expected(
+                errors.expected(
                     format!("problems[{n}].{part}"),
                     "one line of at most 1024 bytes",
                     found,
@@ -127,35 +127,35 @@ pub fn description(description: &NodeDescription) -> Vec<FieldFault> {
             }
         }
     }
-    named_devices(&mut faults, description);
-    host_paths(&mut faults, description);
-    faults.found
+    named_devices(&mut errors, description);
+    host_paths(&mut errors, description);
+    errors.list
 }
 
-fn host_paths(faults: &mut Faults, description: &NodeDescription) {
+fn host_paths(errors: &mut FieldErrors, description: &NodeDescription) {
     let paths = &description.host_paths;
     if paths.len() > MAX_HOST_PATHS {
-        faults.expected("host_paths", "at most 500", paths.len());
+        errors.expected("host_paths", "at most 500", paths.len());
     }
     if let Some(path) = paths.keys().find(|path| path.len() > MAX_HOST_PATH_BYTES) {
         let found = format!("{} bytes: {path:.64?}", path.len());
-        faults.expected("host_paths", "paths of at most 512 bytes", found);
+        errors.expected("host_paths", "paths of at most 512 bytes", found);
     }
 }
 
-/// The CDI devices and generic resources of a node.
-fn named_devices(faults: &mut Faults, description: &NodeDescription) {
+/// Validates a node's CDI devices and generic resources.
+fn named_devices(errors: &mut FieldErrors, description: &NodeDescription) {
     let devices = &description.devices;
     if devices.len() > MAX_DEVICES {
-        faults.expected("devices", "at most 1024", devices.len());
+        errors.expected("devices", "at most 1024", devices.len());
     }
-    let is_name = |name: &String| name.len() <= MAX_WORD_BYTES && is_device_name(name);
+    let is_name = |name: &String| name.len() <= MAX_NAME_BYTES && is_device_name(name);
     if let Some(name) = devices.iter().find(|name| !is_name(name)) {
-        faults.expected("devices", "names of CDI devices", format!("{name:.64?}"));
+        errors.expected("devices", "names of CDI devices", format!("{name:.64?}"));
     }
     let generic = &description.generic;
     if generic.len() > MAX_GENERIC_KINDS {
-        faults.expected("generic", "at most 64 kinds", generic.len());
+        errors.expected("generic", "at most 64 kinds", generic.len());
     }
     for (kind, amount) in generic {
         let names = match amount {
@@ -163,10 +163,10 @@ fn named_devices(faults: &mut Faults, description: &NodeDescription) {
             GenericAmount::Names(names) => names,
         };
         if names.len() > MAX_DEVICES {
-            faults.expected("generic", "at most 1024 names of a kind", names.len());
+            errors.expected("generic", "at most 1024 names of a kind", names.len());
         }
-        if !is_kind(kind) || !names.iter().all(|name| is_generic_name(name)) {
-            faults.expected(
+        if !is_generic_kind(kind) || !names.iter().all(|name| is_generic_name(name)) {
+            errors.expected(
                 "generic",
                 "kinds and names without spaces and commas",
                 format!("{kind:.64?}"),
@@ -175,49 +175,51 @@ fn named_devices(faults: &mut Faults, description: &NodeDescription) {
     }
 }
 
-/// The name of a generic resource: names are handed to containers with commas between them.
+/// Returns whether `name` is valid for a generic resource. Names are passed to containers as a
+/// comma-separated list.
 pub fn is_generic_name(name: &str) -> bool {
     let plain = |c: char| !c.is_whitespace() && !c.is_control() && c != ',';
-    (1..=MAX_WORD_BYTES).contains(&name.len()) && name.chars().all(plain)
+    (1..=MAX_NAME_BYTES).contains(&name.len()) && name.chars().all(plain)
 }
 
-/// The kind of a generic resource: a part of a variable's name.
-pub fn is_kind(kind: &str) -> bool {
+/// Returns whether `kind` is a valid generic resource kind. It becomes part of an environment variable's
+/// name.
+pub fn is_generic_kind(kind: &str) -> bool {
     is_generic_name(kind) && !kind.contains('=')
 }
 
-/// The checks of the labels that a node is started with.
-pub fn engine_labels(given: &Labels) -> Vec<FieldFault> {
-    let mut faults = Faults::default();
-    labels(&mut faults, "engine_labels", given);
-    faults.found
+/// Validates a node's engine labels.
+pub fn engine_labels(given: &Labels) -> Vec<FieldError> {
+    let mut errors = FieldErrors::default();
+    labels(&mut errors, "engine_labels", given);
+    errors.list
 }
 
-/// The checks of the cluster's spec.
-pub fn cluster(spec: &ClusterSpec) -> Vec<FieldFault> {
-    let mut faults = Faults::default();
+/// Validates a cluster spec.
+pub fn cluster(spec: &ClusterSpec) -> Vec<FieldError> {
+    let mut errors = FieldErrors::default();
     if spec.name != "default" {
-        names::check(&mut faults, "name", &spec.name);
+        names::check(&mut errors, "name", &spec.name);
     }
-    labels(&mut faults, "labels", &spec.labels);
-    // Ended tasks are replicated; ten times Swarm's five is plenty.
+    labels(&mut errors, "labels", &spec.labels);
+    // Finished tasks are replicated; ten times Swarm's default is plenty.
     if spec.task_history_limit > 50 {
-        faults.invalid(
+        errors.invalid(
             "task_history_limit",
             format!("expected at most 50, found {}", spec.task_history_limit),
         );
     }
     let heartbeat = Duration::from_millis(200)..=Duration::from_secs(60);
     if !heartbeat.contains(&spec.heartbeat_period) {
-        faults.invalid(
+        errors.invalid(
             "heartbeat_period",
             format!("expected 200ms to 60s, found {:?}", spec.heartbeat_period),
         );
     }
     let hour = Duration::from_secs(3600);
-    // A hundred years: users of Swarm ask for 99, and wall time ends in 2262.
+    // At most a hundred years: Swarm users ask for 99, and `WallTime` overflows in 2262.
     if !(hour..=hour * 876_000).contains(&spec.certificate_life) {
-        faults.invalid(
+        errors.invalid(
             "certificate_life",
             format!(
                 "expected at least 1h and at most 100 years, found {:?}",
@@ -225,41 +227,41 @@ pub fn cluster(spec: &ClusterSpec) -> Vec<FieldFault> {
             ),
         );
     }
-    network::pools(&mut faults, &spec.pools);
-    // Swarm's range: neither a system port nor a dynamic one.
+    network::pools(&mut errors, &spec.pools);
+    // Swarm's range, which excludes system and ephemeral ports.
     if !(1024..=49151).contains(&spec.data_path_port) {
-        faults.expected("data_path_port", "a port from 1024 to 49151", spec.data_path_port);
+        errors.expected("data_path_port", "a port from 1024 to 49151", spec.data_path_port);
     }
     if spec.snapshot_interval == 0 {
-        faults.expected("snapshot_interval", "at least 1 log entry", 0);
+        errors.expected("snapshot_interval", "at least 1 log entry", 0);
     }
-    // Each is a copy of the whole state on every manager's disk.
+    // Each snapshot is a copy of the whole state on every manager's disk.
     if spec.max_snapshots > 1000 {
-        faults.expected("max_snapshots", "at most 1000", spec.max_snapshots);
+        errors.expected("max_snapshots", "at most 1000", spec.max_snapshots);
     }
-    external_ca::check(&mut faults, &spec.external_cas);
-    faults.found
+    external_ca::check(&mut errors, &spec.external_cas);
+    errors.list
 }
 
-/// The checks of an update's external CAs against the root that the cluster has.
-pub fn external_cas(spec: &ClusterSpec, status: &ClusterStatus) -> Vec<FieldFault> {
-    let mut faults = Faults::default();
-    external_ca::check_against_root(&mut faults, &spec.external_cas, status);
-    faults.found
+/// Validates an update's external CAs against the cluster's root certificate.
+pub fn external_cas(spec: &ClusterSpec, status: &ClusterStatus) -> Vec<FieldError> {
+    let mut errors = FieldErrors::default();
+    external_ca::check_against_root(&mut errors, &spec.external_cas, status);
+    errors.list
 }
 
-/// Collects faults in the order of the checks.
+/// Collects field errors in the order in which they are found.
 #[derive(Debug, Default)]
-struct Faults {
-    found: Vec<FieldFault>,
+struct FieldErrors {
+    list: Vec<FieldError>,
 }
 
-impl Faults {
+impl FieldErrors {
     fn invalid(&mut self, field: impl Into<String>, message: impl Into<String>) {
-        if self.found.len() >= MAX_FAULTS {
+        if self.list.len() >= MAX_ERRORS {
             return;
         }
-        self.found.push(FieldFault {
+        self.list.push(FieldError {
             unsupported: false,
             field: field.into(),
             message: message.into(),
@@ -271,10 +273,10 @@ impl Faults {
     }
 }
 
-fn labels(faults: &mut Faults, field: &str, labels: &Labels) {
+fn labels(errors: &mut FieldErrors, field: &str, labels: &Labels) {
     for key in labels.keys() {
         if key.is_empty() || key.contains(['\0', '\n']) {
-            faults.expected(
+            errors.expected(
                 field,
                 "a key of at least one character, on one line",
                 format!("{key:?}"),
@@ -283,6 +285,6 @@ fn labels(faults: &mut Faults, field: &str, labels: &Labels) {
     }
     let bytes: usize = labels.iter().map(|(key, value)| key.len() + value.len()).sum();
     if bytes > MAX_TEXT_BYTES {
-        faults.expected(field, "at most 64 KiB in all", format!("{bytes} bytes"));
+        errors.expected(field, "at most 64 KiB in all", format!("{bytes} bytes"));
     }
 }

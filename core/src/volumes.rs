@@ -1,8 +1,9 @@
-//! Finds the node that has a replica's data, since a task elsewhere would start on an empty volume or folder.
+//! Finds the node that has a replica's data, since a task elsewhere would start with an empty volume or
+//! directory.
 //!
-//! Data is a named volume or a held bind folder; a folder's name is its path. Every node reports the data that it has. A
-//! service also remembers the node of each replica (`Service::volume_nodes`). Used by the slot orchestrator, the scheduler
-//! and `explain`.
+//! Data is a named volume or a held bind directory, whose name is its path. Every node reports the data that
+//! it has, and a service records the node of each replica (`Service::volume_nodes`). Used by the slot
+//! orchestrator, the scheduler and `explain`.
 
 mod sharing;
 
@@ -14,56 +15,56 @@ use crate::{
         ContainerSpec, HostPath, MAX_NODE_VOLUMES, MountSource, Node, NodeId, NodeState,
         PROJECT_FOLDER_LABEL, Service, ServiceId, Slot, Task, TaskSpec, VolumeNode,
     },
-    orchestrator::tasks::{is_live, is_unassigned, of_slot},
-    placeholders,
+    orchestrator::tasks::{is_live, is_unassigned, slot_tasks},
     planner::Draft,
     store::StoreView,
+    templates,
 };
 use std::{collections::BTreeSet, sync::Arc};
 
-/// The entry format since which services remember the nodes of their volumes.
-const VOLUME_NODES: u32 = 5;
+/// The entry format that added `Service::volume_nodes`.
+const FORMAT_VOLUME_NODES: u32 = 5;
 
-/// Replicas of a service whose node is remembered: all of them are written again with the service.
-const MAX_REPLICAS: u32 = 1000;
+/// The highest replica number whose node is recorded. Every write of the service rewrites all records.
+const MAX_TRACKED_REPLICAS: u32 = 1000;
 
-/// A node on which a task has to run for the sake of its data.
+/// A node that a task must run on because its data is there.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Home {
+pub(crate) struct DataLocation {
     pub(crate) node: NodeId,
-    /// The volume's name or the folder's path.
+    /// The volume's name or the directory's path.
     pub(crate) volume: String,
-    /// Another service of the stack that has the data there, if the replica itself never had it.
-    pub(crate) with: Option<String>,
-    /// The node has reported the data. Otherwise a task that is about to create it is assigned there.
-    pub(crate) is_there: bool,
+    /// The other service of the stack that has the data there, if the replica itself never had it.
+    pub(crate) shared_with: Option<String>,
+    /// Whether the node has reported the data. If not, a task that is about to create it is assigned there.
+    pub(crate) exists: bool,
 }
 
-impl Home {
+impl DataLocation {
     fn at(node: &Node, volume: String) -> Self {
         Self {
             node: node.id.clone(),
             volume,
-            with: None,
-            is_there: true,
+            shared_with: None,
+            exists: true,
         }
     }
 }
 
-/// Returns whether a name of data is the path of a folder. Names of volumes have no slash.
+/// Returns whether a data name is a directory path. Volume names contain no slash.
 pub(crate) fn is_path(name: &str) -> bool {
     name.starts_with('/')
 }
 
 /// Returns whether placing a task of this spec has to consider data.
 pub(crate) fn has_data(view: &StoreView, spec: &ContainerSpec) -> bool {
-    written_names(spec).any(|name| !is_path(name) || name.contains("{{") || host_paths::is_data(view, name))
+    raw_names(spec).any(|name| !is_path(name) || name.contains("{{") || host_paths::is_data(view, name))
 }
 
-/// Returns the names of a container's local volumes and bind sources, with placeholders as written.
+/// Returns the names of a container's local volumes and bind sources, with templates unexpanded.
 ///
-/// A volume with options is left out: they name another place, such as a server.
-fn written_names(spec: &ContainerSpec) -> impl Iterator<Item = &String> {
+/// Volumes with driver options are excluded, because their data is elsewhere, such as on a server.
+fn raw_names(spec: &ContainerSpec) -> impl Iterator<Item = &String> {
     spec.mounts.iter().filter_map(|mount| match &mount.source {
         MountSource::Volume {
             name: Some(name),
@@ -75,19 +76,19 @@ fn written_names(spec: &ContainerSpec) -> impl Iterator<Item = &String> {
     })
 }
 
-/// Returns those names as they are for tasks of the slot on this node.
+/// Returns the data names expanded for the slot's tasks on this node.
 pub(crate) fn names(
     view: &StoreView,
     (service, slot): (&ServiceId, &Slot),
     node: Option<&NodeId>,
     spec: &TaskSpec,
 ) -> BTreeSet<String> {
-    written_names(&spec.container)
-        .filter_map(|name| placeholders::volume_name(view, (service, slot), node, name))
+    raw_names(&spec.container)
+        .filter_map(|name| templates::volume_name(view, (service, slot), node, name))
         .collect()
 }
 
-/// Returns the names of the volumes that stand for project folders.
+/// Returns the names of the volumes that represent project directories.
 fn project_volumes(spec: &ContainerSpec) -> impl Iterator<Item = &String> {
     spec.mounts.iter().filter_map(|mount| match &mount.source {
         MountSource::Volume { name, labels, .. } if labels.contains_key(PROJECT_FOLDER_LABEL) => {
@@ -100,24 +101,24 @@ fn project_volumes(spec: &ContainerSpec) -> impl Iterator<Item = &String> {
     })
 }
 
-/// Remembers the node of the replica's newest task, if that node has data of the task's.
-pub(crate) fn remember(draft: &mut Draft<'_>, service: &Service, slot: &Slot) {
+/// Records the node of the replica's newest task, if that node has any of the task's data.
+pub(crate) fn record_location(draft: &mut Draft<'_>, service: &Service, slot: &Slot) {
     let Slot::Replica(number) = *slot else {
         return;
     };
     let view = draft.view();
-    let has_names = written_names(&service.spec.task.container).next().is_some();
-    if !has_names || number > MAX_REPLICAS || view.version() < VOLUME_NODES {
+    let has_names = raw_names(&service.spec.task.container).next().is_some();
+    if !has_names || number > MAX_TRACKED_REPLICAS || view.version() < FORMAT_VOLUME_NODES {
         return;
     }
-    let tasks = of_slot(view, service, slot);
+    let tasks = slot_tasks(view, service, slot);
     let Some(newest) = tasks.iter().rev().find(|task| !is_unassigned(task)) else {
         return;
     };
-    let Some(found) = found_at(view, newest) else {
+    let Some(found) = data_on_node(view, newest) else {
         return;
     };
-    // The planner's copy of the service may be older.
+    // The caller's copy of the service may be stale.
     let stored = view.service(&service.id);
     if let Some(stored) = stored.filter(|stored| stored.volume_nodes.get(&number) != Some(&found)) {
         let mut next = Service::clone(stored);
@@ -126,8 +127,8 @@ pub(crate) fn remember(draft: &mut Draft<'_>, service: &Service, slot: &Slot) {
     }
 }
 
-/// Returns the data of a task that its node has.
-fn found_at(view: &StoreView, task: &Task) -> Option<VolumeNode> {
+/// Returns the task's data that exists on its node.
+fn data_on_node(view: &StoreView, task: &Task) -> Option<VolumeNode> {
     let revision = view.revision(&task.revision_key())?;
     let node = view.node(task.node.as_ref()?)?;
     let mut volumes = names(view, (&task.service, &task.slot), Some(&node.id), &revision.task);
@@ -138,27 +139,38 @@ fn found_at(view: &StoreView, task: &Task) -> Option<VolumeNode> {
     })
 }
 
-/// Returns the nodes of which a task has to take one. Empty if any node will do.
+/// Returns the nodes to which the task's data restricts it, or none if any node will do.
 ///
-/// The first that applies counts: the replica's own data, a project folder, data that the replica shares with other services
-/// of its stack, and data of its name that no other replica uses, as after `stack rm`.
-pub(crate) fn homes(view: &StoreView, task: &Task) -> Vec<Home> {
+/// In order of precedence: the replica's own data, a project directory, data shared with other services of
+/// the stack, and data with a matching name that no other replica uses, as after `stack rm`.
+pub(crate) fn locations(view: &StoreView, task: &Task) -> Vec<DataLocation> {
     let (Some(service), Some(revision)) = (view.service(&task.service), view.revision(&task.revision_key()))
     else {
         return Vec::new();
     };
     let (slot, spec) = (&task.slot, &revision.task);
-    let home = settled(view, service, slot, spec).or_else(|| sharing::home(view, service, slot, spec));
-    home.map_or_else(|| unclaimed(view, service, slot, spec), |home| vec![home])
+    let location =
+        existing_location(view, service, slot, spec).or_else(|| sharing::location(view, service, slot, spec));
+    location.map_or_else(|| unclaimed(view, service, slot, spec), |location| vec![location])
 }
 
-/// Returns the node that has the replica's own data or one of its project folders.
-fn settled(view: &StoreView, service: &Service, slot: &Slot, spec: &TaskSpec) -> Option<Home> {
-    remembered(view, service, slot, spec).or_else(|| project_folder(view, spec))
+/// Returns the location of the replica's own data or of one of its project directories.
+fn existing_location(
+    view: &StoreView,
+    service: &Service,
+    slot: &Slot,
+    spec: &TaskSpec,
+) -> Option<DataLocation> {
+    recorded_location(view, service, slot, spec).or_else(|| project_dir_location(view, spec))
 }
 
-/// A node that was removed, or whose user removed the data, holds nothing any more.
-fn remembered(view: &StoreView, service: &Service, slot: &Slot, spec: &TaskSpec) -> Option<Home> {
+/// Returns the replica's recorded location, unless the node or the data has been removed.
+fn recorded_location(
+    view: &StoreView,
+    service: &Service,
+    slot: &Slot,
+    spec: &TaskSpec,
+) -> Option<DataLocation> {
     let Slot::Replica(number) = slot else {
         return None;
     };
@@ -167,14 +179,15 @@ fn remembered(view: &StoreView, service: &Service, slot: &Slot, spec: &TaskSpec)
     let mut names = names(view, (&service.id, slot), Some(&node.id), spec).into_iter();
     let volume = names.find(|name| found.volumes.contains(name) && may_have(node, name))?;
     let node = successor(view, node, &volume).unwrap_or(node);
-    Some(Home::at(node, volume))
+    Some(DataLocation::at(node, volume))
 }
 
-/// A project folder exists once, and all replicas run there. A path further down only counts where the constraints allow.
-fn project_folder(view: &StoreView, spec: &TaskSpec) -> Option<Home> {
-    let at = |name: &String, is_there: &dyn Fn(&Node) -> bool| {
-        let node = view.nodes().find(|node| is_there(node))?;
-        Some(Home::at(
+/// Returns the location of a project directory. It exists once, and all replicas run there. A path inside one
+/// counts only on a node that meets the constraints.
+fn project_dir_location(view: &StoreView, spec: &TaskSpec) -> Option<DataLocation> {
+    let at = |name: &String, exists: &dyn Fn(&Node) -> bool| {
+        let node = view.nodes().find(|node| exists(node))?;
+        Some(DataLocation::at(
             successor(view, node, name).unwrap_or(node),
             name.clone(),
         ))
@@ -184,35 +197,36 @@ fn project_folder(view: &StoreView, spec: &TaskSpec) -> Option<Home> {
         host_paths::binds(&spec.container).find_map(|(path, _)| {
             at(path, &|node| {
                 host_paths::state(node, path) == Some(HostPath::Project)
-                    || (host_paths::in_project_folder(node, path) && is_allowed(node, spec))
+                    || (host_paths::in_project_dir(node, path) && is_allowed(node, spec))
             })
         })
     })
 }
 
-/// Returns the nodes with data of the replica's name that no other replica of the service uses.
+/// Returns the nodes that have data with a matching name which no other replica of the service uses.
 ///
-/// Nodes that the constraints exclude are left out: services that are pinned to different nodes often use one name.
-fn unclaimed(view: &StoreView, service: &Service, slot: &Slot, spec: &TaskSpec) -> Vec<Home> {
-    let written: BTreeSet<&String> = written_names(&spec.container).collect();
-    let has_placeholder = written.iter().any(|name| name.contains("{{"));
+/// Nodes that fail the constraints are excluded, because services pinned to different nodes often use the
+/// same name.
+fn unclaimed(view: &StoreView, service: &Service, slot: &Slot, spec: &TaskSpec) -> Vec<DataLocation> {
+    let raw: BTreeSet<&String> = raw_names(&spec.container).collect();
+    let has_template = raw.iter().any(|name| name.contains("{{"));
     let names_on = |node: Option<&NodeId>| names(view, (&service.id, slot), node, spec);
     let everywhere = names_on(None);
     let is_free = |node: &Node, name: &String| {
-        // A name with a placeholder is the replica's own.
-        let is_taken = || written.contains(name) && is_claimed(view, (service, slot), node, name);
+        // A templated name is specific to this replica.
+        let is_taken = || raw.contains(name) && is_claimed(view, (service, slot), node, name);
         has(node, name)
             && !is_taken()
             && successor(view, node, name).is_none()
             && (!is_path(name) || host_paths::is_data(view, name))
     };
-    let home = |node: &Arc<Node>| {
-        let here = has_placeholder.then(|| names_on(Some(&node.id)));
+    let location = |node: &Arc<Node>| {
+        let here = has_template.then(|| names_on(Some(&node.id)));
         let mut names = here.as_ref().unwrap_or(&everywhere).iter();
         let name = names.find(|name| is_free(node, name))?;
-        is_allowed(node, spec).then(|| Home::at(node, name.clone()))
+        is_allowed(node, spec).then(|| DataLocation::at(node, name.clone()))
     };
-    view.nodes().filter_map(home).collect()
+    view.nodes().filter_map(location).collect()
 }
 
 /// Returns whether another replica of the service uses the data on this node.
@@ -227,7 +241,8 @@ fn is_claimed(view: &StoreView, (service, slot): (&Service, &Slot), node: &Node,
     view.tasks_on_node(&node.id).any(runs_there) || service.volume_nodes.iter().any(remembers)
 }
 
-/// Returns the node as which a machine has joined again: it has the host name and the data of the node that is down.
+/// Returns the node that replaced a down node after the machine rejoined. It has the same host name and the
+/// data.
 fn successor<'a>(view: &'a StoreView, node: &Node, name: &String) -> Option<&'a Arc<Node>> {
     if node.status.state != NodeState::Down {
         return None;
@@ -255,7 +270,8 @@ fn has(node: &Node, name: &String) -> bool {
     described.is_some_and(|described| described.volumes.contains(name))
 }
 
-/// Like `has`, but a node with more volumes than it reports may have any that sorts after its last.
+/// Like `has`, but if the node's volume list is truncated, assumes that it has any name that sorts after the
+/// last.
 fn may_have(node: &Node, name: &String) -> bool {
     let is_cut_off = |reported: &BTreeSet<String>| {
         reported.len() >= MAX_NODE_VOLUMES && reported.last().is_some_and(|last| last < name)

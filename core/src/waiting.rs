@@ -1,11 +1,11 @@
-//! What a task waits for: the one place that gives a task its wait code.
+//! Computes a task's wait code.
 //!
-//! Everything that writes a task asks here, so that a task that waits always carries a code with an age,
-//! and one that does not carries none. Codes of the scheduler are set by the scheduler, which knows why.
+//! All code that writes a task uses this module, so a waiting task always has a code and a start time, and
+//! any other task has none. The scheduler chooses its own codes.
 
 use crate::model::{DesiredState, Task, TaskState, Timestamp, Wait, WaitCode};
 
-/// A wait that goes on keeps its age; another one starts anew.
+/// Creates a wait. It keeps the start time of the task's current wait if the code is the same.
 pub fn wait(task: &Task, code: WaitCode, detail: impl Into<String>, now: Timestamp) -> Wait {
     let since = task
         .wait
@@ -19,7 +19,7 @@ pub fn wait(task: &Task, code: WaitCode, detail: impl Into<String>, now: Timesta
     }
 }
 
-/// The wait of a task after its worker has reported: the worker's own word, else what its state says.
+/// Returns a task's wait after a worker report: the reported one, or else the one that its state implies.
 pub fn after_report(task: &Task, reported: Option<&Wait>, now: Timestamp) -> Option<Wait> {
     if task.status.state.is_terminal() {
         return None;
@@ -35,7 +35,7 @@ pub fn after_report(task: &Task, reported: Option<&Wait>, now: Timestamp) -> Opt
         TaskState::Assigned => Some(wait(task, WaitCode::NodeNotTaken, "", now)),
         TaskState::Ready if task.desired == DesiredState::Ready => held(task, now),
         TaskState::Starting if task.status.pid.is_some() => Some(wait(task, WaitCode::Unhealthy, "", now)),
-        // Its node is at it: it says so if that is a matter of waiting, as a pull is.
+        // The worker is making progress. It reports any wait itself, such as an image pull.
         TaskState::Accepted
         | TaskState::Preparing
         | TaskState::Ready
@@ -50,11 +50,11 @@ pub fn after_report(task: &Task, reported: Option<&Wait>, now: Timestamp) -> Opt
     }
 }
 
-/// Why a task whose container is ready is not started: its delay, else the slot's old task. That it waits for other
-/// services is known to the slot orchestrator, which says so and takes it back.
+/// Returns why a ready task is not started: its restart delay, or else the slot's old task. A dependency wait
+/// is kept, since the slot orchestrator sets and clears it.
 fn held(task: &Task, now: Timestamp) -> Option<Wait> {
-    let said = task.wait.as_ref();
-    if let Some(dependency) = said.filter(|wait| wait.code == WaitCode::Dependency) {
+    let current = task.wait.as_ref();
+    if let Some(dependency) = current.filter(|wait| wait.code == WaitCode::Dependency) {
         return Some(dependency.clone());
     }
     let code = match task.not_before {

@@ -1,5 +1,5 @@
-//! The pure planner as a whole: scenario scripts with golden output, properties over random histories,
-//! and what a large cluster costs.
+//! Integration tests of the planner: scenario scripts with golden output, property tests over random
+//! histories, and performance on a large cluster.
 
 #[cfg(test)]
 #[path = "planning/containers.rs"]

@@ -6,7 +6,7 @@ use crate::response::{HttpResponse, json_with};
 use http::StatusCode;
 use serde_json::json;
 use shoal_api::{
-    convert::{Malformed, details_of},
+    convert::{Malformed, error_details},
     v1::ErrorCode,
 };
 use std::fmt::Display;
@@ -53,7 +53,7 @@ impl From<tonic::Status> for ApiError {
                 "shoald is not responding: it is restarting or has stopped. Try again in a moment",
             );
         }
-        let details = details_of(&status);
+        let details = error_details(&status);
         let code = details.code();
         if code == ErrorCode::Stale {
             // Docker's exact message, which clients match.
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn keeps_message_and_maps_status() {
-        let details = |code, message: &str| Details::of(code, message);
+        let details = |code, message: &str| Details::new(code, message);
         let named = details(ErrorCode::Invalid, "expected a name").with_field("name");
         for (details, expect) in [
             (

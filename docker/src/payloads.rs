@@ -15,7 +15,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use http::StatusCode;
 use serde_json::{Value, json};
 use shoal_api::v1::{self, PayloadKind};
-use shoal_core::registry::login_of;
+use shoal_core::registry::login_registry;
 
 pub(crate) const CALLS: &[Call] = &[
     served!(
@@ -106,7 +106,7 @@ async fn list(app: App, request: Request, kind: PayloadKind) -> Result<HttpRespo
         let payload = summary.payload.clone().unwrap_or_default();
         let spec = payload.spec.unwrap_or_default();
         let labels = stacks::with_stack_label(spec.labels.into_iter().collect(), &summary.stack_name);
-        login_of(&spec.name).is_none()
+        login_registry(&spec.name).is_none()
             && filters.any("id", |id| payload.id.starts_with(id))
             && filters.any("name", |name| spec.name.starts_with(name))
             && filters.any("names", |name| spec.name == name)

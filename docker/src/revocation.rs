@@ -5,7 +5,7 @@
 //! as revoked. An open connection survives a restart of `shoald` and the loss of the managers.
 
 use crate::shoald::Shoald;
-use shoal_api::{convert::details_of, identity::Identity, v1};
+use shoal_api::{convert::error_details, identity::Identity, v1};
 use std::time::Duration;
 use tokio::{
     io::{DuplexStream, copy_bidirectional, duplex},
@@ -75,7 +75,7 @@ async fn check(shoald: &Shoald, certificate: &[u8]) -> Result<Option<String>, St
     let response = timeout(CHECK_TIMEOUT, shoald.bootstrap().check_certificate(request)).await;
     let response = response.map_err(|_elapsed| "no manager responded".to_owned())?;
     let refusal = response
-        .map_err(|error| details_of(&error).message)?
+        .map_err(|error| error_details(&error).message)?
         .into_inner()
         .refusal;
     Ok(Some(refusal).filter(|refusal| !refusal.is_empty()))

@@ -14,7 +14,7 @@ use crate::{
 use http::{HeaderValue, StatusCode};
 use serde_json::{Value, json};
 use shoal_api::v1;
-use shoal_core::registry::HUB;
+use shoal_core::registry::DOCKER_HUB;
 
 pub(crate) const CALLS: &[Call] = &[
     served!(
@@ -140,7 +140,7 @@ pub(crate) fn registry_host(server: &str) -> &str {
     let host = server.split_once("://").map_or(server, |(_, rest)| rest);
     let host = host.split('/').next().unwrap_or(host);
     match host {
-        "" | "index.docker.io" | "registry-1.docker.io" => HUB,
+        "" | "index.docker.io" | "registry-1.docker.io" => DOCKER_HUB,
         host => host,
     }
 }

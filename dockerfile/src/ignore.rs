@@ -8,7 +8,7 @@ use crate::{
     glob::PathPattern,
     path,
 };
-use shoal_core::written::{Comments, decode_with_comments};
+use shoal_core::syntax::{CommentStyle, decode_with_comments};
 
 /// Maximum number of patterns. Every path is compared with every pattern.
 pub const MAX_PATTERNS: usize = 10_000;
@@ -33,7 +33,7 @@ impl IgnorePatterns {
     /// # Errors
     /// Fails with the line of an invalid pattern.
     pub fn parse(file: &str, bytes: &[u8]) -> Result<Self, Error> {
-        let text = decode_with_comments(bytes, Comments::WholeLines).map_err(at_line(file, 0))?;
+        let text = decode_with_comments(bytes, CommentStyle::WholeLines).map_err(at_line(file, 0))?;
         let mut patterns = Vec::new();
         for (number, line) in (1..).zip(text.lines()) {
             if line.starts_with('#') || line.trim().is_empty() {

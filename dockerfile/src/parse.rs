@@ -10,7 +10,7 @@ use crate::{
     lines::{DEFAULT_ESCAPE, Statement, split_statements},
     words::{first_word, plain_words, split_flags},
 };
-use shoal_core::written::{Comments, decode_with_comments};
+use shoal_core::syntax::{CommentStyle, decode_with_comments};
 
 /// A parsed Dockerfile. [`Dockerfile::plan`] selects the stages to build.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl Dockerfile {
 /// # Errors
 /// Fails with the line of the first error and how to fix it.
 pub fn parse(file: &str, bytes: &[u8]) -> Result<Dockerfile, Error> {
-    let text = decode_with_comments(bytes, Comments::WholeLines).map_err(at_line(file, 0))?;
+    let text = decode_with_comments(bytes, CommentStyle::WholeLines).map_err(at_line(file, 0))?;
     let parsed = split_statements(&text).map_err(|(line, problem)| at_line(file, line)(problem))?;
     let mut dockerfile = Dockerfile {
         file: file.to_owned(),

@@ -12,7 +12,7 @@ use crate::{
     parse::{Dockerfile, parse_trigger},
     settings::StageSettings,
 };
-use shoal_core::written::nearest;
+use shoal_core::syntax::nearest;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The options of a build.

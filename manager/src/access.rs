@@ -1,8 +1,8 @@
-//! Who calls, and may they? Checked before any handler runs, on every connection alike.
+//! Authentication and authorization, checked before any handler runs and identically on every connection.
 //!
-//! The certificate or the local socket says who the caller is, the store what it may do now, and the
-//! table made from the protos what the RPC asks for. A caller that passes is put into the request's
-//! extensions for the handlers.
+//! The certificate or the local socket identifies the caller, the store determines its current rights, and a
+//! table generated from the protos lists the roles that each RPC allows. An authorized caller is added to the
+//! request's extensions for the handlers.
 
 mod layer;
 mod on_behalf;
@@ -11,16 +11,16 @@ mod revocation;
 mod tests;
 
 pub use layer::{AccessLayer, REQUEST_ID};
-pub(crate) use layer::{answer, guarded};
+pub(crate) use layer::{guarded, handle_call};
 pub(crate) use on_behalf::ON_BEHALF_OF;
 pub(crate) use revocation::check_admin;
 
-use crate::driver::Handle;
+use crate::driver::DriverHandle;
 use http::{HeaderMap, HeaderValue};
 use shoal_api::{
     access::{Access, allowed},
     convert::{Details, HINT_RETRY, status},
-    identity::{Identity, Party},
+    identity::{Identity, Principal},
     v1::ErrorCode,
 };
 use shoal_core::{
@@ -32,72 +32,72 @@ use tokio::time::timeout;
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 use tonic::Status;
 
-/// How long to wait for a state that may know a caller that this one does not: an election at most.
-const NEWER_STATE: Duration = Duration::from_secs(2);
+/// How long to wait for a newer state that may know an unknown caller. Covers one election.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Certificates say when they were made in whole seconds.
-const CERTIFICATE_SECOND: i64 = 1_000_000_000;
+/// The resolution of a certificate's issue time: one second, in nanoseconds.
+const ISSUE_TIME_RESOLUTION_NS: i64 = 1_000_000_000;
 
-/// Calls by which a member catches up: it may not know yet who calls.
-const RAFT_CALLS: &str = "/shoal.v1.Raft/";
+/// The path prefix of calls through which a member catches up. It may not know the caller yet.
+const RAFT_PATH_PREFIX: &str = "/shoal.v1.Raft/";
 
-/// The stream of other managers' writes.
-const RELAY_CALLS: &str = "/shoal.v1.Relay/";
+/// The path prefix of the stream that carries writes forwarded by other managers.
+const RELAY_PATH_PREFIX: &str = "/shoal.v1.Relay/";
 
-/// Metadata of calls between managers: the epoch of the sender's state, and in a refusal the newer one that it missed.
-pub(crate) const EPOCH: &str = "shoal-epoch";
+/// The metadata key for the epoch of the sending manager's state. In a rejection, it carries the newer epoch.
+pub(crate) const EPOCH_HEADER: &str = "shoal-epoch";
 
-/// Who is at the other end of a connection, as far as the connection itself shows.
+/// The identity of the remote end, as established by the connection alone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Peer {
     /// TLS without a certificate.
-    Nobody,
-    /// TLS with a certificate that our root signed and that is valid now.
+    Anonymous,
+    /// TLS with a currently valid certificate signed by the cluster's root.
     Certified {
         identity: Identity,
-        /// When the certificate was made.
+        /// The certificate's issue time.
         issued: WallTime,
     },
-    /// The local socket, opened by this user. Its mode decides who can open it.
+    /// The local socket, opened by this user. The socket's file mode controls access.
     Socket { uid: Option<u32> },
 }
 
-/// A caller whose call was let through.
+/// An authorized caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
     pub peer: Peer,
-    /// The request's id: the client's own, else made here. The same in log and answer.
+    /// The request id, supplied by the client or generated here. It appears in both the log and the response.
     pub request_id: String,
-    /// The manager that was asked, and passed the call on to this one.
+    /// The manager that forwarded the call to this one, if any.
     pub via: Option<NodeId>,
 }
 
-/// The node whose certificate a request came with.
+/// Returns the node whose certificate authenticated the request.
 pub fn caller_node(extensions: &tonic::Extensions) -> Option<NodeId> {
     match &extensions.get::<Caller>()?.peer {
         Peer::Certified {
             identity:
                 Identity {
-                    party: Party::Node { id, .. },
+                    party: Principal::Node { id, .. },
                     ..
                 },
             ..
         } => Some(id.clone()),
-        Peer::Certified { .. } | Peer::Nobody | Peer::Socket { .. } => None,
+        Peer::Certified { .. } | Peer::Anonymous | Peer::Socket { .. } => None,
     }
 }
 
-/// What decides: which cluster this is, and the store's current word on its nodes.
+/// Authorizes calls based on the cluster id and the current contents of the store.
 #[derive(Clone, Debug)]
-pub struct Guard {
+pub struct AccessGuard {
     cluster: ClusterId,
-    handle: Handle,
-    /// Calls under way, without those between managers, which last.
+    handle: DriverHandle,
+    /// Calls in progress, excluding the long-lived streams between managers.
     calls: TaskTracker,
 }
 
-impl Guard {
-    pub fn new(cluster: ClusterId, handle: Handle) -> Self {
+impl AccessGuard {
+    pub fn new(cluster: ClusterId, handle: DriverHandle) -> Self {
         Self {
             cluster,
             handle,
@@ -105,53 +105,53 @@ impl Guard {
         }
     }
 
-    /// Waits until no call is under way.
-    pub(crate) async fn idle(&self) {
+    /// Waits until no call is in progress.
+    pub(crate) async fn wait_idle(&self) {
         self.calls.close();
         self.calls.wait().await;
     }
 
-    /// Counts a call for as long as the token is kept.
-    fn begin(&self, path: &str) -> Option<TaskTrackerToken> {
-        let lasts = path.starts_with(RAFT_CALLS) || path.starts_with(RELAY_CALLS);
-        (!lasts).then(|| self.calls.token())
+    /// Tracks a call until the returned token is dropped.
+    fn track_call(&self, path: &str) -> Option<TaskTrackerToken> {
+        let is_long_lived = path.starts_with(RAFT_PATH_PREFIX) || path.starts_with(RELAY_PATH_PREFIX);
+        (!is_long_lived).then(|| self.calls.token())
     }
 
-    /// Like `check`. If this member's state may only be too old to know what the caller may do, it is brought up to date
-    /// first. While that fails, as when the manager has just started, the caller is told to try again: a node that is
-    /// refused ends its tasks.
+    /// Like `check`, but first catches up if the local state may be too old to know the caller's rights.
+    ///
+    /// If catching up fails, for example just after startup, the caller gets a retryable error. A definite
+    /// rejection would make a node stop its tasks.
     pub async fn admit(&self, path: &str, peer: &Peer) -> Result<(), Box<Details>> {
         self.learn_revocations(path, peer).await?;
-        // One state for both questions: a newer one knows the caller that this one has refused.
+        // Use one view for both checks: a newer view might already know the caller that this one rejected.
         let view = self.handle.view();
         let checked = self.check_in(&view, path, peer);
-        if checked.is_ok() || path.starts_with(RAFT_CALLS) || !self.may_be_newer(&view, peer) {
+        if checked.is_ok() || path.starts_with(RAFT_PATH_PREFIX) || !self.may_be_newer(&view, peer) {
             return checked;
         }
         let updated = self.catch_up().await;
-        self.check(path, peer)
-            .or_else(|refusal| updated.and(Err(refusal)))
+        self.check(path, peer).or_else(|error| updated.and(Err(error)))
     }
 
     async fn catch_up(&self) -> Result<(), Box<Details>> {
-        if let Ok(Ok(_)) = timeout(NEWER_STATE, self.handle.read_index()).await {
+        if let Ok(Ok(_)) = timeout(CATCH_UP_TIMEOUT, self.handle.read_index()).await {
             return Ok(());
         }
-        let message =
-            "this manager's state is too old to know the caller, and no leader has brought it up to date";
-        let details = Details::of(ErrorCode::Unavailable, message);
+        let message = "this manager's state is too old to know the caller, and no leader has brought it up to \
+             date";
+        let details = Details::new(ErrorCode::Unavailable, message);
         Err(Box::new(details.with_hint(HINT_RETRY)))
     }
 
-    /// Lets a call through or says why not.
+    /// Authorizes a call or returns the reason for denying it.
     pub fn check(&self, path: &str, peer: &Peer) -> Result<(), Box<Details>> {
         self.check_in(&self.handle.view(), path, peer)
     }
 
     fn check_in(&self, view: &StoreView, path: &str, peer: &Peer) -> Result<(), Box<Details>> {
         let Some(allow) = allowed(path) else {
-            let message = format!("this manager knows no call {path}");
-            let details = Details::of(ErrorCode::Unsupported, message);
+            let message = format!("this manager does not implement {path}");
+            let details = Details::new(ErrorCode::Unsupported, message);
             return Err(Box::new(
                 details.with_hint("client and manager differ in version: see `shoal version`"),
             ));
@@ -159,8 +159,8 @@ impl Guard {
         if allow.contains(&Access::Anyone) {
             return Ok(());
         }
-        let rights = if path.starts_with(RAFT_CALLS) && self.may_be_member(view, peer) {
-            MANAGER
+        let rights = if path.starts_with(RAFT_PATH_PREFIX) && self.may_be_member(view, peer) {
+            MANAGER_RIGHTS
         } else {
             self.rights(view, peer)?
         };
@@ -170,22 +170,24 @@ impl Guard {
         Err(Box::new(forbidden(path, peer, allow)))
     }
 
-    /// Refuses a manager that missed how the cluster was recovered without it, and tells it the epoch.
-    fn refuse_older_epoch(&self, path: &str, peer: &Peer, headers: &HeaderMap) -> Option<Status> {
-        let theirs = epoch_of(headers)?;
+    /// Rejects a manager from before a cluster recovery, and sends it the current epoch.
+    fn reject_older_epoch(&self, path: &str, peer: &Peer, headers: &HeaderMap) -> Option<Status> {
+        let theirs = parse_epoch(headers)?;
         let ours = self.handle.view().epoch();
-        if !path.starts_with(RAFT_CALLS) || theirs >= ours || self.node_of(peer).is_none() {
+        if !path.starts_with(RAFT_PATH_PREFIX) || theirs >= ours || self.node_identity(peer).is_none() {
             return None;
         }
         let message = format!("this cluster is in epoch {ours}; the caller's state is of epoch {theirs}");
-        let mut refusal = status(Details::of(ErrorCode::Forbidden, message));
-        refusal.metadata_mut().insert(EPOCH, ours.into());
-        Some(refusal)
+        let mut error = status(Details::new(ErrorCode::Forbidden, message));
+        error.metadata_mut().insert(EPOCH_HEADER, ours.into());
+        Some(error)
     }
 
-    /// On whose behalf a peer calls, and the manager that passes the call on, if one does. Nobody else speaks for others.
-    /// A manager that is not known as one here yet would be taken to call for itself, so the state is brought up to date first.
-    async fn speaker(
+    /// Returns the effective caller and, for a forwarded call, the forwarding manager.
+    ///
+    /// Only managers may call on behalf of others. The state is brought up to date first, because a manager
+    /// that is not yet known as one would be treated as calling for itself.
+    async fn effective_caller(
         &self,
         peer: Peer,
         on_behalf_of: Option<&HeaderValue>,
@@ -199,25 +201,25 @@ impl Guard {
         let is_manager = self
             .rights(&self.handle.view(), &peer)
             .is_ok_and(|rights| rights.contains(&Access::Manager));
-        Ok(match self.node_of(&peer) {
+        Ok(match self.node_identity(&peer) {
             Some((manager, ..)) if is_manager => {
                 let caller = text
                     .to_str()
                     .ok()
                     .and_then(|text| Peer::parse(text, &self.cluster));
-                // What a newer manager may say of callers is not known here: they get no rights.
-                (caller.unwrap_or(Peer::Nobody), Some(manager.clone()))
+                // A caller in an unknown format, from a newer manager, gets no rights.
+                (caller.unwrap_or(Peer::Anonymous), Some(manager.clone()))
             }
             Some(_) | None => (peer, None),
         })
     }
 
-    /// Does the certificate say more than the store does here?
+    /// Returns whether the certificate may be newer than the local state.
     fn may_be_newer(&self, view: &StoreView, peer: &Peer) -> bool {
-        if let Some(identity) = self.admin_of(peer) {
+        if let Some(identity) = self.admin_identity(peer) {
             return check_admin(view, identity).is_err();
         }
-        let Some((id, role, _)) = self.node_of(peer) else {
+        let Some((id, role, _)) = self.node_identity(peer) else {
             return false;
         };
         match view.node(id) {
@@ -226,71 +228,73 @@ impl Guard {
         }
     }
 
-    /// A member that is new or far behind must take Raft messages from managers that it does not know as such: it learns of
-    /// them by these. A demoted manager takes part until it is removed from Raft, which it must agree to; after that, a
-    /// certificate from before the node's last known change gives nothing.
+    /// Returns whether to accept Raft messages from this peer.
+    ///
+    /// A new or lagging member must accept them from managers that it does not know as such, since it learns
+    /// of them through these messages. A demoted manager participates until it is removed from Raft, which
+    /// needs its vote. After that, a certificate issued before the node's last known change grants nothing.
     fn may_be_member(&self, view: &StoreView, peer: &Peer) -> bool {
-        let Some((id, Role::Manager, issued)) = self.node_of(peer) else {
+        let Some((id, Role::Manager, issued)) = self.node_identity(peer) else {
             return false;
         };
         match view.node(id) {
             Some(node) => {
                 let is_member = node.spec.role == Role::Manager || node.manager.is_some();
-                is_member || issued.0 + CERTIFICATE_SECOND > node.meta.updated_at.0
+                is_member || issued.0 + ISSUE_TIME_RESOLUTION_NS > node.meta.updated_at.0
             }
             None => !is_removed(view, id),
         }
     }
 
-    /// The node of this cluster that a certificate names.
-    fn node_of<'a>(&self, peer: &'a Peer) -> Option<(&'a NodeId, Role, WallTime)> {
+    /// Returns the node, role and issue time in a node certificate of this cluster.
+    fn node_identity<'a>(&self, peer: &'a Peer) -> Option<(&'a NodeId, Role, WallTime)> {
         let Peer::Certified { identity, issued } = peer else {
             return None;
         };
         match &identity.party {
-            Party::Node { id, role } if identity.cluster == self.cluster => Some((id, *role, *issued)),
-            Party::Node { .. } | Party::Admin { .. } => None,
+            Principal::Node { id, role } if identity.cluster == self.cluster => Some((id, *role, *issued)),
+            Principal::Node { .. } | Principal::Admin { .. } => None,
         }
     }
 
-    /// What this peer may do now. A certificate never gives more than the store does, nor the store more
-    /// than the certificate: a demoted manager's old one is a worker's, a removed node's is nothing.
+    /// Returns the peer's current rights: those granted by both its certificate and the store. A demoted
+    /// manager's old certificate grants worker rights, and a removed node's grants none.
     fn rights(&self, view: &StoreView, peer: &Peer) -> Result<&'static [Access], Box<Details>> {
         let identity = match peer {
-            Peer::Nobody => return Ok(&[]),
-            // The socket of a manager; a worker's own is guarded by the node.
+            Peer::Anonymous => return Ok(&[]),
+            // This is a manager's socket. A worker's socket is guarded by the node.
             Peer::Socket { .. } => return Ok(&[Access::Socket, Access::Admin]),
             Peer::Certified { identity, .. } => identity,
         };
         if identity.cluster != self.cluster {
             let message = format!(
-                "the certificate is of cluster {}, not of this one",
+                "the certificate belongs to cluster {}, not to this one",
                 identity.cluster
             );
-            return Err(Box::new(Details::of(ErrorCode::Unauthenticated, message)));
+            return Err(Box::new(Details::new(ErrorCode::Unauthenticated, message)));
         }
-        let Party::Node { id, role } = &identity.party else {
+        let Principal::Node { id, role } = &identity.party else {
             check_admin(view, identity)?;
             return Ok(&[Access::Admin]);
         };
         let Some(node) = view.node(id) else {
             let message = format!("node {id} does not belong to this cluster (any more)");
-            let details = Details::of(ErrorCode::Forbidden, message).with_hint("join it again");
+            let details = Details::new(ErrorCode::Forbidden, message).with_hint("join it again");
             return Err(Box::new(details));
         };
         Ok(match (role, node.spec.role) {
-            (Role::Manager, Role::Manager) => MANAGER,
-            (Role::Worker, _) | (Role::Manager, Role::Worker) => WORKER,
+            (Role::Manager, Role::Manager) => MANAGER_RIGHTS,
+            (Role::Worker, _) | (Role::Manager, Role::Worker) => WORKER_RIGHTS,
         })
     }
 }
 
-pub(crate) fn epoch_of(headers: &HeaderMap) -> Option<u64> {
-    headers.get(EPOCH)?.to_str().ok()?.parse().ok()
+pub(crate) fn parse_epoch(headers: &HeaderMap) -> Option<u64> {
+    headers.get(EPOCH_HEADER)?.to_str().ok()?.parse().ok()
 }
 
-const WORKER: &[Access] = &[Access::Worker];
-const MANAGER: &[Access] = &[Access::Worker, Access::Manager];
+const WORKER_RIGHTS: &[Access] = &[Access::Worker];
+const MANAGER_RIGHTS: &[Access] = &[Access::Worker, Access::Manager];
 
 fn is_removed(view: &StoreView, node: &NodeId) -> bool {
     let cluster = view.cluster();
@@ -298,27 +302,27 @@ fn is_removed(view: &StoreView, node: &NodeId) -> bool {
 }
 
 fn forbidden(path: &str, peer: &Peer, allow: &[Access]) -> Details {
-    let wanted: Vec<&str> = allow.iter().map(|access| name(*access)).collect();
-    let wanted = wanted.join(", ");
-    let found = match peer {
-        Peer::Nobody => {
-            let message = format!("{path} needs a certificate ({wanted}); none was shown");
-            return Details::of(ErrorCode::Unauthenticated, message)
+    let allowed_roles: Vec<&str> = allow.iter().map(|access| access_name(*access)).collect();
+    let allowed_roles = allowed_roles.join(", ");
+    let caller = match peer {
+        Peer::Anonymous => {
+            let message = format!("{path} needs a certificate ({allowed_roles}); none was presented");
+            return Details::new(ErrorCode::Unauthenticated, message)
                 .with_hint("use the manager's local socket, or a context with a client certificate");
         }
         Peer::Socket { .. } => "the local socket".to_owned(),
         Peer::Certified { identity, .. } => match &identity.party {
-            Party::Node { id, .. } => format!("node {id}"),
-            Party::Admin { name, .. } => format!("administrator {name}"),
+            Principal::Node { id, .. } => format!("node {id}"),
+            Principal::Admin { name, .. } => format!("administrator {name}"),
         },
     };
-    Details::of(
+    Details::new(
         ErrorCode::Forbidden,
-        format!("{found} may not call {path}: it is for {wanted}"),
+        format!("{caller} may not call {path}: it is for {allowed_roles}"),
     )
 }
 
-fn name(access: Access) -> &'static str {
+fn access_name(access: Access) -> &'static str {
     match access {
         Access::Anyone => "anyone",
         Access::Worker => "workers",

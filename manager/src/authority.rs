@@ -1,49 +1,51 @@
-//! The cluster's certificate authority on a manager: signs, with the root that the store keeps sealed.
+//! The cluster's certificate authority on a manager. It signs with the root key, which the store holds in
+//! encrypted form.
 //!
-//! The root's key is sealed with the cluster's key, which lies beside the log, wrapped by the node's own.
-//! Unsealed it is in memory only. A cluster with external CAs has no such key, and asks them to sign.
+//! The root key is sealed with the cluster key, which is stored next to the log and wrapped by the node's
+//! key. The plaintext exists only in memory. A cluster with external CAs has no root key and requests
+//! signatures from them.
 
 pub(crate) mod cfssl;
 
 pub use cfssl::ExternalCaError;
 
 use crate::{
-    driver::Handle,
+    driver::DriverHandle,
     storage::{ClusterKey, StorageError},
 };
 use shoal_api::identity::{
-    ExternalRequest, Identity, IdentityError, JoinToken, LiveCredentials, Root, same_secret,
+    ExternalRequest, Identity, IdentityError, JoinToken, LiveCredentials, Root, secrets_match,
 };
 use shoal_core::model::{ClusterId, Role, WallTime};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Why nothing could be signed.
+/// The reason why a certificate could not be issued.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
-    #[error("the cluster is still being made")]
+    #[error("the cluster is still being initialized")]
     NoCluster,
-    #[error("the root's key cannot be unsealed: the folder holds the key of another cluster")]
+    #[error("cannot decrypt the root key: the data directory holds the key of another cluster")]
     Sealed(#[source] StorageError),
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    #[error("the root's key is no text")]
+    #[error("the root key is not valid UTF-8")]
     NotText,
     #[error(transparent)]
     External(#[from] ExternalCaError),
 }
 
 #[derive(Clone, Debug)]
-pub struct Authority {
-    handle: Handle,
+pub struct CertificateAuthority {
+    handle: DriverHandle,
     key: Arc<ClusterKey>,
-    /// Shown to an external CA that asks for a client certificate.
+    /// Presented to an external CA that requests a client certificate.
     credentials: Arc<LiveCredentials>,
-    /// By the certificate it belongs to, so that a rotated root is unsealed anew.
+    /// The decrypted root, cached by certificate so that a rotated root is decrypted again.
     root: Arc<Mutex<Option<Arc<Root>>>>,
 }
 
-impl Authority {
-    pub fn new(handle: Handle, key: ClusterKey, credentials: Arc<LiveCredentials>) -> Self {
+impl CertificateAuthority {
+    pub fn new(handle: DriverHandle, key: ClusterKey, credentials: Arc<LiveCredentials>) -> Self {
         Self {
             handle,
             key: Arc::new(key),
@@ -52,34 +54,35 @@ impl Authority {
         }
     }
 
-    /// The root certificate and the cluster's id.
+    /// Returns the cluster id and the root certificate.
     pub fn cluster(&self) -> Result<(ClusterId, String), AuthorityError> {
         let view = self.handle.view();
         let cluster = view.cluster().ok_or(AuthorityError::NoCluster)?;
         Ok((cluster.id.clone(), cluster.status.root_certificate.clone()))
     }
 
-    /// The role that a token is good for now; `None` if it is good for nothing. Both secrets are always
-    /// compared, so that time tells nothing.
-    pub fn role_of(&self, token: &JoinToken) -> Result<Option<Role>, AuthorityError> {
+    /// Returns the role that a token currently grants, or `None` if it is invalid. Both secrets are always
+    /// compared, to avoid a timing side channel.
+    pub fn token_role(&self, token: &JoinToken) -> Result<Option<Role>, AuthorityError> {
         let view = self.handle.view();
         let status = &view.cluster().ok_or(AuthorityError::NoCluster)?.status;
-        let ours = JoinToken::new(&status.root_certificate, "")?.root_digest() == token.root_digest();
-        let worker = same_secret(&status.join_tokens.worker, token.secret());
-        let manager = same_secret(&status.join_tokens.manager, token.secret());
-        Ok(match (ours, worker, manager) {
+        let same_root = JoinToken::new(&status.root_certificate, "")?.root_digest() == token.root_digest();
+        let worker = secrets_match(&status.join_tokens.worker, token.secret());
+        let manager = secrets_match(&status.join_tokens.manager, token.secret());
+        Ok(match (same_root, worker, manager) {
             (true, true, _) => Some(Role::Worker),
             (true, false, true) => Some(Role::Manager),
             (true, false, false) | (false, _, _) => None,
         })
     }
 
-    /// Unseals the root's key: a further manager is handed it when it joins.
+    /// Returns the key that decrypts the root key. A joining manager receives it.
     pub fn cluster_key(&self) -> Vec<u8> {
         self.key.secret()
     }
 
-    /// Signs for the public key of a request, for as long as the cluster's settings or its external CA say.
+    /// Issues a certificate for the public key in `csr`. The cluster's settings or its external CA determine
+    /// the lifetime.
     pub async fn issue(
         &self,
         csr: &str,
@@ -99,14 +102,17 @@ impl Authority {
     }
 
     fn root(&self, certificate: &str, sealed: &[u8]) -> Result<Arc<Root>, AuthorityError> {
-        let mut kept = self.root.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(root) = kept.as_ref().filter(|root| root.certificate_pem() == certificate) {
+        let mut cached = self.root.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(root) = cached
+            .as_ref()
+            .filter(|root| root.certificate_pem() == certificate)
+        {
             return Ok(Arc::clone(root));
         }
         let key = self.key.open(sealed).map_err(AuthorityError::Sealed)?;
         let key = std::str::from_utf8(&key).or(Err(AuthorityError::NotText))?;
         let root = Arc::new(Root::from_pem(certificate, key)?);
-        *kept = Some(Arc::clone(&root));
+        *cached = Some(Arc::clone(&root));
         Ok(root)
     }
 }

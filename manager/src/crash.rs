@@ -1,9 +1,9 @@
-//! Named points of a write's way at which a test build ends `shoald`.
+//! Named crash points on the write path, at which a test build kills `shoald`.
 //!
-//! As the worker's points for tasks: [`POINTS`] is the closed table that a test goes through. Who strikes
-//! is set once by the node, which knows where a test names its point; in other builds nobody is set.
+//! Like the worker's crash points, [`POINTS`] is the complete list that a test iterates over. The node
+//! installs the hook once, since it knows how a test selects its point. Other builds have no hook.
 
-/// Every point, in the order in which a write meets them.
+/// All crash points, in the order in which a write reaches them.
 pub const POINTS: &[&str] = &[
     "manager.write.1-asked",
     "manager.write.2-on-its-way",
@@ -15,20 +15,20 @@ pub const POINTS: &[&str] = &[
     "manager.report.1-durable",
 ];
 
-/// Ends the process, if a test has named this point.
-pub type Strike = fn(&str);
+/// A hook that kills the process if a test has selected this point.
+pub type CrashHook = fn(&str);
 
-static STRIKE: std::sync::OnceLock<Strike> = std::sync::OnceLock::new();
+static HOOK: std::sync::OnceLock<CrashHook> = std::sync::OnceLock::new();
 
-/// Sets who strikes. The first call counts.
-pub fn install(strike: Strike) {
-    STRIKE.get_or_init(|| strike);
+/// Installs the crash hook. Only the first call has an effect.
+pub fn install(hook: CrashHook) {
+    HOOK.get_or_init(|| hook);
 }
 
-/// Ends this process if a test has named this point.
+/// Kills the process if a test has selected this point.
 pub(crate) fn reached(point: &str) {
-    if let Some(strike) = STRIKE.get() {
+    if let Some(hook) = HOOK.get() {
         assert!(POINTS.contains(&point), "{point} is not in the table");
-        strike(point);
+        hook(point);
     }
 }

@@ -1,35 +1,35 @@
-//! Runs the machine: one task that owns it, a thread that owns the disk, and handles for everyone else.
+//! Runs the state machine: one task owns it, one thread owns the disk, and all other code uses handles.
 //!
-//! The loop is the design's: the next input, one step, its outputs carried out in order. It decides
-//! nothing. The RPC services hold a `Handle`; `shoald` starts the driver and waits for its end.
+//! The loop takes the next input, runs one step and executes its outputs in order. It makes no decisions. The
+//! RPC services hold a `DriverHandle`; `shoald` starts the driver and waits for it to exit.
 
 mod disk;
 mod events;
 mod handle;
 mod history;
-mod measures;
+mod metrics;
 mod sessions;
 #[cfg(test)]
 mod tests;
 
-pub use events::{Live, NeedsResync, Subscription};
-pub use handle::{Handle, LeaderState, SessionFeed, SessionMessage, WriteError};
-pub use history::{Lost, Page};
-pub use measures::Measures;
+pub use events::{LiveEvents, NeedsResync, Subscription};
+pub use handle::{DriverHandle, LeaderState, SessionFeed, SessionMessage, WriteError};
+pub use history::{EventGap, EventPage};
+pub use metrics::ManagerMetrics;
 
 use crate::{
     crash,
-    storage::{LogStore, Room, Storage, StorageError},
+    storage::{DiskSpace, LogStore, Storage, StorageError},
     transport::Outbox,
 };
-use disk::{Disk, Done};
+use disk::{DiskEvent, DiskWriter};
 use events::EventLog;
 use handle::Command;
-use sessions::Sessions;
+use sessions::SessionSenders;
 use shoal_core::{model::WallTime, request::Response, store::StoreView};
 use shoal_machine::{
-    Codec, Input, Machine, MachineConfig, Now, Output, Planning, ProposeError, ReadError, RestoreError,
-    SnapshotError, StopReason, TICK, Token, Write, restore,
+    Codec, Input, MachineConfig, Now, Output, Planning, ProposeError, ProposedWrite, ReadError, RestoreError,
+    SnapshotError, StateMachine, StopReason, TICK, Token, restore,
 };
 use std::{
     collections::BTreeMap,
@@ -42,34 +42,34 @@ use tokio::{
     time::{MissedTickBehavior, interval, sleep_until},
 };
 
-/// Commands of services that wait for the loop; more of them wait with their callers.
-const COMMANDS: usize = 1024;
+/// Capacity of the command queue. When it is full, callers wait.
+const COMMAND_QUEUE_LEN: usize = 1024;
 
-/// Messages of other members that wait for the loop: Raft has no more on their way from each.
-const MEMBER_INPUTS: usize = 256;
+/// Capacity of the queue of messages from other members. Raft has no more than this in flight from each.
+const MEMBER_QUEUE_LEN: usize = 256;
 
-/// Commands taken at once, of those that have gathered while the loop was busy: ticks and other members' messages wait no
-/// longer than for these.
-const COMMANDS_TOGETHER: usize = 64;
+/// Maximum number of queued commands handled at once. This bounds the delay of ticks and Raft messages.
+const MAX_COMMAND_BATCH: usize = 64;
 
-/// The disk is asked for its room every so many ticks: once a second. Others may fill it while nothing is written here.
-const ROOM_TICKS: u32 = 20;
+/// Ticks between free space checks: once per second. Other processes may fill the disk while the manager is
+/// idle.
+const SPACE_CHECK_TICKS: u32 = 20;
 
-/// What a driver is started with.
+/// The configuration of a driver.
 #[derive(Debug)]
 pub struct DriverConfig {
     pub machine: MachineConfig,
-    /// The members of a cluster that begins; those that the disk names win.
+    /// The initial voters of a new cluster. Members recorded on disk take precedence.
     pub first_voters: Vec<u64>,
-    /// Makes codecs: the machine has one, the writer of snapshots another.
+    /// Creates codecs. The state machine and the snapshot writer each need one.
     pub codec: fn() -> Box<dyn Codec>,
     pub planning: Box<dyn Planning>,
     pub storage: Storage,
-    /// Takes what is for other members.
+    /// Sends messages to other members.
     pub(crate) outbox: Outbox,
 }
 
-/// Why a manager cannot start from its disk.
+/// The reason why a manager cannot start from its disk.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(transparent)]
@@ -80,87 +80,89 @@ pub enum StartError {
     Restore(#[from] RestoreError),
 }
 
-/// Why a manager ended.
+/// The reason why a manager exited.
 #[derive(Debug, thiserror::Error)]
-pub enum Ended {
+pub enum DriverExit {
     #[error(transparent)]
     Stopped(#[from] StopReason),
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
 
-/// Restores the machine and starts its loop. The task ends after `Handle::stop`, or with a reason to go.
-pub fn start(mut config: DriverConfig) -> Result<(Handle, JoinHandle<Ended>), StartError> {
+/// Restores the state machine and starts its loop. The task exits after `DriverHandle::stop` or on a fatal
+/// error.
+pub fn start(mut config: DriverConfig) -> Result<(DriverHandle, JoinHandle<DriverExit>), StartError> {
     let codec = (config.codec)();
     let restored = restore(config.storage.restore()?, &config.first_voters, codec.as_ref())?;
-    let machine = Machine::new(config.machine, codec, config.planning, restored)?;
+    let machine = StateMachine::new(config.machine, codec, config.planning, restored)?;
     let events = Arc::new(EventLog::new(machine.view(), machine.digest()));
-    let (commands, received) = mpsc::channel(COMMANDS);
-    let (members, heard) = mpsc::channel(MEMBER_INPUTS);
-    let (leader, leader_seen) = watch::channel(LeaderState::default());
-    let room = config.storage.room();
-    let measures = Measures::default();
+    let (commands, command_rx) = mpsc::channel(COMMAND_QUEUE_LEN);
+    let (members, member_rx) = mpsc::channel(MEMBER_QUEUE_LEN);
+    let (leader, leader_rx) = watch::channel(LeaderState::default());
+    let space = config.storage.space();
+    let metrics = ManagerMetrics::default();
     let driver = Driver {
         events: Arc::clone(&events),
-        disk: Disk::start(config.storage, config.codec, measures.clone()),
+        disk: DiskWriter::start(config.storage, config.codec, metrics.clone()),
         outbox: config.outbox,
-        sessions: Sessions::default(),
-        waiting: BTreeMap::new(),
+        sessions: SessionSenders::default(),
+        writers: BTreeMap::new(),
         readers: BTreeMap::new(),
         next_token: 0,
         ticks: 0,
-        epoch: Instant::now(),
+        clock_origin: Instant::now(),
         leader,
-        room,
+        space,
         full: None,
         published: machine.applied(),
-        measures: measures.clone(),
+        metrics: metrics.clone(),
         machine,
     };
-    let task = tokio::spawn(driver.run(heard, received));
+    let task = tokio::spawn(driver.run(member_rx, command_rx));
     Ok((
-        Handle::new(commands, members, events, leader_seen, measures),
+        DriverHandle::new(commands, members, events, leader_rx, metrics),
         task,
     ))
 }
 
 #[derive(Debug)]
 struct Driver {
-    machine: Machine,
-    disk: Disk,
+    machine: StateMachine,
+    disk: DiskWriter,
     events: Arc<EventLog>,
     outbox: Outbox,
-    sessions: Sessions,
-    waiting: BTreeMap<Token, oneshot::Sender<Result<Response, WriteError>>>,
+    sessions: SessionSenders,
+    writers: BTreeMap<Token, oneshot::Sender<Result<Response, WriteError>>>,
     readers: BTreeMap<Token, oneshot::Sender<Result<StoreView, ReadError>>>,
     next_token: u64,
     ticks: u32,
-    /// Zero of the monotonic clock that the machine is given.
-    epoch: Instant,
+    /// The origin of the monotonic clock passed to the state machine.
+    clock_origin: Instant,
     leader: watch::Sender<LeaderState>,
-    room: Room,
-    /// What the disk said when it was found full; writes are refused with it.
+    space: DiskSpace,
+    /// The disk-full error message, if the disk is full. Writes are rejected with it.
     full: Option<String>,
     /// The index of the state that readers see.
     published: u64,
-    measures: Measures,
+    metrics: ManagerMetrics,
 }
 
 impl Driver {
-    async fn run(mut self, members: mpsc::Receiver<Input>, commands: mpsc::Receiver<Command>) -> Ended {
-        let ended = self.run_to_end(members, commands).await;
+    async fn run(mut self, members: mpsc::Receiver<Input>, commands: mpsc::Receiver<Command>) -> DriverExit {
+        let exit = self.run_loop(members, commands).await;
         self.disk.close().await;
-        ended
+        exit
     }
 
-    async fn run_to_end(
+    async fn run_loop(
         &mut self,
         mut members: mpsc::Receiver<Input>,
         mut commands: mpsc::Receiver<Command>,
-    ) -> Ended {
-        let mut asked = Vec::new();
+    ) -> DriverExit {
+        let mut batch = Vec::new();
         let mut ticks = interval(TICK);
-        // After a pause the missed ticks are not made up for: they would expire what was only asleep.
+        // Do not replay ticks missed during a stall: they would trigger timeouts only because the process was
+        // asleep.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let deadline = self.machine.next_deadline().map(|at| self.instant(at));
@@ -170,85 +172,82 @@ impl Driver {
                     None => std::future::pending().await,
                 }
             };
-            let ended = tokio::select! {
+            let exit = tokio::select! {
                 biased;
                 _ = ticks.tick() => self.tick(),
-                done = self.disk.next() => self.disk_said(done),
+                event = self.disk.next() => self.handle_disk_event(event),
                 Some(input) = members.recv() => self.step(input),
-                1.. = commands.recv_many(&mut asked, COMMANDS_TOGETHER) => self.take_all(asked.drain(..)),
+                1.. = commands.recv_many(&mut batch, MAX_COMMAND_BATCH) => self.handle_commands(batch.drain(..)),
                 () = wake => self.step(Input::Wake),
             };
-            if let Some(ended) = ended {
-                return ended;
+            if let Some(exit) = exit {
+                return exit;
             }
         }
     }
 
-    fn tick(&mut self) -> Option<Ended> {
+    fn tick(&mut self) -> Option<DriverExit> {
         self.ticks = self.ticks.wrapping_add(1);
-        let ended = if self.ticks.is_multiple_of(ROOM_TICKS) {
-            self.check_room()
+        let exit = if self.ticks.is_multiple_of(SPACE_CHECK_TICKS) {
+            self.check_space()
         } else {
             None
         };
-        ended.or_else(|| self.step(Input::Tick))
+        exit.or_else(|| self.step(Input::Tick))
     }
 
-    /// Hands writes that came one after the other to the machine together: they share a batch and its sync.
-    fn take_all(&mut self, commands: impl Iterator<Item = Command>) -> Option<Ended> {
+    /// Handles commands, passing consecutive writes to the state machine together so that they share a batch
+    /// and its sync.
+    fn handle_commands(&mut self, commands: impl Iterator<Item = Command>) -> Option<DriverExit> {
         let mut writes = Vec::new();
         for command in commands {
             if !matches!(command, Command::Propose { .. })
-                && let Some(ended) = self.propose(&mut writes)
+                && let Some(exit) = self.propose(&mut writes)
             {
-                return Some(ended);
+                return Some(exit);
             }
-            if let Some(ended) = self.take(command, &mut writes) {
-                return Some(ended);
+            if let Some(exit) = self.handle_command(command, &mut writes) {
+                return Some(exit);
             }
         }
         self.propose(&mut writes)
     }
 
-    fn propose(&mut self, writes: &mut Vec<Write>) -> Option<Ended> {
+    fn propose(&mut self, writes: &mut Vec<ProposedWrite>) -> Option<DriverExit> {
         if writes.is_empty() {
             return None;
         }
-        if let Some(ended) = self.check_room() {
-            return Some(ended);
+        if let Some(exit) = self.check_space() {
+            return Some(exit);
         }
         let outputs = self.machine.propose_all(writes.drain(..), self.now());
         self.perform_all(outputs)
     }
 
-    fn take(&mut self, command: Command, writes: &mut Vec<Write>) -> Option<Ended> {
+    fn handle_command(&mut self, command: Command, writes: &mut Vec<ProposedWrite>) -> Option<DriverExit> {
         match command {
-            Command::Propose { request, id, answer } => {
-                let token = self.await_reply(answer);
+            Command::Propose { request, id, reply } => {
+                let token = self.await_reply(reply);
                 crash::reached("manager.write.1-asked");
-                writes.push(Write { token, request, id });
+                writes.push(ProposedWrite { token, request, id });
                 None
             }
-            Command::ChangeMembers {
-                change,
-                force,
-                answer,
-            } => {
-                let token = self.await_reply(answer);
+            Command::ChangeMembers { change, force, reply } => {
+                let token = self.await_reply(reply);
                 self.step(Input::ChangeMembers { token, change, force })
             }
-            Command::TransferLeadership { to, answer } => {
-                let token = self.await_reply(answer);
+            Command::TransferLeadership { to, reply } => {
+                let token = self.await_reply(reply);
                 self.step(Input::TransferLeadership { token, to })
             }
-            Command::Members { answer } => {
-                // An error means that nobody waits any more.
-                drop(answer.send(self.machine.progress(self.now())));
+            Command::Members { reply } => {
+                // An error means that the caller is gone.
+                drop(reply.send(self.machine.progress(self.now())));
                 None
             }
-            Command::Read { answer } => {
+            Command::Read { reply } => {
                 let token = self.next_token();
-                self.readers.insert(token, answer);
+                self.readers.insert(token, reply);
                 self.step(Input::Read { token })
             }
             Command::OpenSession {
@@ -271,8 +270,9 @@ impl Driver {
                     None
                 }
             }
-            // What a replaced session still had to say would be confirmed to the next one, which counts anew.
-            Command::Reports { node, number, .. } if !self.sessions.is_present(&node, number) => None,
+            // Drop reports from a replaced session. Their acknowledgement would go to the new session, whose
+            // sequence numbers restart.
+            Command::Reports { node, number, .. } if !self.sessions.is_current(&node, number) => None,
             Command::Reports {
                 node,
                 number: _,
@@ -292,48 +292,48 @@ impl Driver {
         Token(self.next_token)
     }
 
-    fn await_reply(&mut self, answer: oneshot::Sender<Result<Response, WriteError>>) -> Token {
+    fn await_reply(&mut self, reply: oneshot::Sender<Result<Response, WriteError>>) -> Token {
         let token = self.next_token();
-        self.waiting.insert(token, answer);
+        self.writers.insert(token, reply);
         token
     }
 
-    fn disk_said(&mut self, done: Done) -> Option<Ended> {
-        match done {
-            Done::Written { last } => {
+    fn handle_disk_event(&mut self, event: DiskEvent) -> Option<DriverExit> {
+        match event {
+            DiskEvent::Written { last } => {
                 if self.full.take().is_some() {
-                    tracing::info!("the disk has room again: writes are taken");
-                    if let Some(ended) = self.step(Input::Disk { full: false }) {
-                        return Some(ended);
+                    tracing::info!("disk has free space again; accepting writes");
+                    if let Some(exit) = self.step(Input::Disk { full: false }) {
+                        return Some(exit);
                     }
                 }
                 self.step(Input::Persisted { number: last })
             }
-            Done::Taken { last } => self.step(Input::Persisted { number: last }),
-            Done::Full(error) => {
+            DiskEvent::Deferred { last } => self.step(Input::Persisted { number: last }),
+            DiskEvent::Full(error) => {
                 let message = error.to_string();
-                for (_, answer) in std::mem::take(&mut self.waiting) {
+                for (_, reply) in std::mem::take(&mut self.writers) {
                     let message =
-                        format!("{message}; this write was under way already and may still take effect");
-                    drop(answer.send(Err(WriteError::DiskFull(message))));
+                        format!("{message}; this write was already in progress and may still take effect");
+                    drop(reply.send(Err(WriteError::DiskFull(message))));
                 }
-                self.found_full(&error)
+                self.mark_disk_full(&error)
             }
-            Done::Failed(error) => Some(Ended::Storage(error)),
-            Done::SnapshotSaved { index, bytes } => self.step(Input::SnapshotSaved { index, bytes }),
-            Done::SnapshotNotSaved { index, error } => {
-                tracing::warn!(index, %error, "a snapshot could not be saved; it is tried again later");
+            DiskEvent::Failed(error) => Some(DriverExit::Storage(error)),
+            DiskEvent::SnapshotSaved { index, bytes } => self.step(Input::SnapshotSaved { index, bytes }),
+            DiskEvent::SnapshotNotSaved { index, error } => {
+                tracing::warn!(index, %error, "cannot save snapshot; will retry");
                 self.step(Input::SnapshotNotSaved { index })
             }
         }
     }
 
-    /// Notices a full disk before a write fails, so that another manager can take over in time.
-    fn check_room(&mut self) -> Option<Ended> {
-        match self.room.check() {
-            Err(error) => self.found_full(&error),
-            // A batch that waits for room clears the state itself, once it is written.
-            Ok(()) if self.full.is_some() && !self.disk.waits_for_room() => {
+    /// Detects a full disk before a write fails, so that another manager can take over in time.
+    fn check_space(&mut self) -> Option<DriverExit> {
+        match self.space.check() {
+            Err(error) => self.mark_disk_full(&error),
+            // If a batch is waiting for space, its completion clears the state instead.
+            Ok(()) if self.full.is_some() && !self.disk.is_waiting_for_space() => {
                 self.full = None;
                 self.step(Input::Disk { full: false })
             }
@@ -341,36 +341,37 @@ impl Driver {
         }
     }
 
-    fn found_full(&mut self, error: &StorageError) -> Option<Ended> {
+    fn mark_disk_full(&mut self, error: &StorageError) -> Option<DriverExit> {
         if self.full.replace(error.to_string()).is_some() {
             return None;
         }
-        tracing::warn!(%error, "the disk is full: another manager is asked to lead, or writes are refused");
+        tracing::warn!(%error, "disk is full; handing over leadership or rejecting writes");
         self.step(Input::Disk { full: true })
     }
 
-    fn step(&mut self, input: Input) -> Option<Ended> {
+    fn step(&mut self, input: Input) -> Option<DriverExit> {
         let outputs = self.machine.step(input, self.now());
         self.perform_all(outputs)
     }
 
-    fn perform_all(&mut self, outputs: Vec<Output>) -> Option<Ended> {
-        let mut ended = None;
+    fn perform_all(&mut self, outputs: Vec<Output>) -> Option<DriverExit> {
+        let mut exit = None;
         for output in outputs {
             if let Some(reason) = self.perform(output) {
-                ended = Some(Ended::Stopped(reason));
+                exit = Some(DriverExit::Stopped(reason));
             }
         }
-        self.catch_up_readers();
-        ended
+        self.publish_applied_index();
+        exit
     }
 
-    /// Entries without changes make no events, and readers must still see that they are passed.
-    fn catch_up_readers(&mut self) {
-        self.measures.set_committed(self.machine.committed());
+    /// Publishes the applied index. Entries without changes produce no events, but readers must still see the
+    /// index advance.
+    fn publish_applied_index(&mut self) {
+        self.metrics.set_committed(self.machine.committed());
         if self.machine.applied() != self.published {
-            let more = self.machine.applied().saturating_sub(self.published);
-            self.measures.applied_entries.inc_by(more);
+            let newly_applied = self.machine.applied().saturating_sub(self.published);
+            self.metrics.applied_entries.inc_by(newly_applied);
             self.published = self.machine.applied();
             self.events.advance(self.machine.view(), self.machine.digest());
         }
@@ -388,16 +389,16 @@ impl Driver {
             Output::Persist(batch) => self.disk.write(*batch),
             Output::SaveSnapshot(job) => self.disk.save_snapshot(*job),
             Output::Send(messages) => self.outbox.send(messages),
-            Output::Peer { to, message } => self.outbox.tell(to, *message),
-            Output::Reply { token, result } => self.answer(token, result),
+            Output::Peer { to, message } => self.outbox.send_peer(to, *message),
+            Output::Reply { token, result } => self.send_reply(token, result),
             Output::Read { token, result } => {
-                self.catch_up_readers();
-                if let Some(answer) = self.readers.remove(&token) {
-                    drop(answer.send(result.map(|()| self.machine.view())));
+                self.publish_applied_index();
+                if let Some(reply) = self.readers.remove(&token) {
+                    drop(reply.send(result.map(|()| self.machine.view())));
                 }
             }
             Output::Events(events) => self.publish(events),
-            Output::Resync => self.events.restart(self.machine.view(), self.machine.digest()),
+            Output::Resync => self.events.reset(self.machine.view(), self.machine.digest()),
             Output::Opening { node, opening } => self.sessions.send(&node, SessionMessage::Opening(opening)),
             Output::Assignments { node, assignments } => {
                 crash::reached("manager.assign.1-made");
@@ -410,19 +411,19 @@ impl Driver {
                     .send(&node, SessionMessage::ReportsTaken { sequence });
             }
             Output::Dropped { index, reason } => {
-                tracing::warn!(index, ?reason, "a committed entry had no effect");
+                tracing::warn!(index, ?reason, "committed entry had no effect");
             }
             Output::Leader {
                 leader,
                 term,
                 established,
-                alone,
+                sole_voter,
             } => {
                 self.leader.send_replace(LeaderState {
                     leader,
                     term,
                     established,
-                    alone,
+                    sole_voter,
                 });
             }
             Output::Stopped(reason) => return Some(reason),
@@ -437,34 +438,34 @@ impl Driver {
         crash::reached("manager.write.5-published");
     }
 
-    fn answer(&mut self, token: Token, result: Result<Response, ProposeError>) {
-        // Nobody waits any more if the disk was found full meanwhile or the client has gone.
-        if let Some(answer) = self.waiting.remove(&token) {
+    fn send_reply(&mut self, token: Token, result: Result<Response, ProposeError>) {
+        // The caller is gone if the client disconnected or the disk became full in the meantime.
+        if let Some(reply) = self.writers.remove(&token) {
             let result = result.map_err(|error| match (error, &self.full) {
                 (ProposeError::DiskFull, Some(message)) => WriteError::DiskFull(message.clone()),
                 (error, _) => WriteError::Propose(error),
             });
-            drop(answer.send(result));
+            drop(reply.send(result));
             crash::reached("manager.write.6-answered");
         }
     }
 
     fn mono_ns(&self) -> u64 {
-        u64::try_from(self.epoch.elapsed().as_nanos()).unwrap_or(u64::MAX)
+        u64::try_from(self.clock_origin.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
     fn instant(&self, mono_ns: u64) -> Instant {
-        self.epoch + Duration::from_nanos(mono_ns)
+        self.clock_origin + Duration::from_nanos(mono_ns)
     }
 }
 
-/// Waits for a wall time; forever without one.
-pub(crate) async fn wall_reached(time: Option<WallTime>) {
+/// Sleeps until the wall time `time`, or forever if it is `None`.
+pub(crate) async fn sleep_until_wall(time: Option<WallTime>) {
     let Some(time) = time else {
         return std::future::pending().await;
     };
-    let left = time.0.saturating_sub(wall_now().0);
-    tokio::time::sleep(Duration::from_nanos(u64::try_from(left).unwrap_or(0))).await;
+    let remaining = time.0.saturating_sub(wall_now().0);
+    tokio::time::sleep(Duration::from_nanos(u64::try_from(remaining).unwrap_or(0))).await;
 }
 
 pub(crate) fn wall_now() -> WallTime {

@@ -1,49 +1,48 @@
-//! The folder of a manager that joins a cluster that there is.
+//! Creates the Raft directory of a manager that joins an existing cluster.
 //!
-//! Called by `shoald` with what the cluster answered, before it starts the manager: `cluster join`, and a worker that was
-//! promoted. The folder is made beside the manager's own; `Manager::start` puts it in place, as after founding.
+//! `shoald` calls this with the cluster's response before it starts the manager, on `cluster join` and when a
+//! worker is promoted. The directory is staged next to the manager's own; `Manager::start` moves it into
+//! place, as after bootstrap.
 
 use crate::{
-    found::{self, FoundError, MEMBER_VERSION, Member},
-    storage::{ClusterKey, Owner, Storage, WrappingKey},
+    bootstrap::{self, BootstrapError, MEMBER_VERSION, MemberInfo},
+    storage::{ClusterKey, Storage, StorageOwner, WrappingKey},
 };
 use shoal_api::identity::Credentials;
 use shoal_core::model::ClusterId;
 use std::path::Path;
 
-/// Makes what `Manager::start` needs of `folder`, `<state>/raft`, which must be missing or empty. `cluster_key` is as
-/// `Ca.Join` or `Ca.Renew` gave it. Returns the new member's Raft id.
+/// Prepares `dir` (`<state>/raft`) for `Manager::start` and returns the new member's Raft id. The directory
+/// must be missing or empty. `cluster_key` comes from `Ca.Join` or `Ca.Renew`.
 pub fn prepare_joining(
-    folder: &Path,
+    dir: &Path,
     cluster: &ClusterId,
     cluster_key: &[u8],
     credentials: &Credentials,
-) -> Result<u64, FoundError> {
-    let empty = found::is_empty(folder).map_err(|source| FoundError::Io {
+) -> Result<u64, BootstrapError> {
+    let empty = bootstrap::is_empty(dir).map_err(|source| BootstrapError::Io {
         action: "read",
-        path: folder.to_owned(),
+        path: dir.to_owned(),
         source,
     })?;
     if !empty {
-        return Err(FoundError::Occupied {
-            path: folder.to_owned(),
-        });
+        return Err(BootstrapError::Occupied { path: dir.to_owned() });
     }
-    let beside = found::begin(folder)?;
-    let member = Member {
+    let staging = bootstrap::create_staging_dir(dir)?;
+    let member = MemberInfo {
         version: MEMBER_VERSION,
         cluster: cluster.clone(),
-        raft_id: found::new_raft_id(),
+        raft_id: bootstrap::new_raft_id(),
         joined: true,
     };
     let wrapping = WrappingKey::from_node_key(credentials.key_pem.as_bytes());
-    ClusterKey::keep(&beside, cluster.as_str(), &wrapping, cluster_key)?;
-    let owner = Owner {
+    ClusterKey::import(&staging, cluster.as_str(), &wrapping, cluster_key)?;
+    let owner = StorageOwner {
         cluster: cluster.to_string(),
         member: member.raft_id,
     };
-    // An empty log that is there is a new member's; a missing one was lost.
-    drop(Storage::open(&beside, owner, &wrapping)?);
-    found::write_member(&beside, &member)?;
+    // Create the log now: an empty log marks a new member, while a missing one means data loss.
+    drop(Storage::open(&staging, owner, &wrapping)?);
+    bootstrap::write_member(&staging, &member)?;
     Ok(member.raft_id)
 }

@@ -1,13 +1,13 @@
-//! A manager: the replicated control plane's member that `shoald` runs.
+//! The manager: the member of the replicated control plane that `shoald` runs.
 //!
-//! The machine (`shoal_machine`) decides everything without touching the world. This is the shell around it, which owns
-//! sockets, disk and clocks.
+//! The state machine (`shoal_machine`) makes all decisions and performs no I/O. This crate is its I/O layer
+//! and owns the sockets, disk and clocks.
 
 pub mod access;
 pub mod authority;
+pub mod bootstrap;
 pub mod crash;
 pub mod driver;
-pub mod found;
 mod images;
 mod joining;
 pub mod manager;
@@ -26,7 +26,7 @@ mod testing;
 mod tests;
 mod transport;
 
-pub use found::{FoundConfig, FoundError, Founded, PoolsAsked, PoolsError};
+pub use bootstrap::{BootstrapConfig, BootstrapError, BootstrappedCluster, PoolsError, RequestedPools};
 pub use joining::prepare_joining;
 pub use manager::{Manager, ManagerConfig, StartError};
 pub use membership::Discovery;

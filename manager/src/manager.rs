@@ -1,35 +1,35 @@
-//! A running manager, as `shoald` starts and stops it.
+//! A running manager, started and stopped by `shoald`.
 //!
-//! The caller owns the TCP listener, the local socket and the signals. Start restores the log, serves at
-//! once, and returns; the manager then runs until it is told to stop or its disk or log gives out.
+//! The caller owns the TCP listener, the local socket and signal handling. `start` restores the log, begins
+//! serving and returns. The manager then runs until it is shut down or its disk or log fails.
 
 mod mount;
 mod open;
 #[cfg(test)]
 mod tests;
 
-use open::Opened;
+use open::OpenedMember;
 pub(crate) use open::{open, own_identity};
 
 use crate::{
-    access::{Guard, guarded},
-    authority::Authority,
-    driver::{self, DriverConfig, Ended, Handle},
-    found::{self, FoundConfig, FoundError, Founded},
+    access::{AccessGuard, guarded},
+    authority::CertificateAuthority,
+    bootstrap::{self, BootstrapConfig, BootstrapError, BootstrappedCluster},
+    driver::{self, DriverConfig, DriverExit, DriverHandle},
     images::retain_project_files,
-    membership::{Announcer, Discovery, Membership},
+    membership::{Announcer, Discovery, MembershipReconciler},
     resolver::ImageResolver,
-    routing::{Leader, Nodes, Router, Taker},
+    routing::{LeaderRouter, NodeRouter, RelayReceiver, Router},
     server::{self, Connection},
     services::{
-        control::Facts,
-        dispatcher::{Roster, keep_roster},
+        control::ManagerInfo,
+        dispatcher::{Roster, sync_roster},
     },
     storage::StorageError,
-    streams::{Broker, Others},
-    transport::{Addresses, Outbox, Transport},
+    streams::{PeerManagers, StreamBroker},
+    transport::{ManagerAddresses, Outbox, Transport},
 };
-use mount::{Mounted, services};
+use mount::{ServiceDeps, build_services};
 use shoal_api::{
     call::Managers,
     identity::{Credentials, IdentityError, JoinToken, LiveCredentials, server_config},
@@ -47,41 +47,43 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{service::Routes, transport::Server};
 
-/// Calls that are still answered after the manager was told to stop. Streams end by themselves at once.
-const DRAIN: Duration = Duration::from_secs(3);
+/// How long in-progress calls may continue after shutdown begins. Streams end immediately.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Streams of one connection: a node's session and the log and exec streams that it dials back.
-const STREAMS_PER_CONNECTION: u32 = 1024;
+/// Maximum number of streams per connection: a node's session plus the log and exec streams that it dials
+/// back.
+const MAX_STREAMS_PER_CONNECTION: u32 = 1024;
 
-/// A silent connection is asked for a sign of life after this, and dropped if none comes for as long.
+/// An idle connection is pinged after this time, and dropped if no response arrives within the same time.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
-/// Between looks for a state that has a cluster.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// The polling interval while waiting for a state that contains a cluster.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What a manager is started with; validated by its maker.
+/// The configuration of a manager, validated by the caller.
 #[derive(Clone, Debug)]
 pub struct ManagerConfig {
     /// `<state>/raft`.
-    pub folder: PathBuf,
-    /// The node's own; their key unwraps the folder's keys.
+    pub dir: PathBuf,
+    /// The node's credentials. Their key unwraps the keys in the data directory.
     pub credentials: Credentials,
-    /// The same, as connections show them: replaced by whoever renews them.
+    /// The credentials presented on connections. They are replaced on renewal.
     pub live: Arc<LiveCredentials>,
-    /// `host:port` at which other managers reach this one; empty if it is where it was.
+    /// The `host:port` advertised to other managers; empty to keep the stored address.
     pub address: String,
-    /// `host:port` of managers. One that joins announces itself to them; later the store says where they are.
+    /// Manager addresses (`host:port`) to which a joining manager announces itself. Afterwards the store
+    /// provides the addresses.
     pub managers: Vec<String>,
-    /// Of `shoald`.
+    /// The version of `shoald`.
     pub version: String,
-    /// As `uname -r` has it.
+    /// The kernel release, as in `uname -r`.
     pub kernel: String,
 }
 
-/// Why a manager did not start. Nothing of it is left running.
+/// The reason why a manager did not start. Nothing is left running.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("the node's certificate is no manager's: it is {found}")]
+    #[error("expected a manager certificate, found {found}")]
     NotAManager { found: String },
     #[error("cannot {action} {path}")]
     Io {
@@ -90,8 +92,8 @@ pub enum StartError {
         #[source]
         source: io::Error,
     },
-    #[error("{path} does not say which member of a cluster it belongs to: {reason}")]
-    Member { path: PathBuf, reason: String },
+    #[error("{path} is not a valid member file: {reason}")]
+    BadMemberFile { path: PathBuf, reason: String },
     #[error("{path} belongs to cluster {found}, the node's certificate to {expected}")]
     OtherCluster {
         path: PathBuf,
@@ -106,46 +108,46 @@ pub enum StartError {
     Driver(#[from] driver::StartError),
 }
 
-/// A manager that runs.
+/// A running manager.
 #[derive(Debug)]
 pub struct Manager {
-    parts: Parts,
+    components: Components,
     routes: Routes,
-    guard: Arc<Guard>,
+    guard: Arc<AccessGuard>,
     shutdown: CancellationToken,
     problem: watch::Receiver<Option<String>>,
     server: JoinHandle<Result<(), tonic::transport::Error>>,
-    driver: JoinHandle<Ended>,
-    /// What follows the state and speaks to other managers; ends with this value.
+    driver: JoinHandle<DriverExit>,
+    /// Background tasks that follow the state and talk to other managers. They are aborted on drop.
     tasks: JoinSet<()>,
 }
 
-/// What most parts of a manager share; all of it is cheap to clone.
+/// Components shared across the manager. All are cheap to clone.
 #[derive(Clone, Debug)]
-struct Parts {
+struct Components {
     cluster: ClusterId,
     raft_id: u64,
-    handle: Handle,
+    handle: DriverHandle,
     managers: Managers,
-    addresses: Addresses,
+    addresses: ManagerAddresses,
     discovery: Discovery,
-    membership: Membership,
-    broker: Broker,
-    nodes: Nodes,
-    /// Ends sessions and watches, when the manager is told to stop.
-    streaming: CancellationToken,
-    /// Ends what other managers send, once this one has handed leadership over.
-    members_gone: CancellationToken,
+    membership: MembershipReconciler,
+    broker: StreamBroker,
+    nodes: NodeRouter,
+    /// Cancelled at shutdown to end sessions and watches.
+    streams_shutdown: CancellationToken,
+    /// Cancelled after leadership has been handed over, to end the streams from other managers.
+    peers_shutdown: CancellationToken,
 }
 
 impl Manager {
-    /// Founds a cluster: see `found`.
-    pub async fn bootstrap(config: FoundConfig) -> Result<Founded, FoundError> {
-        found::found(config).await
+    /// Bootstraps a new cluster. See the `bootstrap` module.
+    pub async fn bootstrap(config: BootstrapConfig) -> Result<BootstrappedCluster, BootstrapError> {
+        bootstrap::bootstrap(config).await
     }
 
-    /// Restores the manager from its folder and serves on `listener`, and on whatever the caller mounts
-    /// `local_routes` on, until `shutdown`.
+    /// Restores the manager from its directory and serves on `listener`, and wherever the caller mounts
+    /// `local_routes`, until `shutdown` is cancelled.
     pub async fn start(
         config: ManagerConfig,
         listener: TcpListener,
@@ -153,7 +155,7 @@ impl Manager {
         shutdown: CancellationToken,
     ) -> Result<Self, StartError> {
         let (cluster, node) = own_identity(&config.credentials)?;
-        let opened = open_beside(&config, &cluster).await?;
+        let opened = open_blocking(&config, &cluster).await?;
         let tls = server_config(&config.live)?;
         let managers = Managers::new(config.managers.clone(), &config.live, &cluster)?;
         let key_digest = config.credentials.key_digest()?;
@@ -167,46 +169,56 @@ impl Manager {
             storage: opened.storage,
             outbox: outbox.clone(),
         })?;
-        let addresses = Addresses::default();
-        let others = Others::new(raft_id, &handle, &managers, &addresses);
-        let broker = Broker::new(IdGen::new(rand::random())).with_others(others);
-        let parts = Parts {
+        let addresses = ManagerAddresses::default();
+        let others = PeerManagers::new(raft_id, &handle, &managers, &addresses);
+        let broker = StreamBroker::new(IdGen::new(rand::random())).with_others(others);
+        let components = Components {
             cluster,
             raft_id,
             discovery: Discovery::new(raft_id, addresses.clone(), config.managers),
-            membership: Membership::new(handle.clone()),
-            nodes: Nodes::new(node.clone(), handle.clone(), broker.clone()),
+            membership: MembershipReconciler::new(handle.clone()),
+            nodes: NodeRouter::new(node.clone(), handle.clone(), broker.clone()),
             broker,
             handle,
             managers,
             addresses,
-            streaming: shutdown.child_token(),
-            members_gone: CancellationToken::new(),
+            streams_shutdown: shutdown.child_token(),
+            peers_shutdown: CancellationToken::new(),
         };
-        let (roster, seen) = watch::channel(Roster::default());
-        let mounted = Mounted {
-            authority: Authority::new(parts.handle.clone(), opened.cluster_key, Arc::clone(&config.live)),
+        let (roster, roster_rx) = watch::channel(Roster::default());
+        let deps = ServiceDeps {
+            authority: CertificateAuthority::new(
+                components.handle.clone(),
+                opened.cluster_key,
+                Arc::clone(&config.live),
+            ),
             resolver,
-            facts: Facts {
+            facts: ManagerInfo {
                 node: node.clone(),
                 version: config.version,
                 kernel: config.kernel,
             },
-            roster: seen,
+            roster: roster_rx,
         };
-        let announcer = parts.announcer(node.clone(), config.address, key_digest);
+        let announcer = components.announcer(node.clone(), config.address, key_digest);
         let problem = announcer.problem.subscribe();
-        let guard = Arc::new(Guard::new(parts.cluster.clone(), parts.handle.clone()));
-        let routes = services(&parts, &guard, mounted);
-        let router = parts.router(&guard, routes.clone());
+        let guard = Arc::new(AccessGuard::new(
+            components.cluster.clone(),
+            components.handle.clone(),
+        ));
+        let routes = build_services(&components, &guard, deps);
+        let router = components.router(&guard, routes.clone());
         let routes = guarded(routes, Arc::clone(&guard), router);
         let connections = server::accept(listener, tls, Arc::clone(&guard), shutdown.child_token());
         let server = serve(routes.clone(), connections, shutdown.clone());
-        let mut tasks = parts.spawn_tasks(outbox, roster);
+        let mut tasks = components.spawn_tasks(outbox, roster);
         tasks.spawn(announcer.run());
-        tasks.spawn(retain_project_files(parts.handle.clone(), parts.nodes.clone()));
+        tasks.spawn(retain_project_files(
+            components.handle.clone(),
+            components.nodes.clone(),
+        ));
         Ok(Self {
-            parts,
+            components,
             routes,
             guard,
             shutdown,
@@ -217,45 +229,46 @@ impl Manager {
         })
     }
 
-    /// Every service of the manager, for the local socket: whoever can open it is an administrator. Mount
-    /// it with tonic's own unix stream, whose connect info the guard reads.
+    /// Returns all services for the local socket, whose users are administrators. Mount them on tonic's Unix
+    /// stream, whose connect info the access guard reads.
     pub fn local_routes(&self) -> Routes {
         self.routes.clone()
     }
 
-    pub fn handle(&self) -> &Handle {
-        &self.parts.handle
+    pub fn handle(&self) -> &DriverHandle {
+        &self.components.handle
     }
 
     pub fn discovery(&self) -> &Discovery {
-        &self.parts.discovery
+        &self.components.discovery
     }
 
-    /// Is there a leader, and a cluster in the state here?
+    /// Returns whether there is a leader and the local state contains a cluster.
     pub fn is_serving(&self) -> bool {
-        let leader = *self.parts.handle.leader().borrow();
-        leader.leader.is_some() && self.parts.handle.view().cluster().is_some()
+        let leader = *self.components.handle.leader().borrow();
+        leader.leader.is_some() && self.components.handle.view().cluster().is_some()
     }
 
-    /// Waits until there is a leader and this manager has everything that was written before; false if it ended instead.
-    pub async fn serving(&self) -> bool {
+    /// Waits until there is a leader and this manager has all earlier writes. Returns false if the manager
+    /// stops first.
+    pub async fn wait_until_serving(&self) -> bool {
         loop {
-            match self.parts.handle.read_index().await {
+            match self.components.handle.read_index().await {
                 Ok(view) if view.cluster().is_some() => return true,
                 Err(ReadError::Stopping) => return false,
-                Ok(_) | Err(ReadError::NoLeader | ReadError::Busy { .. }) => sleep(LOOK_AGAIN).await,
+                Ok(_) | Err(ReadError::NoLeader | ReadError::Busy { .. }) => sleep(POLL_INTERVAL).await,
             }
         }
     }
 
-    /// Why the cluster does not take this manager as a member, if so.
+    /// Returns a receiver for the reason why the cluster does not accept this manager as a member, if any.
     pub fn problem(&self) -> watch::Receiver<Option<String>> {
         self.problem.clone()
     }
 
-    /// The join tokens in force: a worker's and a manager's.
+    /// Returns the current worker and manager join tokens.
     pub fn tokens(&self) -> Option<(JoinToken, JoinToken)> {
-        let view = self.parts.handle.view();
+        let view = self.components.handle.view();
         let status = &view.cluster()?.status;
         let token = |secret: &str| JoinToken::new(&status.root_certificate, secret).ok();
         Some((
@@ -264,44 +277,46 @@ impl Manager {
         ))
     }
 
-    /// Waits for the end: after `shutdown`, or because the manager cannot go on. Calls under way are
-    /// answered, streams are told to come back, leadership is handed over; only then is the log closed.
-    pub async fn ended(mut self) -> Ended {
+    /// Waits until the manager exits, after `shutdown` or on a fatal error.
+    ///
+    /// In-progress calls are completed, streams are asked to reconnect and leadership is handed over before
+    /// the log is closed.
+    pub async fn wait(mut self) -> DriverExit {
         let early = tokio::select! {
             () = self.shutdown.cancelled() => None,
-            ended = &mut self.driver => Some(ended),
+            exit = &mut self.driver => Some(exit),
         };
         self.shutdown.cancel();
-        let ended = match early {
-            Some(ended) => ended,
+        let exit = match early {
+            Some(exit) => exit,
             None => {
-                // Other managers' streams stay: handing over needs them.
-                if timeout(DRAIN, self.guard.idle()).await.is_err() {
-                    tracing::debug!("some calls were not answered before the manager stopped");
+                // Keep the streams from other managers open: the handover needs them.
+                if timeout(DRAIN_TIMEOUT, self.guard.wait_idle()).await.is_err() {
+                    tracing::debug!("some calls were still in progress at shutdown");
                 }
-                self.parts.handle.stop().await;
+                self.components.handle.stop().await;
                 (&mut self.driver).await
             }
         };
-        self.parts.members_gone.cancel();
-        self.parts.nodes.close_idle();
-        if timeout(DRAIN, &mut self.server).await.is_err() {
-            tracing::debug!("calls that did not end were cut off");
+        self.components.peers_shutdown.cancel();
+        self.components.nodes.close_idle();
+        if timeout(DRAIN_TIMEOUT, &mut self.server).await.is_err() {
+            tracing::debug!("aborting calls that did not finish");
             self.server.abort();
         }
         self.tasks.shutdown().await;
-        match ended {
-            Ok(ended) => ended,
+        match exit {
+            Ok(exit) => exit,
             Err(panic) => std::panic::resume_unwind(panic.into_panic()),
         }
     }
 }
 
-/// Opening syncs and may replay a log: not on a thread that serves.
-async fn open_beside(config: &ManagerConfig, cluster: &ClusterId) -> Result<Opened, StartError> {
-    let (folder, credentials) = (config.folder.clone(), config.credentials.clone());
+/// Opens the data directory on a blocking thread, since it syncs and may replay a log.
+async fn open_blocking(config: &ManagerConfig, cluster: &ClusterId) -> Result<OpenedMember, StartError> {
+    let (dir, credentials) = (config.dir.clone(), config.credentials.clone());
     let cluster = cluster.clone();
-    match tokio::task::spawn_blocking(move || open(&folder, &credentials, &cluster)).await {
+    match tokio::task::spawn_blocking(move || open(&dir, &credentials, &cluster)).await {
         Ok(opened) => opened,
         Err(panic) => std::panic::resume_unwind(panic.into_panic()),
     }
@@ -313,7 +328,7 @@ fn serve(
     shutdown: CancellationToken,
 ) -> JoinHandle<Result<(), tonic::transport::Error>> {
     let serving = Server::builder()
-        .max_concurrent_streams(Some(STREAMS_PER_CONNECTION))
+        .max_concurrent_streams(Some(MAX_STREAMS_PER_CONNECTION))
         .http2_keepalive_interval(Some(KEEP_ALIVE))
         .http2_keepalive_timeout(Some(KEEP_ALIVE))
         .add_routes(routes)
@@ -321,7 +336,7 @@ fn serve(
     tokio::spawn(serving)
 }
 
-impl Parts {
+impl Components {
     fn spawn_tasks(&self, outbox: Outbox, roster: watch::Sender<Roster>) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
         tasks.spawn(self.transport().run(outbox));
@@ -331,7 +346,7 @@ impl Parts {
                 .clone()
                 .run(self.handle.clone(), self.managers.clone()),
         );
-        tasks.spawn(keep_roster(self.handle.clone(), roster));
+        tasks.spawn(sync_roster(self.handle.clone(), roster));
         tasks
     }
 
@@ -345,28 +360,28 @@ impl Parts {
         }
     }
 
-    fn router(&self, guard: &Arc<Guard>, services: Routes) -> Router {
-        let taker = Taker {
+    fn router(&self, guard: &Arc<AccessGuard>, services: Routes) -> Router {
+        let relay = RelayReceiver {
             services,
             guard: Arc::clone(guard),
-            stopping: self.streaming.clone(),
-            stopped: self.members_gone.clone(),
+            stopping: self.streams_shutdown.clone(),
+            stopped: self.peers_shutdown.clone(),
         };
         let (handle, addresses) = (self.handle.clone(), self.addresses.clone());
-        let leader = Leader::new(
+        let leader = LeaderRouter::new(
             self.raft_id,
             handle.clone(),
             self.managers.clone(),
             addresses.clone(),
         );
-        Router::new(handle, addresses, (leader, self.nodes.clone()), taker)
+        Router::new(handle, addresses, (leader, self.nodes.clone()), relay)
     }
 
-    /// Where this manager is counts from now on, before the store says it.
+    /// Creates the announcer. This manager's address takes effect immediately, before the store records it.
     fn announcer(&self, node: NodeId, address: String, key_digest: [u8; 32]) -> Announcer {
-        self.addresses.store_says(&self.handle.view());
+        self.addresses.update_from_store(&self.handle.view());
         if !address.is_empty() {
-            self.addresses.own(self.raft_id, address);
+            self.addresses.set_own(self.raft_id, address);
         }
         Announcer {
             node,

@@ -1,7 +1,8 @@
-//! Makes the Raft members those that the store asks for: each node with a manager's role whose manager has announced itself.
+//! Reconciles the Raft membership with the store: every node that has the manager role and has announced its
+//! manager should be a member.
 //!
-//! Only the leader acts. It compares and takes the next step, again and again, so that a crash or a change of leader between
-//! two steps loses nothing. What to do is decided in `steps`; whether it is safe now, by the machine.
+//! Only the leader acts. It repeatedly compares the two and takes the next step, so a crash or leader change
+//! between steps loses nothing. `steps` decides what to do; the state machine decides whether it is safe now.
 
 mod announce;
 mod discovery;
@@ -11,10 +12,10 @@ mod tests;
 
 pub(crate) use announce::Announcer;
 pub use discovery::Discovery;
-pub(crate) use steps::refuse_lost_majority;
+pub(crate) use steps::check_quorum_after_removal;
 
 use crate::{
-    driver::{Handle, WriteError},
+    driver::{DriverHandle, WriteError},
     node_events::NodeEvents,
 };
 use shoal_core::request::Request;
@@ -24,37 +25,37 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
-use steps::{Step, steps};
+use steps::{MembershipStep, plan_steps};
 use tokio::time::sleep;
 
-/// A member that must catch up or come back first is looked at this often. Nothing says when it has.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+/// The retry interval while a member must catch up or come back. There is no event for that.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The loop, and what users have forced it to do. Cheap to clone.
+/// The membership reconciler. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Membership {
-    handle: Handle,
-    /// Members to be removed although too few voters may be left to answer. Another leader asks the user again.
+pub(crate) struct MembershipReconciler {
+    handle: DriverHandle,
+    /// Members to remove even if that may lose quorum. After a leader change the user must force it again.
     forced: Arc<Mutex<BTreeSet<u64>>>,
 }
 
-impl Membership {
-    pub(crate) fn new(handle: Handle) -> Self {
+impl MembershipReconciler {
+    pub(crate) fn new(handle: DriverHandle) -> Self {
         Self {
             handle,
             forced: Arc::default(),
         }
     }
 
-    /// The user takes the risk of removing this member.
+    /// Allows removing this member even if that may lose quorum.
     pub(crate) fn force(&self, raft_id: u64) {
         self.forced().insert(raft_id);
     }
 
-    /// Acts until the driver has ended.
+    /// Reconciles until the driver exits.
     pub(crate) async fn run(self) {
         let mut leader = self.handle.leader();
-        // Waiting fails once the driver has ended, unless its last word is the one waited for.
+        // After the driver exits, `wait_for` fails unless the final state already matches.
         while leader.wait_for(|leader| leader.established).await.is_ok() {
             tokio::select! {
                 () = self.lead() => {}
@@ -71,43 +72,43 @@ impl Membership {
         let mut events = NodeEvents::new(self.handle.clone());
         loop {
             events.next().await;
-            while self.take_step().await {
-                sleep(LOOK_AGAIN).await;
+            while self.reconcile().await {
+                sleep(RETRY_INTERVAL).await;
             }
         }
     }
 
-    /// Takes every step that can be taken now; true if some are left.
-    async fn take_step(&self) -> bool {
+    /// Executes every step that is possible now. Returns true if some remain.
+    async fn reconcile(&self) -> bool {
         loop {
             let Ok(Some(members)) = self.handle.members().await else {
                 return false;
             };
-            let steps = steps(&self.handle.view(), &members);
-            let mut taken = false;
+            let steps = plan_steps(&self.handle.view(), &members);
+            let mut progressed = false;
             for step in &steps {
-                match self.take(step).await {
+                match self.execute(step).await {
                     Ok(()) => {
-                        tracing::info!(?step, "the members of the cluster changed");
-                        taken = true;
+                        tracing::info!(?step, "cluster membership changed");
+                        progressed = true;
                         break;
                     }
-                    Err(error) => tracing::debug!(?step, %error, "the members cannot be changed so yet"),
+                    Err(error) => tracing::debug!(?step, %error, "membership change is not possible yet"),
                 }
             }
-            if !taken {
+            if !progressed {
                 return !steps.is_empty();
             }
         }
     }
 
-    async fn take(&self, step: &Step) -> Result<(), WriteError> {
+    async fn execute(&self, step: &MembershipStep) -> Result<(), WriteError> {
         let change = match step {
-            Step::Add(member) => MemberChange::AddLearner(*member),
-            Step::Promote(member) => MemberChange::Promote(*member),
-            Step::Remove(member) => MemberChange::Remove(*member),
-            Step::HandOver => return self.handle.transfer_leadership(None).await,
-            Step::Retire { node, raft_id } => {
+            MembershipStep::Add(member) => MemberChange::AddLearner(*member),
+            MembershipStep::Promote(member) => MemberChange::Promote(*member),
+            MembershipStep::Remove(member) => MemberChange::Remove(*member),
+            MembershipStep::HandOver => return self.handle.transfer_leadership(None).await,
+            MembershipStep::Retire { node, raft_id } => {
                 let (node, raft_id) = (node.clone(), *raft_id);
                 let retire = Request::Retire { node, raft_id };
                 return self.handle.propose(retire, None).await.map(drop);
@@ -121,7 +122,7 @@ impl Membership {
         Ok(())
     }
 
-    /// Every change under the lock is one insertion or removal.
+    /// Locks the set. Ignoring poisoning is safe: each update is a single insertion or removal.
     fn forced(&self) -> MutexGuard<'_, BTreeSet<u64>> {
         self.forced.lock().unwrap_or_else(PoisonError::into_inner)
     }

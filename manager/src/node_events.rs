@@ -1,29 +1,29 @@
-//! Wakes those who depend on the nodes or the cluster object: who is a manager, and where.
+//! Notifies consumers when a node or the cluster object changes.
 //!
-//! Used by the transport, the membership loop and the sessions. It gives the state, never single events, so that nothing can
-//! be missed.
+//! Used by the transport, the membership reconciler and sessions. It yields the whole state rather than
+//! individual events, so no change can be missed.
 
-use crate::driver::{Handle, Live};
+use crate::driver::{DriverHandle, LiveEvents};
 use shoal_core::store::{Event, Object, StoreView};
 
 #[derive(Debug)]
 pub(crate) struct NodeEvents {
-    handle: Handle,
-    /// `None` before the first state was given, and after events were missed.
-    live: Option<Live>,
+    handle: DriverHandle,
+    /// `None` before the first call and after events were missed.
+    live: Option<LiveEvents>,
 }
 
 impl NodeEvents {
-    pub(crate) fn new(handle: Handle) -> Self {
+    pub(crate) fn new(handle: DriverHandle) -> Self {
         Self { handle, live: None }
     }
 
-    /// The state now at the first call, later the state after the next change of a node or the cluster. May be dropped and
-    /// called again.
+    /// Returns the current state on the first call, and afterwards the state after the next change to a node
+    /// or the cluster. Cancel safe.
     pub(crate) async fn next(&mut self) -> StoreView {
         loop {
             let Some(live) = &mut self.live else {
-                // Only a point in the past can be forgotten.
+                // Subscribing from the current state cannot fail.
                 if let Ok(subscription) = self.handle.subscribe(None) {
                     self.live = Some(subscription.live);
                 }

@@ -1,40 +1,40 @@
-//! Making a cluster of one manager from what a lost majority has left.
+//! Recovers a single-manager cluster after a permanent loss of quorum.
 //!
-//! `cluster recover` calls this while no manager runs on the folder. The other managers are lost to the cluster: they become
-//! workers, and must join again. A new epoch begins, so that workers and watchers take what the recovered cluster says for
-//! newer than anything they heard before. The old folder is kept beside the new one.
+//! `cluster recover` calls this while no manager is using the directory. The other managers are demoted to
+//! workers and must rejoin. A new epoch begins, so workers and watchers treat the recovered state as newer
+//! than anything they have seen. The old directory is kept next to the new one.
 
 use crate::{
+    bootstrap::{self, BootstrapError, MEMBER_VERSION, MemberInfo},
     driver::wall_now,
-    found::{self, FoundError, MEMBER_VERSION, Member},
     manager::{self, StartError},
-    storage::{ClusterKey, LogStore, Owner, Storage, StorageError, WrappingKey},
+    storage::{ClusterKey, LogStore, Storage, StorageError, StorageOwner, WrappingKey},
 };
 use raft::eraftpb::{ConfState, Entry as RaftEntry, EntryType, HardState};
 use shoal_api::identity::Credentials;
 use shoal_core::{
     model::{Cluster, Node, NodeId, Role, WallTime},
-    store::{Applied, Change, Entry, Store},
+    store::{ApplyOutcome, Change, Entry, Store},
 };
 use shoal_machine::{
-    Codec, CodecError, PersistBatch, ProtobufCodec, Restore, SavedSnapshot, SnapshotError, restore,
+    Codec, CodecError, DiskState, PersistBatch, ProtobufCodec, SavedSnapshot, SnapshotError, restore,
 };
 use std::{
     fs, io,
     path::{Path, PathBuf},
 };
 
-/// What was recovered.
+/// The result of a recovery.
 #[derive(Debug)]
-pub struct Recovered {
+pub struct RecoveryOutcome {
     pub epoch: u64,
-    /// Managers that were lost: workers now.
+    /// The lost managers, which are now workers.
     pub demoted: Vec<NodeId>,
-    /// The folder as it was before.
-    pub old_folder: PathBuf,
+    /// The location of the previous data directory.
+    pub old_dir: PathBuf,
 }
 
-/// Why nothing was recovered. The folder is as it was.
+/// The reason why recovery failed. The directory is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     #[error(transparent)]
@@ -51,12 +51,14 @@ pub enum RecoverError {
     },
     #[error("entry {index} of the log needs version {min_version} of the format: upgrade shoald first")]
     TooNew { index: u64, min_version: u32 },
-    #[error("the log ends before the cluster was founded: recover another manager, or found a new cluster")]
+    #[error(
+        "the log ends before the cluster was bootstrapped: recover another manager, or create a new cluster"
+    )]
     Empty,
-    #[error("node {node} is not in the state: recover with the identity that belongs to this folder")]
+    #[error("node {node} is not in the state: recover with the identity that belongs to this directory")]
     NotThisNode { node: NodeId },
     #[error(transparent)]
-    Write(#[from] FoundError),
+    Write(#[from] BootstrapError),
     #[error("cannot {action} {path}")]
     Io {
         action: &'static str,
@@ -66,53 +68,59 @@ pub enum RecoverError {
     },
 }
 
-/// The state that one manager has, as a cluster of which it is the only member.
+/// One manager's state, converted to a cluster in which it is the only member.
 #[derive(Debug)]
-struct Survivor {
+struct RecoveredState {
     snapshot: SavedSnapshot,
     epoch: u64,
     demoted: Vec<NodeId>,
 }
 
-/// Recovers the cluster in `folder`, `<state>/raft`, for the node of these credentials. Blocks while it reads and writes the
-/// state. After a crash in the middle the folder is the old one or the new one, whole.
-pub fn recover(folder: &Path, credentials: &Credentials) -> Result<Recovered, RecoverError> {
+/// Recovers the cluster in `dir` (`<state>/raft`) for the node with these credentials. Blocks on disk I/O. A
+/// crash leaves either the complete old directory or the complete new one.
+pub fn recover(dir: &Path, credentials: &Credentials) -> Result<RecoveryOutcome, RecoverError> {
     let (cluster, node) = manager::own_identity(credentials)?;
-    let mut opened = manager::open(folder, credentials, &cluster)?;
-    let member = Member {
+    let mut opened = manager::open(dir, credentials, &cluster)?;
+    let member = MemberInfo {
         version: MEMBER_VERSION,
         cluster,
-        raft_id: found::new_raft_id(),
+        raft_id: bootstrap::new_raft_id(),
         joined: false,
     };
-    let survivor = survive(opened.storage.restore()?, &node, member.raft_id, wall_now())?;
-    // The new folder is made where the old one will be.
-    let beside = folder.with_extension(format!("before-epoch-{}", survivor.epoch));
-    remove(&beside)?;
+    let recovered_state =
+        build_recovered_state(opened.storage.restore()?, &node, member.raft_id, wall_now())?;
+    // Build the new directory at the path that the old one gets in the swap.
+    let staging = dir.with_extension(format!("before-epoch-{}", recovered_state.epoch));
+    remove_dir(&staging)?;
     let wrapping = WrappingKey::from_node_key(credentials.key_pem.as_bytes());
-    ClusterKey::copy(folder, &beside)?;
-    let owner = Owner {
+    ClusterKey::copy(dir, &staging)?;
+    let owner = StorageOwner {
         cluster: member.cluster.to_string(),
         member: member.raft_id,
     };
-    let mut storage = Storage::open(&beside, owner, &wrapping)?;
-    write(&mut storage, &survivor.snapshot)?;
-    found::write_member(&beside, &member)?;
+    let mut storage = Storage::open(&staging, owner, &wrapping)?;
+    write_snapshot(&mut storage, &recovered_state.snapshot)?;
+    bootstrap::write_member(&staging, &member)?;
 
-    // Both logs are closed before their folders change places.
+    // Close both logs before swapping their directories.
     drop((storage, opened));
-    exchange(folder, &beside)?;
-    Ok(Recovered {
-        epoch: survivor.epoch,
-        demoted: survivor.demoted,
-        old_folder: beside,
+    swap_dirs(dir, &staging)?;
+    Ok(RecoveryOutcome {
+        epoch: recovered_state.epoch,
+        demoted: recovered_state.demoted,
+        old_dir: staging,
     })
 }
 
-/// Everything in the log counts, committed or not: the others may have acknowledged what this manager never heard to be
-/// committed.
-fn survive(found: Restore, node: &NodeId, raft_id: u64, wall: WallTime) -> Result<Survivor, RecoverError> {
-    let restored = restore(found, &[], &ProtobufCodec)?;
+/// Builds the recovered state from the whole log, including uncommitted entries: the others may have
+/// acknowledged entries that this manager never learned were committed.
+fn build_recovered_state(
+    disk: DiskState,
+    node: &NodeId,
+    raft_id: u64,
+    wall: WallTime,
+) -> Result<RecoveredState, RecoverError> {
+    let restored = restore(disk, &[], &ProtobufCodec)?;
     let (mut index, mut term) = (0, restored.hard_state.term);
     let mut store = Store::new();
     if let Some(snapshot) = restored.snapshot {
@@ -126,7 +134,7 @@ fn survive(found: Restore, node: &NodeId, raft_id: u64, wall: WallTime) -> Resul
     let mut cluster = Cluster::clone(cluster);
     let epoch = store.view().epoch() + 1;
     cluster.status.epoch = epoch;
-    let (managers, demoted) = members(&store, node, raft_id)?;
+    let (managers, demoted) = demote_other_managers(&store, node, raft_id)?;
     let (index, term) = (index + 1, term + 1);
     let entry = Entry {
         epoch,
@@ -152,7 +160,7 @@ fn survive(found: Restore, node: &NodeId, raft_id: u64, wall: WallTime) -> Resul
         },
         data: ProtobufCodec.encode_snapshot(&store.export()),
     };
-    Ok(Survivor {
+    Ok(RecoveredState {
         snapshot,
         epoch,
         demoted,
@@ -169,18 +177,22 @@ fn apply(store: &mut Store, entry: &RaftEntry) -> Result<(), RecoverError> {
         .decode_entry(&entry.data)
         .map_err(|source| RecoverError::Entry { index, source })?;
     match store.apply(index, entry.term, transaction) {
-        Applied::Took(_) | Applied::Dropped(_) => Ok(()),
-        Applied::TooNew { min_version } => Err(RecoverError::TooNew { index, min_version }),
+        ApplyOutcome::Applied(_) | ApplyOutcome::Dropped(_) => Ok(()),
+        ApplyOutcome::TooNew { min_version } => Err(RecoverError::TooNew { index, min_version }),
     }
 }
 
-/// The managers' nodes as they are from now on, and those that are managers no longer.
-fn members(store: &Store, this: &NodeId, raft_id: u64) -> Result<(Vec<Node>, Vec<NodeId>), RecoverError> {
+/// Returns the updated manager nodes and the ids of those that are demoted.
+fn demote_other_managers(
+    store: &Store,
+    own_node: &NodeId,
+    raft_id: u64,
+) -> Result<(Vec<Node>, Vec<NodeId>), RecoverError> {
     let (mut changed, mut demoted) = (Vec::new(), Vec::new());
     let managers = store.view().nodes().filter(|node| node.manager.is_some());
     for node in managers {
         let mut node = Node::clone(node);
-        if node.id == *this {
+        if node.id == *own_node {
             if let Some(manager) = &mut node.manager {
                 manager.raft_id = raft_id;
             }
@@ -192,12 +204,14 @@ fn members(store: &Store, this: &NodeId, raft_id: u64) -> Result<(Vec<Node>, Vec
         changed.push(node);
     }
     if changed.len() == demoted.len() {
-        return Err(RecoverError::NotThisNode { node: this.clone() });
+        return Err(RecoverError::NotThisNode {
+            node: own_node.clone(),
+        });
     }
     Ok((changed, demoted))
 }
 
-fn write(storage: &mut Storage, snapshot: &SavedSnapshot) -> Result<(), StorageError> {
+fn write_snapshot(storage: &mut Storage, snapshot: &SavedSnapshot) -> Result<(), StorageError> {
     storage.save_snapshot(snapshot)?;
     storage.write(&[PersistBatch {
         hard_state: Some(HardState {
@@ -211,27 +225,27 @@ fn write(storage: &mut Storage, snapshot: &SavedSnapshot) -> Result<(), StorageE
     }])
 }
 
-fn exchange(folder: &Path, beside: &Path) -> Result<(), RecoverError> {
+fn swap_dirs(dir: &Path, staging: &Path) -> Result<(), RecoverError> {
     use rustix::fs::{CWD, RenameFlags, renameat_with};
-    let failed = |source| RecoverError::Io {
-        action: "put the recovered folder in the place of",
-        path: folder.to_owned(),
+    let swap_error = |source| RecoverError::Io {
+        action: "swap the recovered directory with",
+        path: dir.to_owned(),
         source,
     };
-    renameat_with(CWD, beside, CWD, folder, RenameFlags::EXCHANGE).map_err(|error| failed(error.into()))?;
-    let parent = folder.parent().unwrap_or(Path::new("/"));
+    renameat_with(CWD, staging, CWD, dir, RenameFlags::EXCHANGE).map_err(|error| swap_error(error.into()))?;
+    let parent = dir.parent().unwrap_or(Path::new("/"));
     let synced = fs::File::open(parent).and_then(|parent| parent.sync_all());
-    synced.map_err(failed)
+    synced.map_err(swap_error)
 }
 
-fn remove(folder: &Path) -> Result<(), RecoverError> {
-    match fs::remove_dir_all(folder) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", folder)(error)),
+fn remove_dir(dir: &Path) -> Result<(), RecoverError> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error("remove", dir)(error)),
         Ok(()) | Err(_) => Ok(()),
     }
 }
 
-fn failed<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> RecoverError + 'a {
+fn io_error<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> RecoverError + 'a {
     move |source| RecoverError::Io {
         action,
         path: path.to_owned(),
@@ -295,9 +309,9 @@ mod tests {
         }
     }
 
-    /// The log of member 2 of three: it never heard that its last entry was committed.
+    /// Uses the log of member 2 of three, which never learned that its last entry was committed.
     #[test]
-    fn what_only_the_lost_managers_knew_to_be_committed_is_kept() {
+    fn keeps_entries_not_known_to_be_committed() {
         let cluster = Cluster {
             id: ClusterId::mint(&mut IdGen::from_number(9)),
             meta: Meta::default(),
@@ -305,8 +319,8 @@ mod tests {
             status: ClusterStatus::default(),
         };
         let managers = [1, 2, 3].map(manager);
-        let mut founding: Vec<Change> = managers.iter().cloned().map(Change::from).collect();
-        founding.push(cluster.into());
+        let mut initial: Vec<Change> = managers.iter().cloned().map(Change::from).collect();
+        initial.push(cluster.into());
         let renamed = Node {
             spec: NodeSpec {
                 availability: Availability::Drain,
@@ -314,7 +328,7 @@ mod tests {
             },
             ..managers[1].clone()
         };
-        let transactions = [(2, 0, founding), (3, 2, vec![renamed.into()])];
+        let transactions = [(2, 0, initial), (3, 2, vec![renamed.into()])];
         let entries = transactions.map(|(index, planned_after, changes)| RaftEntry {
             index,
             term: 4,
@@ -327,20 +341,25 @@ mod tests {
             }),
             ..RaftEntry::default()
         });
-        let found = || Restore {
+        let disk = || DiskState {
             hard_state: HardState {
                 term: 6,
                 vote: 3,
                 commit: 2,
             },
             entries: entries.to_vec(),
-            ..Restore::default()
+            ..DiskState::default()
         };
-        let survivor = survive(found(), &managers[1].id, 77, WallTime(5)).unwrap();
-        assert_eq!(survivor.demoted.len(), 2);
-        assert_eq!((survivor.snapshot.index, survivor.snapshot.term), (4, 7));
-        assert_eq!(survivor.snapshot.conf_state.voters, [77]);
-        let export = ProtobufCodec.decode_snapshot(&survivor.snapshot.data).unwrap();
+        let recovered_state = build_recovered_state(disk(), &managers[1].id, 77, WallTime(5)).unwrap();
+        assert_eq!(recovered_state.demoted.len(), 2);
+        assert_eq!(
+            (recovered_state.snapshot.index, recovered_state.snapshot.term),
+            (4, 7)
+        );
+        assert_eq!(recovered_state.snapshot.conf_state.voters, [77]);
+        let export = ProtobufCodec
+            .decode_snapshot(&recovered_state.snapshot.data)
+            .unwrap();
         let store = Store::import(export).unwrap();
         for node in store.view().nodes() {
             let own = node.id == managers[1].id;
@@ -352,20 +371,20 @@ mod tests {
             assert_eq!(node.spec.availability == Availability::Drain, own);
         }
         let stranger = manager(8).id;
-        let refused = survive(found(), &stranger, 77, WallTime(5)).unwrap_err();
-        assert!(matches!(refused, RecoverError::NotThisNode { .. }), "{refused}");
+        let error = build_recovered_state(disk(), &stranger, 77, WallTime(5)).unwrap_err();
+        assert!(matches!(error, RecoverError::NotThisNode { .. }), "{error}");
     }
 
     #[tokio::test]
-    async fn a_recovered_cluster_has_everything_in_a_new_epoch() {
+    async fn recovered_cluster_keeps_state_in_new_epoch() {
         let state = tempfile::tempdir().unwrap();
-        let folder = state.path().join("raft");
-        let manager = TestManager::found(state.path()).await;
+        let dir = state.path().join("raft");
+        let manager = TestManager::bootstrap(state.path()).await;
         let credentials = manager.credentials.clone();
         let handle = manager.manager.handle().clone();
         handle.propose(service("web"), None).await.unwrap();
         let before = handle.view();
-        let in_use = recover(&folder, &credentials).unwrap_err();
+        let in_use = recover(&dir, &credentials).unwrap_err();
         assert!(
             matches!(
                 in_use,
@@ -377,9 +396,9 @@ mod tests {
         drop(handle);
 
         for epoch in 1..=2 {
-            let recovered = recover(&folder, &credentials).unwrap();
+            let recovered = recover(&dir, &credentials).unwrap();
             assert_eq!((recovered.epoch, recovered.demoted.len()), (epoch, 0));
-            assert!(recovered.old_folder.join("log.redb").exists());
+            assert!(recovered.old_dir.join("log.redb").exists());
             let manager = TestManager::start(state.path(), credentials.clone()).await;
             let handle = manager.manager.handle().clone();
             let view = handle.view();

@@ -1,33 +1,35 @@
-//! What the control service asks of the node: which image a reference stands for.
+//! The interface through which the control service resolves image references.
 //!
-//! `node` implements it with the worker's runtime: images of this node first, then the registry. Asked
-//! outside the leader loop, once per create or update; the answer is pinned in the revision.
+//! `node` implements it with the worker's runtime: local images first, then the registry. It is called
+//! outside the leader loop, once per create or update, and the result is pinned in the revision.
 
 use shoal_core::model::Platform;
 
-/// An image as found.
+/// A resolved image reference.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResolvedImage {
     /// `sha256:…` of the OCI manifest.
     pub digest: String,
-    /// What it was built for; empty when that is not known.
+    /// The image's platforms; empty if unknown.
     pub platforms: Vec<Platform>,
 }
 
-/// Why a reference stands for no image.
+/// The reason why a reference could not be resolved.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ResolveError {
-    /// What was looked for, where, and what was found.
+    /// What was searched for, where, and the result.
     pub message: String,
-    /// What to do next; may be empty.
+    /// A suggested next step; may be empty.
     pub hint: String,
 }
 
 #[tonic::async_trait]
 pub trait ImageResolver: Send + Sync + 'static {
-    /// `login` is what the cluster keeps for the image's registry, as a client gave it.
+    /// Resolves a reference. `login` is the cluster's stored login for the image's registry, as supplied by a
+    /// client.
     async fn resolve(&self, reference: &str, login: Option<&[u8]>) -> Result<ResolvedImage, ResolveError>;
-    /// Is there an image of this name on this node? Else other nodes are asked before its registry.
-    async fn is_here(&self, reference: &str) -> bool;
+    /// Returns whether this node has an image with this name. If not, other nodes are queried before the
+    /// registry.
+    async fn is_local(&self, reference: &str) -> bool;
 }

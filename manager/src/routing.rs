@@ -1,7 +1,7 @@
-//! Who answers a call: the manager that was asked, once its state is new enough, the leader, or one node.
+//! Routes each call to the receiving manager (optionally after a read index), to the leader, or to one node.
 //!
-//! Each RPC's proto names its route. A layer between the guard and the services follows it, so that a service need not know
-//! whether its manager leads.
+//! Each RPC declares its route in the proto. This layer sits between the access guard and the services, so a
+//! service need not know whether its manager is the leader.
 
 mod leader;
 mod node;
@@ -11,16 +11,16 @@ mod tests;
 
 use crate::{
     access::{Caller, Peer},
-    driver::Handle,
-    services::read_failed,
-    transport::Addresses,
+    driver::DriverHandle,
+    services::read_error_status,
+    transport::ManagerAddresses,
 };
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
 use http_body::Body as HttpBody;
-pub(crate) use leader::Leader;
-pub(crate) use node::Nodes;
-pub(crate) use relay::Taker;
+pub(crate) use leader::LeaderRouter;
+pub(crate) use node::NodeRouter;
+pub(crate) use relay::RelayReceiver;
 use shoal_api::access::{Route, route};
 use std::{
     convert::Infallible,
@@ -32,79 +32,80 @@ use std::{
 use tonic::body::Body;
 use tower::{BoxError, Layer, Service, ServiceExt as _};
 
-/// Metadata of answers to remote clients: where the managers are now, `host:port` with commas between them.
-const MANAGERS: &str = "shoal-managers";
+/// The response metadata key that gives remote clients the current manager addresses, as comma-separated
+/// `host:port`.
+const MANAGERS_HEADER: &str = "shoal-managers";
 
-/// What routes calls; cheap to clone.
+/// The call router. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Router(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    handle: Handle,
-    addresses: Addresses,
-    leader: Leader,
-    nodes: Nodes,
-    taker: Taker,
+    handle: DriverHandle,
+    addresses: ManagerAddresses,
+    leader: LeaderRouter,
+    nodes: NodeRouter,
+    relay_server: RelayReceiver,
 }
 
 impl Router {
     pub(crate) fn new(
-        handle: Handle,
-        addresses: Addresses,
-        (leader, nodes): (Leader, Nodes),
-        taker: Taker,
+        handle: DriverHandle,
+        addresses: ManagerAddresses,
+        (leader, nodes): (LeaderRouter, NodeRouter),
+        relay_server: RelayReceiver,
     ) -> Self {
         Self(Arc::new(Inner {
             handle,
             addresses,
             leader,
             nodes,
-            taker,
+            relay_server,
         }))
     }
 
-    async fn answer<S>(self, inner: S, request: Request<Body>) -> Response<Body>
+    async fn dispatch<S>(self, inner: S, request: Request<Body>) -> Response<Body>
     where
         S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone,
     {
         let path = request.uri().path();
         let caller = request.extensions().get::<Caller>();
-        if let Some(caller) = caller.filter(|_| path == relay::PATH) {
+        if let Some(caller) = caller.filter(|_| path == relay::RELAY_PATH) {
             let manager = caller.peer.clone();
-            return self.0.taker.serve(manager, request).await;
+            return self.0.relay_server.serve(manager, request).await;
         }
-        let follows = path.starts_with("/shoal.v1.Control/")
+        let wants_managers = path.starts_with("/shoal.v1.Control/")
             && caller.is_some_and(|caller| !matches!(caller.peer, Peer::Socket { .. }));
-        let passed_on = caller.is_some_and(|caller| caller.via.is_some());
-        let mut answer = match route(path) {
-            Some(Route::Leader) if !passed_on => self.0.leader.ask(inner, request).await,
+        let forwarded = caller.is_some_and(|caller| caller.via.is_some());
+        let mut response = match route(path) {
+            Some(Route::Leader) if !forwarded => self.0.leader.route(inner, request).await,
             Some(Route::Read) => match self.0.handle.read_index().await {
-                Ok(_) => here(inner, request).await,
-                Err(error) => read_failed(&error).into_http(),
+                Ok(_) => call_local(inner, request).await,
+                Err(error) => read_error_status(&error).into_http(),
             },
-            Some(Route::Node) => self.0.nodes.ask(request).await,
-            Some(Route::Leader | Route::Here) | None => here(inner, request).await,
+            Some(Route::Node) => self.0.nodes.route(request).await,
+            Some(Route::Leader | Route::Here) | None => call_local(inner, request).await,
         };
-        if follows && let Some(managers) = self.managers() {
-            answer.headers_mut().insert(MANAGERS, managers);
+        if wants_managers && let Some(managers) = self.managers_header() {
+            response.headers_mut().insert(MANAGERS_HEADER, managers);
         }
-        answer
+        response
     }
 
-    fn managers(&self) -> Option<HeaderValue> {
+    fn managers_header(&self) -> Option<HeaderValue> {
         let addresses: Vec<String> = self.0.addresses.all().into_values().collect();
         let text = Some(addresses.join(",")).filter(|text| !text.is_empty())?;
         HeaderValue::from_str(&text).ok()
     }
 }
 
-async fn here<S>(inner: S, request: Request<Body>) -> Response<Body>
+async fn call_local<S>(inner: S, request: Request<Body>) -> Response<Body>
 where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
 {
     match inner.oneshot(request).await {
-        Ok(answer) => answer,
+        Ok(response) => response,
         Err(never) => match never {},
     }
 }
@@ -150,8 +151,8 @@ where
         let inner = self
             .inner
             .clone()
-            .map_response(|answer: Response<Out>| answer.map(Body::new));
-        let answer = self.router.clone().answer(inner, request.map(Body::new));
-        Box::pin(async move { Ok(answer.await) })
+            .map_response(|response: Response<Out>| response.map(Body::new));
+        let response = self.router.clone().dispatch(inner, request.map(Body::new));
+        Box::pin(async move { Ok(response.await) })
     }
 }

@@ -1,15 +1,15 @@
-//! The manager's listener: TLS 1.3 on each connection, then gRPC over it.
+//! The manager's listener: TLS 1.3 on each connection, then gRPC.
 //!
-//! The caller owns the socket. Handshakes run beside each other, bounded in number and time, so that a
-//! silent or slow peer keeps nobody else out. A connection ends when its certificate expires or is revoked.
+//! The caller owns the socket. Handshakes run concurrently, limited in number and duration, so that a silent
+//! or slow peer cannot block others. A connection ends when its certificate expires or is revoked.
 
-mod bounds;
+mod limits;
 #[cfg(test)]
 mod tests;
 
-use crate::access::{Guard, Peer};
-use bounds::{Bounds, Life, NAMELESS_LIFE, Place};
+use crate::access::{AccessGuard, Peer};
 use futures::future::{BoxFuture, FutureExt as _, MaybeDone, maybe_done};
+use limits::{ANONYMOUS_LIFETIME, ConnectionExpiry, ConnectionLimits, ConnectionSlot};
 use shoal_api::identity::{Identity, Validity};
 use std::{
     fmt, io,
@@ -29,40 +29,41 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 
-/// A handshake that takes longer is given up: the slowest link needs three round trips.
-const HANDSHAKE: Duration = Duration::from_secs(5);
+/// The TLS handshake timeout. Enough for three round trips on the slowest link.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Handshakes at a time; each costs a signature and a few kilobytes. More wait in the listen queue.
-const HANDSHAKES: usize = 256;
+/// Maximum number of concurrent handshakes. Each costs a signature and a few kilobytes. Further connections
+/// wait in the listen queue.
+const MAX_HANDSHAKES: usize = 256;
 
-/// Accepted connections that the server has not picked up.
+/// Maximum number of accepted connections that the server has not yet picked up.
 const BACKLOG: usize = 64;
 
-/// After `accept` failed (out of file descriptors), so that the loop does not spin.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The delay after `accept` fails (out of file descriptors), so that the loop does not spin.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// A connection whose peer has proved who it is, or has shown nothing.
+/// A TLS connection with an authenticated or anonymous peer.
 pub struct Connection {
     stream: TlsStream<TcpStream>,
     peer: Peer,
-    life: Life,
+    expiry: ConnectionExpiry,
     /// `MaybeDone` stays ready once it has resolved.
     revoked: MaybeDone<BoxFuture<'static, ()>>,
-    _place: Place,
+    _slot: ConnectionSlot,
 }
 
-/// Accepts until shutdown.
+/// Accepts connections until shutdown.
 pub fn accept(
     listener: TcpListener,
     config: Arc<rustls::ServerConfig>,
-    guard: Arc<Guard>,
+    guard: Arc<AccessGuard>,
     shutdown: CancellationToken,
 ) -> ReceiverStream<io::Result<Connection>> {
     let (ready, connections) = mpsc::channel(BACKLOG);
     let acceptor = TlsAcceptor::from(config);
-    let bound = Arc::new(Semaphore::new(HANDSHAKES));
+    let handshakes = Arc::new(Semaphore::new(MAX_HANDSHAKES));
     tokio::spawn(async move {
-        let accepting = accept_all(listener, acceptor, guard, bound, ready);
+        let accepting = accept_all(listener, acceptor, guard, handshakes, ready);
         shutdown.run_until_cancelled(accepting).await;
     });
     ReceiverStream::new(connections)
@@ -71,36 +72,36 @@ pub fn accept(
 async fn accept_all(
     listener: TcpListener,
     acceptor: TlsAcceptor,
-    guard: Arc<Guard>,
+    guard: Arc<AccessGuard>,
     handshakes: Arc<Semaphore>,
     ready: mpsc::Sender<io::Result<Connection>>,
 ) {
-    let bounds = Bounds::default();
+    let limits = ConnectionLimits::default();
     // The semaphore is never closed.
     while let Ok(permit) = Arc::clone(&handshakes).acquire_owned().await {
         let (socket, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "a connection could not be accepted");
-                sleep(ACCEPT_PAUSE).await;
+                tracing::warn!(%error, "cannot accept connection");
+                sleep(ACCEPT_BACKOFF).await;
                 continue;
             }
         };
-        let crowded = handshakes.available_permits() < HANDSHAKES / 2;
-        let Some(place) = bounds.handshake(from.ip(), crowded) else {
-            tracing::debug!(%from, "too many handshakes of one address stand still");
+        let under_pressure = handshakes.available_permits() < MAX_HANDSHAKES / 2;
+        let Some(slot) = limits.handshake(from.ip(), under_pressure) else {
+            tracing::debug!(%from, "too many pending handshakes from one address");
             continue;
         };
-        let (acceptor, ready, bounds) = (acceptor.clone(), ready.clone(), bounds.clone());
+        let (acceptor, ready, limits) = (acceptor.clone(), ready.clone(), limits.clone());
         let guard = Arc::clone(&guard);
         tokio::spawn(async move {
-            match timeout(HANDSHAKE, handshake(acceptor, socket, &bounds, guard)).await {
+            match timeout(HANDSHAKE_TIMEOUT, handshake(acceptor, socket, &limits, guard)).await {
                 // An error means that the server has stopped.
                 Ok(Ok(connection)) => drop(ready.send(Ok(connection)).await),
-                Ok(Err(error)) => tracing::debug!(%from, %error, "a TLS handshake failed"),
-                Err(_elapsed) => tracing::debug!(%from, "a TLS handshake took too long"),
+                Ok(Err(error)) => tracing::debug!(%from, %error, "TLS handshake failed"),
+                Err(_elapsed) => tracing::debug!(%from, "TLS handshake timed out"),
             }
-            drop((permit, place));
+            drop((permit, slot));
         });
     }
 }
@@ -108,36 +109,39 @@ async fn accept_all(
 async fn handshake(
     acceptor: TlsAcceptor,
     socket: TcpStream,
-    bounds: &Bounds,
-    guard: Arc<Guard>,
+    limits: &ConnectionLimits,
+    guard: Arc<AccessGuard>,
 ) -> io::Result<Connection> {
     socket.set_nodelay(true)?;
     let stream = acceptor.accept(socket).await?;
-    let shown = stream
+    let presented = stream
         .get_ref()
         .1
         .peer_certificates()
         .and_then(|chain| chain.first());
-    let (peer, life) = match shown {
-        None => (Peer::Nobody, Life::until(SystemTime::now() + NAMELESS_LIFE)),
+    let (peer, expiry) = match presented {
+        None => (
+            Peer::Anonymous,
+            ConnectionExpiry::until(SystemTime::now() + ANONYMOUS_LIFETIME),
+        ),
         Some(der) => {
             let identity = Identity::from_der(der).map_err(io::Error::other)?;
             let validity = Validity::from_der(der).map_err(io::Error::other)?;
             let issued = validity.issued();
             let peer = Peer::Certified { identity, issued };
-            (peer, Life::until_wall(validity.not_after.0))
+            (peer, ConnectionExpiry::until_wall(validity.not_after.0))
         }
     };
-    let place = bounds
+    let slot = limits
         .connection(&peer)
         .ok_or_else(|| io::Error::other("the peer has too many connections"))?;
     let watched = peer.clone();
     Ok(Connection {
         stream,
         peer,
-        life,
+        expiry,
         revoked: maybe_done(async move { guard.revoked(&watched).await }.boxed()),
-        _place: place,
+        _slot: slot,
     })
 }
 
@@ -163,8 +167,8 @@ impl AsyncRead for Connection {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // Every connection is read for as long as it is open, so that reading alone ends it.
-        if self.life.is_over(cx) {
+        // An open connection is always being read, so failing the read is enough to close it.
+        if self.expiry.poll_expired(cx) {
             let reason = "the connection has outlived its certificate, or was opened without one";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, reason)));
         }

@@ -1,7 +1,7 @@
-//! The gRPC services of a manager, one file each, all built alike: a struct that holds a driver's handle.
+//! The manager's gRPC services, one per file. Each is a struct that holds a driver handle.
 //!
-//! Each converts at its border, asks the handle and converts back; none decides anything. Who may call
-//! what was checked before a request comes here.
+//! A service converts the request, calls the handle and converts the result; it makes no decisions. Requests
+//! are authorized before they get here.
 
 pub mod ca;
 pub(crate) mod containers;
@@ -23,45 +23,47 @@ use shoal_api::{
     v1::ErrorCode,
 };
 use shoal_core::{
-    model::{Cluster, ClusterStatus, Content, PayloadVersion},
-    refusal::Refusal,
+    model::{Cluster, ClusterStatus, PayloadContent, PayloadVersion},
+    rejection::Rejection,
     store::Object,
 };
 use shoal_machine::{ProposeError, ReadError};
 use std::sync::Arc;
 use tonic::Status;
 
-fn refused(refusal: Refusal) -> Status {
+fn refusal_status(refusal: Rejection) -> Status {
     status(refusal_details(refusal))
 }
 
-fn write_failed(error: WriteError) -> Status {
+fn write_error_status(error: WriteError) -> Status {
     use ErrorCode as E;
     let text = error.to_string();
     let (code, hint) = match error {
-        WriteError::Propose(ProposeError::Refused(refusal)) => return refused(refusal),
+        WriteError::Propose(ProposeError::Refused(refusal)) => return refusal_status(refusal),
         WriteError::Propose(ProposeError::Members(_)) => (E::InUse, ""),
         WriteError::Propose(ProposeError::NotLeader { .. }) => (E::NotLeader, "ask the leader"),
         WriteError::Propose(ProposeError::OutcomeUnknown) => (
             E::OutcomeUnknown,
-            "ask again with the same request id: it is carried out at most once",
+            "retry with the same request id: it is applied at most once",
         ),
         WriteError::Propose(ProposeError::Busy { .. }) => (E::Busy, HINT_RETRY),
         WriteError::Propose(ProposeError::DiskFull) | WriteError::DiskFull(_) => (
             E::Disk,
-            "make room on that disk: the manager goes on by itself, nothing acknowledged is lost",
+            "make room on that disk: the manager resumes automatically, and no acknowledged write is \
+             lost",
         ),
         WriteError::Propose(ProposeError::Stopping) | WriteError::Stopped => (E::Unavailable, HINT_RETRY),
     };
-    status(Details::of(code, text).with_hint(hint))
+    status(Details::new(code, text).with_hint(hint))
 }
 
-pub(crate) fn read_failed(error: &ReadError) -> Status {
-    status(Details::of(ErrorCode::Unavailable, error.to_string()).with_hint(HINT_RETRY))
+pub(crate) fn read_error_status(error: &ReadError) -> Status {
+    status(Details::new(ErrorCode::Unavailable, error.to_string()).with_hint(HINT_RETRY))
 }
 
-/// The cluster without what only managers may know: the root's key, the unlock key and the join secrets.
-fn public_cluster(cluster: &Cluster) -> Cluster {
+/// Returns the cluster without the secrets that only managers may see: the root key, the unlock key and the
+/// join secrets.
+fn redact_cluster(cluster: &Cluster) -> Cluster {
     Cluster {
         status: ClusterStatus {
             sealed_root_key: Vec::new(),
@@ -73,10 +75,10 @@ fn public_cluster(cluster: &Cluster) -> Cluster {
     }
 }
 
-/// An object as clients may see it.
-fn public(object: Object) -> Object {
+/// Returns the object with everything removed that clients may not see.
+fn redact(object: Object) -> Object {
     match object {
-        Object::Cluster(cluster) => Object::Cluster(Arc::new(public_cluster(&cluster))),
+        Object::Cluster(cluster) => Object::Cluster(Arc::new(redact_cluster(&cluster))),
         Object::Node(_)
         | Object::Service(_)
         | Object::Revision(_)
@@ -86,7 +88,7 @@ fn public(object: Object) -> Object {
         | Object::Payload(_)
         | Object::User(_) => object,
         Object::PayloadVersion(version) => Object::PayloadVersion(Arc::new(PayloadVersion {
-            content: Content::default(),
+            content: PayloadContent::default(),
             ..PayloadVersion::clone(&version)
         })),
     }

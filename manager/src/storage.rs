@@ -1,83 +1,83 @@
-//! What a manager keeps on its disk: the Raft log in redb, snapshots beside it, both sealed.
+//! A manager's persistent storage: the Raft log in redb and snapshot files next to it, both encrypted.
 //!
-//! The driver carries the machine's `Persist` and `SaveSnapshot` outputs here and answers when they are
-//! durable; nothing else writes to the folder. A full disk is an error like any other to the caller, who
-//! tries the same batch again: the log heals when there is room. It never decides what to write.
+//! The driver executes the state machine's `Persist` and `SaveSnapshot` outputs here and reports when they
+//! are durable. Nothing else writes to the directory. A full disk is an ordinary error: the caller retries
+//! the same batch, and the log recovers once there is space.
 
+mod disk_space;
 mod error;
 mod log_store;
 mod records;
 mod redb_log;
-mod room;
 mod sealing;
 mod snapshot_files;
 #[cfg(test)]
 mod tests;
 
+pub use disk_space::DiskSpace;
 pub use error::StorageError;
 pub use log_store::LogStore;
-pub use room::Room;
-pub use sealing::{ClusterKey, Owner, WrappingKey};
+pub use sealing::{ClusterKey, StorageOwner, WrappingKey};
 
 use redb_log::RedbLog;
 use sealing::DataKey;
-use shoal_machine::{PersistBatch, Restore, SavedSnapshot};
+use shoal_machine::{DiskState, PersistBatch, SavedSnapshot};
 use snapshot_files::SnapshotFiles;
 use std::{fs, path::Path};
 
-/// The log's file in the folder.
+/// The file name of the log.
 pub(crate) const LOG_FILE: &str = "log.redb";
 
-/// The log and the snapshots of one manager, below `<state>/raft`.
+/// The log and the snapshots of one manager, in `<state>/raft`.
 #[derive(Debug)]
 pub struct Storage {
     log: RedbLog,
     snapshots: SnapshotFiles,
-    room: Room,
+    space: DiskSpace,
 }
 
 impl Storage {
-    /// Opens or begins the folder. `owner` is bound into every sealed byte: what another cluster or
-    /// member wrote is refused by name.
-    pub fn open(folder: &Path, owner: Owner, wrapping: &WrappingKey) -> Result<Self, StorageError> {
-        fs::create_dir_all(folder).map_err(|source| StorageError::io("make", folder, source))?;
-        let key = DataKey::load_or_create(&folder.join("key"), owner, wrapping)?;
+    /// Opens or creates the directory. `owner` is authenticated with every encrypted record, so data of
+    /// another cluster or member is rejected.
+    pub fn open(dir: &Path, owner: StorageOwner, wrapping: &WrappingKey) -> Result<Self, StorageError> {
+        fs::create_dir_all(dir).map_err(|source| StorageError::io("make", dir, source))?;
+        let key = DataKey::load_or_create(&dir.join("key"), owner, wrapping)?;
         Ok(Self {
-            log: RedbLog::open(&folder.join(LOG_FILE), key.clone())?,
-            snapshots: SnapshotFiles::open(&folder.join("snapshots"), key)?,
-            room: Room::new(folder),
+            log: RedbLog::open(&dir.join(LOG_FILE), key.clone())?,
+            snapshots: SnapshotFiles::open(&dir.join("snapshots"), key)?,
+            space: DiskSpace::new(dir),
         })
     }
 
-    /// Seals the data key with another wrapping key, when the node's own key changes.
+    /// Re-encrypts the data key with a new wrapping key, when the node's key changes.
     pub fn rewrap(
-        folder: &Path,
-        owner: Owner,
+        dir: &Path,
+        owner: StorageOwner,
         old: &WrappingKey,
         new: &WrappingKey,
     ) -> Result<(), StorageError> {
-        DataKey::load_or_create(&folder.join("key"), owner, old)?.store(&folder.join("key"), new)
+        DataKey::load_or_create(&dir.join("key"), owner, old)?.store(&dir.join("key"), new)
     }
 
-    /// Asks how much room the disk has, from any thread.
-    pub fn room(&self) -> Room {
-        self.room.clone()
+    /// Returns a free space checker that can be used from any thread.
+    pub fn space(&self) -> DiskSpace {
+        self.space.clone()
     }
 
-    /// Sets how many snapshots besides the newest remain after the next save. One always does.
+    /// Sets how many snapshots besides the newest are kept after the next save. At least one always is.
     pub fn keep_old_snapshots(&mut self, count: u32) {
         self.snapshots.keep_old(count);
     }
 
-    /// Writes a snapshot of the state; durable when it returns. Older ones are dropped then.
+    /// Durably writes a snapshot and then deletes older ones.
     pub fn save_snapshot(&mut self, snapshot: &SavedSnapshot) -> Result<(), StorageError> {
         self.snapshots.save(snapshot)
     }
 }
 
 impl LogStore for Storage {
-    fn restore(&mut self) -> Result<Restore, StorageError> {
-        Ok(Restore {
+    fn restore(&mut self) -> Result<DiskState, StorageError> {
+        Ok(DiskState {
             snapshot: self.snapshots.newest()?,
             ..self.log.read()?
         })

@@ -1,40 +1,40 @@
-//! Log and exec streams: a client asks here, the task's worker is asked in its session, dials back, and
-//! bytes flow through.
+//! Log and exec streams. A client calls this manager, the manager sends a request in the worker's session,
+//! and the worker dials back to carry the data.
 //!
-//! The dispatcher takes each node's requests from the broker; the three gRPC services (`Logs`, `Exec`,
-//! `Streams`) use it from both sides. Nothing is stored: a stream lives as long as both its ends.
+//! The dispatcher receives each node's requests from the broker. The gRPC services `Logs`, `Exec` and
+//! `Streams` connect the two ends. Nothing is stored: a stream lasts as long as both its ends.
 
 mod attach;
 mod broker;
 mod exec;
+mod log_target;
 mod logs;
 mod next_start;
-mod others;
-mod tail;
+mod peer_managers;
 #[cfg(test)]
 mod tests;
 
 pub use attach::{CallerNode, StreamsService};
-pub(crate) use broker::Pipe;
-pub use broker::{Broker, OpenError};
+pub(crate) use broker::WorkerPipe;
+pub use broker::{OpenStreamError, StreamBroker};
 pub use exec::ExecService;
 pub use logs::LogsService;
-pub(crate) use others::Others;
+pub(crate) use peer_managers::PeerManagers;
 
 use shoal_api::{
     convert::{Details, HINT_RETRY, refusal_details, status},
     v1::ErrorCode,
 };
-use shoal_core::refusal::Refusal;
+use shoal_core::rejection::Rejection;
 use tonic::Status;
 
-/// A refusal of core's as an answer.
-fn refused(refusal: Refusal) -> Status {
+/// Converts a rejection from core to a gRPC status.
+fn refusal_status(refusal: Rejection) -> Status {
     status(refusal_details(refusal))
 }
 
-impl From<OpenError> for Status {
-    fn from(error: OpenError) -> Self {
-        status(Details::of(ErrorCode::Unavailable, error.to_string()).with_hint(HINT_RETRY))
+impl From<OpenStreamError> for Status {
+    fn from(error: OpenStreamError) -> Self {
+        status(Details::new(ErrorCode::Unavailable, error.to_string()).with_hint(HINT_RETRY))
     }
 }

@@ -1,10 +1,11 @@
-//! A whole manager for tests: founded in a temporary folder, served on a free port, with clients.
+//! A complete manager for tests, bootstrapped in a temporary directory and served on a free port, with client
+//! helpers.
 //!
-//! Images are made up; everything else is what the product runs.
+//! Only image resolution is faked.
 
 use crate::{
-    FoundConfig, ImageResolver, Manager, ManagerConfig, PoolsAsked, ResolveError, ResolvedImage,
-    driver::{Ended, wall_now},
+    BootstrapConfig, ImageResolver, Manager, ManagerConfig, RequestedPools, ResolveError, ResolvedImage,
+    driver::{DriverExit, wall_now},
     prepare_joining,
 };
 use hyper_util::rt::TokioIo;
@@ -12,7 +13,8 @@ use rustls::{ClientConfig, pki_types::ServerName};
 use shoal_api::{
     call::Managers,
     identity::{
-        Credentials, Identity, LEAF_LIFE, LiveCredentials, NewKey, Root, client_config, server_name_of,
+        Credentials, Identity, LEAF_LIFETIME, LiveCredentials, NewKey, Root, client_config,
+        manager_server_name,
     },
     v1::{JoinRequest, ca_client::CaClient},
 };
@@ -31,12 +33,12 @@ use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Knows every image but those called `missing`; a tag `moving` stands for another one each time it is asked for.
+/// Resolves every image except those named `missing`. The tag `moving` resolves to a new digest each time.
 #[derive(Default)]
 pub(crate) struct FakeImages {
-    asked: AtomicU64,
+    lookups: AtomicU64,
 }
 
 pub(crate) fn digest_of(reference: &str) -> String {
@@ -54,9 +56,9 @@ impl ImageResolver for FakeImages {
                 hint: "load it".to_owned(),
             });
         }
-        let asked = self.asked.fetch_add(1, Ordering::Relaxed);
+        let lookups = self.lookups.fetch_add(1, Ordering::Relaxed);
         let digest = if reference.ends_with(":moving") {
-            digest_of(&format!("{reference} {asked}"))
+            digest_of(&format!("{reference} {lookups}"))
         } else {
             digest_of(reference)
         };
@@ -66,7 +68,7 @@ impl ImageResolver for FakeImages {
         })
     }
 
-    async fn is_here(&self, reference: &str) -> bool {
+    async fn is_local(&self, reference: &str) -> bool {
         !reference.starts_with("missing")
     }
 }
@@ -81,29 +83,29 @@ pub(crate) struct TestManager {
 }
 
 impl TestManager {
-    /// A new cluster in `<state>/raft`.
-    pub(crate) async fn found(state: &Path) -> Self {
-        let founded = Manager::bootstrap(FoundConfig {
-            folder: state.join("raft"),
+    /// Bootstraps a new cluster in `<state>/raft`.
+    pub(crate) async fn bootstrap(state: &Path) -> Self {
+        let bootstrapped = Manager::bootstrap(BootstrapConfig {
+            dir: state.join("raft"),
             spec: shoal_core::model::ClusterSpec {
                 name: "test".to_owned(),
                 ..Default::default()
             },
             address: "127.0.0.1:2377".to_owned(),
             availability: Availability::Active,
-            pools: PoolsAsked::default(),
+            pools: RequestedPools::default(),
             routes: Vec::new(),
         })
         .await
         .unwrap();
-        Self::start(state, founded.credentials).await
+        Self::start(state, bootstrapped.credentials).await
     }
 
-    /// A further manager of the cluster that another one belongs to, in `<state>/raft`. It serves when this returns, and may
-    /// have no vote yet.
+    /// Joins a new manager in `<state>/raft` to the cluster of `other`. It is serving on return, but may not
+    /// be a voter yet.
     pub(crate) async fn join(other: &Self, state: &Path) -> Self {
         let (_, token) = other.manager.tokens().unwrap();
-        let listener = listen_alone().await;
+        let listener = listen_on_unique_address().await;
         let managers = Managers::joining(vec![other.address.to_string()], &token).unwrap();
         let mut ca = CaClient::new(managers.connect().await.unwrap().channel);
         let key = NewKey::generate().unwrap();
@@ -114,7 +116,7 @@ impl TestManager {
             ..JoinRequest::default()
         };
         let joined = ca.join(request).await.unwrap().into_inner();
-        let credentials = key.certified(joined.certificate, joined.root_certificate);
+        let credentials = key.into_credentials(joined.certificate, joined.root_certificate);
         prepare_joining(
             &state.join("raft"),
             &other.cluster,
@@ -127,12 +129,12 @@ impl TestManager {
     }
 
     pub(crate) async fn start(state: &Path, credentials: Credentials) -> Self {
-        let listener = listen_alone().await;
+        let listener = listen_on_unique_address().await;
         Self::start_at(state, credentials, listener, Vec::new()).await
     }
 
-    /// Again where it was, so that others find it.
-    pub(crate) async fn start_there(state: &Path, credentials: Credentials, address: SocketAddr) -> Self {
+    /// Restarts a manager at its previous address, so that the others find it.
+    pub(crate) async fn restart_at(state: &Path, credentials: Credentials, address: SocketAddr) -> Self {
         let listener = TcpListener::bind(address).await.unwrap();
         Self::start_at(state, credentials, listener, Vec::new()).await
     }
@@ -146,7 +148,7 @@ impl TestManager {
         let address = listener.local_addr().unwrap();
         let shutdown = CancellationToken::new();
         let config = ManagerConfig {
-            folder: state.join("raft"),
+            dir: state.join("raft"),
             live: LiveCredentials::new(&credentials).unwrap(),
             credentials: credentials.clone(),
             address: address.to_string(),
@@ -162,9 +164,13 @@ impl TestManager {
         )
         .await
         .unwrap();
-        assert!(tokio::time::timeout(PATIENCE, manager.serving()).await.unwrap());
+        assert!(
+            tokio::time::timeout(TEST_TIMEOUT, manager.wait_until_serving())
+                .await
+                .unwrap()
+        );
         let identity = credentials.identity().unwrap();
-        let shoal_api::identity::Party::Node { id, .. } = identity.party else {
+        let shoal_api::identity::Principal::Node { id, .. } = identity.party else {
             panic!("not a node's certificate");
         };
         Self {
@@ -177,19 +183,18 @@ impl TestManager {
         }
     }
 
-    pub(crate) async fn stop(self) -> Ended {
+    pub(crate) async fn stop(self) -> DriverExit {
         self.shutdown.cancel();
-        tokio::time::timeout(PATIENCE, self.manager.ended())
+        tokio::time::timeout(TEST_TIMEOUT, self.manager.wait())
             .await
             .unwrap()
     }
 
-    /// The cluster's root as the tests may use it: unsealed from the folder like the manager does.
+    /// Decrypts the cluster's root from the data directory, as the manager does.
     pub(crate) fn root(&self, state: &Path) -> Root {
         let wrapping = crate::storage::WrappingKey::from_node_key(self.credentials.key_pem.as_bytes());
-        let folder = state.join("raft");
-        let key =
-            crate::storage::ClusterKey::load_or_create(&folder, self.cluster.as_str(), &wrapping).unwrap();
+        let dir = state.join("raft");
+        let key = crate::storage::ClusterKey::load_or_create(&dir, self.cluster.as_str(), &wrapping).unwrap();
         let view = self.manager.handle().view();
         let status = &view.cluster().unwrap().status;
         let pem = key.open(&status.sealed_root_key).unwrap();
@@ -198,7 +203,7 @@ impl TestManager {
 
     pub(crate) async fn client(&self, credentials: &Credentials) -> Result<Channel, tonic::transport::Error> {
         let live = LiveCredentials::new(credentials).unwrap();
-        self.connect(client_config(&live).unwrap(), server_name_of(&self.cluster))
+        self.connect(client_config(&live).unwrap(), manager_server_name(&self.cluster))
             .await
     }
 
@@ -223,35 +228,36 @@ impl TestManager {
 
 pub(crate) fn issue(root: &Root, identity: &Identity, at: WallTime) -> Credentials {
     let key = NewKey::generate().unwrap();
-    let certificate = root.issue(&key.csr_pem, identity, at, LEAF_LIFE).unwrap();
-    key.certified(certificate, root.certificate_pem().to_owned())
+    let certificate = root.issue(&key.csr_pem, identity, at, LEAF_LIFETIME).unwrap();
+    key.into_credentials(certificate, root.certificate_pem().to_owned())
 }
 
 pub(crate) fn now() -> WallTime {
     wall_now()
 }
 
-/// Waits for something that nobody announces.
-pub(crate) async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
-    wait_for(what, async || is_so().await.then_some(())).await;
+/// Polls until the condition holds.
+pub(crate) async fn wait_until(description: &str, mut condition: impl AsyncFnMut() -> bool) {
+    wait_for(description, async || condition().await.then_some(())).await;
 }
 
-/// Looks until there is something.
-pub(crate) async fn wait_for<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
+/// Polls until `poll` returns a value.
+pub(crate) async fn wait_for<T>(description: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
     let waiting = async {
         loop {
-            if let Some(found) = look().await {
+            if let Some(found) = poll().await {
                 return found;
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    let found = tokio::time::timeout(PATIENCE, waiting).await;
-    found.unwrap_or_else(|_elapsed| panic!("waited in vain: {what}"))
+    let found = tokio::time::timeout(TEST_TIMEOUT, waiting).await;
+    found.unwrap_or_else(|_elapsed| panic!("timed out waiting for: {description}"))
 }
 
-/// Listens on a loopback address that nobody else uses, so that the port is still free when a manager comes back to it.
-pub(crate) async fn listen_alone() -> TcpListener {
+/// Listens on a loopback address used by no other test, so that the port is still free when a manager
+/// restarts.
+pub(crate) async fn listen_on_unique_address() -> TcpListener {
     static COUNT: AtomicU16 = AtomicU16::new(1);
     let [high, low] = COUNT.fetch_add(1, Ordering::Relaxed).to_be_bytes();
     TcpListener::bind((Ipv4Addr::new(127, 1, high, low), 0))

@@ -1,6 +1,6 @@
-//! Several members on real files: what a cluster keeps when members restart, join, leave or lose their disks.
+//! Tests of several members on real files: restarts, joins, removals and disk failures.
 //!
-//! `lab` runs the machines and their storages in steps of simulated time, without threads or sockets.
+//! `lab` runs the state machines and their storage in simulated time, without threads or sockets.
 
 mod disks;
 mod formats;

@@ -1,7 +1,8 @@
-//! Carries messages between managers: Raft's own, and what concerns the sessions of workers.
+//! The transport between managers, for Raft messages and worker session messages.
 //!
-//! The driver puts what its machine sends into the `Outbox`, which never waits; `Transport` takes it to the other members,
-//! and `RaftService` hands what comes from them to the driver. Messages may be lost or come late, which Raft expects.
+//! The driver puts outgoing messages into the `Outbox`, which never blocks. `Transport` sends them to the
+//! other members, and `RaftService` passes incoming ones to the driver. Messages may be lost or delayed,
+//! which Raft tolerates.
 
 mod addresses;
 mod outbox;
@@ -9,48 +10,48 @@ mod receive;
 mod send;
 mod wire;
 
-pub(crate) use addresses::Addresses;
+pub(crate) use addresses::ManagerAddresses;
 pub(crate) use outbox::Outbox;
 pub(crate) use receive::RaftService;
 
-use crate::{driver::Handle, node_events::NodeEvents};
-use send::Link;
+use crate::{driver::DriverHandle, node_events::NodeEvents};
+use send::MemberLink;
 use shoal_api::call::Managers;
 use shoal_core::model::ClusterId;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
-/// Metadata of calls between managers: the sender's Raft id, and the `host:port` at which it is reached.
-const RAFT_ID: &str = "shoal-raft-id";
-const ADDRESS: &str = "shoal-address";
+/// Metadata keys of calls between managers: the sender's Raft id and its `host:port`.
+const RAFT_ID_HEADER: &str = "shoal-raft-id";
+const ADDRESS_HEADER: &str = "shoal-address";
 
-/// What sends to the other members.
+/// Sends messages to the other members.
 #[derive(Clone, Debug)]
 pub(crate) struct Transport {
     pub(crate) cluster: ClusterId,
     pub(crate) raft_id: u64,
-    pub(crate) handle: Handle,
+    pub(crate) handle: DriverHandle,
     pub(crate) managers: Managers,
-    pub(crate) addresses: Addresses,
+    pub(crate) addresses: ManagerAddresses,
 }
 
 impl Transport {
-    /// Sends whatever comes into the outbox, for as long as it is polled.
+    /// Sends all messages from the outbox until dropped.
     pub(crate) async fn run(self, outbox: Outbox) {
         let mut members = JoinSet::new();
-        members.spawn(follow_store(self.handle.clone(), self.addresses.clone()));
+        members.spawn(sync_addresses(self.handle.clone(), self.addresses.clone()));
         loop {
             let mailbox = outbox.next_mailbox().await;
-            let link = Arc::new(Link::new(self.clone(), mailbox));
-            members.spawn(link.keep_sending());
+            let link = Arc::new(MemberLink::new(self.clone(), mailbox));
+            members.spawn(link.run());
         }
     }
 }
 
-/// The store says where each manager is.
-async fn follow_store(handle: Handle, addresses: Addresses) {
+/// Keeps the manager addresses in sync with the store.
+async fn sync_addresses(handle: DriverHandle, addresses: ManagerAddresses) {
     let mut events = NodeEvents::new(handle);
     loop {
-        addresses.store_says(&events.next().await);
+        addresses.update_from_store(&events.next().await);
     }
 }

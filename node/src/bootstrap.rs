@@ -9,11 +9,11 @@ use crate::joining::{JoinError, JoinSpec};
 use crate::key_file::{MalformedKey, UnlockKey};
 use crate::roles::{InitSpec, Reconnect, Roles, RolesError};
 use crate::router::HINT_UNLOCK;
-use shoal_api::convert::{self, Details, Malformed, details_of, status};
+use shoal_api::convert::{self, Details, Malformed, error_details, status};
 use shoal_api::v1::{self, ErrorCode, bootstrap_server::Bootstrap};
 use shoal_core::model::{Availability, ClusterSpec, host_of};
 use shoal_core::validate;
-use shoal_manager::{FoundError, PoolsAsked};
+use shoal_manager::{BootstrapError, RequestedPools};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,7 +118,7 @@ impl Bootstrap for BootstrapService {
             advertise: addresses.advertise,
             data_path: addresses.data_path,
             availability,
-            pools: PoolsAsked::parse(
+            pools: RequestedPools::parse(
                 &request.default_addr_pools,
                 request.default_addr_pool_mask_length,
                 &request.default_addr_pool_v6,
@@ -151,7 +151,7 @@ impl Bootstrap for BootstrapService {
             return self.reconnect(request, addresses).await.map(Response::new);
         }
         if request.token.is_empty() {
-            let details = Details::of(
+            let details = Details::new(
                 ErrorCode::Invalid,
                 "this node is in no cluster, so it needs a join token",
             );
@@ -202,7 +202,7 @@ impl Bootstrap for BootstrapService {
             .parse()
             .map_err(|error: MalformedKey| {
                 let hint = "`shoal cluster unlock-key` on a running manager prints the key";
-                status(Details::of(ErrorCode::Invalid, error.to_string()).with_hint(hint))
+                status(Details::new(ErrorCode::Invalid, error.to_string()).with_hint(hint))
             })?;
         let roles = Arc::clone(&self.roles);
         // Run in a separate task, so that a client disconnect cannot leave the roles half started.
@@ -308,13 +308,13 @@ async fn reject_unknown_name(interfaces: &Interfaces, advertise: &str) -> Result
 }
 
 fn invalid(field: &str, reason: &impl ToString) -> Status {
-    status(Details::of(ErrorCode::Invalid, reason.to_string()).with_field(field))
+    status(Details::new(ErrorCode::Invalid, reason.to_string()).with_field(field))
 }
 
 fn to_status(error: &RolesError) -> Status {
     if let RolesError::Join(JoinError::Refused(status)) | RolesError::Refused(status) = error {
         // Pass on the manager's message and hint.
-        return convert::status(details_of(status));
+        return convert::status(error_details(status));
     }
     let (code, hint) = match error {
         RolesError::Member { .. } => (
@@ -322,11 +322,11 @@ fn to_status(error: &RolesError) -> Status {
             "run `shoal cluster leave` before joining or creating another cluster",
         ),
         RolesError::Bootstrap(
-            FoundError::Pools(_)
-            | FoundError::NoExternalRoot
-            | FoundError::Identity(shoal_api::identity::IdentityError::UnfitRoot { .. }),
+            BootstrapError::Pools(_)
+            | BootstrapError::NoExternalRoot
+            | BootstrapError::Identity(shoal_api::identity::IdentityError::InvalidRoot { .. }),
         ) => (ErrorCode::Invalid, ""),
-        RolesError::Bootstrap(FoundError::ExternalCa(_)) => (
+        RolesError::Bootstrap(BootstrapError::ExternalCa(_)) => (
             ErrorCode::Unavailable,
             "nothing has changed; repair the CA or correct --external-ca, and try again",
         ),
@@ -368,5 +368,5 @@ fn to_status(error: &RolesError) -> Status {
         ),
         _ => (ErrorCode::Unavailable, ""),
     };
-    status(Details::of(code, crate::error_chain(error)).with_hint(hint))
+    status(Details::new(code, crate::error_chain(error)).with_hint(hint))
 }

@@ -10,9 +10,9 @@ use serde::Deserialize;
 use shoal_agent_runtime::CDI_DIRS;
 use shoal_agent_runtime::image::{CERTS_DIRS, Proxies, RegistrySettingError, RegistrySettings};
 use shoal_core::model::{GenericAmount, GenericResources, Labels};
-use shoal_core::validate::{self, MAX_DEVICES, MAX_GENERIC_KINDS, is_generic_name, is_kind};
-use shoal_core::written::{Comments, decode_with_comments};
-use shoal_manager::PoolsAsked;
+use shoal_core::syntax::{CommentStyle, decode_with_comments};
+use shoal_core::validate::{self, MAX_DEVICES, MAX_GENERIC_KINDS, is_generic_kind, is_generic_name};
+use shoal_manager::RequestedPools;
 use shoal_overlay_net::desired::Protocol;
 use shoal_worker::ImageLimits;
 use std::collections::BTreeSet;
@@ -81,7 +81,7 @@ pub struct NodeConfig {
     /// Host ports that containers may connect to.
     pub open_host_ports: BTreeSet<(Protocol, u16)>,
     /// Default address pools, used when a request to create a cluster specifies none.
-    pub pools: PoolsAsked,
+    pub pools: RequestedPools,
     /// Thresholds for image garbage collection.
     pub images: ImageLimits,
 }
@@ -307,12 +307,12 @@ fn parse_pools(
     v4: &[String],
     v4_subnet_length: Option<u8>,
     v6: Option<&str>,
-) -> Result<PoolsAsked, ConfigError> {
+) -> Result<RequestedPools, ConfigError> {
     let v4 = v4.iter();
     let v4 = v4.map(|text| parse_range(text, "default-addr-pools", "a range such as 10.128.0.0/12"));
     let expected = "a /48 such as fd5a:1b2c:3d4e::/48";
     let v6 = v6.map(|text| parse_range(text, "default-addr-pool-ipv6", expected));
-    Ok(PoolsAsked {
+    Ok(RequestedPools {
         v4: v4.collect::<Result<_, _>>()?,
         v4_subnet_length,
         v6: v6.transpose()?,
@@ -383,7 +383,8 @@ fn parse_generic_resources(texts: &[String]) -> Result<GenericResources, ConfigE
     let mut all = GenericResources::new();
     for text in texts {
         let parts = text.split_once('=');
-        let Some((kind, given)) = parts.filter(|(kind, name)| is_kind(kind) && is_generic_name(name)) else {
+        let Some((kind, given)) = parts.filter(|(kind, name)| is_generic_kind(kind) && is_generic_name(name))
+        else {
             return Err(invalid_value(
                 field,
                 "KIND=COUNT or KIND=NAME, such as gpu=2",
@@ -498,7 +499,7 @@ fn read_file(path: &Path, is_optional: bool) -> Result<SettingsFile, ConfigError
             path: path.to_owned(),
         });
     }
-    let text = decode_with_comments(&bytes, Comments::Trailing)
+    let text = decode_with_comments(&bytes, CommentStyle::Trailing)
         .map_err(|problem| fail(std::io::Error::other(problem)))?;
     toml::from_str(&text).map_err(|source| ConfigError::Parse {
         path: path.to_owned(),
@@ -574,7 +575,7 @@ mod tests {
         );
         let file = "default-addr-pools = ['10.8.0.0/16']\ndefault-addr-pool-mask-length = 24";
         let config = build(&["--default-addr-pool", "10.9.0.0/16,10.7.0.0/16"], file).unwrap();
-        let pools = PoolsAsked {
+        let pools = RequestedPools {
             v4: ["10.9.0.0/16", "10.7.0.0/16"]
                 .map(|pool| pool.parse().unwrap())
                 .into(),

@@ -7,7 +7,7 @@
 use crate::files::{FileError, read_file, write_file};
 use crate::key_file::{self, UnlockKey, UnsealError};
 use serde::{Deserialize, Serialize};
-use shoal_api::identity::{Credentials, LiveCredentials, Party};
+use shoal_api::identity::{Credentials, LiveCredentials, Principal};
 use shoal_core::model::{ClusterId, NodeId, Role};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -195,7 +195,7 @@ impl Identity {
             source,
         })?;
         // A renewed certificate is saved on its own, so its role may be newer than the one in `node.json`.
-        if let Ok(Party::Node { role, .. }) = credentials.identity().map(|identity| identity.party) {
+        if let Ok(Principal::Node { role, .. }) = credentials.identity().map(|identity| identity.party) {
             membership.role = role;
         }
         Ok(Some(Self {
@@ -290,7 +290,7 @@ fn read_required(dir: &Path, name: &str) -> Result<String, IdentityError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use shoal_api::identity::{Identity as Named, LEAF_LIFE, NewKey, Root};
+    use shoal_api::identity::{Identity as Named, LEAF_LIFETIME, NewKey, Root};
     use shoal_core::model::{IdGen, WallTime};
 
     fn identity() -> Identity {
@@ -299,10 +299,12 @@ mod tests {
         let root = Root::generate(&cluster, WallTime(0)).unwrap();
         let key = NewKey::generate().unwrap();
         let named = Named::node(cluster.clone(), node.clone(), Role::Manager);
-        let certificate = root.issue(&key.csr_pem, &named, WallTime(0), LEAF_LIFE).unwrap();
+        let certificate = root
+            .issue(&key.csr_pem, &named, WallTime(0), LEAF_LIFETIME)
+            .unwrap();
         Identity {
             membership: Membership::new(cluster, node, Role::Manager),
-            credentials: key.certified(certificate, root.certificate_pem().to_owned()),
+            credentials: key.into_credentials(certificate, root.certificate_pem().to_owned()),
             unlock_key: None,
         }
     }

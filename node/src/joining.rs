@@ -12,7 +12,7 @@ use crate::roles::new_request_id;
 use crate::routes::host_routes;
 use ipnet::IpNet;
 use shoal_api::call::{CallError, Connection, Managers};
-use shoal_api::convert::{Malformed, details_of};
+use shoal_api::convert::{Malformed, error_details};
 use shoal_api::identity::{CLOCK_TOLERANCE, IdentityError, JoinToken, NewKey};
 use shoal_api::v1::{self, ca_client::CaClient};
 use shoal_core::model::{Availability, Role, host_of};
@@ -67,7 +67,7 @@ pub enum JoinError {
 impl JoinError {
     /// Returns whether the manager rejected this field of the request.
     pub(crate) fn rejects_field(&self, field: &str) -> bool {
-        matches!(self, Self::Refused(status) if details_of(status).field == field)
+        matches!(self, Self::Refused(status) if error_details(status).field == field)
     }
 
     /// Returns the suggested next step, or an empty string.
@@ -139,7 +139,7 @@ pub(crate) async fn request_identity(
             data_path: spec.data_path,
             ..Membership::new(cluster, node, role)
         },
-        credentials: key.certified(response.certificate, response.root_certificate),
+        credentials: key.into_credentials(response.certificate, response.root_certificate),
         unlock_key: UnlockKey::from_cluster(&response.unlock_key),
     })
 }

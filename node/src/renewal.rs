@@ -6,7 +6,7 @@
 use crate::identity::Identity;
 use crate::key_file::UnlockKey;
 use shoal_api::call::{CallError, Managers};
-use shoal_api::convert::details_of;
+use shoal_api::convert::error_details;
 use shoal_api::identity::{Credentials, IdentityError, JoinToken, NewKey, renewal_time};
 use shoal_api::v1::{self, ca_client::CaClient};
 use shoal_core::model::Role;
@@ -24,7 +24,7 @@ const RENEW_TIMEOUT: Duration = Duration::from_secs(15);
 pub enum RenewalError {
     #[error(transparent)]
     Call(#[from] CallError),
-    #[error("the manager refused: {}", details_of(.0).message)]
+    #[error("the manager refused: {}", error_details(.0).message)]
     Refused(Box<tonic::Status>),
     #[error("the manager did not answer within {} s", RENEW_TIMEOUT.as_secs())]
     Timeout,
@@ -58,7 +58,7 @@ pub(crate) async fn renew(
     managers: &Managers,
     local: Option<Routes>,
 ) -> Result<Renewed, RenewalError> {
-    let key = NewKey::again(&identity.credentials.key_pem)?;
+    let key = NewKey::from_existing(&identity.credentials.key_pem)?;
     let call = async {
         if has_expired(identity) {
             return readmit(identity, managers, local, key.csr_pem.clone()).await;
@@ -77,7 +77,7 @@ pub(crate) async fn renew(
             v1::Role::Manager => Role::Manager,
             v1::Role::Worker | v1::Role::Unspecified => Role::Worker,
         },
-        credentials: key.certified(response.certificate, response.root_certificate),
+        credentials: key.into_credentials(response.certificate, response.root_certificate),
         cluster_key: response.cluster_key,
         unlock_key: UnlockKey::from_cluster(&response.unlock_key),
         members: response.managers.iter().map(|manager| manager.raft_id).collect(),

@@ -36,7 +36,7 @@ impl NodeResolver {
 
 #[tonic::async_trait]
 impl ImageResolver for NodeResolver {
-    async fn is_here(&self, reference: &str) -> bool {
+    async fn is_local(&self, reference: &str) -> bool {
         let Ok(reference) = reference.parse() else {
             return false;
         };

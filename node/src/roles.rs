@@ -23,13 +23,13 @@ use crate::router::{HINT_UNLOCK, LOCKED, ManagerRoute, SocketRouter};
 pub(crate) use local_manager::new_request_id;
 pub(crate) use reconnect::Reconnect;
 use shoal_agent_runtime::Runtime;
-use shoal_api::convert::details_of;
+use shoal_api::convert::error_details;
 use shoal_api::limits::MAX_MESSAGE_BYTES;
 use shoal_api::v1::{bootstrap_server::BootstrapServer, local_server::LocalServer};
 use shoal_core::model::{AddressPools, Availability, ClusterId, ClusterSpec, NodeId, NodeProblem, Role};
-use shoal_manager::driver::{Ended, Handle};
+use shoal_manager::driver::{DriverExit, DriverHandle};
 use shoal_manager::recover::RecoverError;
-use shoal_manager::{FoundError, PoolsAsked, StartError};
+use shoal_manager::{BootstrapError, RequestedPools, StartError};
 use shoal_overlay_net::{NetConfig, NetStatus};
 use shoal_worker::WorkerError;
 use shoal_worker::local::{LocalService, WorkerView};
@@ -56,7 +56,7 @@ pub(crate) struct InitSpec {
     pub advertise: Option<String>,
     pub data_path: Option<IpAddr>,
     pub availability: Availability,
-    pub pools: PoolsAsked,
+    pub pools: RequestedPools,
 }
 
 /// A newly created cluster.
@@ -107,16 +107,16 @@ pub enum RolesError {
         source: std::io::Error,
     },
     #[error("creating a cluster")]
-    Bootstrap(#[from] FoundError),
+    Bootstrap(#[from] BootstrapError),
     #[error("starting the manager")]
     Manager(#[from] StartError),
     #[error("the manager stopped before it was ready: {0}")]
-    Ended(Ended),
+    Ended(DriverExit),
     #[error("starting the worker")]
     Worker(#[from] WorkerError),
-    #[error("the cluster refused: {}", details_of(.0).message)]
+    #[error("the cluster refused: {}", error_details(.0).message)]
     Refused(Box<tonic::Status>),
-    #[error("this manager may not leave: {}", details_of(.0).message)]
+    #[error("this manager may not leave: {}", error_details(.0).message)]
     LeaveRejected(Box<tonic::Status>),
     #[error("this node is in no cluster")]
     NoMember,
@@ -189,7 +189,7 @@ impl Roles {
     }
 
     /// Returns the local manager, or `None` if there is none or the roles are starting or stopping.
-    pub(crate) fn manager(&self) -> Option<Handle> {
+    pub(crate) fn manager(&self) -> Option<DriverHandle> {
         let running = self.running.try_lock().ok()?;
         running.as_ref()?.manager()
     }
@@ -220,7 +220,7 @@ impl Roles {
                 advertise: self.config.advertise.clone(),
                 data_path: None,
                 availability: Availability::Active,
-                pools: PoolsAsked::default(),
+                pools: RequestedPools::default(),
             };
             self.init(spec).await?;
         }

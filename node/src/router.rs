@@ -128,13 +128,13 @@ fn unavailable_status(route: &ManagerRoute) -> tonic::Status {
         ),
         ManagerRoute::Locked => (LOCKED.to_owned(), HINT_UNLOCK),
     };
-    status(Details::of(ErrorCode::Unavailable, message).with_hint(hint))
+    status(Details::new(ErrorCode::Unavailable, message).with_hint(hint))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use shoal_api::convert::details_of;
+    use shoal_api::convert::error_details;
 
     /// Makes a call, optionally addressed to `node`, and returns the status message.
     async fn call(route: ManagerRoute, path: &str, node: Option<&str>) -> String {
@@ -149,7 +149,7 @@ mod tests {
             .await
             .unwrap();
         let status = tonic::Status::from_header_map(response.headers()).unwrap();
-        details_of(&status).message
+        error_details(&status).message
     }
 
     #[tokio::test]

@@ -32,7 +32,7 @@ fn malformed_compose_file_names_line_and_changes_nothing() -> Result<()> {
         (
             "services:\n  web:\n    build: ./nosuch\n",
             2,
-            &["service web", "nosuch is no directory"],
+            &["service web", "nosuch is not a directory"],
         ),
         (
             "services:\n  web:\n    image: nowhere.invalid/a:1\n    network_mode: host\n",

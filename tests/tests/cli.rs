@@ -11,7 +11,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// Runs a shell script on the host, with the binaries in `PATH` and without `SHOAL_HOST`.
+/// Runs a shell script on the host, with the binaries in `RELAY_PATH` and without `SHOAL_HOST`.
 fn run_script(host: &Host, script: &str) -> Result<std::process::Output> {
     let path = std::env::var("PATH")?;
     host.command("sh")
@@ -146,7 +146,7 @@ fn detached_exec_runs_and_unknown_user_is_reported() -> Result<()> {
     host.shoal_fails(127, &["exec", "-d", "web.1", "nosuch"])?;
     let printed = host.shoal_fails(126, &["exec", "-u", "nobody-here", "web.1", "id"])?;
     ensure!(
-        printed.contains("nobody-here") && !printed.contains("manager went away"),
+        printed.contains("nobody-here") && !printed.contains("manager is unavailable"),
         "{printed}"
     );
     host.finish()
@@ -431,7 +431,7 @@ fn saved_images_load_elsewhere_and_prune_keeps_used_ones() -> Result<()> {
     ensure!(pruned == "Total reclaimed space: 0B\n", "{pruned}");
     let prompt = run_with_answer(&host, &["system", "prune", "-a"], "no\n")?;
     ensure!(
-        prompt.contains("with what they wrote") && prompt.ends_with("[y/N] "),
+        prompt.contains("and their writable layers") && prompt.ends_with("[y/N] "),
         "{prompt}"
     );
     let images = || {

@@ -4,7 +4,7 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use shoal_api::{
-    convert::details_of,
+    convert::error_details,
     v1::{
         self, AttachOptions, AttachStart, ContainerCondition, ContainerReference, ExecRequest, StdinClose,
         containers_client::ContainersClient, exec_client::ExecClient, exec_request, exec_response,
@@ -391,7 +391,7 @@ fn with_channel<T>(host: &Host, client: impl AsyncFnOnce(Channel) -> Result<T, S
         .build()?;
     runtime.block_on(async {
         let result = client(endpoint.connect().await?).await;
-        result.map_err(|status| anyhow::anyhow!("{}", details_of(&status).message))
+        result.map_err(|status| anyhow::anyhow!("{}", error_details(&status).message))
     })
 }
 

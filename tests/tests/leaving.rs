@@ -105,7 +105,7 @@ fn broken_session_reports_leftover_container() -> Result<()> {
     drop(reader);
     let printed = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.code() == Some(1), "{output:?}");
-    for part in ["broke", "box is left", "`shoal rm --force box`"] {
+    for part in ["broke", "box was not removed", "`shoal rm --force box`"] {
         ensure!(printed.contains(part), "{part:?} is not in {printed}");
     }
     host.start_daemon()?;
@@ -167,7 +167,7 @@ fn foreground_cluster_stops_on_signal() -> Result<()> {
         let mut up = up_in_foreground(&host, &dist().join("dev")).spawn()?;
         let mut reader = BufReader::new(up.stderr.take().context("no standard error")?);
         let mut printed = String::new();
-        while !printed.contains("Interrupt (Ctrl-C) ends it") {
+        while !printed.contains("Press Ctrl-C to stop") {
             ensure!(reader.read_line(&mut printed)? > 0, "{printed}");
         }
         host.signal(signal, &up.id().to_string())?;

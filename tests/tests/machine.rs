@@ -167,7 +167,7 @@ fn client_and_daemon_report_missing_privileges() -> Result<()> {
     let message = String::from_utf8(client.stderr)?;
     ensure!(client.status.code() == Some(1), "{}: {message}", client.status);
     ensure!(
-        message.contains("may not use") && message.contains("group"),
+        message.contains("permission denied on") && message.contains("group"),
         "{message}"
     );
     let daemon = run_as_nobody(

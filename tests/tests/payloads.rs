@@ -5,7 +5,7 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use shoal_api::{
-    convert::details_of,
+    convert::error_details,
     v1::{self, control_client::ControlClient, payloads_client::PayloadsClient},
 };
 use shoal_core::model::{
@@ -27,7 +27,7 @@ fn call_manager<T>(host: &Host, call: impl AsyncFnOnce(Channel) -> Result<T, ton
         .build()?;
     runtime.block_on(async {
         let result = call(endpoint.connect().await?).await;
-        result.map_err(|status| anyhow::anyhow!("{}", details_of(&status).message))
+        result.map_err(|status| anyhow::anyhow!("{}", error_details(&status).message))
     })
 }
 
@@ -240,7 +240,7 @@ fn new_content_updates_service_and_invalid_input_is_rejected() -> Result<()> {
     ensure!(
         wrong
             .to_string()
-            .starts_with("{{.Task.Number}}: there is no such placeholder"),
+            .starts_with("{{.Task.Number}}: unknown template field"),
         "{wrong}"
     );
     create_service(&host, container("/conf"))?;

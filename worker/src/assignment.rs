@@ -121,7 +121,7 @@ impl AssignedTask {
         self.service_name = to.service_name;
         self.spec.container.stop_grace = to.stop_grace;
         self.spec.container.stop_signal = to.stop_signal;
-        to.limits.write(&mut self.spec.container);
+        to.limits.apply_to(&mut self.spec.container);
         self.spec.container.network = to.links.mode;
         self.attachments = to.links.attachments;
         self.mac_addresses = to.links.mac_addresses;

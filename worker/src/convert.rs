@@ -53,7 +53,7 @@ fn assigned(assignment: TaskAssignment) -> AssignedTask {
         ports: assignment.ports,
         attachments: task.attachments,
         network_container: task.network_container,
-        own: assignment.own,
+        own: assignment.standalone,
         depends_on: assignment.depends_on,
         hold: assignment.hold,
         known: TaskProgress {

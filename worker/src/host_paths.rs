@@ -15,7 +15,7 @@ use crate::task::Input;
 use crate::task_runner::error_chain;
 use probe::PathProbe;
 use records::Records;
-use shoal_api::convert::details_of;
+use shoal_api::convert::error_details;
 use shoal_api::v1::{self, ErrorCode, host_paths_client::HostPathsClient};
 use shoal_core::host_paths::binds;
 use shoal_core::model::{HostPath, NodeDescription, Slot};
@@ -172,7 +172,7 @@ impl HostPaths {
             match HostPathsClient::new(connection.channel).locate(request).await {
                 Ok(response) => Ok(Some(response.into_inner().elsewhere).filter(|path| !path.is_empty())),
                 // Older managers never move tasks.
-                Err(status) if details_of(&status).code() == ErrorCode::Unsupported => Ok(None),
+                Err(status) if error_details(&status).code() == ErrorCode::Unsupported => Ok(None),
                 Err(status) => Err(status.message().to_owned()),
             }
         };

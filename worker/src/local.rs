@@ -130,7 +130,7 @@ impl LocalService {
 
 /// Builds a status from an error, with its sources on one line.
 fn error_status(code: ErrorCode, error: &dyn std::error::Error) -> Status {
-    status(Details::of(code, crate::task_runner::error_chain(error)))
+    status(Details::new(code, crate::task_runner::error_chain(error)))
 }
 
 /// A stream of chunks of an image blob.

@@ -10,7 +10,7 @@ use crate::runtime::TaskRuntime;
 use crate::task::{Failure, Input};
 use crate::task_runner::error_chain;
 use shoal_agent_runtime::{ContainerId, Contents, PayloadFile, PayloadFiles};
-use shoal_api::convert::details_of;
+use shoal_api::convert::error_details;
 use shoal_api::limits::MAX_MESSAGE_BYTES;
 use shoal_api::v1::{self, ErrorCode, payloads_client::PayloadsClient};
 use shoal_core::model::TaskId;
@@ -175,7 +175,7 @@ impl PayloadCache {
 /// Classifies an error. Only errors that cannot go away are permanent: "not found" means that the task is
 /// being unassigned, which this node learns shortly.
 fn classify(status: &tonic::Status) -> PayloadError {
-    let details = details_of(status);
+    let details = error_details(status);
     match details.code() {
         ErrorCode::Invalid | ErrorCode::Unsupported => {
             let message = format!("cannot fetch the task's secrets and configs: {}", details.message);
@@ -245,7 +245,7 @@ mod tests {
             (ErrorCode::NotFound, false),
             (ErrorCode::Unavailable, false),
         ] {
-            let status: Status = shoal_api::convert::status(shoal_api::convert::Details::of(code, "why"));
+            let status: Status = shoal_api::convert::status(shoal_api::convert::Details::new(code, "why"));
             let found = matches!(classify(&status), PayloadError::Permanent(_));
             assert_eq!(found, refused, "{code:?}");
         }

@@ -50,8 +50,8 @@ pub(crate) fn linked(number: u32) -> AssignedTask {
 pub(crate) mod network {
     use crate::assignment::Position;
     use shoal_core::dispatcher::{
-        NetworkTables, TableEndpoint, TableNames, TableNetwork, TablePlace, TableService, TableUse,
-        TablesDiff,
+        NetworkTables, TableEndpoint, TableNames, TableNetwork, TablePlacement, TableService,
+        TableServiceNetwork, TablesDiff,
     };
     use shoal_core::model::{
         Addresses, Attachment, IdGen, NetworkId, NodeId, PortMode, Protocol, PublishedPort, ServiceId, Slot,
@@ -141,7 +141,7 @@ pub(crate) mod network {
         }
 
         pub(crate) fn service(&mut self, number: u32, name: &str, networks: &[u8], aliases: &[&str]) {
-            let use_of = |net: u8| TableUse {
+            let use_of = |net: u8| TableServiceNetwork {
                 vip: Some(attachment(net, 100 + number).addresses),
                 aliases: aliases.iter().map(|alias| (*alias).to_owned()).collect(),
             };
@@ -213,7 +213,7 @@ pub(crate) mod network {
             node: NodeId,
             hostname: &str,
         ) -> &mut TableNames {
-            let placement = TablePlace {
+            let placement = TablePlacement {
                 node,
                 addresses: vec![attachment(NET, number).addresses],
                 encrypted: Vec::new(),

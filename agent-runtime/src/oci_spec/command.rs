@@ -8,7 +8,7 @@ use crate::container::spec::{ContainerSpec, Network};
 use crate::image::ImageConfig;
 use crate::runtime::facts::HostFacts;
 
-/// Docker's `PATH` if neither the image nor the user sets one.
+/// Docker's `RELAY_PATH` if neither the image nor the user sets one.
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// The kernel's limit on the length of a hostname.
 const MAX_HOSTNAME: usize = 64;

@@ -1,8 +1,8 @@
-//! One HTTP/2 connection over TLS to one address.
+//! Opens one HTTP/2 connection over TLS.
 //!
-//! The TLS settings show this process's present certificate, so that a renewed one is used by the next connection.
+//! The TLS config presents the current certificate, so a renewed certificate applies to the next connection.
 
-use super::{CONNECT_PATIENCE, CallError, Connection};
+use super::{CONNECT_TIMEOUT, CallError, Connection};
 use hyper_util::rt::TokioIo;
 use rustls::{ClientConfig, pki_types::ServerName};
 use std::{io, sync::Arc, time::Duration};
@@ -10,10 +10,10 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::Endpoint;
 
-/// A connection that is silent for this long is pinged.
+/// Idle time after which a connection is pinged.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 
-/// How long a manager may take to accept a connection and to answer a ping.
+/// Timeouts for connecting to a manager and for its ping responses.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timeouts {
     connect: Duration,
@@ -23,7 +23,7 @@ pub(super) struct Timeouts {
 impl Timeouts {
     /// For calls that another manager can take over: giving up early costs only a reconnect.
     pub(super) const FAILOVER: Self = Self {
-        connect: CONNECT_PATIENCE,
+        connect: CONNECT_TIMEOUT,
         ping: Duration::from_secs(3),
     };
 
@@ -34,7 +34,7 @@ impl Timeouts {
     };
 }
 
-/// Whom to expect at an address, and what to show to them.
+/// The TLS config and the expected server name.
 #[derive(Clone, Debug)]
 pub(super) struct Target {
     tls: Arc<ClientConfig>,

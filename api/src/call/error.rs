@@ -1,8 +1,8 @@
-//! Why no manager could be reached.
+//! Errors from connecting to managers.
 //!
-//! The messages name each address that was tried and what became of it.
+//! The messages name each address that was tried and why it failed.
 
-use super::CONNECT_PATIENCE;
+use super::CONNECT_TIMEOUT;
 use std::error::Error;
 
 #[derive(Debug, thiserror::Error)]
@@ -17,22 +17,22 @@ pub enum CallError {
         #[source]
         source: tonic::transport::Error,
     },
-    #[error("the manager at {address} did not answer within {} s", CONNECT_PATIENCE.as_secs())]
-    Silent { address: String },
-    #[error("no manager could be reached: {}", all(.0))]
+    #[error("the manager at {address} did not answer within {} s", CONNECT_TIMEOUT.as_secs())]
+    TimedOut { address: String },
+    #[error("no manager could be reached: {}", join_messages(.0))]
     None(Vec<Self>),
 }
 
 impl CallError {
-    /// What became of all these addresses, none of which answered in time.
-    pub(super) fn of_failures(addresses: Vec<String>, mut failures: Vec<Self>) -> Self {
+    /// Combines the failures for all `addresses`. An address without a recorded failure has timed out.
+    pub(super) fn from_failures(addresses: Vec<String>, mut failures: Vec<Self>) -> Self {
         let failed: Vec<_> = failures
             .iter()
             .filter_map(Self::address)
             .map(str::to_owned)
             .collect();
-        let silent = addresses.into_iter().filter(|address| !failed.contains(address));
-        failures.extend(silent.map(|address| Self::Silent { address }));
+        let timed_out = addresses.into_iter().filter(|address| !failed.contains(address));
+        failures.extend(timed_out.map(|address| Self::TimedOut { address }));
         match failures.len() {
             0 => Self::NoAddress,
             1 => failures.remove(0),
@@ -40,8 +40,8 @@ impl CallError {
         }
     }
 
-    /// With everything that led to it, for a log or an answer.
-    pub fn explained(&self) -> String {
+    /// Returns the message followed by its chain of sources.
+    pub fn full_message(&self) -> String {
         let mut text = self.to_string();
         let mut source = self.source();
         while let Some(error) = source {
@@ -53,7 +53,7 @@ impl CallError {
 
     fn address(&self) -> Option<&str> {
         match self {
-            Self::Address(address) | Self::Connect { address, .. } | Self::Silent { address } => {
+            Self::Address(address) | Self::Connect { address, .. } | Self::TimedOut { address } => {
                 Some(address)
             }
             Self::NoAddress | Self::None(_) => None,
@@ -61,7 +61,7 @@ impl CallError {
     }
 }
 
-fn all(failures: &[CallError]) -> String {
-    let reasons: Vec<String> = failures.iter().map(CallError::explained).collect();
+fn join_messages(failures: &[CallError]) -> String {
+    let reasons: Vec<String> = failures.iter().map(CallError::full_message).collect();
     reasons.join("; ")
 }

@@ -1,9 +1,9 @@
-//! Detects that the machine of a manager is gone, sooner than the connection's keep-alive does.
+//! Detects the loss of a manager's host sooner than the connection's keep-alive does.
 //!
-//! A machine that loses power resets no connection. Its kernel also accepts no new one, which distinguishes it from a manager
-//! that is only busy or behind a saturated connection.
+//! A host that loses power does not reset its connections. It accepts no new ones either, which distinguishes
+//! it from a manager that is only busy or behind a saturated connection.
 
-use super::{Connection, Managers, NEXT_AFTER};
+use super::{Connection, Managers, NEXT_ATTEMPT_DELAY};
 use crate::v1::{GetRootCertificateRequest, ca_client::CaClient};
 use std::{future::pending, time::Duration};
 use tokio::{
@@ -12,8 +12,8 @@ use tokio::{
 };
 
 impl Managers {
-    /// Probes `current` every `period`. Returns a connection to another manager once that one is reachable and the machine of
-    /// `current` is not. Never returns while no other manager is known.
+    /// Probes `current` every `period`. Returns a connection to another manager once that one is reachable
+    /// and the host of `current` is not. Never returns while no other manager is known.
     pub async fn failover(&self, current: &Connection, period: Duration) -> Connection {
         loop {
             sleep(period).await;
@@ -24,28 +24,28 @@ impl Managers {
             }
             tokio::select! {
                 biased;
-                () = shows_life(current) => {}
-                Some(other) = self.replacement(&others) => {
-                    self.experience().answered = Some(other.address.clone());
+                () = probe_alive(current) => {}
+                Some(other) = self.connect_replacement(&others) => {
+                    self.history().last_connected = Some(other.address.clone());
                     return other;
                 }
-                () = sleep(super::CONNECT_PATIENCE) => {}
+                () = sleep(super::CONNECT_TIMEOUT) => {}
             }
         }
     }
 
-    /// Connects to one of `others`, after both probes of the current manager have had their time.
-    async fn replacement(&self, others: &[String]) -> Option<Connection> {
-        sleep(2 * NEXT_AFTER).await;
-        self.first_to_answer(others, &mut Vec::new()).await
+    /// Waits long enough for both probes of the current manager, then connects to one of `others`.
+    async fn connect_replacement(&self, others: &[String]) -> Option<Connection> {
+        sleep(2 * NEXT_ATTEMPT_DELAY).await;
+        self.connect_first(others, &mut Vec::new()).await
     }
 }
 
-/// Returns once the manager answers a call, or its machine accepts a TCP connection.
-async fn shows_life(connection: &Connection) {
+/// Returns once the manager responds to a call or its host accepts a TCP connection.
+async fn probe_alive(connection: &Connection) {
     let mut client = CaClient::new(connection.channel.clone());
     let call = client.get_root_certificate(GetRootCertificateRequest {});
-    if let Ok(Ok(_)) = timeout(NEXT_AFTER, call).await {
+    if let Ok(Ok(_)) = timeout(NEXT_ATTEMPT_DELAY, call).await {
         return;
     }
     if TcpStream::connect(&connection.address).await.is_err() {

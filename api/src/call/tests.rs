@@ -1,9 +1,9 @@
-//! Managers that answer, refuse and say nothing, on sockets of this machine.
+//! Tests against local managers that accept, refuse or ignore connections.
 //!
-//! A manager here is only its TLS handshake: more is not asked of it before a call.
+//! A fake manager only performs the TLS handshake, which is all that connecting requires.
 
 use super::*;
-use crate::identity::{Credentials, Identity, LEAF_LIFE, NewKey, Root, server_config};
+use crate::identity::{Credentials, Identity, LEAF_LIFETIME, NewKey, Root, server_config};
 use shoal_core::model::{IdGen, NodeId, Role, WallTime};
 use std::{
     error::Error,
@@ -28,15 +28,15 @@ impl Cluster {
         let node = NodeId::mint(&mut IdGen::from_number(9));
         let key = NewKey::generate().unwrap();
         let identity = Identity::node(self.id.clone(), node, role);
-        let certificate = self.root.issue(&key.csr_pem, &identity, now(), LEAF_LIFE);
+        let certificate = self.root.issue(&key.csr_pem, &identity, now(), LEAF_LIFETIME);
         let credentials: Credentials =
-            key.certified(certificate.unwrap(), self.root.certificate_pem().to_owned());
+            key.into_credentials(certificate.unwrap(), self.root.certificate_pem().to_owned());
         LiveCredentials::new(&credentials).unwrap()
     }
 
-    /// Serves handshakes for as long as the test runs.
+    /// Starts a fake manager that serves handshakes until the test ends. Returns its address.
     async fn manager(&self) -> String {
-        let (listener, address) = bound().await;
+        let (listener, address) = bind_local().await;
         let acceptor = TlsAcceptor::from(server_config(&self.credentials(Role::Manager)).unwrap());
         tokio::spawn(async move {
             let mut open = Vec::new();
@@ -58,24 +58,27 @@ fn now() -> WallTime {
     WallTime(i64::try_from(since.as_nanos()).unwrap())
 }
 
-async fn bound() -> (TcpListener, String) {
+async fn bind_local() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     (listener, address)
 }
 
 #[tokio::test]
-async fn the_first_that_answers_is_taken_and_remembered() {
+async fn connects_to_first_reachable_manager_and_remembers_it() {
     let cluster = Cluster::new(1);
-    let (_listener, silent) = bound().await;
-    let (gone, refusing) = bound().await;
+    let (_listener, silent) = bind_local().await;
+    let (gone, refusing) = bind_local().await;
     drop(gone);
     let (one, two) = (cluster.manager().await, cluster.manager().await);
     let managers = cluster.managers(&[&silent, &refusing, &one, &two]);
     assert_eq!(managers.connect().await.unwrap().address, one);
-    let begun = Instant::now();
+    let start = Instant::now();
     assert_eq!(managers.connect().await.unwrap().address, one);
-    assert!(begun.elapsed() < NEXT_AFTER, "the last good one is asked first");
+    assert!(
+        start.elapsed() < NEXT_ATTEMPT_DELAY,
+        "the last connected manager is tried first"
+    );
 
     managers.avoid(&one);
     assert_eq!(managers.connect().await.unwrap().address, two);
@@ -86,16 +89,16 @@ async fn the_first_that_answers_is_taken_and_remembered() {
     assert_eq!(
         managers.connect().await.unwrap().address,
         one,
-        "there is no other"
+        "an avoided manager is used if it is the only one"
     );
 }
 
 #[tokio::test]
-async fn who_was_avoided_is_tried_again_after_the_others() {
+async fn avoided_managers_are_tried_last() {
     let managers = Cluster::new(1).managers(&["a:1", "b:1", "c:1"]);
     let order = || {
         let addresses = managers.0.addresses.borrow().clone();
-        managers.experience().order(&addresses).concat()
+        managers.history().order(&addresses).concat()
     };
     assert_eq!(order(), "a:1b:1c:1");
     managers.avoid("a:1");
@@ -107,9 +110,9 @@ async fn who_was_avoided_is_tried_again_after_the_others() {
 }
 
 #[tokio::test]
-async fn a_failure_names_every_address_and_its_reason() {
+async fn error_lists_every_address_and_cause() {
     let cluster = Cluster::new(1);
-    let (gone, refusing) = bound().await;
+    let (gone, refusing) = bind_local().await;
     drop(gone);
     let foreign = Cluster::new(2).manager().await;
     let managers = cluster.managers(&[&refusing, &foreign, "no address"]);
@@ -123,7 +126,7 @@ async fn a_failure_names_every_address_and_its_reason() {
 }
 
 #[tokio::test]
-async fn a_machine_that_joins_believes_only_the_root_of_its_token() {
+async fn joining_node_trusts_only_token_root() {
     let (ours, theirs) = (Cluster::new(1), Cluster::new(2));
     let token = JoinToken::new(ours.root.certificate_pem(), "secret").unwrap();
     let (one, other) = (ours.manager().await, theirs.manager().await);
@@ -141,10 +144,10 @@ async fn a_machine_that_joins_believes_only_the_root_of_its_token() {
 async fn failover_picks_another_manager_when_the_machine_accepts_no_connection() {
     let cluster = Cluster::new(1);
     let (mute, other) = (cluster.manager().await, cluster.manager().await);
-    let (gone, refusing) = bound().await;
+    let (gone, refusing) = bind_local().await;
     drop(gone);
     let managers = cluster.managers(&[&refusing, &other]);
-    // Open and silent, like a connection to a machine without power.
+    // An open but unresponsive connection, as to a host that lost power.
     let current = Connection {
         address: refusing,
         ..managers.connect_to(&mute).await.unwrap()

@@ -1,8 +1,8 @@
-//! The cluster object.
+//! Conversions for the cluster object.
 //!
-//! Both directions; what only managers may see is cleared by the services, not here.
+//! Fields that only managers may see are cleared by the gRPC services, not here.
 
-use super::{Malformed, nanos, optional, parsed, required};
+use super::{Malformed, nanos, optional, parse_field, required};
 use crate::v1;
 use shoal_core::model::{
     Cluster, ClusterSpec, ClusterStatus, ExternalCa, JoinTokens, Meta, Version, WallTime,
@@ -45,7 +45,7 @@ impl TryFrom<v1::Cluster> for Cluster {
 
     fn try_from(cluster: v1::Cluster) -> Result<Self, Malformed> {
         Ok(Self {
-            id: parsed(&cluster.id, "id")?,
+            id: parse_field(&cluster.id, "id")?,
             meta: cluster.meta.unwrap_or_default().into(),
             spec: required(cluster.spec, "spec")?,
             status: optional(cluster.status, "status")?.unwrap_or_default(),
@@ -146,7 +146,7 @@ impl TryFrom<v1::ClusterStatus> for ClusterStatus {
             },
             epoch: status.epoch,
             removed_nodes: (status.removed_nodes.iter())
-                .map(|(id, until)| Ok((parsed(id, "removed_nodes")?, WallTime(*until))))
+                .map(|(id, until)| Ok((parse_field(id, "removed_nodes")?, WallTime(*until))))
                 .collect::<Result<_, Malformed>>()?,
         })
     }

@@ -1,10 +1,10 @@
-//! What a container shall be: `ContainerSpec` and its parts.
+//! Conversions for `ContainerSpec` and its parts.
 //!
-//! Both directions; an absent field stays absent, and means what the image or Docker says.
+//! An absent field stays absent and means the image's or Docker's default.
 
 use super::{
-    Malformed, enumerated, enumerated_or_default, nanos, optional, parsed_list, parsed_optional, repeated,
-    same_variants, texts,
+    Malformed, nanos, optional, parse_enum, parse_enum_or_default, parse_list, parse_optional, repeated,
+    same_variants, to_strings,
 };
 use crate::v1;
 use shoal_core::model::{
@@ -109,7 +109,7 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
             hostname: spec.hostname,
             labels: spec.labels,
             mounts: repeated(spec.mounts, "mounts")?,
-            network: enumerated::<v1::NetworkMode, _>(spec.network, "network")?,
+            network: parse_enum::<v1::NetworkMode, _>(spec.network, "network")?,
             network_service: spec.network_service,
             limits: spec.limits.unwrap_or_default().into(),
             ulimits: spec
@@ -141,7 +141,7 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
             devices: spec.devices.into_iter().map(Into::into).collect(),
             device_rules: spec.device_rules,
             host_pid: spec.host_pid,
-            ipc: enumerated_or_default::<v1::IpcMode, _>(spec.ipc, "ipc")?,
+            ipc: parse_enum_or_default::<v1::IpcMode, _>(spec.ipc, "ipc")?,
             seccomp_unconfined: spec.seccomp_unconfined,
             seccomp_profile: spec.seccomp_profile,
             system_paths_unconfined: spec.system_paths_unconfined,
@@ -150,7 +150,7 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
             cdi: optional(spec.cdi, "cdi")?.unwrap_or_default(),
             apparmor: spec.apparmor,
             memory_swap: spec.memory_swap_bytes,
-            // Whatever does not fit is too much, and is refused as such.
+            // Saturate, so that validation rejects the value as too large.
             memory_swappiness: spec
                 .memory_swappiness
                 .map(|percent| u8::try_from(percent).unwrap_or(u8::MAX)),
@@ -163,7 +163,7 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
             pid_service: spec.pid_service,
             ipc_service: spec.ipc_service,
             block_io: spec.block_io.unwrap_or_default().into(),
-            mac_address: parsed_optional(spec.mac_address.as_deref(), "mac_address")?,
+            mac_address: parse_optional(spec.mac_address.as_deref(), "mac_address")?,
         })
     }
 }
@@ -171,7 +171,7 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
 impl From<DnsSpec> for v1::DnsSpec {
     fn from(spec: DnsSpec) -> Self {
         Self {
-            servers: texts(&spec.servers),
+            servers: to_strings(&spec.servers),
             search: spec.search,
             options: spec.options,
         }
@@ -183,7 +183,7 @@ impl TryFrom<v1::DnsSpec> for DnsSpec {
 
     fn try_from(spec: v1::DnsSpec) -> Result<Self, Malformed> {
         Ok(Self {
-            servers: parsed_list(&spec.servers, "servers")?,
+            servers: parse_list(&spec.servers, "servers")?,
             search: spec.search,
             options: spec.options,
         })
@@ -253,8 +253,8 @@ impl TryFrom<v1::Mount> for Mount {
             Some(Source::Bind(bind)) => MountSource::Bind {
                 path: bind.path,
                 create: bind.create,
-                propagation: enumerated_or_default::<v1::Propagation, _>(bind.propagation, "propagation")?,
-                recursive: enumerated_or_default::<v1::BindRecursive, _>(bind.recursive, "recursive")?,
+                propagation: parse_enum_or_default::<v1::Propagation, _>(bind.propagation, "propagation")?,
+                recursive: parse_enum_or_default::<v1::BindRecursive, _>(bind.recursive, "recursive")?,
             },
             Some(Source::Volume(volume)) => MountSource::Volume {
                 name: volume.name,
@@ -278,10 +278,7 @@ impl TryFrom<v1::Mount> for Mount {
                 subpath: image.subpath,
             },
             None => {
-                return Err(Malformed::new(
-                    "source",
-                    "is missing, or of a kind not known here",
-                ));
+                return Err(Malformed::new("source", "is missing or of an unknown kind"));
             }
         };
         Ok(Self {
@@ -375,7 +372,7 @@ impl From<BlockIo> for v1::BlockIo {
 
 impl From<v1::BlockIo> for BlockIo {
     fn from(io: v1::BlockIo) -> Self {
-        // Whatever does not fit is too much, and is refused as such.
+        // Saturate, so that validation rejects the value as too large.
         let weight = |weight: Option<u32>| weight.map(|weight| u16::try_from(weight).unwrap_or(u16::MAX));
         let device = |device: v1::DeviceIo| DeviceIo {
             weight: weight(device.weight),
@@ -471,7 +468,7 @@ impl TryFrom<v1::HealthTest> for HealthTest {
             Some(Test::None(_)) => Ok(Self::None),
             Some(Test::Cmd(list)) => Ok(Self::Cmd(list.values)),
             Some(Test::CmdShell(line)) => Ok(Self::CmdShell(line)),
-            None => Err(Malformed::new("", "is of a kind not known here")),
+            None => Err(Malformed::new("", "is of an unknown kind")),
         }
     }
 }
@@ -480,9 +477,9 @@ impl TryFrom<v1::HealthTest> for HealthTest {
 mod tests {
     use super::*;
 
-    /// A spec without the choice is written as the release before it wrote it.
+    /// A spec with the default value must encode as it did before the field existed.
     #[test]
-    fn a_bind_with_all_its_submounts_has_no_field_that_says_so() {
+    fn default_bind_recursion_is_not_encoded() {
         let mount = v1::Mount::from(Mount {
             source: MountSource::Bind {
                 path: "/a".to_owned(),

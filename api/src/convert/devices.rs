@@ -1,6 +1,6 @@
-//! CDI devices, graphics cards and generic resources, as nodes have them and tasks ask for them.
+//! Conversions for CDI devices, GPUs and generic resources.
 //!
-//! Both directions; names are judged by core.
+//! Names are validated by core.
 
 use super::{Malformed, optional, repeated};
 use crate::v1;
@@ -51,10 +51,7 @@ impl TryFrom<v1::GpuRequest> for GpuRequest {
             Some(Choice::Count(count)) => GpuChoice::Count(count),
             Some(Choice::Ids(ids)) => GpuChoice::Ids(ids.values),
             None => {
-                return Err(Malformed::new(
-                    "choice",
-                    "is missing, or of a kind not known here",
-                ));
+                return Err(Malformed::new("choice", "is missing or of an unknown kind"));
             }
         };
         Ok(Self {
@@ -83,13 +80,13 @@ impl TryFrom<v1::GenericAmount> for GenericAmount {
         match amount.amount {
             Some(Amount::Count(count)) => Ok(Self::Count(count)),
             Some(Amount::Names(names)) => Ok(Self::Names(names.values)),
-            None => Err(Malformed::new("", "is of a kind not known here")),
+            None => Err(Malformed::new("", "is of an unknown kind")),
         }
     }
 }
 
-/// Kinds in the order of their names, as core has them.
-pub(super) fn generic(resources: GenericResources) -> Vec<v1::GenericResource> {
+/// Converts generic resources, sorted by kind as in core.
+pub(super) fn generic_to_wire(resources: GenericResources) -> Vec<v1::GenericResource> {
     let wire = |(kind, amount): (String, GenericAmount)| v1::GenericResource {
         kind,
         amount: Some(amount.into()),
@@ -97,7 +94,7 @@ pub(super) fn generic(resources: GenericResources) -> Vec<v1::GenericResource> {
     resources.into_iter().map(wire).collect()
 }
 
-pub(super) fn generic_of(
+pub(super) fn generic_from_wire(
     resources: Vec<v1::GenericResource>,
     field: &str,
 ) -> Result<GenericResources, Malformed> {

@@ -1,15 +1,15 @@
-//! Assignments and reports of a worker's session.
+//! Conversions for the assignments and reports of a worker's session.
 //!
-//! An assignment is cut into parts below the bound of a message; the worker puts them together again and
-//! applies them only when the last one is there.
+//! Assignments are split into parts that each fit in one message. The worker reassembles them and applies
+//! them only after the last part.
 
-use super::{Malformed, nanos, optional, parsed, repeated, required};
+use super::{Malformed, nanos, optional, parse_field, repeated, required};
 use crate::{limits, v1};
 use prost::Message;
 use shoal_core::dispatcher::{Assignments, Position, TablesDiff, TaskAssignment, TaskReport};
 use std::{mem, time::Duration};
 
-/// Parts of one assignment: 100,000 tasks at a full batch each, with room to spare.
+/// Maximum number of parts of one assignment. Ample for 100,000 tasks in full batches.
 const MAX_PARTS: usize = 4096;
 
 impl From<TaskAssignment> for v1::TaskAssignment {
@@ -25,7 +25,7 @@ impl From<TaskAssignment> for v1::TaskAssignment {
             service_labels: assignment.service_labels,
             hold_ns: nanos(assignment.hold),
             depends_on: assignment.depends_on.into_iter().collect(),
-            own: assignment.own,
+            own: assignment.standalone,
         }
     }
 }
@@ -45,7 +45,7 @@ impl TryFrom<v1::TaskAssignment> for TaskAssignment {
             service_labels: assignment.service_labels,
             hold: Duration::from_nanos(assignment.hold_ns),
             depends_on: assignment.depends_on.into_iter().collect(),
-            own: assignment.own,
+            standalone: assignment.own,
         })
     }
 }
@@ -65,21 +65,21 @@ impl TryFrom<v1::TaskReport> for TaskReport {
 
     fn try_from(report: v1::TaskReport) -> Result<Self, Malformed> {
         Ok(Self {
-            task: parsed(&report.task, "task")?,
+            task: parse_field(&report.task, "task")?,
             status: required(report.status, "status")?,
             wait: optional(report.wait, "wait")?,
         })
     }
 }
 
-/// The reports of one message.
+/// Converts the reports of one message.
 pub fn reports_from_wire(reports: Vec<v1::TaskReport>) -> Result<Vec<TaskReport>, Malformed> {
     repeated(reports, "reports")
 }
 
-/// An assignment as messages, each below the bound; the last one says so.
-pub fn assignments_parts(assignments: Assignments) -> Vec<v1::Assignments> {
-    let mut parts = Parts::new(v1::Assignments {
+/// Splits assignments into messages of bounded size. The final one has `last` set.
+pub fn split_assignments(assignments: Assignments) -> Vec<v1::Assignments> {
+    let mut parts = PartsBuilder::new(v1::Assignments {
         full: assignments.prev.is_none(),
         prev: assignments.prev.map(Into::into),
         position: Some(assignments.position.into()),
@@ -87,87 +87,91 @@ pub fn assignments_parts(assignments: Assignments) -> Vec<v1::Assignments> {
     });
     for task in assignments.tasks {
         let task = v1::TaskAssignment::from(task);
-        parts.room(task.encoded_len()).tasks.push(task);
+        parts.reserve(task.encoded_len()).tasks.push(task);
     }
     for id in assignments.removed {
         let id = id.to_string();
-        parts.room(id.len()).removed_tasks.push(id);
+        parts.reserve(id.len()).removed_tasks.push(id);
     }
     let tables = v1::TablesDiff::from(assignments.tables);
     if let Some(pools) = tables.pools {
-        let part = parts.tables(pools.encoded_len());
+        let part = parts.reserve_tables(pools.encoded_len());
         part.pools = Some(pools);
         part.data_path_port = tables.data_path_port;
     }
     for network in tables.networks {
-        parts.tables(network.encoded_len()).networks.push(network);
+        parts.reserve_tables(network.encoded_len()).networks.push(network);
     }
     for service in tables.services {
-        parts.tables(service.encoded_len()).services.push(service);
+        parts.reserve_tables(service.encoded_len()).services.push(service);
     }
     for endpoint in tables.endpoints {
-        parts.tables(endpoint.encoded_len()).endpoints.push(endpoint);
+        parts
+            .reserve_tables(endpoint.encoded_len())
+            .endpoints
+            .push(endpoint);
     }
     for node in tables.nodes {
-        parts.tables(node.encoded_len()).nodes.push(node);
+        parts.reserve_tables(node.encoded_len()).nodes.push(node);
     }
     for place in tables.places {
-        parts.tables(place.encoded_len()).places.push(place);
+        parts.reserve_tables(place.encoded_len()).places.push(place);
     }
     parts.finish()
 }
 
-/// The parts so far, the last of which is being filled.
-struct Parts {
-    empty: v1::Assignments,
-    full: Vec<v1::Assignments>,
+/// The completed parts and the part being filled.
+struct PartsBuilder {
+    template: v1::Assignments,
+    completed: Vec<v1::Assignments>,
     last: v1::Assignments,
     bytes: usize,
 }
 
-/// What a field's tag and length take beside it, at most: for lengths below 2 MiB.
+/// Maximum size of a field's tag and length prefix, for lengths below 2 MiB.
 const FRAMING_BYTES: usize = 4;
 
-impl Parts {
-    fn new(empty: v1::Assignments) -> Self {
+impl PartsBuilder {
+    fn new(template: v1::Assignments) -> Self {
         Self {
-            last: empty.clone(),
-            empty,
-            full: Vec::new(),
+            last: template.clone(),
+            template,
+            completed: Vec::new(),
             bytes: 0,
         }
     }
 
-    /// The part that has room for so many bytes more; a thing larger than a part gets one of its own.
-    fn room(&mut self, bytes: usize) -> &mut v1::Assignments {
+    /// Returns a part with room for `bytes` more. An oversized item gets a part of its own.
+    fn reserve(&mut self, bytes: usize) -> &mut v1::Assignments {
         let bytes = bytes + FRAMING_BYTES;
         if self.bytes > 0 && self.bytes + bytes > limits::BATCH_BYTES {
-            self.full.push(mem::replace(&mut self.last, self.empty.clone()));
+            self.completed
+                .push(mem::replace(&mut self.last, self.template.clone()));
             self.bytes = 0;
         }
         self.bytes += bytes;
         &mut self.last
     }
 
-    fn tables(&mut self, bytes: usize) -> &mut v1::TablesDiff {
-        self.room(bytes).tables.get_or_insert_default()
+    fn reserve_tables(&mut self, bytes: usize) -> &mut v1::TablesDiff {
+        self.reserve(bytes).tables.get_or_insert_default()
     }
 
     fn finish(mut self) -> Vec<v1::Assignments> {
         self.last.last = true;
-        self.full.push(self.last);
-        self.full
+        self.completed.push(self.last);
+        self.completed
     }
 }
 
-/// Puts the parts of one assignment together again.
+/// Reassembles the parts of one assignment.
 #[derive(Debug, Default)]
 pub struct AssignmentsJoiner {
-    begun: Option<(Assignments, usize)>,
+    partial: Option<(Assignments, usize)>,
 }
 
 impl AssignmentsJoiner {
-    /// Takes the next part; gives the whole when it was the last.
+    /// Adds the next part. Returns the complete assignments after the last one.
     pub fn take(&mut self, part: v1::Assignments) -> Result<Option<Assignments>, Malformed> {
         let position: Position = part
             .position
@@ -177,10 +181,10 @@ impl AssignmentsJoiner {
         if part.full == prev.is_some() {
             return Err(Malformed::new(
                 "prev",
-                "must be given exactly if it is no full assignment",
+                "must be set if and only if the assignment is incremental",
             ));
         }
-        let (mut whole, parts) = self.begun.take().unwrap_or_else(|| {
+        let (mut whole, parts) = self.partial.take().unwrap_or_else(|| {
             let empty = Assignments {
                 prev,
                 position,
@@ -197,13 +201,16 @@ impl AssignmentsJoiner {
             ));
         }
         if parts >= MAX_PARTS {
-            return Err(Malformed::new("last", format!("no end after {MAX_PARTS} parts")));
+            return Err(Malformed::new(
+                "last",
+                format!("the assignment has more than {MAX_PARTS} parts"),
+            ));
         }
         whole
             .tasks
             .extend(repeated::<_, TaskAssignment>(part.tasks, "tasks")?);
         for id in &part.removed_tasks {
-            whole.removed.push(parsed(id, "removed_tasks")?);
+            whole.removed.push(parse_field(id, "removed_tasks")?);
         }
         if let Some(tables) = part.tables {
             let TablesDiff {
@@ -226,7 +233,7 @@ impl AssignmentsJoiner {
         if part.last {
             return Ok(Some(whole));
         }
-        self.begun = Some((whole, parts + 1));
+        self.partial = Some((whole, parts + 1));
         Ok(None)
     }
 }

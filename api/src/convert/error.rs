@@ -1,36 +1,36 @@
-//! Refusals on the wire: `ErrorDetails` in the details of a gRPC status.
+//! Carries `ErrorDetails` in the details of a gRPC status.
 //!
-//! Servers make a status with `status`; clients get the details back with `details_of`, whatever the
-//! other side was.
+//! Servers build a status with `status`. Clients extract the details with `error_details`, which works for
+//! any status.
 
 use super::Malformed;
 use crate::v1;
 use prost::Message;
-use shoal_core::refusal::{FieldFault, Refusal, RefusalCode};
+use shoal_core::rejection::{FieldError, Rejection, RejectionCode};
 use tonic::{Code, Status};
 
-/// What an answer tells a client to do that may simply ask again.
+/// The hint for errors that the client can simply retry.
 pub const HINT_RETRY: &str = "try again";
 
-/// Faults beyond these are counted, not listed: a status travels in a header of at most 8 KiB.
+/// Maximum number of field errors listed; the rest are counted. A status must fit in a header of 8 KiB.
 const MAX_FAULTS: usize = 16;
 
-/// Characters kept of a message or hint, for the same reason.
-const MAX_TEXT: usize = 2048;
+/// Maximum number of characters in a message or hint, for the same reason.
+const MAX_TEXT_CHARS: usize = 2048;
 
 pub use v1::ErrorDetails as Details;
 
-impl From<RefusalCode> for v1::ErrorCode {
-    fn from(code: RefusalCode) -> Self {
+impl From<RejectionCode> for v1::ErrorCode {
+    fn from(code: RejectionCode) -> Self {
         match code {
-            RefusalCode::Invalid => Self::Invalid,
-            RefusalCode::NotFound => Self::NotFound,
-            RefusalCode::Conflict => Self::Conflict,
-            RefusalCode::Stale => Self::Stale,
-            RefusalCode::Unsupported => Self::Unsupported,
-            RefusalCode::TooLarge => Self::TooLarge,
-            RefusalCode::InUse => Self::InUse,
-            RefusalCode::Exhausted => Self::Exhausted,
+            RejectionCode::Invalid => Self::Invalid,
+            RejectionCode::NotFound => Self::NotFound,
+            RejectionCode::Conflict => Self::Conflict,
+            RejectionCode::Stale => Self::Stale,
+            RejectionCode::Unsupported => Self::Unsupported,
+            RejectionCode::TooLarge => Self::TooLarge,
+            RejectionCode::InUse => Self::InUse,
+            RejectionCode::Exhausted => Self::Exhausted,
         }
     }
 }
@@ -53,8 +53,8 @@ fn grpc_code(code: v1::ErrorCode) -> Code {
 }
 
 impl v1::ErrorDetails {
-    /// Details with a code and a message; the rest by the `with_` functions.
-    pub fn of(code: v1::ErrorCode, message: impl Into<String>) -> Self {
+    /// Creates details with a code and a message. The `with_` methods set the other fields.
+    pub fn new(code: v1::ErrorCode, message: impl Into<String>) -> Self {
         Self {
             code: code.into(),
             message: message.into(),
@@ -75,8 +75,8 @@ impl v1::ErrorDetails {
     }
 }
 
-pub fn refusal_details(refusal: Refusal) -> Details {
-    let fault = |fault: FieldFault| v1::FieldFault {
+pub fn refusal_details(refusal: Rejection) -> Details {
+    let fault = |fault: FieldError| v1::FieldFault {
         field: fault.field,
         message: fault.message,
     };
@@ -87,12 +87,12 @@ pub fn refusal_details(refusal: Refusal) -> Details {
         message: refusal.message,
         hint: refusal.hint.unwrap_or_default(),
         request_id: String::new(),
-        faults: refusal.faults.into_iter().map(fault).collect(),
+        faults: refusal.field_errors.into_iter().map(fault).collect(),
     }
 }
 
 pub fn malformed_details(malformed: Malformed) -> Details {
-    Details::of(v1::ErrorCode::Invalid, malformed.reason).with_field(malformed.field)
+    Details::new(v1::ErrorCode::Invalid, malformed.reason).with_field(malformed.field)
 }
 
 impl From<Malformed> for Status {
@@ -101,17 +101,15 @@ impl From<Malformed> for Status {
     }
 }
 
-/// The status that carries these details; its message alone says the essential too.
+/// Returns a status that carries `details`. Its own message includes the field and the error message.
 pub fn status(mut details: Details) -> Status {
     let hidden = details.faults.len().saturating_sub(MAX_FAULTS);
     details.faults.truncate(MAX_FAULTS);
     if hidden > 0 {
-        details
-            .message
-            .push_str(&format!(" (and {hidden} further faults)"));
+        details.message.push_str(&format!(" (and {hidden} more errors)"));
     }
-    shorten(&mut details.message);
-    shorten(&mut details.hint);
+    truncate_text(&mut details.message);
+    truncate_text(&mut details.hint);
     let text = if details.field.is_empty() {
         details.message.clone()
     } else {
@@ -120,15 +118,15 @@ pub fn status(mut details: Details) -> Status {
     Status::with_details(grpc_code(details.code()), text, details.encode_to_vec().into())
 }
 
-fn shorten(text: &mut String) {
-    if let Some((end, _)) = text.char_indices().nth(MAX_TEXT) {
+fn truncate_text(text: &mut String) {
+    if let Some((end, _)) = text.char_indices().nth(MAX_TEXT_CHARS) {
         text.truncate(end);
         text.push('…');
     }
 }
 
-/// The details of any status: as its server wrote them, else made from its code and message.
-pub fn details_of(status: &Status) -> Details {
+/// Returns the details of a status. If the server sent none, derives them from its code and message.
+pub fn error_details(status: &Status) -> Details {
     if let Some(details) = Some(status.details())
         .filter(|bytes| !bytes.is_empty())
         .and_then(|bytes| Details::decode(bytes).ok())
@@ -149,5 +147,5 @@ pub fn details_of(status: &Status) -> Details {
         Code::ResourceExhausted => E::Busy,
         Code::Ok | Code::Unknown | Code::Internal | Code::DataLoss => E::Internal,
     };
-    Details::of(code, status.message())
+    Details::new(code, status.message())
 }

@@ -1,16 +1,16 @@
-//! Networks, the addresses that they give, and the pools that they are from.
+//! Conversions for networks, addresses and address pools.
 //!
-//! Both directions. Ranges and addresses are text, as users write them, but for the addresses of holders: of those
-//! there are as many as tasks.
+//! Subnets and addresses are encoded as text. Allocated addresses are binary, because there are as many of
+//! them as tasks.
 
 use super::{
-    Malformed, enumerated, optional, parsed, parsed_list, parsed_optional, repeated, required, same_variants,
-    texts,
+    Malformed, optional, parse_enum, parse_field, parse_list, parse_optional, repeated, required,
+    same_variants, to_strings,
 };
 use crate::v1;
 use shoal_core::model::{
     AddressPools, Addresses, Attachment, Network, NetworkDriver, NetworkSpec, NetworkStatus, NetworkUse,
-    ResolvedUse, Rest, ServiceEndpoint, Timestamp,
+    QuarantinedRange, ResolvedNetworkUse, ServiceEndpoint, Timestamp,
 };
 use std::{
     collections::BTreeMap,
@@ -19,7 +19,7 @@ use std::{
 
 same_variants!(NetworkDriver, v1::NetworkDriver, Overlay, Bridge, Macvlan, Ipvlan);
 
-/// Options of one node each.
+/// Converts per-node network options.
 pub(super) fn node_options_to_wire(
     options: BTreeMap<String, BTreeMap<String, String>>,
 ) -> BTreeMap<String, v1::NetworkOptions> {
@@ -53,10 +53,10 @@ impl TryFrom<v1::Network> for Network {
 
     fn try_from(network: v1::Network) -> Result<Self, Malformed> {
         Ok(Self {
-            id: parsed(&network.id, "id")?,
+            id: parse_field(&network.id, "id")?,
             meta: network.meta.unwrap_or_default().into(),
             spec: required(network.spec, "spec")?,
-            stack: parsed_optional(network.stack.as_deref(), "stack")?,
+            stack: parse_optional(network.stack.as_deref(), "stack")?,
             status: required(network.status, "status")?,
         })
     }
@@ -73,9 +73,9 @@ impl From<NetworkSpec> for v1::NetworkSpec {
             ipv6: spec.ipv6,
             ipv6_names: spec.ipv6_names,
             without_ipv4: spec.without_ipv4,
-            subnets: texts(&spec.subnets),
-            ip_ranges: texts(&spec.ip_ranges),
-            gateways: texts(&spec.gateways),
+            subnets: to_strings(&spec.subnets),
+            ip_ranges: to_strings(&spec.ip_ranges),
+            gateways: to_strings(&spec.gateways),
             aux_addresses: spec
                 .aux_addresses
                 .into_iter()
@@ -97,19 +97,19 @@ impl TryFrom<v1::NetworkSpec> for NetworkSpec {
         Ok(Self {
             name: spec.name,
             labels: spec.labels,
-            driver: enumerated::<v1::NetworkDriver, _>(spec.driver, "driver")?,
+            driver: parse_enum::<v1::NetworkDriver, _>(spec.driver, "driver")?,
             internal: spec.internal,
             attachable: spec.attachable,
             ipv6: spec.ipv6,
             ipv6_names: spec.ipv6_names,
             without_ipv4: spec.without_ipv4,
-            subnets: parsed_list(&spec.subnets, "subnets")?,
-            ip_ranges: parsed_list(&spec.ip_ranges, "ip_ranges")?,
-            gateways: parsed_list(&spec.gateways, "gateways")?,
+            subnets: parse_list(&spec.subnets, "subnets")?,
+            ip_ranges: parse_list(&spec.ip_ranges, "ip_ranges")?,
+            gateways: parse_list(&spec.gateways, "gateways")?,
             aux_addresses: spec
                 .aux_addresses
                 .into_iter()
-                .map(|(address, name)| Ok((parsed(&address, "aux_addresses")?, name)))
+                .map(|(address, name)| Ok((parse_field(&address, "aux_addresses")?, name)))
                 .collect::<Result<_, Malformed>>()?,
             options: spec.options,
             node_options: node_options_from_wire(spec.node_options),
@@ -125,7 +125,7 @@ impl From<NetworkStatus> for v1::NetworkStatus {
         Self {
             v4: status.v4.map(|range| range.to_string()),
             v6: status.v6.map(|range| range.to_string()),
-            more: texts(&status.more),
+            more: to_strings(&status.more),
             last: status.last,
             resting: status.resting.into_iter().map(Into::into).collect(),
             removed: status.removed,
@@ -138,9 +138,9 @@ impl TryFrom<v1::NetworkStatus> for NetworkStatus {
 
     fn try_from(status: v1::NetworkStatus) -> Result<Self, Malformed> {
         Ok(Self {
-            v4: parsed_optional(status.v4.as_deref(), "v4")?,
-            v6: parsed_optional(status.v6.as_deref(), "v6")?,
-            more: parsed_list(&status.more, "more")?,
+            v4: parse_optional(status.v4.as_deref(), "v4")?,
+            v6: parse_optional(status.v6.as_deref(), "v6")?,
+            more: parse_list(&status.more, "more")?,
             last: status.last,
             resting: status.resting.into_iter().map(Into::into).collect(),
             removed: status.removed,
@@ -148,8 +148,8 @@ impl TryFrom<v1::NetworkStatus> for NetworkStatus {
     }
 }
 
-impl From<Rest> for v1::Rest {
-    fn from(rest: Rest) -> Self {
+impl From<QuarantinedRange> for v1::Rest {
+    fn from(rest: QuarantinedRange) -> Self {
         Self {
             first: rest.first,
             last: rest.last,
@@ -158,7 +158,7 @@ impl From<Rest> for v1::Rest {
     }
 }
 
-impl From<v1::Rest> for Rest {
+impl From<v1::Rest> for QuarantinedRange {
     fn from(rest: v1::Rest) -> Self {
         Self {
             first: rest.first,
@@ -171,7 +171,7 @@ impl From<v1::Rest> for Rest {
 impl From<AddressPools> for v1::AddressPools {
     fn from(pools: AddressPools) -> Self {
         Self {
-            v4: texts(&pools.v4),
+            v4: to_strings(&pools.v4),
             v4_subnet_length: pools.v4_subnet_length.into(),
             v6: pools.v6.map(|pool| pool.to_string()),
         }
@@ -184,13 +184,13 @@ impl TryFrom<v1::AddressPools> for AddressPools {
     fn try_from(pools: v1::AddressPools) -> Result<Self, Malformed> {
         let length = pools.v4_subnet_length;
         let Some(v4_subnet_length) = u8::try_from(length).ok().filter(|length| *length <= 32) else {
-            let reason = format!("{length} is no length of a prefix: at most 32");
+            let reason = format!("expected a prefix length of at most 32, found {length}");
             return Err(Malformed::new("v4_subnet_length", reason));
         };
         Ok(Self {
-            v4: parsed_list(&pools.v4, "v4")?,
+            v4: parse_list(&pools.v4, "v4")?,
             v4_subnet_length,
-            v6: parsed_optional(pools.v6.as_deref(), "v6")?,
+            v6: parse_optional(pools.v6.as_deref(), "v6")?,
         })
     }
 }
@@ -237,7 +237,7 @@ impl TryFrom<v1::Attachment> for Attachment {
 
     fn try_from(attachment: v1::Attachment) -> Result<Self, Malformed> {
         Ok(Self {
-            network: parsed(&attachment.network, "network")?,
+            network: parse_field(&attachment.network, "network")?,
             number: attachment.number,
             addresses: required(attachment.addresses, "addresses")?,
         })
@@ -249,14 +249,14 @@ impl From<NetworkUse> for v1::NetworkUse {
         Self {
             network: network.network,
             aliases: network.aliases,
-            addresses: chosen(network.addresses),
+            addresses: static_addresses(network.addresses),
             mac_address: network.mac_address.map(|address| address.to_string()),
-            links: network.links.into_iter().map(link).collect(),
+            links: network.links.into_iter().map(link_to_wire).collect(),
         }
     }
 }
 
-fn link((name, target): (String, String)) -> v1::NameLink {
+fn link_to_wire((name, target): (String, String)) -> v1::NameLink {
     v1::NameLink { name, target }
 }
 
@@ -268,7 +268,7 @@ impl TryFrom<v1::NetworkUse> for NetworkUse {
             network: network.network,
             aliases: network.aliases,
             addresses: optional(network.addresses, "addresses")?.unwrap_or_default(),
-            mac_address: parsed_optional(network.mac_address.as_deref(), "mac_address")?,
+            mac_address: parse_optional(network.mac_address.as_deref(), "mac_address")?,
             links: network
                 .links
                 .into_iter()
@@ -278,27 +278,28 @@ impl TryFrom<v1::NetworkUse> for NetworkUse {
     }
 }
 
-/// Absent where none was chosen, so that what was stored before there was a choice stays the same bytes.
-fn chosen(addresses: Addresses) -> Option<v1::Addresses> {
+/// Returns `None` if no static address is set, so that specs stored before the field existed encode to the
+/// same bytes.
+fn static_addresses(addresses: Addresses) -> Option<v1::Addresses> {
     (addresses != Addresses::default()).then(|| addresses.into())
 }
 
-impl From<ResolvedUse> for v1::ResolvedUse {
-    fn from(network: ResolvedUse) -> Self {
+impl From<ResolvedNetworkUse> for v1::ResolvedUse {
+    fn from(network: ResolvedNetworkUse) -> Self {
         Self {
             network: network.network.to_string(),
             aliases: network.aliases,
-            addresses: chosen(network.addresses),
+            addresses: static_addresses(network.addresses),
         }
     }
 }
 
-impl TryFrom<v1::ResolvedUse> for ResolvedUse {
+impl TryFrom<v1::ResolvedUse> for ResolvedNetworkUse {
     type Error = Malformed;
 
     fn try_from(network: v1::ResolvedUse) -> Result<Self, Malformed> {
         Ok(Self {
-            network: parsed(&network.network, "network")?,
+            network: parse_field(&network.network, "network")?,
             aliases: network.aliases,
             addresses: optional(network.addresses, "addresses")?.unwrap_or_default(),
         })

@@ -1,11 +1,9 @@
-//! Nodes, and the resources that tasks reserve on them.
-//!
-//! Both directions; nothing is judged here.
+//! Conversions for nodes and their resources.
 
 use super::{
     Malformed,
-    devices::{generic, generic_of},
-    enumerated, optional, parsed, parsed_list, required, same_variants, texts,
+    devices::{generic_from_wire, generic_to_wire},
+    optional, parse_enum, parse_field, parse_list, required, same_variants, to_strings,
 };
 use crate::v1;
 use shoal_core::model::{
@@ -76,7 +74,7 @@ impl TryFrom<v1::Node> for Node {
 
     fn try_from(node: v1::Node) -> Result<Self, Malformed> {
         Ok(Self {
-            id: parsed(&node.id, "id")?,
+            id: parse_field(&node.id, "id")?,
             meta: node.meta.unwrap_or_default().into(),
             spec: required(node.spec, "spec")?,
             description: optional(node.description, "description")?,
@@ -114,8 +112,8 @@ impl TryFrom<v1::NodeSpec> for NodeSpec {
     fn try_from(spec: v1::NodeSpec) -> Result<Self, Malformed> {
         Ok(Self {
             labels: spec.labels,
-            role: enumerated::<v1::Role, _>(spec.role, "role")?,
-            availability: enumerated::<v1::Availability, _>(spec.availability, "availability")?,
+            role: parse_enum::<v1::Role, _>(spec.role, "role")?,
+            availability: parse_enum::<v1::Availability, _>(spec.availability, "availability")?,
         })
     }
 }
@@ -130,15 +128,19 @@ impl From<NodeDescription> for v1::NodeDescription {
             engine_version: description.engine_version,
             engine_labels: description.engine_labels,
             address: description.address,
-            routes: texts(&description.routes),
+            routes: to_strings(&description.routes),
             problems: description.problems.into_iter().map(Into::into).collect(),
-            generic: generic(description.generic),
+            generic: generic_to_wire(description.generic),
             devices: description.devices,
             volumes: description.volumes.into_iter().collect(),
             encryption: description.encryption.map(Into::into),
-            paths: description.paths.into_iter().map(path).collect(),
+            paths: description.paths.into_iter().map(path_to_wire).collect(),
             model_version: description.model_version,
-            host_paths: description.host_paths.into_iter().map(host_path).collect(),
+            host_paths: description
+                .host_paths
+                .into_iter()
+                .map(host_path_to_wire)
+                .collect(),
         }
     }
 }
@@ -157,39 +159,39 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
             engine_version: description.engine_version,
             engine_labels: description.engine_labels,
             address: description.address,
-            routes: parsed_list(&description.routes, "routes")?,
+            routes: parse_list(&description.routes, "routes")?,
             problems: description.problems.into_iter().map(Into::into).collect(),
-            generic: generic_of(description.generic, "generic")?,
+            generic: generic_from_wire(description.generic, "generic")?,
             devices: description.devices,
             volumes: description.volumes.into_iter().collect(),
             encryption: optional(description.encryption, "encryption")?,
-            paths: paths(&description.paths)?,
+            paths: paths_from_wire(&description.paths)?,
             model_version: description.model_version,
-            host_paths: host_paths(description.host_paths)?,
+            host_paths: host_paths_from_wire(description.host_paths)?,
         })
     }
 }
 
-fn host_path((path, state): (String, HostPath)) -> (String, i32) {
+fn host_path_to_wire((path, state): (String, HostPath)) -> (String, i32) {
     (path, v1::HostPath::from(state).into())
 }
 
-fn host_paths(paths: BTreeMap<String, i32>) -> Result<BTreeMap<String, HostPath>, Malformed> {
-    let one = |(path, state)| Ok((path, enumerated::<v1::HostPath, _>(state, "host_paths")?));
+fn host_paths_from_wire(paths: BTreeMap<String, i32>) -> Result<BTreeMap<String, HostPath>, Malformed> {
+    let one = |(path, state)| Ok((path, parse_enum::<v1::HostPath, _>(state, "host_paths")?));
     paths.into_iter().map(one).collect()
 }
 
-fn path((address, fault): (IpAddr, PathFault)) -> v1::NodePath {
+fn path_to_wire((address, fault): (IpAddr, PathFault)) -> v1::NodePath {
     v1::NodePath {
         address: address.to_string(),
         fault: v1::PathFault::from(fault).into(),
     }
 }
 
-fn paths(paths: &[v1::NodePath]) -> Result<BTreeMap<IpAddr, PathFault>, Malformed> {
+fn paths_from_wire(paths: &[v1::NodePath]) -> Result<BTreeMap<IpAddr, PathFault>, Malformed> {
     let one = |path: &v1::NodePath| {
-        let fault = enumerated::<v1::PathFault, _>(path.fault, "paths.fault")?;
-        Ok((parsed(&path.address, "paths.address")?, fault))
+        let fault = parse_enum::<v1::PathFault, _>(path.fault, "paths.fault")?;
+        Ok((parse_field(&path.address, "paths.address")?, fault))
     };
     paths.iter().map(one).collect()
 }
@@ -210,14 +212,14 @@ impl TryFrom<v1::NodeEncryption> for NodeEncryption {
     fn try_from(encryption: v1::NodeEncryption) -> Result<Self, Malformed> {
         Ok(Self {
             key: public_key(&encryption.key, "key")?,
-            next_key: maybe_public_key(&encryption.next_key, "next_key")?,
+            next_key: optional_public_key(&encryption.next_key, "next_key")?,
             userspace: encryption.userspace,
         })
     }
 }
 
-/// A key as it travels.
-pub(super) fn maybe_public_key(bytes: &[u8], field: &str) -> Result<Option<PublicKey>, Malformed> {
+/// Parses a public key. An empty field means no key.
+pub(super) fn optional_public_key(bytes: &[u8], field: &str) -> Result<Option<PublicKey>, Malformed> {
     let given = Some(bytes).filter(|bytes| !bytes.is_empty());
     given.map(|bytes| public_key(bytes, field)).transpose()
 }
@@ -266,7 +268,7 @@ impl TryFrom<v1::NodeStatus> for NodeStatus {
 
     fn try_from(status: v1::NodeStatus) -> Result<Self, Malformed> {
         Ok(Self {
-            state: enumerated::<v1::NodeState, _>(status.state, "state")?,
+            state: parse_enum::<v1::NodeState, _>(status.state, "state")?,
             message: status.message,
             since: WallTime(status.since),
             at: Timestamp(status.at),

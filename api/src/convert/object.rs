@@ -1,20 +1,20 @@
-//! Objects of any kind, their keys and kinds, events, and places in history.
+//! Conversions for store objects, their keys and kinds, events and log positions.
 //!
-//! Used by watches on the wire and by entries and snapshots on the disk.
+//! Used by watches, and by log entries and snapshots on disk.
 
-use super::{Malformed, enumerated, optional, parsed, required, same_variants};
+use super::{Malformed, optional, parse_enum, parse_field, required, same_variants};
 use crate::v1;
 use shoal_core::{
     dispatcher::Position,
     model::{
         Cluster, Network, Node, Payload, PayloadVersion, Revision, Service, Stack, Task, User, WallTime,
     },
-    store::{Event, EventKind, Kind, Object, ObjectKey},
+    store::{Event, EventKind, Object, ObjectKey, ObjectKind},
 };
 use std::sync::Arc;
 
 same_variants!(
-    Kind,
+    ObjectKind,
     v1::Kind,
     Cluster,
     Node,
@@ -94,7 +94,7 @@ impl TryFrom<v1::Object> for Object {
                 .map(Self::from)
                 .map_err(|e| e.within("payload_version")),
             Some(Wire::User(it)) => User::try_from(it).map(Self::from).map_err(|e| e.within("user")),
-            None => Err(Malformed::new("object", "is of a kind not known here")),
+            None => Err(Malformed::new("object", "is of an unknown kind")),
         }
     }
 }
@@ -125,18 +125,18 @@ impl TryFrom<v1::ObjectKey> for ObjectKey {
         use v1::object_key::Key;
         match key.key {
             Some(Key::Cluster(_)) => Ok(Self::Cluster),
-            Some(Key::Node(id)) => Ok(Self::Node(parsed(&id, "node")?)),
-            Some(Key::Service(id)) => Ok(Self::Service(parsed(&id, "service")?)),
+            Some(Key::Node(id)) => Ok(Self::Node(parse_field(&id, "node")?)),
+            Some(Key::Service(id)) => Ok(Self::Service(parse_field(&id, "service")?)),
             Some(Key::Revision(key)) => Ok(Self::Revision(required(Some(key), "revision")?)),
-            Some(Key::Task(id)) => Ok(Self::Task(parsed(&id, "task")?)),
-            Some(Key::Stack(id)) => Ok(Self::Stack(parsed(&id, "stack")?)),
-            Some(Key::Network(id)) => Ok(Self::Network(parsed(&id, "network")?)),
-            Some(Key::Payload(id)) => Ok(Self::Payload(parsed(&id, "payload")?)),
+            Some(Key::Task(id)) => Ok(Self::Task(parse_field(&id, "task")?)),
+            Some(Key::Stack(id)) => Ok(Self::Stack(parse_field(&id, "stack")?)),
+            Some(Key::Network(id)) => Ok(Self::Network(parse_field(&id, "network")?)),
+            Some(Key::Payload(id)) => Ok(Self::Payload(parse_field(&id, "payload")?)),
             Some(Key::PayloadVersion(key)) => {
                 Ok(Self::PayloadVersion(required(Some(key), "payload_version")?))
             }
             Some(Key::User(name)) => Ok(Self::User(name)),
-            None => Err(Malformed::new("key", "is of a kind not known here")),
+            None => Err(Malformed::new("key", "is of an unknown kind")),
         }
     }
 }
@@ -151,14 +151,14 @@ impl From<Event> for v1::Event {
     }
 }
 
-/// The events of one batch, with the index and time that the batch carries.
+/// Converts the events of a batch, giving each the batch's index and time.
 pub fn events_from_wire(batch: v1::EventBatch) -> Result<Vec<Event>, Malformed> {
     let index = batch.position.unwrap_or_default().index;
     let core = |event: v1::Event| -> Result<Event, Malformed> {
         Ok(Event {
             index,
             wall: WallTime(batch.wall),
-            kind: enumerated::<v1::EventKind, _>(event.kind, "kind")?,
+            kind: parse_enum::<v1::EventKind, _>(event.kind, "kind")?,
             object: required(event.object, "object")?,
             old: optional(event.old, "old")?,
         })

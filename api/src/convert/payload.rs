@@ -1,11 +1,11 @@
-//! Secrets and configs, their versions, and what containers do with them.
+//! Conversions for secrets and configs, their versions, and their use by containers.
 //!
-//! Both directions. Contents are bytes that core's type prints nowhere; those on the wire are as quiet (`v1.rs`).
+//! Contents never appear in `Debug` output, neither for core's type nor for the protobuf messages.
 
-use super::{Malformed, enumerated, parsed, parsed_optional, required, same_variants};
+use super::{Malformed, parse_enum, parse_field, parse_optional, required, same_variants};
 use crate::v1;
 use shoal_core::model::{
-    Content, Payload, PayloadKey, PayloadKind, PayloadSpec, PayloadUse, PayloadVersion, StackPayload,
+    Payload, PayloadContent, PayloadKey, PayloadKind, PayloadSpec, PayloadUse, PayloadVersion, StackPayload,
 };
 
 same_variants!(PayloadKind, v1::PayloadKind, Secret, Config);
@@ -27,11 +27,11 @@ impl TryFrom<v1::Payload> for Payload {
 
     fn try_from(payload: v1::Payload) -> Result<Self, Malformed> {
         Ok(Self {
-            id: parsed(&payload.id, "id")?,
+            id: parse_field(&payload.id, "id")?,
             meta: payload.meta.unwrap_or_default().into(),
             spec: required(payload.spec, "spec")?,
             version: payload.version,
-            stack: parsed_optional(payload.stack.as_deref(), "stack")?,
+            stack: parse_optional(payload.stack.as_deref(), "stack")?,
         })
     }
 }
@@ -52,7 +52,7 @@ impl TryFrom<v1::PayloadSpec> for PayloadSpec {
 
     fn try_from(spec: v1::PayloadSpec) -> Result<Self, Malformed> {
         Ok(Self {
-            kind: enumerated::<v1::PayloadKind, _>(spec.kind, "kind")?,
+            kind: parse_enum::<v1::PayloadKind, _>(spec.kind, "kind")?,
             name: spec.name,
             labels: spec.labels,
             template: spec.template,
@@ -74,7 +74,7 @@ impl TryFrom<v1::PayloadKey> for PayloadKey {
 
     fn try_from(key: v1::PayloadKey) -> Result<Self, Malformed> {
         Ok(Self {
-            payload: parsed(&key.payload, "payload")?,
+            payload: parse_field(&key.payload, "payload")?,
             number: key.number,
         })
     }
@@ -122,7 +122,7 @@ impl TryFrom<v1::PayloadUse> for PayloadUse {
 
     fn try_from(used: v1::PayloadUse) -> Result<Self, Malformed> {
         Ok(Self {
-            kind: enumerated::<v1::PayloadKind, _>(used.kind, "kind")?,
+            kind: parse_enum::<v1::PayloadKind, _>(used.kind, "kind")?,
             source: used.source,
             target: used.target,
             uid: used.uid,
@@ -156,10 +156,10 @@ impl TryFrom<v1::StackPayload> for StackPayload {
         match payload.payload {
             Some(Payload::Own(own)) => Ok(Self::Own {
                 spec: required(own.spec, "spec")?,
-                content: own.content.map(Content::from),
+                content: own.content.map(PayloadContent::from),
             }),
             Some(Payload::External(name)) => Ok(Self::External(name)),
-            None => Err(Malformed::new("", "is of a kind not known here")),
+            None => Err(Malformed::new("", "is of an unknown kind")),
         }
     }
 }

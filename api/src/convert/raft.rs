@@ -1,6 +1,6 @@
-//! Raft's own messages in the envelopes that managers send each other.
+//! Wraps Raft messages in the envelopes that managers exchange.
 //!
-//! The Raft library has its own version of protobuf, which nobody else names.
+//! The Raft library uses an older version of `prost`, which is confined to this file.
 
 use super::Malformed;
 use crate::v1;
@@ -15,7 +15,7 @@ pub fn raft_envelope(cluster: &ClusterId, message: &Message) -> v1::RaftEnvelope
     }
 }
 
-/// The message in an envelope of this cluster.
+/// Decodes the message in an envelope. Fails if the envelope belongs to another cluster.
 pub fn raft_message(cluster: &ClusterId, envelope: &v1::RaftEnvelope) -> Result<Message, Malformed> {
     if envelope.cluster_id != cluster.as_str() {
         let reason = format!("expected {cluster}, found {:?}", envelope.cluster_id);
@@ -31,7 +31,7 @@ mod tests {
     use shoal_core::model::IdGen;
 
     #[test]
-    fn a_message_comes_out_as_it_went_in_and_only_in_its_cluster() {
+    fn envelope_round_trips_and_checks_cluster_id() {
         let mut ids = IdGen::from_number(1);
         let (ours, other) = (ClusterId::mint(&mut ids), ClusterId::mint(&mut ids));
         let mut message = Message {

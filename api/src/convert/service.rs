@@ -1,9 +1,9 @@
-//! Services, revisions, and what tasks are made from.
+//! Conversions for services, revisions and task specs.
 //!
-//! Both directions; whether a spec makes sense is core's to say.
+//! Specs are validated by core.
 
 use super::{
-    Malformed, enumerated, nanos, optional, parsed, parsed_optional, repeated, required, same_variants,
+    Malformed, nanos, optional, parse_enum, parse_field, parse_optional, repeated, required, same_variants,
 };
 use crate::v1;
 use shoal_core::model::{
@@ -59,11 +59,11 @@ impl TryFrom<v1::Service> for Service {
 
     fn try_from(service: v1::Service) -> Result<Self, Malformed> {
         Ok(Self {
-            id: parsed(&service.id, "id")?,
+            id: parse_field(&service.id, "id")?,
             meta: service.meta.unwrap_or_default().into(),
             spec: required(service.spec, "spec")?,
             revision: service.revision,
-            stack: parsed_optional(service.stack.as_deref(), "stack")?,
+            stack: parse_optional(service.stack.as_deref(), "stack")?,
             endpoint: optional(service.endpoint, "endpoint")?.unwrap_or_default(),
             update: optional(service.update, "update")?,
             payloads: repeated(service.payloads, "payloads")?,
@@ -93,7 +93,7 @@ impl TryFrom<v1::VolumeNode> for VolumeNode {
 
     fn try_from(at: v1::VolumeNode) -> Result<Self, Malformed> {
         Ok(Self {
-            node: parsed(&at.node, "volume_nodes.node")?,
+            node: parse_field(&at.node, "volume_nodes.node")?,
             volumes: at.volumes.into_iter().collect(),
         })
     }
@@ -112,7 +112,7 @@ impl TryFrom<v1::Removal> for Removal {
     type Error = Malformed;
 
     fn try_from(removal: v1::Removal) -> Result<Self, Malformed> {
-        let after = removal.after.iter().map(|id| parsed(id, "after"));
+        let after = removal.after.iter().map(|id| parse_field(id, "after"));
         Ok(Self {
             after: after.collect::<Result<_, _>>()?,
             until: Timestamp(removal.until),
@@ -199,17 +199,17 @@ impl TryFrom<v1::Dependency> for Dependency {
         Ok(Self {
             service: dependency.service,
             restart: dependency.restart,
-            condition: enumerated::<v1::StartCondition, _>(dependency.condition, "condition")?,
+            condition: parse_enum::<v1::StartCondition, _>(dependency.condition, "condition")?,
         })
     }
 }
 
-/// Not given is what services had before they could choose.
+/// Converts an endpoint mode. Services stored before the field existed get the default.
 fn endpoint_mode(number: i32) -> Result<EndpointMode, Malformed> {
     if number == i32::from(v1::EndpointMode::Unspecified) {
         return Ok(EndpointMode::default());
     }
-    enumerated::<v1::EndpointMode, _>(number, "endpoint_mode")
+    parse_enum::<v1::EndpointMode, _>(number, "endpoint_mode")
 }
 
 impl From<TaskSpec> for v1::TaskSpec {
@@ -264,7 +264,7 @@ impl TryFrom<v1::Placement> for Placement {
     fn try_from(placement: v1::Placement) -> Result<Self, Malformed> {
         let core = |preference: v1::Preference| match preference.preference {
             Some(v1::preference::Preference::Spread(label)) => Ok(Preference::Spread(label)),
-            None => Err(Malformed::new("preferences", "one is of a kind not known here")),
+            None => Err(Malformed::new("preferences", "has an entry of an unknown kind")),
         };
         Ok(Self {
             constraints: placement.constraints,
@@ -295,7 +295,7 @@ impl TryFrom<v1::RestartPolicy> for RestartPolicy {
 
     fn try_from(policy: v1::RestartPolicy) -> Result<Self, Malformed> {
         Ok(Self {
-            condition: enumerated::<v1::RestartCondition, _>(policy.condition, "condition")?,
+            condition: parse_enum::<v1::RestartCondition, _>(policy.condition, "condition")?,
             delay: policy.delay_ns.map(Duration::from_nanos),
             max_attempts: policy.max_attempts,
             window: policy.window_ns.map(Duration::from_nanos),
@@ -324,9 +324,9 @@ impl TryFrom<v1::UpdateConfig> for UpdateConfig {
             parallelism: config.parallelism,
             delay: Duration::from_nanos(config.delay_ns),
             monitor: Duration::from_nanos(config.monitor_ns),
-            failure_action: enumerated::<v1::FailureAction, _>(config.failure_action, "failure_action")?,
+            failure_action: parse_enum::<v1::FailureAction, _>(config.failure_action, "failure_action")?,
             max_failure_ratio_permille: config.max_failure_ratio_permille,
-            order: enumerated::<v1::UpdateOrder, _>(config.order, "order")?,
+            order: parse_enum::<v1::UpdateOrder, _>(config.order, "order")?,
         })
     }
 }
@@ -350,7 +350,7 @@ impl TryFrom<v1::UpdateStatus> for UpdateStatus {
 
     fn try_from(status: v1::UpdateStatus) -> Result<Self, Malformed> {
         Ok(Self {
-            state: enumerated::<v1::UpdateState, _>(status.state, "state")?,
+            state: parse_enum::<v1::UpdateState, _>(status.state, "state")?,
             message: status.message,
             revision: status.revision,
             since: Timestamp(status.since),
@@ -384,16 +384,16 @@ impl TryFrom<v1::PublishedPort> for PublishedPort {
             }
             Err(Malformed::new(
                 field,
-                format!("{number} is no port: at most 65535"),
+                format!("expected a port of at most 65535, found {number}"),
             ))
         };
         Ok(Self {
             target: number(port.target, "target")?,
             published: number(port.published, "published")?,
             published_last: number(port.published_last, "published_last")?,
-            protocol: enumerated::<v1::Protocol, _>(port.protocol, "protocol")?,
-            mode: enumerated::<v1::PortMode, _>(port.mode, "mode")?,
-            host_ip: parsed_optional(port.host_ip.as_deref(), "host_ip")?,
+            protocol: parse_enum::<v1::Protocol, _>(port.protocol, "protocol")?,
+            mode: parse_enum::<v1::PortMode, _>(port.mode, "mode")?,
+            host_ip: parse_optional(port.host_ip.as_deref(), "host_ip")?,
         })
     }
 }
@@ -412,7 +412,7 @@ impl TryFrom<v1::RevisionKey> for RevisionKey {
 
     fn try_from(key: v1::RevisionKey) -> Result<Self, Malformed> {
         Ok(Self {
-            service: parsed(&key.service, "service")?,
+            service: parse_field(&key.service, "service")?,
             number: key.number,
         })
     }

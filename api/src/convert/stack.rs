@@ -1,8 +1,8 @@
-//! Stacks, and what a deploy changes.
+//! Conversions for stacks and for the changes that a deploy makes.
 //!
-//! Both directions for the noun; changes go to the client only.
+//! Changes are only sent to the client, so they convert in one direction.
 
-use super::{Malformed, parsed, repeated, required};
+use super::{Malformed, parse_field, repeated, required};
 use crate::v1;
 use shoal_core::{
     model::{ServiceSpec, Stack, StackNetwork, StackPayload, StackRevision, StackSpec, WallTime},
@@ -27,7 +27,7 @@ impl TryFrom<v1::Stack> for Stack {
 
     fn try_from(stack: v1::Stack) -> Result<Self, Malformed> {
         Ok(Self {
-            id: parsed(&stack.id, "id")?,
+            id: parse_field(&stack.id, "id")?,
             meta: stack.meta.unwrap_or_default().into(),
             spec: required(stack.spec, "spec")?,
             revision: stack.revision,
@@ -76,8 +76,8 @@ impl From<StackSpec> for v1::StackSpec {
                 .into_iter()
                 .map(|(name, network)| (name, network.into()))
                 .collect(),
-            secrets: to_wire(spec.secrets),
-            configs: to_wire(spec.configs),
+            secrets: payloads_to_wire(spec.secrets),
+            configs: payloads_to_wire(spec.configs),
         }
     }
 }
@@ -100,20 +100,20 @@ impl TryFrom<v1::StackSpec> for StackSpec {
             name: spec.name,
             services: services.collect::<Result<_, Malformed>>()?,
             networks: networks.collect::<Result<_, Malformed>>()?,
-            secrets: payloads(spec.secrets, "secrets")?,
-            configs: payloads(spec.configs, "configs")?,
+            secrets: payloads_from_wire(spec.secrets, "secrets")?,
+            configs: payloads_from_wire(spec.configs, "configs")?,
         })
     }
 }
 
-fn to_wire(payloads: BTreeMap<String, StackPayload>) -> BTreeMap<String, v1::StackPayload> {
+fn payloads_to_wire(payloads: BTreeMap<String, StackPayload>) -> BTreeMap<String, v1::StackPayload> {
     payloads
         .into_iter()
         .map(|(name, payload)| (name, payload.into()))
         .collect()
 }
 
-fn payloads(
+fn payloads_from_wire(
     wire: BTreeMap<String, v1::StackPayload>,
     kind: &str,
 ) -> Result<BTreeMap<String, StackPayload>, Malformed> {
@@ -145,7 +145,7 @@ impl TryFrom<v1::StackNetwork> for StackNetwork {
         match network.network {
             Some(Network::Own(spec)) => Ok(Self::Own(required(Some(spec), "own")?)),
             Some(Network::External(name)) => Ok(Self::External(name)),
-            None => Err(Malformed::new("", "is of a kind not known here")),
+            None => Err(Malformed::new("", "is of an unknown kind")),
         }
     }
 }

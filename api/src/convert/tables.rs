@@ -1,16 +1,16 @@
-//! Network tables of a worker's session, as changes by key.
+//! Conversions for incremental updates of the network tables sent to workers.
 //!
-//! Both directions; how one change is cut into parts is the business of the assignment that carries it.
+//! An update is split into messages together with the assignments that carry it.
 
 use super::network::{node_options_from_wire, node_options_to_wire};
-use super::node::maybe_public_key;
+use super::node::optional_public_key;
 use super::{
-    Malformed, enumerated, optional, parsed, parsed_list, parsed_optional, repeated, required, texts,
+    Malformed, optional, parse_enum, parse_field, parse_list, parse_optional, repeated, required, to_strings,
 };
 use crate::v1;
 use shoal_core::dispatcher::{
-    TableEndpoint, TableNames, TableNetwork, TableNode, TablePlace, TableService, TableUse, TableWire,
-    TablesDiff,
+    TableEndpoint, TableNames, TableNetwork, TableNode, TablePlacement, TableService, TableServiceNetwork,
+    TableUnderlay, TablesDiff,
 };
 use std::{collections::BTreeMap, str::FromStr};
 
@@ -18,7 +18,7 @@ impl From<TablesDiff> for v1::TablesDiff {
     fn from(diff: TablesDiff) -> Self {
         Self {
             pools: diff.pools.map(|pools| v1::StringList {
-                values: texts(&pools),
+                values: to_strings(&pools),
             }),
             data_path_port: diff.data_path_port.map(Into::into),
             networks: diff
@@ -69,7 +69,7 @@ impl TryFrom<v1::TablesDiff> for TablesDiff {
     type Error = Malformed;
 
     fn try_from(diff: v1::TablesDiff) -> Result<Self, Malformed> {
-        let pools = diff.pools.map(|pools| parsed_list(&pools.values, "pools"));
+        let pools = diff.pools.map(|pools| parse_list(&pools.values, "pools"));
         let port = diff.data_path_port.map(u16::try_from).transpose();
         let networks = diff.networks.into_iter().map(|it| (it.id, it.network));
         let services = diff.services.into_iter().map(|it| (it.id, it.service));
@@ -79,17 +79,17 @@ impl TryFrom<v1::TablesDiff> for TablesDiff {
         Ok(Self {
             pools: pools.transpose()?,
             data_path_port: port.map_err(|error| Malformed::new("data_path_port", error))?,
-            networks: keyed(networks, "networks")?,
-            services: keyed(services, "services")?,
-            endpoints: keyed(endpoints, "endpoints")?,
-            nodes: keyed(nodes, "nodes")?,
-            places: keyed(places, "places")?,
+            networks: changes_from_wire(networks, "networks")?,
+            services: changes_from_wire(services, "services")?,
+            endpoints: changes_from_wire(endpoints, "endpoints")?,
+            nodes: changes_from_wire(nodes, "nodes")?,
+            places: changes_from_wire(places, "places")?,
         })
     }
 }
 
-/// Changes by key, each absent one a removal.
-fn keyed<Id, Wire, Core>(
+/// Converts a list of keyed changes. An absent value is a removal.
+fn changes_from_wire<Id, Wire, Core>(
     changes: impl Iterator<Item = (String, Option<Wire>)>,
     field: &str,
 ) -> Result<BTreeMap<Id, Option<Core>>, Malformed>
@@ -97,9 +97,9 @@ where
     Id: FromStr<Err: ToString> + Ord,
     Wire: TryInto<Core, Error = Malformed>,
 {
-    let one = |(at, (id, value)): (usize, (String, Option<Wire>))| {
-        let field = format!("{field}[{at}]");
-        Ok((parsed(&id, &field)?, optional(value, &field)?))
+    let one = |(index, (id, value)): (usize, (String, Option<Wire>))| {
+        let field = format!("{field}[{index}]");
+        Ok((parse_field(&id, &field)?, optional(value, &field)?))
     };
     changes.enumerate().map(one).collect()
 }
@@ -110,7 +110,7 @@ impl From<TableNetwork> for v1::TableNetwork {
             name: network.name,
             v4: network.v4.map(|range| range.to_string()),
             v6: network.v6.map(|range| range.to_string()),
-            more: texts(&network.more),
+            more: to_strings(&network.more),
             internal: network.internal,
             ingress: network.ingress,
             ipv6_names: Some(network.ipv6_names),
@@ -127,9 +127,9 @@ impl TryFrom<v1::TableNetwork> for TableNetwork {
     fn try_from(network: v1::TableNetwork) -> Result<Self, Malformed> {
         Ok(Self {
             name: network.name,
-            v4: parsed_optional(network.v4.as_deref(), "v4")?,
-            v6: parsed_optional(network.v6.as_deref(), "v6")?,
-            more: parsed_list(&network.more, "more")?,
+            v4: parse_optional(network.v4.as_deref(), "v4")?,
+            v6: parse_optional(network.v6.as_deref(), "v6")?,
+            more: parse_list(&network.more, "more")?,
             internal: network.internal,
             ingress: network.ingress,
             ipv6_names: network.ipv6_names.unwrap_or(true),
@@ -140,26 +140,26 @@ impl TryFrom<v1::TableNetwork> for TableNetwork {
     }
 }
 
-impl From<TableWire> for v1::TableWire {
-    fn from(wire: TableWire) -> Self {
+impl From<TableUnderlay> for v1::TableWire {
+    fn from(wire: TableUnderlay) -> Self {
         Self {
             driver: v1::NetworkDriver::from(wire.driver).into(),
-            subnets: texts(&wire.subnets),
-            gateways: texts(&wire.gateways),
+            subnets: to_strings(&wire.subnets),
+            gateways: to_strings(&wire.gateways),
             options: wire.options,
             node_options: node_options_to_wire(wire.node_options),
         }
     }
 }
 
-impl TryFrom<v1::TableWire> for TableWire {
+impl TryFrom<v1::TableWire> for TableUnderlay {
     type Error = Malformed;
 
     fn try_from(wire: v1::TableWire) -> Result<Self, Malformed> {
         Ok(Self {
-            driver: enumerated::<v1::NetworkDriver, _>(wire.driver, "driver")?,
-            subnets: parsed_list(&wire.subnets, "subnets")?,
-            gateways: parsed_list(&wire.gateways, "gateways")?,
+            driver: parse_enum::<v1::NetworkDriver, _>(wire.driver, "driver")?,
+            subnets: parse_list(&wire.subnets, "subnets")?,
+            gateways: parse_list(&wire.gateways, "gateways")?,
             options: wire.options,
             node_options: node_options_from_wire(wire.node_options),
         })
@@ -186,20 +186,20 @@ impl TryFrom<v1::TableService> for TableService {
 
     fn try_from(service: v1::TableService) -> Result<Self, Malformed> {
         let networks = service.networks.into_iter().map(|(id, network)| {
-            let network: TableUse = required(Some(network), &format!("networks.{id}"))?;
-            Ok((parsed(&id, "networks")?, network))
+            let network: TableServiceNetwork = required(Some(network), &format!("networks.{id}"))?;
+            Ok((parse_field(&id, "networks")?, network))
         });
         Ok(Self {
             name: service.name,
             networks: networks.collect::<Result<_, Malformed>>()?,
             ports: repeated(service.ports, "ports")?,
-            stack: parsed_optional(service.stack.as_deref(), "stack")?,
+            stack: parse_optional(service.stack.as_deref(), "stack")?,
         })
     }
 }
 
-impl From<TableUse> for v1::TableUse {
-    fn from(network: TableUse) -> Self {
+impl From<TableServiceNetwork> for v1::TableUse {
+    fn from(network: TableServiceNetwork) -> Self {
         Self {
             vip: network.vip.map(Into::into),
             aliases: network.aliases,
@@ -207,7 +207,7 @@ impl From<TableUse> for v1::TableUse {
     }
 }
 
-impl TryFrom<v1::TableUse> for TableUse {
+impl TryFrom<v1::TableUse> for TableServiceNetwork {
     type Error = Malformed;
 
     fn try_from(network: v1::TableUse) -> Result<Self, Malformed> {
@@ -239,9 +239,9 @@ impl TryFrom<v1::TableEndpoint> for TableEndpoint {
 
     fn try_from(endpoint: v1::TableEndpoint) -> Result<Self, Malformed> {
         Ok(Self {
-            service: parsed(&endpoint.service, "service")?,
+            service: parse_field(&endpoint.service, "service")?,
             slot: required(endpoint.slot, "slot")?,
-            node: parsed(&endpoint.node, "node")?,
+            node: parse_field(&endpoint.node, "node")?,
             attachments: repeated(endpoint.attachments, "attachments")?,
             on_wire: repeated(endpoint.on_wire, "on_wire")?,
             draining: endpoint.draining,
@@ -269,16 +269,16 @@ impl TryFrom<v1::TableNode> for TableNode {
 
     fn try_from(node: v1::TableNode) -> Result<Self, Malformed> {
         Ok(Self {
-            address: parsed(&node.address, "address")?,
-            key: maybe_public_key(&node.key, "key")?,
-            next_key: maybe_public_key(&node.next_key, "next_key")?,
+            address: parse_field(&node.address, "address")?,
+            key: optional_public_key(&node.key, "key")?,
+            next_key: optional_public_key(&node.next_key, "next_key")?,
             down: node.down,
         })
     }
 }
 
-impl From<TablePlace> for v1::TablePlace {
-    fn from(place: TablePlace) -> Self {
+impl From<TablePlacement> for v1::TablePlace {
+    fn from(place: TablePlacement) -> Self {
         Self {
             node: place.node.to_string(),
             addresses: place.addresses.into_iter().map(Into::into).collect(),
@@ -288,12 +288,12 @@ impl From<TablePlace> for v1::TablePlace {
     }
 }
 
-impl TryFrom<v1::TablePlace> for TablePlace {
+impl TryFrom<v1::TablePlace> for TablePlacement {
     type Error = Malformed;
 
     fn try_from(place: v1::TablePlace) -> Result<Self, Malformed> {
         Ok(Self {
-            node: parsed(&place.node, "node")?,
+            node: parse_field(&place.node, "node")?,
             addresses: repeated(place.addresses, "addresses")?,
             encrypted: repeated(place.encrypted, "encrypted")?,
             names: optional(place.names, "names")?,
@@ -319,7 +319,7 @@ impl TryFrom<v1::TableNames> for TableNames {
 
     fn try_from(names: v1::TableNames) -> Result<Self, Malformed> {
         Ok(Self {
-            service: parsed(&names.service, "service")?,
+            service: parse_field(&names.service, "service")?,
             slot: required(names.slot, "slot")?,
             attachments: repeated(names.attachments, "attachments")?,
             short_id: names.short_id,

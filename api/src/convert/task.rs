@@ -1,15 +1,15 @@
-//! Tasks, their states and what they wait for.
+//! Conversions for tasks, their states and their wait reasons.
 //!
-//! Both directions; an unknown state is refused rather than guessed.
+//! An unknown state is an error; it is never mapped to a default.
 
 use super::{
     Malformed,
-    devices::{generic, generic_of},
-    enumerated, optional, parsed, parsed_optional, repeated, required, same_variants,
+    devices::{generic_from_wire, generic_to_wire},
+    optional, parse_enum, parse_field, parse_optional, repeated, required, same_variants,
 };
 use crate::v1;
 use shoal_core::model::{
-    DesiredState, Restarts, Slot, StopOptions, Task, TaskState, TaskStatus, Timestamp, Wait, WaitCode,
+    DesiredState, RestartHistory, Slot, StopOptions, Task, TaskState, TaskStatus, Timestamp, Wait, WaitCode,
     WallTime,
 };
 
@@ -65,7 +65,7 @@ impl From<Task> for v1::Task {
             slot: Some(task.slot.into()),
             node: task.node.map(|id| id.to_string()),
             attachments: task.attachments.into_iter().map(Into::into).collect(),
-            generic: generic(task.generic),
+            generic: generic_to_wire(task.generic),
             network_container: task.network_container,
             desired: v1::DesiredState::from(task.desired).into(),
             status: Some(task.status.into()),
@@ -85,16 +85,16 @@ impl TryFrom<v1::Task> for Task {
 
     fn try_from(task: v1::Task) -> Result<Self, Malformed> {
         Ok(Self {
-            id: parsed(&task.id, "id")?,
+            id: parse_field(&task.id, "id")?,
             meta: task.meta.unwrap_or_default().into(),
-            service: parsed(&task.service, "service")?,
+            service: parse_field(&task.service, "service")?,
             revision: task.revision,
             slot: required(task.slot, "slot")?,
-            node: parsed_optional(task.node.as_deref(), "node")?,
+            node: parse_optional(task.node.as_deref(), "node")?,
             attachments: repeated(task.attachments, "attachments")?,
-            generic: generic_of(task.generic, "generic")?,
+            generic: generic_from_wire(task.generic, "generic")?,
             network_container: task.network_container,
-            desired: enumerated::<v1::DesiredState, _>(task.desired, "desired")?,
+            desired: parse_enum::<v1::DesiredState, _>(task.desired, "desired")?,
             status: required(task.status, "status")?,
             not_before: task.not_before.map(Timestamp),
             sequence: task.sequence,
@@ -105,8 +105,8 @@ impl TryFrom<v1::Task> for Task {
     }
 }
 
-impl From<Restarts> for v1::Restarts {
-    fn from(restarts: Restarts) -> Self {
+impl From<RestartHistory> for v1::Restarts {
+    fn from(restarts: RestartHistory) -> Self {
         Self {
             count: restarts.count,
             streak: restarts.streak,
@@ -115,7 +115,7 @@ impl From<Restarts> for v1::Restarts {
     }
 }
 
-impl From<v1::Restarts> for Restarts {
+impl From<v1::Restarts> for RestartHistory {
     fn from(restarts: v1::Restarts) -> Self {
         Self {
             count: restarts.count,
@@ -141,8 +141,8 @@ impl TryFrom<v1::Slot> for Slot {
     fn try_from(slot: v1::Slot) -> Result<Self, Malformed> {
         match slot.slot {
             Some(v1::slot::Slot::Replica(number)) => Ok(Self::Replica(number)),
-            Some(v1::slot::Slot::Node(id)) => Ok(Self::Node(parsed(&id, "node")?)),
-            None => Err(Malformed::new("", "is of a kind not known here")),
+            Some(v1::slot::Slot::Node(id)) => Ok(Self::Node(parse_field(&id, "node")?)),
+            None => Err(Malformed::new("", "is of an unknown kind")),
         }
     }
 }
@@ -169,7 +169,7 @@ impl TryFrom<v1::TaskStatus> for TaskStatus {
 
     fn try_from(status: v1::TaskStatus) -> Result<Self, Malformed> {
         Ok(Self {
-            state: enumerated::<v1::TaskState, _>(status.state, "state")?,
+            state: parse_enum::<v1::TaskState, _>(status.state, "state")?,
             attempt: status.attempt,
             message: status.message,
             error: status.error,
@@ -198,7 +198,7 @@ impl TryFrom<v1::Wait> for Wait {
 
     fn try_from(wait: v1::Wait) -> Result<Self, Malformed> {
         Ok(Self {
-            code: enumerated::<v1::WaitCode, _>(wait.code, "code")?,
+            code: parse_enum::<v1::WaitCode, _>(wait.code, "code")?,
             since: Timestamp(wait.since),
             detail: wait.detail,
         })

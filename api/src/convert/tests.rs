@@ -1,22 +1,22 @@
-//! Every noun goes over the wire and to the disk and comes back equal; what is malformed is named.
+//! Round-trip tests for every model type, and tests that conversion errors name the field.
 //!
-//! Values are drawn from seeds; bytes that are torn or foreign must never panic.
+//! Values are generated from seeds. Truncated or arbitrary bytes must never cause a panic.
 
 mod draw;
 
-use super::{AssignmentsJoiner, Malformed, assignments_parts, details_of, refusal_details, status};
+use super::{AssignmentsJoiner, Malformed, error_details, refusal_details, split_assignments, status};
 use crate::{limits, storage, v1};
-use draw::Draw;
+use draw::ValueGen;
 use proptest::prelude::*;
 use prost::Message;
 use shoal_core::{
     dispatcher::{Assignments, Position, TablesDiff, TaskAssignment, TaskReport},
     model::{AddressPools, EndpointMode, NetworkMode, ServiceEndpoint},
-    refusal::{Refusal, RefusalCode},
+    rejection::{Rejection, RejectionCode},
     store::{Change, ENTRY_VERSION, Object, ObjectKey},
 };
 
-/// Core to bytes and back, through the message.
+/// Asserts that a value survives encoding and decoding.
 fn round_trip<Core, Wire>(core: Core)
 where
     Core: Clone + PartialEq + std::fmt::Debug + TryFrom<Wire, Error = Malformed>,
@@ -32,7 +32,7 @@ proptest! {
 
     #[test]
     fn objects_and_keys(seed: u64) {
-        let mut draw = Draw::new(seed);
+        let mut draw = ValueGen::new(seed);
         for object in draw.objects() {
             round_trip::<ObjectKey, v1::ObjectKey>(object.key());
             round_trip::<Object, v1::Object>(object);
@@ -41,7 +41,7 @@ proptest! {
 
     #[test]
     fn assignments_and_reports(seed: u64) {
-        let mut draw = Draw::new(seed);
+        let mut draw = ValueGen::new(seed);
         round_trip::<TaskAssignment, v1::TaskAssignment>(draw.assignment());
         round_trip::<TaskReport, v1::TaskReport>(draw.report());
         round_trip::<TablesDiff, v1::TablesDiff>(draw.tables());
@@ -49,22 +49,22 @@ proptest! {
 
     #[test]
     fn entries(seed: u64) {
-        let entry = Draw::new(seed).entry();
+        let entry = ValueGen::new(seed).entry();
         let bytes = storage::encode_entry(&entry);
-        prop_assert_eq!(&bytes, &storage::encode_entry(&entry), "same entry, same bytes");
+        prop_assert_eq!(&bytes, &storage::encode_entry(&entry), "encoding is deterministic");
         prop_assert_eq!(storage::decode_entry(&bytes).unwrap(), entry);
     }
 
     #[test]
     fn snapshots(seed: u64) {
-        let export = Draw::new(seed).export();
+        let export = ValueGen::new(seed).export();
         let bytes = storage::encode_snapshot(&export);
         prop_assert_eq!(storage::decode_snapshot(&bytes).unwrap(), export);
     }
 
     #[test]
     fn torn_or_foreign_bytes_never_panic(bytes: Vec<u8>, seed: u64, cut: prop::sample::Index) {
-        let entry = storage::encode_entry(&Draw::new(seed).entry());
+        let entry = storage::encode_entry(&ValueGen::new(seed).entry());
         drop(storage::decode_entry(&entry[..cut.index(entry.len().max(1))]));
         drop(storage::decode_entry(&bytes));
         drop(storage::decode_snapshot(&bytes));
@@ -72,19 +72,19 @@ proptest! {
 
     #[test]
     fn refusals(seed: u64) {
-        let mut draw = Draw::new(seed);
-        let mut refusal = Refusal::new(RefusalCode::Stale, draw.text()).with_hint(draw.text());
+        let mut draw = ValueGen::new(seed);
+        let mut refusal = Rejection::new(RejectionCode::Stale, draw.text()).with_hint(draw.text());
         if draw.flag() {
             refusal = refusal.with_field(draw.text());
         }
         let details = refusal_details(refusal);
-        prop_assert_eq!(details_of(&status(details.clone())), details);
+        prop_assert_eq!(error_details(&status(details.clone())), details);
     }
 }
 
 #[test]
-fn a_large_assignment_travels_in_bounded_parts() {
-    let mut draw = Draw::new(3);
+fn large_assignment_is_split_into_bounded_parts() {
+    let mut draw = ValueGen::new(3);
     let one = draw.assignment();
     let whole = Assignments {
         prev: None,
@@ -93,20 +93,20 @@ fn a_large_assignment_travels_in_bounded_parts() {
         removed: (0..50_000).map(|_| draw.task_id()).collect(),
         tables: draw.large_tables(),
     };
-    let parts = assignments_parts(whole.clone());
+    let parts = split_assignments(whole.clone());
     assert!(parts.len() > 3, "{} parts", parts.len());
     let mut joiner = AssignmentsJoiner::default();
     let mut joined = None;
     for part in parts {
         assert!(part.encoded_len() < limits::MAX_MESSAGE_BYTES / 2);
-        assert!(joined.is_none(), "nothing after the last part");
+        assert!(joined.is_none(), "no part follows the last one");
         joined = joiner.take(part).unwrap();
     }
     assert_eq!(joined, Some(whole));
 }
 
 #[test]
-fn an_assignment_that_changes_its_mind_is_refused() {
+fn rejects_parts_with_different_positions() {
     let part = |index| v1::Assignments {
         full: true,
         position: Some(v1::Position { epoch: 0, index }),
@@ -118,8 +118,8 @@ fn an_assignment_that_changes_its_mind_is_refused() {
 }
 
 #[test]
-fn faults_are_named_by_their_path() {
-    let mut wire = v1::Object::from(Draw::new(1).service_object());
+fn errors_name_the_field_path() {
+    let mut wire = v1::Object::from(ValueGen::new(1).service_object());
     if let Some(v1::object::Object::Service(service)) = &mut wire.object {
         let spec = service.spec.as_mut().unwrap();
         spec.ports = vec![v1::PublishedPort {
@@ -131,34 +131,34 @@ fn faults_are_named_by_their_path() {
             published_last: 0,
         }];
     }
-    let fault = Object::try_from(wire).unwrap_err();
+    let error = Object::try_from(wire).unwrap_err();
     assert_eq!(
-        fault.to_string(),
-        "service.spec.ports[0].target: 70000 is no port: at most 65535"
+        error.to_string(),
+        "service.spec.ports[0].target: expected a port of at most 65535, found 70000"
     );
     let wire = v1::TaskStatus {
         state: 99,
         ..v1::TaskStatus::default()
     };
-    let fault = shoal_core::model::TaskStatus::try_from(wire).unwrap_err();
+    let error = shoal_core::model::TaskStatus::try_from(wire).unwrap_err();
+    assert_eq!(error.to_string(), "state: unknown value 99: the sender is newer");
+}
+
+#[test]
+fn newer_entry_decodes_without_changes() {
+    let mut entry = ValueGen::new(2).entry();
+    entry.min_version = ENTRY_VERSION + 1;
+    let decoded = storage::decode_entry(&storage::encode_entry(&entry)).unwrap();
     assert_eq!(
-        fault.to_string(),
-        "state: value 99 is not known: the sender is newer"
+        (decoded.min_version, decoded.changes.len()),
+        (ENTRY_VERSION + 1, 0)
     );
 }
 
+/// Entries from before networks existed lack the network fields and use only the `host` and `none` modes.
 #[test]
-fn an_entry_of_a_newer_format_is_told_from_a_damaged_one() {
-    let mut entry = Draw::new(2).entry();
-    entry.min_version = ENTRY_VERSION + 1;
-    let found = storage::decode_entry(&storage::encode_entry(&entry)).unwrap();
-    assert_eq!((found.min_version, found.changes.len()), (ENTRY_VERSION + 1, 0));
-}
-
-/// What a version without networks wrote: none of the fields that came with them, and host and none as modes.
-#[test]
-fn what_was_stored_before_there_were_networks_is_read() {
-    let mut draw = Draw::new(5);
+fn decodes_entries_without_network_fields() {
+    let mut draw = ValueGen::new(5);
     let mut changes = Vec::new();
     for object in draw.objects() {
         let mut wire = v1::Object::from(object);
@@ -168,12 +168,12 @@ fn what_was_stored_before_there_were_networks_is_read() {
                 service.endpoint = None;
                 let spec = service.spec.as_mut().unwrap();
                 spec.endpoint_mode = 0;
-                before_networks(spec.task.as_mut().unwrap());
+                strip_network_fields(spec.task.as_mut().unwrap());
                 spec.ports.iter_mut().for_each(|port| port.host_ip = None);
             }
             Some(v1::object::Object::Revision(revision)) => {
                 revision.networks.clear();
-                before_networks(revision.task.as_mut().unwrap());
+                strip_network_fields(revision.task.as_mut().unwrap());
             }
             Some(v1::object::Object::Task(task)) => task.attachments.clear(),
             Some(v1::object::Object::Node(_)) => {}
@@ -214,7 +214,7 @@ fn what_was_stored_before_there_were_networks_is_read() {
     }
 }
 
-fn before_networks(task: &mut v1::TaskSpec) {
+fn strip_network_fields(task: &mut v1::TaskSpec) {
     task.networks.clear();
     let container = task.container.as_mut().unwrap();
     container.dns = None;

@@ -1,6 +1,4 @@
-//! Users and their credentials.
-//!
-//! Both directions.
+//! Conversions for users and their credentials.
 
 use super::{Malformed, repeated};
 use crate::v1;

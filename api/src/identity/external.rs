@@ -1,12 +1,13 @@
-//! Certificates that an external CA signs: what it is asked for, and the checks of its answer.
+//! Certificates signed by an external CA: the signing request and the checks on the result.
 //!
-//! Older versions of CFSSL cannot write URIs, so these certificates name their holder in the subject, as Swarm's do.
-//! They also state when they were asked for: a CA backdates certificates by an amount of its own.
+//! Older versions of CFSSL cannot write URI SANs, so these certificates carry the identity in the subject, as
+//! Swarm's do. The subject also holds the time of the request, because each CA backdates certificates by a
+//! different amount.
 
 use super::{
-    ANY_MANAGER, IdentityError, key_digest, one_certificate,
-    peer::{Identity, Party, Validity, key_digest_of, parse},
-    tls::{provider, roots},
+    ANY_MANAGER, IdentityError, certificate_from_pem, key_digest,
+    peer::{Identity, Principal, Validity, certificate_key_digest, parse},
+    tls::{provider, root_store},
 };
 use rustls::{
     CertificateError,
@@ -25,39 +26,40 @@ const RECORDED_UNIT: &str = "shoal-recorded-";
 
 const SECOND: i64 = 1_000_000_000;
 
-/// Renewal begins at four fifths of the life at the latest, and is tried once a minute: this leaves six tries.
+/// Minimum accepted lifetime. Renewal starts at 80% of the lifetime at the latest and is retried once a
+/// minute, which leaves six attempts.
 const MIN_LIFE_MINUTES: i64 = 30;
 
-/// What an external CA is asked to certify.
+/// A signing request for an external CA.
 #[derive(Clone, Debug)]
 pub struct ExternalRequest {
     pub csr_pem: String,
-    /// The node's id, or the client's name.
+    /// The node ID or the client name.
     pub common_name: String,
-    /// The cluster's id.
+    /// The cluster ID.
     pub organization: String,
-    /// The role, and the time of the request in seconds since 1970.
+    /// The organizational units: the role, and the request time in Unix seconds.
     pub units: [String; 2],
-    /// Empty for all but managers.
+    /// Empty except for managers.
     pub dns_names: Vec<String>,
     identity: Identity,
     key_digest: [u8; 32],
     now: WallTime,
 }
 
-/// Why a certificate of an external CA cannot be used.
+/// The reason why a certificate from an external CA is unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum BadCertificate {
     #[error(transparent)]
     Unreadable(#[from] IdentityError),
     #[error("it is not signed by the cluster's root; the CA must sign with the certificate given as cacert")]
-    OtherRoot,
+    WrongRoot,
     #[error("it is not for the key of the request")]
-    OtherKey,
+    WrongKey,
     #[error(
         "expected the names {expected}, found {found}; the CA must keep the subject and hosts of the request"
     )]
-    OtherNames { expected: String, found: String },
+    WrongNames { expected: String, found: String },
     #[error("it does not allow \"{0}\"; add that to the usages of the CA's default signing profile")]
     Usage(&'static str),
     #[error("it is a CA's certificate; take the CA constraint out of the CA's default signing profile")]
@@ -74,16 +76,16 @@ pub enum BadCertificate {
 }
 
 impl ExternalRequest {
-    /// Fails if the certificate request is malformed, or is not signed by its own key.
+    /// Creates a request. Fails if the CSR is malformed or is not signed by its own key.
     pub fn new(csr_pem: &str, identity: &Identity, now: WallTime) -> Result<Self, IdentityError> {
         let (role, dns_names) = match identity.party {
-            Party::Node {
+            Principal::Node {
                 role: Role::Manager, ..
             } => ("manager", vec![identity.manager_name(), ANY_MANAGER.to_owned()]),
-            Party::Node {
+            Principal::Node {
                 role: Role::Worker, ..
             } => ("worker", Vec::new()),
-            Party::Admin { .. } => ("admin", Vec::new()),
+            Principal::Admin { .. } => ("admin", Vec::new()),
         };
         let seconds = now.0 / SECOND;
         let issued = identity.credential().map_or(ISSUED_UNIT, |_| RECORDED_UNIT);
@@ -99,12 +101,13 @@ impl ExternalRequest {
         })
     }
 
-    /// Checks that the certificate is exactly the one asked for, and that the cluster's TLS accepts it at `now`.
+    /// Checks that the certificate matches this request exactly and that the cluster's TLS accepts it at
+    /// `now`.
     pub fn verify(&self, certificate_pem: &str, root_pem: &str, now: WallTime) -> Result<(), BadCertificate> {
-        let der = one_certificate(certificate_pem, "a certificate")?;
+        let der = certificate_from_pem(certificate_pem, "a certificate")?;
         let certificate = parse(&der)?;
-        if key_digest_of(&certificate) != self.key_digest {
-            return Err(BadCertificate::OtherKey);
+        if certificate_key_digest(&certificate) != self.key_digest {
+            return Err(BadCertificate::WrongKey);
         }
         if certificate.is_ca() {
             return Err(BadCertificate::IsCa);
@@ -138,7 +141,7 @@ impl ExternalRequest {
             return Ok(());
         }
         let (cluster, [role, issued], holder) = (&self.organization, &self.units, &self.common_name);
-        Err(BadCertificate::OtherNames {
+        Err(BadCertificate::WrongNames {
             expected: format!("O={cluster}, OU={role} + OU={issued}, CN={holder} {expected:?}"),
             found: format!("{} {names:?}", certificate.subject()),
         })
@@ -150,27 +153,29 @@ impl ExternalRequest {
         root_pem: &str,
         now: WallTime,
     ) -> Result<(), BadCertificate> {
-        let roots = roots(one_certificate(root_pem, "a root certificate")?)?;
+        let roots = root_store(certificate_from_pem(root_pem, "a root certificate")?)?;
         let now = UnixTime::since_unix_epoch(Duration::from_nanos(u64::try_from(now.0).unwrap_or(0)));
         let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider()).build();
         let clients = clients.map_err(IdentityError::Verifier)?;
         let verified = clients.verify_client_cert(der, &[], now);
-        verified.map_err(|error| rejected(error, "client auth"))?;
+        verified.map_err(|error| map_tls_error(error, "client auth"))?;
         if self.dns_names.is_empty() {
             return Ok(());
         }
         let servers = WebPkiServerVerifier::builder_with_provider(roots, provider()).build();
         let servers = servers.map_err(IdentityError::Verifier)?;
-        let name = super::server_name_of(&self.identity.cluster);
+        let name = super::manager_server_name(&self.identity.cluster);
         let verified = servers.verify_server_cert(der, &[], &name, &[], now);
-        verified.map(drop).map_err(|error| rejected(error, "server auth"))
+        verified
+            .map(drop)
+            .map_err(|error| map_tls_error(error, "server auth"))
     }
 }
 
-fn rejected(error: rustls::Error, usage: &'static str) -> BadCertificate {
+fn map_tls_error(error: rustls::Error, usage: &'static str) -> BadCertificate {
     use CertificateError as E;
     match &error {
-        rustls::Error::InvalidCertificate(E::UnknownIssuer | E::BadSignature) => BadCertificate::OtherRoot,
+        rustls::Error::InvalidCertificate(E::UnknownIssuer | E::BadSignature) => BadCertificate::WrongRoot,
         rustls::Error::InvalidCertificate(E::InvalidPurpose | E::InvalidPurposeContext { .. }) => {
             BadCertificate::Usage(usage)
         }
@@ -181,45 +186,46 @@ fn rejected(error: rustls::Error, usage: &'static str) -> BadCertificate {
     }
 }
 
-/// Checks that a certificate that a user gives can be the root of a cluster.
+/// Checks that a user-supplied certificate can serve as the cluster's root CA.
 pub fn check_external_root(root_pem: &str, now: WallTime) -> Result<(), IdentityError> {
-    let der = one_certificate(root_pem, "a root certificate")?;
+    let der = certificate_from_pem(root_pem, "a root certificate")?;
     let reason = if !parse(&der)?.is_ca() {
-        "expected a CA's certificate, found one that may not sign others"
+        "expected a CA's certificate, found one that cannot sign certificates"
     } else if Validity::from_der(&der)?.not_after <= now {
         "it has expired"
     } else {
-        return roots(der).map(drop);
+        return root_store(der).map(drop);
     };
-    Err(IdentityError::UnfitRoot { reason })
+    Err(IdentityError::InvalidRoot { reason })
 }
 
-/// The identity in a certificate's subject.
-pub(super) fn identity_of(certificate: &X509Certificate<'_>) -> Option<Identity> {
+/// Returns the identity in a certificate's subject.
+pub(super) fn subject_identity(certificate: &X509Certificate<'_>) -> Option<Identity> {
     let subject = certificate.subject();
     let cluster = subject.iter_organization().next()?.as_str().ok()?.parse().ok()?;
     let name = subject.iter_common_name().next();
     let name = name.map_or(Some(""), |name| name.as_str().ok())?;
-    match unit(certificate, ROLE_UNIT)? {
+    match unit_value(certificate, ROLE_UNIT)? {
         "manager" => Some(Identity::node(cluster, name.parse().ok()?, Role::Manager)),
         "worker" => Some(Identity::node(cluster, name.parse().ok()?, Role::Worker)),
         "admin" => {
-            let credential = unit(certificate, RECORDED_UNIT).map(|_| key_digest_of(certificate));
+            let credential =
+                unit_value(certificate, RECORDED_UNIT).map(|_| certificate_key_digest(certificate));
             Some(Identity::client(cluster, name, credential))
         }
         _ => None,
     }
 }
 
-/// The time of issue in a certificate's subject.
-pub(super) fn issued(certificate: &X509Certificate<'_>) -> Option<WallTime> {
-    let seconds = unit(certificate, ISSUED_UNIT).or_else(|| unit(certificate, RECORDED_UNIT))?;
+/// Returns the issue time in a certificate's subject.
+pub(super) fn subject_issue_time(certificate: &X509Certificate<'_>) -> Option<WallTime> {
+    let seconds = unit_value(certificate, ISSUED_UNIT).or_else(|| unit_value(certificate, RECORDED_UNIT))?;
     let seconds: i64 = seconds.parse().ok()?;
     seconds.checked_mul(SECOND).map(WallTime)
 }
 
-/// What follows the prefix in the only organizational unit that has it.
-fn unit<'a>(certificate: &'a X509Certificate<'_>, prefix: &str) -> Option<&'a str> {
+/// Returns the value after `prefix`, if exactly one organizational unit has that prefix.
+fn unit_value<'a>(certificate: &'a X509Certificate<'_>, prefix: &str) -> Option<&'a str> {
     let units = certificate.subject().iter_organizational_unit();
     let mut values = units.filter_map(|unit| unit.as_str().ok()?.strip_prefix(prefix));
     values.next().filter(|_| values.next().is_none())

@@ -1,10 +1,10 @@
-//! Certificates of nodes and administrators, and the keys that they are for.
+//! Leaf certificates of nodes and administrators, and their keys.
 //!
-//! Used by joining nodes and by the CA. A key never leaves the machine that made it.
+//! Used by joining nodes and by the CA. A private key never leaves the host that generated it.
 
 use super::{
     ANY_MANAGER, IdentityError,
-    peer::{Identity, Party, Validity},
+    peer::{Identity, Principal, Validity},
     root,
 };
 use rcgen::{
@@ -16,7 +16,7 @@ use shoal_core::model::{Role, WallTime};
 use std::{fmt, time::Duration};
 use zeroize::Zeroizing;
 
-/// A fresh key and the request to have it certified. The key never travels.
+/// A private key and its certificate signing request (CSR).
 pub struct NewKey {
     pub key_pem: Zeroizing<String>,
     pub csr_pem: String,
@@ -24,27 +24,28 @@ pub struct NewKey {
 
 impl NewKey {
     pub fn generate() -> Result<Self, IdentityError> {
-        Self::request(&KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(IdentityError::Make)?)
+        Self::with_csr(&KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(IdentityError::Generate)?)
     }
 
-    /// A request for a key that is there already: its certificate is renewed, and what it wraps stays readable.
-    pub fn again(key_pem: &str) -> Result<Self, IdentityError> {
-        Self::request(&KeyPair::from_pem(key_pem).map_err(IdentityError::Make)?)
+    /// Creates a CSR for an existing key. Renewal keeps the key, so that data encrypted with it stays
+    /// readable.
+    pub fn from_existing(key_pem: &str) -> Result<Self, IdentityError> {
+        Self::with_csr(&KeyPair::from_pem(key_pem).map_err(IdentityError::Generate)?)
     }
 
-    fn request(key: &KeyPair) -> Result<Self, IdentityError> {
+    fn with_csr(key: &KeyPair) -> Result<Self, IdentityError> {
         let mut params = CertificateParams::default();
-        // The signer decides what the certificate says; a request's own words would be ignored.
+        // The signer sets the certificate's contents and ignores the names in the request.
         params.distinguished_name = DistinguishedName::new();
-        let request = params.serialize_request(key).map_err(IdentityError::Make)?;
+        let request = params.serialize_request(key).map_err(IdentityError::Generate)?;
         Ok(Self {
             key_pem: Zeroizing::new(key.serialize_pem()),
-            csr_pem: request.pem().map_err(IdentityError::Make)?,
+            csr_pem: request.pem().map_err(IdentityError::Generate)?,
         })
     }
 
-    /// The key with the certificate that was issued for it.
-    pub fn certified(self, certificate_pem: String, root_pem: String) -> Credentials {
+    /// Combines the key with the certificate issued for it.
+    pub fn into_credentials(self, certificate_pem: String, root_pem: String) -> Credentials {
         Credentials {
             certificate_pem,
             key_pem: self.key_pem,
@@ -53,7 +54,7 @@ impl NewKey {
     }
 }
 
-/// What a member shows and trusts: its certificate, its key, and the root.
+/// The certificate and key of a node or client, and the root CA that it trusts.
 #[derive(Clone)]
 pub struct Credentials {
     pub certificate_pem: String,
@@ -62,7 +63,7 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Who these say their holder is.
+    /// Returns the identity in the certificate.
     pub fn identity(&self) -> Result<Identity, IdentityError> {
         Identity::from_pem(&self.certificate_pem)
     }
@@ -71,21 +72,21 @@ impl Credentials {
         Validity::from_pem(&self.certificate_pem)
     }
 
-    /// The digest of the public key, as `key_digest` gives it for a request.
+    /// Returns the digest of the public key. It equals `key_digest` of the CSR.
     pub fn key_digest(&self) -> Result<[u8; 32], IdentityError> {
-        Ok(digest_of(
-            &KeyPair::from_pem(&self.key_pem).map_err(IdentityError::Make)?,
+        Ok(public_key_digest(
+            &KeyPair::from_pem(&self.key_pem).map_err(IdentityError::Generate)?,
         ))
     }
 }
 
-/// SHA-256 of the public key (its SubjectPublicKeyInfo) that a certificate request is for. The request's signature shows
-/// that whoever made it has the private key.
+/// Returns the SHA-256 of the public key (its SubjectPublicKeyInfo) in a CSR. Verifies the CSR's signature,
+/// which proves possession of the private key.
 pub fn key_digest(csr_pem: &str) -> Result<[u8; 32], IdentityError> {
-    Ok(digest_of(&root::read_request(csr_pem)?.public_key))
+    Ok(public_key_digest(&root::parse_csr(csr_pem)?.public_key))
 }
 
-fn digest_of(key: &impl PublicKeyData) -> [u8; 32] {
+fn public_key_digest(key: &impl PublicKeyData) -> [u8; 32] {
     Sha256::digest(key.subject_public_key_info()).into()
 }
 
@@ -103,33 +104,34 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// When to renew: between half and four fifths of the certificate's life, where `random` says, so that
-/// members that joined together do not renew together.
+/// Returns the time to renew a certificate, between 50% and 80% of its lifetime. `random` adds jitter, so
+/// that nodes that joined together do not renew together.
 pub fn renewal_time(validity: Validity, random: u64) -> WallTime {
-    let life = u128::from(validity.not_after.0.abs_diff(validity.issued().0));
-    let earliest = life / 2;
-    let spread = life * 4 / 5 - earliest;
+    let lifetime = u128::from(validity.not_after.0.abs_diff(validity.issued().0));
+    let earliest = lifetime / 2;
+    let spread = lifetime * 4 / 5 - earliest;
     let after = earliest + spread * u128::from(random) / u128::from(u64::MAX);
     let after = i64::try_from(after).unwrap_or(i64::MAX);
     WallTime(validity.issued().0.saturating_add(after))
 }
 
-pub(super) fn set_validity(params: &mut CertificateParams, now: WallTime, life: Duration) {
-    let begins = root::begins(now);
+pub(super) fn set_validity(params: &mut CertificateParams, now: WallTime, lifetime: Duration) {
+    let not_before = root::not_before(now);
     let epoch = date_time_ymd(1970, 1, 1);
-    // Before 1970 nothing was certified; a clock that says so gets the epoch.
-    let begins = epoch + Duration::from_secs(u64::try_from(begins).unwrap_or(0));
-    params.not_before = begins;
-    // The life counts from now, or a certificate of one hour would be expired when it is issued.
-    params.not_after = begins + super::BACKDATED + life;
+    // Clamp a clock that is before 1970 to the epoch.
+    let not_before = epoch + Duration::from_secs(u64::try_from(not_before).unwrap_or(0));
+    params.not_before = not_before;
+    // The lifetime counts from now; otherwise a one-hour certificate would be expired when issued.
+    params.not_after = not_before + super::BACKDATE + lifetime;
 }
 
-/// What a leaf says. The SAN's URIs name cluster, holder and role; a manager's DNS names are what its
-/// clients check, so that nobody but a manager of this cluster passes for one.
+/// Returns the parameters of a leaf certificate. The URI SANs name the cluster, the holder and the role. Only
+/// managers get the DNS names that clients verify, so no other holder can impersonate a manager of this
+/// cluster.
 pub(super) fn params(
     identity: &Identity,
     now: WallTime,
-    life: Duration,
+    lifetime: Duration,
 ) -> Result<CertificateParams, IdentityError> {
     let mut params = CertificateParams::default();
     let mut name = DistinguishedName::new();
@@ -138,13 +140,13 @@ pub(super) fn params(
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     params.use_authority_key_identifier_extension = true;
-    // A renewal is for the same key: without a number of its own it would repeat the old one's.
+    // A renewal keeps the key, so the default serial number would repeat the previous one.
     params.serial_number = Some(SerialNumber::from(rand::random::<u64>() >> 1));
     let mut names: Vec<SanType> = Vec::new();
     for uri in identity.uris() {
-        names.push(SanType::URI(uri.try_into().map_err(IdentityError::Make)?));
+        names.push(SanType::URI(uri.try_into().map_err(IdentityError::Generate)?));
     }
-    if let Party::Node {
+    if let Principal::Node {
         role: Role::Manager, ..
     } = identity.party
     {
@@ -152,10 +154,10 @@ pub(super) fn params(
             .extended_key_usages
             .push(ExtendedKeyUsagePurpose::ServerAuth);
         for dns in [identity.manager_name(), ANY_MANAGER.to_owned()] {
-            names.push(SanType::DnsName(dns.try_into().map_err(IdentityError::Make)?));
+            names.push(SanType::DnsName(dns.try_into().map_err(IdentityError::Generate)?));
         }
     }
     params.subject_alt_names = names;
-    set_validity(&mut params, now, life);
+    set_validity(&mut params, now, lifetime);
     Ok(params)
 }

@@ -1,9 +1,9 @@
-//! What a certificate says of its holder.
+//! Extracts the holder's identity and the validity period from a certificate.
 //!
-//! The chain was checked by TLS before; here its words are read. A certificate that does not say cluster,
-//! holder and role is foreign, whoever signed it.
+//! TLS has already verified the chain. A certificate that does not name a cluster, a holder and a role is
+//! rejected regardless of its signer.
 
-use super::{BACKDATED, IdentityError, external, one_certificate};
+use super::{BACKDATE, IdentityError, certificate_from_pem, external};
 use sha2::{Digest, Sha256};
 use shoal_core::model::{ClusterId, NodeId, Role, WallTime};
 use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude::FromDer};
@@ -15,20 +15,20 @@ const ROLE: &str = "shoal:role:";
 /// Marks a certificate that is valid only while the store lists its key.
 const RECORDED: &str = "shoal:recorded";
 
-/// Who somebody is, by certificate.
+/// The identity stated in a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub cluster: ClusterId,
-    pub party: Party,
+    pub party: Principal,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Party {
+pub enum Principal {
     Node {
         id: NodeId,
         role: Role,
     },
-    /// A client with the administrator's role.
+    /// A client with the administrator role.
     Admin {
         name: String,
         /// The digest of the certificate's key, which must be a credential of the user `name`. Absent in legacy
@@ -41,33 +41,33 @@ impl Identity {
     pub fn node(cluster: ClusterId, id: NodeId, role: Role) -> Self {
         Self {
             cluster,
-            party: Party::Node { id, role },
+            party: Principal::Node { id, role },
         }
     }
 
-    /// Returns the identity of a legacy administrator, who is no user.
+    /// Returns the identity of a legacy administrator, which belongs to no user.
     pub fn admin(cluster: ClusterId, name: &str) -> Self {
         Self::client(cluster, name, None)
     }
 
-    /// Returns the identity of a user's certificate, or without a credential that of a legacy one.
+    /// Returns the identity of a user's certificate, or of a legacy certificate if `credential` is `None`.
     pub fn client(cluster: ClusterId, name: &str, credential: Option<[u8; 32]>) -> Self {
         let name = client_name(name);
         Self {
             cluster,
-            party: Party::Admin { name, credential },
+            party: Principal::Admin { name, credential },
         }
     }
 
     pub fn from_pem(pem: &str) -> Result<Self, IdentityError> {
-        Self::from_der(one_certificate(pem, "a certificate")?.as_ref())
+        Self::from_der(certificate_from_pem(pem, "a certificate")?.as_ref())
     }
 
     pub fn from_der(der: &[u8]) -> Result<Self, IdentityError> {
         let certificate = parse(der)?;
-        let uris = uris_of(&certificate)?;
+        let uris = uri_sans(&certificate)?;
         if uris.is_empty()
-            && let Some(identity) = external::identity_of(&certificate)
+            && let Some(identity) = external::subject_identity(&certificate)
         {
             return Ok(identity);
         }
@@ -81,22 +81,22 @@ impl Identity {
                 .ok_or(IdentityError::Foreign { what: "its node" })
         };
         let party = match after(ROLE) {
-            Some("worker") => Party::Node {
+            Some("worker") => Principal::Node {
                 id: node()?,
                 role: Role::Worker,
             },
-            Some("manager") => Party::Node {
+            Some("manager") => Principal::Node {
                 id: node()?,
                 role: Role::Manager,
             },
-            Some("admin") => Party::Admin {
+            Some("admin") => Principal::Admin {
                 name: after(CLIENT).unwrap_or_default().to_owned(),
-                credential: uris.contains(&RECORDED).then(|| key_digest_of(&certificate)),
+                credential: uris
+                    .contains(&RECORDED)
+                    .then(|| certificate_key_digest(&certificate)),
             },
             Some(_) | None => {
-                return Err(IdentityError::Foreign {
-                    what: "a role known here",
-                });
+                return Err(IdentityError::Foreign { what: "a known role" });
             }
         };
         Ok(Self { cluster, party })
@@ -104,15 +104,15 @@ impl Identity {
 
     pub(super) fn uris(&self) -> Vec<String> {
         let (holder, role) = match &self.party {
-            Party::Node {
+            Principal::Node {
                 id,
                 role: Role::Worker,
             } => (format!("{NODE}{id}"), "worker"),
-            Party::Node {
+            Principal::Node {
                 id,
                 role: Role::Manager,
             } => (format!("{NODE}{id}"), "manager"),
-            Party::Admin { name, .. } => (format!("{CLIENT}{name}"), "admin"),
+            Principal::Admin { name, .. } => (format!("{CLIENT}{name}"), "admin"),
         };
         let mut uris = vec![
             format!("{CLUSTER}{}", self.cluster),
@@ -126,54 +126,55 @@ impl Identity {
     /// Returns the key digest of a user's certificate.
     pub fn credential(&self) -> Option<[u8; 32]> {
         match self.party {
-            Party::Admin { credential, .. } => credential,
-            Party::Node { .. } => None,
+            Principal::Admin { credential, .. } => credential,
+            Principal::Node { .. } => None,
         }
     }
 
     pub(super) fn common_name(&self) -> String {
         match &self.party {
-            Party::Node { id, .. } => id.to_string(),
-            Party::Admin { name, .. } => name.clone(),
+            Principal::Node { id, .. } => id.to_string(),
+            Principal::Admin { name, .. } => name.clone(),
         }
     }
 
-    /// The DNS name of this cluster's managers.
+    /// Returns the DNS name of this cluster's managers.
     pub(super) fn manager_name(&self) -> String {
         format!("manager.{}.shoal", self.cluster)
     }
 }
 
-/// Returns a client's name as a certificate carries it: without the characters that are unsafe in a URI or a log line.
+/// Returns a client name as stored in a certificate: at most 64 characters, none of them unsafe in a URI or a
+/// log line.
 pub fn client_name(name: &str) -> String {
     let is_safe = |c: &char| c.is_ascii_alphanumeric() || "-_.@".contains(*c);
     name.chars().filter(is_safe).take(64).collect()
 }
 
-/// Returns the SHA-256 of a certificate's public key, as `key_digest` does for its request.
-pub(super) fn key_digest_of(certificate: &X509Certificate<'_>) -> [u8; 32] {
+/// Returns the SHA-256 of a certificate's public key. It equals `key_digest` of the CSR.
+pub(super) fn certificate_key_digest(certificate: &X509Certificate<'_>) -> [u8; 32] {
     Sha256::digest(certificate.public_key().raw).into()
 }
 
-/// From when to when a certificate is valid.
+/// The validity period of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
     pub not_before: WallTime,
     pub not_after: WallTime,
-    /// The time of issue, where the certificate states it.
+    /// The issue time, if the certificate states it.
     issued: Option<WallTime>,
 }
 
 impl Validity {
-    /// When the certificate was made, in whole seconds.
+    /// Returns the issue time, in whole seconds.
     pub fn issued(self) -> WallTime {
-        let backdated = i64::try_from(BACKDATED.as_nanos()).unwrap_or(0);
+        let backdated = i64::try_from(BACKDATE.as_nanos()).unwrap_or(0);
         self.issued
             .unwrap_or(WallTime(self.not_before.0.saturating_add(backdated)))
     }
 
     pub fn from_pem(pem: &str) -> Result<Self, IdentityError> {
-        Self::from_der(one_certificate(pem, "a certificate")?.as_ref())
+        Self::from_der(certificate_from_pem(pem, "a certificate")?.as_ref())
     }
 
     pub fn from_der(der: &[u8]) -> Result<Self, IdentityError> {
@@ -182,7 +183,7 @@ impl Validity {
         Ok(Self {
             not_before: wall(certificate.validity().not_before.timestamp()),
             not_after: wall(certificate.validity().not_after.timestamp()),
-            issued: external::issued(&certificate),
+            issued: external::subject_issue_time(&certificate),
         })
     }
 }
@@ -197,7 +198,7 @@ pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, IdentityError> {
     }
 }
 
-fn uris_of<'a>(certificate: &'a X509Certificate<'_>) -> Result<Vec<&'a str>, IdentityError> {
+fn uri_sans<'a>(certificate: &'a X509Certificate<'_>) -> Result<Vec<&'a str>, IdentityError> {
     let names = match certificate.subject_alternative_name() {
         Ok(names) => names,
         Err(reason) => {

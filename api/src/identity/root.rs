@@ -1,8 +1,8 @@
-//! The cluster's root: an ECDSA P-256 key that signs every certificate of the cluster.
+//! The cluster's root CA: an ECDSA P-256 key that signs every certificate of the cluster.
 //!
-//! Its private key is kept by managers alone, sealed; here it is only in memory, and wiped when dropped.
+//! Only managers store the private key, encrypted. This module holds it in memory and zeroizes it on drop.
 
-use super::{BACKDATED, IdentityError, ROOT_LIFE, leaf, one_certificate, peer::Identity};
+use super::{BACKDATE, IdentityError, ROOT_LIFETIME, certificate_from_pem, leaf, peer::Identity};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
@@ -12,34 +12,34 @@ use shoal_core::model::{ClusterId, WallTime};
 use std::{fmt, time::Duration};
 use zeroize::Zeroizing;
 
-/// A root that can sign.
+/// A root certificate with its private key.
 pub struct Root {
     certificate_pem: String,
     key_pem: Zeroizing<String>,
 }
 
 impl Root {
-    /// A new root for a new cluster.
+    /// Generates the root CA of a new cluster.
     pub fn generate(cluster: &ClusterId, now: WallTime) -> Result<Self, IdentityError> {
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(IdentityError::Make)?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(IdentityError::Generate)?;
         let mut name = DistinguishedName::new();
         name.push(DnType::CommonName, format!("Shoal cluster {cluster}"));
         let mut params = CertificateParams::default();
         params.distinguished_name = name;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        leaf::set_validity(&mut params, now, ROOT_LIFE);
-        let certificate = params.self_signed(&key).map_err(IdentityError::Make)?;
+        leaf::set_validity(&mut params, now, ROOT_LIFETIME);
+        let certificate = params.self_signed(&key).map_err(IdentityError::Generate)?;
         Ok(Self {
             certificate_pem: certificate.pem(),
             key_pem: Zeroizing::new(key.serialize_pem()),
         })
     }
 
-    /// A root as it was kept.
+    /// Loads a stored root CA.
     pub fn from_pem(certificate_pem: &str, key_pem: &str) -> Result<Self, IdentityError> {
-        one_certificate(certificate_pem, "a root certificate")?;
-        KeyPair::from_pem(key_pem).map_err(IdentityError::Make)?;
+        certificate_from_pem(certificate_pem, "a root certificate")?;
+        KeyPair::from_pem(key_pem).map_err(IdentityError::Generate)?;
         Ok(Self {
             certificate_pem: certificate_pem.to_owned(),
             key_pem: Zeroizing::new(key_pem.to_owned()),
@@ -50,25 +50,25 @@ impl Root {
         &self.certificate_pem
     }
 
-    /// To be sealed before it is kept anywhere.
+    /// Returns the private key. Encrypt it before storing it.
     pub fn key_pem(&self) -> &str {
         &self.key_pem
     }
 
-    /// Signs a certificate for the public key of a request; whatever else the request says is ignored.
+    /// Issues a certificate for the public key in a CSR. All other contents of the CSR are ignored.
     pub fn issue(
         &self,
         csr_pem: &str,
         identity: &Identity,
         now: WallTime,
-        life: Duration,
+        lifetime: Duration,
     ) -> Result<String, IdentityError> {
-        let request = read_request(csr_pem)?;
-        let key = KeyPair::from_pem(&self.key_pem).map_err(IdentityError::Make)?;
-        let issuer = Issuer::from_ca_cert_pem(&self.certificate_pem, key).map_err(IdentityError::Make)?;
-        let certificate = leaf::params(identity, now, life)?
+        let request = parse_csr(csr_pem)?;
+        let key = KeyPair::from_pem(&self.key_pem).map_err(IdentityError::Generate)?;
+        let issuer = Issuer::from_ca_cert_pem(&self.certificate_pem, key).map_err(IdentityError::Generate)?;
+        let certificate = leaf::params(identity, now, lifetime)?
             .signed_by(&request.public_key, &issuer)
-            .map_err(IdentityError::Make)?;
+            .map_err(IdentityError::Generate)?;
         Ok(certificate.pem())
     }
 }
@@ -79,22 +79,22 @@ impl fmt::Debug for Root {
     }
 }
 
-/// Reads a certificate request and checks its signature.
-pub(super) fn read_request(csr_pem: &str) -> Result<CertificateSigningRequestParams, IdentityError> {
+/// Parses a CSR and verifies its signature.
+pub(super) fn parse_csr(csr_pem: &str) -> Result<CertificateSigningRequestParams, IdentityError> {
     CertificateSigningRequestParams::from_pem(csr_pem).map_err(|reason| IdentityError::Unreadable {
         what: "certificate request",
         reason: reason.to_string(),
     })
 }
 
-/// The digest that a join token pins: SHA-256 of the root certificate.
+/// Returns the SHA-256 of the root certificate, which join tokens pin.
 pub fn root_digest(root_pem: &str) -> Result<[u8; 32], IdentityError> {
-    let der = one_certificate(root_pem, "a root certificate")?;
+    let der = certificate_from_pem(root_pem, "a root certificate")?;
     Ok(Sha256::digest(der.as_ref()).into())
 }
 
-/// When a certificate made now begins.
-pub(super) fn begins(now: WallTime) -> i64 {
+/// Returns the backdated start of validity for a certificate issued at `now`, in Unix seconds.
+pub(super) fn not_before(now: WallTime) -> i64 {
     let seconds = now.0.div_euclid(1_000_000_000);
-    seconds.saturating_sub_unsigned(BACKDATED.as_secs())
+    seconds.saturating_sub_unsigned(BACKDATE.as_secs())
 }

@@ -1,6 +1,6 @@
-//! Handshakes in memory between every pairing that matters, and the words of certificates and tokens.
+//! Tests of TLS handshakes between all relevant roles, and of certificate and token contents.
 //!
-//! No socket is opened; time is the real clock's only where TLS itself reads it.
+//! Handshakes run in memory. The real clock is used because TLS reads it.
 
 use super::*;
 use rustls::pki_types::ServerName;
@@ -31,8 +31,11 @@ impl Cluster {
 
     fn credentials(&self, identity: &Identity, at: WallTime) -> Credentials {
         let key = NewKey::generate().unwrap();
-        let certificate = self.root.issue(&key.csr_pem, identity, at, LEAF_LIFE).unwrap();
-        key.certified(certificate, self.root.certificate_pem().to_owned())
+        let certificate = self
+            .root
+            .issue(&key.csr_pem, identity, at, LEAF_LIFETIME)
+            .unwrap();
+        key.into_credentials(certificate, self.root.certificate_pem().to_owned())
     }
 
     fn node(&mut self, role: Role) -> Identity {
@@ -45,7 +48,7 @@ impl Cluster {
     }
 }
 
-/// Runs a handshake in memory; what the server learned of the client, or why either gave up.
+/// Runs a handshake in memory. Returns the client identity that the server saw.
 fn handshake(
     server: Arc<rustls::ServerConfig>,
     client: Arc<rustls::ClientConfig>,
@@ -63,15 +66,15 @@ fn handshake(
         client.read_tls(&mut wire.as_slice()).unwrap();
         client.process_new_packets()?;
         if !server.is_handshaking() && !client.is_handshaking() {
-            let shown = server.peer_certificates().map(|chain| chain[0].clone());
-            return Ok(shown.map(|der| Identity::from_der(&der).unwrap()));
+            let presented = server.peer_certificates().map(|chain| chain[0].clone());
+            return Ok(presented.map(|der| Identity::from_der(&der).unwrap()));
         }
     }
-    panic!("the handshake did not end");
+    panic!("the handshake did not finish");
 }
 
 #[test]
-fn certificates_say_who_their_holder_is() {
+fn certificates_carry_holder_identity() {
     let mut cluster = Cluster::new(1);
     let admin = Identity::admin(cluster.id.clone(), "ann smith\n@laptop");
     for identity in [
@@ -84,7 +87,7 @@ fn certificates_say_who_their_holder_is() {
     }
     assert_eq!(
         admin.party,
-        Party::Admin {
+        Principal::Admin {
             credential: None,
             name: "annsmith@laptop".to_owned()
         }
@@ -98,17 +101,17 @@ fn certificates_say_who_their_holder_is() {
 }
 
 #[test]
-fn each_role_is_seen_and_only_members_get_through() {
+fn server_accepts_only_valid_cluster_certificates() {
     let mut cluster = Cluster::new(2);
     let server = server_config(&cluster.live(Role::Manager, now())).unwrap();
-    let name = server_name_of(&cluster.id);
+    let name = manager_server_name(&cluster.id);
     for role in [Role::Worker, Role::Manager] {
         let identity = cluster.node(role);
         let live = LiveCredentials::new(&cluster.credentials(&identity, now())).unwrap();
         let seen = handshake(server.clone(), client_config(&live).unwrap(), name.clone());
         assert_eq!(seen.unwrap(), Some(identity));
     }
-    let long_ago = WallTime(now().0 - i64::try_from(2 * LEAF_LIFE.as_nanos()).unwrap());
+    let long_ago = WallTime(now().0 - i64::try_from(2 * LEAF_LIFETIME.as_nanos()).unwrap());
     let expired = client_config(&cluster.live(Role::Worker, long_ago)).unwrap();
     let error = handshake(server.clone(), expired, name.clone()).unwrap_err();
     assert!(error.to_string().to_lowercase().contains("expired"), "{error}");
@@ -126,20 +129,20 @@ fn each_role_is_seen_and_only_members_get_through() {
 }
 
 #[test]
-fn clients_take_only_managers_of_their_cluster() {
+fn client_accepts_only_managers_of_its_cluster() {
     let mut ours = Cluster::new(4);
     let mut other = Cluster::new(5);
     let client = client_config(&ours.live(Role::Worker, now())).unwrap();
-    let name = server_name_of(&ours.id);
+    let name = manager_server_name(&ours.id);
     let foreign_root = server_config(&other.live(Role::Manager, now())).unwrap();
     let not_a_manager = server_config(&ours.live(Role::Worker, now())).unwrap();
-    // Signed by our root, and yet it names another cluster.
+    // Signed by our root, but names another cluster.
     let wrong_cluster = Identity::node(other.id.clone(), NodeId::mint(&mut other.ids), Role::Manager);
     let wrong_cluster = LiveCredentials::new(&ours.credentials(&wrong_cluster, now())).unwrap();
     let wrong_cluster = server_config(&wrong_cluster).unwrap();
-    let long_ago = WallTime(now().0 - i64::try_from(2 * LEAF_LIFE.as_nanos()).unwrap());
+    let long_ago = WallTime(now().0 - i64::try_from(2 * LEAF_LIFETIME.as_nanos()).unwrap());
     let expired = server_config(&ours.live(Role::Manager, long_ago)).unwrap();
-    for (what, server) in [
+    for (case, server) in [
         ("foreign root", foreign_root),
         ("worker", not_a_manager),
         ("wrong cluster", wrong_cluster),
@@ -148,13 +151,13 @@ fn clients_take_only_managers_of_their_cluster() {
         let result = handshake(server, client.clone(), name.clone());
         assert!(
             matches!(result, Err(rustls::Error::InvalidCertificate(_))),
-            "{what}: {result:?}"
+            "{case}: {result:?}"
         );
     }
 }
 
 #[test]
-fn a_joining_machine_believes_only_the_pinned_root() {
+fn joining_node_trusts_only_pinned_root() {
     let mut ours = Cluster::new(6);
     let mut other = Cluster::new(7);
     let token = JoinToken::new(ours.root.certificate_pem(), &new_secret(&mut ours.ids)).unwrap();
@@ -165,18 +168,18 @@ fn a_joining_machine_believes_only_the_pinned_root() {
     let worker = server_config(&ours.live(Role::Worker, now())).unwrap();
     assert!(
         handshake(worker, client.clone(), name.clone()).is_err(),
-        "a worker passes for a manager"
+        "a worker was accepted as a manager"
     );
     let foreign = server_config(&other.live(Role::Manager, now())).unwrap();
     assert!(handshake(foreign, client.clone(), name.clone()).is_err());
-    // The right root in the chain does not help one that it did not sign.
+    // Including the pinned root in the chain is not enough: it must have signed the leaf.
     let identity = other.node(Role::Manager);
-    let liar = Credentials {
+    let impostor = Credentials {
         root_pem: ours.root.certificate_pem().to_owned(),
         ..other.credentials(&identity, now())
     };
-    let liar = server_config(&LiveCredentials::new(&liar).unwrap()).unwrap();
-    assert!(handshake(liar, client, name).is_err());
+    let impostor = server_config(&LiveCredentials::new(&impostor).unwrap()).unwrap();
+    assert!(handshake(impostor, client, name).is_err());
 }
 
 #[test]
@@ -192,19 +195,19 @@ fn renewal_falls_between_half_and_four_fifths() {
 }
 
 #[test]
-fn a_renewed_certificate_serves_the_next_handshake() {
+fn renewed_certificate_is_used_for_next_handshake() {
     let mut cluster = Cluster::new(9);
     let live = cluster.live(Role::Worker, now());
     let server = server_config(&cluster.live(Role::Manager, now())).unwrap();
     let client = client_config(&live).unwrap();
     let renewed = cluster.node(Role::Manager);
     live.replace(&cluster.credentials(&renewed, now())).unwrap();
-    let seen = handshake(server, client, server_name_of(&cluster.id)).unwrap();
+    let seen = handshake(server, client, manager_server_name(&cluster.id)).unwrap();
     assert_eq!(seen, Some(renewed));
 }
 
 #[test]
-fn tokens_are_read_whole_or_not_at_all() {
+fn rejects_truncated_or_altered_tokens() {
     let mut cluster = Cluster::new(10);
     let secret = new_secret(&mut cluster.ids);
     let token = JoinToken::new(cluster.root.certificate_pem(), &secret).unwrap();
@@ -220,7 +223,7 @@ fn tokens_are_read_whole_or_not_at_all() {
     ] {
         assert_eq!(bad.parse::<JoinToken>(), Err(ParseTokenError), "{bad:?}");
     }
-    assert!(same_secret(&secret, &secret));
-    assert!(!same_secret(&secret, &secret[1..]));
-    assert!(!same_secret("", ""));
+    assert!(secrets_match(&secret, &secret));
+    assert!(!secrets_match(&secret, &secret[1..]));
+    assert!(!secrets_match("", ""));
 }

@@ -1,10 +1,10 @@
-//! TLS 1.3 for both ends, by rustls with ring; nothing older is spoken.
+//! TLS 1.3 configs for clients and servers, using rustls with ring. Older versions are not supported.
 //!
-//! A server asks for a client certificate and takes a connection without one too, since a machine that
-//! joins has none: what such a caller may do is in the access table. A foreign or expired certificate
-//! ends the connection here. Credentials are live: a renewed certificate serves the next handshake.
+//! Servers request a client certificate but also accept connections without one, because a joining node has
+//! none; the access table limits what such callers may do. A foreign or expired certificate fails the
+//! handshake. A renewed certificate applies from the next handshake.
 
-use super::{ANY_MANAGER, Credentials, IdentityError, one_certificate};
+use super::{ANY_MANAGER, Credentials, IdentityError, certificate_from_pem};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig,
     SignatureScheme,
@@ -23,10 +23,10 @@ use shoal_core::model::ClusterId;
 use std::sync::{Arc, PoisonError, RwLock};
 use subtle::ConstantTimeEq;
 
-/// HTTP/2, which gRPC needs.
+/// HTTP/2, as required by gRPC.
 const ALPN: &[u8] = b"h2";
 
-/// A member's key and certificate as TLS uses them, replaced in place when they are renewed.
+/// A key and certificate for TLS that can be replaced in place on renewal.
 #[derive(Debug)]
 pub struct LiveCredentials {
     current: RwLock<Arc<CertifiedKey>>,
@@ -36,14 +36,14 @@ pub struct LiveCredentials {
 impl LiveCredentials {
     pub fn new(credentials: &Credentials) -> Result<Arc<Self>, IdentityError> {
         Ok(Arc::new(Self {
-            current: RwLock::new(Arc::new(certified(credentials)?)),
-            root: one_certificate(&credentials.root_pem, "a root certificate")?,
+            current: RwLock::new(Arc::new(certified_key(credentials)?)),
+            root: certificate_from_pem(&credentials.root_pem, "a root certificate")?,
         }))
     }
 
-    /// From the next handshake on these are shown. The root stays.
+    /// Presents `credentials` from the next handshake on. The trusted root is unchanged.
     pub fn replace(&self, credentials: &Credentials) -> Result<(), IdentityError> {
-        let renewed = Arc::new(certified(credentials)?);
+        let renewed = Arc::new(certified_key(credentials)?);
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = renewed;
         Ok(())
     }
@@ -53,7 +53,7 @@ impl LiveCredentials {
     }
 
     fn roots(&self) -> Result<Arc<RootCertStore>, IdentityError> {
-        roots(self.root.clone())
+        root_store(self.root.clone())
     }
 }
 
@@ -73,12 +73,12 @@ impl ResolvesClientCert for LiveCredentials {
     }
 }
 
-/// The key with its certificate and the root behind it: a machine that joins finds the root it has
-/// pinned in the chain.
-fn certified(credentials: &Credentials) -> Result<CertifiedKey, IdentityError> {
+/// Returns the key with its chain. The chain includes the root, so that a joining node can find the root it
+/// has pinned.
+fn certified_key(credentials: &Credentials) -> Result<CertifiedKey, IdentityError> {
     let chain = vec![
-        one_certificate(&credentials.certificate_pem, "a certificate")?,
-        one_certificate(&credentials.root_pem, "a root certificate")?,
+        certificate_from_pem(&credentials.certificate_pem, "a certificate")?,
+        certificate_from_pem(&credentials.root_pem, "a root certificate")?,
     ];
     let key =
         PrivateKeyDer::from_pem_slice(credentials.key_pem.as_bytes()).or(Err(IdentityError::NotPem {
@@ -91,13 +91,13 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-pub(super) fn roots(root: CertificateDer<'static>) -> Result<Arc<RootCertStore>, IdentityError> {
+pub(super) fn root_store(root: CertificateDer<'static>) -> Result<Arc<RootCertStore>, IdentityError> {
     let mut roots = RootCertStore::empty();
     roots.add(root).map_err(IdentityError::Tls)?;
     Ok(Arc::new(roots))
 }
 
-/// The manager's side of every connection.
+/// Returns the TLS config of a manager's server.
 pub fn server_config(credentials: &Arc<LiveCredentials>) -> Result<Arc<ServerConfig>, IdentityError> {
     let verifier = WebPkiClientVerifier::builder_with_provider(credentials.roots()?, provider())
         .allow_unauthenticated()
@@ -114,8 +114,8 @@ pub fn server_config(credentials: &Arc<LiveCredentials>) -> Result<Arc<ServerCon
     Ok(Arc::new(config))
 }
 
-/// A node's or an administrator's side: shows its certificate, takes only managers of its cluster.
-/// Connect with `server_name_of` that cluster.
+/// Returns the TLS config of a node or an administrator. It presents the certificate and accepts only
+/// managers of the same cluster. Connect with `manager_server_name` of that cluster.
 pub fn client_config(credentials: &Arc<LiveCredentials>) -> Result<Arc<ClientConfig>, IdentityError> {
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
@@ -126,14 +126,15 @@ pub fn client_config(credentials: &Arc<LiveCredentials>) -> Result<Arc<ClientCon
     Ok(Arc::new(config))
 }
 
-/// The name that a manager of this cluster proves to have.
-pub fn server_name_of(cluster: &ClusterId) -> ServerName<'static> {
-    // An id is lower-case letters and digits: always a valid label.
+/// Returns the server name that managers of this cluster present.
+pub fn manager_server_name(cluster: &ClusterId) -> ServerName<'static> {
+    // An ID consists of lower-case letters and digits, so it is always a valid DNS label.
     ServerName::try_from(format!("manager.{cluster}.shoal"))
         .unwrap_or(ServerName::IpAddress(std::net::Ipv4Addr::UNSPECIFIED.into()))
 }
 
-/// The side of a machine that joins: no certificate yet, and it believes only the root of its token.
+/// Returns the TLS config of a joining node, which has no certificate yet and trusts only the root pinned by
+/// its token.
 pub fn joining_config(
     root_digest: [u8; 32],
 ) -> Result<(Arc<ClientConfig>, ServerName<'static>), IdentityError> {
@@ -152,7 +153,8 @@ pub fn joining_config(
     Ok((Arc::new(config), name))
 }
 
-/// Looks for the pinned root in the chain shown, then checks the chain against it alone.
+/// A verifier that finds the pinned root in the presented chain and verifies the chain against that root
+/// only.
 #[derive(Debug)]
 struct PinnedRoot {
     digest: [u8; 32],
@@ -189,7 +191,7 @@ impl ServerCertVerifier for PinnedRoot {
         _cert: &CertificateDer<'_>,
         _dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::Error::General("TLS 1.2 is not spoken".to_owned()))
+        Err(rustls::Error::General("TLS 1.2 is not supported".to_owned()))
     }
 
     fn verify_tls13_signature(

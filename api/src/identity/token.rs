@@ -1,7 +1,7 @@
 //! Join tokens: `SHOAL-1-<root digest>-<secret>`.
 //!
-//! The digest pins the root, so that a machine that joins talks to no other cluster; the secret says
-//! which role it gets. Secrets are compared in constant time.
+//! The digest pins the root CA, so that a joining node cannot be misled to another cluster. The secret
+//! determines the node's role. Secrets are compared in constant time.
 
 use super::{IdentityError, root_digest};
 use sha2::{Digest, Sha256};
@@ -19,9 +19,9 @@ pub struct JoinToken {
     secret: String,
 }
 
-/// A text that is no join token. It is not repeated: it may be nearly one.
+/// The input is not a join token. The error omits the input, which may contain most of a real token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("expected a join token (SHOAL-1-<64 hex digits>-<25 characters>): copy the whole of it")]
+#[error("expected a join token (SHOAL-1-<64 hex digits>-<25 characters>): copy the whole token")]
 pub struct ParseTokenError;
 
 impl JoinToken {
@@ -32,7 +32,7 @@ impl JoinToken {
         })
     }
 
-    /// The digest of the only root to be believed.
+    /// Returns the digest of the only root CA to trust.
     pub fn root_digest(&self) -> [u8; 32] {
         self.root_digest
     }
@@ -82,14 +82,14 @@ impl FromStr for JoinToken {
     }
 }
 
-/// A secret for a join token: 25 characters of base 36, 129 bits, from the caller's generator.
+/// Generates a join token secret: 25 base-36 characters, or 129 bits.
 pub fn new_secret(ids: &mut IdGen) -> String {
     shoal_core::model::RequestId::mint(ids).to_string()
 }
 
-/// Are the two the same? Takes as long whatever they have in common. An empty secret equals none.
-pub fn same_secret(known: &str, shown: &str) -> bool {
-    let (a, b) = (Sha256::digest(known), Sha256::digest(shown));
+/// Compares two secrets in constant time. An empty secret never matches.
+pub fn secrets_match(expected: &str, presented: &str) -> bool {
+    let (a, b) = (Sha256::digest(expected), Sha256::digest(presented));
     let equal: bool = a.ct_eq(&b).into();
-    equal & !known.is_empty()
+    equal & !expected.is_empty()
 }

@@ -1,8 +1,9 @@
-//! The flags and defaults in `docs/swarm.md` are written from the command line's tree and the specs' defaults.
+//! Generates the tables of flags and defaults in `docs/swarm.md` from the command tree and the specs'
+//! defaults.
 //!
-//! `SHOAL_BLESS=1 cargo test -p shoal-cli documentation` writes them anew.
+//! Regenerate them with `SHOAL_BLESS=1 cargo test -p shoal-cli documentation`.
 
-mod refused_values;
+mod rejected_values;
 
 use super::Arguments;
 use clap::CommandFactory;
@@ -18,7 +19,7 @@ use std::{
 const BEGIN: &str = "<!-- written from cli/src/args/documentation.rs -->\n";
 const END: &str = "<!-- and so far -->\n";
 
-/// Those of `docker service update`, as its help lists them.
+/// The flags of `docker service update`, as listed in its help.
 const SERVICE_UPDATE: &str = "args cap-add cap-drop config-add config-rm constraint-add constraint-rm \
     container-label-add container-label-rm credential-spec detach dns-add dns-option-add dns-option-rm dns-rm \
     dns-search-add dns-search-rm endpoint-mode entrypoint env-add env-rm force generic-resource-add \
@@ -33,7 +34,7 @@ const SERVICE_UPDATE: &str = "args cap-add cap-drop config-add config-rm constra
     update-failure-action update-max-failure-ratio update-monitor update-order update-parallelism user \
     with-registry-auth workdir";
 
-/// Docker's commands and their flags, and what they are called here.
+/// Each Docker command, its Shoal equivalent, and Docker's flags.
 const COMMANDS: &[(&str, &str, &str)] = &[
     (
         "swarm init",
@@ -110,64 +111,68 @@ const COMMANDS: &[(&str, &str, &str)] = &[
     ("config create", "config create", "label template-driver"),
 ];
 
-/// The long flags that a command shows in its help, each with its other names. Those that it refuses with a reason are
-/// hidden.
-fn flags(words: &str) -> Option<BTreeMap<String, Vec<String>>> {
+/// Returns the long flags in a command's help, each with its aliases. Flags that exist only to be rejected
+/// are hidden and left out.
+fn flags(path: &str) -> Option<BTreeMap<String, Vec<String>>> {
     let mut root = Arguments::command();
     root.build();
     let mut command = &root;
-    for word in words.split(' ') {
+    for word in path.split(' ') {
         command = command.find_subcommand(word)?;
     }
     let shown = command
         .get_arguments()
         .filter(|flag| !flag.is_hide_set() && !flag.is_global_set());
     let named = shown.filter_map(|flag| {
-        let others = flag.get_all_aliases().unwrap_or_default();
+        let aliases = flag.get_all_aliases().unwrap_or_default();
         Some((
             flag.get_long()?.to_owned(),
-            others.into_iter().map(str::to_owned).collect(),
+            aliases.into_iter().map(str::to_owned).collect(),
         ))
     });
     Some(named.filter(|(name, _)| name != "help").collect())
 }
 
-/// Those of Docker's flags that a command does not take by any name.
-fn missing<'a>(known: &'a str, own: &BTreeMap<String, Vec<String>>) -> Vec<&'a str> {
-    let taken = |flag: &str| {
-        own.iter()
-            .any(|(name, others)| name == flag || others.iter().any(|other| other == flag))
+/// Returns the Docker flags that the command does not accept under any name.
+fn missing<'a>(docker_flags: &'a str, shoal_flags: &BTreeMap<String, Vec<String>>) -> Vec<&'a str> {
+    let is_accepted = |flag: &str| {
+        shoal_flags
+            .iter()
+            .any(|(name, aliases)| name == flag || aliases.iter().any(|other| other == flag))
     };
-    known.split_whitespace().filter(|flag| !taken(flag)).collect()
+    docker_flags
+        .split_whitespace()
+        .filter(|flag| !is_accepted(flag))
+        .collect()
 }
 
-fn listed<'a>(flags: impl Iterator<Item = &'a str>) -> String {
+fn format_flags<'a>(flags: impl Iterator<Item = &'a str>) -> String {
     let flags: Vec<String> = flags.map(|flag| format!("`--{flag}`")).collect();
     flags.join(", ")
 }
 
-fn commands() -> String {
+fn commands_table() -> String {
     let mut out =
         "| Docker | Shoal | flags that only Docker has | flags that only Shoal has |\n|---|---|---|---|\n"
             .to_owned();
-    for (docker, shoal, known) in COMMANDS {
-        let Some(own) = flags(shoal) else {
+    for (docker, shoal, docker_flags) in COMMANDS {
+        let Some(shoal_flags) = flags(shoal) else {
             writeln!(out, "| `{docker}` | none | | |").unwrap();
             continue;
         };
-        let missing = listed(missing(known, &own).into_iter());
-        let known: BTreeSet<&str> = known.split_whitespace().collect();
-        let is_dockers = |names: &[String]| names.iter().any(|name| known.contains(name.as_str()));
-        let further = own
+        let missing = format_flags(missing(docker_flags, &shoal_flags).into_iter());
+        let docker_flags: BTreeSet<&str> = docker_flags.split_whitespace().collect();
+        let is_dockers = |names: &[String]| names.iter().any(|name| docker_flags.contains(name.as_str()));
+        let shoal_only = shoal_flags
             .iter()
-            .filter(|(name, others)| !known.contains(name.as_str()) && !is_dockers(others));
-        let further = listed(further.map(|(name, _)| name.as_str()));
-        writeln!(out, "| `{docker}` | `{shoal}` | {missing} | {further} |").unwrap();
+            .filter(|(name, aliases)| !docker_flags.contains(name.as_str()) && !is_dockers(aliases));
+        let shoal_only = format_flags(shoal_only.map(|(name, _)| name.as_str()));
+        writeln!(out, "| `{docker}` | `{shoal}` | {missing} | {shoal_only} |").unwrap();
     }
     out
 }
 
-fn defaults() -> String {
+fn defaults_table() -> String {
     let cluster = ClusterSpec::default();
     let update = UpdateConfig::default();
     let days = |time: Duration| format!("{} days", time.as_secs() / 86400);
@@ -209,35 +214,44 @@ fn defaults() -> String {
         ("order of an update", "stop-first".to_owned(), order.to_owned()),
     ];
     let mut out = "| default | Docker | Shoal |\n|---|---|---|\n".to_owned();
-    for (what, docker, shoal) in rows {
-        writeln!(out, "| {what} | {docker} | {shoal} |").unwrap();
+    for (setting, docker, shoal) in rows {
+        writeln!(out, "| {setting} | {docker} | {shoal} |").unwrap();
     }
     out
 }
 
 #[test]
-fn services_have_every_flag_of_dockers_that_means_something_on_linux() {
+fn services_accept_all_docker_linux_flags() {
     let of_services = COMMANDS
         .iter()
         .filter(|(docker, _, _)| matches!(*docker, "service create" | "service update"));
-    for (docker, shoal, known) in of_services {
-        let own = flags(shoal).unwrap();
-        assert_eq!(missing(known, &own), ["credential-spec", "isolation"], "{docker}");
+    for (docker, shoal, docker_flags) in of_services {
+        let shoal_flags = flags(shoal).unwrap();
+        assert_eq!(
+            missing(docker_flags, &shoal_flags),
+            ["credential-spec", "isolation"],
+            "{docker}"
+        );
     }
 }
 
 #[test]
-fn the_document_on_swarm_lists_flags_and_defaults() {
+fn swarm_doc_is_up_to_date() {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/swarm.md");
     let document = fs::read_to_string(&path).unwrap();
-    let (before, rest) = document.split_once(BEGIN).expect("the line before the tables");
-    let (found, after) = rest.split_once(END).expect("the line after the tables");
-    let written = format!("{}\n{}\n{}", commands(), refused_values::table(), defaults());
+    let (before, rest) = document.split_once(BEGIN).expect("start marker of the tables");
+    let (actual, after) = rest.split_once(END).expect("end marker of the tables");
+    let expected = format!(
+        "{}\n{}\n{}",
+        commands_table(),
+        rejected_values::table(),
+        defaults_table()
+    );
     if std::env::var_os("SHOAL_BLESS").is_some() {
-        fs::write(&path, format!("{before}{BEGIN}{written}{END}{after}")).unwrap();
+        fs::write(&path, format!("{before}{BEGIN}{expected}{END}{after}")).unwrap();
     } else {
         assert_eq!(
-            found, written,
+            actual, expected,
             "run SHOAL_BLESS=1 cargo test -p shoal-cli documentation"
         );
     }

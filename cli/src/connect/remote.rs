@@ -1,15 +1,15 @@
-//! Requests to a remote cluster: to one of its managers, and to another if that one goes.
+//! Sends requests to a remote cluster, failing over between its managers.
 //!
-//! A request is made again where it cannot take effect twice: a write has an id for that. Managers say where they all are,
-//! and the context keeps it for the next command.
+//! A request is retried only if it cannot take effect twice; writes carry a request ID for this. Responses
+//! list the current managers, which are saved in the context for the next command.
 
-use super::first_try;
-use crate::{context::follow_managers, output::note};
+use super::mark_first_try;
+use crate::{context::save_managers, output::note};
 use http_body_util::{BodyExt, Full};
 use shoal_api::{
-    access::may_repeat,
+    access::is_retryable,
     call::{Connection, Managers},
-    convert::details_of,
+    convert::error_details,
     v1::ErrorCode,
 };
 use std::{
@@ -25,16 +25,17 @@ use tonic::{
 };
 use tower::{BoxError, Service, ServiceExt};
 
-/// An election takes a second, and a manager that does not lead waits for it by itself.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Between tries.
-const AGAIN: Duration = Duration::from_millis(100);
-/// A request that waits this long for its answer starts checking whether the manager's machine is still there.
+/// How long to keep retrying. An election takes about a second, and a follower waits for it before
+/// responding.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay between attempts.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long a request waits before it starts probing whether the manager's host is still up.
 const PROBE_PERIOD: Duration = Duration::from_millis(300);
-/// What gRPC puts before a message: whether it is compressed, and its length.
+/// Size of the gRPC message prefix: the compression flag and the length.
 const FRAME_BYTES: usize = 5;
-/// Requests that are streams: what was sent of one is gone.
-const STREAMS: [&str; 6] = [
+/// RPCs with streaming requests, which cannot be replayed.
+const STREAMING_RPCS: [&str; 6] = [
     "/shoal.v1.Exec/Attach",
     "/shoal.v1.Exec/Run",
     "/shoal.v1.Local/ContainerPathWrite",
@@ -42,8 +43,8 @@ const STREAMS: [&str; 6] = [
     "/shoal.v1.Local/ImageImport",
     "/shoal.v1.Local/ImageLoad",
 ];
-/// Where the managers are, `host:port` with commas between them.
-const MANAGERS: &str = "shoal-managers";
+/// The header that lists the managers as comma-separated `host:port`.
+const MANAGERS_HEADER: &str = "shoal-managers";
 
 #[derive(Clone, Debug)]
 pub(crate) struct Remote(Arc<Inner>);
@@ -51,9 +52,9 @@ pub(crate) struct Remote(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     managers: Managers,
-    /// The manager that answered last.
+    /// The connection to the last manager that responded.
     connection: Mutex<Option<Connection>>,
-    /// The context that is kept up to date.
+    /// The context in which to save the managers' addresses.
     context: Option<String>,
 }
 
@@ -66,54 +67,54 @@ impl Remote {
         }))
     }
 
-    async fn answer(self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
-        if STREAMS.contains(&request.uri().path()) {
-            // A stream cannot move to another manager, so it gets a connection that waits longer for this one.
-            let address = self.connected().await?.address;
+    async fn send_with_retry(self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
+        if STREAMING_RPCS.contains(&request.uri().path()) {
+            // A stream cannot fail over, so it gets a connection with longer timeouts.
+            let address = self.get_or_connect().await?.address;
             let connection = self.0.managers.connect_for_stream(&address).await?;
             return Ok(connection.channel.oneshot(request).await?);
         }
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
         let message = body.get(FRAME_BYTES..).unwrap_or_default();
-        let may_repeat = may_repeat(head.uri.path(), message);
-        let give_up = Instant::now() + PATIENCE;
+        let may_repeat = is_retryable(head.uri.path(), message);
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         let mut is_first = true;
         loop {
             let mut request = Request::from_parts(head.clone(), Body::new(Full::new(body.clone())));
             if is_first {
-                request = first_try(request);
+                request = mark_first_try(request);
                 is_first = false;
             }
-            let answer = self.ask(request, may_repeat).await;
-            let again = match &answer {
-                Ok(answer) => is_for_another(answer.headers()),
+            let response = self.send_once(request, may_repeat).await;
+            let should_retry = match &response {
+                Ok(response) => is_transient_error(response.headers()),
                 Err(_) => true,
             };
-            if !again || !may_repeat || Instant::now() >= give_up {
-                return answer;
+            if !should_retry || !may_repeat || Instant::now() >= deadline {
+                return response;
             }
-            self.turn_away();
-            tokio::time::sleep(AGAIN).await;
+            self.switch_manager();
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn ask(&self, request: Request<Body>, may_repeat: bool) -> Result<Response<Body>, BoxError> {
-        let connection = self.connected().await?;
-        let answer = tokio::select! {
-            answer = connection.channel.clone().oneshot(request) => answer?,
+    async fn send_once(&self, request: Request<Body>, may_repeat: bool) -> Result<Response<Body>, BoxError> {
+        let connection = self.get_or_connect().await?;
+        let response = tokio::select! {
+            response = connection.channel.clone().oneshot(request) => response?,
             _ = self.0.managers.failover(&connection, PROBE_PERIOD), if may_repeat => {
                 return Err(format!("the manager at {} is unreachable", connection.address).into());
             }
         };
-        self.follow(answer.headers());
-        Ok(answer)
+        self.update_managers(response.headers());
+        Ok(response)
     }
 
-    /// The connection to the manager that answered last, or a new one to any manager.
-    async fn connected(&self) -> Result<Connection, BoxError> {
-        let kept = self.connection().clone();
-        let connection = match kept {
+    /// Returns the current connection, or connects to any manager.
+    async fn get_or_connect(&self) -> Result<Connection, BoxError> {
+        let current = self.connection().clone();
+        let connection = match current {
             Some(connection) => connection,
             None => self.0.managers.connect().await?,
         };
@@ -121,42 +122,45 @@ impl Remote {
         Ok(connection)
     }
 
-    /// The next request goes to another manager, if there is one.
-    fn turn_away(&self) {
+    /// Drops the current connection, so that the next request tries another manager first.
+    fn switch_manager(&self) {
         if let Some(connection) = self.connection().take() {
             self.0.managers.avoid(&connection.address);
         }
     }
 
-    /// Managers come and go; whoever knows all of them always finds one.
-    fn follow(&self, headers: &HeaderMap) {
-        let said = headers.get(MANAGERS).and_then(|said| said.to_str().ok());
-        let (Some(said), Some(context)) = (said, &self.0.context) else {
+    /// Updates the manager addresses from the response headers, so that the context survives membership
+    /// changes.
+    fn update_managers(&self, headers: &HeaderMap) {
+        let header = headers
+            .get(MANAGERS_HEADER)
+            .and_then(|header| header.to_str().ok());
+        let (Some(header), Some(context)) = (header, &self.0.context) else {
             return;
         };
-        let addresses: Vec<String> = said.split(',').map(str::to_owned).collect();
+        let addresses: Vec<String> = header.split(',').map(str::to_owned).collect();
         if *self.0.managers.subscribe().borrow() == addresses {
             return;
         }
-        if let Err(error) = follow_managers(context, &addresses) {
+        if let Err(error) = save_managers(context, &addresses) {
             note(&format!(
-                "The context {context} does not follow its managers: {error:#}"
+                "Cannot update the manager addresses of the context {context}: {error:#}"
             ));
         }
         self.0.managers.set(addresses);
     }
 
-    /// What is inside is whole whatever its last holder did: a change is one assignment.
+    /// Locks the connection. Ignoring a poisoned lock is safe: each update is a single assignment.
     fn connection(&self) -> std::sync::MutexGuard<'_, Option<Connection>> {
         self.0.connection.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Did the manager answer that it cannot, or not now?
-fn is_for_another(headers: &HeaderMap) -> bool {
+/// Returns whether the response is an error that another manager, or a later attempt, might not return.
+fn is_transient_error(headers: &HeaderMap) -> bool {
     let status = Status::from_header_map(headers).filter(|status| status.code() != Code::Ok);
     status.is_some_and(|status| {
-        let code = details_of(&status).code();
+        let code = error_details(&status).code();
         matches!(
             code,
             ErrorCode::NotLeader | ErrorCode::OutcomeUnknown | ErrorCode::Unavailable
@@ -174,6 +178,6 @@ impl Service<Request<Body>> for Remote {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        Box::pin(self.clone().answer(request))
+        Box::pin(self.clone().send_with_retry(request))
     }
 }

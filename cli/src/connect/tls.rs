@@ -1,6 +1,6 @@
-//! TCP to managers: mutual TLS 1.3, with the cluster's root and a client certificate.
+//! Connects to managers over TCP with mutual TLS 1.3.
 //!
-//! Called by `connect` alone. The key never leaves this process; what is wrong with a file names the file.
+//! Errors about a certificate or key name its file.
 
 use super::{TlsFiles, remote::Remote};
 use crate::failure::{hinted, usage};
@@ -10,7 +10,7 @@ use shoal_api::{
     identity::{Credentials, LiveCredentials},
 };
 
-/// `addresses` are `host:port`; one that answers is enough. `context` is the one that they are from, if any.
+/// Connects to any of `addresses` (`host:port`). `context` is the context that they came from, if any.
 pub(super) async fn connect(
     addresses: &[String],
     files: &TlsFiles,
@@ -18,8 +18,8 @@ pub(super) async fn connect(
 ) -> Result<Remote> {
     let (Some(ca), Some(cert), Some(key)) = (&files.ca, &files.cert, &files.key) else {
         return Err(usage(format!(
-            "tcp://{} needs --tlscacert, --tlscert and --tlskey, or a context that has them:\n\
-             `shoal cluster client-cert` on a manager writes one, `shoal context import` takes it in",
+            "tcp://{} needs --tlscacert, --tlscert and --tlskey, or a context that has them:\ncreate \
+             one with `shoal cluster client-cert` on a manager, then run `shoal context import`",
             addresses.concat()
         )));
     };
@@ -28,17 +28,18 @@ pub(super) async fn connect(
         certificate_pem: cert.read()?,
         key_pem: key.read()?.into(),
     };
-    // Which manager answers is the choice of address; that it is one of this cluster, TLS proves.
+    // TLS verifies that the peer is a manager of this cluster, but not which one.
     let identity = credentials
         .identity()
-        .with_context(|| format!("{cert} is no certificate of a Shoal cluster"))?;
+        .with_context(|| format!("{cert} is not a certificate of a Shoal cluster"))?;
     let live = LiveCredentials::new(&credentials)
-        .with_context(|| format!("root {ca}, certificate {cert} and key {key} do not go together"))?;
+        .with_context(|| format!("root {ca}, certificate {cert} and key {key} do not match"))?;
     let managers = Managers::new(addresses.to_vec(), &live, &identity.cluster)?;
     let connection = managers.connect().await.map_err(|error| {
         hinted(
             format!("{:#}", anyhow::Error::new(error)),
-            "Is the address a manager's (port 2377), and are the certificates of its cluster and still valid?",
+            "Check that the address is a manager's (port 2377), and that the certificates belong to \
+             its cluster and have not expired.",
         )
     })?;
     Ok(Remote::new(managers, connection, context.cloned()))

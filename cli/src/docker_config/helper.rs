@@ -1,7 +1,7 @@
-//! The protocol of Docker's credential helpers: a program `docker-credential-NAME`, asked over its standard streams.
+//! Docker's credential helper protocol: runs `docker-credential-NAME` and talks to it over standard streams.
 //!
-//! It gets a command as its argument and a server or a login on standard input, and answers in JSON. A refusal is a text on
-//! standard output with another exit code than 0.
+//! The helper takes a command as its argument and a server or credentials on standard input, and responds in
+//! JSON. On failure it prints a message to standard output and exits with a non-zero code.
 
 use super::Login;
 use anyhow::{Context, Result, bail};
@@ -11,11 +11,11 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// In place of a user's name: the secret is an identity token.
+/// The user name that marks the secret as an identity token.
 const TOKEN_USER: &str = "<token>";
 
-/// The beginning of every helper's answer for a server that it does not know.
-const UNKNOWN: &str = "credentials not found";
+/// The start of every helper's output for an unknown server.
+const NOT_FOUND: &str = "credentials not found";
 
 #[derive(Debug)]
 pub(super) struct Helper {
@@ -24,7 +24,7 @@ pub(super) struct Helper {
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Stored {
+struct HelperCredentials {
     #[serde(rename = "ServerURL", default)]
     server: String,
     username: String,
@@ -39,11 +39,11 @@ impl Helper {
     }
 
     pub(super) fn get(&self, server: &str) -> Result<Option<Login>> {
-        let Some(answer) = self.ask("get", server.as_bytes())? else {
+        let Some(output) = self.run("get", server.as_bytes())? else {
             return Ok(None);
         };
-        // The answer holds a password, so no error quotes it.
-        let stored: Option<Stored> = serde_json::from_slice(&answer).ok();
+        // The output contains a password, so errors must not quote it.
+        let stored: Option<HelperCredentials> = serde_json::from_slice(&output).ok();
         let stored = stored.with_context(|| format!("{} get: expected a login as JSON", self.program))?;
         let mut login = Login::default();
         if stored.username == TOKEN_USER {
@@ -59,30 +59,30 @@ impl Helper {
             "" => (login.username.clone(), login.password.clone()),
             token => (TOKEN_USER.to_owned(), token.to_owned()),
         };
-        let stored = Stored {
+        let stored = HelperCredentials {
             server: server.to_owned(),
             username,
             secret,
         };
-        self.ask("store", &serde_json::to_vec(&stored)?).map(drop)
+        self.run("store", &serde_json::to_vec(&stored)?).map(drop)
     }
 
     pub(super) fn erase(&self, server: &str) -> Result<()> {
-        self.ask("erase", server.as_bytes()).map(drop)
+        self.run("erase", server.as_bytes()).map(drop)
     }
 
-    /// The answer; none if the server is not known.
-    fn ask(&self, verb: &str, input: &[u8]) -> Result<Option<Vec<u8>>> {
+    /// Runs the helper and returns its output, or `None` if it has no credentials for the server.
+    fn run(&self, action: &str, input: &[u8]) -> Result<Option<Vec<u8>>> {
         let program = &self.program;
         let mut child = Command::new(program)
-            .arg(verb)
+            .arg(action)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::inherit())
             .spawn()
             .with_context(|| format!("cannot run {program}, which Docker's config.json names for logins"))?;
         if let Some(mut stdin) = child.stdin.take() {
-            // A helper that does not read says why in its answer.
+            // Ignore write errors: a helper that exits early explains why in its output.
             drop(stdin.write_all(input));
         }
         let output = child
@@ -91,11 +91,11 @@ impl Helper {
         if output.status.success() {
             return Ok(Some(output.stdout));
         }
-        let said = String::from_utf8_lossy(&output.stdout);
-        if said.trim().starts_with(UNKNOWN) {
+        let message = String::from_utf8_lossy(&output.stdout);
+        if message.trim().starts_with(NOT_FOUND) {
             return Ok(None);
         }
-        bail!("{program} {verb} failed: {}", said.trim());
+        bail!("{program} {action} failed: {}", message.trim());
     }
 }
 
@@ -103,7 +103,7 @@ impl Helper {
 mod tests {
     use super::*;
 
-    /// Keeps one login in a file beside it.
+    /// A helper that stores one login in a file next to itself.
     const PROGRAM: &str = r#"#!/bin/sh
 kept="$(dirname "$0")/kept"
 case "$1" in
@@ -114,10 +114,11 @@ esac
 "#;
 
     #[test]
-    fn a_helper_keeps_names_and_tokens() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("docker-credential-test");
-        // By another process: a program that a thread of this one still has open for writing cannot be run.
+    fn stores_passwords_and_tokens() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("docker-credential-test");
+        // Write it from another process: a file that any thread of this one has open for writing cannot be
+        // executed.
         let mut install = Command::new("install");
         let install = install
             .args(["-m", "755", "/dev/stdin"])

@@ -1,18 +1,18 @@
-//! A list of things of one kind, and the flags that every list takes.
+//! A list of objects of one kind, and the flags shared by all list commands.
 //!
-//! The columns carry Docker's JSON keys and table headers; a template names the keys.
+//! Columns use Docker's JSON keys and table headers. Templates refer to the keys.
 
 use super::{Format, Template, one_line, table::layout, template::show};
 use anyhow::Result;
 use serde_json::{Map, Value};
 
-/// One column: the key of templates and JSON, the header of tables.
+/// A column, with its key for templates and JSON and its header for tables.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Column {
     pub(crate) key: &'static str,
     pub(crate) header: &'static str,
-    /// Part of the table that is shown when no format is given.
-    pub(crate) shown: bool,
+    /// Whether the column is part of the default table.
+    pub(crate) is_default: bool,
 }
 
 impl Column {
@@ -20,7 +20,7 @@ impl Column {
         Self {
             key,
             header,
-            shown: true,
+            is_default: true,
         }
     }
 
@@ -28,23 +28,24 @@ impl Column {
         Self {
             key,
             header,
-            shown: false,
+            is_default: false,
         }
     }
 }
 
-// The flags of a list.
+// The output flags of list commands.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct ListArgs {
-    /// `table`, `json` (an object a line), or a template such as '{{.Name}}' or 'table {{.ID}}\t{{.Name}}'
+    /// Output format: `table`, `json` (one object per line), or a template such as '{{.Name}}' or 'table
+    /// {{.ID}}\t{{.Name}}'
     #[arg(long, value_name = "FORMAT")]
     pub(crate) format: Option<Format>,
-    /// Only show ids (or names, for what has none)
+    /// Only display IDs (or names, for objects without an ID)
     #[arg(short, long)]
     pub(crate) quiet: bool,
 }
 
-/// Rows in the order of the columns; the first column is what `-q` shows.
+/// Rows of values in column order. `-q` prints the first column.
 #[derive(Clone, Debug)]
 pub(crate) struct Listing {
     columns: &'static [Column],
@@ -60,7 +61,7 @@ impl Listing {
     }
 
     pub(crate) fn push(&mut self, row: Vec<Value>) {
-        assert_eq!(row.len(), self.columns.len(), "a value for each column");
+        assert_eq!(row.len(), self.columns.len(), "a row needs one value per column");
         self.rows.push(row);
     }
 
@@ -76,22 +77,24 @@ impl Listing {
                 .iter()
                 .map(|row| format!("{}\n", self.object(row)))
                 .collect()),
-            Format::TableOf(template) => {
+            Format::CustomTable(template) => {
                 let headers = self.columns.iter().map(|column| column.header.into()).collect();
-                let mut lines = vec![template.render_row(&self.object_of(headers))?];
+                let mut lines = vec![template.render_row(&self.into_object(headers))?];
                 for row in &self.rows {
-                    lines.push(template.render_row(&self.object_of(row.iter().map(for_cell).collect()))?);
+                    lines.push(
+                        template.render_row(&self.into_object(row.iter().map(sanitize_cell).collect()))?,
+                    );
                 }
                 Ok(layout(&lines))
             }
-            Format::Each(template) => {
-                let lines = self.rendered(template)?;
+            Format::Template(template) => {
+                let lines = self.render_rows(template)?;
                 Ok(lines.into_iter().map(|line| line + "\n").collect())
             }
         }
     }
 
-    fn rendered(&self, template: &Template) -> Result<Vec<String>> {
+    fn render_rows(&self, template: &Template) -> Result<Vec<String>> {
         self.rows
             .iter()
             .map(|row| template.render_row(&self.object(row)))
@@ -99,10 +102,10 @@ impl Listing {
     }
 
     fn table(&self) -> String {
-        let shown = |cells: Vec<String>| -> String {
+        let join_default = |cells: Vec<String>| -> String {
             let cells = cells.into_iter().zip(self.columns);
             let cells: Vec<_> = cells
-                .filter(|(_, column)| column.shown)
+                .filter(|(_, column)| column.is_default)
                 .map(|(cell, _)| cell)
                 .collect();
             cells.join("\t")
@@ -112,32 +115,35 @@ impl Listing {
             .iter()
             .map(|column| column.header.to_owned())
             .collect();
-        let mut lines = vec![shown(headers)];
+        let mut lines = vec![join_default(headers)];
         for row in &self.rows {
-            // A tab inside a value would begin a column of its own, and what is spelled out later is wider.
-            lines.push(shown(row.iter().map(|cell| one_line(&show(cell))).collect()));
+            // Escape before the layout: a tab in a value would start a new column, and escaping changes the
+            // width.
+            lines.push(join_default(
+                row.iter().map(|cell| one_line(&show(cell))).collect(),
+            ));
         }
         layout(&lines)
     }
 
     fn object(&self, row: &[Value]) -> Value {
-        self.object_of(row.to_vec())
+        self.into_object(row.to_vec())
     }
 
-    fn object_of(&self, row: Vec<Value>) -> Value {
+    fn into_object(&self, row: Vec<Value>) -> Value {
         let keys = self.columns.iter().map(|column| column.key.to_owned());
         Value::Object(keys.zip(row).collect::<Map<_, _>>())
     }
 }
 
-/// Returns the value with every text in it reduced to one line.
-fn for_cell(value: &Value) -> Value {
+/// Returns the value with each of its strings reduced to one line.
+fn sanitize_cell(value: &Value) -> Value {
     match value {
         Value::String(text) => one_line(text).into(),
-        Value::Array(items) => items.iter().map(for_cell).collect(),
+        Value::Array(items) => items.iter().map(sanitize_cell).collect(),
         Value::Object(map) => map
             .iter()
-            .map(|(key, value)| (one_line(key), for_cell(value)))
+            .map(|(key, value)| (one_line(key), sanitize_cell(value)))
             .collect(),
         Value::Null | Value::Bool(_) | Value::Number(_) => value.clone(),
     }
@@ -164,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn text_stays_in_its_cell_in_tables_and_exact_elsewhere() {
+    fn cells_are_escaped_in_tables_only() {
         let mut listing = Listing::new(COLUMNS);
         listing.push(vec![
             "a\nb\tc".into(),
@@ -188,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn all_formats() {
+    fn renders_all_formats() {
         for (format, quiet, expect) in [
             (None, false, "ID        NAME\nabc       web\ndef\n"),
             (Some("table"), false, "ID        NAME\nabc       web\ndef\n"),

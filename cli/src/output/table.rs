@@ -1,9 +1,9 @@
-//! Columns of text, laid out as Docker's clients do.
+//! Aligns text in columns, as Docker's client does.
 //!
-//! Cells are separated by tabs in the input; each column is as wide as its widest cell plus three spaces,
-//! at least ten in all; the last cell of a line is not padded.
+//! Input cells are separated by tabs. Each column is as wide as its widest cell plus three spaces, and at
+//! least ten in total. The last cell of a line is not padded.
 
-/// Shortest width of a column, as in Docker's tables.
+/// Minimum column width, as in Docker's tables.
 const MIN_WIDTH: usize = 10;
 const PADDING: usize = 3;
 
@@ -12,7 +12,7 @@ pub(crate) fn layout(lines: &[String]) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let mut widths = vec![MIN_WIDTH; columns];
     for row in &rows {
-        // The last cell is not part of a column.
+        // The last cell does not count towards a column's width.
         for (width, cell) in widths.iter_mut().zip(&row[..row.len() - 1]) {
             *width = (*width).max(cell.chars().count() + PADDING);
         }

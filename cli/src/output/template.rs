@@ -3,7 +3,7 @@
 //! Fields (`{{.Spec.Name}}`), functions (`json`, `upper`, `lower`, `title`, `join`, `index`, `len`,
 //! `println`), pipes, texts, `range` and `if` with `else`. Anything else is refused with its words.
 
-use super::present;
+use super::without_nulls;
 use anyhow::{Result, bail};
 use serde_json::Value;
 use std::{iter::Peekable, vec};
@@ -342,7 +342,7 @@ fn resolve(term: &Term, value: &Value, demand: Demand) -> Result<Value> {
         Term::Word(function) => call(function, &[]),
         Term::Field(names) => {
             if names.is_empty() && demand == Demand::First {
-                return Ok(present(value));
+                return Ok(without_nulls(value));
             }
             let mut found = value;
             for (depth, name) in names.iter().enumerate() {

@@ -1,7 +1,7 @@
-//! Follows services on the watch until they have converged, and shows it.
+//! Watches services until they converge, and displays the progress.
 //!
-//! On a terminal a block is redrawn; elsewhere each change is a line. Interrupted, it says that the
-//! cluster goes on without it.
+//! On a terminal a block of lines is redrawn; otherwise each change prints a line. Ctrl-C stops the waiting
+//! but not the rollout.
 
 use super::{Outcome, Progress, Watch, screen::Screen};
 use crate::{
@@ -17,19 +17,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// At most this often a terminal is redrawn.
-const FRAME: Duration = Duration::from_millis(40);
+/// Minimum interval between redraws.
+const FRAME_INTERVAL: Duration = Duration::from_millis(40);
 
-/// What a command asks to be followed.
+/// The services to wait for.
 #[derive(Clone, Debug)]
-pub(crate) struct Follow {
-    /// Ids of services.
+pub(crate) struct FollowOptions {
+    /// Service IDs.
     pub(crate) services: Vec<String>,
     pub(crate) quiet: bool,
 }
 
-/// Waits for convergence; an error says why there is none.
-pub(crate) async fn follow(connection: &Connection, follow: Follow) -> Result<()> {
+/// Waits until the services converge, or returns the reason why they do not.
+pub(crate) async fn follow(connection: &Connection, follow: FollowOptions) -> Result<()> {
     let request = v1::WatchRequest {
         kinds: vec![v1::Kind::Service.into(), v1::Kind::Task.into()],
         services: follow.services.clone(),
@@ -42,7 +42,7 @@ pub(crate) async fn follow(connection: &Connection, follow: Follow) -> Result<()
     let mut display = Display::new(follow.quiet);
     loop {
         let now = start.elapsed();
-        display.frame(&progress, now);
+        display.draw_frame(&progress, now);
         if let Some(outcome) = progress.outcome(now) {
             return display.finish(&progress, outcome);
         }
@@ -60,23 +60,24 @@ pub(crate) async fn follow(connection: &Connection, follow: Follow) -> Result<()
             seen = watch.next() => seen,
             () = sleep => continue,
             _ = tokio::signal::ctrl_c() => {
-                display.leave(&progress);
-                note_line("Interrupted: the cluster goes on with it. `shoal service ps` shows how far it has come.");
+                display.draw_final(&progress);
+                note_line("Interrupted: the operation continues in the background. See `shoal service ps` for \
+                     its progress.");
                 return Err(Exit(130).into());
             }
         };
-        for seen in seen.context("not followed to its end, though the change is made")? {
+        for seen in seen.context("the change is stored, but its progress could not be followed")? {
             let lines = progress.handle(seen, start.elapsed());
-            display.lines(&lines);
+            display.print_lines(&lines);
         }
     }
 }
 
-/// Where progress goes: nowhere, lines, or a block on a terminal.
+/// The progress output: nothing, plain lines, or a block on a terminal.
 struct Display {
     quiet: bool,
     screen: Option<Screen>,
-    /// The block as it was drawn last, and when.
+    /// The last block drawn, and when.
     drawn: (Vec<String>, Option<Duration>),
     due: Option<Duration>,
 }
@@ -96,14 +97,14 @@ impl Display {
         self.due
     }
 
-    fn lines(&self, lines: &[String]) {
+    fn print_lines(&self, lines: &[String]) {
         if self.screen.is_none() && !self.quiet {
             lines.iter().for_each(|line| note_line(line));
         }
     }
 
-    /// Draws if something changed, but not more often than the eye can follow.
-    fn frame(&mut self, progress: &Progress, now: Duration) {
+    /// Redraws the block if it changed, at most once per `FRAME_INTERVAL`.
+    fn draw_frame(&mut self, progress: &Progress, now: Duration) {
         let Some(screen) = &mut self.screen else {
             return;
         };
@@ -112,7 +113,7 @@ impl Display {
         if block == self.drawn.0 {
             return;
         }
-        if let Some(next) = self.drawn.1.map(|last| last + FRAME)
+        if let Some(next) = self.drawn.1.map(|last| last + FRAME_INTERVAL)
             && now < next
         {
             self.due = Some(next);
@@ -123,8 +124,8 @@ impl Display {
         self.drawn = (block, Some(now));
     }
 
-    /// Leaves the last state on the screen.
-    fn leave(&mut self, progress: &Progress) {
+    /// Draws the final state.
+    fn draw_final(&mut self, progress: &Progress) {
         if let Some(screen) = &mut self.screen {
             let text = screen.redraw(&progress.block(), terminal::size());
             drop(write!(std::io::stderr().lock(), "{text}"));
@@ -132,7 +133,7 @@ impl Display {
     }
 
     fn finish(mut self, progress: &Progress, outcome: Outcome) -> Result<()> {
-        self.leave(progress);
+        self.draw_final(progress);
         if !self.quiet && self.screen.is_none() {
             progress.summary().iter().for_each(|line| note_line(line));
         }
@@ -143,7 +144,7 @@ impl Display {
                 }
                 Ok(())
             }
-            Outcome::Failed(reason) => Err(hinted(reason, progress.advice())),
+            Outcome::Failed(reason) => Err(hinted(reason, progress.failure_hint())),
         }
     }
 }

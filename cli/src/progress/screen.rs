@@ -1,22 +1,22 @@
 //! A block of lines that is redrawn in place on a terminal.
 //!
-//! Only what fits is drawn: a line is cut at the right edge and the block at the height of the terminal,
-//! since the cursor cannot go back to what has scrolled away.
+//! Lines are truncated to the terminal's width and the block to its height, because the cursor cannot return
+//! to lines that have scrolled away.
 
 use crate::{output::one_line, terminal::Size};
 
 #[derive(Debug, Default)]
 pub(crate) struct Screen {
-    /// Lines on the screen now.
+    /// Number of lines currently on the screen.
     drawn: usize,
 }
 
 impl Screen {
-    /// What to write so that the block stands where it stood.
+    /// Returns the output that replaces the previous block with `lines`.
     pub(crate) fn redraw(&mut self, lines: &[String], size: Size) -> String {
         let mut out = String::new();
         if self.drawn > 0 {
-            // Up to the block's first line, and clear to the end of the screen.
+            // Move up to the block's first line, then clear to the end of the screen.
             out.push_str(&format!("\x1b[{}A", self.drawn));
         }
         out.push_str("\r\x1b[J");
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn goes_back_to_the_top_and_stays_inside() {
+    fn redraws_in_place_within_terminal_size() {
         let mut screen = Screen::default();
         let size = Size { rows: 4, columns: 25 };
         let lines = |count: usize| (0..count).map(|n| format!("line {n}")).collect::<Vec<_>>();

@@ -1,15 +1,15 @@
-//! Judges and describes single tasks for the progress of a command.
-//!
-//! Pure functions of a task and its service.
+//! Classifies and describes individual tasks for progress output.
 
 use shoal_core::model::{DesiredState, NODE_DOWN, RestartCondition, Service, Task, TaskState};
 
-/// Returns whether the task was given up with its node. Its end is not reported until the node returns.
+/// Returns whether the task was abandoned because its node is down. Its end is not reported until the node
+/// returns.
 pub(super) fn is_on_down_node(task: &Task) -> bool {
     task.desired > DesiredState::Running && task.wait.as_ref().is_some_and(|wait| wait.detail == NODE_DOWN)
 }
 
-/// Running on the current revision, or ended as its restart policy lets it; a job's task must have ended.
+/// Returns whether the task runs the current revision, or has completed as its restart policy allows. A job's
+/// task must have completed.
 pub(super) fn is_done(task: &Task, service: &Service) -> bool {
     if task.revision != service.revision {
         return false;
@@ -46,7 +46,7 @@ pub(super) fn repeated_failure(slot: &str, last: Option<&Task>) -> String {
     format!("{slot} keeps failing: {}", last.map(describe).unwrap_or_default())
 }
 
-/// A task's state with its reason.
+/// Returns the task's state with its error or wait reason.
 pub(super) fn describe(task: &Task) -> String {
     let state = task.status.state.name();
     if let Some(error) = task.status.error.as_ref().filter(|error| !error.is_empty()) {

@@ -1,17 +1,17 @@
-//! Scenarios: what the watch says, and what progress makes of it.
+//! Tests of progress tracking against sequences of watch events.
 //!
-//! A `World` holds one service and hands its tasks' states over as the watch would.
+//! A `World` holds one service and delivers its tasks' states as the watch would.
 
-use super::{Outcome, Progress, Seen};
+use super::{Outcome, Progress, WatchEvent};
 use shoal_core::model::{
-    DesiredState, IdGen, Meta, Mode, NODE_DOWN, RestartCondition, Restarts, Service, ServiceEndpoint,
+    DesiredState, IdGen, Meta, Mode, NODE_DOWN, RestartCondition, RestartHistory, Service, ServiceEndpoint,
     ServiceId, ServiceSpec, Slot, Task, TaskId, TaskSpec, TaskState, TaskStatus, Timestamp, UpdateConfig,
     UpdateState, UpdateStatus, Version, Wait, WaitCode, WallTime,
 };
 use std::{collections::BTreeMap, time::Duration};
 
-/// Of a manager that does not say what time it is.
-const SNAPSHOT_END: Seen = Seen::SnapshotEnd { now: Timestamp::ZERO };
+/// The end of a snapshot from a manager that does not report the cluster time.
+const SNAPSHOT_END: WatchEvent = WatchEvent::SnapshotEnd { now: Timestamp::ZERO };
 
 fn monitored(seconds: u64) -> UpdateConfig {
     UpdateConfig {
@@ -62,14 +62,14 @@ impl World {
             clock: Duration::ZERO,
             writes: 0,
         };
-        world.tell_service();
+        world.send_service();
         world.progress.handle(SNAPSHOT_END, Duration::ZERO);
         world
     }
 
-    fn tell_service(&mut self) {
+    fn send_service(&mut self) {
         self.progress
-            .handle(Seen::Service(Box::new(self.service.clone())), self.clock);
+            .handle(WatchEvent::Service(Box::new(self.service.clone())), self.clock);
     }
 
     fn task(&mut self, slot: u32) -> Task {
@@ -103,47 +103,54 @@ impl World {
             not_before: None,
             network_container: None,
             sequence: self.writes,
-            restarts: Restarts::default(),
+            restarts: RestartHistory::default(),
             wait: None,
             stop: Default::default(),
         }
     }
 
-    fn tell(&mut self, task: &Task) -> String {
+    fn send_task(&mut self, task: &Task) -> String {
         self.progress
-            .handle(Seen::Task(Box::new(task.clone())), self.clock)
+            .handle(WatchEvent::Task(Box::new(task.clone())), self.clock)
             .join("; ")
     }
 
-    fn state(&mut self, task: &mut Task, state: TaskState) -> String {
+    fn set_state(&mut self, task: &mut Task, state: TaskState) -> String {
         task.status.state = state;
-        self.tell(task)
+        self.send_task(task)
     }
 
-    fn wait(&mut self, seconds: u64) -> Option<Outcome> {
+    fn advance(&mut self, seconds: u64) -> Option<Outcome> {
         self.clock += Duration::from_secs(seconds);
-        self.progress.look(self.clock);
+        self.progress.update_timers(self.clock);
         self.progress.outcome(self.clock)
     }
 }
 
 #[test]
-fn converges_when_all_have_run_for_a_moment() {
+fn converges_after_all_tasks_are_stable() {
     let mut world = World::new(2);
     let (mut one, mut two) = (world.task(1), world.task(2));
-    assert_eq!(world.tell(&one), "web.1: new");
-    assert_eq!(world.state(&mut one, TaskState::Preparing), "web.1: preparing");
-    assert_eq!(world.state(&mut one, TaskState::Running), "web.1: running");
-    assert_eq!(world.tell(&one), "", "nothing changed");
-    assert_eq!(world.wait(5), None, "one of two");
+    assert_eq!(world.send_task(&one), "web.1: new");
+    assert_eq!(
+        world.set_state(&mut one, TaskState::Preparing),
+        "web.1: preparing"
+    );
+    assert_eq!(world.set_state(&mut one, TaskState::Running), "web.1: running");
+    assert_eq!(world.send_task(&one), "", "nothing changed");
+    assert_eq!(world.advance(5), None, "one of two");
     assert_eq!(
         world.progress.block(),
         ["web: 1 of 2 running …", "  web.1  running"]
     );
-    world.state(&mut two, TaskState::Running);
-    assert_eq!(world.progress.outcome(world.clock), None, "it may die at once");
+    world.set_state(&mut two, TaskState::Running);
+    assert_eq!(
+        world.progress.outcome(world.clock),
+        None,
+        "the task may still exit immediately"
+    );
     assert_eq!(world.progress.next_deadline(), Some(Duration::from_secs(6)));
-    assert_eq!(world.wait(1), Some(Outcome::Converged));
+    assert_eq!(world.advance(1), Some(Outcome::Converged));
     assert_eq!(world.progress.summary(), ["web: 2 of 2 running"]);
 }
 
@@ -151,47 +158,49 @@ fn converges_when_all_have_run_for_a_moment() {
 fn new_tasks_are_watched_for_the_monitor_period() {
     let mut world = World::new(1);
     world.service.spec.update = monitored(5);
-    world.tell_service();
+    world.send_service();
     let mut first = world.task(1);
-    world.state(&mut first, TaskState::Running);
-    assert_eq!(world.wait(4), None);
+    world.set_state(&mut first, TaskState::Running);
+    assert_eq!(world.advance(4), None);
     first.desired = DesiredState::Shutdown;
-    world.state(&mut first, TaskState::Failed);
+    world.set_state(&mut first, TaskState::Failed);
     let mut second = world.task(1);
-    world.state(&mut second, TaskState::Running);
-    assert_eq!(world.wait(2), None);
-    // A new snapshot keeps the time that the task has run.
-    world.progress.handle(Seen::Reset, world.clock);
-    world.tell_service();
-    world.tell(&second);
+    world.set_state(&mut second, TaskState::Running);
+    assert_eq!(world.advance(2), None);
+    // A new snapshot preserves the task's uptime.
+    world.progress.handle(WatchEvent::Reset, world.clock);
+    world.send_service();
+    world.send_task(&second);
     let now = Timestamp::ZERO.after(Duration::from_secs(2));
-    world.progress.handle(Seen::SnapshotEnd { now }, world.clock);
-    assert_eq!(world.wait(2), None);
-    assert_eq!(world.wait(1), Some(Outcome::Converged));
+    world
+        .progress
+        .handle(WatchEvent::SnapshotEnd { now }, world.clock);
+    assert_eq!(world.advance(2), None);
+    assert_eq!(world.advance(1), Some(Outcome::Converged));
 }
 
 #[test]
 fn tasks_of_drained_and_lost_nodes_are_not_waited_for() {
     let mut world = World::new(1);
     world.service.spec.mode = Mode::Global;
-    world.tell_service();
+    world.send_service();
     let (mut running, mut drained, mut lost) = (world.task(1), world.task(2), world.task(3));
-    world.state(&mut running, TaskState::Running);
+    world.set_state(&mut running, TaskState::Running);
     drained.desired = DesiredState::Shutdown;
-    world.state(&mut drained, TaskState::Shutdown);
+    world.set_state(&mut drained, TaskState::Shutdown);
     lost.desired = DesiredState::Shutdown;
     lost.wait = Some(Wait {
         code: WaitCode::Stopping,
         since: Timestamp::ZERO,
         detail: NODE_DOWN.to_owned(),
     });
-    world.state(&mut lost, TaskState::Running);
-    assert_eq!(world.wait(1), Some(Outcome::Converged));
+    world.set_state(&mut lost, TaskState::Running);
+    assert_eq!(world.advance(1), Some(Outcome::Converged));
     assert_eq!(world.progress.summary(), ["web: 1 of 1 running"]);
 }
 
 #[test]
-fn an_update_that_cannot_finish_ends_the_wait() {
+fn blocked_update_fails() {
     let mut world = World::new(1);
     let mut update = UpdateStatus {
         state: UpdateState::Updating,
@@ -204,78 +213,78 @@ fn an_update_that_cannot_finish_ends_the_wait() {
     };
     update.set_blocked(Some("node n3 is paused"));
     world.service.update = Some(update);
-    world.tell_service();
+    world.send_service();
     let reason = "the update of web cannot finish: node n3 is paused".to_owned();
-    assert_eq!(world.wait(10), Some(Outcome::Failed(reason)));
+    assert_eq!(world.advance(10), Some(Outcome::Failed(reason)));
 }
 
 #[test]
-fn a_task_that_dies_at_once_does_not_converge() {
+fn repeated_rejections_fail() {
     let mut world = World::new(1);
     for attempt in 0..3 {
         let mut task = world.task(1);
-        world.state(&mut task, TaskState::Starting);
+        world.set_state(&mut task, TaskState::Starting);
         task.status.error = Some("exec /nope: no such file".to_owned());
-        let said = world.state(&mut task, TaskState::Rejected);
-        assert_eq!(said, "web.1: rejected: exec /nope: no such file");
+        let line = world.set_state(&mut task, TaskState::Rejected);
+        assert_eq!(line, "web.1: rejected: exec /nope: no such file");
         task.desired = DesiredState::Shutdown;
-        world.tell(&task);
+        world.send_task(&task);
         let expect = (attempt == 2)
             .then(|| Outcome::Failed("web.1 keeps failing: rejected: exec /nope: no such file".to_owned()));
-        assert_eq!(world.wait(1), expect);
+        assert_eq!(world.advance(1), expect);
     }
 }
 
 #[test]
-fn a_program_that_dies_again_and_again_is_given_up() {
+fn crash_loop_fails() {
     let mut world = World::new(1);
     for attempt in 0..6 {
         let mut task = world.task(1);
-        world.state(&mut task, TaskState::Running);
+        world.set_state(&mut task, TaskState::Running);
         task.status.error = Some("exited with code 1".to_owned());
-        world.state(&mut task, TaskState::Failed);
+        world.set_state(&mut task, TaskState::Failed);
         let expect = (attempt == 5)
             .then(|| Outcome::Failed("web.1 keeps failing: failed: exited with code 1".to_owned()));
-        assert_eq!(world.wait(1), expect);
+        assert_eq!(world.advance(1), expect);
     }
 }
 
 #[test]
-fn a_program_that_keeps_exiting_with_0_is_given_up() {
+fn repeated_exit_with_code_0_fails() {
     let mut world = World::new(1);
     for _ in 0..6 {
-        assert_eq!(world.wait(1), None);
+        assert_eq!(world.advance(1), None);
         let mut task = world.task(1);
-        world.state(&mut task, TaskState::Running);
-        world.state(&mut task, TaskState::Complete);
+        world.set_state(&mut task, TaskState::Running);
+        world.set_state(&mut task, TaskState::Complete);
     }
-    let Some(Outcome::Failed(reason)) = world.wait(1) else {
-        panic!("the wait goes on")
+    let Some(Outcome::Failed(reason)) = world.advance(1) else {
+        panic!("expected a failure")
     };
     assert!(reason.starts_with("web.1 keeps exiting with code 0"), "{reason}");
 }
 
 #[test]
-fn a_failure_that_heals_is_none() {
+fn transient_failures_converge() {
     let mut world = World::new(1);
     for _ in 0..2 {
         let mut task = world.task(1);
-        world.state(&mut task, TaskState::Failed);
+        world.set_state(&mut task, TaskState::Failed);
         task.desired = DesiredState::Shutdown;
-        world.tell(&task);
+        world.send_task(&task);
     }
     let mut task = world.task(1);
-    world.tell(&task);
+    world.send_task(&task);
     assert_eq!(
         world.progress.block(),
         ["web: 0 of 1 running …", "  web.1  new", "  web.1  before: failed"]
     );
-    world.state(&mut task, TaskState::Running);
-    assert_eq!(world.wait(1), Some(Outcome::Converged));
+    world.set_state(&mut task, TaskState::Running);
+    assert_eq!(world.advance(1), Some(Outcome::Converged));
 }
 
 #[test]
-fn what_only_a_user_can_mend_is_waited_for_a_while() {
+fn unmet_constraint_fails_after_timeout() {
     let mut world = World::new(1);
     let mut task = world.task(1);
     task.wait = Some(Wait {
@@ -283,21 +292,21 @@ fn what_only_a_user_can_mend_is_waited_for_a_while() {
         since: Timestamp::ZERO,
         detail: "no node has zone=a".to_owned(),
     });
-    let said = world.state(&mut task, TaskState::Pending);
-    assert_eq!(said, "web.1: pending (constraint-unmet: no node has zone=a)");
-    assert_eq!(world.wait(9), None);
+    let line = world.set_state(&mut task, TaskState::Pending);
+    assert_eq!(line, "web.1: pending (constraint-unmet: no node has zone=a)");
+    assert_eq!(world.advance(9), None);
     let reason = "web.1 waits: constraint-unmet: no node has zone=a".to_owned();
-    assert_eq!(world.wait(1), Some(Outcome::Failed(reason)));
+    assert_eq!(world.advance(1), Some(Outcome::Failed(reason)));
     task.wait = None;
-    world.tell(&task);
-    assert_eq!(world.wait(0), None, "somebody mended it");
+    world.send_task(&task);
+    assert_eq!(world.advance(0), None, "the constraint is met now");
 }
 
 #[test]
-fn an_update_counts_new_tasks_only_and_waits_for_its_end() {
+fn update_counts_only_new_tasks_and_waits_for_completion() {
     let mut world = World::new(1);
     let mut old = world.task(1);
-    world.state(&mut old, TaskState::Running);
+    world.set_state(&mut old, TaskState::Running);
     world.service.revision = 2;
     let mut update = UpdateStatus {
         state: UpdateState::Updating,
@@ -309,127 +318,129 @@ fn an_update_counts_new_tasks_only_and_waits_for_its_end() {
         monitor_until: None,
     };
     world.service.update = Some(update.clone());
-    world.tell_service();
-    assert_eq!(world.wait(5), None);
+    world.send_service();
+    assert_eq!(world.advance(5), None);
     old.desired = DesiredState::Shutdown;
-    world.tell(&old);
+    world.send_task(&old);
     let mut new = world.task(1);
-    world.state(&mut new, TaskState::Running);
+    world.set_state(&mut new, TaskState::Running);
     assert_eq!(
-        world.wait(5),
+        world.advance(5),
         None,
-        "the old one still runs and the update is under way"
+        "the old task still runs and the update is in progress"
     );
-    world.state(&mut old, TaskState::Shutdown);
-    assert_eq!(world.wait(5), None, "the update is under way");
+    world.set_state(&mut old, TaskState::Shutdown);
+    assert_eq!(world.advance(5), None, "the update is in progress");
     update.state = UpdateState::Completed;
     world.service.update = Some(update.clone());
-    world.tell_service();
-    assert_eq!(world.wait(1), Some(Outcome::Converged));
+    world.send_service();
+    assert_eq!(world.advance(1), Some(Outcome::Converged));
     update.state = UpdateState::Paused;
     update.message = "web.1 failed".to_owned();
     world.service.update = Some(update);
-    world.tell_service();
+    world.send_service();
     let reason = "the update of web is paused: web.1 failed".to_owned();
-    assert_eq!(world.wait(0), Some(Outcome::Failed(reason)));
+    assert_eq!(world.advance(0), Some(Outcome::Failed(reason)));
 }
 
 #[test]
-fn scaling_down_waits_for_what_is_surplus() {
+fn scale_down_waits_for_surplus_tasks() {
     let mut world = World::new(1);
     let (mut one, mut two) = (world.task(1), world.task(2));
-    world.state(&mut one, TaskState::Running);
-    world.state(&mut two, TaskState::Running);
-    assert_eq!(world.wait(5), None);
+    world.set_state(&mut one, TaskState::Running);
+    world.set_state(&mut two, TaskState::Running);
+    assert_eq!(world.advance(5), None);
     two.desired = DesiredState::Remove;
-    world.tell(&two);
-    assert_eq!(world.wait(5), None);
+    world.send_task(&two);
+    assert_eq!(world.advance(5), None);
     world
         .progress
-        .handle(Seen::TaskRemoved(Box::new(two)), world.clock);
-    assert_eq!(world.wait(1), Some(Outcome::Converged));
+        .handle(WatchEvent::TaskRemoved(Box::new(two)), world.clock);
+    assert_eq!(world.advance(1), Some(Outcome::Converged));
 }
 
 #[test]
-fn a_task_that_may_end_counts_as_done_and_zero_replicas_are_at_once() {
+fn completed_task_and_zero_replicas_converge() {
     let mut world = World::new(1);
     world.service.spec.task.restart.condition = RestartCondition::OnFailure;
-    world.tell_service();
+    world.send_service();
     let mut task = world.task(1);
-    world.state(&mut task, TaskState::Complete);
+    world.set_state(&mut task, TaskState::Complete);
     assert_eq!(world.progress.summary(), ["web: 1 of 1 completed"]);
-    assert_eq!(world.wait(1), Some(Outcome::Converged));
-    assert_eq!(World::new(0).wait(1), Some(Outcome::Converged));
+    assert_eq!(world.advance(1), Some(Outcome::Converged));
+    assert_eq!(World::new(0).advance(1), Some(Outcome::Converged));
 }
 
 #[test]
 fn a_failure_without_a_restart_is_final() {
     let mut world = World::new(1);
     world.service.spec.task.restart.condition = RestartCondition::None;
-    world.tell_service();
+    world.send_service();
     let mut task = world.task(1);
-    world.state(&mut task, TaskState::Failed);
+    world.set_state(&mut task, TaskState::Failed);
     let reason = "web.1 failed and is not restarted".to_owned();
-    assert_eq!(world.wait(0), Some(Outcome::Failed(reason)));
-    assert!(world.progress.advice().contains("--force"));
+    assert_eq!(world.advance(0), Some(Outcome::Failed(reason)));
+    assert!(world.progress.failure_hint().contains("--force"));
 }
 
 #[test]
-fn history_is_no_failure() {
+fn failures_in_snapshot_are_ignored() {
     let mut world = World::new(1);
-    world.progress.handle(Seen::Reset, world.clock);
-    world.tell_service();
+    world.progress.handle(WatchEvent::Reset, world.clock);
+    world.send_service();
     let mut running = world.task(1);
     let mut old: Vec<_> = (0..5).map(|_| world.task(1)).collect();
     running.sequence = 100;
-    assert_eq!(world.state(&mut running, TaskState::Running), "");
+    assert_eq!(world.set_state(&mut running, TaskState::Running), "");
     for task in &mut old {
-        assert_eq!(world.state(task, TaskState::Failed), "");
+        assert_eq!(world.set_state(task, TaskState::Failed), "");
     }
-    assert_eq!(world.wait(5), None, "the snapshot may lack a task yet");
+    assert_eq!(world.advance(5), None, "the snapshot is not complete yet");
     world.progress.handle(SNAPSHOT_END, world.clock);
-    assert_eq!(world.wait(1), Some(Outcome::Converged));
+    assert_eq!(world.advance(1), Some(Outcome::Converged));
 }
 
 #[test]
-fn what_failed_before_is_given_up_when_it_fails_again() {
+fn earlier_failures_count_after_another_failure() {
     let mut world = World::new(1);
-    world.progress.handle(Seen::Reset, world.clock);
-    world.tell_service();
+    world.progress.handle(WatchEvent::Reset, world.clock);
+    world.send_service();
     let mut old = world.task(1);
     old.desired = DesiredState::Shutdown;
-    world.state(&mut old, TaskState::Failed);
+    world.set_state(&mut old, TaskState::Failed);
     let mut task = world.task(1);
     task.restarts.streak = 9;
-    world.state(&mut task, TaskState::Pending);
+    world.set_state(&mut task, TaskState::Pending);
     world.progress.handle(SNAPSHOT_END, world.clock);
-    assert_eq!(world.wait(60), None, "it may be mended");
-    world.state(&mut task, TaskState::Failed);
+    assert_eq!(world.advance(60), None, "the cause may have been fixed");
+    world.set_state(&mut task, TaskState::Failed);
     assert_eq!(
-        world.wait(0),
+        world.advance(0),
         Some(Outcome::Failed("web.1 keeps failing: failed".to_owned()))
     );
 }
 
 #[test]
-fn what_has_run_for_long_is_not_waited_for() {
+fn already_stable_service_converges_immediately() {
     let second = Duration::from_secs(1);
     for (age, expect) in [(second, Some(Outcome::Converged)), (second / 2, None)] {
         let mut world = World::new(1);
-        world.progress.handle(Seen::Reset, world.clock);
-        world.tell_service();
+        world.progress.handle(WatchEvent::Reset, world.clock);
+        world.send_service();
         let mut task = world.task(1);
         task.status.at = Timestamp::ZERO.after(second);
-        world.state(&mut task, TaskState::Running);
+        world.set_state(&mut task, TaskState::Running);
         let now = task.status.at.after(age);
-        world.progress.handle(Seen::SnapshotEnd { now }, world.clock);
-        assert_eq!(world.wait(0), expect, "it has run for {age:?}");
-        // One that is replaced after that is another matter.
+        world
+            .progress
+            .handle(WatchEvent::SnapshotEnd { now }, world.clock);
+        assert_eq!(world.advance(0), expect, "it has run for {age:?}");
+        // A task that is replaced afterwards must become stable again.
         let mut next = world.task(1);
-        world.state(&mut task, TaskState::Shutdown);
-        world.state(&mut next, TaskState::Running);
-        assert_eq!(world.wait(0), None);
-        assert_eq!(world.wait(1), Some(Outcome::Converged));
+        world.set_state(&mut task, TaskState::Shutdown);
+        world.set_state(&mut next, TaskState::Running);
+        assert_eq!(world.advance(0), None);
+        assert_eq!(world.advance(1), Some(Outcome::Converged));
     }
 }
 
@@ -443,7 +454,7 @@ fn many_slots_are_counted() {
         } else {
             TaskState::Preparing
         };
-        world.state(&mut task, state);
+        world.set_state(&mut task, state);
     }
     assert_eq!(
         world.progress.block(),
@@ -452,7 +463,7 @@ fn many_slots_are_counted() {
 }
 
 #[test]
-fn an_update_that_was_rolled_back_has_failed_and_a_rollback_asked_for_has_not() {
+fn automatic_rollback_fails_and_manual_rollback_converges() {
     for (previous, expect) in [
         (
             None,
@@ -461,13 +472,13 @@ fn an_update_that_was_rolled_back_has_failed_and_a_rollback_asked_for_has_not() 
         (Some(2), Outcome::Converged),
     ] {
         let mut world = World::new(1);
-        // Start-first: the old task never stopped, and the new one is the newest.
+        // Start-first: the old task never stopped, but the failed one is newer.
         let mut old = world.task(1);
-        world.state(&mut old, TaskState::Running);
+        world.set_state(&mut old, TaskState::Running);
         world.service.revision = 2;
         let mut new = world.task(1);
         new.desired = DesiredState::Shutdown;
-        world.state(&mut new, TaskState::Failed);
+        world.set_state(&mut new, TaskState::Failed);
         world.service.revision = 1;
         world.service.previous_revision = previous;
         let mut update = UpdateStatus {
@@ -480,17 +491,17 @@ fn an_update_that_was_rolled_back_has_failed_and_a_rollback_asked_for_has_not() 
             monitor_until: None,
         };
         world.service.update = Some(update.clone());
-        world.tell_service();
-        assert_eq!(world.wait(5), None, "it goes on");
+        world.send_service();
+        assert_eq!(world.advance(5), None, "the rollback is in progress");
         update.state = UpdateState::RolledBack;
         world.service.update = Some(update);
-        world.tell_service();
-        assert_eq!(world.wait(1), Some(expect));
+        world.send_service();
+        assert_eq!(world.advance(1), Some(expect));
     }
 }
 
 #[test]
-fn a_job_is_waited_for_until_it_has_completed_or_never_can() {
+fn job_waits_for_completion_or_final_failure() {
     let mut world = World::new(1);
     world.service.spec.mode = Mode::ReplicatedJob {
         completions: 2,
@@ -499,55 +510,55 @@ fn a_job_is_waited_for_until_it_has_completed_or_never_can() {
     let policy = &mut world.service.spec.task.restart;
     policy.condition = RestartCondition::OnFailure;
     policy.max_attempts = Some(7);
-    world.tell_service();
+    world.send_service();
     let mut one = world.task(1);
-    world.state(&mut one, TaskState::Running);
-    assert_eq!(world.wait(60), None, "it runs, and shall end");
-    world.state(&mut one, TaskState::Complete);
-    assert_eq!(world.wait(60), None, "the second has not begun");
+    world.set_state(&mut one, TaskState::Running);
+    assert_eq!(world.advance(60), None, "the job is still running");
+    world.set_state(&mut one, TaskState::Complete);
+    assert_eq!(world.advance(60), None, "the second task has not started");
     assert_eq!(
         world.progress.block(),
         ["web: 1 of 2 completed …", "  web.1  complete"]
     );
-    // It fails as often as its policy lets it.
+    // Fail as often as the policy allows.
     for count in 0..7 {
         let mut two = world.task(2);
         two.restarts.count = count;
-        world.state(&mut two, TaskState::Failed);
-        assert_eq!(world.wait(1), None);
+        world.set_state(&mut two, TaskState::Failed);
+        assert_eq!(world.advance(1), None);
     }
     let mut last = world.task(2);
     last.restarts.count = 7;
     let mut other = last.clone();
-    world.state(&mut last, TaskState::Complete);
+    world.set_state(&mut last, TaskState::Complete);
     assert_eq!(
-        world.wait(0),
+        world.advance(0),
         Some(Outcome::Converged),
-        "nothing can change it any more"
+        "a completed job needs no stability delay"
     );
-    world.state(&mut other, TaskState::Failed);
+    world.set_state(&mut other, TaskState::Failed);
     let reason = "web.2 failed and is not restarted".to_owned();
-    assert_eq!(world.wait(0), Some(Outcome::Failed(reason)));
-    // Another run begins from nothing.
+    assert_eq!(world.advance(0), Some(Outcome::Failed(reason)));
+    // A new run starts from zero.
     world.service.revision = 2;
-    world.tell_service();
-    assert_eq!(world.wait(60), None);
+    world.send_service();
+    assert_eq!(world.advance(60), None);
     assert_eq!(world.progress.block()[0], "web: 0 of 2 completed …");
 }
 
 #[test]
-fn a_global_job_completes_on_every_node_that_is_left() {
+fn global_job_ignores_lost_nodes() {
     let mut world = World::new(1);
     world.service.spec.mode = Mode::GlobalJob;
     world.service.spec.task.restart.condition = RestartCondition::OnFailure;
-    world.tell_service();
+    world.send_service();
     let (mut one, mut two) = (world.task(1), world.task(2));
-    world.state(&mut one, TaskState::Complete);
-    world.state(&mut two, TaskState::Running);
-    assert_eq!(world.wait(60), None);
+    world.set_state(&mut one, TaskState::Complete);
+    world.set_state(&mut two, TaskState::Running);
+    assert_eq!(world.advance(60), None);
     // Its node was lost.
     two.desired = DesiredState::Shutdown;
-    world.tell(&two);
-    assert_eq!(world.wait(1), Some(Outcome::Converged));
+    world.send_task(&two);
+    assert_eq!(world.advance(1), Some(Outcome::Converged));
     assert_eq!(world.progress.summary(), ["web: 1 of 1 completed"]);
 }

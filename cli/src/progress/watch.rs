@@ -1,11 +1,11 @@
-//! The watch of a command that waits.
+//! A watch for commands that wait.
 //!
-//! When its manager goes away it goes on with another one, from a new snapshot.
+//! If the manager becomes unavailable, the watch reconnects and starts from a new snapshot.
 
-use super::Seen;
+use super::WatchEvent;
 use crate::{
     connect::Connection,
-    wire::{is_passing, refused, seen_of},
+    response::{is_transient, rpc_error, watch_events},
 };
 use anyhow::Result;
 use shoal_api::v1;
@@ -13,23 +13,27 @@ use std::time::{Duration, Instant};
 use tokio_stream::StreamExt;
 use tonic::{Status, Streaming};
 
-/// A daemon that is restarted is back by then, and another manager leads.
-const PATIENCE: Duration = Duration::from_secs(15);
-/// Between tries.
-const AGAIN: Duration = Duration::from_millis(200);
+/// How long to keep reconnecting. Enough for a daemon restart or a leader election.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// Delay between attempts.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 pub(crate) struct Watch<'c> {
     connection: &'c Connection,
     request: v1::WatchRequest,
     events: Option<Streaming<v1::WatchResponse>>,
-    /// Since when nobody answers.
+    /// When the connection was lost.
     lost_at: Option<Instant>,
 }
 
 impl<'c> Watch<'c> {
-    /// `request` asks for a snapshot.
+    /// Opens the watch. `request` must ask for a snapshot.
     pub(crate) async fn open(connection: &'c Connection, request: v1::WatchRequest) -> Result<Self> {
-        let events = connection.watch().watch(request.clone()).await.map_err(refused)?;
+        let events = connection
+            .watch()
+            .watch(request.clone())
+            .await
+            .map_err(rpc_error)?;
         Ok(Self {
             connection,
             request,
@@ -38,24 +42,24 @@ impl<'c> Watch<'c> {
         })
     }
 
-    /// What is told next. May be dropped and called again.
-    pub(crate) async fn next(&mut self) -> Result<Vec<Seen>> {
+    /// Returns the next events. Cancel safe.
+    pub(crate) async fn next(&mut self) -> Result<Vec<WatchEvent>> {
         loop {
             let status = match &mut self.events {
                 Some(events) => match events.next().await {
                     Some(Ok(response)) => {
                         self.lost_at = None;
-                        return seen_of(response);
+                        return watch_events(response);
                     }
                     Some(Err(status)) => status,
                     None => Status::unavailable("the manager ended the watch"),
                 },
                 None => {
-                    tokio::time::sleep(AGAIN).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                     match self.connection.watch().watch(self.request.clone()).await {
                         Ok(events) => {
                             self.events = Some(events.into_inner());
-                            return Ok(vec![Seen::Reset]);
+                            return Ok(vec![WatchEvent::Reset]);
                         }
                         Err(status) => status,
                     }
@@ -63,8 +67,8 @@ impl<'c> Watch<'c> {
             };
             self.events = None;
             let lost_at = *self.lost_at.get_or_insert_with(Instant::now);
-            if !is_passing(&status) || lost_at.elapsed() > PATIENCE {
-                return Err(refused(status));
+            if !is_transient(&status) || lost_at.elapsed() > RECONNECT_TIMEOUT {
+                return Err(rpc_error(status));
             }
         }
     }

@@ -1,22 +1,22 @@
-//! Devices that nodes describe themselves, and generic resources: `--gpus`, `--device vendor.com/class=name`,
-//! `--generic-resource`.
+//! Parsers for `--gpus` and `--generic-resource`.
 
-use super::values::fields;
+use super::values::split_csv;
 use shoal_core::model::{GpuChoice, GpuRequest};
 
-/// Docker's syntax: `all`, a number, or `device=0,1`, `count=…`, `driver=…` and `capabilities=…` as fields of CSV.
+/// Parses Docker's syntax: `all`, a number, or the CSV fields `device=0,1`, `count=…`, `driver=…` and
+/// `capabilities=…`.
 ///
-/// Which parts of the driver a container gets is up to the node's CDI files, so capabilities change nothing.
-pub(super) fn gpus(text: &str) -> Result<GpuRequest, String> {
+/// Capabilities are ignored: the node's CDI files determine which parts of the driver a container gets.
+pub(super) fn parse_gpus(text: &str) -> Result<GpuRequest, String> {
     let expected = || format!("expected all, a number or device=ID[,ID], found {text:?}");
     let (mut vendor, mut count, mut ids) = (String::new(), None, Vec::new());
-    // Docker wants quotes around several devices; nothing else can be meant without them.
-    let mut names_devices = false;
-    for field in fields(text)? {
+    // Docker requires quotes around a list of devices, but the unquoted form is unambiguous.
+    let mut in_device_list = false;
+    for field in split_csv(text)? {
         let (key, value) = field.split_once('=').unwrap_or(("", &field));
         let is_bare = !field.contains('=');
         match key {
-            "" if is_bare && names_devices => ids.push(value.to_owned()),
+            "" if is_bare && in_device_list => ids.push(value.to_owned()),
             "" | "count" if count.is_none() => {
                 count = Some(match value {
                     "all" | "-1" => GpuChoice::All,
@@ -28,7 +28,7 @@ pub(super) fn gpus(text: &str) -> Result<GpuRequest, String> {
             "capabilities" => {}
             _ => return Err(expected()),
         }
-        names_devices = key == "device" || (is_bare && names_devices);
+        in_device_list = key == "device" || (is_bare && in_device_list);
     }
     let choice = match (count, ids.is_empty()) {
         (Some(count), true) => count,
@@ -39,8 +39,8 @@ pub(super) fn gpus(text: &str) -> Result<GpuRequest, String> {
     Ok(GpuRequest { vendor, choice })
 }
 
-/// `KIND=N`.
-pub(super) fn generic_resource(text: &str) -> Result<(String, u64), String> {
+/// Parses `KIND=N`.
+pub(super) fn parse_generic_resource(text: &str) -> Result<(String, u64), String> {
     let parts = text.split_once('=').filter(|(kind, _)| !kind.is_empty());
     let parsed = parts.and_then(|(kind, count)| Some((kind.to_owned(), count.parse().ok()?)));
     parsed.ok_or_else(|| format!("expected KIND=NUMBER, such as gpu=2, found {text:?}"))
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gpus_as_docker_writes_them() {
+    fn parses_docker_gpu_syntax() {
         let ids = |ids: &[&str]| GpuChoice::Ids(ids.iter().map(|id| (*id).to_owned()).collect());
         for (text, expect) in [
             ("all", Some(("", GpuChoice::All))),
@@ -69,20 +69,20 @@ mod tests {
             ("device=", None),
             ("options=a", None),
         ] {
-            let found = gpus(text).ok();
+            let actual = parse_gpus(text).ok();
             let expected = expect.map(|(vendor, choice)| GpuRequest {
                 vendor: vendor.to_owned(),
                 choice,
             });
-            assert_eq!(found, expected, "{text}");
+            assert_eq!(actual, expected, "{text}");
         }
     }
 
     #[test]
-    fn generic_resources_have_a_kind_and_a_number() {
-        assert_eq!(generic_resource("gpu=2"), Ok(("gpu".to_owned(), 2)));
+    fn generic_resource_needs_kind_and_number() {
+        assert_eq!(parse_generic_resource("gpu=2"), Ok(("gpu".to_owned(), 2)));
         for wrong in ["gpu", "=2", "gpu=x", "gpu=-1"] {
-            assert!(generic_resource(wrong).is_err(), "{wrong}");
+            assert!(parse_generic_resource(wrong).is_err(), "{wrong}");
         }
     }
 }

@@ -1,6 +1,7 @@
-//! How a container reads and writes disks: its weight, and limits of single devices.
+//! Block I/O flags: weights and per-device rate limits.
 //!
-//! The words are those of `docker run`. On `service update` a value changes one device, and 0 takes its limit away.
+//! The flags are those of `docker run`. In `service update` a value changes one device, and 0 removes its
+//! limit.
 
 use clap::Args;
 use shoal_core::model::{BlockIo, Bytes, DeviceIo};
@@ -8,28 +9,28 @@ use shoal_core::model::{BlockIo, Bytes, DeviceIo};
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct IoFlags {
     /// Block IO (relative weight), between 10 and 1000, or 0 to disable (default 0)
-    #[arg(long, value_name = "NUMBER", value_parser = weight)]
+    #[arg(long, value_name = "NUMBER", value_parser = parse_weight)]
     blkio_weight: Option<u16>,
     /// Block IO weight of a device (relative device weight)
-    #[arg(long, value_name = "DEVICE:NUMBER", value_parser = weight_of_device)]
-    blkio_weight_device: Vec<OfDevice<u16>>,
+    #[arg(long, value_name = "DEVICE:NUMBER", value_parser = parse_device_weight)]
+    blkio_weight_device: Vec<DeviceValue<u16>>,
     /// Limit read rate (bytes per second) from a device
-    #[arg(long, value_name = "DEVICE:BYTES", value_parser = bytes)]
-    device_read_bps: Vec<OfDevice<u64>>,
+    #[arg(long, value_name = "DEVICE:BYTES", value_parser = parse_device_bps)]
+    device_read_bps: Vec<DeviceValue<u64>>,
     /// Limit read rate (IO per second) from a device
-    #[arg(long, value_name = "DEVICE:NUMBER", value_parser = operations)]
-    device_read_iops: Vec<OfDevice<u64>>,
+    #[arg(long, value_name = "DEVICE:NUMBER", value_parser = parse_device_iops)]
+    device_read_iops: Vec<DeviceValue<u64>>,
     /// Limit write rate (bytes per second) to a device
-    #[arg(long, value_name = "DEVICE:BYTES", value_parser = bytes)]
-    device_write_bps: Vec<OfDevice<u64>>,
+    #[arg(long, value_name = "DEVICE:BYTES", value_parser = parse_device_bps)]
+    device_write_bps: Vec<DeviceValue<u64>>,
     /// Limit write rate (IO per second) to a device
-    #[arg(long, value_name = "DEVICE:NUMBER", value_parser = operations)]
-    device_write_iops: Vec<OfDevice<u64>>,
+    #[arg(long, value_name = "DEVICE:NUMBER", value_parser = parse_device_iops)]
+    device_write_iops: Vec<DeviceValue<u64>>,
 }
 
-/// An amount for one device of the host.
+/// A value for one host device.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct OfDevice<T> {
+struct DeviceValue<T> {
     path: String,
     amount: T,
 }
@@ -39,57 +40,60 @@ impl IoFlags {
         if let Some(weight) = self.blkio_weight {
             io.weight = (weight != 0).then_some(weight);
         }
-        for OfDevice { path, amount } in &self.blkio_weight_device {
+        for DeviceValue { path, amount } in &self.blkio_weight_device {
             io.devices.entry(path.clone()).or_default().weight = (*amount != 0).then_some(*amount);
         }
-        type Place = fn(&mut DeviceIo) -> &mut Option<u64>;
-        let limits: [(&[OfDevice<u64>], Place); 4] = [
+        type FieldAccessor = fn(&mut DeviceIo) -> &mut Option<u64>;
+        let limits: [(&[DeviceValue<u64>], FieldAccessor); 4] = [
             (&self.device_read_bps, |io| &mut io.read_bps),
             (&self.device_read_iops, |io| &mut io.read_iops),
             (&self.device_write_bps, |io| &mut io.write_bps),
             (&self.device_write_iops, |io| &mut io.write_iops),
         ];
-        for (limits, place) in limits {
-            for OfDevice { path, amount } in limits {
-                *place(io.devices.entry(path.clone()).or_default()) = (*amount != 0).then_some(*amount);
+        for (limits, field) in limits {
+            for DeviceValue { path, amount } in limits {
+                *field(io.devices.entry(path.clone()).or_default()) = (*amount != 0).then_some(*amount);
             }
         }
         io.devices.retain(|_, device| *device != DeviceIo::default());
     }
 }
 
-fn weight(text: &str) -> Result<u16, String> {
+fn parse_weight(text: &str) -> Result<u16, String> {
     let number = text.parse().ok();
     let number = number.filter(|number| matches!(number, 0 | 10..=1000));
-    number.ok_or_else(|| format!("expected 10 to 1000, or 0 for the usual weight, found {text:?}"))
+    number.ok_or_else(|| format!("expected 10 to 1000, or 0 for the default weight, found {text:?}"))
 }
 
-/// Docker's paths have no colons.
-fn of_device<T>(text: &str, read: impl Fn(&str) -> Result<T, String>) -> Result<OfDevice<T>, String> {
+/// Parses `DEVICE:VALUE`. As in Docker, the path cannot contain a colon.
+fn parse_device_value<T>(
+    text: &str,
+    read: impl Fn(&str) -> Result<T, String>,
+) -> Result<DeviceValue<T>, String> {
     let (path, amount) = text.split_once(':').unwrap_or((text, ""));
     if !path.starts_with("/dev/") || amount.is_empty() {
         return Err(format!(
             "expected a device and a number such as /dev/sda:100, found {text:?}"
         ));
     }
-    Ok(OfDevice {
+    Ok(DeviceValue {
         path: path.to_owned(),
         amount: read(amount)?,
     })
 }
 
-fn weight_of_device(text: &str) -> Result<OfDevice<u16>, String> {
-    of_device(text, weight)
+fn parse_device_weight(text: &str) -> Result<DeviceValue<u16>, String> {
+    parse_device_value(text, parse_weight)
 }
 
-fn bytes(text: &str) -> Result<OfDevice<u64>, String> {
+fn parse_device_bps(text: &str) -> Result<DeviceValue<u64>, String> {
     let read = |amount: &str| amount.parse::<Bytes>().map(|bytes| bytes.0);
-    of_device(text, |amount| read(amount).map_err(|error| error.to_string()))
+    parse_device_value(text, |amount| read(amount).map_err(|error| error.to_string()))
 }
 
-fn operations(text: &str) -> Result<OfDevice<u64>, String> {
+fn parse_device_iops(text: &str) -> Result<DeviceValue<u64>, String> {
     let fail = |amount: &str| format!("expected a number of operations, found {amount:?}");
-    of_device(text, |amount| amount.parse().map_err(|_not_one| fail(amount)))
+    parse_device_value(text, |amount| amount.parse().map_err(|_not_one| fail(amount)))
 }
 
 #[cfg(test)]
@@ -111,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_set_and_take_away_limits_of_devices() {
+    fn flags_set_and_clear_device_limits() {
         let mut io = BlockIo::default();
         change(
             &mut io,
@@ -141,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_values_are_named() {
+    fn errors_describe_expected_value() {
         for (line, expect) in [
             ("--blkio-weight 5", "expected 10 to 1000"),
             ("--blkio-weight-device /dev/sda:2000", "expected 10 to 1000"),

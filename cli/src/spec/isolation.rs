@@ -1,58 +1,59 @@
-//! How much of its host a container has: devices, namespaces, privileges, cpus.
+//! Flags for a container's access to its host: devices, namespaces, privileges and CPUs.
 //!
-//! The words are those of `docker run`. Swarm's services have none of them; `service create` and `service update` do.
+//! The flags are those of `docker run`. Swarm services lack them, but `service create` and `service update`
+//! accept them.
 
 use super::{
-    devices::gpus,
+    devices::parse_gpus,
     io_flags::IoFlags,
-    lists::{change, replace},
+    lists::{update_list, upsert_by_key},
     memory_flags::MemoryFlags,
-    networks::other_service,
+    networks::parse_service_ref,
 };
-use crate::complete::words;
+use crate::complete::keywords;
 use clap::Args;
 use shoal_core::{
     devices::is_device_name,
     model::{ContainerSpec, Device, GpuChoice, GpuRequest, IpcMode, MacAddress},
     seccomp::Seccomp,
-    written::decode,
+    syntax::decode,
 };
 use std::{fs::File, io::Read as _};
 
-/// Of a seccomp profile with its white space; the limit of the profile itself is lower.
+/// Maximum size of a seccomp profile file, including whitespace. The limit for the profile itself is lower.
 const MAX_PROFILE_FILE_BYTES: u64 = 1 << 20;
 
-// What has one value; absent flags change nothing.
+// Single-valued flags. An absent flag changes nothing.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct IsolationFlags {
-    /// Give extended privileges to the container: all capabilities and devices of the host
+    /// Give extended privileges to the container (all capabilities and host devices)
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     privileged: Option<bool>,
     /// GPUs to add to the container: all, a number, or device=ID,… (0 to remove them)
-    #[arg(long, value_parser = gpus)]
+    #[arg(long, value_parser = parse_gpus)]
     gpus: Vec<GpuRequest>,
-    /// PID namespace to use: private (default), host, or container:SERVICE for that of another service's container
-    #[arg(long, value_name = "MODE", value_parser = namespace, add = words(&["host", "private"]))]
+    /// PID namespace to use: private (default), host, or container:SERVICE to share another service's
+    #[arg(long, value_name = "MODE", value_parser = parse_namespace, add = keywords(&["host", "private"]))]
     pid: Option<Namespace>,
-    /// IPC namespace to use: private (default), host, or container:SERVICE for that of another service's container
-    #[arg(long, value_name = "MODE", value_parser = namespace, add = words(&["host", "private"]))]
+    /// IPC namespace to use: private (default), host, or container:SERVICE to share another service's
+    #[arg(long, value_name = "MODE", value_parser = parse_namespace, add = keywords(&["host", "private"]))]
     ipc: Option<Namespace>,
     /// CPUs in which to allow execution (0-3, 0,1)
-    #[arg(long, value_name = "CPUS", value_parser = cpus)]
+    #[arg(long, value_name = "CPUS", value_parser = parse_cpuset)]
     cpuset_cpus: Option<String>,
-    /// CPU shares (relative weight; 0 is the default, 1024)
+    /// CPU shares (relative weight; 0 selects the default of 1024)
     #[arg(short = 'c', long, value_name = "NUMBER")]
     cpu_shares: Option<u64>,
     #[command(flatten)]
     memory: MemoryFlags,
     #[command(flatten)]
     io: IoFlags,
-    /// Container MAC address (e.g., 92:d0:c6:0a:29:33), or nothing to let the node choose
-    #[arg(long, value_name = "ADDRESS", value_parser = mac_address)]
+    /// Container MAC address (e.g., 92:d0:c6:0a:29:33); empty to let the node choose
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_mac_address)]
     mac_address: Option<MacArg>,
 }
 
-/// An address, or none: a type of its own, so that clap takes it as one value.
+/// An optional MAC address. The newtype makes clap treat it as one value.
 #[derive(Clone, Copy, Debug)]
 struct MacArg(Option<MacAddress>);
 
@@ -60,7 +61,7 @@ struct MacArg(Option<MacAddress>);
 enum Namespace {
     Host,
     Private,
-    /// Of a container of this service.
+    /// The namespace of a container of this service.
     Service(String),
 }
 
@@ -76,54 +77,54 @@ impl Namespace {
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct CreateIsolation {
     /// Device to add to the container: HOST-PATH[:PATH][:rwm], or a CDI device, VENDOR/CLASS=NAME
-    #[arg(long, value_parser = device)]
+    #[arg(long, value_parser = parse_device)]
     device: Vec<DeviceArg>,
-    /// Rule to add to the cgroup's allowed devices: 'c 42:* rmw'
-    #[arg(long, value_name = "RULE", value_parser = device_rule)]
+    /// Add a rule to the cgroup's allowed devices (e.g., 'c 42:* rmw')
+    #[arg(long, value_name = "RULE", value_parser = parse_device_rule)]
     device_cgroup_rule: Vec<String>,
     /// Security option: no-new-privileges, seccomp=FILE, seccomp=unconfined, apparmor=PROFILE or apparmor=unconfined
-    #[arg(long, value_name = "OPTION", value_parser = security_option)]
+    #[arg(long, value_name = "OPTION", value_parser = parse_security_option)]
     security_opt: Vec<SecurityOption>,
 }
 
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct UpdateIsolation {
-    /// Add a device, or replace the one with its path in the container
-    #[arg(long, value_name = "DEVICE", value_parser = device)]
+    /// Add a device, or replace the one at the same container path
+    #[arg(long, value_name = "DEVICE", value_parser = parse_device)]
     device_add: Vec<DeviceArg>,
-    /// Remove a device by its path in the container, or by its CDI name
+    /// Remove a device by its container path or CDI name
     #[arg(long, value_name = "PATH")]
     device_rm: Vec<String>,
     /// Add a rule to the cgroup's allowed devices
-    #[arg(long, value_name = "RULE", value_parser = device_rule)]
+    #[arg(long, value_name = "RULE", value_parser = parse_device_rule)]
     device_cgroup_rule_add: Vec<String>,
     /// Remove a rule from the cgroup's allowed devices
-    #[arg(long, value_name = "RULE", value_parser = device_rule)]
+    #[arg(long, value_name = "RULE", value_parser = parse_device_rule)]
     device_cgroup_rule_rm: Vec<String>,
     /// Add a security option
-    #[arg(long, value_name = "OPTION", value_parser = security_option)]
+    #[arg(long, value_name = "OPTION", value_parser = parse_security_option)]
     security_opt_add: Vec<SecurityOption>,
     /// Remove a security option
-    #[arg(long, value_name = "OPTION", value_parser = security_option_name)]
+    #[arg(long, value_name = "OPTION", value_parser = parse_security_option_name)]
     security_opt_rm: Vec<SecurityOption>,
 }
 
-/// A device of the host, or the name of one that its CDI files describe.
+/// A host device, or the name of a CDI device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum DeviceArg {
     Host(Device),
     Cdi(String),
 }
 
-/// An option and whether it is in force.
+/// A security option with its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum SecurityOption {
     NoNewPrivileges(bool),
     Seccomp(Seccomp),
     SystemPathsUnconfined(bool),
-    /// A profile, or the usual one.
+    /// A profile, or `None` for the default.
     Apparmor(Option<String>),
-    /// No container has an SELinux label.
+    /// `label=disable`. A no-op, because containers have no SELinux labels.
     NoLabel,
 }
 
@@ -177,7 +178,7 @@ impl IsolationFlags {
 impl CreateIsolation {
     pub(super) fn apply(self, container: &mut ContainerSpec) {
         add_devices(container, self.device);
-        change(&mut container.device_rules, &[], self.device_cgroup_rule);
+        update_list(&mut container.device_rules, &[], self.device_cgroup_rule);
         for option in self.security_opt {
             option.apply(container);
         }
@@ -190,7 +191,7 @@ impl UpdateIsolation {
         container.devices.retain(|device| !removed.contains(&device.path));
         container.cdi.names.retain(|name| !removed.contains(name));
         add_devices(container, self.device_add);
-        change(
+        update_list(
             &mut container.device_rules,
             &self.device_cgroup_rule_rm,
             self.device_cgroup_rule_add,
@@ -202,28 +203,28 @@ impl UpdateIsolation {
 }
 
 fn add_devices(container: &mut ContainerSpec, added: Vec<DeviceArg>) {
-    let (mut of_host, mut named) = (Vec::new(), Vec::new());
+    let (mut host_devices, mut cdi_names) = (Vec::new(), Vec::new());
     for device in added {
         match device {
-            DeviceArg::Host(device) => of_host.push(device),
-            DeviceArg::Cdi(name) => named.push(name),
+            DeviceArg::Host(device) => host_devices.push(device),
+            DeviceArg::Cdi(name) => cdi_names.push(name),
         }
     }
-    replace(&mut container.devices, of_host, |device| device.path.clone());
-    change(&mut container.cdi.names, &[], named);
+    upsert_by_key(&mut container.devices, host_devices, |device| device.path.clone());
+    update_list(&mut container.cdi.names, &[], cdi_names);
 }
 
-fn mac_address(text: &str) -> Result<MacArg, String> {
+fn parse_mac_address(text: &str) -> Result<MacArg, String> {
     let address = (!text.is_empty()).then(|| text.parse()).transpose();
     address.map(MacArg).map_err(|error| format!("{error}"))
 }
 
-fn namespace(text: &str) -> Result<Namespace, String> {
+fn parse_namespace(text: &str) -> Result<Namespace, String> {
     match text {
         "host" => Ok(Namespace::Host),
-        // Docker's words for IPC that others may share, as all may here.
+        // `shareable` is Docker's mode for IPC that others may share; in Shoal that is always allowed.
         "private" | "shareable" => Ok(Namespace::Private),
-        _ => match other_service(text) {
+        _ => match parse_service_ref(text) {
             Some(name) => Ok(Namespace::Service(name)),
             None => Err(format!(
                 "expected private, host or container:SERVICE, found {text:?}"
@@ -232,8 +233,8 @@ fn namespace(text: &str) -> Result<Namespace, String> {
     }
 }
 
-/// `/dev/HOST[:/dev/PATH][:rwm]`, or `vendor.com/class=name`.
-fn device(text: &str) -> Result<DeviceArg, String> {
+/// Parses `/dev/HOST[:/dev/PATH][:rwm]` or `vendor.com/class=name`.
+fn parse_device(text: &str) -> Result<DeviceArg, String> {
     if is_device_name(text) {
         return Ok(DeviceArg::Cdi(text.to_owned()));
     }
@@ -241,9 +242,9 @@ fn device(text: &str) -> Result<DeviceArg, String> {
     let parts: Vec<_> = text.split(':').collect();
     let (host_path, path, permissions) = match parts.as_slice() {
         [host] => (*host, *host, "rwm"),
-        [host, permissions] if are_permissions(permissions) => (*host, *host, *permissions),
+        [host, permissions] if is_permission_set(permissions) => (*host, *host, *permissions),
         [host, path] => (*host, *path, "rwm"),
-        [host, path, permissions] if are_permissions(permissions) => (*host, *path, *permissions),
+        [host, path, permissions] if is_permission_set(permissions) => (*host, *path, *permissions),
         _ => return Err(fail()),
     };
     if !host_path.starts_with('/') || !path.starts_with('/') {
@@ -256,21 +257,21 @@ fn device(text: &str) -> Result<DeviceArg, String> {
     }))
 }
 
-/// Each of `r`, `w` and `m` at most once.
-fn are_permissions(text: &str) -> bool {
+/// Returns whether `text` consists of `r`, `w` and `m`, each at most once.
+fn is_permission_set(text: &str) -> bool {
     let once = |found: char| "rwm".contains(found) && text.matches(found).count() == 1;
     !text.is_empty() && text.chars().all(once)
 }
 
-/// `c 42:* rmw`, as the kernel writes it.
-fn device_rule(text: &str) -> Result<String, String> {
+/// Parses a rule in the kernel's syntax, such as `c 42:* rmw`.
+fn parse_device_rule(text: &str) -> Result<String, String> {
     let is_number = |text: &str| text == "*" || !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     let words: Vec<_> = text.split(' ').collect();
     let valid = match words.as_slice() {
         ["a" | "b" | "c", numbers, permissions] => {
             let numbers = numbers.split_once(':');
             numbers.is_some_and(|(major, minor)| is_number(major) && is_number(minor))
-                && are_permissions(permissions)
+                && is_permission_set(permissions)
         }
         _ => false,
     };
@@ -281,15 +282,15 @@ fn device_rule(text: &str) -> Result<String, String> {
     }
 }
 
-/// Docker separates the value by `=`, and in older versions by a colon.
-fn security_option(text: &str) -> Result<SecurityOption, String> {
+/// Parses a security option. Docker separates the value with `=`, or in older versions with `:`.
+fn parse_security_option(text: &str) -> Result<SecurityOption, String> {
     match text.split_once(['=', ':']).unwrap_or((text, "")) {
         ("no-new-privileges", "" | "true") => Ok(SecurityOption::NoNewPrivileges(true)),
         ("no-new-privileges", "false") => Ok(SecurityOption::NoNewPrivileges(false)),
         ("seccomp", "unconfined") => Ok(SecurityOption::Seccomp(Seccomp::Unconfined)),
         ("seccomp", "builtin") => Ok(SecurityOption::Seccomp(Seccomp::Builtin)),
         ("seccomp", "") => Err("expected seccomp=FILE, seccomp=unconfined or seccomp=builtin".to_owned()),
-        ("seccomp", path) => seccomp_profile(path).map(SecurityOption::Seccomp),
+        ("seccomp", path) => read_seccomp_profile(path).map(SecurityOption::Seccomp),
         ("systempaths", "unconfined") => Ok(SecurityOption::SystemPathsUnconfined(true)),
         ("label", "disable") => Ok(SecurityOption::NoLabel),
         ("apparmor", profile) if !profile.is_empty() => {
@@ -302,7 +303,7 @@ fn security_option(text: &str) -> Result<SecurityOption, String> {
     }
 }
 
-fn seccomp_profile(path: &str) -> Result<Seccomp, String> {
+fn read_seccomp_profile(path: &str) -> Result<Seccomp, String> {
     let unreadable = |problem: String| format!("the seccomp profile {path} cannot be read: {problem}");
     let mut bytes = Vec::new();
     let read =
@@ -316,8 +317,8 @@ fn seccomp_profile(path: &str) -> Result<Seccomp, String> {
     Seccomp::from_json(&json).map_err(|error| error.to_string())
 }
 
-/// An option to remove, by its name alone or as it was given.
-fn security_option_name(text: &str) -> Result<SecurityOption, String> {
+/// Parses an option to remove, given by name or with its value. Returns the option's default.
+fn parse_security_option_name(text: &str) -> Result<SecurityOption, String> {
     match text.split_once(['=', ':']).map_or(text, |(name, _)| name) {
         "no-new-privileges" => Ok(SecurityOption::NoNewPrivileges(false)),
         "seccomp" => Ok(SecurityOption::Seccomp(Seccomp::Builtin)),
@@ -329,8 +330,8 @@ fn security_option_name(text: &str) -> Result<SecurityOption, String> {
     }
 }
 
-/// `0-3,5`; empty for all.
-fn cpus(text: &str) -> Result<String, String> {
+/// Parses a CPU list such as `0-3,5`. Empty means all CPUs.
+fn parse_cpuset(text: &str) -> Result<String, String> {
     let is_range = |range: &str| {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         let (first, last) = (first.parse::<u16>(), last.parse::<u16>());
@@ -348,7 +349,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn devices_as_docker_writes_them() {
+    fn parses_docker_device_syntax() {
         for (text, expect) in [
             ("/dev/fuse", Some("/dev/fuse /dev/fuse rwm")),
             ("/dev/fuse:r", Some("/dev/fuse /dev/fuse r")),
@@ -361,7 +362,7 @@ mod tests {
             ("nvidia.com/gpu", None),
             ("", None),
         ] {
-            let found = device(text);
+            let found = parse_device(text);
             let found = found.map(|device| match device {
                 DeviceArg::Host(device) => {
                     format!("{} {} {}", device.host_path, device.path, device.permissions)
@@ -373,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn namespaces_are_ones_own_the_hosts_or_another_services() {
+    fn parses_namespace_modes() {
         for (text, expect) in [
             ("host", Some(Namespace::Host)),
             ("private", Some(Namespace::Private)),
@@ -382,12 +383,12 @@ mod tests {
             ("container:", None),
             ("web", None),
         ] {
-            assert_eq!(namespace(text).ok(), expect, "{text}");
+            assert_eq!(parse_namespace(text).ok(), expect, "{text}");
         }
     }
 
     #[test]
-    fn rules_and_cpus_are_checked() {
+    fn validates_device_rules_and_cpusets() {
         for (text, valid) in [
             ("c 42:* rmw", true),
             ("a *:* rwm", true),
@@ -397,7 +398,7 @@ mod tests {
             ("c 8:0 rx", false),
             ("c 8:0", false),
         ] {
-            assert_eq!(device_rule(text).is_ok(), valid, "{text}");
+            assert_eq!(parse_device_rule(text).is_ok(), valid, "{text}");
         }
         for (text, valid) in [
             ("0", true),
@@ -407,12 +408,12 @@ mod tests {
             ("0,", false),
             ("all", false),
         ] {
-            assert_eq!(cpus(text).is_ok(), valid, "{text}");
+            assert_eq!(parse_cpuset(text).is_ok(), valid, "{text}");
         }
     }
 
     #[test]
-    fn security_options_have_values() {
+    fn parses_security_options() {
         let unbuilt = || Err("not built yet");
         for (text, expect) in [
             ("no-new-privileges", Ok(SecurityOption::NoNewPrivileges(true))),
@@ -447,7 +448,7 @@ mod tests {
             ),
             ("label=type:x", unbuilt()),
         ] {
-            match (security_option(text), expect) {
+            match (parse_security_option(text), expect) {
                 (Ok(found), Ok(expected)) => assert_eq!(found, expected, "{text}"),
                 (Err(error), Err(expected)) => assert!(error.contains(expected), "{text}: {error}"),
                 (found, _) => panic!("{text}: {found:?}"),

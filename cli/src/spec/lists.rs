@@ -1,15 +1,15 @@
-//! The flags with many values: given whole by `service create`, added to and taken from by `service update`.
+//! Repeatable flags: `service create` sets whole lists, and `service update` adds and removes items.
 //!
-//! As in Docker, what `--X-rm` names is the key: a variable's name, a label's key, a mount's target, a
-//! port's target, a network's name.
+//! As in Docker, `--X-rm` takes the item's key: a variable name, label key, mount target, target port or
+//! network name.
 
 use super::{
     isolation::{CreateIsolation, UpdateIsolation},
-    mounts::mount,
-    networks::{self, NetworkArg, network},
+    mounts::parse_mount,
+    networks::{self, NetworkArg, parse_network},
     payloads::{CreatePayloads, UpdatePayloads},
-    ports::{PortPattern, Ports, flatten, port_pattern, ports},
-    values::{Pair, host, pair, preference, ulimit},
+    ports::{PortPattern, Ports, flatten, parse_port_pattern, parse_ports},
+    values::{Pair, parse_extra_host, parse_pair, parse_preference, parse_ulimit},
 };
 use crate::input::read_commented;
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
 use anyhow::{Context, Result};
 use clap::Args;
 use shoal_core::model::{DnsSpec, Labels, Mount, Preference, ServiceSpec, Ulimit};
-use shoal_core::written::Comments;
+use shoal_core::syntax::CommentStyle;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
@@ -27,42 +27,42 @@ use std::{
 
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct CreateLists {
-    /// Set an environment variable; NAME alone takes its value from here
-    #[arg(short, long, value_name = "NAME=VALUE", value_parser = pair)]
+    /// Set an environment variable; NAME alone takes the value from the local environment
+    #[arg(short, long, value_name = "NAME=VALUE", value_parser = parse_pair)]
     env: Vec<Pair>,
     /// Read in a file of environment variables
     #[arg(long, value_name = "FILE")]
     env_file: Vec<String>,
     /// Service label
-    #[arg(short, long, value_name = "KEY=VALUE", value_parser = pair)]
+    #[arg(short, long, value_name = "KEY=VALUE", value_parser = parse_pair)]
     label: Vec<Pair>,
     /// Container label
-    #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_pair)]
     container_label: Vec<Pair>,
     /// Attach a filesystem mount: type=bind|volume|tmpfs,source=…,target=…[,readonly]
-    #[arg(long, value_parser = mount)]
+    #[arg(long, value_parser = parse_mount)]
     mount: Vec<Mount>,
     #[command(flatten)]
     payloads: CreatePayloads,
     #[command(flatten)]
     isolation: CreateIsolation,
     /// Port to publish: [ADDRESS:][PUBLISHED:]TARGET[/udp], or published=…,target=…,protocol=…,mode=ingress|host
-    #[arg(short, long, value_name = "PORT", value_parser = ports)]
+    #[arg(short, long, value_name = "PORT", value_parser = parse_ports)]
     publish: Vec<Ports>,
-    /// Network to join: its name, name=…,alias=…,ip=…,ip6=…, or bridge (the default), host or none
-    #[arg(long, value_parser = network, add = names(Names::Networks))]
+    /// Network to attach to: NAME, name=…,alias=…,ip=…,ip6=…, bridge (default), host or none
+    #[arg(long, value_parser = parse_network, add = names(Names::Networks))]
     network: Vec<NetworkArg>,
-    /// Placement constraint: node.labels.zone==a
+    /// Placement constraint (e.g., node.labels.zone==a)
     #[arg(long)]
     constraint: Vec<String>,
-    /// Placement preference: spread=node.labels.zone
-    #[arg(long, value_name = "PREFERENCE", value_parser = preference)]
+    /// Placement preference (e.g., spread=node.labels.zone)
+    #[arg(long, value_name = "PREFERENCE", value_parser = parse_preference)]
     placement_pref: Vec<Preference>,
     /// Supplementary user group for the container
     #[arg(long, alias = "group-add")]
     group: Vec<String>,
     /// Custom host-to-IP mapping: NAME:ADDRESS, or NAME:host-gateway for the host
-    #[arg(long, value_name = "NAME:ADDRESS", alias = "add-host", value_parser = host)]
+    #[arg(long, value_name = "NAME:ADDRESS", alias = "add-host", value_parser = parse_extra_host)]
     host: Vec<(String, String)>,
     /// Custom DNS server (default: the host's)
     #[arg(long, value_name = "ADDRESS")]
@@ -80,36 +80,36 @@ pub(crate) struct CreateLists {
     #[arg(long, value_name = "CAPABILITY")]
     cap_drop: Vec<String>,
     /// Sysctl option
-    #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_pair)]
     sysctl: Vec<Pair>,
     /// Ulimit option: NAME=SOFT[:HARD]
-    #[arg(long, value_parser = ulimit)]
+    #[arg(long, value_parser = parse_ulimit)]
     ulimit: Vec<(String, Ulimit)>,
 }
 
 impl CreateLists {
-    /// The variables of `--env-file`. As `docker run` takes them: the values as they stand.
-    pub(crate) fn env_of_files(&self) -> Result<BTreeMap<String, String>> {
-        let own = |name: &str| std::env::var(name).ok();
+    /// Returns the variables from `--env-file`. As in `docker run`, values are taken literally.
+    pub(crate) fn read_env_files(&self) -> Result<BTreeMap<String, String>> {
+        let local_env = |name: &str| std::env::var(name).ok();
         let mut env = BTreeMap::new();
         for path in &self.env_file {
-            let text =
-                read_commented(path, Comments::WholeLines).with_context(|| format!("cannot read {path}"))?;
-            let values = shoal_compose::parse_env_file(&text, true, &own);
+            let text = read_commented(path, CommentStyle::WholeLines)
+                .with_context(|| format!("cannot read {path}"))?;
+            let values = shoal_compose::parse_env_file(&text, true, &local_env);
             env.extend(values.map_err(|error| usage(format!("{path}: {error}")))?);
         }
         Ok(env)
     }
 
-    /// `own` is the caller's environment, for variables named without a value.
+    /// Applies the flags. `local_env` looks up variables that are named without a value.
     pub(crate) fn apply(
         self,
         spec: &mut ServiceSpec,
-        own: &dyn Fn(&str) -> Option<String>,
+        local_env: &dyn Fn(&str) -> Option<String>,
     ) -> std::result::Result<(), String> {
         let container = &mut spec.task.container;
         for Pair { key, value } in self.env {
-            match value.or_else(|| own(&key)) {
+            match value.or_else(|| local_env(&key)) {
                 Some(value) => container.env.insert(key, value),
                 None => container.env.remove(&key),
             };
@@ -133,32 +133,32 @@ impl CreateLists {
         spec.ports = flatten("--publish", self.publish)?;
         spec.task.placement.constraints = self.constraint;
         spec.task.placement.preferences = self.placement_pref;
-        networks::change(spec, &[], self.network)
+        networks::update_networks(spec, &[], self.network)
     }
 }
 
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct UpdateLists {
     /// Add or update an environment variable
-    #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_pair)]
     env_add: Vec<Pair>,
     /// Remove an environment variable
     #[arg(long, value_name = "NAME")]
     env_rm: Vec<String>,
     /// Add or update a service label
-    #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_pair)]
     label_add: Vec<Pair>,
     /// Remove a service label
     #[arg(long, value_name = "KEY")]
     label_rm: Vec<String>,
     /// Add or update a container label
-    #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_pair)]
     container_label_add: Vec<Pair>,
     /// Remove a container label
     #[arg(long, value_name = "KEY")]
     container_label_rm: Vec<String>,
     /// Add or update a mount on a service
-    #[arg(long, value_name = "MOUNT", value_parser = mount)]
+    #[arg(long, value_name = "MOUNT", value_parser = parse_mount)]
     mount_add: Vec<Mount>,
     /// Remove a mount by its target path
     #[arg(long, value_name = "TARGET")]
@@ -168,13 +168,13 @@ pub(crate) struct UpdateLists {
     #[command(flatten)]
     isolation: UpdateIsolation,
     /// Add a published port
-    #[arg(long, value_name = "PORT", value_parser = ports)]
+    #[arg(long, value_name = "PORT", value_parser = parse_ports)]
     publish_add: Vec<Ports>,
     /// Remove a published port by its target port
-    #[arg(long, value_name = "PORT", value_parser = port_pattern)]
+    #[arg(long, value_name = "PORT", value_parser = parse_port_pattern)]
     publish_rm: Vec<PortPattern>,
-    /// Add a network, or update the aliases in one
-    #[arg(long, value_name = "NETWORK", value_parser = network, add = names(Names::Networks))]
+    /// Add a network, or update the service's aliases in it
+    #[arg(long, value_name = "NETWORK", value_parser = parse_network, add = names(Names::Networks))]
     network_add: Vec<NetworkArg>,
     /// Remove a network
     #[arg(long, value_name = "NETWORK", add = names(Names::Networks))]
@@ -186,10 +186,10 @@ pub(crate) struct UpdateLists {
     #[arg(long, value_name = "CONSTRAINT")]
     constraint_rm: Vec<String>,
     /// Add a placement preference
-    #[arg(long, value_name = "PREFERENCE", value_parser = preference)]
+    #[arg(long, value_name = "PREFERENCE", value_parser = parse_preference)]
     placement_pref_add: Vec<Preference>,
     /// Remove a placement preference
-    #[arg(long, value_name = "PREFERENCE", value_parser = preference)]
+    #[arg(long, value_name = "PREFERENCE", value_parser = parse_preference)]
     placement_pref_rm: Vec<Preference>,
     /// Remove a reserved generic resource
     #[arg(long, value_name = "KIND")]
@@ -201,10 +201,10 @@ pub(crate) struct UpdateLists {
     #[arg(long, value_name = "GROUP")]
     group_rm: Vec<String>,
     /// Add a custom host-to-IP mapping
-    #[arg(long, value_name = "NAME:ADDRESS", value_parser = host)]
+    #[arg(long, value_name = "NAME:ADDRESS", value_parser = parse_extra_host)]
     host_add: Vec<(String, String)>,
-    /// Remove a custom host-to-IP mapping, or all of a name
-    #[arg(long, value_name = "NAME[:ADDRESS]", value_parser = removed_host)]
+    /// Remove a custom host-to-IP mapping, or all mappings of a name
+    #[arg(long, value_name = "NAME[:ADDRESS]", value_parser = parse_host_removal)]
     host_rm: Vec<(String, Option<String>)>,
     /// Add a custom DNS server
     #[arg(long, value_name = "ADDRESS")]
@@ -224,20 +224,20 @@ pub(crate) struct UpdateLists {
     /// Remove a DNS option
     #[arg(long, value_name = "OPTION")]
     dns_option_rm: Vec<String>,
-    /// Add a Linux capability; RESET forgets those added before
+    /// Add a Linux capability; RESET clears previously added ones
     #[arg(long, value_name = "CAPABILITY")]
     cap_add: Vec<String>,
-    /// Drop a Linux capability; RESET forgets those dropped before
+    /// Drop a Linux capability; RESET clears previously dropped ones
     #[arg(long, value_name = "CAPABILITY")]
     cap_drop: Vec<String>,
     /// Add or update a sysctl option
-    #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_pair)]
     sysctl_add: Vec<Pair>,
     /// Remove a sysctl option
     #[arg(long, value_name = "NAME")]
     sysctl_rm: Vec<String>,
     /// Add or update a ulimit option
-    #[arg(long, value_name = "ULIMIT", value_parser = ulimit)]
+    #[arg(long, value_name = "ULIMIT", value_parser = parse_ulimit)]
     ulimit_add: Vec<(String, Ulimit)>,
     /// Remove a ulimit option
     #[arg(long, value_name = "NAME")]
@@ -248,12 +248,12 @@ impl UpdateLists {
     pub(crate) fn apply(
         self,
         spec: &mut ServiceSpec,
-        own: &dyn Fn(&str) -> Option<String>,
+        local_env: &dyn Fn(&str) -> Option<String>,
     ) -> std::result::Result<(), String> {
         let container = &mut spec.task.container;
         remove_keys(&mut container.env, &self.env_rm);
         for Pair { key, value } in self.env_add {
-            match value.or_else(|| own(&key)) {
+            match value.or_else(|| local_env(&key)) {
                 Some(value) => container.env.insert(key, value),
                 None => container.env.remove(&key),
             };
@@ -270,48 +270,49 @@ impl UpdateLists {
         container
             .mounts
             .retain(|mount| !unmounted.contains(&mount.target));
-        replace(&mut container.mounts, self.mount_add, |mount| {
+        upsert_by_key(&mut container.mounts, self.mount_add, |mount| {
             mount.target.clone()
         });
         self.payloads.apply(&mut container.payloads);
         self.isolation.apply(container);
-        change(&mut container.groups, &self.group_rm, self.group_add);
+        update_list(&mut container.groups, &self.group_rm, self.group_add);
         for (name, address) in &self.host_rm {
             container
                 .extra_hosts
                 .retain(|host| host.0 != *name || address.as_ref().is_some_and(|address| host.1 != *address));
         }
-        change(&mut container.extra_hosts, &[], self.host_add);
+        update_list(&mut container.extra_hosts, &[], self.host_add);
         let dns = &mut container.dns;
-        change(&mut dns.servers, &self.dns_rm, self.dns_add);
-        change(&mut dns.search, &self.dns_search_rm, self.dns_search_add);
-        change(&mut dns.options, &self.dns_option_rm, self.dns_option_add);
+        update_list(&mut dns.servers, &self.dns_rm, self.dns_add);
+        update_list(&mut dns.search, &self.dns_search_rm, self.dns_search_add);
+        update_list(&mut dns.options, &self.dns_option_rm, self.dns_option_add);
         change_capabilities(&mut container.cap_add, &self.cap_add, &self.cap_drop);
         change_capabilities(&mut container.cap_drop, &self.cap_drop, &self.cap_add);
         let removed = self.publish_rm;
         spec.ports
             .retain(|port| !removed.iter().any(|pattern| pattern.matches(port)));
-        change(&mut spec.ports, &[], flatten("--publish-add", self.publish_add)?);
+        update_list(&mut spec.ports, &[], flatten("--publish-add", self.publish_add)?);
         remove_keys(
             &mut spec.task.generic_reservations,
             keys(&self.generic_resource_rm),
         );
         let placement = &mut spec.task.placement;
-        change(
+        update_list(
             &mut placement.constraints,
             &self.constraint_rm,
             self.constraint_add,
         );
-        change(
+        update_list(
             &mut placement.preferences,
             &self.placement_pref_rm,
             self.placement_pref_add,
         );
-        networks::change(spec, &self.network_rm, self.network_add)
+        networks::update_networks(spec, &self.network_rm, self.network_add)
     }
 }
 
-/// Updates the added or the dropped capabilities. What the `opposite` flag names leaves the list, in any spelling.
+/// Updates the list of added or dropped capabilities. Those named by the `opposite` flag are removed, in any
+/// spelling.
 fn change_capabilities(list: &mut Vec<String>, named: &[String], opposite: &[String]) {
     let bare = |name: &str| name.to_ascii_uppercase().trim_start_matches("CAP_").to_owned();
     let set = |names: &[String]| -> BTreeSet<String> { names.iter().map(|name| bare(name)).collect() };
@@ -327,7 +328,7 @@ fn change_capabilities(list: &mut Vec<String>, named: &[String], opposite: &[Str
     list.extend(new.cloned());
 }
 
-/// Returns the keys of values that are `KEY_FILE` or `KEY=VALUE`: Docker removes by either.
+/// Returns the key of each `KEY_FILE` or `KEY=VALUE`. Docker accepts both forms for removal.
 fn keys(values: &[String]) -> impl Iterator<Item = &str> {
     values.iter().filter_map(|text| text.split('=').next())
 }
@@ -338,7 +339,7 @@ pub(crate) fn remove_keys<V>(map: &mut BTreeMap<String, V>, keys: impl IntoItera
     }
 }
 
-/// Appends mounts, and refuses a target that is already mounted.
+/// Appends mounts. Fails if a target is already mounted.
 pub(crate) fn add_mounts(
     mounts: &mut Vec<Mount>,
     added: impl IntoIterator<Item = Mount>,
@@ -353,9 +354,9 @@ pub(crate) fn add_mounts(
     Ok(())
 }
 
-fn removed_host(text: &str) -> Result<(String, Option<String>), String> {
+fn parse_host_removal(text: &str) -> Result<(String, Option<String>), String> {
     if text.contains([':', '=']) {
-        host(text).map(|(name, address)| (name, Some(address)))
+        parse_extra_host(text).map(|(name, address)| (name, Some(address)))
     } else {
         Ok((text.to_owned(), None))
     }
@@ -367,18 +368,18 @@ fn add_labels(labels: &mut Labels, pairs: Vec<Pair>) {
     }
 }
 
-pub(super) fn change<T: Ord + Clone>(list: &mut Vec<T>, removed: &[T], added: Vec<T>) {
+pub(super) fn update_list<T: Ord + Clone>(list: &mut Vec<T>, removed: &[T], added: Vec<T>) {
     let removed: BTreeSet<&T> = removed.iter().collect();
     list.retain(|item| !removed.contains(item));
     let mut present: BTreeSet<T> = list.iter().cloned().collect();
     list.extend(added.into_iter().filter(|item| present.insert(item.clone())));
 }
 
-pub(super) fn replace<T, K: Ord>(list: &mut Vec<T>, added: Vec<T>, key: impl Fn(&T) -> K) {
-    let mut places: BTreeMap<K, usize> = list.iter().map(&key).zip(0..).collect();
+pub(super) fn upsert_by_key<T, K: Ord>(list: &mut Vec<T>, added: Vec<T>, key: impl Fn(&T) -> K) {
+    let mut indexes: BTreeMap<K, usize> = list.iter().map(&key).zip(0..).collect();
     for item in added {
-        let place = *places.entry(key(&item)).or_insert(list.len());
-        match list.get_mut(place) {
+        let index = *indexes.entry(key(&item)).or_insert(list.len());
+        match list.get_mut(index) {
             Some(old) => *old = item,
             None => list.push(item),
         }
@@ -388,7 +389,7 @@ pub(super) fn replace<T, K: Ord>(list: &mut Vec<T>, added: Vec<T>, key: impl Fn(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{spec::TaskFlags, verb::spec_of};
+    use crate::{commands::parse_spec, spec::TaskFlags};
     use clap::Parser;
 
     #[derive(Parser)]
@@ -400,14 +401,14 @@ mod tests {
     }
 
     #[test]
-    fn an_update_changes_what_it_names_and_keeps_the_rest() {
+    fn update_changes_only_named_settings() {
         const BASE: &str = "--name web --secret token --config app.yaml --privileged --pid host --ipc host \
             --device /dev/fuse --device-cgroup-rule=a-rule --security-opt no-new-privileges \
             --gpus 2 --device vendor.com/class=a --generic-resource gpu=2 --security-opt apparmor=mine \
             --cpuset-cpus 0-1 --cpu-shares 512 --mount src=data,dst=/data,volume-label=a=b img";
-        // The rule has spaces, which the tests' lines are split at.
+        // The rule contains spaces, and test command lines are split at spaces.
         let spec_of = |line: &str| {
-            let mut spec = spec_of(&line.replace("--device-cgroup-rule=a-rule ", "")).unwrap();
+            let mut spec = parse_spec(&line.replace("--device-cgroup-rule=a-rule ", "")).unwrap();
             if line.contains("a-rule") {
                 spec.task.container.device_rules.push("c 42:* rmw".to_owned());
             }
@@ -474,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn capabilities_and_hosts_are_removed_in_each_of_dockers_spellings() {
+    fn removes_capabilities_and_hosts_in_all_spellings() {
         const BASE: &str = "--name web --shm-size 1g --host a:192.0.2.1 --host a:192.0.2.2 \
             --cap-add NET_ADMIN --cap-drop CHOWN img";
         for (update, from, to) in [
@@ -490,11 +491,11 @@ mod tests {
             ("--cap-drop=RESET", "--cap-drop CHOWN ", ""),
             ("--security-opt-add=label=disable", "", ""),
         ] {
-            let mut spec = spec_of(BASE).unwrap();
+            let mut spec = parse_spec(BASE).unwrap();
             let line = Line::try_parse_from(["update"].into_iter().chain(update.split('|'))).unwrap();
             line.lists.apply(&mut spec, &|_| None).unwrap();
             line.flags.apply(&mut spec).unwrap();
-            assert_eq!(spec, spec_of(&BASE.replace(from, to)).unwrap(), "{update}");
+            assert_eq!(spec, parse_spec(&BASE.replace(from, to)).unwrap(), "{update}");
         }
     }
 }

@@ -1,9 +1,9 @@
-//! `--log-driver` and `--log-opt`: how much of a container's log its node keeps.
+//! `--log-driver` and `--log-opt`: log retention on the node.
 //!
-//! Logs are always files of the node, which `shoal service logs` reads from anywhere; a driver that sends them elsewhere is
-//! refused.
+//! Logs are always stored in files on the node, where `shoal service logs` can read them. Drivers that ship
+//! logs elsewhere are rejected.
 
-use super::values::{Pair, pair};
+use super::values::{Pair, parse_pair};
 use clap::Args;
 use shoal_core::model::{Bytes, ContainerSpec, LogSpec};
 
@@ -21,11 +21,11 @@ const UNUSED_OPTIONS: [&str; 8] = [
 
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct LogFlags {
-    /// Logging driver: json-file, local or journald, which mean the files of the node
-    #[arg(long, value_name = "DRIVER", value_parser = driver)]
+    /// Logging driver: json-file, local or journald (all store logs in files on the node)
+    #[arg(long, value_name = "DRIVER", value_parser = parse_log_driver)]
     log_driver: Option<String>,
-    /// Logging driver options: max-size=10m, max-file=2
-    #[arg(long, value_name = "NAME=VALUE", value_parser = option)]
+    /// Logging driver option (e.g., max-size=10m, max-file=2)
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_log_option)]
     log_opt: Vec<LogOption>,
 }
 
@@ -37,7 +37,7 @@ enum LogOption {
 }
 
 impl LogFlags {
-    /// As in Docker, what is said replaces all that was said before.
+    /// Applies the flags. As in Docker, they replace all previous log options.
     pub(crate) fn apply(&self, container: &mut ContainerSpec) {
         if self.log_driver.is_none() && self.log_opt.is_empty() {
             return;
@@ -53,7 +53,7 @@ impl LogFlags {
         container.log = log;
     }
 
-    /// A note for the user that names the options without effect, if any were given.
+    /// Returns a note that lists the ignored options, if any were given.
     pub(crate) fn note(&self) -> Option<String> {
         let given = |name: &&'static str| self.log_opt.contains(&LogOption::Unused(name));
         let unused: Vec<&str> = UNUSED_OPTIONS.into_iter().filter(given).collect();
@@ -66,7 +66,7 @@ impl LogFlags {
     }
 }
 
-fn driver(text: &str) -> Result<String, String> {
+fn parse_log_driver(text: &str) -> Result<String, String> {
     match text {
         "json-file" | "local" | "journald" => Ok(text.to_owned()),
         _ => Err(format!(
@@ -75,8 +75,8 @@ fn driver(text: &str) -> Result<String, String> {
     }
 }
 
-fn option(text: &str) -> Result<LogOption, String> {
-    let Pair { key, value } = pair(text)?;
+fn parse_log_option(text: &str) -> Result<LogOption, String> {
+    let Pair { key, value } = parse_pair(text)?;
     let value = value.unwrap_or_default();
     match key.as_str() {
         "max-size" => value
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_are_those_of_the_files() {
+    fn parses_log_options() {
         for (text, expect) in [
             ("max-size=10m", Ok(LogOption::MaxSize(Bytes(10 << 20)))),
             ("max-file=3", Ok(LogOption::MaxFiles(3))),
@@ -108,20 +108,23 @@ mod tests {
             ("tag=web", Ok(LogOption::Unused("tag"))),
             ("syslog-format=rfc5424", Err("expected max-size=")),
         ] {
-            match (option(text), expect) {
-                (Ok(found), Ok(expected)) => assert_eq!(found, expected, "{text}"),
+            match (parse_log_option(text), expect) {
+                (Ok(actual), Ok(expected)) => assert_eq!(actual, expected, "{text}"),
                 (Err(error), Err(expected)) => assert!(error.contains(expected), "{text}: {error}"),
-                (found, _) => panic!("{text}: {found:?}"),
+                (actual, _) => panic!("{text}: {actual:?}"),
             }
         }
-        assert!(driver("json-file").is_ok() && driver("syslog").is_err());
+        assert!(parse_log_driver("json-file").is_ok() && parse_log_driver("syslog").is_err());
     }
 
     #[test]
-    fn options_without_effect_are_named_in_a_note() {
+    fn note_lists_ignored_options() {
         let flags = |options: &[&str]| LogFlags {
             log_driver: None,
-            log_opt: options.iter().map(|text| option(text).unwrap()).collect(),
+            log_opt: options
+                .iter()
+                .map(|text| parse_log_option(text).unwrap())
+                .collect(),
         };
         assert_eq!(flags(&["max-size=1m", "max-file=2"]).note(), None);
         let all = flags(&[

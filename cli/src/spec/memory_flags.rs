@@ -1,19 +1,19 @@
-//! Memory settings beside the limit: swap, shared memory, and what happens when there is none left.
+//! Memory flags other than the limit: swap, shared memory and OOM handling.
 //!
-//! The words are those of `docker run`; Swarm's services have the first two.
+//! The flags are those of `docker run`; Swarm services have the first two.
 
 use clap::Args;
 use shoal_core::model::{Bytes, ContainerSpec};
 
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct MemoryFlags {
-    /// Limit memory and swap together (-1 = unlimited swap, 0 = twice the memory limit)
-    #[arg(long, value_name = "BYTES", allow_negative_numbers = true, value_parser = swap)]
+    /// Limit on memory plus swap (-1 = unlimited swap, 0 = twice the memory limit)
+    #[arg(long, value_name = "BYTES", allow_negative_numbers = true, value_parser = parse_memory_swap)]
     memory_swap: Option<i64>,
     /// Tune memory swappiness (0-100), -1 to reset to default; only on nodes with cgroup v1
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true, value_parser = clap::value_parser!(i8).range(-1..=100))]
     memory_swappiness: Option<i8>,
-    /// Let processes wait at the memory limit instead of killing them; only on nodes with cgroup v1
+    /// Disable the OOM killer, so that processes block at the memory limit; only on nodes with cgroup v1
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     oom_kill_disable: Option<bool>,
     /// Size of /dev/shm (0 = the default, 64 MiB)
@@ -38,7 +38,7 @@ impl MemoryFlags {
     }
 }
 
-fn swap(text: &str) -> Result<i64, String> {
+fn parse_memory_swap(text: &str) -> Result<i64, String> {
     if text == "-1" {
         return Ok(-1);
     }

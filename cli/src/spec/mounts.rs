@@ -1,17 +1,17 @@
-//! `--mount` and `-v`: what a container has mounted, in Docker's long and short form.
+//! Parsers for `--mount` and `-v`, Docker's long and short mount syntax.
 //!
-//! Called by clap, so that a wrong value is a usage error before anything is asked of a daemon.
+//! clap calls them, so an invalid value is a usage error before the daemon is contacted.
 
-use super::values::{Pair, fields, pair};
+use super::values::{Pair, parse_pair, split_csv};
 use shoal_core::model::{BindRecursive, Bytes, Labels, Mount, MountSource, Propagation, VolumeDriver};
 use std::path::{Component, PathBuf};
 
-/// `type=bind|volume|tmpfs|image,source=…,target=…,readonly,…`; the type is volume if none is given.
-pub(super) fn mount(text: &str) -> Result<Mount, String> {
-    let mut parts = MountParts::default();
-    for part in fields(text)? {
+/// Parses `type=bind|volume|tmpfs|image,source=…,target=…,readonly,…`. The default type is `volume`.
+pub(super) fn parse_mount(text: &str) -> Result<Mount, String> {
+    let mut parts = MountOptions::default();
+    for part in split_csv(text)? {
         let (key, value) = part.split_once('=').unwrap_or((&part, "true"));
-        parts.take(&key.to_ascii_lowercase(), value, &part)?;
+        parts.set(&key.to_ascii_lowercase(), value, &part)?;
     }
     let target = parts
         .target
@@ -21,17 +21,17 @@ pub(super) fn mount(text: &str) -> Result<Mount, String> {
         return Err(format!("expected an absolute target, found {target:?}"));
     }
     let read_only = parts.read_only;
-    let source = parts.source()?;
+    let source = parts.into_source()?;
     Ok(Mount {
-        // Nothing of an image can be written to.
+        // Image mounts are always read-only.
         read_only: read_only || matches!(source, MountSource::Image { .. }),
         source,
         target,
     })
 }
 
-/// Options of `-v` as Docker knows them, beside the propagations. All but `ro` and `nocopy` say what is so anyway, or are
-/// for other systems.
+/// Docker's `-v` options other than propagation modes. Only `ro` and `nocopy` have an effect; the others are
+/// defaults or apply to other systems.
 const VOLUME_OPTIONS: [&str; 8] = [
     "ro",
     "rw",
@@ -43,16 +43,16 @@ const VOLUME_OPTIONS: [&str; 8] = [
     "delegated",
 ];
 
-/// `SOURCE:TARGET[:OPTIONS]`, or a target alone for an anonymous volume, as `docker run -v` takes them.
-pub(crate) fn volume(text: &str) -> Result<Mount, String> {
+/// Parses `SOURCE:TARGET[:OPTIONS]`, or just a target for an anonymous volume, as `docker run -v` does.
+pub(crate) fn parse_volume(text: &str) -> Result<Mount, String> {
     let fail = || format!("expected SOURCE:TARGET[:ro], found {text:?}");
-    let is_known = |option: &str| VOLUME_OPTIONS.contains(&option) || propagation(option).is_some();
+    let is_known = |option: &str| VOLUME_OPTIONS.contains(&option) || parse_propagation(option).is_some();
     let (rest, options) = match text.rsplit_once(':') {
         Some((rest, options)) if options.split(',').all(is_known) => (rest, options),
         _ => (text, ""),
     };
-    let has = |wanted: &str| options.split(',').any(|option| option == wanted);
-    let propagation = options.split(',').find_map(propagation).unwrap_or_default();
+    let has = |name: &str| options.split(',').any(|option| option == name);
+    let propagation = options.split(',').find_map(parse_propagation).unwrap_or_default();
     let (source, target) = match rest.split_once(':') {
         Some((source, target)) => (Some(source), target),
         None => (None, rest),
@@ -61,7 +61,7 @@ pub(crate) fn volume(text: &str) -> Result<Mount, String> {
         return Err(fail());
     }
     let source = match source {
-        // As Docker: a folder of the host that is missing is made.
+        // As in Docker, a missing host directory is created.
         Some(path) if path.starts_with(['/', '.']) => MountSource::Bind {
             path: host_path(path)?,
             create: true,
@@ -70,7 +70,7 @@ pub(crate) fn volume(text: &str) -> Result<Mount, String> {
         },
         _ if propagation != Propagation::Private => {
             return Err(format!(
-                "only a folder of the host can be shared or slave, found {text:?}"
+                "only a bind mount can be shared or slave, found {text:?}"
             ));
         }
         name => MountSource::volume(name.map(str::to_owned), has("nocopy")),
@@ -82,8 +82,8 @@ pub(crate) fn volume(text: &str) -> Result<Mount, String> {
     })
 }
 
-/// Mounts below the source are part of it, so that `shared` and `rshared` are the same.
-fn propagation(word: &str) -> Option<Propagation> {
+/// Parses a propagation mode. Binds are recursive, so `shared` and `rshared` are equivalent.
+fn parse_propagation(word: &str) -> Option<Propagation> {
     match word {
         "private" | "rprivate" => Some(Propagation::Private),
         "slave" | "rslave" => Some(Propagation::Slave),
@@ -92,7 +92,7 @@ fn propagation(word: &str) -> Option<Propagation> {
     }
 }
 
-/// An absolute path without `.` and `..`, from the working directory.
+/// Resolves `path` against the working directory and removes `.` and `..`.
 fn host_path(path: &str) -> Result<String, String> {
     let absolute = std::path::absolute(path).map_err(|error| format!("{path:?}: {error}"))?;
     let mut clean = PathBuf::new();
@@ -107,17 +107,17 @@ fn host_path(path: &str) -> Result<String, String> {
     Ok(clean.display().to_string())
 }
 
-/// The types that have options of their own, which begin with the type.
+/// Mount types that have their own options, which are prefixed with the type.
 const TYPES: [&str; 4] = ["bind", "volume", "tmpfs", "image"];
 
 #[derive(Default)]
-struct MountParts {
+struct MountOptions {
     kind: Option<String>,
     source: Option<String>,
     target: Option<String>,
     read_only: bool,
-    /// Whose options were given.
-    options_of: Vec<&'static str>,
+    /// The types whose options were given.
+    option_types: Vec<&'static str>,
     create: bool,
     propagation: Propagation,
     recursive: BindRecursive,
@@ -129,41 +129,41 @@ struct MountParts {
     mode: Option<u32>,
 }
 
-impl MountParts {
-    fn take(&mut self, key: &str, value: &str, part: &str) -> Result<(), String> {
-        let switch = || match value {
+impl MountOptions {
+    fn set(&mut self, key: &str, value: &str, part: &str) -> Result<(), String> {
+        let parse_bool = || match value {
             "true" | "1" => Ok(true),
             "false" | "0" => Ok(false),
             _ => Err(format!("expected true or false in {part:?}")),
         };
         let owner = key.split_once('-').map(|(owner, _)| owner);
-        self.options_of
+        self.option_types
             .extend(TYPES.into_iter().filter(|kind| owner == Some(kind)));
         match key {
             "type" => self.kind = Some(value.to_ascii_lowercase()),
             "source" | "src" => self.source = Some(value.to_owned()),
             "target" | "destination" | "dst" => self.target = Some(value.to_owned()),
-            "readonly" | "ro" => self.read_only = switch()?,
-            "bind-create-src" => self.create = switch()?,
+            "readonly" | "ro" => self.read_only = parse_bool()?,
+            "bind-create-src" => self.create = parse_bool()?,
             "bind-propagation" => {
                 let fail = || format!("expected private, slave or shared (or rprivate, …) in {part:?}");
-                self.propagation = propagation(value).ok_or_else(fail)?;
+                self.propagation = parse_propagation(value).ok_or_else(fail)?;
             }
-            "volume-nocopy" => self.no_copy = switch()?,
+            "volume-nocopy" => self.no_copy = parse_bool()?,
             "volume-subpath" => self.subpath = Some(value.to_owned()),
             "image-subpath" => {
                 let inside = value.trim_start_matches('/');
                 self.subpath = (!inside.is_empty()).then(|| inside.to_owned());
             }
-            // The model's word for the driver that every node has is none.
+            // The model represents the `local` driver as an empty name.
             "volume-driver" if value == "local" => {}
             "volume-driver" => value.clone_into(&mut self.driver.name),
             "volume-opt" => {
-                let Pair { key, value } = pair(value)?;
+                let Pair { key, value } = parse_pair(value)?;
                 self.driver.options.insert(key, value.unwrap_or_default());
             }
             "volume-label" => {
-                let Pair { key, value } = pair(value)?;
+                let Pair { key, value } = parse_pair(value)?;
                 self.labels.insert(key, value.unwrap_or_default());
             }
             "tmpfs-size" => self.size = Some(value.parse::<Bytes>().map_err(|error| error.to_string())?),
@@ -173,20 +173,20 @@ impl MountParts {
             }
             "consistency" => {}
             "bind-recursive" => {
-                let found = BindRecursive::WORDS.into_iter().find(|(word, _)| *word == value);
+                let found = BindRecursive::NAMES.into_iter().find(|(word, _)| *word == value);
                 let fail = || format!("expected enabled, disabled, writable or readonly in {part:?}");
                 self.recursive = found.ok_or_else(fail)?.1;
             }
-            "bind-nonrecursive" if switch()? => self.recursive = BindRecursive::Disabled,
+            "bind-nonrecursive" if parse_bool()? => self.recursive = BindRecursive::Disabled,
             "bind-nonrecursive" => self.recursive = BindRecursive::Enabled,
             _ => return Err(format!("unknown option {part:?} of a mount")),
         }
         Ok(())
     }
 
-    fn source(self) -> Result<MountSource, String> {
+    fn into_source(self) -> Result<MountSource, String> {
         let kind = self.kind.as_deref().unwrap_or("volume");
-        let foreign = self.options_of.iter().find(|owner| **owner != kind);
+        let foreign = self.option_types.iter().find(|owner| **owner != kind);
         if let Some(foreign) = foreign.filter(|_| TYPES.contains(&kind)) {
             return Err(format!(
                 "options that begin with {foreign}- are for mounts of type {foreign}, not {kind}"
@@ -239,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sources_of_binds_are_paths_from_the_working_directory() {
+    fn bind_sources_resolve_against_working_directory() {
         let here = std::env::current_dir().unwrap();
         let inside = |name: &str| here.join(name).display().to_string();
         let beside = here.parent().unwrap().join("app.conf").display().to_string();
@@ -250,24 +250,24 @@ mod tests {
             ("../app.conf", beside),
         ] {
             let bind = |create| MountSource::bind(expect.clone(), create);
-            let short = volume(&format!("{source}:/etc/app.conf:ro")).unwrap();
+            let short = parse_volume(&format!("{source}:/etc/app.conf:ro")).unwrap();
             assert_eq!((short.source, short.read_only), (bind(true), true), "{source}");
-            let long = mount(&format!("type=bind,source={source},target=/etc/app.conf")).unwrap();
+            let long = parse_mount(&format!("type=bind,source={source},target=/etc/app.conf")).unwrap();
             assert_eq!((long.source, long.read_only), (bind(false), false), "{source}");
         }
-        let error = mount("type=bind,source=app.conf,target=/x").unwrap_err();
+        let error = parse_mount("type=bind,source=app.conf,target=/x").unwrap_err();
         assert!(error.contains("starts with ./"), "{error}");
     }
 
     #[test]
-    fn options_of_a_volume_are_dockers() {
+    fn parses_docker_volume_options() {
         let kept = |no_copy| MountSource::volume(Some("kept".to_owned()), no_copy);
         for (text, read_only, no_copy) in [
             ("kept:/x", false, false),
             ("kept:/x:rw,z", false, false),
             ("kept:/x:nocopy,ro", true, true),
         ] {
-            let volume = volume(text).unwrap();
+            let volume = parse_volume(text).unwrap();
             assert_eq!(
                 (volume.source, volume.read_only),
                 (kept(no_copy), read_only),
@@ -276,15 +276,15 @@ mod tests {
         }
         for (text, expect) in [
             ("kept:/x:ro,shiny", "SOURCE:TARGET"),
-            ("kept:/x:rshared", "only a folder of the host"),
+            ("kept:/x:rshared", "only a bind mount"),
         ] {
-            let error = volume(text).unwrap_err();
+            let error = parse_volume(text).unwrap_err();
             assert!(error.contains(expect), "{text}: {error}");
         }
     }
 
     #[test]
-    fn binds_propagate_as_they_are_told() {
+    fn parses_bind_propagation() {
         for (word, expect) in [
             ("private", Propagation::Private),
             ("rprivate", Propagation::Private),
@@ -294,11 +294,11 @@ mod tests {
             ("rshared", Propagation::Shared),
         ] {
             for mount in [
-                volume(&format!("/srv:/x:{word}")),
-                mount(&format!("type=bind,src=/srv,dst=/x,bind-propagation={word}")),
+                parse_volume(&format!("/srv:/x:{word}")),
+                parse_mount(&format!("type=bind,src=/srv,dst=/x,bind-propagation={word}")),
             ] {
                 let MountSource::Bind { propagation, .. } = mount.unwrap().source else {
-                    panic!("{word}: no bind");
+                    panic!("{word}: not a bind");
                 };
                 assert_eq!(propagation, expect, "{word}");
             }
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn binds_take_a_choice_about_submounts() {
+    fn parses_bind_recursive() {
         for (options, expect) in [
             ("bind-recursive=enabled", Ok(BindRecursive::Enabled)),
             ("bind-recursive=disabled", Ok(BindRecursive::Disabled)),
@@ -317,7 +317,7 @@ mod tests {
             ("bind-recursive=writable", Err("need the option readonly")),
             ("bind-recursive", Err("expected enabled, disabled")),
         ] {
-            let found = mount(&format!("type=bind,src=/a,dst=/b,{options}"));
+            let found = parse_mount(&format!("type=bind,src=/a,dst=/b,{options}"));
             match (found.map(|mount| mount.source), expect) {
                 (Ok(MountSource::Bind { recursive, .. }), Ok(expect)) => assert_eq!(recursive, expect),
                 (Err(error), Err(expect)) => assert!(error.contains(expect), "{options}: {error}"),
@@ -327,8 +327,8 @@ mod tests {
     }
 
     #[test]
-    fn volumes_are_made_with_driver_options_and_labels() {
-        let mounted = mount(
+    fn parses_volume_driver_options_and_labels() {
+        let mounted = parse_mount(
             "type=volume,src=data,dst=/data,volume-subpath=a/b,volume-driver=local,volume-label=team=a,\
              volume-opt=type=nfs,volume-opt=device=:/srv,\"volume-opt=o=addr=192.0.2.1,rw\"",
         );
@@ -360,7 +360,7 @@ mod tests {
                 Some("html/a"),
             ),
         ] {
-            let mounted = mount(text).unwrap();
+            let mounted = parse_mount(text).unwrap();
             let expect = MountSource::Image {
                 image: "site:1".to_owned(),
                 digest: None,
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn options_belong_to_their_type() {
+    fn rejects_options_of_other_types() {
         for (text, expect) in [
             (
                 "dst=/x,bind-propagation=shared",
@@ -396,7 +396,7 @@ mod tests {
             ),
             ("type=cluster,dst=/x", "not built yet"),
         ] {
-            let error = mount(text).unwrap_err();
+            let error = parse_mount(text).unwrap_err();
             assert!(error.contains(expect), "{text}: {error}");
         }
     }

@@ -1,6 +1,6 @@
-//! A name for a service that was given none: an adjective and a fish.
+//! Generates random names for unnamed services and containers.
 //!
-//! Used by `service create` and `run`; whether it is free is the managers' business.
+//! Used by `service create` and `run`. The managers check that a name is unique.
 
 use std::{collections::hash_map::RandomState, hash::BuildHasher};
 
@@ -15,20 +15,20 @@ const FISH: [&str; 24] = [
     "tench", "trout",
 ];
 
-/// Different each time; the managers refuse it if it is taken.
-pub(crate) fn invented_name() -> String {
-    // The standard library seeds this from the operating system.
-    let draw = |salt: u64| RandomState::new().hash_one(salt);
-    name_of(draw(1), draw(2), draw(3))
+/// Returns a random service name: an adjective, a fish and a number.
+pub(crate) fn random_service_name() -> String {
+    // The standard library seeds `RandomState` from the operating system.
+    let random = |salt: u64| RandomState::new().hash_one(salt);
+    format_name(random(1), random(2), random(3))
 }
 
-/// The name of what `run` makes.
-pub(crate) fn run_name() -> String {
+/// Returns a random name for a container created by `run`.
+pub(crate) fn random_container_name() -> String {
     format!("run-{:06x}", RandomState::new().hash_one(0_u64) & 0xff_ffff)
 }
 
-fn name_of(adjective: u64, fish: u64, number: u64) -> String {
-    let pick = |words: &[&'static str; 24], draw: u64| words[usize::try_from(draw % 24).unwrap_or(0)];
+fn format_name(adjective: u64, fish: u64, number: u64) -> String {
+    let pick = |words: &[&'static str; 24], random: u64| words[usize::try_from(random % 24).unwrap_or(0)];
     format!(
         "{}_{}{}",
         pick(&ADJECTIVES, adjective),
@@ -42,9 +42,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shape() {
-        assert_eq!(name_of(0, 1, 207), "agile_barbel7");
-        assert_eq!(name_of(u64::MAX, 0, 0), format!("{}_anchovy0", ADJECTIVES[15]));
-        assert!(invented_name().contains('_'));
+    fn formats_adjective_fish_and_number() {
+        assert_eq!(format_name(0, 1, 207), "agile_barbel7");
+        assert_eq!(
+            format_name(u64::MAX, 0, 0),
+            format!("{}_anchovy0", ADJECTIVES[15])
+        );
+        assert!(random_service_name().contains('_'));
     }
 }

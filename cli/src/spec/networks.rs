@@ -1,51 +1,56 @@
-//! `--network` and its like: which networks a service joins, and under which further names.
+//! `--network`, `--network-add` and `--network-rm`: a service's networks and aliases.
 //!
-//! `host` and `none` are no networks but the container's network mode: they stand alone. So does `bridge`, Docker's name for
-//! the network of containers that name none.
+//! `host` and `none` are network modes and cannot be combined with networks. Neither can `bridge`, Docker's
+//! name for the default network.
 
 use shoal_core::model::{Addresses, NetworkMode, NetworkUse, ServiceSpec, TaskSpec};
 use std::str::FromStr;
 
-/// Docker's name for the default network. `default` is not another one: for a stack's service it is the stack's network.
+/// Docker's name for the default network. `default` is not an alias for it: in a stack it means the stack's
+/// network.
 const BRIDGE: &str = "bridge";
 
 /// One value of `--network`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum NetworkArg {
-    /// The network of a service that names none.
+    /// The default network.
     Default,
     Mode(NetworkMode),
     Join(NetworkUse),
-    /// That of a container of this service.
+    /// The network namespace of a container of this service.
     Share(String),
 }
 
-/// The service in `container:SERVICE`, Docker's words, or `service:SERVICE`, those of compose files.
-pub(super) fn other_service(text: &str) -> Option<String> {
+/// Returns the service in `container:SERVICE` (Docker) or `service:SERVICE` (Compose).
+pub(super) fn parse_service_ref(text: &str) -> Option<String> {
     let name = text
         .strip_prefix("container:")
         .or(text.strip_prefix("service:"))?;
     (!name.is_empty()).then(|| name.to_owned())
 }
 
-/// `NAME`, `bridge`, `host`, `none`, `container:SERVICE`, or `name=NAME,alias=ALIAS,…`.
-pub(crate) fn network(text: &str) -> Result<NetworkArg, String> {
-    if let Some(service) = other_service(text) {
+/// Parses `NAME`, `bridge`, `host`, `none`, `container:SERVICE` or `name=NAME,alias=ALIAS,…`.
+pub(crate) fn parse_network(text: &str) -> Result<NetworkArg, String> {
+    if let Some(service) = parse_service_ref(text) {
         return Ok(NetworkArg::Share(service));
     }
-    let mut wanted = NetworkUse::default();
+    let mut requested = NetworkUse::default();
     if text.contains('=') {
         for part in text.split(',') {
             match part.split_once('=') {
-                Some(("name", name)) => name.clone_into(&mut wanted.network),
-                Some(("alias", alias)) if !alias.is_empty() => wanted.aliases.push(alias.to_owned()),
-                Some(("ip", address)) => wanted.addresses.v4 = Some(parsed(address, "an IPv4 address")?),
-                Some(("ip6", address)) => wanted.addresses.v6 = Some(parsed(address, "an IPv6 address")?),
+                Some(("name", name)) => name.clone_into(&mut requested.network),
+                Some(("alias", alias)) if !alias.is_empty() => requested.aliases.push(alias.to_owned()),
+                Some(("ip", address)) => {
+                    requested.addresses.v4 = Some(parse_address(address, "an IPv4 address")?)
+                }
+                Some(("ip6", address)) => {
+                    requested.addresses.v6 = Some(parse_address(address, "an IPv6 address")?)
+                }
                 Some(("mac-address", address)) => {
-                    wanted.mac_address = Some(parsed(address, "a hardware address")?);
+                    requested.mac_address = Some(parse_address(address, "a MAC address")?);
                 }
                 Some(("driver-opt", _)) => {
-                    return Err("there are no driver options for a service's place in a network".to_owned());
+                    return Err("there are no driver options for a service's network attachment".to_owned());
                 }
                 _ => {
                     return Err(format!(
@@ -55,35 +60,38 @@ pub(crate) fn network(text: &str) -> Result<NetworkArg, String> {
             }
         }
     } else {
-        text.clone_into(&mut wanted.network);
+        text.clone_into(&mut requested.network);
     }
-    if wanted.network.is_empty() {
+    if requested.network.is_empty() {
         return Err(format!("expected a network's name, host or none, found {text:?}"));
     }
-    let predefined = match mode_named(&wanted.network) {
+    let predefined = match parse_mode(&requested.network) {
         Some(mode) => NetworkArg::Mode(mode),
-        None if wanted.network == BRIDGE => NetworkArg::Default,
-        None => return Ok(NetworkArg::Join(wanted)),
+        None if requested.network == BRIDGE => NetworkArg::Default,
+        None => return Ok(NetworkArg::Join(requested)),
     };
-    if !wanted.aliases.is_empty() {
-        return Err(format!("{} has no names, so no aliases", wanted.network));
+    if !requested.aliases.is_empty() {
+        return Err(format!("the network {} supports no aliases", requested.network));
     }
-    if wanted.addresses != Addresses::default() || wanted.mac_address.is_some() {
-        return Err(format!("{} gives no addresses to choose", wanted.network));
+    if requested.addresses != Addresses::default() || requested.mac_address.is_some() {
+        return Err(format!(
+            "the network {} has no addresses to choose",
+            requested.network
+        ));
     }
     Ok(predefined)
 }
 
-fn is_in_default(task: &TaskSpec) -> bool {
+fn uses_default_network(task: &TaskSpec) -> bool {
     task.container.network == NetworkMode::Networks && task.networks.is_empty()
 }
 
-fn parsed<T: FromStr>(text: &str, expected: &str) -> Result<T, String> {
+fn parse_address<T: FromStr>(text: &str, expected: &str) -> Result<T, String> {
     text.parse()
         .map_err(|_not_one| format!("expected {expected}, found {text:?}"))
 }
 
-fn mode_named(name: &str) -> Option<NetworkMode> {
+fn parse_mode(name: &str) -> Option<NetworkMode> {
     match name {
         "host" => Some(NetworkMode::Host),
         "none" => Some(NetworkMode::None),
@@ -99,36 +107,36 @@ pub(crate) fn mode_name(mode: NetworkMode) -> Option<&'static str> {
     }
 }
 
-/// Takes networks away and adds others; one that is there already gets the new aliases.
-pub(crate) fn change(
+/// Removes and adds networks. Adding a network that is already attached replaces its aliases.
+pub(crate) fn update_networks(
     spec: &mut ServiceSpec,
     removed: &[String],
     added: Vec<NetworkArg>,
 ) -> Result<(), String> {
-    let has = joined_text(spec);
+    let current = describe_networks(spec);
     let task = &mut spec.task;
-    let was_in_default = is_in_default(task);
+    let was_in_default = uses_default_network(task);
     for name in removed {
         let before = task.networks.len();
-        task.networks.retain(|place| place.network != *name);
-        let shared = other_service(name).filter(|_| task.container.network == NetworkMode::Service);
-        if mode_named(name) == Some(task.container.network)
+        task.networks.retain(|attachment| attachment.network != *name);
+        let shared = parse_service_ref(name).filter(|_| task.container.network == NetworkMode::Service);
+        if parse_mode(name) == Some(task.container.network)
             || shared.is_some() && shared == task.container.network_service
         {
             task.container.network = NetworkMode::Networks;
             task.container.network_service = None;
         } else if task.networks.len() == before && !(was_in_default && name == BRIDGE) {
             return Err(format!(
-                "--network-rm: the service does not join {name}; it joins {has}"
+                "--network-rm: the service does not join {name}; it joins {current}"
             ));
         }
     }
     let wants_default = added.contains(&NetworkArg::Default);
-    let names = task.networks.iter().map(|place| place.network.clone());
-    let mut places: std::collections::BTreeMap<String, usize> = names.zip(0..).collect();
-    for wanted in added {
+    let names = task.networks.iter().map(|attachment| attachment.network.clone());
+    let mut indexes: std::collections::BTreeMap<String, usize> = names.zip(0..).collect();
+    for requested in added {
         let joins = task.container.network == NetworkMode::Networks;
-        match (wanted, (joins, task.networks.first())) {
+        match (requested, (joins, task.networks.first())) {
             (NetworkArg::Default, _) => {}
             (NetworkArg::Mode(mode), (true, None)) => task.container.network = mode,
             (NetworkArg::Mode(mode), _) if mode == task.container.network => {}
@@ -137,11 +145,13 @@ pub(crate) fn change(
                 task.container.network_service = Some(service);
             }
             (NetworkArg::Share(service), _) if task.container.network_service == Some(service.clone()) => {}
-            (NetworkArg::Join(place), (true, _)) => {
-                let at = *places.entry(place.network.clone()).or_insert(task.networks.len());
-                match task.networks.get_mut(at) {
-                    Some(old) => *old = place,
-                    None => task.networks.push(place),
+            (NetworkArg::Join(attachment), (true, _)) => {
+                let index = *indexes
+                    .entry(attachment.network.clone())
+                    .or_insert(task.networks.len());
+                match task.networks.get_mut(index) {
+                    Some(old) => *old = attachment,
+                    None => task.networks.push(attachment),
                 }
             }
             (NetworkArg::Mode(_) | NetworkArg::Share(_), _) | (NetworkArg::Join(_), (false, _)) => {
@@ -152,17 +162,17 @@ pub(crate) fn change(
             }
         }
     }
-    if wants_default && !is_in_default(task) {
+    if wants_default && !uses_default_network(task) {
         return Err(format!(
             "bridge is the default network, for services that join no other, and this one joins {}; leave out one of them",
-            joined_text(spec)
+            describe_networks(spec)
         ));
     }
     Ok(())
 }
 
-/// What a service joins, in words.
-pub(crate) fn joined_text(spec: &ServiceSpec) -> String {
+/// Returns the service's networks, for display.
+pub(crate) fn describe_networks(spec: &ServiceSpec) -> String {
     if let Some(other) = &spec.task.container.network_service {
         return format!("service:{other}");
     }
@@ -173,7 +183,7 @@ pub(crate) fn joined_text(spec: &ServiceSpec) -> String {
         .task
         .networks
         .iter()
-        .map(|place| place.network.as_str())
+        .map(|attachment| attachment.network.as_str())
         .collect();
     match names.as_slice() {
         [] => shoal_core::model::INGRESS.to_owned(),
@@ -186,25 +196,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_services_network_is_taken_and_given_back() {
+    fn shared_network_can_be_added_and_removed() {
         let mut spec = ServiceSpec::default();
-        let share = || vec![network("container:web").unwrap()];
-        change(&mut spec, &[], share()).unwrap();
-        change(&mut spec, &[], share()).unwrap();
-        assert_eq!(joined_text(&spec), "service:web");
-        let error = change(&mut spec, &["container:db".to_owned()], Vec::new()).unwrap_err();
+        let share = || vec![parse_network("container:web").unwrap()];
+        update_networks(&mut spec, &[], share()).unwrap();
+        update_networks(&mut spec, &[], share()).unwrap();
+        assert_eq!(describe_networks(&spec), "service:web");
+        let error = update_networks(&mut spec, &["container:db".to_owned()], Vec::new()).unwrap_err();
         assert!(error.contains("it joins service:web"), "{error}");
-        let front = vec![network("front").unwrap()];
-        change(&mut spec, &["service:web".to_owned()], front).unwrap();
+        let front = vec![parse_network("front").unwrap()];
+        update_networks(&mut spec, &["service:web".to_owned()], front).unwrap();
         assert_eq!(
-            (joined_text(&spec), spec.task.container.network_service),
+            (describe_networks(&spec), spec.task.container.network_service),
             ("front".to_owned(), None)
         );
     }
 
     #[test]
-    fn values_of_the_flag() {
-        let place = |name: &str, aliases: &[&str]| {
+    fn parses_network_flag() {
+        let attachment = |name: &str, aliases: &[&str]| {
             NetworkArg::Join(NetworkUse {
                 network: name.to_owned(),
                 aliases: aliases.iter().map(|alias| (*alias).to_owned()).collect(),
@@ -212,11 +222,11 @@ mod tests {
             })
         };
         for (text, expect) in [
-            ("front", Ok(place("front", &[]))),
+            ("front", Ok(attachment("front", &[]))),
             ("host", Ok(NetworkArg::Mode(NetworkMode::Host))),
             ("name=none", Ok(NetworkArg::Mode(NetworkMode::None))),
-            ("name=front,alias=a,alias=b", Ok(place("front", &["a", "b"]))),
-            ("alias=a,name=front", Ok(place("front", &["a"]))),
+            ("name=front,alias=a,alias=b", Ok(attachment("front", &["a", "b"]))),
+            ("alias=a,name=front", Ok(attachment("front", &["a"]))),
             ("", Err("expected a network's name")),
             ("alias=a", Err("expected a network's name")),
             ("name=host,alias=a", Err("no aliases")),
@@ -242,12 +252,12 @@ mod tests {
                     ..NetworkUse::default()
                 })),
             ),
-            ("name=x,mac-address=1", Err("expected a hardware address")),
+            ("name=x,mac-address=1", Err("expected a MAC address")),
             ("container:web", Ok(NetworkArg::Share("web".to_owned()))),
             ("service:web", Ok(NetworkArg::Share("web".to_owned()))),
             ("name=x,driver-opt=a=b", Err("no driver options")),
         ] {
-            match (network(text), expect) {
+            match (parse_network(text), expect) {
                 (Ok(found), Ok(expected)) => assert_eq!(found, expected, "{text}"),
                 (Err(error), Err(expected)) => assert!(error.contains(expected), "{text}: {error}"),
                 (found, _) => panic!("{text}: {found:?}"),

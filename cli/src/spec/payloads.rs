@@ -1,39 +1,39 @@
-//! `--secret` and `--config`: the files that a service has from the cluster.
+//! `--secret` and `--config`: files that the cluster provides to a service.
 //!
-//! As in Docker, a secret is below /run/secrets and a config below / unless a target says otherwise.
+//! As in Docker, relative targets are under `/run/secrets` for secrets and under `/` for configs.
 
-use super::{lists::replace, values::fields};
+use super::{lists::upsert_by_key, values::split_csv};
 use crate::complete::{Names, names};
 use clap::Args;
 use shoal_core::model::{PayloadKind, PayloadUse};
 use std::collections::BTreeSet;
 
-/// Where relative targets of secrets are.
-const SECRETS: &str = "/run/secrets/";
+/// The directory for relative secret targets.
+const SECRETS_DIR: &str = "/run/secrets/";
 
-/// Everyone in the container may read it, and nobody change it.
+/// World-readable and read-only.
 const DEFAULT_MODE: u32 = 0o444;
 
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct CreatePayloads {
     /// Secret to expose to the service: NAME, or source=…,target=…,uid=…,gid=…,mode=…
-    #[arg(long, value_parser = secret, add = names(Names::Payloads(PayloadKind::Secret)))]
+    #[arg(long, value_parser = parse_secret, add = names(Names::Payloads(PayloadKind::Secret)))]
     secret: Vec<PayloadUse>,
     /// Config to expose to the service: NAME, or source=…,target=…,uid=…,gid=…,mode=…
-    #[arg(long, value_parser = config, add = names(Names::Payloads(PayloadKind::Config)))]
+    #[arg(long, value_parser = parse_config, add = names(Names::Payloads(PayloadKind::Config)))]
     config: Vec<PayloadUse>,
 }
 
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct UpdatePayloads {
     /// Add or update a secret on a service
-    #[arg(long, value_name = "SECRET", value_parser = secret, add = names(Names::Payloads(PayloadKind::Secret)))]
+    #[arg(long, value_name = "SECRET", value_parser = parse_secret, add = names(Names::Payloads(PayloadKind::Secret)))]
     secret_add: Vec<PayloadUse>,
     /// Remove a secret
     #[arg(long, value_name = "SECRET")]
     secret_rm: Vec<String>,
     /// Add or update a config file on a service
-    #[arg(long, value_name = "CONFIG", value_parser = config, add = names(Names::Payloads(PayloadKind::Config)))]
+    #[arg(long, value_name = "CONFIG", value_parser = parse_config, add = names(Names::Payloads(PayloadKind::Config)))]
     config_add: Vec<PayloadUse>,
     /// Remove a configuration file
     #[arg(long, value_name = "CONFIG")]
@@ -46,7 +46,7 @@ impl CreatePayloads {
         for payload in self.secret.into_iter().chain(self.config) {
             if !targets.insert(payload.target.clone()) {
                 return Err(format!(
-                    "--{}: {} is there twice",
+                    "--{}: the target {} is used twice",
                     payload.kind.name(),
                     payload.target
                 ));
@@ -68,19 +68,19 @@ impl UpdatePayloads {
             !removed.contains(&payload.source)
         });
         let added = self.secret_add.into_iter().chain(self.config_add);
-        replace(used, added.collect(), |payload| payload.target.clone());
+        upsert_by_key(used, added.collect(), |payload| payload.target.clone());
     }
 }
 
-fn secret(text: &str) -> Result<PayloadUse, String> {
-    payload(PayloadKind::Secret, text)
+fn parse_secret(text: &str) -> Result<PayloadUse, String> {
+    parse_payload(PayloadKind::Secret, text)
 }
 
-fn config(text: &str) -> Result<PayloadUse, String> {
-    payload(PayloadKind::Config, text)
+fn parse_config(text: &str) -> Result<PayloadUse, String> {
+    parse_payload(PayloadKind::Config, text)
 }
 
-fn payload(kind: PayloadKind, text: &str) -> Result<PayloadUse, String> {
+fn parse_payload(kind: PayloadKind, text: &str) -> Result<PayloadUse, String> {
     let mut used = PayloadUse {
         kind,
         source: String::new(),
@@ -89,7 +89,7 @@ fn payload(kind: PayloadKind, text: &str) -> Result<PayloadUse, String> {
         gid: 0,
         mode: DEFAULT_MODE,
     };
-    let fields = fields(text)?;
+    let fields = split_csv(text)?;
     for field in &fields {
         let number = |value: &str| {
             let number = value.parse::<u32>();
@@ -123,16 +123,16 @@ fn payload(kind: PayloadKind, text: &str) -> Result<PayloadUse, String> {
     };
     used.target = match kind {
         _ if name.starts_with('/') => name.clone(),
-        PayloadKind::Secret => format!("{SECRETS}{name}"),
+        PayloadKind::Secret => format!("{SECRETS_DIR}{name}"),
         PayloadKind::Config => format!("/{name}"),
     };
     Ok(used)
 }
 
-/// The target as Docker's API has it: relative where it was not given.
+/// Returns the target as Docker's API shows it: just the file name if it is in the default directory.
 pub(crate) fn file_name(used: &PayloadUse) -> &str {
     let root = match used.kind {
-        PayloadKind::Secret => SECRETS,
+        PayloadKind::Secret => SECRETS_DIR,
         PayloadKind::Config => "/",
     };
     let below = used.target.strip_prefix(root);
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_and_short_forms() {
+    fn parses_long_and_short_forms() {
         for (kind, text, expect) in [
             (
                 PayloadKind::Secret,
@@ -182,7 +182,7 @@ mod tests {
                 Err("expected source, target"),
             ),
         ] {
-            match (payload(kind, text), expect) {
+            match (parse_payload(kind, text), expect) {
                 (Ok(used), Ok(expected)) => {
                     let name = file_name(&used);
                     let found = (

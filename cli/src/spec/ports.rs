@@ -1,7 +1,8 @@
-//! Published ports: the short form `[[address:]published:]target[/protocol]`, the long one, and how they are shown.
+//! Parses and formats published ports, in the short form `[[address:]published:]target[/protocol]` and the
+//! long form.
 //!
-//! As in Swarm a port is published on every node unless its mode is host, and one without a published number is
-//! given one.
+//! As in Swarm, a port is published on every node unless its mode is `host`, and a missing published port is
+//! allocated.
 
 use shoal_core::{
     limits::MAX_PORTS,
@@ -9,11 +10,11 @@ use shoal_core::{
 };
 use std::{net::IpAddr, ops::RangeInclusive};
 
-/// What one value of `--publish` asks for: several ports where it names ranges.
+/// One value of `--publish`. A range yields several ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Ports(pub(crate) Vec<PublishedPort>);
 
-/// What one value of `--publish-rm` names. As in Docker the target counts, and what else is said.
+/// One value of `--publish-rm`. As in Docker it matches by target port, and by any other field that is given.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PortPattern {
     ports: Vec<PublishedPort>,
@@ -22,27 +23,27 @@ pub(crate) struct PortPattern {
 
 impl PortPattern {
     pub(crate) fn matches(&self, port: &PublishedPort) -> bool {
-        // The targets are a range.
+        // The targets form a range, so they are sorted.
         let found = self
             .ports
             .binary_search_by_key(&port.target, |named| named.target);
-        found.is_ok_and(|place| {
-            let named = &self.ports[place];
+        found.is_ok_and(|index| {
+            let named = &self.ports[index];
             (self.any_protocol || named.protocol == port.protocol)
                 && (named.published == 0 || named.published == port.published)
         })
     }
 }
 
-pub(crate) fn port_pattern(text: &str) -> Result<PortPattern, String> {
+pub(crate) fn parse_port_pattern(text: &str) -> Result<PortPattern, String> {
     Ok(PortPattern {
         ports: expand(text)?,
         any_protocol: !text.contains('/') && !text.contains("protocol="),
     })
 }
 
-/// A value as it was written, ranges and all.
-struct Written<'a> {
+/// The unparsed parts of a value, with ranges not yet expanded.
+struct RawPort<'a> {
     address: &'a str,
     published: &'a str,
     target: &'a str,
@@ -50,7 +51,7 @@ struct Written<'a> {
     mode: PortMode,
 }
 
-pub(crate) fn ports(text: &str) -> Result<Ports, String> {
+pub(crate) fn parse_ports(text: &str) -> Result<Ports, String> {
     let ports = expand(text)?;
     check_count(ports.len())?;
     Ok(Ports(ports))
@@ -71,18 +72,18 @@ fn check_count(count: usize) -> Result<(), String> {
 }
 
 fn expand(text: &str) -> Result<Vec<PublishedPort>, String> {
-    let written = if text.contains('=') {
-        long(text)?
+    let raw = if text.contains('=') {
+        split_long_form(text)?
     } else {
-        short(text)
+        split_short_form(text)
     };
     let fail = || format!("expected a port such as 8080:80, 80 or 53:53/udp, found {text:?}");
-    let target = range(written.target).ok_or_else(fail)?;
-    let published: Vec<u16> = match written.published {
+    let target = parse_range(raw.target).ok_or_else(fail)?;
+    let published: Vec<u16> = match raw.published {
         "" | "0" => vec![0; target.len()],
-        numbers => range(numbers).ok_or_else(fail)?.collect(),
+        numbers => parse_range(numbers).ok_or_else(fail)?.collect(),
     };
-    // One port of a container has the first of the range that is free.
+    // A single target with a published range uses the first free port of the range.
     let (published, last) = match (target.len(), published.as_slice()) {
         (1, [first, .., last]) => (vec![*first], *last),
         _ => (published, 0),
@@ -90,33 +91,33 @@ fn expand(text: &str) -> Result<Vec<PublishedPort>, String> {
     if published.len() != target.len() {
         return Err(format!(
             "the ranges {} and {} differ in length",
-            written.published, written.target
+            raw.published, raw.target
         ));
     }
-    let protocol = match written.protocol {
+    let protocol = match raw.protocol {
         "tcp" => Protocol::Tcp,
         "udp" => Protocol::Udp,
         "sctp" => Protocol::Sctp,
         other => return Err(format!("expected the protocol tcp, udp or sctp, found {other:?}")),
     };
-    let host_ip = host_address(written.address)?;
+    let host_ip = parse_host_address(raw.address)?;
     let pairs = published.into_iter().zip(target);
     let ports = pairs.map(|(published, target)| PublishedPort {
         published_last: last,
         target,
         published,
         protocol,
-        mode: written.mode,
+        mode: raw.mode,
         host_ip,
     });
     Ok(ports.collect())
 }
 
-fn short(text: &str) -> Written<'_> {
+fn split_short_form(text: &str) -> RawPort<'_> {
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let (rest, target) = ports.rsplit_once(':').unwrap_or(("", ports));
     let (address, published) = rest.rsplit_once(':').unwrap_or(("", rest));
-    Written {
+    RawPort {
         address,
         published,
         target,
@@ -125,8 +126,8 @@ fn short(text: &str) -> Written<'_> {
     }
 }
 
-fn long(text: &str) -> Result<Written<'_>, String> {
-    let mut written = Written {
+fn split_long_form(text: &str) -> Result<RawPort<'_>, String> {
+    let mut raw = RawPort {
         address: "",
         published: "",
         target: "",
@@ -135,12 +136,12 @@ fn long(text: &str) -> Result<Written<'_>, String> {
     };
     for part in text.split(',') {
         match part.split_once('=') {
-            Some(("target", value)) => written.target = value,
-            Some(("published", value)) => written.published = value,
-            Some(("protocol", value)) => written.protocol = value,
-            Some(("host_ip" | "host-ip", value)) => written.address = value,
-            Some(("mode", "host")) => written.mode = PortMode::Host,
-            Some(("mode", "ingress")) => written.mode = PortMode::Ingress,
+            Some(("target", value)) => raw.target = value,
+            Some(("published", value)) => raw.published = value,
+            Some(("protocol", value)) => raw.protocol = value,
+            Some(("host_ip" | "host-ip", value)) => raw.address = value,
+            Some(("mode", "host")) => raw.mode = PortMode::Host,
+            Some(("mode", "ingress")) => raw.mode = PortMode::Ingress,
             Some(("mode", other)) => {
                 return Err(format!("expected mode=ingress or mode=host, found {other:?}"));
             }
@@ -151,11 +152,11 @@ fn long(text: &str) -> Result<Written<'_>, String> {
             }
         }
     }
-    Ok(written)
+    Ok(raw)
 }
 
-/// The address to publish on; none, or one that stands for all, is all.
-fn host_address(text: &str) -> Result<Option<IpAddr>, String> {
+/// Parses the host address to publish on. An empty or unspecified address means all addresses.
+fn parse_host_address(text: &str) -> Result<Option<IpAddr>, String> {
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     let bare = bare.unwrap_or(text);
     if bare.is_empty() {
@@ -166,14 +167,15 @@ fn host_address(text: &str) -> Result<Option<IpAddr>, String> {
     Ok((!address.is_unspecified()).then_some(address))
 }
 
-fn range(text: &str) -> Option<RangeInclusive<u16>> {
+fn parse_range(text: &str) -> Option<RangeInclusive<u16>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let (first, last): (u16, u16) = (first.parse().ok()?, last.parse().ok()?);
     (first > 0 && first <= last).then_some(first..=last)
 }
 
-/// As `service ls` shows ports: `*:8080->80/tcp`, neighbours together as `*:8080-8081->80-81/tcp`.
-pub(crate) fn ports_text(ports: &[PublishedPort]) -> String {
+/// Formats ports as `service ls` does: `*:8080->80/tcp`, with consecutive ports merged as
+/// `*:8080-8081->80-81/tcp`.
+pub(crate) fn format_ports(ports: &[PublishedPort]) -> String {
     let mut sorted: Vec<&PublishedPort> = ports.iter().collect();
     sorted.sort_by_key(|port| {
         (
@@ -187,19 +189,19 @@ pub(crate) fn ports_text(ports: &[PublishedPort]) -> String {
     let mut runs: Vec<(&PublishedPort, u16)> = Vec::new();
     for port in sorted {
         match runs.last_mut() {
-            Some((first, more)) if follows(first, *more, port) => *more += 1,
+            Some((first, more)) if extends_run(first, *more, port) => *more += 1,
             _ => runs.push((port, 0)),
         }
     }
     let texts: Vec<String> = runs
         .into_iter()
-        .map(|(first, more)| run_text(first, more))
+        .map(|(first, more)| format_run(first, more))
         .collect();
     texts.join(", ")
 }
 
-/// Is it the port behind a run of `more` ports after the first?
-fn follows(first: &PublishedPort, more: u16, port: &PublishedPort) -> bool {
+/// Returns whether `port` directly follows the run of `first` and `more` further ports.
+fn extends_run(first: &PublishedPort, more: u16, port: &PublishedPort) -> bool {
     let expected = PublishedPort {
         target: first.target.saturating_add(more + 1),
         published: first.published.saturating_add(more + 1),
@@ -208,7 +210,7 @@ fn follows(first: &PublishedPort, more: u16, port: &PublishedPort) -> bool {
     first.published > 0 && first.published_last == 0 && expected == *port
 }
 
-fn run_text(first: &PublishedPort, more: u16) -> String {
+fn format_run(first: &PublishedPort, more: u16) -> String {
     let address = match first.host_ip {
         None => "*".to_owned(),
         Some(IpAddr::V4(address)) => address.to_string(),
@@ -232,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_form_is_read_and_shown() {
+    fn parses_and_formats_all_forms() {
         for (text, expect) in [
             ("8080:80", "*:8080->80/tcp"),
             ("80", "*:?->80/tcp"),
@@ -253,19 +255,22 @@ mod tests {
             ("target=80,host_ip=127.0.0.1,published=81", "127.0.0.1:81->80/tcp"),
             ("target=80", "*:?->80/tcp"),
         ] {
-            assert_eq!(ports_text(&ports(text).unwrap().0), expect, "{text}");
+            assert_eq!(format_ports(&parse_ports(text).unwrap().0), expect, "{text}");
         }
-        assert_eq!(ports("80:80").unwrap().0[0].mode, PortMode::Ingress);
-        assert_eq!(ports("mode=host,target=80").unwrap().0[0].mode, PortMode::Host);
+        assert_eq!(parse_ports("80:80").unwrap().0[0].mode, PortMode::Ingress);
+        assert_eq!(
+            parse_ports("mode=host,target=80").unwrap().0[0].mode,
+            PortMode::Host
+        );
         let mixed: Vec<_> = ["81:1", "80:80", "82:2"]
             .iter()
-            .flat_map(|text| ports(text).unwrap().0)
+            .flat_map(|text| parse_ports(text).unwrap().0)
             .collect();
-        assert_eq!(ports_text(&mixed), "*:80->80/tcp, *:81-82->1-2/tcp");
+        assert_eq!(format_ports(&mixed), "*:80->80/tcp, *:81-82->1-2/tcp");
     }
 
     #[test]
-    fn what_is_no_port_is_explained() {
+    fn errors_describe_expected_syntax() {
         for (text, expect) in [
             ("", "expected a port such as"),
             ("x:y", "expected a port such as"),
@@ -278,14 +283,14 @@ mod tests {
             ("target=80,mode=all", "mode=ingress or mode=host"),
             ("target=80,port=9", "host_ip="),
         ] {
-            let error = ports(text).unwrap_err();
+            let error = parse_ports(text).unwrap_err();
             assert!(error.contains(expect), "{text}: {error}");
         }
     }
 
     #[test]
-    fn patterns_name_the_target() {
-        let udp = ports("5353:53/udp").unwrap().0[0];
+    fn patterns_match_by_target() {
+        let udp = parse_ports("5353:53/udp").unwrap().0[0];
         for (text, expect) in [
             ("53", true),
             ("53/udp", true),
@@ -295,7 +300,7 @@ mod tests {
             ("5353", false),
             ("target=53,protocol=tcp", false),
         ] {
-            assert_eq!(port_pattern(text).unwrap().matches(&udp), expect, "{text}");
+            assert_eq!(parse_port_pattern(text).unwrap().matches(&udp), expect, "{text}");
         }
     }
 }

@@ -1,14 +1,14 @@
-//! The flags with one value that `service create` and `service update` share.
+//! The single-valued flags shared by `service create` and `service update`.
 //!
-//! Each is absent or changes one field; so the same flags make a spec from the defaults and change one
-//! that is there.
+//! Each flag is optional and sets one field, so the same flags can fill in a default spec or modify an
+//! existing one.
 
 use super::{
-    devices::generic_resource,
+    devices::parse_generic_resource,
     isolation::IsolationFlags,
     log_flags::LogFlags,
     update_flags::UpdateFlags,
-    values::{not_built, split_words},
+    values::{split_words, unsupported},
 };
 use crate::units::{parse_cpus, parse_duration};
 use clap::{Args, ValueEnum};
@@ -29,8 +29,8 @@ pub(crate) struct TaskFlags {
     #[arg(long, value_name = "NUMBER")]
     replicas_max_per_node: Option<u32>,
     /// Overwrite the default ENTRYPOINT of the image
-    #[arg(long, value_name = "COMMAND", value_parser = words)]
-    entrypoint: Option<Words>,
+    #[arg(long, value_name = "COMMAND", value_parser = parse_command_line)]
+    entrypoint: Option<CommandLine>,
     /// Username or UID (format: <name|uid>[:<group|gid>])
     #[arg(short, long)]
     user: Option<String>,
@@ -43,7 +43,7 @@ pub(crate) struct TaskFlags {
     /// Container NIS domain name
     #[arg(long, value_name = "DOMAIN")]
     domainname: Option<String>,
-    /// Endpoint mode: one virtual IP address, or DNS round-robin over those of the tasks (default vip)
+    /// Endpoint mode: a virtual IP, or DNS round-robin over the tasks' addresses (default vip)
     #[arg(long, value_name = "MODE")]
     endpoint_mode: Option<Endpoint>,
     /// Use an init inside each container to forward signals and reap processes
@@ -67,7 +67,7 @@ pub(crate) struct TaskFlags {
     #[command(flatten)]
     isolation: IsolationFlags,
     #[command(flatten)]
-    amounts: AmountFlags,
+    amounts: ResourceFlags,
     #[command(flatten)]
     restart: RestartFlags,
     #[command(flatten)]
@@ -81,7 +81,7 @@ pub(crate) struct TaskFlags {
 }
 
 #[derive(Clone, Debug, Default, Args)]
-struct AmountFlags {
+struct ResourceFlags {
     /// Limit CPUs (0 = unlimited)
     #[arg(long, value_name = "CPUS", value_parser = parse_cpus)]
     limit_cpu: Option<CpuNanos>,
@@ -97,8 +97,8 @@ struct AmountFlags {
     /// Reserve memory
     #[arg(long, value_name = "BYTES")]
     reserve_memory: Option<Bytes>,
-    /// Reserve generic resources of the node (0 = none)
-    #[arg(long, alias = "generic-resource-add", value_name = "KIND=NUMBER", value_parser = generic_resource)]
+    /// Reserve generic node resources (0 = none)
+    #[arg(long, alias = "generic-resource-add", value_name = "KIND=NUMBER", value_parser = parse_generic_resource)]
     generic_resource: Vec<(String, u64)>,
 }
 
@@ -113,7 +113,7 @@ struct RestartFlags {
     /// Maximum number of restarts before giving up (0 = unlimited)
     #[arg(long, value_name = "NUMBER")]
     restart_max_attempts: Option<u32>,
-    /// Window used to evaluate the restart policy: older restarts are not counted (0 = all are)
+    /// Window used to evaluate the restart policy; older restarts are not counted (0 = count all)
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     restart_window: Option<Duration>,
 }
@@ -143,20 +143,20 @@ pub(crate) struct HealthFlags {
     no_healthcheck: bool,
 }
 
-// Docker's flags for containers of Windows: refused with the reason, not as unknown.
+// Docker's flags for Windows containers. Declared so that the error gives a reason instead of "unknown flag".
 #[derive(Clone, Debug, Default, Args)]
 struct WindowsFlags {
-    #[arg(long, hide = true, value_parser = not_built("means something on Windows only"))]
+    #[arg(long, hide = true, value_parser = unsupported("is only supported on Windows"))]
     credential_spec: Option<String>,
-    #[arg(long, hide = true, value_parser = isolation)]
+    #[arg(long, hide = true, value_parser = parse_isolation)]
     isolation: Option<String>,
 }
 
-/// Linux has one, which Docker calls default.
-fn isolation(text: &str) -> Result<String, String> {
+/// Accepts `default`, the only isolation technology on Linux.
+fn parse_isolation(text: &str) -> Result<String, String> {
     match text {
         "" | "default" => Ok(text.to_owned()),
-        _ => Err("means something on Windows only".to_owned()),
+        _ => Err("is only supported on Windows".to_owned()),
     }
 }
 
@@ -173,16 +173,16 @@ enum Condition {
     Any,
 }
 
-/// A command split into words; a type of its own, so that clap takes it as one value.
+/// A command split into arguments. The newtype makes clap treat it as one value.
 #[derive(Clone, Debug)]
-pub(crate) struct Words(pub(crate) Vec<String>);
+pub(crate) struct CommandLine(pub(crate) Vec<String>);
 
-pub(crate) fn words(text: &str) -> Result<Words, String> {
-    split_words(text).map(Words)
+pub(crate) fn parse_command_line(text: &str) -> Result<CommandLine, String> {
+    split_words(text).map(CommandLine)
 }
 
 impl TaskFlags {
-    /// Changes what was given; the error is a usage error.
+    /// Applies the flags that were given. An error is a usage error.
     pub(crate) fn apply(&self, spec: &mut ServiceSpec) -> Result<(), String> {
         self.apply_mode(&mut spec.mode)?;
         let task = &mut spec.task;
@@ -191,7 +191,7 @@ impl TaskFlags {
             self.replicas_max_per_node,
         );
         let container = &mut task.container;
-        if let Some(Words(words)) = &self.entrypoint {
+        if let Some(CommandLine(words)) = &self.entrypoint {
             container.command = (!words.is_empty()).then(|| words.clone());
         }
         set_text(&mut container.user, self.user.as_ref());
@@ -222,21 +222,21 @@ impl TaskFlags {
 
 impl TaskFlags {
     fn apply_mode(&self, mode: &mut Mode) -> Result<(), String> {
-        if let Some(wanted) = self.replicas {
+        if let Some(count) = self.replicas {
             match mode {
                 Mode::Replicated { replicas }
                 | Mode::ReplicatedJob {
                     completions: replicas,
                     ..
-                } => *replicas = wanted,
+                } => *replicas = count,
                 Mode::Global | Mode::GlobalJob => {
                     return Err("--replicas: a global service has one task on every node".to_owned());
                 }
             }
         }
-        if let Some(wanted) = self.max_concurrent {
+        if let Some(count) = self.max_concurrent {
             match mode {
-                Mode::ReplicatedJob { concurrent, .. } => *concurrent = wanted,
+                Mode::ReplicatedJob { concurrent, .. } => *concurrent = count,
                 Mode::Replicated { .. } | Mode::Global | Mode::GlobalJob => {
                     return Err("--max-concurrent: expected the mode replicated-job".to_owned());
                 }
@@ -245,13 +245,13 @@ impl TaskFlags {
         Ok(())
     }
 
-    /// How many tasks of a new job run at a time: all of them if nothing was said.
+    /// Returns the concurrency of a new job. Defaults to all of its tasks.
     pub(crate) fn concurrent(&self) -> u32 {
         self.max_concurrent.or(self.replicas).unwrap_or(1).max(1)
     }
 }
 
-impl AmountFlags {
+impl ResourceFlags {
     fn apply(&self, spec: &mut ServiceSpec) {
         let limits = &mut spec.task.container.limits;
         if let Some(cpu) = self.limit_cpu {
@@ -282,8 +282,8 @@ impl RestartFlags {
             };
         }
         restart.delay = self.restart_delay.or(restart.delay);
-        if let Some(most) = self.restart_max_attempts {
-            restart.max_attempts = (most > 0).then_some(most);
+        if let Some(max) = self.restart_max_attempts {
+            restart.max_attempts = (max > 0).then_some(max);
         }
         if let Some(window) = self.restart_window {
             restart.window = (!window.is_zero()).then_some(window);
@@ -315,7 +315,7 @@ fn set<T>(field: &mut T, value: Option<T>) {
     }
 }
 
-/// An empty text takes the setting away.
+/// Sets an optional string. An empty value clears it.
 fn set_text(field: &mut Option<String>, value: Option<&String>) {
     if let Some(value) = value {
         *field = (!value.is_empty()).then(|| value.clone());

@@ -1,8 +1,8 @@
-//! The flags of `service create` and `service update` that say how updates and rollbacks go.
+//! The update and rollback flags of `service create` and `service update`.
 //!
-//! Spelled as Docker's. Each is absent or changes one option.
+//! The names are Docker's. Each flag is optional and sets one option.
 
-use super::values::permille;
+use super::values::parse_permille;
 use crate::units::parse_duration;
 use clap::{Args, ValueEnum};
 use shoal_core::model::{FailureAction, ServiceSpec, UpdateConfig, UpdateOrder};
@@ -23,9 +23,9 @@ pub(super) struct UpdateFlags {
     #[arg(long, value_name = "ACTION")]
     update_failure_action: Option<UpdateAction>,
     /// Failure rate to tolerate during an update (0 to 1; default 0)
-    #[arg(long, value_name = "RATIO", value_parser = permille)]
+    #[arg(long, value_name = "RATIO", value_parser = parse_permille)]
     update_max_failure_ratio: Option<u32>,
-    /// Whether the old task is stopped first or the new one started first (default stop-first)
+    /// Update order (default stop-first)
     #[arg(long, value_name = "ORDER")]
     update_order: Option<Order>,
     /// Maximum number of tasks rolled back simultaneously (0 to roll back all at once; default 1)
@@ -41,9 +41,9 @@ pub(super) struct UpdateFlags {
     #[arg(long, value_name = "ACTION")]
     rollback_failure_action: Option<RollbackAction>,
     /// Failure rate to tolerate during a rollback (0 to 1; default 0)
-    #[arg(long, value_name = "RATIO", value_parser = permille)]
+    #[arg(long, value_name = "RATIO", value_parser = parse_permille)]
     rollback_max_failure_ratio: Option<u32>,
-    /// Whether the old task is stopped first or the new one started first (default stop-first)
+    /// Rollback order (default stop-first)
     #[arg(long, value_name = "ORDER")]
     rollback_order: Option<Order>,
 }
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn each_flag_changes_its_option_alone() {
+    fn flags_set_only_their_own_config() {
         let all = |kind: &str, action: &str| {
             format!(
                 "--{kind}-parallelism 0 --{kind}-delay 1m --{kind}-monitor 2s --{kind}-failure-action {action} \

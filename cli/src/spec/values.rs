@@ -1,18 +1,18 @@
-//! Single flag values: limits, pairs, hosts. Each parser names what it expected.
+//! Parsers for simple flag values: key-value pairs, ulimits, hosts and more.
 //!
-//! Called by clap, so that a wrong value is a usage error before anything is asked of a daemon.
+//! clap calls them, so an invalid value is a usage error before the daemon is contacted.
 
 use shoal_core::model::{Preference, Ulimit};
 use std::net::IpAddr;
 
-/// `KEY=value` with a key; `KEY_FILE` alone is the caller's own variable (for `--env`).
+/// `KEY=VALUE` or a bare `KEY_FILE`. For `--env`, a bare key refers to the local environment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pair {
     pub(crate) key: String,
     pub(crate) value: Option<String>,
 }
 
-pub(crate) fn pair(text: &str) -> Result<Pair, String> {
+pub(crate) fn parse_pair(text: &str) -> Result<Pair, String> {
     let (key, value) = match text.split_once('=') {
         Some((key, value)) => (key, Some(value.to_owned())),
         None => (text, None),
@@ -26,8 +26,8 @@ pub(crate) fn pair(text: &str) -> Result<Pair, String> {
     })
 }
 
-/// `name=soft[:hard]`; -1 is no limit.
-pub(crate) fn ulimit(text: &str) -> Result<(String, Ulimit), String> {
+/// Parses `name=soft[:hard]`. -1 means unlimited.
+pub(crate) fn parse_ulimit(text: &str) -> Result<(String, Ulimit), String> {
     let fail = || format!("expected NAME=SOFT[:HARD], found {text:?}");
     let limit = |text: &str| match text {
         "-1" | "unlimited" => Ok(u64::MAX),
@@ -45,19 +45,19 @@ pub(crate) fn ulimit(text: &str) -> Result<(String, Ulimit), String> {
     Ok((name.to_owned(), limits))
 }
 
-/// `spread=node.labels.zone`.
-pub(crate) fn preference(text: &str) -> Result<Preference, String> {
+/// Parses a placement preference such as `spread=node.labels.zone`.
+pub(crate) fn parse_preference(text: &str) -> Result<Preference, String> {
     match text.split_once('=') {
         Some(("spread", label)) if !label.is_empty() => Ok(Preference::Spread(label.to_owned())),
         _ => Err(format!("expected spread=node.labels.NAME, found {text:?}")),
     }
 }
 
-/// Stands for the address under which a container reaches its host.
+/// A placeholder for the address at which a container reaches its host.
 const HOST_GATEWAY: &str = "host-gateway";
 
-/// `name:address`, an IPv6 address perhaps in brackets.
-pub(crate) fn host(text: &str) -> Result<(String, String), String> {
+/// Parses `name:address`. An IPv6 address may be in brackets.
+pub(crate) fn parse_extra_host(text: &str) -> Result<(String, String), String> {
     let fail = || format!("expected NAME:ADDRESS or NAME:{HOST_GATEWAY}, found {text:?}");
     let (name, address) = text.split_once([':', '=']).ok_or_else(fail)?;
     let bare = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
@@ -68,17 +68,17 @@ pub(crate) fn host(text: &str) -> Result<(String, String), String> {
     Ok((name.to_owned(), bare.to_owned()))
 }
 
-/// The fields of a flag such as `a=1,b=2`. As in CSV, one that has commas itself stands in quotes: `a=1,"o=rw,sync"`.
-pub(super) fn fields(text: &str) -> Result<Vec<String>, String> {
+/// Splits a value such as `a=1,b=2` into fields. As in CSV, a field with commas is quoted: `a=1,"o=rw,sync"`.
+pub(super) fn split_csv(text: &str) -> Result<Vec<String>, String> {
     let (mut fields, mut field) = (Vec::new(), String::new());
     let mut quoted = false;
     let mut chars = text.chars().peekable();
-    while let Some(found) = chars.next() {
-        match found {
+    while let Some(ch) = chars.next() {
+        match ch {
             '"' if quoted && chars.next_if_eq(&'"').is_some() => field.push('"'),
             '"' if quoted || field.is_empty() => quoted = !quoted,
             ',' if !quoted => fields.push(std::mem::take(&mut field)),
-            found => field.push(found),
+            ch => field.push(ch),
         }
     }
     fields.push(field);
@@ -88,38 +88,38 @@ pub(super) fn fields(text: &str) -> Result<Vec<String>, String> {
     Ok(fields)
 }
 
-/// A share between 0 and 1 in thousandths.
-pub(crate) fn permille(text: &str) -> Result<u32, String> {
-    let share: f64 = text.parse().unwrap_or(-1.0);
-    if !(0.0..=1.0).contains(&share) {
-        return Err(format!("expected a share between 0 and 1, found {text:?}"));
+/// Parses a ratio between 0 and 1 into thousandths.
+pub(crate) fn parse_permille(text: &str) -> Result<u32, String> {
+    let ratio: f64 = text.parse().unwrap_or(-1.0);
+    if !(0.0..=1.0).contains(&ratio) {
+        return Err(format!("expected a ratio between 0 and 1, found {text:?}"));
     }
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
         reason = "between 0 and 1000 by the check above"
     )]
-    let permille = (share * 1000.0).round() as u32;
+    let permille = (ratio * 1000.0).round() as u32;
     Ok(permille)
 }
 
-/// Words as a shell splits them: quotes and backslashes, nothing expanded.
+/// Splits text as a shell does, handling quotes and backslashes but no expansion.
 pub(crate) fn split_words(text: &str) -> Result<Vec<String>, String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut quote = None;
     let mut chars = text.chars();
-    while let Some(found) = chars.next() {
-        match (quote, found) {
-            (Some(open), found) if open == found => quote = None,
+    while let Some(ch) = chars.next() {
+        match (quote, ch) {
+            (Some(open), ch) if open == ch => quote = None,
             (Some('"') | None, '\\') => word.get_or_insert_default().extend(chars.next()),
-            (Some(_), found) => word.get_or_insert_default().push(found),
+            (Some(_), ch) => word.get_or_insert_default().push(ch),
             (None, '"' | '\'') => {
-                quote = Some(found);
+                quote = Some(ch);
                 word.get_or_insert_default();
             }
             (None, ' ' | '\t' | '\n') => words.extend(word.take()),
-            (None, found) => word.get_or_insert_default().push(found),
+            (None, ch) => word.get_or_insert_default().push(ch),
         }
     }
     words.extend(word);
@@ -129,8 +129,8 @@ pub(crate) fn split_words(text: &str) -> Result<Vec<String>, String> {
     }
 }
 
-/// For flags of Docker's that are known and not built: a usage error with the reason.
-pub(crate) fn not_built(
+/// Returns a parser that rejects any value with `reason`, for Docker flags that Shoal does not support.
+pub(crate) fn unsupported(
     reason: &'static str,
 ) -> impl Fn(&str) -> Result<String, String> + Clone + Send + Sync {
     move |_: &str| Err(reason.to_owned())
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_those_of_csv() {
+    fn splits_csv_fields() {
         for (text, expect) in [
             ("a", Ok(&["a"][..])),
             ("a=1,b", Ok(&["a=1", "b"])),
@@ -151,7 +151,7 @@ mod tests {
             ("a,", Ok(&["a", ""])),
             ("\"a,b", Err("never closed")),
         ] {
-            match (fields(text), expect) {
+            match (split_csv(text), expect) {
                 (Ok(found), Ok(expected)) => assert_eq!(found, expected, "{text}"),
                 (Err(error), Err(expected)) => assert!(error.contains(expected), "{text}: {error}"),
                 (found, _) => panic!("{text}: {found:?}"),

@@ -1,21 +1,21 @@
-//! The keys that leave a program to itself: ctrl-p ctrl-q, as in Docker, or what the caller chose.
+//! Detects the key sequence that detaches from a container: ctrl-p ctrl-q by default, as in Docker.
 //!
-//! What is typed is held back only while it may still become the sequence.
+//! Input is held back only while it is a prefix of the sequence.
 
 use std::str::FromStr;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DetachKeys {
     sequence: Vec<u8>,
-    /// Keys of the sequence that were typed last.
-    typed: usize,
+    /// Number of keys of the sequence matched so far.
+    matched: usize,
 }
 
 impl Default for DetachKeys {
     fn default() -> Self {
         Self {
             sequence: vec![control(b'p'), control(b'q')],
-            typed: 0,
+            matched: 0,
         }
     }
 }
@@ -27,7 +27,7 @@ const fn control(letter: u8) -> u8 {
 impl FromStr for DetachKeys {
     type Err = String;
 
-    /// `a,ctrl-x,…`
+    /// Parses a list such as `a,ctrl-x`.
     fn from_str(text: &str) -> Result<Self, String> {
         let key = |key: &str| match key.strip_prefix("ctrl-").map(str::as_bytes) {
             Some([letter @ (b'a'..=b'z' | b'@' | b'[' | b'\\' | b']' | b'^' | b'_')]) => {
@@ -42,31 +42,31 @@ impl FromStr for DetachKeys {
         let sequence: Option<Vec<u8>> = text.split(',').map(key).collect();
         let sequence =
             sequence.ok_or_else(|| format!("expected keys such as ctrl-p,ctrl-q, found {text:?}"))?;
-        Ok(Self { sequence, typed: 0 })
+        Ok(Self { sequence, matched: 0 })
     }
 }
 
 impl DetachKeys {
-    /// What of these bytes is the program's, and whether the sequence is complete.
-    pub(crate) fn pass(&mut self, bytes: &[u8]) -> (Vec<u8>, bool) {
-        let mut passed = Vec::with_capacity(bytes.len());
+    /// Returns the bytes to forward to the container, and whether the sequence was completed.
+    pub(crate) fn filter(&mut self, bytes: &[u8]) -> (Vec<u8>, bool) {
+        let mut forwarded = Vec::with_capacity(bytes.len());
         for &byte in bytes {
-            if byte != self.sequence[self.typed] {
-                // Another key: what was held back was not for us.
-                passed.extend_from_slice(&self.sequence[..self.typed]);
-                self.typed = 0;
+            if byte != self.sequence[self.matched] {
+                // The sequence is broken: forward the keys that were held back.
+                forwarded.extend_from_slice(&self.sequence[..self.matched]);
+                self.matched = 0;
             }
-            if byte != self.sequence[self.typed] {
-                passed.push(byte);
+            if byte != self.sequence[self.matched] {
+                forwarded.push(byte);
                 continue;
             }
-            self.typed += 1;
-            if self.typed == self.sequence.len() {
-                self.typed = 0;
-                return (passed, true);
+            self.matched += 1;
+            if self.matched == self.sequence.len() {
+                self.matched = 0;
+                return (forwarded, true);
             }
         }
-        (passed, false)
+        (forwarded, false)
     }
 }
 
@@ -75,8 +75,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_sequence_leaves() {
-        for (typed, passed, leaves) in [
+    fn only_full_sequence_detaches() {
+        for (typed, forwarded, detaches) in [
             (&["ls\r"][..], "ls\r", false),
             (&["\x10\x11"], "", true),
             (&["a\x10", "\x11b"], "a", true),
@@ -86,22 +86,22 @@ mod tests {
             (&["\x10", "\x03"], "\x10\x03", false),
         ] {
             let mut keys = DetachKeys::default();
-            let (mut got, mut left) = (Vec::new(), false);
+            let (mut got, mut detached) = (Vec::new(), false);
             for part in typed {
-                let (data, now) = keys.pass(part.as_bytes());
+                let (data, now) = keys.filter(part.as_bytes());
                 got.extend(data);
-                left |= now;
+                detached |= now;
             }
             assert_eq!(
-                (String::from_utf8(got).unwrap().as_str(), left),
-                (passed, leaves),
+                (String::from_utf8(got).unwrap().as_str(), detached),
+                (forwarded, detaches),
                 "{typed:?}"
             );
         }
     }
 
     #[test]
-    fn keys_are_named_as_in_docker() {
+    fn parses_docker_key_names() {
         assert_eq!("ctrl-p,ctrl-q".parse(), Ok(DetachKeys::default()));
         assert_eq!("a,ctrl-@".parse::<DetachKeys>().unwrap().sequence, [b'a', 0]);
         for text in ["", "ctrl-", "ctrl-P", "ab", "a,"] {

@@ -1,11 +1,11 @@
-//! A container of this node as a row of `ps`.
+//! Renders a node's containers as rows of `ps`.
 //!
-//! Times are the node's own; `now` is the caller's.
+//! Timestamps come from the node's clock, and `now` from the client's.
 
 use super::{ellipsis, short_id};
 use crate::{
     output::{Column, Listing},
-    spec::ports_text,
+    spec::format_ports,
     units::{ago, docker_time, human_duration, since},
 };
 use shoal_api::v1::{Container, ContainerPhase, OwnContainer, StringList, TaskState, slot::Slot};
@@ -27,19 +27,19 @@ const COLUMNS: &[Column] = &[
     Column::hidden("ExitCode", "EXIT CODE"),
 ];
 
-/// Widest command in a table, as in Docker.
+/// Maximum width of a command in a table, as in Docker.
 const COMMAND_WIDTH: usize = 20;
 
-pub(crate) fn listing(containers: &[Container], whole: bool, now: WallTime) -> Listing {
+pub(crate) fn listing(containers: &[Container], no_trunc: bool, now: WallTime) -> Listing {
     let mut containers: Vec<_> = containers.iter().collect();
     containers.sort_by(|a, b| age_key(b).cmp(&age_key(a)).then_with(|| a.id.cmp(&b.id)));
     let mut listing = Listing::new(COLUMNS);
     for container in containers {
-        let created = made_at(container);
+        let created = created_at(container);
         listing.push(vec![
-            short_id(id(container), whole).into(),
+            short_id(id(container), no_trunc).into(),
             container.image.as_str().into(),
-            command(container, whole).into(),
+            command(container, no_trunc).into(),
             running_for(container, now).into(),
             status(container, now).into(),
             ports(container).into(),
@@ -55,49 +55,50 @@ pub(crate) fn listing(containers: &[Container], whole: bool, now: WallTime) -> L
     listing
 }
 
-fn made_at(container: &Container) -> Option<WallTime> {
+fn created_at(container: &Container) -> Option<WallTime> {
     Some(WallTime(container.created_at)).filter(|at| at.0 > 0)
 }
 
-pub(super) fn command(container: &Container, whole: bool) -> String {
+pub(super) fn command(container: &Container, no_trunc: bool) -> String {
     let command = container.command.join(" ");
-    format!("\"{}\"", ellipsis(&command, COMMAND_WIDTH, whole))
+    format!("\"{}\"", ellipsis(&command, COMMAND_WIDTH, no_trunc))
 }
 
 pub(super) fn running_for(container: &Container, now: WallTime) -> String {
-    made_at(container).map_or_else(String::new, |at| ago(at, now))
+    created_at(container).map_or_else(String::new, |at| ago(at, now))
 }
 
-/// Newest first. Without a time of its making it either ended unmade, or is still to be made and newest of all.
+/// Returns the sort key for newest-first order. A container without a creation time either ended before it
+/// was created, or is yet to be created and counts as the newest.
 fn age_key(container: &Container) -> i64 {
     let times = [container.created_at, container.finished_at];
     times.into_iter().find(|at| *at > 0).unwrap_or(i64::MAX)
 }
 
-/// A row for a container of a node's own, as its managers know it.
-pub(crate) fn of_own(own: OwnContainer) -> Option<Container> {
-    let phase = own.phase();
-    let service = own.service?;
+/// Converts the managers' record of a standalone container to a row.
+pub(crate) fn from_standalone(standalone: OwnContainer) -> Option<Container> {
+    let phase = standalone.phase();
+    let service = standalone.service?;
     let spec = service.spec?;
-    let wanted = spec.task?.container?;
-    let words = |list: Option<StringList>| list.map(|list| list.values).unwrap_or_default();
+    let container_spec = spec.task?.container?;
+    let values = |list: Option<StringList>| list.map(|list| list.values).unwrap_or_default();
     let state = match phase {
         ContainerPhase::Running => TaskState::Running,
         ContainerPhase::Exited => TaskState::Complete,
         ContainerPhase::Unspecified | ContainerPhase::Created | ContainerPhase::Restarting => TaskState::New,
     };
     Some(Container {
-        id: own.id.clone(),
-        own: own.id,
-        task: own.task.map(|task| task.id).unwrap_or_default(),
+        id: standalone.id.clone(),
+        own: standalone.id,
+        task: standalone.task.map(|task| task.id).unwrap_or_default(),
         service_name: spec.name,
-        image: wanted.image,
-        command: [words(wanted.command), words(wanted.args)].concat(),
+        image: container_spec.image,
+        command: [values(container_spec.command), values(container_spec.args)].concat(),
         created_at: service.meta.map_or(0, |meta| meta.created_at),
         state: state.into(),
-        exit_code: own.exit_code,
-        started_at: own.started_at,
-        finished_at: own.finished_at,
+        exit_code: standalone.exit_code,
+        started_at: standalone.started_at,
+        finished_at: standalone.finished_at,
         ports: service
             .endpoint
             .map(|endpoint| endpoint.ports)
@@ -106,22 +107,22 @@ pub(crate) fn of_own(own: OwnContainer) -> Option<Container> {
     })
 }
 
-/// What cannot be read is not shown: the list is of containers.
+/// Formats the published ports, skipping malformed ones instead of failing the list.
 fn ports(container: &Container) -> String {
     let ports = container.ports.iter().cloned();
     let ports: Vec<_> = ports.filter_map(|port| port.try_into().ok()).collect();
-    ports_text(&ports)
+    format_ports(&ports)
 }
 
-/// The id by which users know it.
+/// Returns the user-facing ID.
 pub(crate) fn id(container: &Container) -> &str {
     match container.own.as_str() {
         "" => &container.id,
-        own => own,
+        standalone => standalone,
     }
 }
 
-/// `<service>.<slot or node>.<task id>`, as Swarm names containers; of a node's own container its name.
+/// Returns `<service>.<slot or node>.<task id>`, as in Swarm, or the name of a standalone container.
 pub(crate) fn name(container: &Container) -> String {
     if !container.own.is_empty() {
         return container.service_name.clone();
@@ -167,7 +168,7 @@ pub(super) fn status(container: &Container, now: WallTime) -> String {
             }
         }
         "exited" => {
-            // Nobody saw the end of what a reboot killed: that is not an exit with 0.
+            // A container killed by a reboot has no recorded exit code; do not show it as 0.
             let code = container
                 .exit_code
                 .map_or_else(|| "unknown".to_owned(), |code| code.to_string());
@@ -202,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exit_that_nobody_saw_has_no_code() {
+    fn missing_exit_code_is_unknown() {
         for (exit_code, expect) in [
             (None, "Exited (unknown) 5 seconds ago"),
             (Some(0), "Exited (0) 5 seconds ago"),
@@ -214,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_of_making_is_that_or_none() {
+    fn missing_creation_time_is_blank() {
         let mut unmade = ended(None);
         unmade.created_at = 0;
         unmade.id = "unmade".to_owned();

@@ -1,6 +1,6 @@
-//! What a node keeps on its disk: a row a kind for `system df`, and a table a kind for `system df -v`.
+//! Renders a node's disk usage: one row per kind for `system df`, and one table per kind for `system df -v`.
 //!
-//! Images that share layers count them once in the sum.
+//! Layers shared between images count once in the total.
 
 use super::{container, image, short_id};
 use crate::{
@@ -20,7 +20,7 @@ const SUMMARY: &[Column] = &[
 ];
 
 /// One row of the summary.
-struct Kind {
+struct SummaryRow {
     name: &'static str,
     total: usize,
     active: usize,
@@ -29,37 +29,37 @@ struct Kind {
 }
 
 pub(crate) fn summary(usage: &DiskUsageResponse) -> Listing {
-    let runs = |found: &ContainerUsage| found.container.as_ref().is_some_and(|found| found.pid.is_some());
-    let is_used = |found: &VolumeUsage| found.volume.as_ref().is_some_and(|found| !found.users.is_empty());
+    let runs = |item: &ContainerUsage| item.container.as_ref().is_some_and(|item| item.pid.is_some());
+    let is_used = |item: &VolumeUsage| item.volume.as_ref().is_some_and(|item| !item.users.is_empty());
     let (containers, volumes) = (&usage.containers, &usage.volumes);
     let kinds = [
-        Kind {
+        SummaryRow {
             name: "Images",
             total: usage.images.len(),
             active: usage.images.iter().filter(|image| image.in_use).count(),
             bytes: usage.images_bytes,
             reclaimable: usage.images_reclaimable_bytes,
         },
-        Kind {
+        SummaryRow {
             name: "Containers",
             total: containers.len(),
-            active: containers.iter().filter(|found| runs(found)).count(),
-            bytes: containers.iter().map(|found| found.bytes).sum(),
+            active: containers.iter().filter(|item| runs(item)).count(),
+            bytes: containers.iter().map(|item| item.bytes).sum(),
             reclaimable: containers
                 .iter()
-                .filter(|found| !runs(found))
-                .map(|found| found.bytes)
+                .filter(|item| !runs(item))
+                .map(|item| item.bytes)
                 .sum(),
         },
-        Kind {
+        SummaryRow {
             name: "Local Volumes",
             total: volumes.len(),
-            active: volumes.iter().filter(|found| is_used(found)).count(),
-            bytes: volumes.iter().map(|found| found.bytes).sum(),
+            active: volumes.iter().filter(|item| is_used(item)).count(),
+            bytes: volumes.iter().map(|item| item.bytes).sum(),
             reclaimable: volumes
                 .iter()
-                .filter(|found| !is_used(found))
-                .map(|found| found.bytes)
+                .filter(|item| !is_used(item))
+                .map(|item| item.bytes)
                 .sum(),
         },
     ];
@@ -109,48 +109,49 @@ const VOLUMES: &[Column] = &[
     Column::new("Size", "SIZE"),
 ];
 
-/// Every image, container and volume, in a table a kind.
+/// Renders one table each for images, containers and volumes.
 pub(crate) fn details(usage: &DiskUsageResponse, now: WallTime) -> Result<String> {
     let mut images = Listing::new(IMAGES);
-    for found in &usage.images {
-        let Some(of) = &found.image else { continue };
-        let (repository, tag) = image::repository_and_tag(of.references.first().map_or("", String::as_str));
+    for item in &usage.images {
+        let Some(object) = &item.image else { continue };
+        let (repository, tag) =
+            image::repository_and_tag(object.references.first().map_or("", String::as_str));
         images.push(vec![
             repository.into(),
             tag.into(),
-            short_id(of.id.trim_start_matches("sha256:"), false).into(),
-            image::created_since(of, now).into(),
-            human_size(found.bytes).into(),
-            human_size(found.shared_bytes).into(),
-            human_size(found.bytes.saturating_sub(found.shared_bytes)).into(),
-            of.containers.to_string().into(),
+            short_id(object.id.trim_start_matches("sha256:"), false).into(),
+            image::created_since(object, now).into(),
+            human_size(item.bytes).into(),
+            human_size(item.shared_bytes).into(),
+            human_size(item.bytes.saturating_sub(item.shared_bytes)).into(),
+            object.containers.to_string().into(),
         ]);
     }
     let mut containers = Listing::new(CONTAINERS);
-    for found in &usage.containers {
-        let Some(of) = &found.container else { continue };
+    for item in &usage.containers {
+        let Some(object) = &item.container else { continue };
         containers.push(vec![
-            short_id(&of.id, false).into(),
-            of.image.as_str().into(),
-            container::command(of, false).into(),
-            found.volumes.to_string().into(),
-            human_size(found.bytes).into(),
-            container::running_for(of, now).into(),
-            container::status(of, now).into(),
-            match of.service_name.as_str() {
-                "" => of.task.clone(),
-                _ => container::name(of),
+            short_id(&object.id, false).into(),
+            object.image.as_str().into(),
+            container::command(object, false).into(),
+            item.volumes.to_string().into(),
+            human_size(item.bytes).into(),
+            container::running_for(object, now).into(),
+            container::status(object, now).into(),
+            match object.service_name.as_str() {
+                "" => object.task.clone(),
+                _ => container::name(object),
             }
             .into(),
         ]);
     }
     let mut volumes = Listing::new(VOLUMES);
-    for found in &usage.volumes {
-        let Some(of) = &found.volume else { continue };
+    for item in &usage.volumes {
+        let Some(object) = &item.volume else { continue };
         volumes.push(vec![
-            of.name.as_str().into(),
-            of.containers.to_string().into(),
-            human_size(found.bytes).into(),
+            object.name.as_str().into(),
+            object.containers.to_string().into(),
+            human_size(item.bytes).into(),
         ]);
     }
     let table = |listing: &Listing| listing.render(&ListArgs::default());
@@ -168,7 +169,7 @@ mod tests {
     use shoal_api::v1::{Container, Image, ImageUsage, TaskState, Volume};
 
     #[test]
-    fn kinds_with_what_could_be_removed() {
+    fn summary_shows_reclaimable_space() {
         let usage = DiskUsageResponse {
             images: vec![ImageUsage {
                 image: Some(Image {

@@ -1,6 +1,6 @@
-//! The steps by which an image was made, as rows of `image history`.
+//! Renders an image's build steps as rows of `image history`.
 //!
-//! Read from the image's own configuration; a layer that it does not explain has a row all the same.
+//! The steps come from the image config. A layer without a history entry still gets a row.
 
 use super::{ellipsis, short_id};
 use crate::{
@@ -21,17 +21,21 @@ const COLUMNS: &[Column] = &[
     Column::hidden("CreatedAt", "CREATED AT"),
 ];
 
-/// Widest command in a table, as in Docker.
+/// Maximum width of a command in a table, as in Docker.
 const COMMAND_WIDTH: usize = 45;
 
-/// How much is shown, and how.
+/// Display options of `image history`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Shown {
+pub(crate) struct HistoryOptions {
     pub(crate) human: bool,
-    pub(crate) whole: bool,
+    pub(crate) no_trunc: bool,
 }
 
-pub(crate) fn listing(image: &ImageInspectResponse, shown: Shown, now: WallTime) -> Result<Listing> {
+pub(crate) fn listing(
+    image: &ImageInspectResponse,
+    options: HistoryOptions,
+    now: WallTime,
+) -> Result<Listing> {
     let config: Value = serde_json::from_slice(&image.config_json).context("the image cannot be read")?;
     let mut layers = image.layer_bytes.iter().copied();
     let mut steps = Vec::new();
@@ -42,7 +46,7 @@ pub(crate) fn listing(image: &ImageInspectResponse, shown: Shown, now: WallTime)
     }
     steps.extend(layers.map(|size| (Value::Null, size)));
     let id = image.image.as_ref().map_or("", |image| image.id.as_str());
-    let id = match shown.whole {
+    let id = match options.no_trunc {
         true => id.to_owned(),
         false => short_id(id.trim_start_matches("sha256:"), false),
     };
@@ -53,7 +57,7 @@ pub(crate) fn listing(image: &ImageInspectResponse, shown: Shown, now: WallTime)
         let time = created.parse::<jiff::Timestamp>().ok();
         let time = time.and_then(|time| i64::try_from(time.as_nanosecond()).ok());
         let since = match time {
-            Some(time) if shown.human => ago(WallTime(time), now),
+            Some(time) if options.human => ago(WallTime(time), now),
             Some(_) => created.to_owned(),
             None => "N/A".to_owned(),
         };
@@ -61,8 +65,8 @@ pub(crate) fn listing(image: &ImageInspectResponse, shown: Shown, now: WallTime)
         listing.push(vec![
             (if index == 0 { id.as_str() } else { "<missing>" }).into(),
             since.into(),
-            ellipsis(&command, COMMAND_WIDTH, shown.whole).into(),
-            match shown.human {
+            ellipsis(&command, COMMAND_WIDTH, options.no_trunc).into(),
+            match options.human {
                 true => human_size(*size),
                 false => size.to_string(),
             }
@@ -82,7 +86,7 @@ mod tests {
     use shoal_api::v1::Image;
 
     #[test]
-    fn newest_first_with_the_sizes_of_their_layers() {
+    fn lists_newest_first_with_layer_sizes() {
         let step = |by: &str, empty: bool| json!({"created": "2024-01-02T03:04:05Z", "created_by": by, "empty_layer": empty});
         let config = json!({"history": [step("ADD\trootfs /", false), step("ENV A=1", true), step("COPY x /", false)]});
         let image = ImageInspectResponse {
@@ -96,12 +100,15 @@ mod tests {
         };
         let now = WallTime(1_704_164_645_000_000_000 + 120_000_000_000);
         let render = |human, format: &str| {
-            let shown = Shown { human, whole: false };
+            let options = HistoryOptions {
+                human,
+                no_trunc: false,
+            };
             let args = ListArgs {
                 format: Some(format.parse().unwrap()),
                 quiet: false,
             };
-            listing(&image, shown, now).unwrap().render(&args).unwrap()
+            listing(&image, options, now).unwrap().render(&args).unwrap()
         };
         assert_eq!(
             render(true, "{{.ID}}|{{.CreatedSince}}|{{.CreatedBy}}|{{.Size}}"),

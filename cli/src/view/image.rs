@@ -1,6 +1,6 @@
-//! An image of this node as rows of `image ls` (one a reference) and as JSON.
+//! Renders a node's images as rows of `image ls`, one per reference, and as JSON.
 //!
-//! References of the default registry are shown without it.
+//! The default registry's prefix is omitted from references.
 
 use super::short_id;
 use crate::{
@@ -23,12 +23,12 @@ const COLUMNS: &[Column] = &[
     Column::hidden("Containers", "CONTAINERS"),
 ];
 
-pub(crate) fn listing(images: &[Image], whole: bool, now: WallTime) -> Listing {
+pub(crate) fn listing(images: &[Image], no_trunc: bool, now: WallTime) -> Listing {
     let mut images: Vec<&Image> = images.iter().collect();
     images.sort_by_key(|image| std::cmp::Reverse(image.created_at));
     let mut listing = Listing::new(COLUMNS);
     for image in images {
-        let id = if whole {
+        let id = if no_trunc {
             image.id.clone()
         } else {
             short_id(image.id.trim_start_matches("sha256:"), false)
@@ -64,7 +64,7 @@ pub(super) fn created_since(image: &Image, now: WallTime) -> String {
     }
 }
 
-/// As Docker shows a reference: the default registry's names without it.
+/// Splits a reference into repository and tag, omitting the default registry as Docker does.
 pub(super) fn repository_and_tag(reference: &str) -> (String, String) {
     if reference.is_empty() {
         return ("<none>".to_owned(), "<none>".to_owned());
@@ -80,7 +80,7 @@ pub(super) fn repository_and_tag(reference: &str) -> (String, String) {
     }
 }
 
-/// In the shape of `docker image inspect`, with the stored configuration's own keys.
+/// Returns JSON in the format of `docker image inspect`, with the image config's own keys.
 pub(crate) fn json(inspected: &ImageInspectResponse) -> Value {
     let image = inspected.image.clone().unwrap_or_default();
     let config: Value = serde_json::from_slice(&inspected.config_json).unwrap_or_default();
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn references() {
+    fn splits_references() {
         for (reference, expect) in [
             ("docker.io/library/busybox:latest", ("busybox", "latest")),
             ("docker.io/org/app:1", ("org/app", "1")),

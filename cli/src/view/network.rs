@@ -1,10 +1,10 @@
-//! A network as a row of `network ls` and as JSON; and addresses wherever they are shown.
+//! Renders networks as rows of `network ls` and as JSON, and formats addresses.
 //!
-//! The keys are Docker's; `Scope` says cluster for what spans nodes.
+//! The keys are Docker's. `Scope` is `cluster` for networks that span nodes.
 
-pub(crate) mod verified;
+pub(crate) mod verify;
 
-use super::{labels_text, short_id};
+use super::{format_labels, short_id};
 use crate::{
     output::{Column, Listing},
     units::rfc3339,
@@ -14,30 +14,30 @@ use serde_json::{Map, Value, json};
 use shoal_api::v1::NetworkService;
 use shoal_core::model::{Addresses, Attachment, Network, NetworkDriver, NetworkSpec};
 
-/// A network and who owns it.
+/// A network with its owner and usage counts.
 #[derive(Clone, Debug)]
 pub(crate) struct Summary {
     pub(crate) network: Network,
-    /// The stack's name, empty without one.
+    /// The stack's name, or empty if there is none.
     pub(crate) stack: String,
     pub(crate) services: u32,
-    /// Those that hold an address and have not ended.
+    /// Number of unfinished tasks that hold an address.
     pub(crate) tasks: u32,
 }
 
 impl Summary {
-    /// May `prune` take it away?
+    /// Returns whether `prune` may remove the network.
     pub(crate) fn is_unused(&self) -> bool {
         !self.network.spec.ingress && self.stack.is_empty() && self.services == 0
     }
 }
 
-/// A service in a network.
+/// A service attached to a network.
 #[derive(Clone, Debug)]
 pub(crate) struct Member {
     pub(crate) id: String,
     pub(crate) name: String,
-    /// Absent where its name stands for the addresses of all tasks.
+    /// `None` if the service uses DNS round-robin.
     pub(crate) vip: Option<Addresses>,
     pub(crate) aliases: Vec<String>,
     pub(crate) running: u32,
@@ -78,7 +78,7 @@ const COLUMNS: &[Column] = &[
     Column::hidden("CreatedAt", "CREATED AT"),
 ];
 
-pub(crate) fn listing(networks: &[Summary], whole_ids: bool) -> Listing {
+pub(crate) fn listing(networks: &[Summary], no_trunc: bool) -> Listing {
     let mut networks: Vec<_> = networks.iter().collect();
     networks.sort_by(|a, b| a.network.spec.name.cmp(&b.network.spec.name));
     let mut listing = Listing::new(COLUMNS);
@@ -86,7 +86,7 @@ pub(crate) fn listing(networks: &[Summary], whole_ids: bool) -> Listing {
         let network = &summary.network;
         let spec = &network.spec;
         listing.push(vec![
-            short_id(network.id.as_str(), whole_ids).into(),
+            short_id(network.id.as_str(), no_trunc).into(),
             spec.name.as_str().into(),
             driver_name(spec.driver).into(),
             scope_name(spec.driver).into(),
@@ -97,7 +97,7 @@ pub(crate) fn listing(networks: &[Summary], whole_ids: bool) -> Listing {
             spec.attachable.into(),
             spec.ingress.into(),
             spec.is_encrypted().into(),
-            labels_text(&spec.labels).into(),
+            format_labels(&spec.labels).into(),
             summary.stack.as_str().into(),
             summary.services.into(),
             summary.tasks.into(),
@@ -123,7 +123,7 @@ pub(crate) fn scope_name(driver: NetworkDriver) -> &'static str {
     }
 }
 
-/// The ranges in force, IPv4 first.
+/// Returns the allocated subnets, IPv4 first.
 pub(crate) fn subnets(network: &Network) -> Vec<String> {
     network.status.ranges().map(|subnet| subnet.to_string()).collect()
 }
@@ -160,42 +160,42 @@ pub(crate) fn json(summary: &Summary, members: &[Member]) -> Value {
     })
 }
 
-/// A subnet with what its user said of it.
+/// Returns a subnet with its user-specified IPAM settings.
 fn range_json(spec: &NetworkSpec, subnet: IpNet) -> Value {
-    let mut shown = json!({ "Subnet": subnet.to_string() });
+    let mut value = json!({ "Subnet": subnet.to_string() });
     if let Some(range) = spec.ip_ranges.iter().find(|range| subnet.contains(*range)) {
-        shown["IPRange"] = range.to_string().into();
+        value["IPRange"] = range.to_string().into();
     }
     if let Some(gateway) = spec.gateways.iter().find(|gateway| subnet.contains(*gateway)) {
-        shown["Gateway"] = gateway.to_string().into();
+        value["Gateway"] = gateway.to_string().into();
     }
-    let kept = spec
+    let aux = spec
         .aux_addresses
         .iter()
         .filter(|(address, _)| subnet.contains(*address));
-    let kept: Map<String, Value> = kept
+    let aux: Map<String, Value> = aux
         .map(|(address, name)| (name.clone(), address.to_string().into()))
         .collect();
-    if !kept.is_empty() {
-        shown["AuxiliaryAddresses"] = kept.into();
+    if !aux.is_empty() {
+        value["AuxiliaryAddresses"] = aux.into();
     }
-    shown
+    value
 }
 
 fn member_json(member: &Member) -> (String, Value) {
     let vips = member.vip.into_iter().flat_map(Addresses::iter);
     let vips: Vec<_> = vips.map(|address| address.to_string()).collect();
-    let shown = json!({
+    let value = json!({
         "ID": member.id,
         "VirtualIPs": vips,
         "Aliases": member.aliases,
         "RunningTasks": member.running,
         "DesiredTasks": member.desired,
     });
-    (member.name.clone(), shown)
+    (member.name.clone(), value)
 }
 
-/// Every address of these attachments.
+/// Returns all addresses of these attachments.
 pub(crate) fn addresses(attachments: &[Attachment]) -> Vec<String> {
     let all = attachments
         .iter()
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_has_dockers_keys() {
+    fn json_and_table_match_docker() {
         let summary = summary();
         let member = Member {
             id: "s1".to_owned(),
@@ -248,7 +248,7 @@ mod tests {
             running: 2,
             desired: 3,
         };
-        let shown = json(&summary, &[member]);
+        let value = json(&summary, &[member]);
         for (key, expect) in [
             ("Name", json!("app_front")),
             ("Id", json!(summary.network.id.as_str())),
@@ -269,7 +269,7 @@ mod tests {
                 }}),
             ),
         ] {
-            assert_eq!(shown[key], expect, "{key}");
+            assert_eq!(value[key], expect, "{key}");
         }
         let short = short_id(summary.network.id.as_str(), false);
         let table = listing(&[summary], false).render(&ListArgs::default()).unwrap();

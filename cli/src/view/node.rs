@@ -1,8 +1,8 @@
-//! A node as a row of `node ls`, as JSON, and for people.
+//! Renders a node as a row of `node ls`, as JSON, and as text.
 //!
-//! What the managers judge and what the node says of itself stand side by side.
+//! The output combines the managers' view of the node with the node's own description.
 
-use super::{labels_text, meta_json, pruned};
+use super::{format_labels, meta_json, omit_empty};
 use crate::{
     output::{Column, Listing},
     units::{ago, human_size, rfc3339},
@@ -18,24 +18,25 @@ use std::collections::BTreeMap;
 pub(crate) struct Summary {
     pub(crate) node: Node,
     pub(crate) leader: bool,
-    /// When other nodes last agreed with it about keys, by their addresses; it says so itself, if it is asked.
+    /// The time of the last WireGuard handshake with each peer, by address. Only the node itself can report
+    /// it.
     pub(crate) handshakes: BTreeMap<String, WallTime>,
-    /// It is the node that answered.
-    pub(crate) own: bool,
+    /// Whether this is the connected node.
+    pub(crate) is_self: bool,
     pub(crate) running_tasks: u32,
     pub(crate) reserved: Resources,
-    /// Of a manager.
+    /// Only meaningful for a manager.
     pub(crate) reachability: Reachability,
 }
 
-/// Whether the leader hears from a manager.
+/// Whether the leader can reach a manager.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reachability {
     Reachable,
     Unreachable,
-    /// It is being sent what the others know, and has no vote yet.
+    /// It is catching up on the log and is not a voter yet.
     Joining,
-    /// There is no leader that could tell.
+    /// There is no leader to report it.
     Unknown,
 }
 
@@ -59,27 +60,28 @@ impl Reachability {
 
 const COLUMNS: &[Column] = &[
     Column::hidden("ID", "ID"),
-    // The table marks the node that answers.
+    // The table marks the connected node.
     Column::new("MarkedID", "ID"),
     Column::new("Hostname", "HOSTNAME"),
     Column::new("Status", "STATUS"),
     Column::new("Availability", "AVAILABILITY"),
     Column::new("ManagerStatus", "MANAGER STATUS"),
     Column::new("EngineVersion", "ENGINE VERSION"),
-    // Nodes to which containers' packets do not get through as they should.
+    // Peers to which container traffic is blocked, lossy or slow.
     Column::new("Network", "NETWORK"),
     Column::hidden("Self", "SELF"),
     Column::hidden("Tasks", "TASKS"),
     Column::hidden("Labels", "LABELS"),
 ];
 
-/// Takes all nodes, since a row names others, also those that are not shown.
+/// Renders the nodes that pass `is_shown`. Takes all nodes, because a row may name others that are filtered
+/// out.
 pub(crate) fn listing(nodes: &[Summary], is_shown: impl Fn(&Summary) -> bool) -> Listing {
     let mut listing = Listing::new(COLUMNS);
     for summary in nodes.iter().filter(|summary| is_shown(summary)) {
         let node = &summary.node;
         let description = node.description.as_ref();
-        let mark = if summary.own { " *" } else { "" };
+        let mark = if summary.is_self { " *" } else { "" };
         listing.push(vec![
             node.id.as_str().into(),
             format!("{}{mark}", node.id).into(),
@@ -90,18 +92,18 @@ pub(crate) fn listing(nodes: &[Summary], is_shown: impl Fn(&Summary) -> bool) ->
             description
                 .map_or("", |description| &description.engine_version)
                 .into(),
-            bad_paths(node, nodes).into(),
-            summary.own.into(),
+            format_path_faults(node, nodes).into(),
+            summary.is_self.into(),
             summary.running_tasks.into(),
-            labels_text(&node.spec.labels).into(),
+            format_labels(&node.spec.labels).into(),
         ]);
     }
     listing
 }
 
-/// `blocked: two, three; slow: four`; nothing where all is well. That a node is down explains its silence, and what it
-/// said last is out of date.
-fn bad_paths(node: &Node, nodes: &[Summary]) -> String {
+/// Formats the node's path faults as `blocked: two, three; slow: four`, or an empty string if there are none.
+/// Nodes that are down are skipped: they are expected to be unreachable, and their own reports are stale.
+fn format_path_faults(node: &Node, nodes: &[Summary]) -> String {
     let is_down = |node: &Node| node.status.state == NodeState::Down;
     if is_down(node) {
         return String::new();
@@ -110,13 +112,13 @@ fn bad_paths(node: &Node, nodes: &[Summary]) -> String {
     let mut faults: BTreeMap<PathFault, Vec<String>> = BTreeMap::new();
     for (address, fault) in paths {
         let address = address.to_string();
-        let is_there = |other: &&Summary| {
+        let has_address = |other: &&Summary| {
             let description = other.node.description.as_ref();
             description.is_some_and(|description| description.address == address)
         };
         let other = nodes
             .iter()
-            .filter(is_there)
+            .filter(has_address)
             .min_by_key(|other| is_down(&other.node));
         if other.is_some_and(|other| is_down(&other.node)) {
             continue;
@@ -166,7 +168,7 @@ fn role_name(role: Role) -> &'static str {
     }
 }
 
-/// Whose WireGuard a node uses.
+/// Returns which WireGuard implementation a node uses.
 fn wireguard(encryption: NodeEncryption) -> &'static str {
     if encryption.userspace {
         "shoal-net"
@@ -175,8 +177,8 @@ fn wireguard(encryption: NodeEncryption) -> &'static str {
     }
 }
 
-/// `gpu=UUID1,UUID2 ssd=3`.
-pub(super) fn generic_text(generic: &GenericResources) -> String {
+/// Formats generic resources as `gpu=UUID1,UUID2 ssd=3`.
+pub(super) fn format_generic(generic: &GenericResources) -> String {
     let texts = generic.iter().map(|(kind, amount)| match amount {
         GenericAmount::Count(count) => format!("{kind}={count}"),
         GenericAmount::Names(names) => format!("{kind}={}", names.join(",")),
@@ -184,7 +186,7 @@ pub(super) fn generic_text(generic: &GenericResources) -> String {
     texts.collect::<Vec<_>>().join(" ")
 }
 
-/// As Docker's API has them: one entry for a number, and one for each name.
+/// Returns generic resources as in Docker's API: one entry per count, and one per name.
 pub(super) fn generic_json(generic: &GenericResources) -> Value {
     let entries = generic.iter().flat_map(|(kind, amount)| match amount {
         GenericAmount::Count(count) => vec![json!({"DiscreteResourceSpec": {"Kind": kind, "Value": count}})],
@@ -238,7 +240,7 @@ pub(crate) fn json(summary: &Summary) -> Value {
     put("Description", json!(description));
     put(
         "Status",
-        pruned(json!({
+        omit_empty(json!({
             "State": state_name(node.status.state).to_lowercase(),
             "Message": node.status.message,
             "Addr": node.description.as_ref().map(|description| description.address.clone()),
@@ -257,12 +259,12 @@ pub(crate) fn json(summary: &Summary) -> Value {
     Value::Object(object)
 }
 
-/// What `inspect --pretty` prints.
+/// Returns the output of `inspect --pretty`.
 pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
     let node = &summary.node;
     let mut lines = vec![("ID", node.id.to_string())];
     let mut add = |name, value: String| lines.push((name, value));
-    add("Labels", labels_text(&node.spec.labels));
+    add("Labels", format_labels(&node.spec.labels));
     add("Role", role_name(node.spec.role).to_owned());
     add(
         "Availability",
@@ -298,15 +300,15 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
                 nanos % 1_000_000_000 / 10_000_000
             )
         };
-        let (has, reserved) = (&description.resources, &summary.reserved);
+        let (total, reserved) = (&description.resources, &summary.reserved);
         add(
             "Cpus",
-            format!("{}, {} reserved", cpu(has.cpu.0), cpu(reserved.cpu.0)),
+            format!("{}, {} reserved", cpu(total.cpu.0), cpu(reserved.cpu.0)),
         );
-        let (memory, taken) = (human_size(has.memory.0), human_size(reserved.memory.0));
+        let (memory, taken) = (human_size(total.memory.0), human_size(reserved.memory.0));
         add("Memory", format!("{memory}, {taken} reserved"));
-        add("Engine labels", labels_text(&description.engine_labels));
-        add("Generic", generic_text(&description.generic));
+        add("Engine labels", format_labels(&description.engine_labels));
+        add("Generic", format_generic(&description.generic));
         add("CDI devices", description.devices.join(", "));
         add("Version", description.engine_version.clone());
         add("Address", description.address.clone());

@@ -1,8 +1,8 @@
-//! A secret or config as a row of `ls`, as JSON, and for people (`inspect --pretty`).
+//! Renders a secret or config as a row of `ls`, as JSON, and as text for `inspect --pretty`.
 //!
-//! Columns and keys are Docker's. A secret's content is in none of them: the managers do not send it.
+//! Columns and keys are Docker's. A secret's content is never included: the managers do not send it.
 
-use super::{labels_text, meta_json, pruned};
+use super::{format_labels, meta_json, omit_empty};
 use crate::{
     output::{Column, Listing},
     units::ago,
@@ -11,25 +11,26 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 use shoal_core::{
     model::{Payload, PayloadKind, WallTime},
-    registry::login_of,
+    registry::login_registry,
 };
 
-/// A secret or config, and what has to do with it.
+/// A secret or config with its users and its stack.
 #[derive(Clone, Debug)]
 pub(crate) struct Summary {
     pub(crate) payload: Payload,
     /// The names of the services that use it.
     pub(crate) services: Vec<String>,
-    /// The stack's name, empty without one.
+    /// The stack's name, or empty if there is none.
     pub(crate) stack: String,
-    /// Of a config that was asked for alone.
+    /// The content, only for a config that was fetched individually.
     pub(crate) content: Option<Vec<u8>>,
 }
 
 impl Summary {
-    /// May `prune` take it away? No service names the logins for registries, and images are pulled with them.
+    /// Returns whether `prune` may remove the payload. Registry credentials are kept: no service references
+    /// them, but pulls need them.
     pub(crate) fn is_unused(&self) -> bool {
-        let is_login = login_of(&self.payload.spec.name).is_some();
+        let is_login = login_registry(&self.payload.spec.name).is_some();
         self.services.is_empty() && self.stack.is_empty() && !is_login
     }
 }
@@ -48,7 +49,7 @@ const CONFIG_COLUMNS: &[Column] = &[
 const SECRET_COLUMNS: &[Column] = &[
     Column::new("ID", "ID"),
     Column::new("Name", "NAME"),
-    // Always empty, as Docker's is for secrets that the cluster keeps itself.
+    // Always empty, as in Docker for secrets that the cluster stores itself.
     Column::new("Driver", "DRIVER"),
     Column::new("CreatedAt", "CREATED"),
     Column::new("UpdatedAt", "UPDATED"),
@@ -74,7 +75,7 @@ pub(crate) fn listing(kind: PayloadKind, payloads: &[Summary], now: WallTime) ->
         row.extend([
             ago(payload.meta.created_at, now).into(),
             ago(payload.meta.updated_at, now).into(),
-            labels_text(&payload.spec.labels).into(),
+            format_labels(&payload.spec.labels).into(),
             payload.version.into(),
             summary.services.join(",").into(),
             summary.stack.as_str().into(),
@@ -84,12 +85,13 @@ pub(crate) fn listing(kind: PayloadKind, payloads: &[Summary], now: WallTime) ->
     listing
 }
 
-/// `Revision` counts the versions of the content; `Version` is Docker's, that of the object.
+/// Returns the payload as JSON. `Revision` counts content versions; `Version` is the object version, as in
+/// Docker.
 pub(crate) fn json(summary: &Summary) -> Value {
     let payload = &summary.payload;
     let mut object = meta_json(payload.id.as_str(), &payload.meta);
     let templating = payload.spec.template.then(|| json!({"Name": "golang"}));
-    let mut spec = pruned(json!({
+    let mut spec = omit_empty(json!({
         "Name": payload.spec.name,
         "Data": summary.content.as_ref().map(|content| STANDARD.encode(content)),
         "Templating": templating,
@@ -110,7 +112,7 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
         ("ID", payload.id.to_string()),
         ("Name", payload.spec.name.clone()),
         ("Stack", summary.stack.clone()),
-        ("Labels", labels_text(&payload.spec.labels)),
+        ("Labels", format_labels(&payload.spec.labels)),
         ("Template", template.to_owned()),
         ("Version", payload.version.to_string()),
         ("Services", summary.services.join(", ")),
@@ -155,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_have_dockers_columns() {
+    fn columns_match_docker() {
         for (kind, expect) in [
             (
                 PayloadKind::Secret,
@@ -179,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_pruned_is_used_by_nobody() {
+    fn only_unreferenced_payloads_are_unused() {
         for (name, services, stack, expect) in [
             ("token", 0, "", true),
             ("token", 1, "", false),

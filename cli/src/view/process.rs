@@ -1,6 +1,6 @@
-//! The processes of a container as a table.
+//! Renders the processes of a container as a table.
 //!
-//! The columns are those of the node's `ps`.
+//! The columns are those of `ps` on the node.
 
 use crate::output::{layout, one_line};
 use shoal_api::v1::ContainerTopResponse;
@@ -20,7 +20,7 @@ mod tests {
     use shoal_api::v1::ContainerProcess;
 
     #[test]
-    fn columns_stand_below_their_titles() {
+    fn columns_align_with_titles() {
         let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
         let response = ContainerTopResponse {
             titles: words(&["PID", "CMD"]),

@@ -1,16 +1,16 @@
-//! A service as a row of `service ls`, as JSON, and for people (`inspect --pretty`).
+//! Renders a service as a row of `service ls`, as JSON, and as text for `inspect --pretty`.
 //!
-//! How many tasks run is the manager's count, taken from one view of its store.
+//! Task counts come from the manager, from one consistent view of its store.
 
 use super::{
-    labels_text, meta_json,
+    format_labels, meta_json,
     network::addresses,
     short_id,
     spec::{endpoint_mode_name, endpoint_spec_json, port_json, spec_json},
 };
 use crate::{
     output::{Column, Listing},
-    spec::{joined_text, ports_text},
+    spec::{describe_networks, format_ports},
     units::{ago, human_size, rfc3339},
 };
 use serde_json::{Value, json};
@@ -19,15 +19,15 @@ use shoal_core::model::{
     UpdateStatus, WallTime,
 };
 
-/// A service and how far it has come.
+/// A service with its task counts.
 #[derive(Clone, Debug)]
 pub(crate) struct Summary {
     pub(crate) service: Service,
     pub(crate) running: u32,
     pub(crate) desired: u32,
-    /// Of a job's current run.
+    /// Completed tasks of a job's current run.
     pub(crate) completed: u32,
-    /// The stack's name, empty without one.
+    /// The stack's name, or empty if there is none.
     pub(crate) stack: String,
 }
 
@@ -42,25 +42,25 @@ const COLUMNS: &[Column] = &[
     Column::hidden("Stack", "STACK"),
 ];
 
-pub(crate) fn listing(summaries: &[Summary], whole_ids: bool) -> Listing {
+pub(crate) fn listing(summaries: &[Summary], no_trunc: bool) -> Listing {
     let mut listing = Listing::new(COLUMNS);
     for summary in summaries {
         let spec = &summary.service.spec;
         listing.push(vec![
-            short_id(summary.service.id.as_str(), whole_ids).into(),
+            short_id(summary.service.id.as_str(), no_trunc).into(),
             spec.name.as_str().into(),
             mode_name(&spec.mode).into(),
             replicas(summary).into(),
             spec.task.container.image.as_str().into(),
-            ports_text(ports(&summary.service)).into(),
-            labels_text(&spec.labels).into(),
+            format_ports(ports(&summary.service)).into(),
+            format_labels(&spec.labels).into(),
             summary.stack.as_str().into(),
         ]);
     }
     listing
 }
 
-/// With the numbers that were chosen.
+/// Returns the published ports, with allocated port numbers if available.
 fn ports(service: &Service) -> &[PublishedPort] {
     if service.endpoint.ports.is_empty() {
         &service.spec.ports
@@ -84,7 +84,7 @@ fn replicas(summary: &Summary) -> String {
     let total = match summary.service.spec.mode {
         Mode::Replicated { .. } | Mode::Global => None,
         Mode::ReplicatedJob { completions, .. } => Some(completions),
-        // What still is to complete, and what has.
+        // The remaining tasks plus the completed ones.
         Mode::GlobalJob => Some(summary.desired.saturating_add(completed)),
     };
     if let Some(total) = total {
@@ -92,7 +92,7 @@ fn replicas(summary: &Summary) -> String {
     }
     match summary.service.spec.task.placement.max_replicas_per_node {
         0 => text,
-        most => format!("{text} (max {most} per node)"),
+        max => format!("{text} (max {max} per node)"),
     }
 }
 
@@ -111,7 +111,7 @@ pub(crate) fn json(summary: &Summary) -> Value {
         }),
     );
     if service.spec.mode.is_job() {
-        // Each revision is a run, counted from 0 as in Docker. Nothing but a run changes the service.
+        // Each revision is one run, counted from 0 as in Docker. Only a new run updates a job's service.
         let run = json!({
             "JobIteration": {"Index": service.revision.saturating_sub(1)},
             "LastExecution": rfc3339(service.meta.updated_at),
@@ -135,7 +135,7 @@ pub(crate) fn json(summary: &Summary) -> Value {
     Value::Object(object)
 }
 
-/// What the service was given to be reached by.
+/// Returns the service's allocated ports and VIPs.
 fn endpoint_json(service: &Service) -> Value {
     let endpoint = &service.endpoint;
     let ports: Vec<_> = endpoint.ports.iter().map(port_json).collect();
@@ -162,7 +162,7 @@ pub(crate) fn update_state(update: &UpdateStatus) -> &'static str {
     }
 }
 
-/// What `inspect --pretty` prints.
+/// Returns the output of `inspect --pretty`.
 pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
     let service = &summary.service;
     let spec = &service.spec;
@@ -170,7 +170,7 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
     let mut lines = vec![("ID", service.id.to_string()), ("Name", spec.name.clone())];
     let mut add = |name, value: String| lines.push((name, value));
     add("Stack", summary.stack.clone());
-    add("Labels", labels_text(&spec.labels));
+    add("Labels", format_labels(&spec.labels));
     add("Mode", mode_name(&spec.mode).to_owned());
     add("Running", replicas(summary));
     if let Some(update) = &service.update {
@@ -215,23 +215,23 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
         "Pids limit",
         limits.pids.map(|pids| pids.to_string()).unwrap_or_default(),
     );
-    add("Reserved", reserved_text(&spec.task));
-    add("Networks", joined_text(spec));
+    add("Reserved", format_reservations(&spec.task));
+    add("Networks", describe_networks(spec));
     add("Endpoint mode", endpoint_mode_name(spec.endpoint_mode).to_owned());
     add("Addresses", addresses(&service.endpoint.vips).join(", "));
-    add("Ports", ports_text(ports(service)));
+    add("Ports", format_ports(ports(service)));
     add("Created", ago(service.meta.created_at, now));
     crate::output::fields(lines)
 }
 
-/// `2 gpu, 1 ssd`.
-fn reserved_text(task: &TaskSpec) -> String {
+/// Formats generic reservations as `2 gpu, 1 ssd`.
+fn format_reservations(task: &TaskSpec) -> String {
     let generic = task.generic_reservations.iter();
     let texts: Vec<_> = generic.map(|(kind, count)| format!("{count} {kind}")).collect();
     texts.join(", ")
 }
 
-/// Its secrets and configs with their places, and the commands of its hooks.
+/// Returns rows for the container's secrets and configs with their targets, and for its hook commands.
 fn payloads_and_hooks(container: &ContainerSpec) -> [(&'static str, String); 4] {
     let payloads = |kind: PayloadKind| {
         let used = container.payloads.iter().filter(|used| used.kind == kind);
@@ -252,7 +252,7 @@ fn payloads_and_hooks(container: &ContainerSpec) -> [(&'static str, String); 4] 
     ]
 }
 
-/// What the container has of its host that others have not.
+/// Returns the container's non-default access to its host.
 fn host_access(container: &ContainerSpec) -> Vec<String> {
     let switches = [
         (container.privileged, "privileged"),
@@ -287,15 +287,15 @@ fn host_access(container: &ContainerSpec) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::verb::spec_of;
+    use crate::commands::parse_spec;
     use shoal_core::model::{
         Addresses, Attachment, IdGen, Meta, NetworkId, PortMode, ServiceEndpoint, ServiceId,
     };
 
     fn summary() -> Summary {
         let mut ids = IdGen::from_number(1);
-        let spec =
-            spec_of("--name web --network front --network name=back,alias=w -p 80 -p 8443:443 img").unwrap();
+        let spec = parse_spec("--name web --network front --network name=back,alias=w -p 80 -p 8443:443 img")
+            .unwrap();
         let mut ports = spec.ports.clone();
         ports[0].published = 30_000;
         let vip = Attachment {
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_has_dockers_keys_and_chosen_numbers() {
+    fn endpoint_json_has_docker_keys_and_allocated_ports() {
         let mut summary = summary();
         let shown = json(&summary);
         let network = summary.service.endpoint.vips[0].network.to_string();
@@ -364,7 +364,8 @@ mod tests {
     #[test]
     fn a_job_shows_how_many_tasks_have_completed() {
         let mut summary = summary();
-        summary.service.spec = spec_of("--mode replicated-job --replicas 5 --max-concurrent 2 img").unwrap();
+        summary.service.spec =
+            parse_spec("--mode replicated-job --replicas 5 --max-concurrent 2 img").unwrap();
         (summary.running, summary.desired, summary.completed) = (1, 2, 4);
         assert_eq!(replicas(&summary), "1/2 (4/5 completed)");
         let shown = json(&summary);
@@ -375,15 +376,15 @@ mod tests {
         assert_eq!(shown["Spec"]["UpdateConfig"], Value::Null);
         assert_eq!(shown["ServiceStatus"]["CompletedTasks"], 4);
         assert_eq!(shown["JobStatus"]["JobIteration"]["Index"], 0);
-        summary.service.spec = spec_of("--mode global-job img").unwrap();
+        summary.service.spec = parse_spec("--mode global-job img").unwrap();
         assert_eq!(replicas(&summary), "1/2 (4/6 completed)");
         assert!(pretty(&summary, WallTime(0)).contains("Mode:          global job\n"));
     }
 
     #[test]
-    fn people_see_secrets_and_what_a_container_has_of_its_host() {
+    fn pretty_shows_payloads_and_host_access() {
         let mut summary = summary();
-        summary.service.spec = spec_of(
+        summary.service.spec = parse_spec(
             "--secret a --secret source=b,target=/etc/b --config c --privileged --pid host --device /dev/fuse --gpus all img",
         )
         .unwrap();
@@ -398,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn people_see_networks_addresses_and_ports() {
+    fn pretty_shows_networks_addresses_and_ports() {
         let text = pretty(&summary(), WallTime(0));
         for line in [
             "Networks:      front, back\n",

@@ -1,8 +1,8 @@
-//! A service's spec in the shape of Docker's API, for `inspect`.
+//! Renders a service spec in the format of Docker's API, for `inspect`.
 //!
-//! Keys that say nothing are left out, as Docker's `omitempty` does.
+//! Empty values are omitted, like `omitempty` in Docker.
 
-use super::pruned;
+use super::omit_empty;
 use crate::spec::{file_name, mode_name};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Map, Value, json};
@@ -14,7 +14,8 @@ use shoal_core::model::{
 };
 use std::{collections::BTreeMap, time::Duration};
 
-/// `payloads` are the versions of the spec's secrets and configs, in its order.
+/// Returns the spec as JSON. `payloads` are the resolved versions of its secrets and configs, in the same
+/// order.
 pub(crate) fn spec_json(spec: &ServiceSpec, payloads: &[PayloadKey]) -> Value {
     let mode = match spec.mode {
         Mode::Replicated { replicas } => json!({"Replicated": {"Replicas": replicas}}),
@@ -51,7 +52,7 @@ pub(crate) fn endpoint_mode_name(mode: EndpointMode) -> &'static str {
     }
 }
 
-/// `HostIP` is not in Swarm's services; the key is that of Docker's containers.
+/// Returns a port as JSON. Swarm services lack `HostIP`; that key comes from Docker's containers.
 pub(crate) fn port_json(port: &PublishedPort) -> Value {
     let mut object = json!({
         "Protocol": port.protocol.name(),
@@ -72,28 +73,29 @@ fn networks_json(task: &TaskSpec) -> Vec<Value> {
     match mode_name(task.container.network) {
         Some(mode) => vec![json!({"Target": mode})],
         None => {
-            let places = task.networks.iter();
-            places.map(place_json).collect()
+            let attachments = task.networks.iter();
+            attachments.map(network_use_json).collect()
         }
     }
 }
 
-/// As Docker writes the driver that is most like the node's own files.
+/// Returns the log settings as Docker's `json-file` driver, the closest match.
 fn log_json(log: &LogSpec) -> Option<Value> {
-    let options = pruned(json!({
+    let options = omit_empty(json!({
         "max-size": log.max_size.map(|size| size.0.to_string()),
         "max-file": log.max_files.map(|files| files.to_string()),
     }));
     (*log != LogSpec::default()).then(|| json!({"Name": "json-file", "Options": options}))
 }
 
-/// Swarm's services have no addresses of their choice: the keys are those of Docker's containers.
-fn place_json(place: &NetworkUse) -> Value {
-    pruned(json!({
-        "Target": place.network,
-        "Aliases": place.aliases,
-        "IPAMConfig": {"IPv4Address": place.addresses.v4, "IPv6Address": place.addresses.v6},
-        "MacAddress": place.mac_address.map(|address| address.to_string()),
+/// Returns a network attachment as JSON. Swarm services lack static addresses; those keys come from Docker's
+/// containers.
+fn network_use_json(attachment: &NetworkUse) -> Value {
+    omit_empty(json!({
+        "Target": attachment.network,
+        "Aliases": attachment.aliases,
+        "IPAMConfig": {"IPv4Address": attachment.addresses.v4, "IPv6Address": attachment.addresses.v6},
+        "MacAddress": attachment.mac_address.map(|address| address.to_string()),
     }))
 }
 
@@ -110,7 +112,7 @@ pub(crate) fn task_json(task: &TaskSpec, payloads: &[PayloadKey]) -> Value {
     let generic: Vec<_> = generic
         .map(|(kind, count)| json!({"DiscreteResourceSpec": {"Kind": kind, "Value": count}}))
         .collect();
-    let mut object = match pruned(json!({
+    let mut object = match omit_empty(json!({
         "Resources": {
             "Limits": {
                 "NanoCPUs": limits.cpu.map(|cpu| cpu.0),
@@ -147,9 +149,9 @@ pub(crate) fn task_json(task: &TaskSpec, payloads: &[PayloadKey]) -> Value {
         _ => Map::new(),
     };
     let mut container = container_json(&task.container, payloads);
-    let further = disks_and_address_json(&task.container);
-    if let (Value::Object(all), Value::Object(further)) = (&mut container, further) {
-        all.extend(further);
+    let extra = block_io_and_mac_json(&task.container);
+    if let (Value::Object(all), Value::Object(extra)) = (&mut container, extra) {
+        all.extend(extra);
     }
     object.insert("ContainerSpec".to_owned(), container);
     object.insert("ForceUpdate".to_owned(), json!(task.force_update));
@@ -163,7 +165,7 @@ fn container_json(container: &ContainerSpec, payloads: &[PayloadKey]) -> Value {
         .iter()
         .map(|(name, address)| format!("{address} {name}"))
         .collect();
-    // Docker's word; it knows no other profile for services.
+    // Docker's API calls `unconfined` `disabled`, and has no custom profiles for services.
     let apparmor = container.apparmor.as_deref();
     let apparmor = apparmor.map(|profile| {
         if profile == "unconfined" {
@@ -173,7 +175,7 @@ fn container_json(container: &ContainerSpec, payloads: &[PayloadKey]) -> Value {
         }
     });
     let ulimits: Vec<_> = container.ulimits.iter().map(ulimit_json).collect();
-    pruned(json!({
+    omit_empty(json!({
         "Image": pinned(&container.image, container.image_digest.as_ref()),
         "Labels": container.labels,
         "Command": container.command,
@@ -208,24 +210,24 @@ fn container_json(container: &ContainerSpec, payloads: &[PayloadKey]) -> Value {
         "Ulimits": ulimits,
         "OomScoreAdj": (container.oom_score_adj != 0).then_some(container.oom_score_adj),
         "ShmSize": container.shm_size.map(|size| size.0),
-        // Swarm's services do not have these: the keys are those of Docker's containers.
+        // Swarm services lack these fields; the keys come from Docker's containers.
         "Privileged": container.privileged,
         "Devices": container.devices.iter().map(device_json).collect::<Vec<_>>(),
         "DeviceCgroupRules": container.device_rules,
         "DeviceRequests": requests_json(&container.cdi),
-        "PidMode": shared_json(container.host_pid, container.pid_service.as_ref()),
-        "IpcMode": shared_json(container.ipc == IpcMode::Host, container.ipc_service.as_ref()),
+        "PidMode": namespace_mode(container.host_pid, container.pid_service.as_ref()),
+        "IpcMode": namespace_mode(container.ipc == IpcMode::Host, container.ipc_service.as_ref()),
         "CpusetCpus": container.cpuset,
         "CpuShares": container.cpu_shares,
         "OomKillDisable": container.oom_kill_disable,
         "Annotations": container.annotations,
-        // These neither: the keys are those of Docker's execs.
+        // Swarm services lack hooks too; their keys come from Docker's execs.
         "PostStart": container.post_start.iter().map(hook_json).collect::<Vec<_>>(),
         "PreStop": container.pre_stop.iter().map(hook_json).collect::<Vec<_>>(),
     }))
 }
 
-/// As Docker writes an image: the reference, pinned by its digest.
+/// Returns the image reference pinned to its digest, as Docker shows it.
 fn pinned(image: &str, digest: Option<&String>) -> String {
     match digest {
         Some(digest) if !image.contains('@') => format!("{image}@{digest}"),
@@ -233,10 +235,10 @@ fn pinned(image: &str, digest: Option<&String>) -> String {
     }
 }
 
-/// The keys are those of Docker's containers.
-fn disks_and_address_json(container: &ContainerSpec) -> Value {
+/// Returns the block I/O settings and the MAC address, with the keys of Docker's containers.
+fn block_io_and_mac_json(container: &ContainerSpec) -> Value {
     let io = &container.block_io;
-    pruned(json!({
+    omit_empty(json!({
         "MacAddress": container.mac_address.map(|address| address.to_string()),
         "BlkioWeight": io.weight,
         "BlkioWeightDevice": devices_io_json(io, "Weight", |io| io.weight.map(Into::into)),
@@ -247,7 +249,7 @@ fn disks_and_address_json(container: &ContainerSpec) -> Value {
     }))
 }
 
-/// One of the amounts that devices have.
+/// Returns one per-device setting for all devices that have it.
 fn devices_io_json(io: &BlockIo, name: &str, amount: fn(&DeviceIo) -> Option<u64>) -> Vec<Value> {
     let devices = io.devices.iter();
     devices
@@ -255,10 +257,10 @@ fn devices_io_json(io: &BlockIo, name: &str, amount: fn(&DeviceIo) -> Option<u64
         .collect()
 }
 
-/// Whose namespace it has, if it is not its own.
-fn shared_json(is_hosts: bool, service: Option<&String>) -> Option<String> {
+/// Returns the mode of a namespace that is shared with the host or another service.
+fn namespace_mode(is_host: bool, service: Option<&String>) -> Option<String> {
     let service = service.map(|service| format!("service:{service}"));
-    service.or_else(|| is_hosts.then(|| "host".to_owned()))
+    service.or_else(|| is_host.then(|| "host".to_owned()))
 }
 
 fn env_json(env: &BTreeMap<String, String>) -> Vec<String> {
@@ -268,7 +270,7 @@ fn env_json(env: &BTreeMap<String, String>) -> Vec<String> {
 }
 
 fn hook_json(hook: &Hook) -> Value {
-    pruned(json!({
+    omit_empty(json!({
         "Cmd": hook.command,
         "User": hook.user,
         "Privileged": hook.privileged,
@@ -279,10 +281,10 @@ fn hook_json(hook: &Hook) -> Value {
 
 fn dns_json(dns: &DnsSpec) -> Value {
     let servers: Vec<_> = dns.servers.iter().map(ToString::to_string).collect();
-    pruned(json!({"Nameservers": servers, "Search": dns.search, "Options": dns.options}))
+    omit_empty(json!({"Nameservers": servers, "Search": dns.search, "Options": dns.options}))
 }
 
-/// Those of one kind, with the ids that their names stand for.
+/// Returns the payloads of one kind, with their resolved IDs.
 fn payloads_json(container: &ContainerSpec, keys: &[PayloadKey], kind: PayloadKind) -> Vec<Value> {
     let mut keys = keys.iter().map(|key| key.payload.as_str());
     let all = container.payloads.iter().map(|used| (used, keys.next()));
@@ -298,7 +300,7 @@ fn payload_json(used: &PayloadUse, id: Option<&str>) -> Value {
         "GID": used.gid.to_string(),
         "Mode": used.mode,
     });
-    pruned(match used.kind {
+    omit_empty(match used.kind {
         PayloadKind::Secret => json!({"File": file, "SecretID": id, "SecretName": used.source}),
         PayloadKind::Config => {
             json!({"File": file, "ConfigID": id, "ConfigName": used.source})
@@ -306,7 +308,7 @@ fn payload_json(used: &PayloadUse, id: Option<&str>) -> Value {
     })
 }
 
-/// As those of Docker's containers.
+/// Returns device requests in the format of Docker's containers.
 fn requests_json(devices: &CdiDevices) -> Vec<Value> {
     let names = Some(&devices.names).filter(|names| !names.is_empty());
     let names = names.map(|names| json!({"Driver": "cdi", "DeviceIDs": names}));
@@ -316,7 +318,7 @@ fn requests_json(devices: &CdiDevices) -> Vec<Value> {
             GpuChoice::Count(count) => (Some(i64::from(*count)), None),
             GpuChoice::Ids(ids) => (None, Some(ids)),
         };
-        pruned(json!({
+        omit_empty(json!({
             "Driver": request.vendor, "Count": count, "DeviceIDs": ids, "Capabilities": [["gpu"]],
         }))
     });
@@ -350,7 +352,7 @@ fn seccomp_json(container: &ContainerSpec) -> Value {
 }
 
 fn mount_json(mount: &Mount) -> Value {
-    pruned(match &mount.source {
+    omit_empty(match &mount.source {
         MountSource::Bind {
             path,
             create,
@@ -395,7 +397,7 @@ fn mount_json(mount: &Mount) -> Value {
     })
 }
 
-/// Nothing for what a bind does anyway.
+/// Returns the propagation's name, or `None` for the default.
 fn propagation_name(propagation: Propagation) -> Option<&'static str> {
     match propagation {
         Propagation::Private => None,
@@ -448,12 +450,12 @@ fn nanos(duration: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::verb::spec_of;
+    use crate::commands::parse_spec;
     use shoal_core::model::{IdGen, PayloadId};
 
     #[test]
-    fn hooks_have_the_keys_of_dockers_execs() {
-        let mut spec = spec_of("img").unwrap();
+    fn hooks_use_docker_exec_keys() {
+        let mut spec = parse_spec("img").unwrap();
         spec.task.container.post_start = vec![Hook {
             command: vec!["/bin/notify".to_owned(), "up".to_owned()],
             user: Some("root".to_owned()),
@@ -473,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_have_dockers_keys() {
+    fn container_json_uses_docker_keys() {
         let file =
             |name: &str, uid: &str, mode: u32| json!({"Name": name, "UID": uid, "GID": "0", "Mode": mode});
         for (flags, key, expect) in [
@@ -528,20 +530,20 @@ mod tests {
             ),
             ("--name x", "Secrets", Value::Null),
         ] {
-            let spec = spec_of(&format!("{flags} img")).unwrap();
+            let spec = parse_spec(&format!("{flags} img")).unwrap();
             let shown = spec_json(&spec, &[]);
             assert_eq!(shown["TaskTemplate"]["ContainerSpec"][key], expect, "{flags}");
         }
     }
 
     #[test]
-    fn secrets_and_configs_have_the_ids_that_were_found() {
+    fn payloads_include_resolved_ids() {
         let mut ids = IdGen::from_number(1);
         let keys = [1, 2].map(|number| PayloadKey {
             payload: PayloadId::mint(&mut ids),
             number,
         });
-        let spec = spec_of("--secret token --config app.yaml img").unwrap();
+        let spec = parse_spec("--secret token --config app.yaml img").unwrap();
         let shown = spec_json(&spec, &keys);
         let container = &shown["TaskTemplate"]["ContainerSpec"];
         let found = (

@@ -1,6 +1,6 @@
-//! A stack as a row of `stack ls`.
+//! Renders stacks as rows of `stack ls`.
 //!
-//! Docker's two columns; the others are for formats.
+//! The default table has Docker's two columns; the others are available to `--format`.
 
 use crate::{
     output::{Column, Listing},

@@ -1,6 +1,6 @@
-//! What a container uses, as a row of `stats`.
+//! Renders the resource usage of containers as rows of `stats`.
 //!
-//! Computed as `docker stats` does: a container that keeps one cpu busy uses 100 %.
+//! Computed as in `docker stats`: one fully used CPU is 100%.
 
 use super::short_id;
 use crate::{
@@ -11,7 +11,7 @@ use anyhow::Result;
 use shoal_api::v1::{BlockStats, ContainerStats, CpuStats, MemoryStats};
 use std::collections::BTreeMap;
 
-/// By the containers' ids.
+/// The readings by container ID.
 pub(crate) type Readings = BTreeMap<String, ContainerStats>;
 
 const COLUMNS: &[Column] = &[
@@ -29,7 +29,7 @@ const COLUMNS: &[Column] = &[
 pub(crate) fn listing(
     now: &Readings,
     before: &Readings,
-    whole: bool,
+    no_trunc: bool,
     format: Option<&Format>,
 ) -> Result<String> {
     let mut listing = Listing::new(COLUMNS);
@@ -37,7 +37,7 @@ pub(crate) fn listing(
     rows.sort_by_key(|stats| &stats.name);
     for stats in rows {
         let memory = stats.memory.clone().unwrap_or_default();
-        let id = short_id(&stats.id, whole);
+        let id = short_id(&stats.id, no_trunc);
         listing.push(vec![
             id.as_str().into(),
             stats.name.as_str().into(),
@@ -60,10 +60,7 @@ fn percent(part: f64) -> String {
     format!("{:.2}%", part * 100.0)
 }
 
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "two digits are shown of what may have twenty"
-)]
+#[expect(clippy::cast_precision_loss, reason = "only two decimals are displayed")]
 fn ratio(part: u64, whole: u64) -> f64 {
     if whole == 0 {
         0.0
@@ -72,12 +69,12 @@ fn ratio(part: u64, whole: u64) -> f64 {
     }
 }
 
-/// The container's part of the cpu time that one cpu had since the reading before.
+/// Returns the CPU usage since the previous reading, where 1.0 is one full CPU.
 fn cpu(stats: &ContainerStats, before: Option<&ContainerStats>) -> f64 {
     let (Some(now), Some(before)) = (&stats.cpu, before.and_then(|before| before.cpu.as_ref())) else {
         return 0.0;
     };
-    let since = |of: fn(&CpuStats) -> u64| of(now).saturating_sub(of(before));
+    let since = |field: fn(&CpuStats) -> u64| field(now).saturating_sub(field(before));
     ratio(since(|cpu| cpu.total), since(|cpu| cpu.host)) * f64::from(now.host_cpus)
 }
 
@@ -87,8 +84,16 @@ fn memory_text(memory: &MemoryStats) -> String {
 }
 
 fn network(stats: &ContainerStats) -> String {
-    let received = stats.interfaces.iter().map(|one| one.received_bytes).sum();
-    let sent = stats.interfaces.iter().map(|one| one.sent_bytes).sum();
+    let received = stats
+        .interfaces
+        .iter()
+        .map(|interface| interface.received_bytes)
+        .sum();
+    let sent = stats
+        .interfaces
+        .iter()
+        .map(|interface| interface.sent_bytes)
+        .sum();
     format!("{} / {}", human_size(received), human_size(sent))
 }
 
@@ -138,13 +143,13 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_what_docker_shows() {
+    fn row_matches_docker() {
         let format: Format =
             "{{.ID}} {{.Name}} {{.CPUPerc}} {{.MemUsage}} {{.MemPerc}} {{.NetIO}} {{.BlockIO}} {{.PIDs}}"
                 .parse()
                 .unwrap();
         let show = |now: &Readings, before: &Readings| listing(now, before, false, Some(&format)).unwrap();
-        // Half of one of two cpus.
+        // Half of one CPU on a host with two.
         let (before, now) = (reading(1_000, 10_000), reading(251_000, 1_010_000));
         let rest = "1.523MiB / 64MiB 2.38% 1.2kB / 0B 4.1kB / 0B 3\n";
         assert_eq!(show(&now, &before), format!("aaaaaaaaaaaa web.1.x 50.00% {rest}"));

@@ -1,11 +1,11 @@
-//! A task as a row of `service ps` and as JSON.
+//! Renders tasks as rows of `service ps` and as JSON.
 //!
-//! Tasks of one slot stand together, the newest first, older ones indented below it as in Docker.
+//! Tasks are grouped by slot, newest first, with older ones indented as in Docker.
 
-use super::{ellipsis, meta_json, network::addresses, pruned, short_id, spec::task_json};
+use super::{ellipsis, meta_json, network::addresses, omit_empty, short_id, spec::task_json};
 use crate::{
     output::{Column, Listing},
-    spec::ports_text,
+    spec::format_ports,
     units::{ago, human_duration, rfc3339},
 };
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ use shoal_core::model::{
     Attachment, DesiredState, PublishedPort, Revision, Slot, Task, TaskState, Timestamp, WallTime,
 };
 
-/// A task with the names that a user knows its neighbours by.
+/// A task with the names of its service and node.
 #[derive(Clone, Debug)]
 pub(crate) struct Summary {
     pub(crate) task: Task,
@@ -21,17 +21,17 @@ pub(crate) struct Summary {
     pub(crate) node_name: String,
     pub(crate) image: String,
     pub(crate) ports: Vec<PublishedPort>,
-    /// Cluster time when it was asked for: the age of a wait is counted to here.
+    /// The cluster time of the response, used to compute the age of a wait.
     pub(crate) now: Timestamp,
-    /// Its service is a job.
+    /// Whether the task's service is a job.
     pub(crate) job: bool,
 }
 
-/// How a list of tasks is shown.
+/// Display options of a task list.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Look {
-    pub(crate) whole: bool,
-    /// Ids of nodes instead of names.
+pub(crate) struct TaskListOptions {
+    pub(crate) no_trunc: bool,
+    /// Whether to show node IDs instead of names.
     pub(crate) no_resolve: bool,
 }
 
@@ -48,10 +48,10 @@ const COLUMNS: &[Column] = &[
     Column::hidden("Addresses", "ADDRESSES"),
 ];
 
-/// Widest error in a table, as in Docker.
+/// Maximum width of an error in a table, as in Docker.
 const ERROR_WIDTH: usize = 30;
 
-pub(crate) fn listing(tasks: &[Summary], look: Look, now: WallTime, indent: bool) -> Listing {
+pub(crate) fn listing(tasks: &[Summary], options: TaskListOptions, now: WallTime, indent: bool) -> Listing {
     let mut tasks: Vec<&Summary> = tasks.iter().collect();
     tasks.sort_by(|a, b| {
         slot_key(a)
@@ -66,7 +66,7 @@ pub(crate) fn listing(tasks: &[Summary], look: Look, now: WallTime, indent: bool
         before = Some(slot);
         let name = name(summary);
         let task = &summary.task;
-        let node = match (&task.node, look.no_resolve || summary.node_name.is_empty()) {
+        let node = match (&task.node, options.no_resolve || summary.node_name.is_empty()) {
             (Some(id), true) => id.to_string(),
             (Some(_), false) => summary.node_name.clone(),
             (None, _) => String::new(),
@@ -75,10 +75,10 @@ pub(crate) fn listing(tasks: &[Summary], look: Look, now: WallTime, indent: bool
         let error = if error.is_empty() {
             String::new()
         } else {
-            ellipsis(&format!("\"{error}\""), ERROR_WIDTH, look.whole)
+            ellipsis(&format!("\"{error}\""), ERROR_WIDTH, options.no_trunc)
         };
         listing.push(vec![
-            short_id(task.id.as_str(), look.whole).into(),
+            short_id(task.id.as_str(), options.no_trunc).into(),
             if history && indent {
                 format!(" \\_ {name}").into()
             } else {
@@ -86,10 +86,10 @@ pub(crate) fn listing(tasks: &[Summary], look: Look, now: WallTime, indent: bool
             },
             summary.image.as_str().into(),
             node.into(),
-            title(desired_name(summary)).into(),
+            capitalize(desired_name(summary)).into(),
             current_state(summary, now).into(),
             error.into(),
-            ports_text(&summary.ports).into(),
+            format_ports(&summary.ports).into(),
             waits_for(summary).into(),
             addresses(&task.attachments).join(", ").into(),
         ]);
@@ -101,7 +101,7 @@ fn slot_key(summary: &Summary) -> (String, Slot) {
     (summary.service_name.clone(), summary.task.slot.clone())
 }
 
-/// `web.1`; a global service's task is named after its node.
+/// Returns a name such as `web.1`. A global service's task is named after its node.
 pub(crate) fn name(summary: &Summary) -> String {
     match &summary.task.slot {
         Slot::Replica(number) => format!("{}.{number}", summary.service_name),
@@ -109,7 +109,7 @@ pub(crate) fn name(summary: &Summary) -> String {
     }
 }
 
-/// As in Docker, a job's task shall complete rather than run.
+/// Returns the desired state's name. As in Docker, it is `complete` for a job's task.
 pub(crate) fn desired_name(summary: &Summary) -> &'static str {
     let has_completed = summary.task.status.state == TaskState::Complete;
     match summary.task.desired {
@@ -122,16 +122,16 @@ pub(crate) fn desired_name(summary: &Summary) -> &'static str {
     }
 }
 
-fn title(word: &str) -> String {
+fn capitalize(word: &str) -> String {
     let mut chars = word.chars();
     let first: String = chars.next().into_iter().flat_map(char::to_uppercase).collect();
     first + chars.as_str()
 }
 
-/// `Running 5 minutes ago`, and what it waits for if it does.
+/// Formats the state as `Running 5 minutes ago`, followed by the wait code if there is one.
 fn current_state(summary: &Summary, now: WallTime) -> String {
     let status = &summary.task.status;
-    let mut text = title(status.state.name());
+    let mut text = capitalize(status.state.name());
     if status.wall.0 > 0 {
         text = format!("{text} {}", ago(status.wall, now).to_lowercase());
     }
@@ -171,7 +171,7 @@ pub(crate) fn json(summary: &Summary, revision: Option<&Revision>) -> Value {
     put("Slot", json!(slot));
     put("NodeID", json!(task.node.as_ref().map(|node| node.as_str())));
     let status = &task.status;
-    let mut shown = pruned(json!({
+    let mut shown = omit_empty(json!({
         "Timestamp": rfc3339(status.wall),
         "State": status.state.name(),
         "Message": status.message,

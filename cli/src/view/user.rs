@@ -1,4 +1,4 @@
-//! Users and their client certificates, as rows and as JSON.
+//! Renders users and their client certificates as rows and as JSON.
 //!
 //! An expired certificate stays in the list until its user gets a new one.
 
@@ -30,7 +30,7 @@ const CERTIFICATE_COLUMNS: &[Column] = &[
     Column::new("ExpiresAt", "EXPIRES"),
 ];
 
-/// Lists users with the number of their valid certificates and the expiry of the last one.
+/// Lists users with their number of valid certificates and the latest expiry.
 pub(crate) fn listing(users: &[User], now: WallTime) -> Listing {
     let mut listing = Listing::new(USER_COLUMNS);
     for user in users {

@@ -1,8 +1,8 @@
-//! A volume of a node as a row of `volume ls` and as JSON.
+//! Renders a node's volumes as rows of `volume ls` and as JSON.
 //!
-//! The table has Docker's two columns; the others are for formats.
+//! The default table has Docker's two columns; the others are available to `--format`.
 
-use super::labels_text;
+use super::format_labels;
 use crate::{
     output::{Column, Listing},
     units::rfc3339,
@@ -12,7 +12,7 @@ use shoal_api::v1::Volume;
 use shoal_core::model::WallTime;
 
 const COLUMNS: &[Column] = &[
-    // First, since it is what `-q` shows; the table shows it second, as Docker's does.
+    // First because `-q` prints the first column. The table shows the name second, as Docker does.
     Column::hidden("Name", "VOLUME NAME"),
     Column::new("Driver", "DRIVER"),
     Column::new("VolumeName", "VOLUME NAME"),
@@ -22,7 +22,7 @@ const COLUMNS: &[Column] = &[
     Column::hidden("CreatedAt", "CREATED AT"),
     Column::hidden("Links", "LINKS"),
     Column::hidden("Anonymous", "ANONYMOUS"),
-    // What Docker has in every row and fills in for `system df` and cluster volumes only.
+    // Docker has these in every row, but fills them in only for `system df` and cluster volumes.
     Column::hidden("Size", "SIZE"),
     Column::hidden("Status", "STATUS"),
     Column::hidden("Availability", "AVAILABILITY"),
@@ -40,7 +40,7 @@ pub(crate) fn listing(volumes: &[Volume]) -> Listing {
             volume.name.as_str().into(),
             volume.path.as_str().into(),
             "local".into(),
-            labels_text(&volume.labels).into(),
+            format_labels(&volume.labels).into(),
             rfc3339(WallTime(volume.created_at)).into(),
             volume.containers.to_string().into(),
             volume.anonymous.into(),
@@ -53,7 +53,7 @@ pub(crate) fn listing(volumes: &[Volume]) -> Listing {
     listing
 }
 
-/// Daemons of earlier releases do not name the only driver that they have.
+/// Returns the driver's name. Older daemons send none, since they only have `local`.
 pub(crate) fn driver(volume: &Volume) -> &str {
     if volume.driver.is_empty() {
         "local"
@@ -62,7 +62,7 @@ pub(crate) fn driver(volume: &Volume) -> &str {
     }
 }
 
-/// Docker's keys, and the tasks whose containers use it.
+/// Returns Docker's keys plus the tasks that use the volume.
 pub(crate) fn json(volume: &Volume) -> Value {
     json!({
         "CreatedAt": rfc3339(WallTime(volume.created_at)),
@@ -82,7 +82,7 @@ mod tests {
     use crate::output::ListArgs;
 
     #[test]
-    fn volumes_have_dockers_keys_and_columns() {
+    fn json_and_table_match_docker() {
         let pairs = |key: &str, value: &str| [(key.to_owned(), value.to_owned())].into();
         let volume = Volume {
             name: "data".to_owned(),

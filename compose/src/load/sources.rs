@@ -10,7 +10,7 @@ use crate::{
     reader::{Field, Reader},
     tree::Node,
 };
-use shoal_core::written::Comments;
+use shoal_core::syntax::CommentStyle;
 use std::{collections::BTreeMap, rc::Rc};
 
 /// Maximum number of referenced files per stack. The most seen in practice is 40.
@@ -68,7 +68,7 @@ impl FileResolver<'_, '_> {
                 .error(field, format!("more than {MAX_FILES} referenced files"));
             return None;
         }
-        match read_text(self.files, path, Comments::Trailing) {
+        match read_text(self.files, path, CommentStyle::Trailing) {
             Ok(text) => parse_file(self.reader, path, &text),
             Err(error) => {
                 self.reader.error(field, file_error_message("file", path, &error));

@@ -10,7 +10,7 @@ use crate::{
     reader::Reader,
     tree::{Location, Node, Value},
 };
-use shoal_core::written::Comments;
+use shoal_core::syntax::CommentStyle;
 use std::collections::BTreeMap;
 
 /// Returns the variables from the env files, overridden by the caller's.
@@ -27,7 +27,7 @@ pub(super) fn environment(
         None => (default.as_slice(), false),
     };
     for path in paths {
-        let text = match read_text(files, path, Comments::Trailing) {
+        let text = match read_text(files, path, CommentStyle::Trailing) {
             Ok(text) => text,
             Err(FileError::NotFound) if !required => continue,
             Err(error) => {

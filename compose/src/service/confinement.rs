@@ -10,7 +10,7 @@ use crate::{
     reader::{Field, Reader},
     tree::Value,
 };
-use shoal_core::written::Comments;
+use shoal_core::syntax::CommentStyle;
 use shoal_core::{
     devices::is_device_name,
     model::{ContainerSpec, Device, IpcMode},
@@ -195,7 +195,7 @@ fn security_option(
 
 fn seccomp_profile(path: &str, scope: &mut Scope<'_>) -> Result<Seccomp, String> {
     let path = mounts::absolute(path, scope);
-    let json = read_text(scope.files, &path, Comments::WholeLines)
+    let json = read_text(scope.files, &path, CommentStyle::WholeLines)
         .map_err(|error| file_error_message("seccomp profile", &path, &error))?;
     Seccomp::from_json(&json).map_err(|error| format!("{path}: {error}"))
 }

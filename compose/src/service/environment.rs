@@ -9,7 +9,7 @@ use crate::{
     load::{FileError, file_error_message, read_text, variables::env_file},
     reader::{Field, Reader},
 };
-use shoal_core::written::Comments;
+use shoal_core::syntax::CommentStyle;
 use std::collections::BTreeMap;
 
 #[derive(Default)]
@@ -125,9 +125,9 @@ fn read_pairs(
 ) -> BTreeMap<String, String> {
     let path = super::mounts::absolute(&file.path, scope);
     let comments = if file.raw {
-        Comments::WholeLines
+        CommentStyle::WholeLines
     } else {
-        Comments::Trailing
+        CommentStyle::Trailing
     };
     let text = match read_text(scope.files, &path, comments) {
         Ok(text) => text,

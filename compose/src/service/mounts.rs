@@ -313,7 +313,7 @@ fn bind_options(reader: &mut Reader<'_>, field: &Field<'_>, parsed: &mut LongSyn
         match key {
             "create_host_path" => parsed.create = reader.boolean(&value),
             "propagation" => parsed.propagation = reader.keyword(&value, PROPAGATION).unwrap_or_default(),
-            _ => parsed.recursive = reader.keyword(&value, &BindRecursive::WORDS).unwrap_or_default(),
+            _ => parsed.recursive = reader.keyword(&value, &BindRecursive::NAMES).unwrap_or_default(),
         }
     }
 }

@@ -1,15 +1,15 @@
-//! The numbers of networks: the next free one behind the last, and a rest for those that are given back.
+//! Address allocation: hands out the next free address number of a network, and quarantines released ones.
 //!
-//! A number whose holder is gone is not given for a while, and until every live node has dropped it, so that nobody who
-//! still has the old holder's address in a table, a cache or a connection meets the new one. Called through a plan's draft
-//! or a request's transaction, which write each network that changed once.
+//! A released number stays quarantined for a fixed period and until every live node has dropped it from its
+//! network tables. This keeps stale table entries, caches and connections from reaching the address's new
+//! owner. Used through a plan's draft or a request's transaction, which write each changed network once.
 
 use super::{
-    ranges::{addresses, for_anybody},
-    rest::{Dropped, REST},
+    quarantine::{QUARANTINE_PERIOD, TableProgress},
+    ranges::{addresses, dynamic_ranges},
 };
 use crate::{
-    model::{Attachment, Network, NetworkId, NodeId, ResolvedUse, Rest, Timestamp},
+    model::{Attachment, Network, NetworkId, NodeId, QuarantinedRange, ResolvedNetworkUse, Timestamp},
     store::StoreView,
 };
 use std::{
@@ -17,125 +17,127 @@ use std::{
     sync::Arc,
 };
 
-/// Ranges of resting numbers that a network keeps; beyond, the nearest ones become one and what is between them rests
-/// too. It is what the default subnet can need, and some 20 KiB of an entry.
-const MAX_RESTS: usize = 1024;
+/// Maximum number of quarantined ranges per network. Above it, nearby ranges are merged, which also
+/// quarantines the numbers between them. Enough for the default subnet; takes about 20 KiB of a Raft entry.
+const MAX_QUARANTINED_RANGES: usize = 1024;
 
-/// No number is free in a network.
+/// A network has no free address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Lack {
+pub(crate) struct AddressesExhausted {
     pub(crate) network: NetworkId,
-    /// When the next of those that rest is free, if any rests.
-    pub(crate) again_at: Option<Timestamp>,
-    /// A node that has not dropped one that has rested.
-    pub(crate) late: Option<NodeId>,
+    /// When the next quarantined address becomes free, if there is one.
+    pub(crate) retry_at: Option<Timestamp>,
+    /// A lagging node that keeps an address in quarantine past the normal period.
+    pub(crate) lagging_node: Option<NodeId>,
 }
 
-/// The networks that a transaction has taken numbers from or given numbers back to.
+/// Allocation state of the networks in which a transaction has allocated or released addresses.
 #[derive(Debug, Default)]
-pub(crate) struct Numbers {
+pub(crate) struct AddressAllocator {
     pools: BTreeMap<NetworkId, Pool>,
-    dropped: Dropped,
-    pub(crate) last_ports: super::ports::LastChosen,
+    progress: TableProgress,
+    pub(crate) last_ports: super::ports::PortCursors,
 }
 
 #[derive(Debug)]
 struct Pool {
     network: Arc<Network>,
-    /// What is given to whoever asks for no address, in runs.
-    given: Vec<(u32, u32)>,
+    /// Inclusive ranges of the numbers available for dynamic allocation.
+    dynamic_ranges: Vec<(u32, u32)>,
     last: u32,
-    resting: Vec<Rest>,
-    dropped: Dropped,
-    /// Numbers that users chose for services of this transaction: nobody else is given them.
-    chosen: BTreeSet<u32>,
+    quarantined: Vec<QuarantinedRange>,
+    progress: TableProgress,
+    /// Static addresses of services in this transaction, excluded from dynamic allocation.
+    reserved: BTreeSet<u32>,
     changed: bool,
-    /// Once it was found that none is free: what was said then.
-    spent: Option<Lack>,
+    /// The cached error of a search that found no free number.
+    exhausted: Option<AddressesExhausted>,
 }
 
-impl Numbers {
-    pub(crate) fn new(dropped: Dropped) -> Self {
+impl AddressAllocator {
+    pub(crate) fn new(progress: TableProgress) -> Self {
         Self {
-            dropped,
+            progress,
             ..Self::default()
         }
     }
 
-    pub(crate) fn set_dropped(&mut self, dropped: Dropped) {
+    pub(crate) fn set_table_progress(&mut self, progress: TableProgress) {
         for pool in self.pools.values_mut() {
-            pool.dropped = dropped.clone();
+            pool.progress = progress.clone();
         }
-        self.dropped = dropped;
+        self.progress = progress;
     }
 
-    /// One number in each network, or none at all. The caller puts their holder into the view.
-    pub(crate) fn give<'a>(
+    /// Allocates one address in each network, or none if any network is full. The caller must add their
+    /// holder to the view.
+    pub(crate) fn allocate<'a>(
         &mut self,
         view: &StoreView,
         networks: impl Iterator<Item = &'a NetworkId> + Clone,
         now: Timestamp,
-    ) -> Result<Vec<Attachment>, Lack> {
-        let mut found = Vec::new();
+    ) -> Result<Vec<Attachment>, AddressesExhausted> {
+        let mut attachments = Vec::new();
         for network in networks.clone() {
-            let lack = || Lack {
+            let exhausted = || AddressesExhausted {
                 network: network.clone(),
-                again_at: None,
-                late: None,
+                retry_at: None,
+                lagging_node: None,
             };
-            let pool = self.pool(view, network).ok_or_else(lack)?;
+            let pool = self.pool(view, network).ok_or_else(exhausted)?;
             let number = pool.next(view, now)?;
-            found.push(Attachment {
+            attachments.push(Attachment {
                 network: network.clone(),
                 number,
                 addresses: addresses(&pool.network, number),
             });
         }
-        for attachment in &found {
+        for attachment in &attachments {
             if let Some(pool) = self.pools.get_mut(&attachment.network) {
                 pool.last = attachment.number;
                 pool.changed = true;
             }
         }
-        Ok(found)
+        Ok(attachments)
     }
 
-    /// Keeps a number from being given to anybody who does not ask for it.
-    pub(crate) fn choose(&mut self, view: &StoreView, network: &NetworkId, number: u32) {
+    /// Excludes a static address from dynamic allocation.
+    pub(crate) fn reserve(&mut self, view: &StoreView, network: &NetworkId, number: u32) {
         if let Some(pool) = self.pool(view, network) {
-            pool.chosen.insert(number);
+            pool.reserved.insert(number);
         }
     }
 
-    /// Was the number chosen for a service of this transaction?
-    pub(crate) fn is_chosen(&self, place: &Attachment) -> bool {
-        let pool = self.pools.get(&place.network);
-        pool.is_some_and(|pool| pool.chosen.contains(&place.number))
+    /// Returns whether the address is reserved for a service of this transaction.
+    pub(crate) fn is_reserved(&self, attachment: &Attachment) -> bool {
+        let pool = self.pools.get(&attachment.network);
+        pool.is_some_and(|pool| pool.reserved.contains(&attachment.number))
     }
 
-    /// Lets the numbers rest of a holder that is gone.
-    pub(crate) fn rest(&mut self, view: &StoreView, places: &[Attachment], now: Timestamp) {
-        for place in places {
-            if let Some(pool) = self.pool(view, &place.network) {
-                pool.rest(place.number, now);
+    /// Quarantines the addresses of a holder that is gone.
+    pub(crate) fn quarantine(&mut self, view: &StoreView, attachments: &[Attachment], now: Timestamp) {
+        for attachment in attachments {
+            if let Some(pool) = self.pool(view, &attachment.network) {
+                pool.quarantine(attachment.number, now);
             }
         }
     }
 
-    /// Numbers were given back that nobody ever saw: they are free at once.
-    pub(crate) fn unused(&mut self, places: &[Attachment]) {
-        for place in places {
-            if let Some(pool) = self.pools.get_mut(&place.network) {
-                pool.spent = None;
+    /// Releases addresses that were never committed. They are free at once, without quarantine.
+    pub(crate) fn release_unused(&mut self, attachments: &[Attachment]) {
+        for attachment in attachments {
+            if let Some(pool) = self.pools.get_mut(&attachment.network) {
+                pool.exhausted = None;
             }
         }
     }
 
-    /// Which of the networks have no number free and when that changes by itself, in words; nothing if each has one.
-    pub(crate) fn tell(
+    /// Describes which of the networks are full and when an address becomes free. Returns `None` if none is
+    /// full.
+    pub(crate) fn describe_exhaustion(
         &mut self,
         view: &StoreView,
-        networks: &[ResolvedUse],
+        networks: &[ResolvedNetworkUse],
         now: Timestamp,
     ) -> Option<String> {
         let mut parts = Vec::new();
@@ -143,15 +145,15 @@ impl Numbers {
             let Some(pool) = self.pool(view, &used.network) else {
                 continue;
             };
-            let Err(lack) = pool.next(view, now) else {
+            let Err(exhausted) = pool.next(view, now) else {
                 continue;
             };
             let name = &pool.network.spec.name;
-            let when = lack.again_at.map_or_else(
-                || "none of them was given back lately".to_owned(),
+            let when = exhausted.retry_at.map_or_else(
+                || "none was released recently".to_owned(),
                 |at| {
                     format!(
-                        "one that was given back is free again in {} s",
+                        "a released address becomes available in {} s",
                         at.since(now).as_secs() + 1
                     )
                 },
@@ -164,49 +166,51 @@ impl Numbers {
         (!parts.is_empty()).then(|| parts.join("; "))
     }
 
-    /// The networks that changed, to be written.
-    pub(crate) fn changed(&self, view: &StoreView, now: Timestamp) -> Vec<Network> {
+    /// Returns the changed networks, which the caller must store.
+    pub(crate) fn changed_networks(&self, view: &StoreView, now: Timestamp) -> Vec<Network> {
         let changed = self.pools.iter().filter(|(_, pool)| pool.changed);
         changed
             .filter_map(|(id, pool)| {
                 let mut network = Network::clone(view.network(id)?);
                 network.status.last = pool.last;
-                network.status.resting.clone_from(&pool.resting);
+                network.status.resting.clone_from(&pool.quarantined);
                 network
                     .status
                     .resting
-                    .retain(|rest| self.dropped.rests(rest, now));
+                    .retain(|range| self.progress.is_quarantined(range, now));
                 Some(network)
             })
             .collect()
     }
 
-    /// When the last number of a network that rests has rested, as far as this transaction knows.
-    pub(crate) fn resting_until(&self, network: &Network, now: Timestamp) -> Option<Timestamp> {
+    /// Returns when the network's last quarantine ends, including this transaction's releases.
+    pub(crate) fn quarantined_until(&self, network: &Network, now: Timestamp) -> Option<Timestamp> {
         let pool = self.pools.get(&network.id);
-        let resting = pool.map_or(&network.status.resting, |pool| &pool.resting);
-        let ends = resting.iter().filter_map(|rest| self.dropped.end_of(rest, now));
+        let quarantined = pool.map_or(&network.status.resting, |pool| &pool.quarantined);
+        let ends = quarantined
+            .iter()
+            .filter_map(|range| self.progress.next_check(range, now));
         ends.max()
     }
 
-    /// A node that has not dropped a number of the network that has rested.
-    pub(crate) fn late(&self, network: &Network, now: Timestamp) -> Option<&NodeId> {
-        let mut resting = network.status.resting.iter();
-        resting.find_map(|rest| self.dropped.awaited(rest, now))
+    /// Returns a lagging node that keeps one of the network's addresses in quarantine past the normal period.
+    pub(crate) fn lagging_node(&self, network: &Network, now: Timestamp) -> Option<&NodeId> {
+        let mut quarantined = network.status.resting.iter();
+        quarantined.find_map(|range| self.progress.awaited(range, now))
     }
 
     fn pool(&mut self, view: &StoreView, id: &NetworkId) -> Option<&mut Pool> {
         if !self.pools.contains_key(id) {
             let network = view.network(id)?.clone();
             let pool = Pool {
-                given: for_anybody(&network),
+                dynamic_ranges: dynamic_ranges(&network),
                 last: network.status.last,
-                resting: network.status.resting.clone(),
-                dropped: self.dropped.clone(),
-                chosen: BTreeSet::new(),
+                quarantined: network.status.resting.clone(),
+                progress: self.progress.clone(),
+                reserved: BTreeSet::new(),
                 network,
                 changed: false,
-                spent: None,
+                exhausted: None,
             };
             self.pools.insert(id.clone(), pool);
         }
@@ -214,160 +218,166 @@ impl Numbers {
     }
 }
 
-/// The whole seconds after which a time has come.
-pub(crate) fn seconds(at: Timestamp, now: Timestamp) -> u64 {
+/// Returns the seconds from `now` until `at`, rounded up.
+pub(crate) fn seconds_until(at: Timestamp, now: Timestamp) -> u64 {
     let left = at.since(now);
     left.as_secs() + u64::from(left.subsec_nanos() > 0)
 }
 
 impl Pool {
     fn highest(&self) -> u32 {
-        self.given.last().map_or(0, |(_, last)| *last)
+        self.dynamic_ranges.last().map_or(0, |(_, last)| *last)
     }
 
     fn size(&self) -> u32 {
-        let sizes = self.given.iter().map(|(first, last)| last - first + 1);
+        let sizes = self.dynamic_ranges.iter().map(|(first, last)| last - first + 1);
         sizes.fold(0, u32::saturating_add)
     }
 
-    /// The first number from this one on that is given to whoever asks for none.
-    fn given_from(&self, number: u32) -> Option<u32> {
-        let place = self.given.partition_point(|(_, last)| *last < number);
-        self.given.get(place).map(|(first, _)| number.max(*first))
+    /// Returns the first dynamically allocatable number at or after `number`.
+    fn next_dynamic(&self, number: u32) -> Option<u32> {
+        let index = self.dynamic_ranges.partition_point(|(_, last)| *last < number);
+        self.dynamic_ranges
+            .get(index)
+            .map(|(first, _)| number.max(*first))
     }
 
-    fn next(&mut self, view: &StoreView, now: Timestamp) -> Result<u32, Lack> {
-        if let Some(lack) = &self.spent {
-            return Err(lack.clone());
+    fn next(&mut self, view: &StoreView, now: Timestamp) -> Result<u32, AddressesExhausted> {
+        if let Some(exhausted) = &self.exhausted {
+            return Err(exhausted.clone());
         }
-        let behind = self.last.saturating_add(1);
+        let start = self.last.saturating_add(1);
         let found = self
-            .search(view, behind, self.highest(), now)
+            .search(view, start, self.highest(), now)
             .or_else(|| self.search(view, 1, self.last.min(self.highest()), now));
         found.ok_or_else(|| {
             let ends = self
-                .resting
+                .quarantined
                 .iter()
-                .filter_map(|rest| self.dropped.end_of(rest, now));
-            let lack = Lack {
+                .filter_map(|range| self.progress.next_check(range, now));
+            let exhausted = AddressesExhausted {
                 network: self.network.id.clone(),
-                again_at: ends.min(),
-                late: self
-                    .resting
+                retry_at: ends.min(),
+                lagging_node: self
+                    .quarantined
                     .iter()
-                    .find_map(|rest| self.dropped.overdue(rest, now))
+                    .find_map(|range| self.progress.overdue(range, now))
                     .cloned(),
             };
-            self.spent = Some(lack.clone());
-            lack
+            self.exhausted = Some(exhausted.clone());
+            exhausted
         })
     }
 
-    /// Steps over runs of held and ranges of resting numbers. What it steps over the next search begins behind.
+    /// Returns the first free number in `from..=to`, skipping whole ranges of allocated and quarantined
+    /// numbers.
     fn search(&self, view: &StoreView, from: u32, to: u32, now: Timestamp) -> Option<u32> {
         let mut number = from;
         loop {
             number = view.free_number(&self.network.id, number);
-            let given = self.given_from(number)?;
-            if given > to {
+            let candidate = self.next_dynamic(number)?;
+            if candidate > to {
                 return None;
             }
-            if given > number {
-                number = given;
+            if candidate > number {
+                number = candidate;
                 continue;
             }
             match self
-                .rest_with(number)
-                .filter(|rest| self.dropped.rests(rest, now))
+                .range_containing(number)
+                .filter(|range| self.progress.is_quarantined(range, now))
             {
-                None if self.chosen.contains(&number) => number = number.checked_add(1)?,
+                None if self.reserved.contains(&number) => number = number.checked_add(1)?,
                 None => return Some(number),
-                Some(rest) => number = rest.last.checked_add(1)?,
+                Some(range) => number = range.last.checked_add(1)?,
             }
         }
     }
 
-    fn rest_with(&self, number: u32) -> Option<&Rest> {
-        let place = self.resting.partition_point(|rest| rest.last < number);
-        self.resting.get(place).filter(|rest| rest.first <= number)
+    fn range_containing(&self, number: u32) -> Option<&QuarantinedRange> {
+        let index = self.quarantined.partition_point(|range| range.last < number);
+        self.quarantined.get(index).filter(|range| range.first <= number)
     }
 
-    fn rest(&mut self, number: u32, now: Timestamp) {
+    fn quarantine(&mut self, number: u32, now: Timestamp) {
         self.changed = true;
-        let until = now.after(REST);
-        if let Some(lack) = &mut self.spent {
-            lack.again_at = Some(lack.again_at.map_or(until, |at| at.min(until)));
+        let until = now.after(QUARANTINE_PERIOD);
+        if let Some(exhausted) = &mut self.exhausted {
+            exhausted.retry_at = Some(exhausted.retry_at.map_or(until, |at| at.min(until)));
         }
-        let place = self.resting.partition_point(|rest| rest.last < number);
+        let index = self.quarantined.partition_point(|range| range.last < number);
         let inside = self
-            .resting
-            .get(place)
+            .quarantined
+            .get(index)
             .copied()
-            .filter(|rest| rest.first <= number);
-        let mut parts = vec![Rest {
+            .filter(|range| range.first <= number);
+        let mut parts = vec![QuarantinedRange {
             first: number,
             last: number,
             until,
         }];
         if let Some(around) = inside {
-            self.resting.remove(place);
+            self.quarantined.remove(index);
             if around.first < number {
                 parts.insert(
                     0,
-                    Rest {
+                    QuarantinedRange {
                         last: number - 1,
                         ..around
                     },
                 );
             }
             if number < around.last {
-                parts.push(Rest {
+                parts.push(QuarantinedRange {
                     first: number + 1,
                     ..around
                 });
             }
         }
-        self.resting.splice(place..place, parts);
-        self.join(place.saturating_sub(1)..place + 3);
-        if self.resting.len() > MAX_RESTS {
-            self.resting.retain(|rest| self.dropped.rests(rest, now));
+        self.quarantined.splice(index..index, parts);
+        self.merge_adjacent(index.saturating_sub(1)..index + 3);
+        if self.quarantined.len() > MAX_QUARANTINED_RANGES {
+            self.quarantined
+                .retain(|range| self.progress.is_quarantined(range, now));
             self.coarsen();
         }
     }
 
-    /// Joins neighbours without a gap that end together.
-    fn join(&mut self, places: std::ops::Range<usize>) {
-        for place in places.rev() {
-            let (Some(one), Some(next)) = (self.resting.get(place), self.resting.get(place + 1)) else {
+    /// Merges adjacent ranges whose quarantine ends at the same time.
+    fn merge_adjacent(&mut self, indices: std::ops::Range<usize>) {
+        for index in indices.rev() {
+            let (Some(one), Some(next)) = (self.quarantined.get(index), self.quarantined.get(index + 1))
+            else {
                 continue;
             };
             if one.until == next.until && one.last.checked_add(1) == Some(next.first) {
-                self.resting[place].last = next.last;
-                self.resting.remove(place + 1);
+                self.quarantined[index].last = next.last;
+                self.quarantined.remove(index + 1);
             }
         }
     }
 
-    /// Makes one range of those that have the least between them, until half of what may be kept is left.
+    /// If there are too many ranges, merges those with the smallest gaps until at most half of the limit
+    /// remains.
     fn coarsen(&mut self) {
-        if self.resting.len() <= MAX_RESTS {
+        if self.quarantined.len() <= MAX_QUARANTINED_RANGES {
             return;
         }
-        let gap = |pair: &[Rest]| pair[1].first - pair[0].last;
-        let mut gaps: Vec<u32> = self.resting.windows(2).map(gap).collect();
+        let gap = |pair: &[QuarantinedRange]| pair[1].first - pair[0].last;
+        let mut gaps: Vec<u32> = self.quarantined.windows(2).map(gap).collect();
         gaps.sort_unstable();
-        let surplus = self.resting.len() - MAX_RESTS / 2;
+        let surplus = self.quarantined.len() - MAX_QUARANTINED_RANGES / 2;
         let widest = gaps.get(surplus - 1).copied().unwrap_or(u32::MAX);
-        let mut coarse: Vec<Rest> = Vec::with_capacity(MAX_RESTS);
-        for rest in &self.resting {
+        let mut coarse: Vec<QuarantinedRange> = Vec::with_capacity(MAX_QUARANTINED_RANGES);
+        for range in &self.quarantined {
             match coarse.last_mut() {
-                Some(before) if rest.first - before.last <= widest => {
-                    before.last = rest.last;
-                    before.until = before.until.max(rest.until);
+                Some(before) if range.first - before.last <= widest => {
+                    before.last = range.last;
+                    before.until = before.until.max(range.until);
                 }
-                Some(_) | None => coarse.push(*rest),
+                Some(_) | None => coarse.push(*range),
             }
         }
-        self.resting = coarse;
+        self.quarantined = coarse;
     }
 }

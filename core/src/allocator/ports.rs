@@ -1,11 +1,11 @@
-//! Published ports: numbers for those that ask for any, and no port of two services on every node.
+//! Allocates dynamic published ports and detects port conflicts between services.
 //!
-//! A port in the mode `host` is taken on the nodes alone that have a task: two services may share it, and the
-//! scheduler keeps their tasks apart. One in the mode `ingress` is everybody's.
+//! A `host` mode port is bound only on nodes that run a task, so two services may share it and the scheduler
+//! keeps their tasks apart. An `ingress` port is bound on every node.
 
 use crate::{
     model::{PortMode, Protocol, PublishedPort, Service, ServiceId, ServiceSpec},
-    refusal::{Refusal, RefusalCode},
+    rejection::{Rejection, RejectionCode},
     store::StoreView,
 };
 use std::{
@@ -14,56 +14,57 @@ use std::{
     ops::RangeInclusive,
 };
 
-/// Where ports are chosen from; Swarm's range.
-const CHOSEN: RangeInclusive<u16> = 30_000..=32_767;
+/// Range of dynamically allocated ports, the same as Swarm's.
+const DYNAMIC_PORTS: RangeInclusive<u16> = 30_000..=32_767;
 
-/// Services that the same transaction has still to write: what they hold now is not yet what they will.
-pub(crate) type Going = BTreeSet<ServiceId>;
+/// Services that this transaction has yet to write, so their current allocations may still change.
+pub(crate) type PendingServices = BTreeSet<ServiceId>;
 
-/// Ports that another service of the same transaction names: never chosen.
-pub(crate) type Asked = BTreeSet<(Protocol, u16)>;
+/// Ports that services of this transaction request explicitly, excluded from dynamic allocation.
+pub(crate) type RequestedPorts = BTreeSet<(Protocol, u16)>;
 
-/// The last port that a transaction chose from each range. The next search continues there.
-pub(crate) type LastChosen = BTreeMap<(Protocol, u16, u16), u16>;
+/// The last port that a transaction allocated from each range. The next search continues there.
+pub(crate) type PortCursors = BTreeMap<(Protocol, u16, u16), u16>;
 
-/// The spec's ports with every number chosen. A number chosen before is kept, unless it is asked for by now. `old` is the
-/// service as it is.
-pub(crate) fn ports(
+/// Returns the spec's ports with all dynamic ports allocated. A port allocated to `old`, the stored service,
+/// is kept unless it is now requested explicitly.
+pub(crate) fn allocate_ports(
     view: &StoreView,
     spec: &ServiceSpec,
     old: Option<&Service>,
-    (going, asked): (&Going, &Asked),
-    last_chosen: &mut LastChosen,
-) -> Result<Vec<PublishedPort>, Refusal> {
-    let mut kept: BTreeMap<PublishedPort, VecDeque<u16>> = BTreeMap::new();
+    (pending, requested): (&PendingServices, &RequestedPorts),
+    cursors: &mut PortCursors,
+) -> Result<Vec<PublishedPort>, Rejection> {
+    let mut previous: BTreeMap<PublishedPort, VecDeque<u16>> = BTreeMap::new();
     for port in old.into_iter().flat_map(|service| &service.endpoint.ports) {
-        kept.entry(unnumbered(port))
+        previous
+            .entry(unnumbered(port))
             .or_default()
             .push_back(port.published);
     }
     let mut resolved: Vec<PublishedPort> = Vec::with_capacity(spec.ports.len());
-    let chosen = spec.ports.iter().filter(|port| port.published_last == 0);
-    let mut named: Asked = chosen.map(|port| (port.protocol, port.published)).collect();
-    for (n, wanted) in spec.ports.iter().enumerate() {
+    let fixed = spec.ports.iter().filter(|port| port.published_last == 0);
+    let mut named: RequestedPorts = fixed.map(|port| (port.protocol, port.published)).collect();
+    for (n, spec_port) in spec.ports.iter().enumerate() {
         let mut port = PublishedPort {
             published_last: 0,
-            ..*wanted
+            ..*spec_port
         };
-        if let Some(choices) = choices(wanted) {
+        if let Some(choices) = dynamic_range(spec_port) {
             let taken = |published: u16| {
-                let key = (wanted.protocol, published);
-                named.contains(&key) || asked.contains(&key)
+                let key = (spec_port.protocol, published);
+                named.contains(&key) || requested.contains(&key)
             };
-            let before = kept.get_mut(&unnumbered(wanted)).and_then(|numbers| {
-                let place = numbers
+            let before = previous.get_mut(&unnumbered(spec_port)).and_then(|numbers| {
+                let index = numbers
                     .iter()
                     .position(|number| choices.contains(number) && !taken(*number));
-                numbers.remove(place?)
+                numbers.remove(index?)
             });
             let free = |published: &u16| {
                 !taken(*published)
                     && view
-                        .services_on_port(wanted.protocol, *published)
+                        .services_on_port(spec_port.protocol, *published)
                         .next()
                         .is_none()
             };
@@ -71,9 +72,9 @@ pub(crate) fn ports(
                 Some(number) => number,
                 None => {
                     let (first, last) = (*choices.start(), *choices.end());
-                    let cursor = last_chosen.entry((wanted.protocol, first, last)).or_insert(first);
+                    let cursor = cursors.entry((spec_port.protocol, first, last)).or_insert(first);
                     let found = (*cursor..=last).chain(first..*cursor).find(free);
-                    *cursor = found.ok_or_else(|| none_left(n, &choices))?;
+                    *cursor = found.ok_or_else(|| exhausted_error(n, &choices))?;
                     *cursor
                 }
             };
@@ -81,14 +82,14 @@ pub(crate) fn ports(
         }
         resolved.push(port);
     }
-    check_conflicts(view, &resolved, old.map(|service| &service.id), going)?;
+    check_conflicts(view, &resolved, old.map(|service| &service.id), pending)?;
     Ok(resolved)
 }
 
-/// What a port is chosen from whose number the user leaves open.
-fn choices(port: &PublishedPort) -> Option<RangeInclusive<u16>> {
+/// Returns the range to allocate from, or `None` if the port is fixed.
+fn dynamic_range(port: &PublishedPort) -> Option<RangeInclusive<u16>> {
     match (port.published, port.published_last) {
-        (0, _) => Some(CHOSEN),
+        (0, _) => Some(DYNAMIC_PORTS),
         (_, 0) => None,
         (first, last) => Some(first..=last),
     }
@@ -103,18 +104,18 @@ fn unnumbered(port: &PublishedPort) -> PublishedPort {
     }
 }
 
-/// Refuses the first port that another service has on some node for sure.
+/// Rejects the first port that is certain to conflict with another service's port.
 fn check_conflicts(
     view: &StoreView,
     ports: &[PublishedPort],
-    own: Option<&ServiceId>,
-    going: &Going,
-) -> Result<(), Refusal> {
-    let numbers: Asked = ports.iter().map(|port| (port.protocol, port.published)).collect();
+    service_id: Option<&ServiceId>,
+    pending: &PendingServices,
+) -> Result<(), Rejection> {
+    let numbers: RequestedPorts = ports.iter().map(|port| (port.protocol, port.published)).collect();
     let others: BTreeMap<&ServiceId, &Service> = numbers
         .iter()
         .flat_map(|(protocol, number)| view.services_on_port(*protocol, *number))
-        .filter(|service| Some(&service.id) != own && !going.contains(&service.id))
+        .filter(|service| Some(&service.id) != service_id && !pending.contains(&service.id))
         .map(|service| (&service.id, service.as_ref()))
         .collect();
     let mut held: BTreeMap<(Protocol, u16), Vec<(&PublishedPort, &Service)>> = BTreeMap::new();
@@ -128,18 +129,19 @@ fn check_conflicts(
     for (n, port) in ports.iter().enumerate() {
         let clashes = |other: &PublishedPort| {
             (other.mode == PortMode::Ingress || port.mode == PortMode::Ingress)
-                && meet(other.host_ip, port.host_ip)
+                && host_ips_overlap(other.host_ip, port.host_ip)
         };
         let mut holders = held.get(&(port.protocol, port.published)).into_iter().flatten();
         if let Some((_, other)) = holders.find(|(other, _)| clashes(other)) {
-            return Err(conflicts(n, port, other));
+            return Err(conflict_error(n, port, other));
         }
     }
     Ok(())
 }
 
-/// Do two ports of one number meet on these addresses of a host? No address, or the unspecified one, is all of them.
-pub(crate) fn meet(one: Option<IpAddr>, other: Option<IpAddr>) -> bool {
+/// Returns whether two host addresses overlap. `None` covers all addresses, an unspecified address all of its
+/// family.
+pub(crate) fn host_ips_overlap(one: Option<IpAddr>, other: Option<IpAddr>) -> bool {
     let all = |address: &IpAddr| address.is_unspecified();
     match (one, other) {
         (None, _) | (_, None) => true,
@@ -148,21 +150,25 @@ pub(crate) fn meet(one: Option<IpAddr>, other: Option<IpAddr>) -> bool {
     }
 }
 
-fn conflicts(n: usize, port: &PublishedPort, other: &Service) -> Refusal {
+fn conflict_error(n: usize, port: &PublishedPort, other: &Service) -> Rejection {
     let message = format!(
         "port {}/{} is already published by service {:?}",
         port.published,
         port.protocol.name(),
         other.spec.name
     );
-    Refusal::new(RefusalCode::Conflict, message)
+    Rejection::new(RejectionCode::Conflict, message)
         .with_field(format!("ports[{n}].published"))
-        .with_hint("publish another one, or none: then a free one is chosen")
+        .with_hint("publish another port, or omit it to get a free one")
 }
 
-fn none_left(n: usize, choices: &RangeInclusive<u16>) -> Refusal {
-    let message = format!("no port of {} to {} is free", choices.start(), choices.end());
-    Refusal::new(RefusalCode::Exhausted, message)
+fn exhausted_error(n: usize, choices: &RangeInclusive<u16>) -> Rejection {
+    let message = format!(
+        "no free port in the range {} to {}",
+        choices.start(),
+        choices.end()
+    );
+    Rejection::new(RejectionCode::Exhausted, message)
         .with_field(format!("ports[{n}].published"))
-        .with_hint("name one")
+        .with_hint("specify a published port")
 }

@@ -1,43 +1,44 @@
-//! What the numbers of a network stand for: addresses in its ranges, one range of a family after the other.
+//! Maps a network's address numbers to IP addresses, counting through the subnets of each family in order.
 //!
-//! Pure. A number gives an address of each family; some are given to nobody who does not ask for them.
+//! A number maps to one address per family. Some numbers are excluded from dynamic allocation.
 
 use crate::model::{Addresses, Network, NetworkStatus};
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Numbers of an IPv6 range that another one follows: as many as the largest IPv4 subnet has.
-const BEFORE_OTHERS: u32 = 1 << 24;
+/// Maximum count of numbers in an IPv6 subnet that is followed by another: the size of the largest IPv4
+/// subnet.
+const MAX_NON_FINAL_SUBNET_SIZE: u32 = 1 << 24;
 
-/// A range and its numbers: `count` of them, behind the first `before`.
+/// A subnet that covers the numbers `before + 1` to `before + count`.
 #[derive(Clone, Copy, Debug)]
-struct Part {
+struct NumberedSubnet {
     range: IpNet,
     before: u32,
     count: u32,
 }
 
-impl Part {
+impl NumberedSubnet {
     fn address(self, number: u32) -> Option<IpAddr> {
-        let place = number.checked_sub(self.before)?;
-        let is_there = (1..=self.count).contains(&place);
-        is_there.then(|| match self.range {
-            IpNet::V4(range) => Ipv4Addr::from(u32::from(range.network()) + place).into(),
-            IpNet::V6(range) => Ipv6Addr::from(u128::from(range.network()) + u128::from(place)).into(),
+        let offset = number.checked_sub(self.before)?;
+        let in_range = (1..=self.count).contains(&offset);
+        in_range.then(|| match self.range {
+            IpNet::V4(range) => Ipv4Addr::from(u32::from(range.network()) + offset).into(),
+            IpNet::V6(range) => Ipv6Addr::from(u128::from(range.network()) + u128::from(offset)).into(),
         })
     }
 
     fn number(self, address: IpAddr) -> Option<u32> {
-        let place = place(self.range, address)?;
-        let place = u32::try_from(place)
+        let offset = offset(self.range, address)?;
+        let offset = u32::try_from(offset)
             .ok()
-            .filter(|place| (1..=self.count).contains(place))?;
-        self.before.checked_add(place)
+            .filter(|offset| (1..=self.count).contains(offset))?;
+        self.before.checked_add(offset)
     }
 
-    /// The numbers of a part of the range.
+    /// Returns the first and last number of a sub-range.
     fn within(self, part: IpNet) -> Option<(u32, u32)> {
-        let bound = |address| u32::try_from(place(self.range, address)?.min(self.count.into())).ok();
+        let bound = |address| u32::try_from(offset(self.range, address)?.min(self.count.into())).ok();
         let (first, last) = (bound(part.network())?.max(1), bound(part.broadcast())?);
         (first <= last).then_some((
             self.before.saturating_add(first),
@@ -46,8 +47,8 @@ impl Part {
     }
 }
 
-/// How far behind the beginning of the range the address is, if it is in it.
-fn place(range: IpNet, address: IpAddr) -> Option<u128> {
+/// Returns the offset of the address in the range, or `None` if it is outside.
+fn offset(range: IpNet, address: IpAddr) -> Option<u128> {
     let number = |address| match address {
         IpAddr::V4(address) => u128::from(u32::from(address)),
         IpAddr::V6(address) => u128::from(address),
@@ -57,14 +58,14 @@ fn place(range: IpNet, address: IpAddr) -> Option<u128> {
         .then(|| number(address) - number(range.network()))
 }
 
-/// Neither the address of a range itself nor IPv4's last one, its broadcast address, is anybody's.
+/// Returns the count of usable addresses, excluding the network address and the IPv4 broadcast address.
 fn count(range: IpNet) -> u32 {
     let bits = u32::from(range.max_prefix_len() - range.prefix_len());
     let all = 1_u32.checked_shl(bits).map_or(u32::MAX, |size| size - 1);
     all - u32::from(range.addr().is_ipv4())
 }
 
-fn parts(status: &NetworkStatus, is_v4: bool) -> impl Iterator<Item = Part> {
+fn numbered_subnets(status: &NetworkStatus, is_v4: bool) -> impl Iterator<Item = NumberedSubnet> {
     let of_family = move |range: &IpNet| range.addr().is_ipv4() == is_v4;
     let mut ranges = status.ranges().filter(of_family).peekable();
     let mut before = 0_u32;
@@ -72,29 +73,29 @@ fn parts(status: &NetworkStatus, is_v4: bool) -> impl Iterator<Item = Part> {
         let range = ranges.next()?;
         let all = count(range);
         let count = match ranges.peek() {
-            Some(_) => all.min(BEFORE_OTHERS),
+            Some(_) => all.min(MAX_NON_FINAL_SUBNET_SIZE),
             None => all,
         };
-        let part = Part { range, before, count };
+        let part = NumberedSubnet { range, before, count };
         before = before.saturating_add(count);
         Some(part)
     })
 }
 
-/// The highest number that has an address of every family of the network.
+/// Returns the highest number that has an address in every family of the network.
 pub(super) fn highest(network: &Network) -> u32 {
     let of_family = |is_v4| {
-        let last = parts(&network.status, is_v4).last()?;
+        let last = numbered_subnets(&network.status, is_v4).last()?;
         Some(last.before.saturating_add(last.count))
     };
     [true, false].into_iter().filter_map(of_family).min().unwrap_or(0)
 }
 
-/// What a number stands for.
+/// Returns the addresses that a number maps to.
 pub(crate) fn addresses(network: &Network, number: u32) -> Addresses {
     let mut addresses = Addresses::default();
     for is_v4 in [true, false] {
-        match parts(&network.status, is_v4).find_map(|part| part.address(number)) {
+        match numbered_subnets(&network.status, is_v4).find_map(|part| part.address(number)) {
             Some(IpAddr::V4(address)) => addresses.v4 = Some(address),
             Some(IpAddr::V6(address)) => addresses.v6 = Some(address),
             None => {}
@@ -103,20 +104,20 @@ pub(crate) fn addresses(network: &Network, number: u32) -> Addresses {
     addresses
 }
 
-/// The number that an address has, if it can be a holder's.
+/// Returns the number of an address, or `None` if it is not a usable address of the network.
 pub(super) fn number(network: &Network, address: IpAddr) -> Option<u32> {
-    parts(&network.status, address.is_ipv4()).find_map(|part| part.number(address))
+    numbered_subnets(&network.status, address.is_ipv4()).find_map(|part| part.number(address))
 }
 
-/// The gateways of a network: those that its user named; on a link of the hosts, where there has to be one, else the first
-/// address of a subnet, as with Docker.
+/// Returns the configured gateways. On a macvlan or ipvlan network that is not internal, a subnet without one
+/// defaults to its first address, as in Docker.
 pub(crate) fn gateways(network: &Network) -> Vec<IpAddr> {
     let spec = &network.spec;
     let mut gateways = spec.gateways.clone();
-    if spec.driver.is_on_wire() && !spec.internal {
+    if spec.driver.is_underlay() && !spec.internal {
         let is_without = |range: &IpNet| !spec.gateways.iter().any(|gateway| range.contains(gateway));
         let first = |range: IpNet| {
-            Part {
+            NumberedSubnet {
                 range,
                 before: 0,
                 count: 1,
@@ -128,8 +129,8 @@ pub(crate) fn gateways(network: &Network) -> Vec<IpAddr> {
     gateways
 }
 
-/// What of the network is kept free, in words, if the address is.
-pub(super) fn kept_free(network: &Network, address: IpAddr) -> Option<String> {
+/// Describes why the address is excluded (gateway or auxiliary address), or returns `None` if it is not.
+pub(super) fn exclusion_reason(network: &Network, address: IpAddr) -> Option<String> {
     if gateways(network).contains(&address) {
         return Some("its gateway".to_owned());
     }
@@ -137,12 +138,12 @@ pub(super) fn kept_free(network: &Network, address: IpAddr) -> Option<String> {
     Some(format!("its auxiliary address {name:?}"))
 }
 
-/// The numbers that are given to whoever asks for no address: first and last of each run of them, in their order.
-pub(crate) fn for_anybody(network: &Network) -> Vec<(u32, u32)> {
+/// Returns the numbers available for dynamic allocation, as sorted inclusive ranges.
+pub(crate) fn dynamic_ranges(network: &Network) -> Vec<(u32, u32)> {
     let spec = &network.spec;
     let mut runs = vec![(1, highest(network))];
     for is_v4 in [true, false] {
-        let part_of = |part: Part| {
+        let part_of = |part: NumberedSubnet| {
             let chosen = spec.ip_ranges.iter().find(|chosen| part.range.contains(*chosen));
             part.within(chosen.copied().unwrap_or(part.range))
         };
@@ -151,13 +152,15 @@ pub(crate) fn for_anybody(network: &Network) -> Vec<(u32, u32)> {
             .iter()
             .any(|chosen| chosen.addr().is_ipv4() == is_v4)
         {
-            let allowed: Vec<_> = parts(&network.status, is_v4).filter_map(part_of).collect();
-            runs = common(&runs, &allowed);
+            let allowed: Vec<_> = numbered_subnets(&network.status, is_v4)
+                .filter_map(part_of)
+                .collect();
+            runs = intersect(&runs, &allowed);
         }
     }
     let gateways = gateways(network);
-    let kept = gateways.iter().chain(spec.aux_addresses.keys());
-    for number in kept.filter_map(|address| number(network, *address)) {
+    let excluded = gateways.iter().chain(spec.aux_addresses.keys());
+    for number in excluded.filter_map(|address| number(network, *address)) {
         let around = |(first, last): (u32, u32)| match (first..=last).contains(&number) {
             true => [(first, number - 1), (number.saturating_add(1), last)],
             false => [(first, last), (1, 0)],
@@ -169,8 +172,8 @@ pub(crate) fn for_anybody(network: &Network) -> Vec<(u32, u32)> {
     runs
 }
 
-/// What is in both lists of runs.
-fn common(one: &[(u32, u32)], other: &[(u32, u32)]) -> Vec<(u32, u32)> {
+/// Returns the intersection of two lists of inclusive ranges.
+fn intersect(one: &[(u32, u32)], other: &[(u32, u32)]) -> Vec<(u32, u32)> {
     let pairs = one
         .iter()
         .flat_map(|one| other.iter().map(move |other| (one, other)));
@@ -203,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_go_on_in_the_next_range() {
+    fn numbers_continue_in_next_subnet() {
         let of = |ranges: &[&str]| network(ranges, NetworkSpec::default());
         let small = of(&["10.1.0.0/29", "10.2.0.0/29", "fd01::/64"]);
         assert_eq!(highest(&small), 12);
@@ -218,8 +221,8 @@ mod tests {
             assert_eq!(super::number(&small, v4.parse().unwrap()), Some(number));
             assert_eq!(super::number(&small, v6.parse().unwrap()), Some(number));
         }
-        for nobodys in ["10.1.0.0", "10.1.0.7", "10.2.0.7", "10.3.0.1", "fd02::1"] {
-            assert_eq!(number(&small, nobodys.parse().unwrap()), None, "{nobodys}");
+        for unusable in ["10.1.0.0", "10.1.0.7", "10.2.0.7", "10.3.0.1", "fd02::1"] {
+            assert_eq!(number(&small, unusable.parse().unwrap()), None, "{unusable}");
         }
         let v6 = of(&["fd01::/64", "fd02::/64"]);
         assert_eq!(highest(&v6), u32::MAX);
@@ -235,17 +238,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_free_is_given_to_nobody() {
-        let check = |subnets: &[&str], ranges: &[&str], kept: &[&str], expect: &[(u32, u32)]| {
+    fn dynamic_ranges_omit_excluded_addresses() {
+        let check = |subnets: &[&str], ranges: &[&str], excluded: &[&str], expect: &[(u32, u32)]| {
             let spec = NetworkSpec {
                 ip_ranges: ranges.iter().map(|range| range.parse().unwrap()).collect(),
-                gateways: kept.iter().map(|address| address.parse().unwrap()).collect(),
+                gateways: excluded.iter().map(|address| address.parse().unwrap()).collect(),
                 ..NetworkSpec::default()
             };
             assert_eq!(
-                for_anybody(&network(subnets, spec)),
+                dynamic_ranges(&network(subnets, spec)),
                 expect,
-                "{ranges:?} {kept:?}"
+                "{ranges:?} {excluded:?}"
             );
         };
         let one = &["10.1.0.0/24"];

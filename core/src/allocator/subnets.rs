@@ -1,6 +1,6 @@
-//! Subnets: the first of the pools that meets no other network and no route of a node's own.
+//! Allocates subnets: the first one in the address pools that overlaps no other network and no host route.
 //!
-//! Called by `request` when a network is made. What a user asks for himself is only looked at.
+//! Called by `request` when a network is created. User-specified subnets are only checked.
 
 use crate::{
     model::{Network, NodeId},
@@ -9,19 +9,19 @@ use crate::{
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// A /7 or shorter is no network somebody lives in but a way out, cut in pieces by a VPN's client.
-const SHORTEST_ROUTE: u8 = 8;
+/// Routes with a shorter prefix are ignored: they are pieces of a default route, as VPN clients install them.
+const MIN_ROUTE_PREFIX_LEN: u8 = 8;
 
-/// Ranges that no new network may have, as numbers: sorted by their first address.
+/// Address ranges that a new network must not overlap, sorted by first address.
 #[derive(Debug, Default)]
-pub(crate) struct Taken {
+pub(crate) struct UsedSubnets {
     v4: Vec<(u128, u128)>,
     v6: Vec<(u128, u128)>,
 }
 
-impl Taken {
-    /// Subnets of networks and routes of nodes. Networks that are going have theirs until they are gone.
-    pub(crate) fn of(view: &StoreView) -> Self {
+impl UsedSubnets {
+    /// Collects the subnets of all networks, including those being removed, and the routes of all nodes.
+    pub(crate) fn from_view(view: &StoreView) -> Self {
         let mut taken = Self::default();
         for network in view.networks() {
             for range in network.status.ranges() {
@@ -32,7 +32,8 @@ impl Taken {
             }
         }
         let pools = pools(view);
-        let routes = routes(view).filter(|(_, route)| !pools.iter().any(|pool| is_around(*route, *pool)));
+        let routes =
+            routes(view).filter(|(_, route)| !pools.iter().any(|pool| strictly_contains(*route, *pool)));
         for (_, route) in routes {
             match route {
                 IpNet::V4(_) => taken.v4.push(span(route)),
@@ -44,8 +45,8 @@ impl Taken {
         taken
     }
 
-    /// The first free range of that length in the pools; it is taken from then on.
-    pub(crate) fn choose_v4(&mut self, pools: &[Ipv4Net], length: u8) -> Option<Ipv4Net> {
+    /// Allocates the first free subnet with the given prefix length from the pools.
+    pub(crate) fn allocate_v4(&mut self, pools: &[Ipv4Net], length: u8) -> Option<Ipv4Net> {
         let first = pools
             .iter()
             .filter(|pool| pool.prefix_len() <= length)
@@ -55,8 +56,8 @@ impl Taken {
         Some(net)
     }
 
-    /// The same in the IPv6 pool: a /64, and never the first, which is the nodes' own.
-    pub(crate) fn choose_v6(&mut self, pool: Ipv6Net) -> Option<Ipv6Net> {
+    /// Allocates a /64 from the IPv6 pool. The first /64 is reserved for the nodes.
+    pub(crate) fn allocate_v6(&mut self, pool: Ipv6Net) -> Option<Ipv6Net> {
         let (first, last) = span(IpNet::V6(pool));
         let first = first_free(&self.v6, (first + (1 << 64), last), 64)?;
         let net = Ipv6Net::new(Ipv6Addr::from(first), 64).ok()?;
@@ -64,31 +65,31 @@ impl Taken {
         Some(net)
     }
 
-    /// Keeps a range from being chosen.
+    /// Marks a range as used.
     pub(crate) fn add(&mut self, net: IpNet) {
         let list = match net {
             IpNet::V4(_) => &mut self.v4,
             IpNet::V6(_) => &mut self.v6,
         };
         let span = span(net);
-        let place = list.partition_point(|other| *other < span);
-        list.insert(place, span);
+        let index = list.partition_point(|other| *other < span);
+        list.insert(index, span);
     }
 
-    /// The range of a network that goes, which another takes over.
+    /// Frees the range of a network that is being removed, so that another can take it over.
     pub(crate) fn remove(&mut self, net: IpNet) {
         let list = match net {
             IpNet::V4(_) => &mut self.v4,
             IpNet::V6(_) => &mut self.v6,
         };
         let span = span(net);
-        if let Some(place) = list.iter().position(|other| *other == span) {
-            list.remove(place);
+        if let Some(index) = list.iter().position(|other| *other == span) {
+            list.remove(index);
         }
     }
 }
 
-/// The first aligned range with that many bits of addresses that meets none of `taken`.
+/// Returns the start of the first aligned range with `bits` host bits that overlaps nothing in `taken`.
 fn first_free(taken: &[(u128, u128)], pool: (u128, u128), bits: u8) -> Option<u128> {
     let size = 1_u128 << bits;
     let mut candidate = pool.0;
@@ -99,7 +100,7 @@ fn first_free(taken: &[(u128, u128)], pool: (u128, u128), bits: u8) -> Option<u1
         if *first > candidate + (size - 1) {
             break;
         }
-        // The next aligned one behind it.
+        // Skip to the next aligned range after this one.
         candidate = (last / size + 1).checked_mul(size)?;
     }
     (candidate + (size - 1) <= pool.1).then_some(candidate)
@@ -117,7 +118,7 @@ fn pools(view: &StoreView) -> Vec<IpNet> {
         .map_or_else(Vec::new, |cluster| cluster.spec.pools.iter().collect())
 }
 
-/// Every node's own routes, but for those to everywhere, and its address: in some clouds no route covers that.
+/// Returns each node's routes, except default routes, and its address, which no route covers in some clouds.
 fn routes(view: &StoreView) -> impl Iterator<Item = (&NodeId, IpNet)> {
     view.nodes().flat_map(|node| {
         let described = node.description.iter();
@@ -126,38 +127,39 @@ fn routes(view: &StoreView) -> impl Iterator<Item = (&NodeId, IpNet)> {
             description.routes.iter().copied().chain(address.map(IpNet::from))
         });
         routes
-            .filter(|route| route.prefix_len() >= SHORTEST_ROUTE)
+            .filter(|route| route.prefix_len() >= MIN_ROUTE_PREFIX_LEN)
             .map(|route| (&node.id, route))
     })
 }
 
-/// Is a whole pool in the route, and more? The more exact way into the pool then comes first: what came up after the
-/// cluster was made, mostly a VPN that takes all of 10.0.0.0/8, is no reason to make no network any more.
-fn is_around(route: IpNet, pool: IpNet) -> bool {
+/// Returns whether the route strictly contains the pool. The more specific route to the pool then wins, so
+/// such a route (typically a VPN's 10.0.0.0/8, added after the cluster was created) need not block new
+/// networks.
+fn strictly_contains(route: IpNet, pool: IpNet) -> bool {
     route != pool && route.contains(&pool)
 }
 
-fn meet(one: IpNet, other: IpNet) -> bool {
+fn overlaps(one: IpNet, other: IpNet) -> bool {
     one.contains(&other) || other.contains(&one)
 }
 
-/// A node's own route that keeps the range from being used, if there is one.
-pub(crate) fn route_met(view: &StoreView, net: IpNet) -> Option<(&NodeId, IpNet)> {
+/// Returns a node's route that conflicts with the range, if any.
+pub(crate) fn conflicting_route(view: &StoreView, net: IpNet) -> Option<(&NodeId, IpNet)> {
     let pools = pools(view);
     let pool = pools.iter().find(|pool| pool.contains(&net));
-    let yields = |route: IpNet| pool.is_some_and(|pool| is_around(route, *pool));
-    routes(view).find(|(_, route)| meet(*route, net) && !yields(*route))
+    let yields = |route: IpNet| pool.is_some_and(|pool| strictly_contains(route, *pool));
+    routes(view).find(|(_, route)| overlaps(*route, net) && !yields(*route))
 }
 
-/// A node's own route that takes from the pools, if there is one: the largest.
-pub(crate) fn route_in<'a>(view: &'a StoreView, pools: &[IpNet]) -> Option<(&'a NodeId, IpNet)> {
+/// Returns the largest node route that lies inside the pools, if any.
+pub(crate) fn largest_route_in<'a>(view: &'a StoreView, pools: &[IpNet]) -> Option<(&'a NodeId, IpNet)> {
     let inside = routes(view).filter(|(_, route)| pools.iter().any(|pool| pool.contains(route)));
     inside.min_by_key(|(_, route)| route.prefix_len())
 }
 
-/// A network whose range meets this one, if there is one.
-pub(crate) fn network_met(view: &StoreView, net: IpNet) -> Option<&Network> {
+/// Returns a network that overlaps the range, if any.
+pub(crate) fn overlapping_network(view: &StoreView, net: IpNet) -> Option<&Network> {
     view.networks()
-        .find(|network| network.status.ranges().any(|range| meet(range, net)))
+        .find(|network| network.status.ranges().any(|range| overlaps(range, net)))
         .map(AsRef::as_ref)
 }

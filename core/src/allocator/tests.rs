@@ -1,7 +1,7 @@
-//! Numbers, rests and subnets by themselves. What a cluster makes of them is in the scenario scripts and the
-//! properties of planning.
+//! Unit tests of address allocation, quarantine and subnets. Cluster-level behaviour is covered by the
+//! scenario scripts and the planning property tests.
 
-use super::{numbers::Numbers, subnets::Taken, *};
+use super::{numbers::AddressAllocator, subnets::UsedSubnets, *};
 use crate::{
     model::*,
     store::{Change, StoreView},
@@ -45,46 +45,46 @@ impl World {
         }
     }
 
-    /// A service that holds what a transaction of its own gives it.
-    fn take(&mut self) -> Result<Attachment, Lack> {
-        let mut numbers = Numbers::default();
-        let given = numbers
-            .give(&self.view, [&self.network].into_iter(), self.now)?
+    /// Allocates an address in its own transaction and stores a service that holds it.
+    fn allocate(&mut self) -> Result<Attachment, AddressesExhausted> {
+        let mut numbers = AddressAllocator::default();
+        let allocated = numbers
+            .allocate(&self.view, [&self.network].into_iter(), self.now)?
             .remove(0);
         self.write(&numbers);
         let mut service = service(&mut self.ids);
-        service.endpoint.vips = vec![given.clone()];
+        service.endpoint.vips = vec![allocated.clone()];
         self.put(service);
-        Ok(given)
+        Ok(allocated)
     }
 
-    fn take_many(&mut self, count: usize) {
+    fn allocate_many(&mut self, count: usize) {
         for _ in 0..count {
-            self.take().unwrap();
+            self.allocate().unwrap();
         }
     }
 
-    fn give_back(&mut self, number: u32) {
+    fn release(&mut self, number: u32) {
         let holder = self.view.services().find(|s| s.endpoint.vips[0].number == number);
         let service = holder.unwrap().clone();
-        let mut numbers = Numbers::default();
-        numbers.rest(&self.view, &service.endpoint.vips, self.now);
+        let mut numbers = AddressAllocator::default();
+        numbers.quarantine(&self.view, &service.endpoint.vips, self.now);
         self.view
             .delete(&crate::store::ObjectKey::Service(service.id.clone()));
         self.write(&numbers);
     }
 
-    fn write(&mut self, numbers: &Numbers) {
-        for network in numbers.changed(&self.view, self.now) {
+    fn write(&mut self, numbers: &AddressAllocator) {
+        for network in numbers.changed_networks(&self.view, self.now) {
             self.put(network);
         }
     }
 
-    fn pass(&mut self, duration: Duration) {
+    fn advance(&mut self, duration: Duration) {
         self.now = self.now.after(duration);
     }
 
-    fn rests(&self) -> Vec<(u32, u32)> {
+    fn quarantined(&self) -> Vec<(u32, u32)> {
         let resting = &self.view.network(&self.network).unwrap().status.resting;
         resting.iter().map(|rest| (rest.first, rest.last)).collect()
     }
@@ -116,21 +116,21 @@ fn service(ids: &mut IdGen) -> Service {
 }
 
 #[test]
-fn a_number_gives_an_address_of_each_family() {
+fn number_maps_to_one_address_per_family() {
     let mut world = World::new("10.9.0.0/29", Some("fd00:9::/64"));
-    let first = world.take().unwrap();
+    let first = world.allocate().unwrap();
     assert_eq!(first.number, 1);
     assert_eq!(first.addresses.v4, Some("10.9.0.1".parse().unwrap()));
     assert_eq!(first.addresses.v6, Some("fd00:9::1".parse().unwrap()));
 }
 
 #[test]
-fn neither_the_first_nor_the_last_address_is_given() {
+fn skips_network_and_broadcast_addresses() {
     let mut world = World::new("10.9.0.0/29", None);
-    let given: Vec<u32> = (0..6).map(|_| world.take().unwrap().number).collect();
-    assert_eq!(given, [1, 2, 3, 4, 5, 6]);
-    let lack = world.take().unwrap_err();
-    assert_eq!(lack.again_at, None, "none rests");
+    let allocated: Vec<u32> = (0..6).map(|_| world.allocate().unwrap().number).collect();
+    assert_eq!(allocated, [1, 2, 3, 4, 5, 6]);
+    let exhausted = world.allocate().unwrap_err();
+    assert_eq!(exhausted.retry_at, None, "no address is quarantined");
 }
 
 #[test]
@@ -139,112 +139,125 @@ fn a_small_ipv6_range_bounds_the_numbers() {
     let mut network = Network::clone(world.view.network(&world.network).unwrap());
     network.status.last = 65_534;
     world.put(network);
-    let given: Vec<u32> = (0..3).map(|_| world.take().unwrap().number).collect();
-    assert_eq!(given, [65_535, 1, 2]);
+    let allocated: Vec<u32> = (0..3).map(|_| world.allocate().unwrap().number).collect();
+    assert_eq!(allocated, [65_535, 1, 2]);
 }
 
 #[test]
-fn a_number_rests_even_where_the_search_comes_round() {
+fn quarantine_holds_after_wraparound() {
     let mut world = World::new("10.9.0.0/29", None);
-    world.take_many(6);
-    world.give_back(2);
-    world.pass(Duration::from_secs(4));
-    world.give_back(5);
-    let lack = world.take().unwrap_err();
-    assert_eq!(lack.again_at, Some(Timestamp(1).after(REST)));
-    world.pass(Duration::from_secs(6));
-    assert_eq!(world.take().unwrap().number, 2);
-    let lack = world.take().unwrap_err();
+    world.allocate_many(6);
+    world.release(2);
+    world.advance(Duration::from_secs(4));
+    world.release(5);
+    let exhausted = world.allocate().unwrap_err();
+    assert_eq!(exhausted.retry_at, Some(Timestamp(1).after(QUARANTINE_PERIOD)));
+    world.advance(Duration::from_secs(6));
+    assert_eq!(world.allocate().unwrap().number, 2);
+    let exhausted = world.allocate().unwrap_err();
     assert_eq!(
-        lack.again_at,
-        Some(Timestamp(1).after(REST + Duration::from_secs(4)))
+        exhausted.retry_at,
+        Some(Timestamp(1).after(QUARANTINE_PERIOD + Duration::from_secs(4)))
     );
-    world.pass(Duration::from_secs(4));
-    assert_eq!(world.take().unwrap().number, 5);
-    assert_eq!(world.rests(), []);
+    world.advance(Duration::from_secs(4));
+    assert_eq!(world.allocate().unwrap().number, 5);
+    assert_eq!(world.quarantined(), []);
 }
 
 #[test]
-fn numbers_come_in_turn() {
+fn allocates_round_robin() {
     let mut world = World::new("10.9.0.0/28", None);
-    world.take_many(3);
-    world.give_back(1);
-    world.pass(REST);
+    world.allocate_many(3);
+    world.release(1);
+    world.advance(QUARANTINE_PERIOD);
     assert_eq!(
-        world.take().unwrap().number,
+        world.allocate().unwrap().number,
         4,
-        "the one given back longest ago is still the last to come"
+        "a released number is reused only after the search wraps around"
     );
 }
 
 #[test]
-fn what_rests_together_is_one_range() {
+fn simultaneous_releases_merge_into_one_range() {
     let mut world = World::new("10.9.0.0/22", None);
-    world.take_many(10);
+    world.allocate_many(10);
     for number in [3, 5, 4, 9] {
-        world.give_back(number);
+        world.release(number);
     }
-    assert_eq!(world.rests(), [(3, 5), (9, 9)]);
-    world.pass(Duration::from_secs(1));
-    world.give_back(6);
-    assert_eq!(world.rests(), [(3, 5), (6, 6), (9, 9)], "it rests longer");
+    assert_eq!(world.quarantined(), [(3, 5), (9, 9)]);
+    world.advance(Duration::from_secs(1));
+    world.release(6);
+    assert_eq!(
+        world.quarantined(),
+        [(3, 5), (6, 6), (9, 9)],
+        "a later release stays a separate range"
+    );
 }
 
 #[test]
-fn what_a_network_remembers_is_bounded() {
+fn quarantine_list_is_bounded() {
     let mut world = World::new("10.0.0.0/8", None);
-    let mut numbers = Numbers::default();
-    let place = |number| Attachment {
+    let mut numbers = AddressAllocator::default();
+    let attachment = |number| Attachment {
         network: world.network.clone(),
         number,
         addresses: Addresses::default(),
     };
-    let all: Vec<_> = (0..20_000).map(|n| place(1 + 3 * n + n / 100 * 1000)).collect();
+    let all: Vec<_> = (0..20_000)
+        .map(|n| attachment(1 + 3 * n + n / 100 * 1000))
+        .collect();
     for chunk in all.chunks(10) {
-        numbers.rest(&world.view, chunk, world.now);
+        numbers.quarantine(&world.view, chunk, world.now);
         world.now = world.now.after(Duration::from_micros(10));
     }
     world.write(&numbers);
     let status = world.view.network(&world.network).unwrap().status.clone();
     assert!(status.resting.len() <= 1024, "{}", status.resting.len());
     assert!(status.resting.windows(2).all(|pair| pair[0].last < pair[1].first));
-    for place in &all {
-        let rests = |rest: &&Rest| (rest.first..=rest.last).contains(&place.number);
+    for attachment in &all {
+        let rests = |rest: &&QuarantinedRange| (rest.first..=rest.last).contains(&attachment.number);
         let rest = status.resting.iter().find(rests);
-        assert!(rest.is_some(), "{} does not rest any more", place.number);
+        assert!(
+            rest.is_some(),
+            "{} is missing from the quarantine",
+            attachment.number
+        );
     }
     let blocked: u32 = status.resting.iter().map(|rest| rest.last - rest.first + 1).sum();
-    assert!(blocked < 20_000 * 4 + 512 * 1000, "{blocked} rest for 20000");
+    assert!(
+        blocked < 20_000 * 4 + 512 * 1000,
+        "{blocked} numbers quarantined for 20000 releases"
+    );
 }
 
 #[test]
-fn a_full_network_is_searched_in_no_time() {
+fn search_skips_allocated_ranges() {
     let mut world = World::new("10.0.0.0/8", None);
-    let mut numbers = Numbers::default();
+    let mut numbers = AddressAllocator::default();
     let mut holder = service(&mut world.ids);
     for _ in 0..50_000 {
-        let given = numbers
-            .give(&world.view, [&world.network].into_iter(), world.now)
+        let allocated = numbers
+            .allocate(&world.view, [&world.network].into_iter(), world.now)
             .unwrap();
-        holder.endpoint.vips.extend(given);
+        holder.endpoint.vips.extend(allocated);
     }
     world.put(holder.clone());
     world.write(&numbers);
-    // The search begins at the first number and steps over all that are held at once.
+    // The search starts at the first number and skips all allocated ones in one step.
     let mut network = Network::clone(world.view.network(&world.network).unwrap());
     network.status.last = 0;
     world.put(network);
     assert_eq!(world.view.free_number(&world.network, 1), 50_001);
-    assert_eq!(world.take().unwrap().number, 50_001);
+    assert_eq!(world.allocate().unwrap().number, 50_001);
 }
 
 #[test]
-fn subnets_are_the_first_that_meet_nothing() {
+fn allocates_first_free_subnet() {
     let pools = |pools: &[&str]| pools.iter().map(|pool| pool.parse().unwrap()).collect::<Vec<_>>();
     let check = |taken: &[&str], from: &[&str], length, expect: Option<&str>| {
-        let mut all = Taken::default();
+        let mut all = UsedSubnets::default();
         taken.iter().for_each(|net| all.add(net.parse().unwrap()));
-        let found = all.choose_v4(&pools(from), length).map(|net| net.to_string());
+        let found = all.allocate_v4(&pools(from), length).map(|net| net.to_string());
         assert_eq!(found.as_deref(), expect, "{taken:?}");
     };
     let pool = &["10.0.0.0/16"];
@@ -261,20 +274,20 @@ fn subnets_are_the_first_that_meet_nothing() {
         Some("172.16.0.0/24"),
     );
     check(&["255.255.0.0/16"], &["255.255.0.0/16"], 24, None);
-    let mut taken = Taken::default();
+    let mut taken = UsedSubnets::default();
     let pool: ipnet::Ipv6Net = "fd12:3456:789a::/48".parse().unwrap();
     let found: Vec<String> = (0..2)
-        .map(|_| taken.choose_v6(pool).unwrap().to_string())
+        .map(|_| taken.allocate_v6(pool).unwrap().to_string())
         .collect();
     assert_eq!(
         found,
         ["fd12:3456:789a:1::/64", "fd12:3456:789a:2::/64"],
-        "the first is the nodes'"
+        "the first /64 is reserved for the nodes"
     );
 }
 
 #[test]
-fn addresses_of_a_host_meet_where_one_is_all_of_them() {
+fn wildcard_host_ips_overlap() {
     let meets = |one: &str, other: &str| {
         let parse = |text: &str| text.parse::<std::net::IpAddr>().ok();
         addresses_meet(parse(one), parse(other))

@@ -1,12 +1,12 @@
-//! Checks that what clients read and wrote is linearizable: one order of all operations explains every answer.
+//! Linearizability checker: verifies that one total order of all operations explains every response.
 //!
-//! Called by the simulator and by the soak test, which record each operation with the times at which it was asked and
-//! answered. Every write of a register has a value of its own. That makes the check quick: Gibbons and Korach,
-//! "Testing Shared Memories", SIAM J. Comput. 26 (1997), section 4.
+//! Used by the simulator and the soak test, which record each operation's request and response times. Every
+//! write to a register must have a unique value, which makes the check fast: Gibbons and Korach, "Testing
+//! Shared Memories", SIAM J. Comput. 26 (1997), section 4.
 
 use std::{collections::BTreeMap, fmt::Debug};
 
-/// Registers by name, with everything that clients did to them. Times are of one clock.
+/// The history of operations on a set of named registers. All times must come from one clock.
 #[derive(Clone, Debug)]
 pub struct Registers<K, V> {
     operations: BTreeMap<K, BTreeMap<V, ValueHistory>>,
@@ -15,11 +15,11 @@ pub struct Registers<K, V> {
 /// The write of one value, and the reads that returned it.
 #[derive(Clone, Copy, Debug)]
 struct ValueHistory {
-    write_asked: Option<u64>,
-    /// The earliest answer to the write or to a read.
-    first_answer: u64,
-    /// The latest time at which the write or a read was asked for.
-    last_question: u64,
+    write_invoked: Option<u64>,
+    /// The earliest response to the write or to a read.
+    first_response: u64,
+    /// The latest invocation of the write or of a read.
+    last_invocation: u64,
 }
 
 impl<K, V> Default for Registers<K, V> {
@@ -31,20 +31,20 @@ impl<K, V> Default for Registers<K, V> {
 }
 
 impl<K: Ord + Debug, V: Ord + Debug> Registers<K, V> {
-    /// A write; without an answer it may take effect at any time after `asked`, or never.
-    pub fn write(&mut self, key: K, value: V, asked: u64, answered: Option<u64>) {
+    /// Records a write. Without a response, it may take effect at any time after `invoked`, or never.
+    pub fn write(&mut self, key: K, value: V, invoked: u64, completed: Option<u64>) {
         let history = self.value(key, value);
-        let earlier = history.write_asked.unwrap_or(u64::MAX);
-        history.write_asked = Some(asked.min(earlier));
-        history.add(asked, answered.unwrap_or(u64::MAX));
+        let earlier = history.write_invoked.unwrap_or(u64::MAX);
+        history.write_invoked = Some(invoked.min(earlier));
+        history.add(invoked, completed.unwrap_or(u64::MAX));
     }
 
-    /// A read that was answered with this value.
-    pub fn read(&mut self, key: K, value: V, asked: u64, answered: u64) {
-        self.value(key, value).add(asked, answered);
+    /// Records a read that returned `value`.
+    pub fn read(&mut self, key: K, value: V, invoked: u64, completed: u64) {
+        self.value(key, value).add(invoked, completed);
     }
 
-    /// The first contradiction, if there is one.
+    /// Returns the first violation as an error.
     pub fn check(&self) -> Result<(), String> {
         self.operations.iter().try_for_each(|(key, values)| {
             check_register(values).map_err(|reason| format!("{key:?}: {reason}"))
@@ -54,51 +54,52 @@ impl<K: Ord + Debug, V: Ord + Debug> Registers<K, V> {
     fn value(&mut self, key: K, value: V) -> &mut ValueHistory {
         let values = self.operations.entry(key).or_default();
         values.entry(value).or_insert(ValueHistory {
-            write_asked: None,
-            first_answer: u64::MAX,
-            last_question: 0,
+            write_invoked: None,
+            first_response: u64::MAX,
+            last_invocation: 0,
         })
     }
 }
 
 impl ValueHistory {
-    fn add(&mut self, asked: u64, answered: u64) {
-        self.first_answer = self.first_answer.min(answered);
-        self.last_question = self.last_question.max(asked);
+    fn add(&mut self, invoked: u64, completed: u64) {
+        self.first_response = self.first_response.min(completed);
+        self.last_invocation = self.last_invocation.max(invoked);
     }
 
-    /// One operation had ended before another began: the register held this value all the time between.
+    /// Returns whether one operation completed before another was invoked, so the register held this value in
+    /// between.
     fn is_held(&self) -> bool {
-        self.first_answer < self.last_question
+        self.first_response < self.last_invocation
     }
 }
 
 fn check_register<V: Debug>(values: &BTreeMap<V, ValueHistory>) -> Result<(), String> {
     for (value, history) in values {
-        match history.write_asked {
+        match history.write_invoked {
             None => return Err(format!("{value:?} was read and never written")),
-            Some(asked) if history.first_answer < asked => {
-                let read = history.first_answer;
+            Some(invoked) if history.first_response < invoked => {
+                let read = history.first_response;
                 return Err(format!(
-                    "{value:?} was read at {read} and written from {asked} on"
+                    "{value:?} was read at {read} and written from {invoked} on"
                 ));
             }
             Some(_) => {}
         }
     }
     let mut held: Vec<_> = values.iter().filter(|(_, history)| history.is_held()).collect();
-    held.sort_by_key(|(_, history)| history.first_answer);
+    held.sort_by_key(|(_, history)| history.first_response);
     for pair in held.windows(2) {
         let ((first, one), (second, other)) = (pair[0], pair[1]);
-        if other.first_answer < one.last_question {
+        if other.first_response < one.last_invocation {
             return Err(contradiction((first, one), (second, other)));
         }
     }
-    // A value that was never seen to stay needs a moment in which no other one was held.
+    // Every other value needs an instant at which no held value was in the register.
     for (value, history) in values.iter().filter(|(_, history)| !history.is_held()) {
-        let before = held.partition_point(|(_, other)| other.first_answer < history.last_question);
+        let before = held.partition_point(|(_, other)| other.first_response < history.last_invocation);
         if let Some((other, around)) = before.checked_sub(1).map(|last| held[last])
-            && history.first_answer < around.last_question
+            && history.first_response < around.last_invocation
         {
             return Err(contradiction((other, around), (value, history)));
         }
@@ -109,8 +110,9 @@ fn check_register<V: Debug>(values: &BTreeMap<V, ValueHistory>) -> Result<(), St
 fn contradiction<V: Debug>(held: (&V, &ValueHistory), other: (&V, &ValueHistory)) -> String {
     let ((held, around), (other, between)) = (held, other);
     format!(
-        "{held:?} was there at {} and was still read by a client that asked at {}; {other:?} was there at {} meanwhile",
-        around.first_answer, around.last_question, between.first_answer
+        "{held:?} was there at {} and was still returned by a read invoked at {}; {other:?} was there \
+         at {} in between",
+        around.first_response, around.last_invocation, between.first_response
     )
 }
 
@@ -123,8 +125,8 @@ mod tests {
     struct Operation {
         value: u8,
         writes: bool,
-        asked: u64,
-        answered: u64,
+        invoked: u64,
+        completed: u64,
     }
 
     fn accepts(operations: &[Operation]) -> bool {
@@ -132,27 +134,27 @@ mod tests {
         for operation in operations {
             let Operation {
                 value,
-                asked,
-                answered,
+                invoked,
+                completed,
                 ..
             } = *operation;
             if operation.writes {
-                let answered = Some(answered).filter(|at| *at != u64::MAX);
-                registers.write("r", value, asked, answered);
+                let completed = Some(completed).filter(|at| *at != u64::MAX);
+                registers.write("r", value, invoked, completed);
             } else {
-                registers.read("r", value, asked, answered);
+                registers.read("r", value, invoked, completed);
             }
         }
         registers.check().is_ok()
     }
 
-    /// Tries every order that keeps to the times.
+    /// Searches by brute force for a valid order that respects the operations' times.
     fn has_order(left: &[Operation], current: Option<u8>) -> bool {
-        let answered = |operation: &Operation| operation.answered != u64::MAX;
-        let earliest = left.iter().map(|operation| operation.answered).min();
-        !left.iter().any(answered)
+        let completed = |operation: &Operation| operation.completed != u64::MAX;
+        let earliest = left.iter().map(|operation| operation.completed).min();
+        !left.iter().any(completed)
             || left.iter().enumerate().any(|(number, next)| {
-                let fits = Some(next.asked) <= earliest && (next.writes || Some(next.value) == current);
+                let fits = Some(next.invoked) <= earliest && (next.writes || Some(next.value) == current);
                 let mut rest = left.to_vec();
                 rest.remove(number);
                 fits && has_order(&rest, Some(next.value))
@@ -169,15 +171,15 @@ mod tests {
         lists.prop_map(|(writes, reads)| {
             let writes = (0..)
                 .zip(writes)
-                .map(|(value, (asked, time))| (value, true, asked, time));
+                .map(|(value, (invoked, time))| (value, true, invoked, time));
             let reads = reads
                 .into_iter()
-                .map(|(value, asked, time)| (value, false, asked, time));
-            let operation = |(value, writes, asked, time): (u8, bool, u64, u64)| Operation {
+                .map(|(value, invoked, time)| (value, false, invoked, time));
+            let operation = |(value, writes, invoked, time): (u8, bool, u64, u64)| Operation {
                 value,
                 writes,
-                asked,
-                answered: asked.saturating_add(time),
+                invoked,
+                completed: invoked.saturating_add(time),
             };
             writes.chain(reads).map(operation).collect()
         })
@@ -193,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_write_and_an_old_read_are_found() {
+    fn detects_lost_write_and_stale_read() {
         let mut registers = Registers::default();
         registers.write("r", 1, 0, Some(1));
         registers.write("r", 2, 2, Some(3));

@@ -1,5 +1,5 @@
-//! What constraints read and which nodes they match: tables of texts against one node. How the
-//! scheduler uses them is in its scenario scripts.
+//! Table tests of constraint parsing and matching against one node. The scheduler's use of constraints is
+//! covered by its scenario scripts.
 
 use super::*;
 use crate::model::{
@@ -69,7 +69,7 @@ fn matches_as_swarm_does() {
 }
 
 #[test]
-fn refuses_what_it_cannot_read() {
+fn rejects_invalid_constraints() {
     for text in [
         "",
         "node.role",

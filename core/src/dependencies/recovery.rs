@@ -1,12 +1,13 @@
-//! The start order after a reboot or the loss of a node: the replacement of a lost task waits for its dependencies to run.
+//! Start order after a reboot or node loss: the replacement of a lost task waits for its dependencies to run.
 //!
-//! The store may still show a dependency as running on a node that lost power too. Such a task is trusted only once its node
-//! would have reported the loss or been declared down. A task that started after the loss is trusted at once.
+//! The store may still show a dependency as running on a node that also lost power. Such a task is trusted
+//! only after its node would have reported the loss or been declared down. A task that started after the loss
+//! is trusted at once.
 
-use super::{sentence, transitive};
+use super::{describe_wait, transitive};
 use crate::{
     model::{NodeState, RestartCondition, Service, StartCondition, Task, TaskState, Timestamp},
-    orchestrator::tasks::{NodeStanding, is_live, node_standing},
+    orchestrator::tasks::{TaskNode, is_live, task_node},
     planner::heartbeat_period,
     restart,
     store::StoreView,
@@ -26,7 +27,7 @@ pub(crate) struct RecoveryWait {
     /// Names of the services whose changes can end the wait.
     pub(crate) watched: Vec<String>,
     /// When tasks from before the loss will be trusted.
-    pub(crate) again_at: Option<Timestamp>,
+    pub(crate) retry_at: Option<Timestamp>,
 }
 
 /// Returns whether the task that follows `previous` has to check its dependencies.
@@ -34,7 +35,7 @@ pub(crate) fn applies(view: &StoreView, service: &Service, previous: &Task) -> b
     !service.spec.depends_on.is_empty() && loss(view, previous).is_some()
 }
 
-/// Returns what the task that follows `previous` waits for, or `None` if it may start.
+/// Returns the unmet dependencies of the task that follows `previous`, or `None` if it may start.
 pub(crate) fn wait(
     view: &StoreView,
     service: &Service,
@@ -48,7 +49,8 @@ pub(crate) fn wait(
     }
     let trusted_at = lost_at.after(heartbeat_period(view).saturating_mul(periods));
     let runs = |task: &Task| {
-        let is_ready = matches!(node_standing(view, task), NodeStanding::There(node) if node.status.state == NodeState::Ready);
+        let is_ready =
+            matches!(task_node(view, task), TaskNode::Up(node) if node.status.state == NodeState::Ready);
         let is_trusted = now >= trusted_at || task.status.at >= lost_at;
         is_live(task) && task.status.state == TaskState::Running && is_ready && is_trusted
     };
@@ -60,16 +62,16 @@ pub(crate) fn wait(
             continue;
         };
         if dependency.condition == StartCondition::Completed || !should_run(view, other) {
-            // It does not run again, so its own dependencies take its place.
+            // This dependency will not run again, so wait for its own dependencies instead.
             queue.extend(other.spec.depends_on.iter().rev());
         } else if !view.tasks_of_service(&other.id).any(|task| runs(task)) {
-            unmet.push(sentence(view, other, dependency.condition));
+            unmet.push(describe_wait(view, other, dependency.condition));
         }
     }
     (!unmet.is_empty()).then(|| RecoveryWait {
         detail: unmet.join("; "),
         watched: watched.into_iter().collect(),
-        again_at: (trusted_at > now).then_some(trusted_at),
+        retry_at: (trusted_at > now).then_some(trusted_at),
     })
 }
 
@@ -80,11 +82,11 @@ fn loss(view: &StoreView, task: &Task) -> Option<(Timestamp, u32)> {
     if restart::was_lost(task) || failed_in_place {
         return Some((task.status.at, PERIODS_AFTER_REBOOT));
     }
-    match node_standing(view, task) {
-        NodeStanding::Down(node) if !task.status.state.is_terminal() => {
+    match task_node(view, task) {
+        TaskNode::Down(node) if !task.status.state.is_terminal() => {
             Some((node.status.at, PERIODS_AFTER_DOWN))
         }
-        NodeStanding::Down(_) | NodeStanding::There(_) | NodeStanding::Gone => None,
+        TaskNode::Down(_) | TaskNode::Up(_) | TaskNode::Gone => None,
     }
 }
 

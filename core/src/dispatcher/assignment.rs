@@ -1,25 +1,25 @@
-//! Assignments: what one node shall run, complete or as a diff from what it holds.
+//! Assignments: the tasks that one node should run, as a full set or as a diff.
 //!
-//! A task is a node's business from its assignment until it is deleted: one that has ended stays, so that
-//! the worker keeps its logs as long as the managers keep its history. A change of nothing but its
-//! status is not sent: it is the worker that reports it.
+//! A task is sent to its node from assignment until deletion. Finished tasks stay, so that the worker keeps
+//! their logs for as long as the managers keep their history. Status-only changes are not sent, since they
+//! come from the worker.
 
 use super::tables::TablesDiff;
 use crate::{
     dependencies,
     devices::is_device_name,
     model::{
-        AWAITS_CLIENT, ContainerSpec, Content, DesiredState, GenericAmount, GenericResources, Labels,
-        LiveLimits, NodeId, PayloadKey, PublishedPort, ResolvedUse, Task, TaskId, TaskSpec, TaskState,
-        Timestamp,
+        AWAITS_CLIENT, ContainerSpec, DesiredState, GenericAmount, GenericResources, Labels, LiveLimits,
+        NodeId, PayloadContent, PayloadKey, PublishedPort, ResolvedNetworkUse, Task, TaskId, TaskSpec,
+        TaskState, Timestamp,
     },
-    placeholders::{self, Facts},
-    refusal::{Refusal, RefusalCode},
+    rejection::{Rejection, RejectionCode},
     store::StoreView,
+    templates::{self, TemplateContext},
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-/// Orders everything workers and watchers are told: (epoch, Raft index).
+/// A position in the store's history, (epoch, Raft index). Orders all messages to workers and watchers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position {
     pub epoch: u64,
@@ -35,71 +35,76 @@ impl Position {
     }
 }
 
-/// What a node shall run. With no `prev`, what is not named is to be forgotten; otherwise a diff from
-/// `prev`, which must be the position the worker holds.
+/// The tasks that a node should run. Without `prev` this is the full set, and the worker forgets all other
+/// tasks. Otherwise it is a diff from `prev`, which must be the worker's current position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignments {
     pub prev: Option<Position>,
     pub position: Position,
     pub tasks: Vec<TaskAssignment>,
-    /// No longer the node's business: stop, remove, forget.
+    /// Tasks that the worker must stop, remove and forget.
     pub removed: Vec<TaskId>,
-    /// What changed of the networks, of the same position; everything where there is no `prev`.
+    /// Changes to the network tables at the same position; the full tables if there is no `prev`.
     pub tables: TablesDiff,
 }
 
-/// Everything a worker needs to know of one task.
+/// Everything a worker needs to run one task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskAssignment {
     pub task: Task,
     /// Empty once the service is removed.
     pub service_name: String,
-    /// Empty for a service of no stack.
+    /// Empty if the service is not part of a stack.
     pub stack_name: String,
     pub spec: TaskSpec,
     pub ports: Vec<PublishedPort>,
-    /// The networks of its attachments, in their order.
-    pub networks: Vec<ResolvedUse>,
-    /// The versions of the secrets and configs of `spec`, in its order; the worker asks for their contents.
+    /// The networks of the task's attachments, in the same order.
+    pub networks: Vec<ResolvedNetworkUse>,
+    /// The versions of the secrets and configs in `spec`, in the same order. The worker fetches their
+    /// contents separately.
     pub payloads: Vec<PayloadKey>,
-    /// Labels of the service, for the container's own.
+    /// The service's labels, from which the container's are derived.
     pub service_labels: Labels,
-    /// How long the task is still held at `ready` (a restart's delay), from when this was made.
+    /// The remaining restart delay during which the task stays `ready`, measured from when this assignment
+    /// was built.
     pub hold: Duration,
-    /// Its service is a container of the node's own, whose files outlive the task.
-    pub own: bool,
-    /// Names of the services that its service depends on, directly or not. Orders starts and stops without a manager.
+    /// Whether the task belongs to a standalone container, whose files outlive the task.
+    pub standalone: bool,
+    /// Names of the service's transitive dependencies. Lets the worker order starts and stops without a
+    /// manager.
     pub depends_on: BTreeSet<String>,
 }
 
-/// Is the task something its node must be told of?
-pub(super) fn concerns_node(task: &Task) -> bool {
+/// Returns whether the task is assigned and must therefore be sent to its node.
+pub(super) fn is_assigned(task: &Task) -> bool {
     task.node.is_some() && task.status.state >= TaskState::Assigned
 }
 
-/// Everything the node must be told of, sorted by task id.
+/// Returns the tasks that must be sent to the node, sorted by id.
 pub(super) fn tasks_for<'a>(view: &'a StoreView, node: &NodeId) -> impl Iterator<Item = &'a Task> {
     view.tasks_on_node(node)
         .map(AsRef::as_ref)
-        .filter(|task| concerns_node(task))
+        .filter(|task| is_assigned(task))
 }
 
-/// Builds the assignment of one task. `None` if its revision is gone, which cannot be: the reaper keeps
-/// the revisions of all tasks.
+/// Builds the assignment of one task. Returns `None` if its revision is gone, which should not happen: the
+/// reaper keeps the revisions of all tasks.
 pub(super) fn build(view: &StoreView, task: &Task, now: Timestamp) -> Option<TaskAssignment> {
     let revision = view.revision(&task.revision_key())?;
     let service = view.service(&task.service);
     let stack = service.and_then(|service| view.stack(service.stack.as_ref()?));
-    let mut spec = placeholders::for_task(view, task, &revision.task);
+    let mut spec = templates::expand_for_task(view, task, &revision.task);
     add_generic(&mut spec.container, &task.generic);
-    let own = service.and_then(|service| service.spec.own.as_ref());
-    if own.is_some_and(|own| own.awaits_client && task.sequence == own.earlier_tasks + 1) {
+    let standalone = service.and_then(|service| service.spec.own.as_ref());
+    if standalone
+        .is_some_and(|standalone| standalone.awaits_client && task.sequence == standalone.earlier_tasks + 1)
+    {
         let labels = &mut spec.container.labels;
         labels.insert(AWAITS_CLIENT.to_owned(), String::new());
     }
     let container = &mut spec.container;
-    if let Some(service) = service.filter(|_| own.is_some()) {
-        LiveLimits::of(&service.spec.task.container).write(container);
+    if let Some(service) = service.filter(|_| standalone.is_some()) {
+        LiveLimits::of(&service.spec.task.container).apply_to(container);
     }
     container.stop_grace = task.stop.grace.or(container.stop_grace);
     container.stop_signal = task.stop.signal.clone().or(container.stop_signal.take());
@@ -115,13 +120,13 @@ pub(super) fn build(view: &StoreView, task: &Task, now: Timestamp) -> Option<Tas
         hold: task
             .not_before
             .map_or(Duration::ZERO, |not_before| not_before.since(now)),
-        own: own.is_some(),
+        standalone: standalone.is_some(),
         depends_on: service.map_or_else(BTreeSet::new, |service| dependencies::transitive(view, service)),
     })
 }
 
-/// Tells the container which generic resources it has, as Swarm does. One whose name is that of a CDI device brings the
-/// device.
+/// Exposes generic resources as environment variables, as Swarm does. A resource named like a CDI device also
+/// adds that device.
 fn add_generic(container: &mut ContainerSpec, generic: &GenericResources) {
     for (kind, amount) in generic {
         let value = match amount {
@@ -137,38 +142,42 @@ fn add_generic(container: &mut ContainerSpec, generic: &GenericResources) {
     }
 }
 
-/// The contents of a task's secrets and configs, in the order of its spec and with their placeholders filled in, for the node
-/// that it is assigned to. No node gets those of a task that it does not run, or has ended.
-pub fn contents(view: &StoreView, node: &NodeId, id: &TaskId) -> Result<Vec<Content>, Refusal> {
+/// Returns the contents of a task's secrets and configs in spec order, with templates expanded. Fails unless
+/// the task is assigned to `node`, should run and has not finished.
+pub fn payload_contents(
+    view: &StoreView,
+    node: &NodeId,
+    id: &TaskId,
+) -> Result<Vec<PayloadContent>, Rejection> {
     let assigned = |task: &&Arc<Task>| {
         let is_current = task.desired <= DesiredState::Running && !task.status.state.is_terminal();
-        task.node.as_ref() == Some(node) && concerns_node(task) && is_current
+        task.node.as_ref() == Some(node) && is_assigned(task) && is_current
     };
     let task = view.task(id).filter(assigned).ok_or_else(|| {
-        let message = format!("task {id} is not assigned to node {node}, or shall not run any more");
-        Refusal::new(RefusalCode::NotFound, message)
+        let message = format!("task {id} is not assigned to node {node}, or is no longer meant to run");
+        Rejection::new(RejectionCode::NotFound, message)
     })?;
     let Some(revision) = view.revision(&task.revision_key()) else {
         return Ok(Vec::new());
     };
-    let refused = |message| Refusal::new(RefusalCode::Invalid, message).with_hint("update the service");
+    let reject = |message| Rejection::new(RejectionCode::Invalid, message).with_hint("update the service");
     let versions: Result<Vec<_>, _> = revision
         .payloads
         .iter()
         .map(|key| {
             let message = || format!("version {} of {} is no longer stored", key.number, key.payload);
-            view.payload_version(key).ok_or_else(|| refused(message()))
+            view.payload_version(key).ok_or_else(|| reject(message()))
         })
         .collect();
     let versions = versions?;
-    let stored: Vec<&Content> = versions.iter().map(|version| &version.content).collect();
-    let facts = Facts::of(view, task);
-    let payloads = placeholders::Payloads::new(&revision.task.container, &stored, facts);
-    let filled = versions.iter().map(|version| match version.template {
-        true => payloads.fill(&version.content).map_err(refused),
+    let stored: Vec<&PayloadContent> = versions.iter().map(|version| &version.content).collect();
+    let context = TemplateContext::for_task(view, task);
+    let payloads = templates::PayloadContext::new(&revision.task.container, &stored, context);
+    let expanded = versions.iter().map(|version| match version.template {
+        true => payloads.expand(&version.content).map_err(reject),
         false => Ok(version.content.clone()),
     });
-    filled.collect()
+    expanded.collect()
 }
 
 #[cfg(test)]
@@ -176,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn containers_hear_of_their_generic_resources_as_from_swarm() {
+    fn exposes_generic_resources_like_swarm() {
         let mut container = ContainerSpec::default();
         let names = ["nvidia.com/gpu=0", "UUID2"].map(str::to_owned).to_vec();
         let generic = GenericResources::from([

@@ -1,6 +1,6 @@
-//! A run of events as the sessions see them: what each object was before the first of them.
+//! A batch of store events, reduced to the state of each changed object before the first event.
 //!
-//! With the view after the last one, that is all it takes to say what a node must hear, whoever it is.
+//! Together with the view after the last event, this is enough to compute the diff for any node.
 
 use super::names::TaskContext;
 use crate::{
@@ -15,16 +15,16 @@ pub(super) struct Batch {
     services: BTreeMap<ServiceId, Option<Arc<Service>>>,
     networks: BTreeMap<NetworkId, Option<Arc<Network>>>,
     nodes: BTreeMap<NodeId, Option<Arc<Node>>>,
-    /// The pools are others: the cluster was made, which a member that is behind hears of with sessions open, or was
-    /// brought up from a version that had none.
-    pub(super) pools: bool,
+    /// Whether the address pools changed. This happens when a lagging manager with open sessions applies the
+    /// cluster's creation, or on upgrade from a version without pools.
+    pub(super) pools_changed: bool,
 }
 
 impl Batch {
-    pub(super) fn of(events: &[Event]) -> Self {
+    pub(super) fn from_events(events: &[Event]) -> Self {
         let mut batch = Self::default();
         for event in events {
-            // One that was removed is shown as it was; one that was created was not there.
+            // A removal event carries the object's last state; a created object has no earlier state.
             let before = match event.kind {
                 EventKind::Removed => Some(&event.object),
                 EventKind::Created | EventKind::Updated => event.old.as_ref(),
@@ -52,7 +52,7 @@ impl Batch {
                     batch.networks.entry(network.id.clone()).or_insert(before);
                 }
                 Object::Cluster(cluster) => {
-                    batch.pools |= !matches!(before, Some(Object::Cluster(before)) if before.spec.pools == cluster.spec.pools);
+                    batch.pools_changed |= !matches!(before, Some(Object::Cluster(before)) if before.spec.pools == cluster.spec.pools);
                 }
                 Object::Node(node) => {
                     let before = before.and_then(|object| match object {
@@ -71,7 +71,7 @@ impl Batch {
         batch
     }
 
-    /// The tasks that changed, as they were.
+    /// Returns the changed tasks with their state before the batch.
     pub(super) fn tasks(&self) -> impl Iterator<Item = (&TaskId, Option<&Task>)> {
         self.tasks.iter().map(|(id, before)| (id, before.as_deref()))
     }
@@ -88,7 +88,7 @@ impl Batch {
         self.nodes.iter().map(|(id, before)| (id, before.as_deref()))
     }
 
-    /// A task as it was before the events.
+    /// Returns a task's state before the batch.
     pub(super) fn task<'a>(&'a self, view: &'a StoreView, id: &TaskId) -> Option<&'a Task> {
         match self.tasks.get(id) {
             Some(before) => before.as_deref(),

@@ -8,8 +8,8 @@ use crate::{
         Attachment, ContainerIdFormat, DesiredState, Node, Service, Task, container_id, short_container_id,
         task_container_id,
     },
-    placeholders,
     store::StoreView,
+    templates,
 };
 
 /// A task with its service and its node, all at the same position of the store.
@@ -25,7 +25,7 @@ impl<'a> TaskContext<'a> {
         Self {
             task,
             service: view.service(&task.service).map(AsRef::as_ref),
-            node: super::reach::home(view, task),
+            node: super::scope::task_node(view, task),
         }
     }
 }
@@ -52,7 +52,7 @@ pub(super) fn table_names(view: &StoreView, context: TaskContext<'_>) -> Option<
     let revision = view.revision(&task.revision_key());
     let spec = revision.map(|revision| &revision.task.container);
     let template = spec.and_then(|spec| spec.hostname.as_deref());
-    let hostname = template.and_then(|text| placeholders::hostname(view, text, task, service, context.node));
+    let hostname = template.and_then(|text| templates::hostname(view, text, task, service, context.node));
     let domain = spec.and_then(|spec| spec.domainname.as_ref());
     let qualified = domain.map(|domain| format!("{}.{domain}", hostname.as_ref().unwrap_or(&short_id)));
     Some(TableNames {

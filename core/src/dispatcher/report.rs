@@ -1,7 +1,7 @@
-//! Reports: what a worker says of a task, and what of it the store takes.
+//! Applies workers' task status reports to the store.
 //!
-//! Called by the planner on the leader. Reports are ordered by (attempt, state), so that one that comes
-//! late, twice or from a node that has lost the task changes nothing.
+//! Called by the planner on the leader. Reports are ordered by (attempt, state), so a late or duplicate
+//! report, or one from a node that no longer owns the task, changes nothing.
 
 use crate::{
     model::{NodeId, Task, TaskId, TaskState, TaskStatus, Timestamp, Wait},
@@ -9,84 +9,88 @@ use crate::{
     waiting,
 };
 
-/// Characters of a worker's message or error that are kept: they are replicated and kept in memory by
-/// every manager, and the whole text is in the task's log.
-const MAX_TEXT: usize = 1024;
+/// Maximum length of a reported string, in characters. Every manager replicates these strings and keeps them
+/// in memory; the full text is in the task's log.
+const MAX_TEXT_CHARS: usize = 1024;
 
-/// The latest state of one task, from the worker that has it. `status.at` and `status.started` are
-/// ignored: managers set them.
+/// The latest status of a task, as reported by its worker. `status.at` and `status.started` are ignored:
+/// managers set them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskReport {
     pub task: TaskId,
     pub status: TaskStatus,
-    /// What it waits for on the node, if anything. `since` is ignored.
+    /// What the task is waiting for on the node. `since` is ignored.
     pub wait: Option<Wait>,
 }
 
 impl TaskReport {
-    /// The report with every text cut to what is kept of it. For whoever takes reports in, before they wait in a
-    /// queue: the node may be in anybody's hands.
+    /// Truncates all strings. Call it before queueing a report, because the sending node is untrusted.
     #[must_use]
-    pub fn bounded(mut self) -> Self {
-        cut(&mut self.status.message);
-        self.status.error.iter_mut().for_each(cut);
-        self.status.container.iter_mut().for_each(cut);
-        self.wait.iter_mut().for_each(|wait| cut(&mut wait.detail));
+    pub fn truncated(mut self) -> Self {
+        truncate(&mut self.status.message);
+        self.status.error.iter_mut().for_each(truncate);
+        self.status.container.iter_mut().for_each(truncate);
+        self.wait.iter_mut().for_each(|wait| truncate(&mut wait.detail));
         self
     }
 }
 
-/// Why a report changed nothing.
+/// The reason why a report was ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, thiserror::Error)]
-pub enum Ignored {
+pub enum IgnoreReason {
     #[error("no such task")]
     UnknownTask,
-    #[error("the task is another node's")]
+    #[error("the task is assigned to another node")]
     OtherNode,
-    #[error("the state is not a worker's to report")]
-    NotWorkers,
+    #[error("a worker may not report this state")]
+    ManagerOnlyState,
     #[error("the task has ended")]
     Ended,
-    #[error("a later state is known")]
+    #[error("the report is older than the stored state")]
     Outdated,
-    #[error("nothing new")]
-    Known,
+    #[error("the report changes nothing")]
+    Unchanged,
 }
 
-/// The task as the report leaves it.
-pub fn apply(view: &StoreView, node: &NodeId, report: &TaskReport, now: Timestamp) -> Result<Task, Ignored> {
-    let task = view.task(&report.task).ok_or(Ignored::UnknownTask)?;
+/// Returns the task updated by the report.
+pub fn apply(
+    view: &StoreView,
+    node: &NodeId,
+    report: &TaskReport,
+    now: Timestamp,
+) -> Result<Task, IgnoreReason> {
+    let task = view.task(&report.task).ok_or(IgnoreReason::UnknownTask)?;
     if task.node.as_ref() != Some(node) {
-        return Err(Ignored::OtherNode);
+        return Err(IgnoreReason::OtherNode);
     }
     let state = report.status.state;
     if state < TaskState::Accepted || matches!(state, TaskState::Remove | TaskState::Orphaned) {
-        return Err(Ignored::NotWorkers);
+        return Err(IgnoreReason::ManagerOnlyState);
     }
     let old = &task.status;
     if old.state.is_terminal() {
-        return Err(Ignored::Ended);
+        return Err(IgnoreReason::Ended);
     }
     if (report.status.attempt, state) < (old.attempt, old.state) {
-        return Err(Ignored::Outdated);
+        return Err(IgnoreReason::Outdated);
     }
-    let report = report.clone().bounded();
+    let report = report.clone().truncated();
     let mut new = Task::clone(task);
-    new.status = merged(old, report.status, now);
+    new.status = merge_status(old, report.status, now);
     new.wait = waiting::after_report(&new, report.wait.as_ref(), now);
     if new == **task {
-        return Err(Ignored::Known);
+        return Err(IgnoreReason::Unchanged);
     }
     Ok(new)
 }
 
-fn merged(old: &TaskStatus, reported: TaskStatus, now: Timestamp) -> TaskStatus {
-    let moved = (reported.attempt, reported.state) != (old.attempt, old.state);
-    let again = reported.attempt > old.attempt;
-    let started = old.started.filter(|_| !again);
+fn merge_status(old: &TaskStatus, reported: TaskStatus, now: Timestamp) -> TaskStatus {
+    let advanced = (reported.attempt, reported.state) != (old.attempt, old.state);
+    let is_new_attempt = reported.attempt > old.attempt;
+    let started = old.started.filter(|_| !is_new_attempt);
     TaskStatus {
-        at: if moved { now } else { old.at },
-        wall: if moved { reported.wall } else { old.wall },
+        at: if advanced { now } else { old.at },
+        wall: if advanced { reported.wall } else { old.wall },
         started: if reported.state == TaskState::Running {
             started.or(Some(now))
         } else {
@@ -96,8 +100,8 @@ fn merged(old: &TaskStatus, reported: TaskStatus, now: Timestamp) -> TaskStatus 
     }
 }
 
-fn cut(text: &mut String) {
-    if let Some((end, _)) = text.char_indices().nth(MAX_TEXT) {
+fn truncate(text: &mut String) {
+    if let Some((end, _)) = text.char_indices().nth(MAX_TEXT_CHARS) {
         text.truncate(end);
         text.push('…');
         text.shrink_to_fit();

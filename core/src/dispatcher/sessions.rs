@@ -1,18 +1,18 @@
-//! The sessions of one manager: what each node's worker was last sent, and the diffs that follow.
+//! The worker sessions of one manager: tracks what each worker was last sent and computes the next diffs.
 //!
-//! Kept in memory and made anew from the store whenever a session opens, so a lost session loses
-//! nothing. Called by the machine of every manager with the events of its applied store. Of the network tables only
-//! what a node needs is remembered: what it was sent of them is what the events say was there before.
+//! Sessions live in memory and are rebuilt from the store when opened, so losing one loses no data. Every
+//! manager's state machine feeds in the events of its applied store. For network tables only the node's scope
+//! is kept; the entries sent earlier are reconstructed from the events' old values.
 
 use super::{
-    assignment::{Assignments, Position, build, concerns_node, tasks_for},
+    assignment::{Assignments, Position, build, is_assigned, tasks_for},
     batch::Batch,
     names::{TaskContext, node_affects_names, service_affects_names},
-    opening::Opening,
-    reach::{
-        Needs, Scope, data_path_port, home, is_published, is_reached_from, is_up, pools, table_endpoint,
-        table_network, table_node, table_place, table_service, tasks_in,
+    scope::{
+        Scope, ScopeTracker, data_path_port, is_published, is_up, is_visible_to, pools, table_endpoint,
+        table_network, table_node, table_placement, table_service, task_node, tasks_in,
     },
+    session_start::SessionStart,
     tables::{TableEndpoint, TablesDiff},
 };
 use crate::{
@@ -24,35 +24,35 @@ use crate::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Every open session of this manager.
+/// The open sessions of this manager.
 #[derive(Debug, Default)]
 pub struct Sessions {
     nodes: BTreeMap<NodeId, Session>,
-    /// The sessions that need a network, and those with tasks of a service.
-    of_network: BTreeMap<NetworkId, BTreeSet<NodeId>>,
-    of_service: BTreeMap<ServiceId, BTreeSet<NodeId>>,
+    /// Indexes of the sessions that need a network, and of those with tasks of a service.
+    by_network: BTreeMap<NetworkId, BTreeSet<NodeId>>,
+    by_service: BTreeMap<ServiceId, BTreeSet<NodeId>>,
 }
 
 #[derive(Debug)]
 struct Session {
     position: Position,
-    sent: BTreeMap<TaskId, Sent>,
-    needs: Needs,
+    sent: BTreeMap<TaskId, SentTask>,
+    tracker: ScopeTracker,
 }
 
-/// The parts of a task whose change a worker must hear of.
+/// The parts of a task whose changes must be sent to its worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Sent {
+struct SentTask {
     desired: DesiredState,
     not_before: Option<Timestamp>,
     stop: StopOptions,
-    /// Of a container that is connected to networks and taken from them while it runs.
+    /// These change when a running container is connected to or disconnected from a network.
     attachments: Vec<Attachment>,
-    /// Of a container of the node's own, which may be renamed and get other limits.
-    own: Option<(String, LiveLimits)>,
+    /// Name and limits of a standalone container, which can change while it runs.
+    standalone: Option<(String, LiveLimits)>,
 }
 
-impl Sent {
+impl SentTask {
     fn of(view: &StoreView, task: &Task) -> Self {
         let container = view.service(&task.service).map(|service| &service.spec);
         let container = container.filter(|spec| spec.own.is_some());
@@ -61,19 +61,19 @@ impl Sent {
             not_before: task.not_before,
             stop: task.stop.clone(),
             attachments: task.attachments.clone(),
-            own: container.map(|spec| (spec.name.clone(), LiveLimits::of(&spec.task.container))),
+            standalone: container.map(|spec| (spec.name.clone(), LiveLimits::of(&spec.task.container))),
         }
     }
 }
 
-/// What one session must look at after some events.
+/// The objects that a batch of events may have changed for one session.
 #[derive(Debug, Default)]
 struct Touched {
-    /// Its own tasks.
+    /// Tasks assigned to the session's node.
     tasks: BTreeSet<TaskId>,
     networks: BTreeSet<NetworkId>,
     services: BTreeSet<ServiceId>,
-    /// Tasks that are reached in another way, or live elsewhere.
+    /// Tasks whose endpoint or placement may have changed.
     endpoints: BTreeSet<TaskId>,
     nodes: BTreeSet<NodeId>,
 }
@@ -83,24 +83,24 @@ impl Sessions {
         Self::default()
     }
 
-    /// Opens a node's session, or starts it over where the worker asks for everything again. An older
-    /// session of the node is forgotten: only the last one is served. `view` is the one that `handle` has come to.
-    pub fn open(&mut self, view: &StoreView, node: &NodeId) -> Opening {
+    /// Opens a node's session, replacing any existing one. Also used when a worker requests a full resync.
+    /// `view` must be the last one passed to `handle`.
+    pub fn open(&mut self, view: &StoreView, node: &NodeId) -> SessionStart {
         self.close(node);
-        let sent = tasks_for(view, node).map(|task| (task.id.clone(), Sent::of(view, task)));
+        let sent = tasks_for(view, node).map(|task| (task.id.clone(), SentTask::of(view, task)));
         let session = Session {
             position: Position::of(view),
             sent: sent.collect(),
-            needs: Needs::of(view, node),
+            tracker: ScopeTracker::of(view, node),
         };
         self.insert(node, session);
-        Opening {
+        SessionStart {
             view: view.clone(),
             node: node.clone(),
         }
     }
 
-    /// The diff that a session would have been sent for `batch`, had it been open at `held`.
+    /// Returns the diff that a session open at `held` would have been sent for `batch`.
     pub(super) fn replay(
         view: &StoreView,
         node: &NodeId,
@@ -110,18 +110,18 @@ impl Sessions {
         let mut session = Session {
             position: held,
             sent: BTreeMap::new(),
-            needs: Needs::default(),
+            tracker: ScopeTracker::default(),
         };
         let current = view.tasks_on_node(node).map(|task| &task.id);
         let ids = current.chain(batch.tasks().map(|(id, _)| id));
         let earlier = ids.filter_map(|id| batch.task(view, id));
-        for task in earlier.filter(|task| task.node.as_ref() == Some(node) && concerns_node(task)) {
+        for task in earlier.filter(|task| task.node.as_ref() == Some(node) && is_assigned(task)) {
             if session
                 .sent
-                .insert(task.id.clone(), Sent::of(view, task))
+                .insert(task.id.clone(), SentTask::of(view, task))
                 .is_none()
             {
-                session.needs.add(view, node, task);
+                session.tracker.add(view, node, task);
             }
         }
         let mut sessions = Self::new();
@@ -130,13 +130,13 @@ impl Sessions {
     }
 
     fn insert(&mut self, node: &NodeId, session: Session) {
-        self.index(node, &Scope::default(), &session.needs.scope());
+        self.index(node, &Scope::default(), &session.tracker.scope());
         self.nodes.insert(node.clone(), session);
     }
 
     pub fn close(&mut self, node: &NodeId) {
         if let Some(session) = self.nodes.remove(node) {
-            self.index(node, &session.needs.scope(), &Scope::default());
+            self.index(node, &session.tracker.scope(), &Scope::default());
         }
     }
 
@@ -144,12 +144,13 @@ impl Sessions {
         self.nodes.contains_key(node)
     }
 
-    /// The position up to which a node's tables are in force, given that it reports `said`. A node is sent only the changes that
-    /// concern it, so if it has the last one sent, it is current up to `view`. `view` must be the last one given to `handle`.
-    pub fn in_force(&self, view: &StoreView, node: &NodeId, said: Position) -> Position {
+    /// Returns the position up to which a node has applied its tables, given the position it `reported`. A
+    /// node is sent only changes that concern it, so if it has applied the last one sent, it is current up to
+    /// `view`. `view` must be the last one passed to `handle`.
+    pub fn applied_position(&self, view: &StoreView, node: &NodeId, reported: Position) -> Position {
         match self.nodes.get(node) {
-            Some(session) if said >= session.position => Position::of(view),
-            Some(_) | None => said,
+            Some(session) if reported >= session.position => Position::of(view),
+            Some(_) | None => reported,
         }
     }
 
@@ -157,19 +158,19 @@ impl Sessions {
         self.nodes.keys()
     }
 
-    /// What to send after `view` was reached by `events`, which are all since this was last called. Costs what the
-    /// events touch. Several entries may be applied before one call; only the latest state of an object is sent.
+    /// Returns the diffs to send. `events` must be all events since the last call, and `view` the state after
+    /// them. The cost is proportional to the objects changed, and only each object's latest state is sent.
     pub fn handle(&mut self, view: &StoreView, events: &[Event]) -> Vec<(NodeId, Assignments)> {
-        self.diffs(view, &Batch::of(events))
+        self.diffs(view, &Batch::from_events(events))
     }
 
     fn diffs(&mut self, view: &StoreView, batch: &Batch) -> Vec<(NodeId, Assignments)> {
         let mut touched: BTreeMap<NodeId, Touched> = BTreeMap::new();
-        self.spread_tasks(view, batch, &mut touched);
-        self.spread_services(view, batch, &mut touched);
-        self.spread_networks(view, batch, &mut touched);
-        self.spread_nodes(view, batch, &mut touched);
-        if batch.pools {
+        self.mark_tasks(view, batch, &mut touched);
+        self.mark_services(view, batch, &mut touched);
+        self.mark_networks(view, batch, &mut touched);
+        self.mark_nodes(view, batch, &mut touched);
+        if batch.pools_changed {
             for node in self.nodes.keys() {
                 touched.entry(node.clone()).or_default();
             }
@@ -179,11 +180,11 @@ impl Sessions {
             let Some(session) = self.nodes.get_mut(&node) else {
                 continue;
             };
-            let before = session.needs.scope();
+            let before = session.tracker.scope();
             for task in &touched.tasks {
-                session.needs.task(view, &node, task);
+                session.tracker.update_task(view, &node, task);
             }
-            let scopes = (before, session.needs.scope());
+            let scopes = (before, session.tracker.scope());
             if let Some(assignments) = session.diff(view, &node, touched, batch, &scopes) {
                 sent.push((node.clone(), assignments));
             }
@@ -192,8 +193,9 @@ impl Sessions {
         sent
     }
 
-    /// Tasks whose nodes must hear of them, and those that others reach in another way than before.
-    fn spread_tasks(&self, view: &StoreView, batch: &Batch, touched: &mut BTreeMap<NodeId, Touched>) {
+    /// Marks changed tasks for their own nodes, and changed endpoints and placements for every node that
+    /// needs them.
+    fn mark_tasks(&self, view: &StoreView, batch: &Batch, touched: &mut BTreeMap<NodeId, Touched>) {
         for (id, before) in batch.tasks() {
             let sides = [before, view.task(id).map(AsRef::as_ref)];
             for node in sides.iter().flatten().filter_map(|task| task.node.as_ref()) {
@@ -201,29 +203,37 @@ impl Sessions {
             }
             let was =
                 sides[0].and_then(|task| table_endpoint(view, task, batch.service(view, &task.service)));
-            let is = sides[1].and_then(|task| endpoint_now(view, task));
-            let nobody = NodeId::LOWEST;
-            let lived = sides[0].and_then(|task| table_place(view, &nobody, batch.context(view, task)));
-            let lives = sides[1].and_then(|task| table_place(view, &nobody, TaskContext::of(view, task)));
-            if was == is && lived == lives {
+            let is = sides[1].and_then(|task| current_endpoint(view, task));
+            let no_node = NodeId::LOWEST;
+            let old_placement =
+                sides[0].and_then(|task| table_placement(view, &no_node, batch.context(view, task)));
+            let new_placement =
+                sides[1].and_then(|task| table_placement(view, &no_node, TaskContext::of(view, task)));
+            if was == is && old_placement == new_placement {
                 continue;
             }
             for task in sides.into_iter().flatten() {
-                self.tell_of(view, batch, task, touched);
+                self.mark_endpoint(view, batch, task, touched);
             }
         }
     }
 
-    /// Those who know of a task must look at it.
-    fn tell_of(&self, view: &StoreView, batch: &Batch, task: &Task, touched: &mut BTreeMap<NodeId, Touched>) {
-        for node in self.audience_of(view, batch, task) {
+    /// Marks the task's endpoint for every node that needs it.
+    fn mark_endpoint(
+        &self,
+        view: &StoreView,
+        batch: &Batch,
+        task: &Task,
+        touched: &mut BTreeMap<NodeId, Touched>,
+    ) {
+        for node in self.interested_nodes(view, batch, task) {
             let touched = touched.entry(node.clone()).or_default();
             touched.endpoints.insert(task.id.clone());
         }
     }
 
-    /// Nodes that are reached in another way, and tasks that leave all tables with their node, or come back.
-    fn spread_nodes(&self, view: &StoreView, batch: &Batch, touched: &mut BTreeMap<NodeId, Touched>) {
+    /// Marks changed node entries, and the tasks of nodes that went down, came back or changed names.
+    fn mark_nodes(&self, view: &StoreView, batch: &Batch, touched: &mut BTreeMap<NodeId, Touched>) {
         for (id, before) in batch.nodes() {
             let sides = [before, view.node(id).map(AsRef::as_ref)];
             let [was, is] = sides.map(|node| node.and_then(table_node));
@@ -235,32 +245,34 @@ impl Sessions {
             let [was, is] = sides.map(|node| node.is_some_and(is_up));
             let affects_tasks = was != is || node_affects_names(sides);
             for task in view.tasks_on_node(id).take_while(|_| affects_tasks) {
-                self.tell_of(view, batch, task, touched);
+                self.mark_endpoint(view, batch, task, touched);
             }
         }
     }
 
-    fn spread_services(&self, view: &StoreView, batch: &Batch, touched: &mut BTreeMap<NodeId, Touched>) {
+    fn mark_services(&self, view: &StoreView, batch: &Batch, touched: &mut BTreeMap<NodeId, Touched>) {
         for (id, before) in batch.services() {
             let sides = [before, view.service(id).map(AsRef::as_ref)];
-            let own = sides[1].and_then(|service| service.spec.own.as_ref());
-            if let Some(own) = own.filter(|own| self.nodes.contains_key(&own.node)) {
-                let touched = touched.entry(own.node.clone()).or_default();
+            let standalone = sides[1].and_then(|service| service.spec.own.as_ref());
+            if let Some(standalone) =
+                standalone.filter(|standalone| self.nodes.contains_key(&standalone.node))
+            {
+                let touched = touched.entry(standalone.node.clone()).or_default();
                 let tasks = view.tasks_of_service(id).map(|task| task.id.clone());
                 touched.tasks.extend(tasks);
             }
             if service_affects_names(sides) {
                 for task in view.tasks_of_service(id) {
-                    self.tell_of(view, batch, task, touched);
+                    self.mark_endpoint(view, batch, task, touched);
                 }
             }
             if sides[0].map(table_service) == sides[1].map(table_service) {
                 continue;
             }
-            let mut audience: BTreeSet<&NodeId> = self.of_service.get(id).into_iter().flatten().collect();
+            let mut audience: BTreeSet<&NodeId> = self.by_service.get(id).into_iter().flatten().collect();
             for service in sides.into_iter().flatten() {
                 for used in &service.endpoint.networks {
-                    audience.extend(self.of_network.get(&used.network).into_iter().flatten());
+                    audience.extend(self.by_network.get(&used.network).into_iter().flatten());
                 }
             }
             let [was, is] = sides.map(|service| service.is_some_and(is_published));
@@ -274,21 +286,26 @@ impl Sessions {
                     .services
                     .insert(id.clone());
             }
-            // Its endpoints become known everywhere, or unknown where nothing else needs them; and those of older tasks
-            // say which ports they have.
+            // A change in publishing adds the endpoints to all nodes or removes them, and endpoints of older
+            // revisions must now list their own ports.
             let [ports_were, ports_are] = sides.map(|service| service.map(|service| &service.endpoint.ports));
-            let turns = was != is || ports_were != ports_are;
-            for task in view.tasks_of_service(id).filter(|_| turns) {
-                self.tell_of(view, batch, task, touched);
+            let affects_endpoints = was != is || ports_were != ports_are;
+            for task in view.tasks_of_service(id).filter(|_| affects_endpoints) {
+                self.mark_endpoint(view, batch, task, touched);
             }
         }
     }
 
-    /// Who knows of a task, or shall.
-    fn audience_of<'a>(&'a self, view: &StoreView, batch: &Batch, task: &'a Task) -> BTreeSet<&'a NodeId> {
+    /// Returns the nodes that have or need the task's endpoint.
+    fn interested_nodes<'a>(
+        &'a self,
+        view: &StoreView,
+        batch: &Batch,
+        task: &'a Task,
+    ) -> BTreeSet<&'a NodeId> {
         let mut audience: BTreeSet<&NodeId> = task.node.iter().collect();
-        for place in &task.attachments {
-            audience.extend(self.of_network.get(&place.network).into_iter().flatten());
+        for attachment in &task.attachments {
+            audience.extend(self.by_network.get(&attachment.network).into_iter().flatten());
         }
         let services = [
             batch.service(view, &task.service),
@@ -300,14 +317,14 @@ impl Sessions {
         audience
     }
 
-    fn spread_networks(&self, view: &StoreView, batch: &Batch, touched: &mut BTreeMap<NodeId, Touched>) {
+    fn mark_networks(&self, view: &StoreView, batch: &Batch, touched: &mut BTreeMap<NodeId, Touched>) {
         for (id, before) in batch.networks() {
             let sides = [before, view.network(id).map(AsRef::as_ref)];
             if sides[0].map(table_network) == sides[1].map(table_network) {
                 continue;
             }
             let ingress = |network: &Network| network.spec.ingress;
-            let mut audience: BTreeSet<&NodeId> = self.of_network.get(id).into_iter().flatten().collect();
+            let mut audience: BTreeSet<&NodeId> = self.by_network.get(id).into_iter().flatten().collect();
             if sides.into_iter().flatten().any(ingress) {
                 audience.extend(self.nodes.keys());
             }
@@ -322,12 +339,12 @@ impl Sessions {
     }
 
     fn index(&mut self, node: &NodeId, before: &Scope, after: &Scope) {
-        change(&mut self.of_network, node, &before.networks, &after.networks);
-        change(&mut self.of_service, node, &before.services, &after.services);
+        update_index(&mut self.by_network, node, &before.networks, &after.networks);
+        update_index(&mut self.by_service, node, &before.services, &after.services);
     }
 }
 
-fn change<K: Ord + Clone>(
+fn update_index<K: Ord + Clone>(
     index: &mut BTreeMap<K, BTreeSet<NodeId>>,
     node: &NodeId,
     before: &BTreeSet<K>,
@@ -347,7 +364,7 @@ fn change<K: Ord + Clone>(
 }
 
 impl Session {
-    /// `scopes`: what the node needed before, and what it needs now.
+    /// Computes this session's diff. `scopes` holds the node's scope before and after the batch.
     fn diff(
         &mut self,
         view: &StoreView,
@@ -361,19 +378,19 @@ impl Session {
             position: Position::of(view),
             tasks: Vec::new(),
             removed: Vec::new(),
-            tables: tables(view, node, &touched, batch, scopes),
+            tables: diff_tables(view, node, &touched, batch, scopes),
         };
         for id in touched.tasks {
             let task = view
                 .task(&id)
-                .filter(|task| task.node.as_ref() == Some(node) && concerns_node(task));
+                .filter(|task| task.node.as_ref() == Some(node) && is_assigned(task));
             let Some(task) = task else {
                 if self.sent.remove(&id).is_some() {
                     assignments.removed.push(id);
                 }
                 continue;
             };
-            let now = Sent::of(view, task);
+            let now = SentTask::of(view, task);
             if self.sent.get(&id) != Some(&now) {
                 assignments.tasks.extend(build(view, task, view.now()));
                 self.sent.insert(id, now);
@@ -387,8 +404,8 @@ impl Session {
     }
 }
 
-/// How what the node is told of networks differs from what it was told.
-fn tables(
+/// Computes the diff of a node's network tables.
+fn diff_tables(
     view: &StoreView,
     node: &NodeId,
     touched: &Touched,
@@ -396,60 +413,60 @@ fn tables(
     (before, after): &(Scope, Scope),
 ) -> TablesDiff {
     let mut diff = TablesDiff {
-        pools: batch.pools.then(|| pools(view)),
-        data_path_port: data_path_port(view).filter(|_| batch.pools),
+        pools: batch.pools_changed.then(|| pools(view)),
+        data_path_port: data_path_port(view).filter(|_| batch.pools_changed),
         ..TablesDiff::default()
     };
-    let turned: Vec<&NetworkId> = before.networks.symmetric_difference(&after.networks).collect();
-    let networks = touched.networks.iter().chain(turned.iter().copied());
+    let changed_networks: Vec<&NetworkId> = before.networks.symmetric_difference(&after.networks).collect();
+    let networks = touched.networks.iter().chain(changed_networks.iter().copied());
     for id in networks {
-        let known = |scope: &Scope, network: Option<&Network>| {
+        let entry = |scope: &Scope, network: Option<&Network>| {
             network
                 .filter(|network| scope.has_network(network))
                 .map(table_network)
         };
-        let is = known(after, view.network(id).map(AsRef::as_ref));
-        note(
+        let is = entry(after, view.network(id).map(AsRef::as_ref));
+        record_change(
             &mut diff.networks,
             id,
-            &known(before, batch.network(view, id)),
+            &entry(before, batch.network(view, id)),
             is,
         );
     }
     let mut services: BTreeSet<&ServiceId> = touched.services.iter().collect();
     services.extend(before.services.symmetric_difference(&after.services));
     let mut endpoints: BTreeSet<&TaskId> = touched.endpoints.iter().collect();
-    for network in turned {
+    for network in changed_networks {
         services.extend(view.services_of_network(network).map(|service| &service.id));
         endpoints.extend(tasks_in(view, network));
     }
     for id in services {
-        let known = |scope: &Scope, service: Option<&Service>| {
+        let entry = |scope: &Scope, service: Option<&Service>| {
             service
                 .filter(|service| scope.has_service(service))
                 .map(table_service)
         };
-        let is = known(after, view.service(id).map(AsRef::as_ref));
-        note(
+        let is = entry(after, view.service(id).map(AsRef::as_ref));
+        record_change(
             &mut diff.services,
             id,
-            &known(before, batch.service(view, id)),
+            &entry(before, batch.service(view, id)),
             is,
         );
     }
     for id in endpoints {
-        task(view, node, batch, (before, after), id, &mut diff);
+        diff_task(view, node, batch, (before, after), id, &mut diff);
     }
     for id in &touched.nodes {
         let was = batch.node(view, id).and_then(table_node);
         let is = view.node(id).and_then(|node| table_node(node));
-        note(&mut diff.nodes, id, &was, is);
+        record_change(&mut diff.nodes, id, &was, is);
     }
     diff
 }
 
-/// How one task is reached, and where it lives.
-fn task(
+/// Adds the changes to one task's endpoint and placement to `diff`.
+fn diff_task(
     view: &StoreView,
     node: &NodeId,
     batch: &Batch,
@@ -458,35 +475,38 @@ fn task(
     diff: &mut TablesDiff,
 ) {
     let was = batch.task(view, id).filter(|task| {
-        let home = task.node.as_ref().and_then(|home| batch.node(view, home));
+        let task_node = task
+            .node
+            .as_ref()
+            .and_then(|task_node| batch.node(view, task_node));
         before.has_endpoint(node, task, batch.service(view, &task.service))
-            && is_reached_from(node, task, home)
+            && is_visible_to(node, task, task_node)
     });
     let is = view.task(id).map(AsRef::as_ref).filter(|task| {
         let service = view.service(&task.service).map(AsRef::as_ref);
-        after.has_endpoint(node, task, service) && is_reached_from(node, task, home(view, task))
+        after.has_endpoint(node, task, service) && is_visible_to(node, task, task_node(view, task))
     });
-    let lived = was.and_then(|task| table_place(view, node, batch.context(view, task)));
-    note(
+    let old_placement = was.and_then(|task| table_placement(view, node, batch.context(view, task)));
+    record_change(
         &mut diff.places,
         id,
-        &lived,
-        is.and_then(|task| table_place(view, node, TaskContext::of(view, task))),
+        &old_placement,
+        is.and_then(|task| table_placement(view, node, TaskContext::of(view, task))),
     );
     let was = was.and_then(|task| table_endpoint(view, task, batch.service(view, &task.service)));
-    note(
+    record_change(
         &mut diff.endpoints,
         id,
         &was,
-        is.and_then(|task| endpoint_now(view, task)),
+        is.and_then(|task| current_endpoint(view, task)),
     );
 }
 
-fn endpoint_now(view: &StoreView, task: &Task) -> Option<TableEndpoint> {
+fn current_endpoint(view: &StoreView, task: &Task) -> Option<TableEndpoint> {
     table_endpoint(view, task, view.service(&task.service).map(AsRef::as_ref))
 }
 
-fn note<K: Ord + Clone, V: PartialEq>(
+fn record_change<K: Ord + Clone, V: PartialEq>(
     diff: &mut BTreeMap<K, Option<V>>,
     key: &K,
     was: &Option<V>,

@@ -1,7 +1,8 @@
-//! Network tables: what a node must know of networks, services and endpoints, complete or as a diff.
+//! Network tables: the networks, services and endpoints that a node needs, in full or as a diff.
 //!
-//! One key an endpoint, so that a task that comes or goes costs the same in a service of any size. They travel with
-//! the assignments of the same position, and a worker has them in force before it stops a task that has left them.
+//! Each endpoint has its own key, so adding or removing a task costs the same in a service of any size.
+//! Tables are sent with the assignments of the same position, and a worker applies them before it stops a
+//! task that they no longer list.
 
 use crate::model::{
     Addresses, Attachment, NetworkDriver, NetworkId, NodeId, PublicKey, PublishedPort, ServiceId, Slot,
@@ -11,47 +12,48 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, net::IpAddr};
 
-/// What a node knows.
+/// The full network tables of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkTables {
-    /// Where networks' ranges are from, unless a user asked for another.
+    /// The address pools from which subnets are allocated by default.
     pub pools: Vec<IpNet>,
-    /// UDP port of the plain tunnel. Absent where the managers are of a version that has only the default port.
+    /// UDP port of the unencrypted tunnel. `None` if the managers' version supports only the default port.
     #[serde(default)]
     pub data_path_port: Option<u16>,
     pub networks: BTreeMap<NetworkId, TableNetwork>,
     pub services: BTreeMap<ServiceId, TableService>,
     pub endpoints: BTreeMap<TaskId, TableEndpoint>,
-    /// Every node that others can reach, itself included.
+    /// All reachable nodes, including this one.
     #[serde(default)]
     pub nodes: BTreeMap<NodeId, TableNode>,
     /// The addresses and names of tasks, healthy or not. The node's own tasks are included only if they have names.
     #[serde(default)]
-    pub places: BTreeMap<TaskId, TablePlace>,
+    pub places: BTreeMap<TaskId, TablePlacement>,
 }
 
-/// How a node is reached by others.
+/// The address and keys by which other nodes reach a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableNode {
     pub address: IpAddr,
-    /// Absent where it takes no part in encrypted networks.
+    /// `None` if the node does not take part in encrypted networks.
     #[serde(default)]
     pub key: Option<PublicKey>,
-    /// The one that it is about to use instead.
+    /// The key that the node is about to rotate to.
     #[serde(default)]
     pub next_key: Option<PublicKey>,
-    /// Whether the managers have marked it as down or silent.
+    /// Whether the managers have marked the node as down or unknown.
     #[serde(default)]
     pub down: bool,
 }
 
-/// A task's addresses from its assignment until its container has ended.
+/// A task's node, addresses and names, listed from assignment until its container exits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TablePlace {
+pub struct TablePlacement {
     pub node: NodeId,
-    /// One for each network that it is in and that is not encrypted.
+    /// One entry for each unencrypted network of the task.
     pub addresses: Vec<Addresses>,
-    /// One for each encrypted network: a worker that does not know of them must not send there in plain.
+    /// One entry for each encrypted network. Kept separate so that a worker without encryption support never
+    /// sends them plaintext.
     #[serde(default)]
     pub encrypted: Vec<Addresses>,
     /// Absent if the task is in `ingress` only, or the manager is of an earlier release.
@@ -64,13 +66,13 @@ pub struct TablePlace {
 pub struct TableNames {
     pub service: ServiceId,
     pub slot: Slot,
-    /// Its networks other than `ingress`.
+    /// The task's networks other than `ingress`.
     pub attachments: Vec<Attachment>,
-    /// Its container's short id, which is also the default host name.
+    /// The container's short id, which is also the default host name.
     pub short_id: String,
     /// The configured host name, and the fully qualified one if there is a domain name.
     pub hostnames: Vec<String>,
-    /// A task that shall stop yields its names to its successor.
+    /// A stopping task yields its names to its successor.
     pub stopping: bool,
 }
 
@@ -79,35 +81,35 @@ pub struct TableNetwork {
     pub name: String,
     pub v4: Option<Ipv4Net>,
     pub v6: Option<Ipv6Net>,
-    /// Further ranges.
+    /// Additional subnets.
     #[serde(default)]
     pub more: Vec<IpNet>,
     pub internal: bool,
-    /// Its members do not reach each other.
+    /// Whether this is the ingress network, whose members cannot reach each other.
     pub ingress: bool,
-    /// Names are answered with IPv6 addresses too; so they are where a table was stored without this field.
+    /// Whether DNS responses include IPv6 addresses. True for tables stored without this field.
     #[serde(default = "yes")]
     pub ipv6_names: bool,
-    /// What members send to other nodes is encrypted.
+    /// Whether traffic between nodes is encrypted.
     #[serde(default)]
     pub encrypted: bool,
-    /// Members reach only those on their own node.
+    /// Whether members can reach only members on the same node.
     #[serde(default)]
     pub local: bool,
-    /// Members are on a link of their host. Then the network has no ranges above: a worker that does not know of this must not
-    /// take over what is the hosts' own subnet.
+    /// Set for macvlan and ipvlan networks. The subnet fields above are then empty, so that a worker without
+    /// support for them does not take over the hosts' subnet.
     #[serde(default)]
-    pub wire: Option<TableWire>,
+    pub wire: Option<TableUnderlay>,
 }
 
-/// A network on links of the hosts.
+/// A macvlan or ipvlan network, which attaches containers directly to a host interface.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TableWire {
+pub struct TableUnderlay {
     pub driver: NetworkDriver,
     pub subnets: Vec<IpNet>,
     pub gateways: Vec<IpAddr>,
     pub options: BTreeMap<String, String>,
-    /// By the id of the node on which they take the place of the others.
+    /// Per-node overrides of `options`, by node id.
     pub node_options: BTreeMap<String, BTreeMap<String, String>>,
 }
 
@@ -119,69 +121,70 @@ fn yes() -> bool {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableService {
     pub name: String,
-    pub networks: BTreeMap<NetworkId, TableUse>,
-    /// Published ones, every number chosen, of both modes.
+    pub networks: BTreeMap<NetworkId, TableServiceNetwork>,
+    /// Published ports of both modes, with dynamic ports allocated.
     pub ports: Vec<PublishedPort>,
-    /// The stack that it belongs to.
+    /// The service's stack.
     #[serde(default)]
     pub stack: Option<StackId>,
 }
 
-/// A service in one network.
+/// A service's VIP and aliases in one network.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TableUse {
-    /// Absent where the name stands for the addresses of all tasks.
+pub struct TableServiceNetwork {
+    /// `None` if the name resolves to the addresses of all tasks.
     pub vip: Option<Addresses>,
-    /// Beside the service's own name.
+    /// DNS names in addition to the service name.
     pub aliases: Vec<String>,
 }
 
-/// A task that can be reached: it runs, is healthy as far as that is checked, and shall go on or is on its way out.
+/// A reachable task: it is running and has passed its health check, if any. It may be draining.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableEndpoint {
     pub service: ServiceId,
     pub slot: Slot,
     pub node: NodeId,
     pub attachments: Vec<Attachment>,
-    /// Those on links of the hosts: no node leads anybody there.
+    /// Attachments to macvlan and ipvlan networks, to which nodes route no traffic.
     #[serde(default)]
     pub on_wire: Vec<Attachment>,
-    /// Gets no new connections and keeps those that it has.
+    /// A draining endpoint keeps its connections but gets no new ones.
     pub draining: bool,
-    /// Where they are not the service's, of which the task knows nothing: those of its own revision.
+    /// The ports of the task's revision, if they differ from the service's current ports.
     #[serde(default)]
     pub ports: Option<Vec<PublishedPort>>,
 }
 
-/// A change of tables. With the full assignments: everything, to a worker that forgets what it had.
+/// A change to the network tables. With full assignments it lists everything, and the worker discards its old
+/// tables.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TablesDiff {
-    /// Absent where they did not change.
+    /// `None` if unchanged.
     pub pools: Option<Vec<IpNet>>,
     /// Sent with `pools`, and ignored without them.
     #[serde(default)]
     pub data_path_port: Option<u16>,
     pub networks: BTreeMap<NetworkId, Option<TableNetwork>>,
     pub services: BTreeMap<ServiceId, Option<TableService>>,
-    /// Absent ones have left.
+    /// A `None` value removes the endpoint.
     pub endpoints: BTreeMap<TaskId, Option<TableEndpoint>>,
     #[serde(default)]
     pub nodes: BTreeMap<NodeId, Option<TableNode>>,
     #[serde(default)]
-    pub places: BTreeMap<TaskId, Option<TablePlace>>,
+    pub places: BTreeMap<TaskId, Option<TablePlacement>>,
 }
 
 impl TablesDiff {
-    /// Everything, for a worker that has nothing.
+    /// Returns a diff that builds `tables` from empty tables.
     pub fn full(tables: NetworkTables) -> Self {
         Self {
             pools: Some(tables.pools),
             data_path_port: tables.data_path_port,
-            networks: all(tables.networks),
-            services: all(tables.services),
-            endpoints: all(tables.endpoints),
-            nodes: all(tables.nodes),
-            places: all(tables.places),
+            networks: as_upserts(tables.networks),
+            services: as_upserts(tables.services),
+            endpoints: as_upserts(tables.endpoints),
+            nodes: as_upserts(tables.nodes),
+            places: as_upserts(tables.places),
         }
     }
 
@@ -196,25 +199,25 @@ impl TablesDiff {
 }
 
 impl NetworkTables {
-    /// Carries out a diff.
+    /// Applies a diff.
     pub fn apply(&mut self, diff: &TablesDiff) {
         if let Some(pools) = &diff.pools {
             self.pools.clone_from(pools);
             self.data_path_port = diff.data_path_port;
         }
-        put_all(&mut self.networks, &diff.networks);
-        put_all(&mut self.services, &diff.services);
-        put_all(&mut self.endpoints, &diff.endpoints);
-        put_all(&mut self.nodes, &diff.nodes);
-        put_all(&mut self.places, &diff.places);
+        apply_changes(&mut self.networks, &diff.networks);
+        apply_changes(&mut self.services, &diff.services);
+        apply_changes(&mut self.endpoints, &diff.endpoints);
+        apply_changes(&mut self.nodes, &diff.nodes);
+        apply_changes(&mut self.places, &diff.places);
     }
 }
 
-fn all<K: Ord, V>(from: BTreeMap<K, V>) -> BTreeMap<K, Option<V>> {
+fn as_upserts<K: Ord, V>(from: BTreeMap<K, V>) -> BTreeMap<K, Option<V>> {
     from.into_iter().map(|(key, value)| (key, Some(value))).collect()
 }
 
-fn put_all<K: Ord + Clone, V: Clone>(into: &mut BTreeMap<K, V>, from: &BTreeMap<K, Option<V>>) {
+fn apply_changes<K: Ord + Clone, V: Clone>(into: &mut BTreeMap<K, V>, from: &BTreeMap<K, Option<V>>) {
     for (key, value) in from {
         match value {
             Some(value) => into.insert(key.clone(), value.clone()),

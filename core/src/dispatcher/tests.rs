@@ -1,15 +1,15 @@
-//! Diffs and the order of reports, over a store of one service with one task. The wire and the sessions
-//! themselves are tested where they are.
+//! Tests of assignment diffs and report ordering, on a store with one service and one task. The transport is
+//! tested in the crates that implement it.
 
 mod tables;
 
 use super::{
-    report::{self, Ignored},
+    report::{self, IgnoreReason},
     *,
 };
 use crate::{
     model::*,
-    store::{Applied, Change, Entry, ObjectKey, Store},
+    store::{ApplyOutcome, Change, Entry, ObjectKey, Store},
 };
 
 struct World {
@@ -21,7 +21,7 @@ struct World {
 }
 
 impl World {
-    /// One service with one task, just assigned.
+    /// Creates a store with one service and one newly assigned task.
     fn new() -> Self {
         let mut ids = IdGen::from_number(1);
         let (service, node) = (ServiceId::mint(&mut ids), NodeId::mint(&mut ids));
@@ -50,7 +50,7 @@ impl World {
             not_before: Some(Timestamp(5)),
             network_container: None,
             sequence: 1,
-            restarts: Restarts::default(),
+            restarts: RestartHistory::default(),
             wait: None,
             stop: Default::default(),
         };
@@ -74,13 +74,13 @@ impl World {
             changes,
             ..Entry::default()
         };
-        let Applied::Took(events) = self.store.apply(self.index, 1, entry) else {
+        let ApplyOutcome::Applied(events) = self.store.apply(self.index, 1, entry) else {
             panic!("dropped");
         };
         self.sessions.handle(&self.store.snapshot(), &events)
     }
 
-    fn report(&self, state: TaskState, attempt: u32) -> Result<Task, Ignored> {
+    fn report(&self, state: TaskState, attempt: u32) -> Result<Task, IgnoreReason> {
         let report = TaskReport {
             task: self.task.id.clone(),
             status: status(state, attempt),
@@ -106,14 +106,14 @@ fn status(state: TaskState, attempt: u32) -> TaskStatus {
 }
 
 #[test]
-fn a_session_starts_complete_and_goes_on_by_diffs() {
+fn session_starts_full_then_sends_diffs() {
     let mut world = World::new();
     let full = world.sessions.open(&world.store.snapshot(), &world.node).full();
     assert_eq!((full.prev, full.position.index), (None, 1));
     assert_eq!(full.tasks.len(), 1);
     assert_eq!(full.tasks[0].hold, std::time::Duration::from_nanos(5));
 
-    // A report changes nothing that the worker does not know.
+    // A status report produces no diff, since it came from the worker.
     let reported = world.report(TaskState::Preparing, 0).unwrap();
     assert_eq!(world.apply(vec![reported.clone().into()]), Vec::new());
 
@@ -134,7 +134,7 @@ fn a_session_starts_complete_and_goes_on_by_diffs() {
 }
 
 #[test]
-fn nobody_without_a_session_is_sent_anything() {
+fn sends_nothing_without_session() {
     let mut world = World::new();
     let promoted = Task {
         desired: DesiredState::Running,
@@ -153,23 +153,23 @@ fn reports_are_ordered_by_attempt_and_state() {
     assert_eq!(running.status.started, Some(Timestamp(9)));
     world.apply(vec![running.into()]);
     for (state, attempt, expect) in [
-        (TaskState::Assigned, 0, Ignored::NotWorkers),
-        (TaskState::Orphaned, 0, Ignored::NotWorkers),
-        (TaskState::Preparing, 0, Ignored::Outdated),
-        (TaskState::Running, 0, Ignored::Known),
+        (TaskState::Assigned, 0, IgnoreReason::ManagerOnlyState),
+        (TaskState::Orphaned, 0, IgnoreReason::ManagerOnlyState),
+        (TaskState::Preparing, 0, IgnoreReason::Outdated),
+        (TaskState::Running, 0, IgnoreReason::Unchanged),
     ] {
         assert_eq!(world.report(state, attempt), Err(expect), "{state:?}");
     }
-    // A restart in place goes back in state, but not in attempt; it starts anew.
+    // An in-place restart moves the state back but the attempt forward, and resets the start time.
     let again = world.report(TaskState::Starting, 1).unwrap();
     assert_eq!(again.status.started, None);
     let failed = world.report(TaskState::Failed, 1).unwrap();
     world.apply(vec![failed.into()]);
-    assert_eq!(world.report(TaskState::Running, 2), Err(Ignored::Ended));
+    assert_eq!(world.report(TaskState::Running, 2), Err(IgnoreReason::Ended));
 }
 
 #[test]
-fn reports_of_others_are_ignored() {
+fn ignores_reports_for_foreign_or_unknown_tasks() {
     let world = World::new();
     let mut ids = IdGen::from_number(9);
     let mut report = TaskReport {
@@ -181,17 +181,17 @@ fn reports_of_others_are_ignored() {
     let view = world.store.view();
     assert_eq!(
         report::apply(view, &other, &report, Timestamp(1)),
-        Err(Ignored::OtherNode)
+        Err(IgnoreReason::OtherNode)
     );
     report.task = TaskId::mint(&mut ids);
     assert_eq!(
         report::apply(view, &world.node, &report, Timestamp(1)),
-        Err(Ignored::UnknownTask)
+        Err(IgnoreReason::UnknownTask)
     );
 }
 
 #[test]
-fn what_a_worker_says_it_waits_for_keeps_its_age() {
+fn reported_wait_keeps_its_age() {
     let mut world = World::new();
     let mut report = TaskReport {
         task: world.task.id.clone(),
@@ -214,13 +214,13 @@ fn what_a_worker_says_it_waits_for_keeps_its_age() {
 }
 
 #[test]
-fn long_texts_are_cut() {
+fn truncates_long_errors() {
     let world = World::new();
-    let mut told = status(TaskState::Failed, 0);
-    told.error = Some("ä".repeat(5000));
+    let mut reported = status(TaskState::Failed, 0);
+    reported.error = Some("ä".repeat(5000));
     let report = TaskReport {
         task: world.task.id.clone(),
-        status: told,
+        status: reported,
         wait: None,
     };
     let task = report::apply(world.store.view(), &world.node, &report, Timestamp(9)).unwrap();
@@ -228,7 +228,7 @@ fn long_texts_are_cut() {
 }
 
 #[test]
-fn a_hostile_worker_fills_no_store() {
+fn truncates_all_reported_strings() {
     let world = World::new();
     let long = || "ü".repeat(1 << 20);
     let report = TaskReport {

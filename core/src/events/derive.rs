@@ -1,9 +1,9 @@
-//! Events for people out of the store's changes.
+//! Derives user-facing events from store changes.
 //!
-//! Most changes are none: addresses that rest, requests that are remembered, states on a task's way to its start. Objects
-//! are named as they were at that time, also when they are gone by now.
+//! Most changes produce no event, such as address quarantine, request bookkeeping, and task states before the
+//! start. Events carry the names that objects had at the time, even if the objects are gone by now.
 
-use super::{Action, ClusterEvent, Reference, RemovedOwners, Subject, words};
+use super::{ClusterEvent, EventAction, EventSubject, ObjectRef, RemovedOwners, docker_names};
 use crate::{
     model::{
         Cluster, HealthTest, Labels, Mode, Network, Node, NodeId, OUT_OF_MEMORY, Payload, PayloadKind,
@@ -15,15 +15,15 @@ use std::{cell::RefCell, collections::BTreeMap, sync::Arc};
 
 type Attributes = BTreeMap<&'static str, String>;
 
-/// What happened, in its order. `before` and `after` are the states around all of these changes.
-pub fn of_changes(
+/// Returns the events for `changes`, in order. `before` and `after` are the store states around all of them.
+pub fn from_changes(
     changes: &[Event],
     before: &StoreView,
     after: &StoreView,
     removed: &mut RemovedOwners,
 ) -> Vec<ClusterEvent> {
     removed.remember(changes);
-    let names = Names {
+    let builder = EventBuilder {
         changes,
         before,
         after,
@@ -32,7 +32,7 @@ pub fn of_changes(
     };
     let events = changes
         .iter()
-        .flat_map(|change| names.events_of(change))
+        .flat_map(|change| builder.events_of(change))
         .collect();
     if changes.iter().any(|change| change.kind == EventKind::Removed) {
         removed.forget_unused(after);
@@ -40,30 +40,30 @@ pub fn of_changes(
     events
 }
 
-/// Finds what an object belongs to, which may have been made or removed by the same changes.
-struct Names<'a> {
+/// Derives events and resolves an object's owners, which the same changes may have created or removed.
+struct EventBuilder<'a> {
     changes: &'a [Event],
     before: &'a StoreView,
     after: &'a StoreView,
     removed: &'a RemovedOwners,
-    /// The service that was found last, and its labels: an entry has all tasks of one beside each other.
+    /// Cache of the last service looked up and its labels. An entry's tasks are grouped by service.
     last: RefCell<Option<(Arc<Service>, Arc<Labels>)>>,
 }
 
-/// The object of an event.
-struct Described {
-    object: Reference,
-    related: Vec<Reference>,
+/// The object that an event is about, with its related objects and labels.
+struct EventTarget {
+    object: ObjectRef,
+    related: Vec<ObjectRef>,
     labels: Arc<Labels>,
 }
 
-impl Names<'_> {
+impl EventBuilder<'_> {
     fn events_of(&self, change: &Event) -> Vec<ClusterEvent> {
-        let happened = self.happened(change);
-        if happened.is_empty() {
+        let actions = self.actions(change);
+        if actions.is_empty() {
             return Vec::new();
         }
-        let Some(Described {
+        let Some(EventTarget {
             object,
             related,
             labels,
@@ -80,79 +80,86 @@ impl Names<'_> {
             attributes,
             labels: Arc::clone(&labels),
         };
-        happened.into_iter().map(event).collect()
+        actions.into_iter().map(event).collect()
     }
 
-    fn happened(&self, change: &Event) -> Vec<(Action, Attributes)> {
+    fn actions(&self, change: &Event) -> Vec<(EventAction, Attributes)> {
         match (&change.object, &change.old) {
             (Object::Task(task), old) => {
                 let old = match old {
                     Some(Object::Task(old)) => Some(old.as_ref()),
                     _ => None,
                 };
-                self.of_task(change.kind, task, old)
+                self.task_actions(change.kind, task, old)
             }
-            // Its name is free from then on; the rest of it goes once no address of it rests.
+            // A network counts as removed once its name is free. The object itself is deleted after its
+            // quarantined addresses expire.
             (Object::Network(network), old) if network.status.removed => match old {
                 Some(Object::Network(old)) if !old.status.removed => {
-                    vec![(Action::Remove, Attributes::new())]
+                    vec![(EventAction::Remove, Attributes::new())]
                 }
                 _ => Vec::new(),
             },
             (Object::Revision(_) | Object::PayloadVersion(_), _) => Vec::new(),
-            (object, Some(old)) => match updated(old, object) {
-                Some(attributes) => vec![(Action::Update, attributes)],
+            (object, Some(old)) => match update_attributes(old, object) {
+                Some(attributes) => vec![(EventAction::Update, attributes)],
                 None => Vec::new(),
             },
             (_, None) => match change.kind {
-                EventKind::Created => vec![(Action::Create, Attributes::new())],
-                EventKind::Removed => vec![(Action::Remove, Attributes::new())],
+                EventKind::Created => vec![(EventAction::Create, Attributes::new())],
+                EventKind::Removed => vec![(EventAction::Remove, Attributes::new())],
                 EventKind::Updated => Vec::new(),
             },
         }
     }
 
-    fn of_task(&self, kind: EventKind, task: &Task, old: Option<&Task>) -> Vec<(Action, Attributes)> {
+    fn task_actions(
+        &self,
+        kind: EventKind,
+        task: &Task,
+        old: Option<&Task>,
+    ) -> Vec<(EventAction, Attributes)> {
         let plain = |action| (action, Attributes::new());
         match (kind, old) {
-            (EventKind::Created, _) => vec![plain(Action::Create)],
-            // The entry that takes the report of its end removes it too, so its last status is never stored.
+            (EventKind::Created, _) => vec![plain(EventAction::Create)],
+            // The entry that handles the final report also deletes the task, so its terminal status is never
+            // stored.
             (EventKind::Removed, _) if has_run(&task.status) && !task.status.state.is_terminal() => {
-                vec![plain(Action::Die), plain(Action::Remove)]
+                vec![plain(EventAction::Die), plain(EventAction::Remove)]
             }
-            (EventKind::Removed, _) => vec![plain(Action::Remove)],
+            (EventKind::Removed, _) => vec![plain(EventAction::Remove)],
             (EventKind::Updated, None) => Vec::new(),
             (EventKind::Updated, Some(old)) => {
                 let (was, is) = (&old.status, &task.status);
-                // A restart in place begins anew.
+                // Ignore the old status after an in-place restart.
                 let was = (was.attempt == is.attempt).then_some(was);
                 let mut events = Vec::new();
                 if has_run(is) && !was.is_some_and(has_run) {
                     events.push(plain(match is.attempt {
-                        0 => Action::Start,
-                        _ => Action::Restart,
+                        0 => EventAction::Start,
+                        _ => EventAction::Restart,
                     }));
                 }
                 let was_running = was.is_some_and(|was| was.state >= TaskState::Running);
-                if is.state == TaskState::Running && !was_running && self.is_checked(task, was) {
-                    events.push(plain(Action::Healthy));
+                if is.state == TaskState::Running && !was_running && self.has_health_check(task, was) {
+                    events.push(plain(EventAction::Healthy));
                 }
                 if is_unhealthy(is) && !was.is_some_and(is_unhealthy) {
-                    events.push((Action::Unhealthy, reason(is)));
+                    events.push((EventAction::Unhealthy, error_attributes(is)));
                 }
                 if is.state.is_terminal() && !was.is_some_and(|was| was.state.is_terminal()) {
-                    if says(is, OUT_OF_MEMORY) {
-                        events.push(plain(Action::OutOfMemory));
+                    if error_starts_with(is, OUT_OF_MEMORY) {
+                        events.push(plain(EventAction::OutOfMemory));
                     }
-                    events.push((Action::Die, ending(is)));
+                    events.push((EventAction::Die, exit_attributes(is)));
                 }
                 events
             }
         }
     }
 
-    /// Has the task a health check? Its spec need not say so: the image may.
-    fn is_checked(&self, task: &Task, was: Option<&TaskStatus>) -> bool {
+    /// Returns whether the task has a health check, from either its spec or its image.
+    fn has_health_check(&self, task: &Task, was: Option<&TaskStatus>) -> bool {
         let waited = was.is_some_and(|was| was.state == TaskState::Starting && was.pid.is_some());
         let of_spec = || {
             let revision = self.after.revision(&task.revision_key());
@@ -164,8 +171,8 @@ impl Names<'_> {
         waited || of_spec()
     }
 
-    fn describe(&self, object: &Object) -> Option<Described> {
-        let described = |subject, id: &str, name: &str, related, labels: &Labels| Described {
+    fn describe(&self, object: &Object) -> Option<EventTarget> {
+        let described = |subject, id: &str, name: &str, related, labels: &Labels| EventTarget {
             object: reference(subject, id, name),
             related,
             labels: Arc::new(labels.clone()),
@@ -173,12 +180,12 @@ impl Names<'_> {
         Some(match object {
             Object::Cluster(cluster) => {
                 let (id, spec) = (cluster.id.as_str(), &cluster.spec);
-                described(Subject::Cluster, id, &spec.name, Vec::new(), &spec.labels)
+                described(EventSubject::Cluster, id, &spec.name, Vec::new(), &spec.labels)
             }
             Object::Node(node) => {
                 let name = hostname(node);
                 described(
-                    Subject::Node,
+                    EventSubject::Node,
                     node.id.as_str(),
                     name,
                     Vec::new(),
@@ -188,48 +195,52 @@ impl Names<'_> {
             Object::Service(service) => {
                 let (id, spec) = (service.id.as_str(), &service.spec);
                 let stack = self.stack(service.stack.as_ref());
-                described(Subject::Service, id, &spec.name, stack, &spec.labels)
+                described(EventSubject::Service, id, &spec.name, stack, &spec.labels)
             }
             Object::Task(task) => self.describe_task(task),
             Object::Stack(stack) => {
                 let (id, name) = (stack.id.as_str(), &stack.spec.name);
-                described(Subject::Stack, id, name, Vec::new(), &Labels::new())
+                described(EventSubject::Stack, id, name, Vec::new(), &Labels::new())
             }
             Object::Network(network) => {
                 let (id, spec) = (network.id.as_str(), &network.spec);
                 let stack = self.stack(network.stack.as_ref());
-                described(Subject::Network, id, &spec.name, stack, &spec.labels)
+                described(EventSubject::Network, id, &spec.name, stack, &spec.labels)
             }
             Object::Payload(payload) => {
                 let subject = match payload.spec.kind {
-                    PayloadKind::Secret => Subject::Secret,
-                    PayloadKind::Config => Subject::Config,
+                    PayloadKind::Secret => EventSubject::Secret,
+                    PayloadKind::Config => EventSubject::Config,
                 };
                 let (id, spec) = (payload.id.as_str(), &payload.spec);
                 let stack = self.stack(payload.stack.as_ref());
                 described(subject, id, &spec.name, stack, &spec.labels)
             }
-            Object::User(user) => {
-                described(Subject::User, &user.name, &user.name, Vec::new(), &Labels::new())
-            }
+            Object::User(user) => described(
+                EventSubject::User,
+                &user.name,
+                &user.name,
+                Vec::new(),
+                &Labels::new(),
+            ),
             Object::Revision(_) | Object::PayloadVersion(_) => return None,
         })
     }
 
-    fn describe_task(&self, task: &Task) -> Described {
+    fn describe_task(&self, task: &Task) -> EventTarget {
         let (service, labels) = self.service(&task.service).unzip();
         let name = service.as_ref().map_or("", |service| service.spec.name.as_str());
-        let mut related = vec![reference(Subject::Service, task.service.as_str(), name)];
+        let mut related = vec![reference(EventSubject::Service, task.service.as_str(), name)];
         if let Some(id) = &task.node {
-            related.push(reference(Subject::Node, id.as_str(), &self.hostname(id)));
+            related.push(reference(EventSubject::Node, id.as_str(), &self.hostname(id)));
         }
         related.extend(self.stack(service.as_ref().and_then(|service| service.stack.as_ref())));
         let slot = match &task.slot {
             Slot::Replica(number) => number.to_string(),
             Slot::Node(id) => self.hostname(id),
         };
-        Described {
-            object: reference(Subject::Task, task.id.as_str(), &format!("{name}.{slot}")),
+        EventTarget {
+            object: reference(EventSubject::Task, task.id.as_str(), &format!("{name}.{slot}")),
             related,
             labels: labels.unwrap_or_default(),
         }
@@ -240,45 +251,47 @@ impl Names<'_> {
         if let Some(last) = last.filter(|(service, _)| service.id == *id) {
             return Some(last);
         }
-        let made = || {
+        let created = || {
             self.changes.iter().find_map(|change| match &change.object {
                 Object::Service(service) if service.id == *id => Some(service),
                 _ => None,
             })
         };
-        let known = self.after.service(id).or_else(|| self.before.service(id));
-        let known = known.or_else(|| self.removed.services.get(id));
-        let service = Arc::clone(known.or_else(made)?);
+        let stored = self.after.service(id).or_else(|| self.before.service(id));
+        let stored = stored.or_else(|| self.removed.services.get(id));
+        let service = Arc::clone(stored.or_else(created)?);
         let labels = Arc::new(service.spec.labels.clone());
         self.last
             .replace(Some((Arc::clone(&service), Arc::clone(&labels))));
         Some((service, labels))
     }
 
-    /// The id if the node has not said its name.
+    /// Returns the node's host name, or its id if it has not reported one.
     fn hostname(&self, id: &NodeId) -> String {
         let node = self.after.node(id).or_else(|| self.before.node(id));
         let name = node.map_or("", |node| hostname(node));
         if name.is_empty() { id.as_str() } else { name }.to_owned()
     }
 
-    fn stack(&self, id: Option<&StackId>) -> Vec<Reference> {
+    fn stack(&self, id: Option<&StackId>) -> Vec<ObjectRef> {
         let Some(id) = id else { return Vec::new() };
-        let known = self.after.stack(id).or_else(|| self.before.stack(id));
-        let known = known.or_else(|| self.removed.stacks.get(id));
-        let made = || {
+        let stored = self.after.stack(id).or_else(|| self.before.stack(id));
+        let stored = stored.or_else(|| self.removed.stacks.get(id));
+        let created = || {
             self.changes.iter().find_map(|change| match &change.object {
                 Object::Stack(stack) if stack.id == *id => Some(stack),
                 _ => None,
             })
         };
-        let name = known.or_else(made).map_or("", |stack| stack.spec.name.as_str());
-        vec![reference(Subject::Stack, id.as_str(), name)]
+        let name = stored
+            .or_else(created)
+            .map_or("", |stack| stack.spec.name.as_str());
+        vec![reference(EventSubject::Stack, id.as_str(), name)]
     }
 }
 
-fn reference(subject: Subject, id: &str, name: &str) -> Reference {
-    Reference {
+fn reference(subject: EventSubject, id: &str, name: &str) -> ObjectRef {
+    ObjectRef {
         subject,
         id: id.to_owned(),
         name: name.to_owned(),
@@ -294,32 +307,36 @@ fn has_run(status: &TaskStatus) -> bool {
     status.pid.is_some() || status.started.is_some() || status.state == TaskState::Running
 }
 
-fn says(status: &TaskStatus, what: &str) -> bool {
-    status.error.as_ref().is_some_and(|error| error.starts_with(what))
+fn error_starts_with(status: &TaskStatus, prefix: &str) -> bool {
+    status
+        .error
+        .as_ref()
+        .is_some_and(|error| error.starts_with(prefix))
 }
 
-/// Its error says so from the moment on that it is stopped for that.
+/// Returns whether the task failed its health check. The error is set as soon as it is stopped for that
+/// reason.
 fn is_unhealthy(status: &TaskStatus) -> bool {
-    says(status, UNHEALTHY)
+    error_starts_with(status, UNHEALTHY)
 }
 
-fn reason(status: &TaskStatus) -> Attributes {
+fn error_attributes(status: &TaskStatus) -> Attributes {
     let error = status.error.clone();
     error.map(|error| ("error", error)).into_iter().collect()
 }
 
-fn ending(status: &TaskStatus) -> Attributes {
-    let mut attributes = reason(status);
+fn exit_attributes(status: &TaskStatus) -> Attributes {
+    let mut attributes = error_attributes(status);
     attributes.insert("state", status.state.name().to_owned());
     if let Some(code) = status.exit_code {
-        // Docker's spelling.
+        // Docker's attribute name.
         attributes.insert("exitCode", code.to_string());
     }
     attributes
 }
 
-/// What of an update is worth an event, with the values that changed; `None` if nothing is.
-fn updated(old: &Object, new: &Object) -> Option<Attributes> {
+/// Returns the attributes of an update event, or `None` if the change does not warrant one.
+fn update_attributes(old: &Object, new: &Object) -> Option<Attributes> {
     match (old, new) {
         (Object::Service(old), Object::Service(new)) => service_updated(old, new),
         (Object::Node(old), Object::Node(new)) => node_updated(old, new),
@@ -328,13 +345,13 @@ fn updated(old: &Object, new: &Object) -> Option<Attributes> {
         (Object::Network(old), Object::Network(new)) => network_updated(old, new),
         (Object::Payload(old), Object::Payload(new)) => payload_updated(old, new),
         (Object::User(old), Object::User(new)) => {
-            Changes::default().or_if(old.credentials != new.credentials)
+            Changes::default().finish(old.credentials != new.credentials)
         }
         _ => None,
     }
 }
 
-/// `KEY.old` and `KEY.new`, as Docker says what an update changed; nothing if both are the same.
+/// Collects `KEY.old` and `KEY.new` attributes for changed values, as in Docker's update events.
 #[derive(Default)]
 struct Changes(Attributes);
 
@@ -347,7 +364,7 @@ impl Changes {
         }
     }
 
-    fn or_if(self, changed: bool) -> Option<Attributes> {
+    fn finish(self, changed: bool) -> Option<Attributes> {
         (changed || !self.0.is_empty()).then_some(self.0)
     }
 }
@@ -366,9 +383,9 @@ fn service_updated(old: &Service, new: &Service) -> Option<Attributes> {
     let state = |service: &Service| service.update.as_ref().map(|update| update.state);
     let keys = ["updatestate.old", "updatestate.new"];
     changes.add(keys, state(old), state(new), |state| {
-        state.map_or("", words::update).to_owned()
+        state.map_or("", docker_names::update).to_owned()
     });
-    changes.or_if(old.spec != new.spec || old.revision != new.revision)
+    changes.finish(old.spec != new.spec || old.revision != new.revision)
 }
 
 fn node_updated(old: &Node, new: &Node) -> Option<Attributes> {
@@ -376,42 +393,42 @@ fn node_updated(old: &Node, new: &Node) -> Option<Attributes> {
     let (was, is) = (&old.spec, &new.spec);
     let keys = ["availability.old", "availability.new"];
     changes.add(keys, was.availability, is.availability, |availability| {
-        words::availability(availability).to_owned()
+        docker_names::availability(availability).to_owned()
     });
     changes.add(["role.old", "role.new"], was.role, is.role, |role| {
-        words::role(role).to_owned()
+        docker_names::role(role).to_owned()
     });
     let keys = ["state.old", "state.new"];
     changes.add(keys, old.status.state, new.status.state, |state| {
-        words::node_state(state).to_owned()
+        docker_names::node_state(state).to_owned()
     });
-    let told = |node: &Node| {
-        let said = node.description.as_ref();
-        said.map(|said| {
+    let reported = |node: &Node| {
+        let description = node.description.as_ref();
+        description.map(|description| {
             (
-                said.hostname.clone(),
-                said.engine_version.clone(),
-                said.problems.clone(),
+                description.hostname.clone(),
+                description.engine_version.clone(),
+                description.problems.clone(),
             )
         })
     };
     let is_member = |node: &Node| node.manager.is_some();
-    changes.or_if(was != is || told(old) != told(new) || is_member(old) != is_member(new))
+    changes.finish(was != is || reported(old) != reported(new) || is_member(old) != is_member(new))
 }
 
 fn cluster_updated(old: &Cluster, new: &Cluster) -> Option<Attributes> {
     let tokens = old.status.join_tokens != new.status.join_tokens;
-    Changes::default().or_if(tokens || old.spec != new.spec)
+    Changes::default().finish(tokens || old.spec != new.spec)
 }
 
 fn stack_updated(old: &Stack, new: &Stack) -> Option<Attributes> {
-    Changes::default().or_if(old.revision != new.revision || old.spec != new.spec)
+    Changes::default().finish(old.revision != new.revision || old.spec != new.spec)
 }
 
 fn network_updated(old: &Network, new: &Network) -> Option<Attributes> {
-    Changes::default().or_if(old.spec != new.spec)
+    Changes::default().finish(old.spec != new.spec)
 }
 
 fn payload_updated(old: &Payload, new: &Payload) -> Option<Attributes> {
-    Changes::default().or_if(old.version != new.version || old.spec != new.spec)
+    Changes::default().finish(old.version != new.version || old.spec != new.spec)
 }

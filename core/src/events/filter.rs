@@ -1,14 +1,14 @@
-//! Which events a reader wants: `KEY=VALUE` pairs, the same key again being an alternative.
+//! Event filters: `KEY=VALUE` pairs, where repeating a key adds an alternative.
 //!
-//! Keys and values are checked when the filter is made, so that a misspelt one is refused and not "nothing happened".
+//! Keys and values are validated up front, so a typo is an error instead of an empty result.
 
-use super::{Action, ClusterEvent, Reference, Subject};
+use super::{ClusterEvent, EventAction, EventSubject, ObjectRef};
 use crate::model::Labels;
 
-/// Pairs in one filter: more than anybody types.
-const MOST_TERMS: usize = 100;
+/// Maximum number of pairs in a filter; far above normal use.
+const MAX_TERMS: usize = 100;
 
-/// Lets everything through if it has no terms.
+/// A filter over cluster events. An empty filter matches every event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EventFilter {
     terms: Vec<Term>,
@@ -16,10 +16,10 @@ pub struct EventFilter {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Term {
-    Type(Subject),
+    Type(EventSubject),
     Event(String),
-    /// The object itself or one that it belongs to, by name, id, or the beginning of an id.
-    Object(Subject, String),
+    /// Matches the object or one related to it, by name, id or id prefix.
+    Object(EventSubject, String),
     Label(String),
 }
 
@@ -33,34 +33,34 @@ pub enum FilterError {
     Event { found: String },
     #[error("{key}: expected a value")]
     Empty { key: String },
-    #[error("expected at most {MOST_TERMS} filters, found {found}")]
+    #[error("expected at most {MAX_TERMS} filters, found {found}")]
     TooMany { found: usize },
 }
 
 fn subjects() -> String {
-    Subject::ALL.map(Subject::name).join(", ")
+    EventSubject::ALL.map(EventSubject::name).join(", ")
 }
 
 fn actions() -> String {
-    let mut names: Vec<&str> = Action::ALL.map(Action::name).into();
+    let mut names: Vec<&str> = EventAction::ALL.map(EventAction::name).into();
     names.push(HEALTH_STATUS);
     names.join(", ")
 }
 
-/// Stands for both results of health checks, as in Docker.
+/// Matches both health check results, as in Docker.
 const HEALTH_STATUS: &str = "health_status";
 
 impl EventFilter {
     pub fn new(pairs: impl IntoIterator<Item = (String, String)>) -> Result<Self, FilterError> {
-        let terms: Vec<Term> = pairs.into_iter().map(term).collect::<Result<_, _>>()?;
-        if terms.len() > MOST_TERMS {
+        let terms: Vec<Term> = pairs.into_iter().map(parse_term).collect::<Result<_, _>>()?;
+        if terms.len() > MAX_TERMS {
             return Err(FilterError::TooMany { found: terms.len() });
         }
         Ok(Self { terms })
     }
 
-    /// Values of one key are alternatives; different keys must all match.
-    pub fn passes(&self, event: &ClusterEvent) -> bool {
+    /// Returns whether the event matches at least one value of every key.
+    pub fn matches(&self, event: &ClusterEvent) -> bool {
         self.terms.iter().all(|term| {
             let mut same = self.terms.iter().filter(|other| other.same_key(term));
             same.any(|other| other.matches(event))
@@ -68,17 +68,22 @@ impl EventFilter {
     }
 }
 
-fn term((key, value): (String, String)) -> Result<Term, FilterError> {
+fn parse_term((key, value): (String, String)) -> Result<Term, FilterError> {
     if value.is_empty() {
         return Err(FilterError::Empty { key });
     }
-    let subject = |name: &str| Subject::ALL.into_iter().find(|subject| subject.name() == name);
+    let subject = |name: &str| {
+        EventSubject::ALL
+            .into_iter()
+            .find(|subject| subject.name() == name)
+    };
     match key.as_str() {
         "type" => subject(&value)
             .map(Term::Type)
             .ok_or(FilterError::Type { found: value }),
         "event" => {
-            let known = value == HEALTH_STATUS || Action::ALL.iter().any(|action| action.name() == value);
+            let known =
+                value == HEALTH_STATUS || EventAction::ALL.iter().any(|action| action.name() == value);
             match known {
                 true => Ok(Term::Event(value)),
                 false => Err(FilterError::Event { found: value }),
@@ -110,21 +115,21 @@ impl Term {
                 let action = event.action.name();
                 action == name || (name == HEALTH_STATUS && action.starts_with(HEALTH_STATUS))
             }
-            Self::Object(subject, wanted) => {
-                let is_meant = |of: &Reference| {
-                    of.subject == *subject && (of.name == *wanted || of.id.starts_with(wanted.as_str()))
+            Self::Object(subject, pattern) => {
+                let is_match = |of: &ObjectRef| {
+                    of.subject == *subject && (of.name == *pattern || of.id.starts_with(pattern.as_str()))
                 };
-                is_meant(&event.object) || event.related.iter().any(is_meant)
+                is_match(&event.object) || event.related.iter().any(is_match)
             }
-            Self::Label(wanted) => has_label(&event.labels, wanted),
+            Self::Label(pattern) => has_label(&event.labels, pattern),
         }
     }
 }
 
-/// `KEY_FILE` or `KEY=VALUE`.
-fn has_label(labels: &Labels, wanted: &str) -> bool {
-    match wanted.split_once('=') {
+/// Matches `KEY_FILE` or `KEY=VALUE` against the labels.
+fn has_label(labels: &Labels, pattern: &str) -> bool {
+    match pattern.split_once('=') {
         Some((key, value)) => labels.get(key).is_some_and(|found| found == value),
-        None => labels.contains_key(wanted),
+        None => labels.contains_key(pattern),
     }
 }

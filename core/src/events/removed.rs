@@ -1,6 +1,7 @@
 //! Removed services and stacks whose tasks are still stopping.
 //!
-//! The store forgets a service at once and its tasks later. Their last events need its name, labels and stack.
+//! The store deletes a service at once and its tasks later. The tasks' last events need the service's name,
+//! labels and stack.
 
 use crate::{
     model::{Service, ServiceId, Stack, StackId},
@@ -8,7 +9,8 @@ use crate::{
 };
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Kept by the caller from one entry to the next. It never has more services than the store has tasks.
+/// Removed services and stacks, kept by the caller across entries. Never holds more services than the store
+/// has tasks.
 #[derive(Debug, Default)]
 pub struct RemovedOwners {
     pub(super) services: BTreeMap<ServiceId, Arc<Service>>,
@@ -16,7 +18,7 @@ pub struct RemovedOwners {
 }
 
 impl RemovedOwners {
-    /// Adds what these changes removed.
+    /// Records the services and stacks that `changes` removed.
     pub(super) fn remember(&mut self, changes: &[Event]) {
         for change in changes.iter().filter(|change| change.kind == EventKind::Removed) {
             match &change.object {
@@ -31,7 +33,7 @@ impl RemovedOwners {
         }
     }
 
-    /// Drops what no later event can name.
+    /// Drops the services and stacks that no later event can refer to.
     pub(super) fn forget_unused(&mut self, view: &StoreView) {
         let services = &mut self.services;
         services.retain(|id, _| view.tasks_of_service(id).next().is_some());

@@ -1,16 +1,16 @@
-//! A task's life and an update's differences as events, and what filters let through.
+//! Tests of the events for task lifecycles and updates, and of event filters.
 
 use super::*;
 use crate::{
     model::{
-        DesiredState, IdGen, Meta, Mode, Node, NodeId, NodeSpec, NodeState, NodeStatus, Restarts, Role,
+        DesiredState, IdGen, Meta, Mode, Node, NodeId, NodeSpec, NodeState, NodeStatus, RestartHistory, Role,
         Service, ServiceEndpoint, ServiceId, ServiceSpec, Slot, Task, TaskId, TaskState, TaskStatus,
         Timestamp,
     },
-    store::{Applied, Change, Entry, ObjectKey, Store},
+    store::{ApplyOutcome, Change, Entry, ObjectKey, Store},
 };
 
-/// A store whose changes are told as events.
+/// A store that derives events from its changes.
 struct World {
     store: Store,
     index: u64,
@@ -29,14 +29,14 @@ impl World {
             changes,
             ..Entry::default()
         };
-        let Applied::Took(changes) = self.store.apply(self.index, 1, entry) else {
+        let ApplyOutcome::Applied(changes) = self.store.apply(self.index, 1, entry) else {
             panic!("dropped");
         };
-        of_changes(&changes, &before, &self.store.snapshot(), &mut self.removed)
+        from_changes(&changes, &before, &self.store.snapshot(), &mut self.removed)
     }
 
-    /// As a line each: `TYPE NAME ACTION (attributes)`.
-    fn told(&mut self, change: impl Into<Change>) -> Vec<String> {
+    /// Applies a change and returns one line per event: `TYPE NAME ACTION (attributes)`.
+    fn event_lines(&mut self, change: impl Into<Change>) -> Vec<String> {
         let line = |event: &ClusterEvent| {
             let attributes: Vec<String> = event
                 .attributes
@@ -124,7 +124,7 @@ fn task(ids: &mut IdGen, service: &Service, node: &Node) -> Task {
         },
         not_before: None,
         sequence: 1,
-        restarts: Restarts::default(),
+        restarts: RestartHistory::default(),
         wait: None,
         stop: Default::default(),
         generic: Default::default(),
@@ -141,18 +141,18 @@ fn world() -> (World, Service, Node, Task) {
         index: 0,
         removed: RemovedOwners::default(),
     };
-    assert_eq!(world.told(service.clone()), ["service web create ()"]);
-    assert_eq!(world.told(node.clone()), ["node host create ()"]);
-    assert_eq!(world.told(task.clone()), ["task web.2 create ()"]);
+    assert_eq!(world.event_lines(service.clone()), ["service web create ()"]);
+    assert_eq!(world.event_lines(node.clone()), ["node host create ()"]);
+    assert_eq!(world.event_lines(task.clone()), ["task web.2 create ()"]);
     (world, service, node, task)
 }
 
 #[test]
-fn the_life_of_a_task() {
+fn task_lifecycle_events() {
     let (mut world, service, _, mut task) = world();
     let mut step = |change: &dyn Fn(&mut TaskStatus), expect: &[&str]| {
         change(&mut task.status);
-        assert_eq!(world.told(task.clone()), expect);
+        assert_eq!(world.event_lines(task.clone()), expect);
     };
     step(&|status| status.state = TaskState::Preparing, &[]);
     let up = |status: &mut TaskStatus| {
@@ -176,7 +176,7 @@ fn the_life_of_a_task() {
         &ended,
         &["task web.2 die (error=unhealthy: no answer, exitCode=143, state=failed)"],
     );
-    // A node that was cut off started it again, and says so later.
+    // A partitioned node restarted the task and reports it later.
     let again = |status: &mut TaskStatus| {
         status.attempt = 1;
         status.state = TaskState::Running;
@@ -191,39 +191,39 @@ fn the_life_of_a_task() {
     };
     let die = "task web.2 die (error=out of memory: the kernel killed a process, exitCode=137, state=failed)";
     step(&killed, &["task web.2 oom ()", die]);
-    // Named also where its service goes with it.
+    // The task keeps its name when its service is deleted in the same entry.
     let gone = [ObjectKey::Service(service.id), ObjectKey::Task(task.id)];
     let events = world.apply(gone.map(Change::Delete).into());
     let names: Vec<&str> = events.iter().map(|event| event.object.name.as_str()).collect();
     assert_eq!(names, ["web", "web.2"]);
-    assert!(events.iter().all(|event| event.action == Action::Remove));
-    assert_eq!(events[1].shown()["node"], "host");
+    assert!(events.iter().all(|event| event.action == EventAction::Remove));
+    assert_eq!(events[1].display_attributes()["node"], "host");
 }
 
 #[test]
-fn a_task_that_outlives_its_service_ends_under_its_name() {
+fn task_keeps_name_of_removed_service() {
     let (mut world, service, _, mut task) = world();
     task.status.state = TaskState::Running;
-    world.told(task.clone());
-    world.told(Change::Delete(ObjectKey::Service(service.id)));
-    let last = world.told(Change::Delete(ObjectKey::Task(task.id)));
+    world.event_lines(task.clone());
+    world.event_lines(Change::Delete(ObjectKey::Service(service.id)));
+    let last = world.event_lines(Change::Delete(ObjectKey::Task(task.id)));
     assert_eq!(last, ["task web.2 die ()", "task web.2 remove ()"]);
     assert!(world.removed.services.is_empty());
 }
 
 #[test]
-fn updates_say_what_they_changed() {
+fn update_events_list_changed_values() {
     let (mut world, mut service, mut node, _) = world();
     service.awaits_dependencies = true;
-    assert!(world.told(service.clone()).is_empty());
+    assert!(world.event_lines(service.clone()).is_empty());
     service.spec.mode = Mode::Replicated { replicas: 3 };
     assert_eq!(
-        world.told(service),
+        world.event_lines(service),
         ["service web update (replicas.new=3, replicas.old=1)"]
     );
     node.status.state = NodeState::Down;
     assert_eq!(
-        world.told(node),
+        world.event_lines(node),
         ["node host update (state.new=down, state.old=ready)"]
     );
 }
@@ -257,7 +257,7 @@ fn filters() {
         ("label=tier=back", false),
     ] {
         let filter = EventFilter::new(pairs(text)).unwrap();
-        assert_eq!(filter.passes(&event), expect, "{text}");
+        assert_eq!(filter.matches(&event), expect, "{text}");
     }
     for text in ["type=container", "event=explode", "colour=red", "service="] {
         assert!(EventFilter::new(pairs(text)).is_err(), "{text}");

@@ -1,7 +1,7 @@
-//! A number of bytes, and how users write one (`64m`, `1.5GiB`).
+//! Byte sizes, parsed from and formatted as `64m` or `1.5GiB`.
 //!
-//! Used wherever a spec or a report speaks of memory or disk. Units follow Docker: suffixes are powers
-//! of 1024, with or without `i` and `B`.
+//! Used for memory and disk sizes in specs and reports. As in Docker, suffixes are powers of 1024, with or
+//! without `i` and `B`.
 
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
@@ -10,7 +10,7 @@ use std::{fmt, str::FromStr};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Bytes(pub u64);
 
-/// A text that is no size: `found` is what was read.
+/// An error from parsing a size. `found` is the input.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected a size such as 512k, 64m or 1g, found {found:?}")]
 pub struct ParseBytesError {
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_docker_reads() {
+    fn parses_docker_sizes() {
         for (text, expect) in [
             ("0", Some(0)),
             ("4096", Some(4096)),
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn shows_the_largest_whole_unit() {
+    fn formats_with_largest_unit() {
         for (bytes, expect) in [(0, "0B"), (1023, "1023B"), (1024, "1KiB"), (3 << 29, "1.5GiB")] {
             assert_eq!(Bytes(bytes).to_string(), expect);
         }

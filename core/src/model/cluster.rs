@@ -1,13 +1,12 @@
-//! The cluster object: its settings, its root certificate and its join tokens.
+//! The cluster object: settings, root certificate and join tokens.
 //!
-//! There is exactly one. The root's private key is stored sealed by the shell; this crate carries its
-//! bytes and never looks inside.
+//! There is exactly one. The I/O layer encrypts the root's private key; this crate treats it as opaque bytes.
 
 use super::{AddressPools, ClusterId, Labels, Meta, NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
 
-/// The one cluster object.
+/// The singleton cluster object.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
     pub id: ClusterId,
@@ -16,32 +15,34 @@ pub struct Cluster {
     pub status: ClusterStatus,
 }
 
-/// What an operator may change.
+/// Cluster settings that an operator controls.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterSpec {
     pub name: String,
     pub labels: Labels,
-    /// Ended tasks kept per slot; Swarm keeps 5.
+    /// Number of finished tasks kept per slot; Swarm keeps 5.
     pub task_history_limit: u32,
-    /// Shortest heartbeat period asked of workers; the dispatcher lengthens it with the number of nodes.
+    /// Minimum heartbeat period of workers. The dispatcher lengthens it as the cluster grows.
     pub heartbeat_period: Duration,
-    /// Life of a node's certificate; 90 days as in Swarm.
+    /// Validity period of node certificates; 90 days by default, as in Swarm.
     pub certificate_life: Duration,
-    /// Fixed when the cluster is made.
+    /// Address pools for subnets. Fixed at cluster creation.
     pub pools: AddressPools,
-    /// May containers be privileged, or have one of the powers over their host that `request/powers.rs` lists?
+    /// Whether containers may be privileged or use any of the host privileges listed in
+    /// `request/privileges.rs`.
     pub allow_privileged: bool,
-    /// UDP port of the plain tunnel between nodes. Fixed when the cluster is made.
+    /// UDP port of the unencrypted tunnel between nodes. Fixed at cluster creation.
     pub data_path_port: u16,
-    /// Log entries between two snapshots of a manager.
+    /// Number of log entries between a manager's snapshots.
     pub snapshot_interval: u64,
-    /// Snapshots that a manager keeps besides its newest one.
+    /// Number of old snapshots that a manager keeps in addition to the newest.
     pub max_snapshots: u32,
     /// Whether a manager needs the unlock key to start.
     pub autolock: bool,
-    /// Services that sign the nodes' certificates, tried in this order. Empty if the managers sign them.
+    /// External CAs that sign node certificates, tried in order. Empty if the managers sign them.
     pub external_cas: Vec<ExternalCa>,
-    /// Whether managers accept client certificates of older releases, which belong to no user and cannot be revoked singly.
+    /// Whether managers accept client certificates of older releases, which belong to no user and cannot be
+    /// revoked individually.
     pub legacy_admins: bool,
 }
 
@@ -49,7 +50,7 @@ pub struct ClusterSpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExternalCa {
     pub url: String,
-    /// The root certificate that it signs with, PEM; empty for the cluster's.
+    /// The CA's root certificate in PEM; empty if it is the cluster's root.
     pub certificate: String,
 }
 
@@ -73,24 +74,25 @@ impl Default for ClusterSpec {
     }
 }
 
-/// What the system keeps about the cluster.
+/// Cluster state that the system maintains.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterStatus {
     /// The root certificate, PEM.
     pub root_certificate: String,
-    /// The root's private key as the shell sealed it.
+    /// The root's private key, encrypted by the I/O layer.
     pub sealed_root_key: Vec<u8>,
     pub join_tokens: JoinTokens,
     /// The key that unlocks managers; empty unless `autolock` is set.
     pub unlock_key: String,
-    /// Raised by `recover` and `restore`; with the Raft index it orders everything workers are told.
+    /// Incremented by `recover` and `restore`. Together with the Raft index, it orders all messages to
+    /// workers.
     pub epoch: u64,
-    /// Nodes that were removed while their certificate was valid, with the time at which it ends. Managers refuse them
-    /// even before they know who belongs to the cluster.
+    /// Removed nodes whose certificates are still valid, with their expiry times. Managers reject them even
+    /// before they know the cluster's membership.
     pub removed_nodes: BTreeMap<NodeId, WallTime>,
 }
 
-/// The secrets in the join tokens in force, one per role.
+/// The secrets of the current join tokens, one per role.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinTokens {
     pub worker: String,

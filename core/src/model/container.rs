@@ -1,7 +1,7 @@
-//! What a task's container shall be: image, program, confinement, mounts, limits, health.
+//! The container spec of a task: image, command, security options, mounts, limits and health check.
 //!
-//! The worker translates this for the runtime. A field at its default means "what the image says" or
-//! "what Docker does"; nothing here is resolved but the image's digest.
+//! The worker translates it for the runtime. A field at its default means the image's value or Docker's
+//! default. Only the image digest is resolved here.
 
 use super::{
     Bytes, CdiDevices, CpuNanos, Labels, MacAddress, PROJECT_SEED_LABEL, PayloadUse, project_digest,
@@ -10,10 +10,11 @@ use crate::seccomp::Seccomp;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
-/// A label of a container whose program is not started before a client is attached to it, as `docker run` does.
+/// Label of a container whose process starts only after a client has attached, as with `docker run`.
 pub const AWAITS_CLIENT: &str = "shoal.awaits-client";
 
-/// Workers keep it as JSON: what an older version wrote lacks the newer fields.
+/// The configuration of a task's container. Workers store it as JSON, and fields that an older version did
+/// not write take their defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ContainerSpec {
@@ -25,7 +26,7 @@ pub struct ContainerSpec {
     pub command: Option<Vec<String>>,
     /// Replaces the image's CMD when present.
     pub args: Option<Vec<String>>,
-    /// Later entries win over the image's.
+    /// Environment variables. They override the image's.
     pub env: BTreeMap<String, String>,
     pub workdir: Option<String>,
     /// `name|uid[:group|gid]`.
@@ -37,7 +38,8 @@ pub struct ContainerSpec {
     pub labels: Labels,
     pub mounts: Vec<Mount>,
     pub network: NetworkMode,
-    /// With `NetworkMode::Service`: the service, by its stored name; in a stack's spec by its name there.
+    /// The service whose network is shared under `NetworkMode::Service`: its stored name, or in a stack spec
+    /// its name within the stack.
     pub network_service: Option<String>,
     pub limits: Limits,
     pub ulimits: BTreeMap<String, Ulimit>,
@@ -49,72 +51,74 @@ pub struct ContainerSpec {
     pub tty: bool,
     pub stdin_open: bool,
     pub no_new_privileges: bool,
-    /// A name (`SIGQUIT`) or number.
+    /// The stop signal's name (`SIGQUIT`) or number.
     pub stop_signal: Option<String>,
-    /// How long after the stop signal SIGKILL follows; Docker's 10 s when absent.
+    /// Time between the stop signal and SIGKILL. Defaults to Docker's 10 s.
     pub stop_grace: Option<Duration>,
     pub health: Option<HealthCheck>,
     pub dns: DnsSpec,
-    /// Extra lines of /etc/hosts: name to address; `host-gateway` is the host.
+    /// Extra /etc/hosts entries as (name, address). The address `host-gateway` means the host.
     pub extra_hosts: Vec<(String, String)>,
     pub oom_score_adj: i32,
-    /// Size of /dev/shm; Docker's 64 MiB when absent.
+    /// Size of /dev/shm. Defaults to Docker's 64 MiB.
     pub shm_size: Option<Bytes>,
     /// Secrets and configs.
     pub payloads: Vec<PayloadUse>,
-    /// Every capability and device, and nothing masked: the container's root is the host's.
+    /// Grants all capabilities and devices and masks no paths, so root in the container is root on the host.
     pub privileged: bool,
     pub devices: Vec<Device>,
     pub cdi: CdiDevices,
-    /// As the kernel writes them: `c 42:* rmw`.
+    /// Device cgroup rules in the kernel's format: `c 42:* rmw`.
     pub device_rules: Vec<String>,
-    /// It sees the processes of the host.
+    /// Shares the host's PID namespace.
     pub host_pid: bool,
     pub ipc: IpcMode,
-    /// Without the filter of system calls.
+    /// Disables the seccomp filter.
     pub seccomp_unconfined: bool,
-    /// The files of /proc and /sys that are masked or read-only elsewhere are as the kernel has them.
+    /// Disables the masked and read-only paths under /proc and /sys.
     pub system_paths_unconfined: bool,
-    /// The AppArmor profile, or `unconfined`; absent: Shoal's own.
+    /// The AppArmor profile, or `unconfined`. Defaults to Shoal's profile.
     pub apparmor: Option<String>,
-    /// The cpus it may use: `0-2,4`.
+    /// The CPUs that the container may use: `0-2,4`.
     pub cpuset: Option<String>,
-    /// Its share of busy cpus beside other containers' 1024.
+    /// Relative CPU weight; the default is 1024.
     pub cpu_shares: Option<u64>,
-    /// Bytes of memory and swap together; -1 is all the swap there is. Absent: twice the limit of memory.
+    /// Limit on memory plus swap in bytes; -1 allows unlimited swap. Defaults to twice the memory limit.
     pub memory_swap: Option<i64>,
-    /// From 0 to 100: how readily the kernel swaps its memory out. Control groups v2 have no such setting, and ignore it.
+    /// Swappiness from 0 to 100. Ignored on cgroup v2.
     pub memory_swappiness: Option<u8>,
-    /// Processes wait for memory at the limit instead of being killed. Control groups v2 have no such setting, and ignore it.
+    /// Makes processes block at the memory limit instead of being killed. Ignored on cgroup v2.
     pub oom_kill_disable: bool,
-    /// The domain of its host name.
+    /// The domain name that qualifies the host name.
     pub domainname: Option<String>,
-    /// Notes for people and other programs, as those of an OCI container.
+    /// OCI annotations.
     pub annotations: Labels,
     pub log: LogSpec,
-    /// Commands run one after the other once the program has started; the task runs when all have succeeded.
+    /// Commands run in order after the process has started. The task is running once all have succeeded.
     pub post_start: Vec<Hook>,
-    /// Commands run one after the other before the stop signal, within the same grace period.
+    /// Commands run in order before the stop signal. They count against the stop grace period.
     pub pre_stop: Vec<Hook>,
-    /// The service whose processes it sees, named as in `network_service`.
+    /// The service whose PID namespace is shared, named as in `network_service`.
     pub pid_service: Option<String>,
-    /// The service whose shared memory, semaphores and message queues it has, named as in `network_service`.
+    /// The service whose IPC namespace is shared, named as in `network_service`.
     pub ipc_service: Option<String>,
     pub block_io: BlockIo,
-    /// The hardware address of its first link, unless the network's use names one.
+    /// MAC address of the first interface, unless its `NetworkUse` sets one.
     pub mac_address: Option<MacAddress>,
-    /// A profile in Docker's JSON format that replaces the default filter of system calls, in a privileged container too.
+    /// A seccomp profile in Docker's JSON format. It replaces the default filter and also applies to
+    /// privileged containers.
     pub seccomp_profile: Option<String>,
 }
 
 impl ContainerSpec {
-    /// Whether it has a seccomp profile or a bind that is not plainly recursive. Programs of entry format 10 know neither.
+    /// Returns whether the spec has a seccomp profile or a non-default `BindRecursive`. Entry format 10
+    /// supports neither.
     pub fn needs_format_11(&self) -> bool {
         let is_special = |mount: &Mount| matches!(mount.source, MountSource::Bind { recursive, .. } if recursive != BindRecursive::Enabled);
         self.seccomp_profile.is_some() || self.mounts.iter().any(is_special)
     }
 
-    /// Chooses the filter of system calls, in the place of an earlier choice.
+    /// Sets the seccomp mode, replacing any earlier setting.
     pub fn set_seccomp(&mut self, choice: Seccomp) {
         self.seccomp_unconfined = choice == Seccomp::Unconfined;
         self.seccomp_profile = match choice {
@@ -123,25 +127,26 @@ impl ContainerSpec {
         };
     }
 
-    /// The service whose containers it shares namespaces with: one at most, whatever is shared.
+    /// Returns the service whose namespaces this container shares. All shared namespaces must come from the
+    /// same service.
     pub fn shares_with(&self) -> Option<&str> {
         let named = [&self.network_service, &self.pid_service, &self.ipc_service];
         named.into_iter().flatten().next().map(String::as_str)
     }
 
-    /// The images that a node needs for it, each with its digest where that is known: its own first, then those that it
-    /// mounts or that seed its volumes.
+    /// Returns the images that a node needs, with their digests if known: the container's image first, then
+    /// mounted images and volume seeds.
     pub fn images(&self) -> impl Iterator<Item = (&str, Option<&str>)> {
-        let own = (self.image.as_str(), self.image_digest.as_deref());
+        let main = (self.image.as_str(), self.image_digest.as_deref());
         let mounts = self.mounts.iter().filter_map(|mount| match &mount.source {
             MountSource::Image { image, digest, .. } => Some((image.as_str(), digest.as_deref())),
             MountSource::Volume { .. } => mount.source.seed().map(|seed| (seed, project_digest(seed))),
             MountSource::Bind { .. } | MountSource::Tmpfs { .. } => None,
         });
-        std::iter::once(own).chain(mounts)
+        std::iter::once(main).chain(mounts)
     }
 
-    /// The images that it mounts, with the places of their digests.
+    /// Returns the mounted images with mutable references to their digests.
     pub fn mounted_images_mut(&mut self) -> impl Iterator<Item = (&str, &mut Option<String>)> {
         self.mounts
             .iter_mut()
@@ -152,51 +157,51 @@ impl ContainerSpec {
     }
 }
 
-/// How a container reads and writes block devices. Absent limits are unlimited.
+/// Block I/O weights and limits. An unset limit means unlimited.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BlockIo {
-    /// Its share of busy devices beside other containers', from 10 to 1000. Passed over where the kernel has no scheduler
-    /// that knows weights.
+    /// Relative block I/O weight, from 10 to 1000. Ignored if the kernel has no I/O scheduler that supports
+    /// weights.
     pub weight: Option<u16>,
-    /// By the path of the device on the node.
+    /// Per-device settings, by device path on the node.
     pub devices: BTreeMap<String, DeviceIo>,
 }
 
-/// The same for one device.
+/// Block I/O weight and limits for one device.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DeviceIo {
-    /// In the place of the container's weight.
+    /// Overrides the container's weight.
     pub weight: Option<u16>,
-    /// Bytes a second.
+    /// Read limit in bytes per second.
     pub read_bps: Option<u64>,
-    /// Bytes a second.
+    /// Write limit in bytes per second.
     pub write_bps: Option<u64>,
-    /// Operations a second.
+    /// Read limit in operations per second.
     pub read_iops: Option<u64>,
-    /// Operations a second.
+    /// Write limit in operations per second.
     pub write_iops: Option<u64>,
 }
 
-/// How much of its log the node keeps; absent fields take the node's own bounds.
+/// Log rotation limits. Unset fields use the node's defaults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogSpec {
-    /// Of one file before another is begun.
+    /// Size at which a log file is rotated.
     pub max_size: Option<Bytes>,
-    /// With the one that is written, at least 1.
+    /// Number of files kept, including the current one; at least 1.
     pub max_files: Option<u32>,
 }
 
-/// A lifecycle hook of the Compose specification: a command run in the container, beside its program.
+/// A Compose lifecycle hook: a command executed in the running container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Hook {
-    /// The program and its arguments; no shell reads them.
+    /// The program and its arguments, executed without a shell.
     pub command: Vec<String>,
     /// `name|uid[:group|gid]`; the container's user if absent.
     pub user: Option<String>,
-    /// With every capability.
+    /// Runs the command with all capabilities.
     pub privileged: bool,
     /// The container's working directory if absent.
     pub workdir: Option<String>,
@@ -214,7 +219,7 @@ pub struct Mount {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MountSource {
-    /// An absolute path on the host; a missing one rejects the task unless it may be created.
+    /// An absolute host path. If it is missing, the task is rejected unless `create` is set.
     Bind {
         path: String,
         create: bool,
@@ -223,14 +228,14 @@ pub enum MountSource {
         #[serde(default)]
         recursive: BindRecursive,
     },
-    /// A volume of the node; `None` is an anonymous one that goes with the task.
+    /// A volume on the node. Without a name it is anonymous and is removed with the task.
     Volume {
         name: Option<String>,
         no_copy: bool,
-        /// The folder in the volume that is mounted; all of it if absent.
+        /// The directory in the volume to mount; the whole volume if unset.
         #[serde(default)]
         subpath: Option<String>,
-        /// What the volume is made with, if it is not there yet.
+        /// The driver and options used if the volume has to be created.
         #[serde(default)]
         driver: VolumeDriver,
         #[serde(default)]
@@ -240,19 +245,19 @@ pub enum MountSource {
         size: Option<Bytes>,
         mode: Option<u32>,
     },
-    /// The files of an image, which no container can change.
+    /// The files of an image, mounted read-only.
     Image {
         /// The reference as the user wrote it.
         image: String,
         /// As `ContainerSpec::image_digest`.
         digest: Option<String>,
-        /// The file or folder in the image that is mounted; all of it if absent.
+        /// The file or directory in the image to mount; the whole image if unset.
         subpath: Option<String>,
     },
 }
 
 impl MountSource {
-    /// A bind mount as Docker makes it unless more is said.
+    /// Creates a bind mount with Docker's defaults.
     pub fn bind(path: impl Into<String>, create: bool) -> Self {
         Self::Bind {
             path: path.into(),
@@ -271,7 +276,7 @@ impl MountSource {
         project_digest(seed).map(|_| seed.as_str())
     }
 
-    /// The whole of a local volume.
+    /// Creates a mount of a whole local volume.
     pub fn volume(name: Option<String>, no_copy: bool) -> Self {
         Self::Volume {
             name,
@@ -283,34 +288,35 @@ impl MountSource {
     }
 }
 
-/// Which mounts made later below a bind mount are seen on its other side.
+/// Mount propagation of a bind mount.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Propagation {
     #[default]
     Private,
-    /// The container sees the host's.
+    /// Mounts on the host propagate into the container.
     Slave,
-    /// Both see the other's.
+    /// Mounts propagate in both directions.
     Shared,
 }
 
-/// What a bind mount does with the mounts below its source (submounts).
+/// How a bind mount treats submounts of its source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BindRecursive {
-    /// They are included, and read-only if the bind is.
+    /// Submounts are included, and are read-only if the bind is.
     #[default]
     Enabled,
-    /// They are left out.
+    /// Submounts are excluded.
     Disabled,
-    /// They are included, and stay writable in a read-only bind.
+    /// Submounts are included, and stay writable in a read-only bind.
     Writable,
-    /// They are included and read-only. The bind must be read-only and private, so that no writable one appears later.
+    /// Submounts are included and read-only. The bind must be read-only and private, so that no writable
+    /// submount appears later.
     Readonly,
 }
 
 impl BindRecursive {
     /// The values of Docker's `bind-recursive`.
-    pub const WORDS: [(&str, Self); 4] = [
+    pub const NAMES: [(&str, Self); 4] = [
         ("enabled", Self::Enabled),
         ("disabled", Self::Disabled),
         ("writable", Self::Writable),
@@ -318,12 +324,12 @@ impl BindRecursive {
     ];
 }
 
-/// How a volume is made and mounted.
+/// A volume's driver and its options.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeDriver {
     /// Empty for `local`, which every node has.
     pub name: String,
-    /// `local` knows `type`, `device` and `o`, as mount(8) does.
+    /// Driver options. `local` accepts `type`, `device` and `o`, as in mount(8).
     pub options: BTreeMap<String, String>,
 }
 
@@ -332,20 +338,20 @@ pub struct VolumeDriver {
 pub struct Device {
     pub host_path: String,
     pub path: String,
-    /// Some of `r`, `w` and `m` (mknod).
+    /// Any combination of `r`, `w` and `m` (mknod).
     pub permissions: String,
 }
 
-/// Whose shared memory and semaphores the container has.
+/// The container's IPC namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum IpcMode {
-    /// Its own.
+    /// A private namespace.
     #[default]
     Private,
     Host,
 }
 
-/// How the container resolves names that are not the cluster's; empty fields take the host's.
+/// DNS settings for names outside the cluster. Empty fields use the host's settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DnsSpec {
     pub servers: Vec<IpAddr>,
@@ -354,17 +360,17 @@ pub struct DnsSpec {
     pub options: Vec<String>,
 }
 
-/// Which network the container has.
+/// The container's network mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum NetworkMode {
-    /// The cluster's networks that the task's spec names; where it names none, `ingress`.
+    /// Attached to the networks in the task spec, or to `ingress` if it lists none.
     #[default]
     Networks,
-    /// The host's own.
+    /// The host's network namespace.
     Host,
-    /// A loopback device and nothing else.
+    /// Only a loopback device.
     None,
-    /// That of a container of `network_service`, on the node where that one runs.
+    /// The network namespace of a `network_service` container, on that container's node.
     Service,
 }
 
@@ -401,9 +407,9 @@ pub struct HealthCheck {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HealthTest {
-    /// Switches the image's check off.
+    /// Disables the image's health check.
     None,
-    /// Run as it is.
+    /// Executed directly.
     Cmd(Vec<String>),
     /// Run by the container's `/bin/sh -c`.
     CmdShell(String),

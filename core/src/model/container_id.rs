@@ -7,16 +7,16 @@
 use super::{IdGen, ServiceId, TaskId};
 use sha2::{Digest, Sha256};
 
-/// Length of the prefix that lists show and that is a container's default host name.
+/// Length of a short id, which lists display and which is a container's default host name.
 const SHORT_LEN: usize = 12;
 /// Bytes of hash at the start of a current id. The other 21 hold the owner's id and the attempt.
 const HASH_LEN: usize = 11;
 /// Hexadecimal digits that the owner's id takes in a legacy id.
 const LEGACY_OWNER_LEN: usize = 50;
-/// The end of a standalone container's legacy id. It is too large to be an attempt.
+/// The suffix of a standalone container's legacy id. It is too large to be an attempt number.
 const LEGACY_STANDALONE: &str = "c0000000000000";
-/// The end of a service id whose standalone container has the current format. Every program that knows the service id can
-/// thus derive the container id. One in 10^12 older service ids has this suffix by chance.
+/// The suffix of a service id whose standalone container uses the current format, so the container id can be
+/// derived from the service id alone. One in 10^12 older service ids has this suffix by chance.
 const CURRENT_FORMAT_SUFFIX: &str = "0cid0v2x";
 
 /// How a container id is derived.
@@ -87,7 +87,7 @@ pub(crate) fn mint_standalone(ids: &mut IdGen, format: ContainerIdFormat) -> Ser
     }
 }
 
-/// Returns whether the short id has digits only. libc takes such a host name for an IPv4 address.
+/// Returns whether the short id has only digits. libc parses such a host name as an IPv4 address.
 fn is_numeric(id: &str) -> bool {
     short_container_id(id).bytes().all(|digit| digit.is_ascii_digit())
 }

@@ -1,12 +1,13 @@
-//! What tasks ask for by name: CDI devices with graphics cards among them, and generic resources.
+//! Devices requested by name: CDI devices, GPUs and generic resources.
 //!
-//! CDI is the Container Device Interface: files on a node say what a container needs to use a device. A generic resource is
-//! whatever an operator says that a node has some of, as in Swarm; only the scheduler knows it.
+//! CDI is the Container Device Interface: spec files on a node describe what a container needs to use a
+//! device. Generic resources are operator-defined node resources, as in Swarm, and only the scheduler
+//! accounts for them.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Devices that a container gets as its node's CDI files describe them.
+/// Devices that a container gets through its node's CDI specs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CdiDevices {
@@ -20,7 +21,7 @@ impl CdiDevices {
         self.names.is_empty() && self.gpus.is_empty()
     }
 
-    /// Adds what others ask for, each once.
+    /// Adds the requests of `others`, skipping duplicates.
     pub fn extend(&mut self, others: Self) {
         for name in others.names {
             if !self.names.contains(&name) {
@@ -35,10 +36,10 @@ impl CdiDevices {
     }
 }
 
-/// Graphics cards of a node. They are shared: another container may have the same ones.
+/// A request for GPUs. GPUs are shared: other containers may get the same ones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GpuRequest {
-    /// `nvidia` or `amd`; empty for those that the node has.
+    /// `nvidia` or `amd`; empty for any vendor that the node has.
     pub vendor: String,
     pub choice: GpuChoice,
 }
@@ -46,19 +47,19 @@ pub struct GpuRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GpuChoice {
     All,
-    /// The first ones.
+    /// The first N GPUs.
     Count(u32),
     /// By index or UUID.
     Ids(Vec<String>),
 }
 
-/// How much there is of each generic resource, by its kind.
+/// The amount of each generic resource, by kind.
 pub type GenericResources = BTreeMap<String, GenericAmount>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GenericAmount {
     Count(u64),
-    /// Each is given to one task at a time.
+    /// Named units, each assigned to one task at a time.
     Names(Vec<String>),
 }
 

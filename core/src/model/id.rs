@@ -1,7 +1,7 @@
-//! Ids: 25 characters of base 36, shaped as Docker's users know them.
+//! Object ids: 25 base-36 characters, the same shape as Swarm's.
 //!
-//! An id is minted by an `IdGen` that its caller seeds, never from a random source in here, so that the
-//! simulator replays a run exactly. A parsed id is valid by construction.
+//! Ids come from an `IdGen` that the caller seeds, so the simulator can replay a run exactly. A parsed id is
+//! valid by construction.
 
 use super::WallTime;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -13,7 +13,7 @@ pub const ID_LEN: usize = 25;
 
 const ALPHABET: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 
-/// A text that is no id: `found` is what was read.
+/// An error from parsing an id. `found` is the input.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected an id of 25 characters 0-9 and a-z, found {found:?}")]
 pub struct ParseIdError {
@@ -29,8 +29,7 @@ fn parse(text: &str) -> Result<[u8; ID_LEN], ParseIdError> {
     }
 }
 
-/// Takes an id out of whatever text it is read from. There are several in every object, so that none of them is
-/// copied to the heap on its way.
+/// Deserializes an id without allocating, since every object contains several.
 struct IdVisitor;
 
 impl de::Visitor<'_> for IdVisitor {
@@ -52,12 +51,12 @@ macro_rules! id_type {
         pub struct $name([u8; ID_LEN]);
 
         impl $name {
-            /// Mints the next id of the generator.
+            /// Generates the next id.
             pub fn mint(ids: &mut IdGen) -> Self {
                 Self(ids.next_text())
             }
 
-            /// The least id of all: where a range over sorted ids begins.
+            /// The smallest id, for use as the start of a range.
             pub const LOWEST: Self = Self([b'0'; ID_LEN]);
 
             pub fn as_str(&self) -> &str {
@@ -106,21 +105,21 @@ macro_rules! id_type {
     };
 }
 
-id_type!(/// The whole cluster.
+id_type!(/// The id of a cluster.
     ClusterId);
-id_type!(/// One machine of the cluster.
+id_type!(/// The id of a node.
     NodeId);
-id_type!(/// A service.
+id_type!(/// The id of a service.
     ServiceId);
-id_type!(/// One placement of a service on one node.
+id_type!(/// The id of a task.
     TaskId);
-id_type!(/// A stack.
+id_type!(/// The id of a stack.
     StackId);
-id_type!(/// A network.
+id_type!(/// The id of a network.
     NetworkId);
-id_type!(/// A secret or a config.
+id_type!(/// The id of a secret or config.
     PayloadId);
-id_type!(/// A client's name for one write, so that its retry is safe.
+id_type!(/// A client-generated idempotency key that makes retrying a write safe.
     RequestId);
 
 impl ServiceId {
@@ -132,43 +131,43 @@ impl ServiceId {
     }
 }
 
-/// What a request id begins with that carries its time, in seconds, in the digits after it. One random id in a hundred
-/// million has both by chance.
-const TIMED: &[u8; 5] = b"00at0";
+/// Prefix of a request id whose next digits hold a timestamp in seconds. One in a hundred million random ids
+/// matches by chance.
+const TIMESTAMP_PREFIX: &[u8; 5] = b"00at0";
 const TIME_DIGITS: usize = 6;
 
-/// Where those seconds begin, 2020-01-01 UTC: six digits last until 2088.
-const TIME_BEGINS: i64 = 1_577_836_800;
+/// Epoch of those timestamps, 2020-01-01 UTC. Six digits last until 2088.
+const TIMESTAMP_EPOCH: i64 = 1_577_836_800;
 
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
 impl RequestId {
-    /// Mints an id that carries the client's time, so that managers can tell a late retry of a request that they have
-    /// forgotten from a new one.
+    /// Generates an id that embeds the client's time, so that managers can distinguish a new request from a
+    /// late retry of one they have forgotten.
     pub fn mint_at(ids: &mut IdGen, now: WallTime) -> Self {
         let Self(mut text) = Self::mint(ids);
-        let seconds = now.0.div_euclid(NANOS_PER_SECOND) - TIME_BEGINS;
+        let seconds = now.0.div_euclid(NANOS_PER_SECOND) - TIMESTAMP_EPOCH;
         let seconds = u128::try_from(seconds).unwrap_or(0);
-        let (mark, rest) = text.split_at_mut(TIMED.len());
-        mark.copy_from_slice(TIMED);
+        let (mark, rest) = text.split_at_mut(TIMESTAMP_PREFIX.len());
+        mark.copy_from_slice(TIMESTAMP_PREFIX);
         write_number(&mut rest[..TIME_DIGITS], seconds);
         Self(text)
     }
 
-    /// When the id was minted by its client's clock; `None` if it does not say.
+    /// Returns the embedded creation time, on the client's clock, or `None` if the id has none.
     pub fn minted_at(&self) -> Option<WallTime> {
-        let rest = self.0.strip_prefix(TIMED)?;
+        let rest = self.0.strip_prefix(TIMESTAMP_PREFIX)?;
         let digits = std::str::from_utf8(rest.get(..TIME_DIGITS)?).ok()?;
         // The lowest digit comes first.
         let digits: String = digits.chars().rev().collect();
         let seconds = i64::from_str_radix(&digits, 36).ok()?;
-        Some(WallTime((seconds + TIME_BEGINS) * NANOS_PER_SECOND))
+        Some(WallTime((seconds + TIMESTAMP_EPOCH) * NANOS_PER_SECOND))
     }
 }
 
-/// Mints ids from a seed: the same seed and number of calls give the same ids.
+/// A deterministic id generator: the same seed and number of calls produce the same ids.
 ///
-/// Unguessable and unique only as far as the seed is, so a shell seeds it from the operating system.
+/// Ids are only as unique and unguessable as the seed, so the I/O layer seeds it from the operating system.
 #[derive(Clone, Debug)]
 pub struct IdGen {
     seed: [u8; 32],
@@ -180,14 +179,14 @@ impl IdGen {
         Self { seed, minted: 0 }
     }
 
-    /// A generator for tests and simulations.
+    /// Creates a generator for tests and simulations.
     pub fn from_number(seed: u64) -> Self {
         let mut bytes = [0; 32];
         bytes[..8].copy_from_slice(&seed.to_le_bytes());
         Self::new(bytes)
     }
 
-    /// Forty bits that are no other generator's, for what is no id and must be unique as well.
+    /// Returns 40 pseudo-random bits, for unique values other than ids.
     pub(crate) fn next_bits(&mut self) -> [u8; 5] {
         let [a, b, c, d, e, ..] = self.next_digest();
         [a, b, c, d, e]
@@ -221,11 +220,11 @@ fn write_digits(text: &mut [u8], bytes: &[u8]) {
     write_number(text, value);
 }
 
-/// The lowest digit first.
+/// Writes `value` in base 36, least significant digit first.
 fn write_number(text: &mut [u8], mut value: u128) {
-    for place in text {
+    for slot in text {
         let digit = usize::try_from(value % 36).unwrap_or(0);
-        *place = ALPHABET[digit];
+        *slot = ALPHABET[digit];
         value /= 36;
     }
 }
@@ -245,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_id_may_carry_its_time() {
+    fn request_id_embeds_its_time() {
         let mut ids = IdGen::from_number(7);
         for seconds in [1_577_836_800, 1_797_000_000, 3_700_000_000_i64] {
             let at = WallTime(seconds * 1_000_000_000 + 999);
@@ -258,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_no_id() {
+    fn rejects_malformed_ids() {
         for text in [
             "",
             "short",

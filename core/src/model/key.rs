@@ -1,17 +1,15 @@
-//! The public key by which other nodes know a node in encrypted networks.
-//!
-//! Its other half never leaves the node.
+//! A node's WireGuard public key, used in encrypted networks. The private key never leaves the node.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
 
-/// A Curve25519 key; as text in base64, as WireGuard writes it.
+/// A Curve25519 public key, formatted in base64 as in WireGuard.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct PublicKey(pub [u8; 32]);
 
-/// Not a key.
+/// An error from parsing a public key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected a public key: 32 bytes in base64")]
 pub struct PublicKeyError;
@@ -56,7 +54,7 @@ mod tests {
     use super::PublicKey;
 
     #[test]
-    fn a_key_is_written_as_wireguard_does() {
+    fn formats_like_wireguard() {
         let key = PublicKey([7; 32]);
         assert_eq!(key.to_string(), "BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc=");
         assert_eq!(key.to_string().parse(), Ok(key));

@@ -1,20 +1,20 @@
-//! What every stored object carries beside its spec and status.
+//! Metadata common to all stored objects.
 //!
-//! The version is the Raft index of the entry that last wrote the object. An update names the version it
-//! was made from, and a stale one is refused.
+//! An object's version is the Raft index of the entry that last wrote it. An update carries the version it is
+//! based on, and is rejected if that is stale.
 
 use super::time::WallTime;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Free key and value pairs that a user attaches.
+/// User-defined key-value pairs.
 pub type Labels = BTreeMap<String, String>;
 
 /// The Raft index of the entry that last wrote an object; 0 before it was ever stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Version(pub u64);
 
-/// Set by `apply`, never by a planner.
+/// An object's version and timestamps. Set by `apply`, never by a planner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
     pub version: Version,

@@ -1,7 +1,7 @@
-//! A network: ranges of addresses whose holders reach each other, and what tasks and services hold in them.
+//! Networks, and the addresses that tasks and services hold in them.
 //!
-//! One number per holder and network gives its addresses in every range of the network, so that the IPv4 and the
-//! IPv6 address of an endpoint are allocated together. Subnets of one cluster never overlap.
+//! Each holder gets one address number per network, which maps to one address of each family, so an
+//! endpoint's IPv4 and IPv6 addresses are allocated together. Subnets within a cluster never overlap.
 
 use super::{Labels, Meta, NetworkId, PublishedPort, StackId, Timestamp};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
@@ -13,7 +13,8 @@ use std::{
     str::FromStr,
 };
 
-/// The name of the network that exists from the start: a way out and in, whose members do not meet.
+/// The name of the built-in network that provides egress and published ports. Its members cannot reach each
+/// other.
 pub const INGRESS: &str = "ingress";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,87 +29,88 @@ pub struct Network {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkSpec {
-    /// Unique among networks; `host` and `none` are not networks and not names of any.
+    /// Unique among networks. `host` and `none` are reserved.
     pub name: String,
     pub labels: Labels,
     pub driver: NetworkDriver,
-    /// Has no way out; published ports still come in.
+    /// Blocks egress. Published ports still work.
     pub internal: bool,
-    /// Containers that are no service's may join it, as in Swarm.
+    /// Whether standalone containers may attach, as in Swarm.
     pub attachable: bool,
-    /// Members have IPv6 addresses too.
+    /// Whether members also get IPv6 addresses.
     pub ipv6: bool,
-    /// Whether names are answered with these IPv6 addresses too. Clients ask for it only on request, as Docker does: a
-    /// program that tries the first address alone would not reach a server that listens on IPv4 only. Absent in networks
-    /// that were made before there was this choice; they answer with IPv6.
+    /// Whether DNS responses include the IPv6 addresses. As in Docker, clients enable it only on request: a
+    /// program that tries only the first address would not reach an IPv4-only server. `None` in networks
+    /// created before this option existed, and treated as true.
     #[serde(default)]
     pub ipv6_names: Option<bool>,
-    /// Members have IPv6 addresses alone.
+    /// Whether members get only IPv6 addresses.
     #[serde(default)]
     pub without_ipv4: bool,
-    /// Ranges that the user asked for. Addresses are given from the first of a family, and from the next ones once it is full.
-    /// Where there is none of a family, the pools give one.
+    /// User-specified subnets, filled in order within each family. A family without one gets a subnet from
+    /// the pools.
     pub subnets: Vec<IpNet>,
-    /// Parts of the subnets, one of each at most: whoever chose no address is given one of there.
+    /// Ranges for dynamic allocation, at most one per subnet.
     #[serde(default)]
     pub ip_ranges: Vec<IpNet>,
-    /// Addresses that are somebody else's in other programs' eyes, and are given to nobody.
+    /// Gateway addresses, which are never allocated.
     #[serde(default)]
     pub gateways: Vec<IpAddr>,
-    /// Further addresses that nobody is given, with the user's names for them.
+    /// Auxiliary addresses with their user-given names. They are never allocated.
     #[serde(default)]
     pub aux_addresses: BTreeMap<IpAddr, String>,
     /// The driver's options, kept as given.
     pub options: BTreeMap<String, String>,
-    /// Options that take the place of those on one node, by its id.
+    /// Per-node overrides of `options`, by node id.
     #[serde(default)]
     pub node_options: BTreeMap<String, BTreeMap<String, String>>,
-    /// It is no network itself: others are made from what it says.
+    /// Whether this is only a configuration from which other networks are created.
     #[serde(default)]
     pub config_only: bool,
-    /// The one that it was made from.
+    /// The config-only network that this one was created from.
     #[serde(default)]
     pub config_from: Option<String>,
-    /// The one that exists from the start.
+    /// Whether this is the built-in ingress network.
     pub ingress: bool,
 }
 
-/// The option by which a user says whether a network is encrypted, as in Docker.
+/// The driver option that controls encryption, as in Docker.
 pub const ENCRYPTED: &str = "encrypted";
 
 impl NetworkSpec {
-    /// Whether what members on different nodes send to each other is encrypted. As in Docker, the option means true unless it
-    /// says otherwise.
+    /// Returns whether traffic between nodes is encrypted. As in Docker, any value of the option other than
+    /// `false` or `0` means true.
     pub fn is_encrypted(&self) -> bool {
         let value = self.options.get(ENCRYPTED);
         value.is_some_and(|value| !["false", "0"].contains(&value.to_ascii_lowercase().as_str()))
     }
 
-    /// Whether members reach only those on their own node. Bridge networks of earlier versions, which were stored without the
-    /// option `encrypted`, span nodes, and keep doing so because running services may rely on it.
+    /// Returns whether members can reach only members on the same node. Bridge networks stored by earlier
+    /// versions lack the `encrypted` option and span nodes; they keep doing so because running services may
+    /// rely on it.
     pub fn is_local(&self) -> bool {
         self.driver == NetworkDriver::Bridge && self.options.contains_key(ENCRYPTED)
     }
 }
 
-/// How a network's members on different hosts are joined.
+/// How a network connects its members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum NetworkDriver {
-    /// Across hosts.
+    /// Spans all nodes.
     #[default]
     Overlay,
-    /// Each node's members among themselves.
+    /// Connects only members on the same node.
     Bridge,
-    /// Members are on a link of their host, with a hardware address of their own.
+    /// Attaches members to a host interface, each with its own MAC address.
     Macvlan,
-    /// The same with the host's.
+    /// Attaches members to a host interface, sharing its MAC address.
     Ipvlan,
 }
 
 impl NetworkDriver {
-    /// Are members on a link of their host themselves? Nothing of what nodes do for others is done for them there: they have
-    /// names, and no virtual address nor published ports.
-    pub fn is_on_wire(self) -> bool {
+    /// Returns whether members attach directly to a host interface. Such members get DNS names, but no VIP
+    /// and no published ports.
+    pub fn is_underlay(self) -> bool {
         match self {
             Self::Overlay | Self::Bridge => false,
             Self::Macvlan | Self::Ipvlan => true,
@@ -116,36 +118,37 @@ impl NetworkDriver {
     }
 }
 
-/// What the allocator gave and remembers.
+/// The allocator's state for a network.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkStatus {
-    /// The ranges in force; no other network's.
+    /// The network's primary subnets. They overlap no other network.
     pub v4: Option<Ipv4Net>,
     pub v6: Option<Ipv6Net>,
-    /// Those that the user asked for beside them.
+    /// Additional user-specified subnets.
     #[serde(default)]
     pub more: Vec<IpNet>,
-    /// The number given last: the next search begins behind it.
+    /// The last allocated number. The next search starts after it.
     pub last: u32,
-    /// Numbers given back lately, which nobody is given yet. Sorted, disjoint.
-    pub resting: Vec<Rest>,
-    /// Nobody may join it any more, and its name is free: it goes when nobody holds an address of it and none rests.
+    /// Quarantined numbers, as sorted, disjoint ranges.
+    pub resting: Vec<QuarantinedRange>,
+    /// Whether removal has begun: the name is free and no member can attach. The network is deleted once no
+    /// address is held or quarantined.
     pub removed: bool,
 }
 
 impl NetworkStatus {
-    /// The ranges in force, the first IPv4 one first.
+    /// Returns all subnets, starting with the primary IPv4 subnet.
     pub fn ranges(&self) -> impl Iterator<Item = IpNet> {
         let first = self.v4.map(IpNet::V4).into_iter().chain(self.v6.map(IpNet::V6));
         first.chain(self.more.iter().copied())
     }
 }
 
-/// A range of numbers and when they may be given again. May hold more numbers than were given back.
+/// A range of address numbers in quarantine. It may include numbers that were never released.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Rest {
+pub struct QuarantinedRange {
     pub first: u32,
-    /// Of the range as well.
+    /// The last number, inclusive.
     pub last: u32,
     pub until: Timestamp,
 }
@@ -158,49 +161,49 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// Those that there are, IPv4 first.
+    /// Returns the addresses that are set, IPv4 first.
     pub fn iter(self) -> impl Iterator<Item = IpAddr> {
         let v4 = self.v4.map(IpAddr::V4);
         v4.into_iter().chain(self.v6.map(IpAddr::V6))
     }
 }
 
-/// A task's or a service's place in a network.
+/// The addresses that a task or service holds in one network.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attachment {
     pub network: NetworkId,
-    /// Unique within the network among all that hold one; never 0.
+    /// The address number: unique among the network's holders, and never 0.
     pub number: u32,
-    /// What the number gives in the network's ranges.
+    /// The addresses that the number maps to.
     pub addresses: Addresses,
 }
 
-/// A network that a service's tasks join, as the user names it.
+/// A network that a service's tasks attach to, as the user specified it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkUse {
-    /// A name, an id or an unambiguous prefix of one; of a stack's own network the name in the stack's file.
+    /// A name, id or unambiguous id prefix. A stack's own networks use their names in the compose file.
     pub network: String,
-    /// Further names of the service in this network.
+    /// Additional DNS names of the service in this network.
     pub aliases: Vec<String>,
-    /// Addresses that the container shall have there, whatever task it is of. For services of one task.
+    /// Static addresses, kept across task replacements. Only for services with one task.
     #[serde(default)]
     pub addresses: Addresses,
-    /// The hardware address of the container's link there. Each container is alone on its link with the node's router, so
-    /// that all replicas may have the same one.
+    /// MAC address of the container's interface. Each container has its own link to the node's router, so all
+    /// replicas may use the same one.
     #[serde(default)]
     pub mac_address: Option<MacAddress>,
-    /// Further names that the container itself knows others by: the new name, and the one that it stands for.
+    /// Aliases that only this container resolves, as (alias, target) pairs.
     #[serde(default)]
     pub links: Vec<(String, String)>,
 }
 
-/// The hardware address of one link.
+/// A unicast MAC address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct MacAddress([u8; 6]);
 
-/// A text that is no such address.
+/// An error from parsing a MAC address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("expected a hardware address of one link such as 02:42:ac:11:00:02, found {found:?}")]
+#[error("expected a unicast MAC address such as 02:42:ac:11:00:02, found {found:?}")]
 pub struct ParseMacAddressError {
     pub found: String,
 }
@@ -214,7 +217,8 @@ impl MacAddress {
 impl FromStr for MacAddress {
     type Err = ParseMacAddressError;
 
-    /// Six octets, with colons or hyphens between them. Addresses of groups and the one of zeros are no link's.
+    /// Parses six octets separated by colons or hyphens. Rejects multicast addresses and the all-zero
+    /// address.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let fail = || ParseMacAddressError {
             found: text.chars().take(64).collect(),
@@ -227,8 +231,8 @@ impl FromStr for MacAddress {
             let read = u8::from_str_radix(part, 16).ok().filter(|_| is_hex);
             *octet = read.ok_or_else(fail)?;
         }
-        let is_of_group = octets[0] & 1 == 1;
-        if parts.next().is_some() || is_of_group || octets == [0; 6] {
+        let is_multicast = octets[0] & 1 == 1;
+        if parts.next().is_some() || is_multicast || octets == [0; 6] {
             return Err(fail());
         }
         Ok(Self(octets))
@@ -242,56 +246,56 @@ impl fmt::Display for MacAddress {
     }
 }
 
-/// The same with the network found.
+/// A `NetworkUse` with the network resolved to its id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ResolvedUse {
+pub struct ResolvedNetworkUse {
     pub network: NetworkId,
-    /// The user's, and for a service of a stack its name in the file.
+    /// The user's aliases and, for a stack's service, its name in the compose file.
     pub aliases: Vec<String>,
-    /// The user's choice.
+    /// Static addresses, if any.
     #[serde(default)]
     pub addresses: Addresses,
 }
 
-/// How a service is found by its name.
+/// How a service's name resolves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum EndpointMode {
-    /// One virtual address per network; connections are spread over the tasks.
+    /// To one VIP per network, which balances connections over the tasks.
     #[default]
     Vip,
-    /// The addresses of all tasks.
+    /// To the addresses of all tasks.
     DnsRoundRobin,
 }
 
-/// What the system gave a service to be reached by.
+/// The addresses and ports allocated to a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceEndpoint {
-    /// The networks of the current revision: where the service has names.
-    pub networks: Vec<ResolvedUse>,
-    /// One for each of them but `ingress` and those on a link of the hosts, in their order, and none in the mode `DnsRoundRobin`; then one in `ingress`
-    /// where ports are published on every node.
+    /// The networks of the current revision, in which the service has DNS names.
+    pub networks: Vec<ResolvedNetworkUse>,
+    /// One VIP per network in the same order, except for `ingress`, macvlan and ipvlan networks, and none in
+    /// `DnsRoundRobin` mode. A VIP in `ingress` follows if the service has ingress ports.
     pub vips: Vec<Attachment>,
-    /// The service's ports with every number chosen.
+    /// The service's ports, with dynamic ports allocated.
     pub ports: Vec<PublishedPort>,
-    /// What it holds for its one task where the user chose addresses. Two of a network where the numbers of the IPv4 and
-    /// the IPv6 address differ.
+    /// Static addresses reserved for the service's single task. A network has two entries if its IPv4 and
+    /// IPv6 addresses have different numbers.
     #[serde(default)]
     pub reserved: Vec<Attachment>,
 }
 
-/// Where subnets come from; fixed when the cluster is made.
+/// The pools from which subnets are allocated. Fixed at cluster creation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddressPools {
     pub v4: Vec<Ipv4Net>,
-    /// Length of the prefix of each network's IPv4 subnet.
+    /// Prefix length of each network's IPv4 subnet.
     pub v4_subnet_length: u8,
-    /// A random unique local /48 (RFC 4193); each network gets a /64 of it, the first of which is the nodes' own.
+    /// A random unique local /48 (RFC 4193). Each network gets a /64; the first is reserved for the nodes.
     pub v6: Option<Ipv6Net>,
 }
 
 impl Default for AddressPools {
-    /// A range that few others use: 1,022 addresses for each of 896 networks, and an eighth of it for `ingress`. No IPv6:
-    /// its pool is random, so that only who makes the cluster can choose it.
+    /// Returns a rarely used range: 896 networks of 1,022 addresses each, plus an eighth of the range for
+    /// `ingress`. The IPv6 pool is random, so it is chosen at bootstrap instead.
     fn default() -> Self {
         let pool = Ipv4Net::new_assert(Ipv4Addr::new(10, 128, 0, 0), 12);
         Self {
@@ -303,7 +307,7 @@ impl Default for AddressPools {
 }
 
 impl AddressPools {
-    /// Every range of them, of both families.
+    /// Returns the pools of both families.
     pub fn iter(&self) -> impl Iterator<Item = IpNet> {
         let v4 = self.v4.iter().copied().map(IpNet::V4);
         v4.chain(self.v6.map(IpNet::V6))
@@ -315,7 +319,7 @@ mod tests {
     use super::MacAddress;
 
     #[test]
-    fn hardware_addresses_are_of_one_link() {
+    fn parses_only_unicast_mac_addresses() {
         for text in ["02:42:ac:11:00:02", "02-42-AC-11-00-02"] {
             let address: MacAddress = text.parse().unwrap();
             assert_eq!(address.to_string(), "02:42:ac:11:00:02");

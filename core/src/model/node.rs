@@ -1,7 +1,7 @@
 //! A node: a machine that belongs to the cluster.
 //!
-//! The spec is the operator's, the description is what the node last said of itself, the status is the
-//! managers' judgement. Liveness itself is not replicated: only its verdict (`NodeState`) is.
+//! The operator writes the spec, the node reports the description, and the managers set the status.
+//! Heartbeats are not replicated; only the resulting `NodeState` is.
 
 use super::{GenericResources, Labels, Meta, NodeId, PublicKey, Resources, Timestamp, WallTime};
 use ipnet::IpNet;
@@ -21,8 +21,8 @@ pub struct Node {
     pub status: NodeStatus,
     /// Present while the node is a Raft member.
     pub manager: Option<ManagerStatus>,
-    /// SHA-256 of the node's public key (its SubjectPublicKeyInfo): proves who it is when its certificate has expired.
-    /// Absent until a manager that records it has seen the key.
+    /// SHA-256 of the node's public key (its SubjectPublicKeyInfo), which authenticates the node after its
+    /// certificate has expired. `None` until a manager that records it has seen the key.
     pub key_digest: Option<[u8; 32]>,
 }
 
@@ -33,7 +33,7 @@ pub struct NodeSpec {
     pub availability: Availability,
 }
 
-/// What a node may do in the cluster.
+/// A node's role in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Role {
     Worker,
@@ -41,20 +41,21 @@ pub enum Role {
     Manager,
 }
 
-/// May the node take tasks?
+/// Whether a node accepts tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Availability {
     Active,
-    /// Keeps what it runs, takes nothing new.
+    /// Keeps its tasks but gets no new ones.
     Pause,
     /// Its tasks move elsewhere.
     Drain,
 }
 
-/// Names of volumes that a node tells. Its description is replicated, so that it must stay small.
+/// Maximum number of volume names that a node reports. Descriptions are replicated and must stay small.
 pub const MAX_NODE_VOLUMES: usize = 500;
 
-/// Bind sources that a node reports, and the length of each. Descriptions are replicated and must stay small.
+/// Maximum number of bind sources that a node reports, and maximum length of each. Descriptions are
+/// replicated and must stay small.
 pub const MAX_HOST_PATHS: usize = 500;
 pub const MAX_HOST_PATH_BYTES: usize = 512;
 
@@ -62,53 +63,53 @@ pub const MAX_HOST_PATH_BYTES: usize = 512;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum HostPath {
     Missing,
-    /// Exists and holds no task: it was there before, or is on a network file system.
+    /// Exists and pins no task: it existed before, or is on a network file system.
     Present,
-    /// A folder with a replica's data. It holds that replica as a named volume does.
+    /// A directory with a replica's data. It pins that replica to the node, like a named volume.
     Held,
-    /// A data folder of a compose project. It holds every task that binds it.
+    /// A compose project's data directory. It pins every task that binds it.
     Project,
 }
 
-/// What a node says of itself when its session opens.
+/// The properties that a node reports when its session opens.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeDescription {
     pub hostname: String,
     pub platform: Platform,
     pub resources: Resources,
-    /// What its operator says that it has.
+    /// Generic resources that the operator declared.
     pub generic: GenericResources,
-    /// Its CDI devices by their full names, sorted.
+    /// Fully qualified names of the node's CDI devices, sorted.
     pub devices: Vec<String>,
     /// The version of `shoald`, as `shoal version` shows it.
     pub engine_version: String,
     pub engine_labels: Labels,
     /// The address by which other nodes reach it, without a port; empty on a node that only listens locally.
     pub address: String,
-    /// Where the host itself has routes to: ranges that no network may have.
+    /// The host's own routes, which no network may overlap.
     pub routes: Vec<IpNet>,
-    /// What stands in the way of containers' networks, and what would help.
+    /// Host problems that affect container networking, with remedies.
     pub problems: Vec<NodeProblem>,
-    /// The named volumes whose data is on the node's own disk: `MAX_NODE_VOLUMES` of them at most, the first by name.
+    /// The named volumes whose data is on the node's local disk: the first `MAX_NODE_VOLUMES` by name.
     pub volumes: BTreeSet<String>,
-    /// How it takes part in encrypted networks; absent where it does not.
+    /// The node's WireGuard keys; `None` if it does not take part in encrypted networks.
     pub encryption: Option<NodeEncryption>,
-    /// Nodes to which its containers' packets do not get through as they should, by their addresses.
+    /// Faulty data paths to other nodes, by node address.
     pub paths: BTreeMap<IpAddr, PathFault>,
-    /// The newest entry format whose task specs its worker knows; 0 for workers of format 10 and older.
+    /// The newest entry format whose task specs the worker supports; 0 for workers of format 10 and older.
     pub model_version: u32,
-    /// The bind sources that tasks of services have asked for.
+    /// The state of the bind sources that service tasks use.
     pub host_paths: BTreeMap<String, HostPath>,
 }
 
-/// What is wrong with the way from one node to another.
+/// A fault on the data path from one node to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum PathFault {
-    /// Nothing gets through.
+    /// No packets arrive.
     Blocked,
-    /// Some packets get lost.
+    /// Some packets are lost.
     Lossy,
-    /// Packets take long.
+    /// Latency is high.
     Slow,
 }
 
@@ -116,13 +117,13 @@ pub enum PathFault {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeEncryption {
     pub key: PublicKey,
-    /// The one that it is about to use instead.
+    /// The key that the node is about to rotate to.
     pub next_key: Option<PublicKey>,
-    /// Whether its WireGuard is Shoal's own, since its kernel has none.
+    /// Whether the node runs Shoal's userspace WireGuard because its kernel has none.
     pub userspace: bool,
 }
 
-/// The host of `host[:port]`, in the form in which nodes say their address.
+/// Returns the host part of `host[:port]`, in the form in which nodes report their address.
 pub fn host_of(address: &str) -> &str {
     let bare = address.parse::<IpAddr>().is_ok();
     let host = address
@@ -132,15 +133,15 @@ pub fn host_of(address: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
-/// Something on a node that a person must look at.
+/// A problem on a node that needs an operator's attention.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeProblem {
     pub what: String,
-    /// The command or setting that would help.
+    /// The command or setting that would fix it.
     pub remedy: String,
 }
 
-/// Operating system and architecture, in the words of OCI images (`linux`, `amd64`).
+/// Operating system and architecture, with OCI names (`linux`, `amd64`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Platform {
     pub os: String,
@@ -150,30 +151,31 @@ pub struct Platform {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
     pub state: NodeState,
-    /// Why it is not ready; empty when it is.
+    /// Why the node is not ready; empty if it is.
     pub message: String,
     pub since: WallTime,
-    /// The same moment in cluster time.
+    /// `since` in cluster time.
     pub at: Timestamp,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum NodeState {
-    /// Never heard of yet, or silent while evictions are paused: keeps its tasks, takes none.
+    /// Never connected, or silent while evictions are paused. Keeps its tasks but gets no new ones.
     Unknown,
     Ready,
-    /// Three heartbeats missed, or it said goodbye.
+    /// Missed three heartbeats, or announced its shutdown.
     Down,
 }
 
-/// A manager's place in Raft.
+/// A manager's Raft membership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ManagerStatus {
-    /// Minted once per data directory, never reused.
+    /// Generated once per data directory and never reused.
     pub raft_id: u64,
     /// `host:port` of its manager listener.
     pub address: String,
-    /// The newest entry format that it reads (`ENTRY_VERSION`); 0 if it never said, which means version 2.
+    /// The newest entry format that the manager reads (`ENTRY_VERSION`). 0 means unreported, which implies
+    /// version 2.
     pub entry_version: u32,
 }
 
@@ -182,7 +184,7 @@ mod tests {
     use super::host_of;
 
     #[test]
-    fn hosts_stand_before_ports() {
+    fn host_of_strips_port_and_brackets() {
         for (address, expect) in [
             ("10.0.0.1:2377", "10.0.0.1"),
             ("10.0.0.1", "10.0.0.1"),

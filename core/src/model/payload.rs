@@ -1,8 +1,9 @@
-//! Secrets and configs: small files that the cluster keeps and hands to the tasks that use them.
+//! Payloads: secrets and configs, small files that the cluster stores and delivers to the tasks that use
+//! them.
 //!
-//! Both are payloads with versions. A version never changes; an update makes the next one, and service revisions name the
-//! versions that they were made with, so that a rollback finds the old content. Contents are in no log and no error: their
-//! type does not print them.
+//! Versions are immutable and an update creates the next one. Service revisions refer to specific versions,
+//! so a rollback restores the old content. `Content` does not print its bytes, so they never appear in logs
+//! or errors.
 
 use super::{Labels, Meta, PayloadId, StackId};
 use serde::{Deserialize, Serialize};
@@ -10,13 +11,14 @@ use std::{fmt, sync::Arc};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum PayloadKind {
-    /// Sealed on the managers' disks, in memory only on the nodes that run a task with it, never shown again.
+    /// Encrypted on managers' disks, held only in memory on the nodes that use it, and never returned to
+    /// clients.
     Secret,
     Config,
 }
 
 impl PayloadKind {
-    /// The word for users.
+    /// Returns the user-facing name.
     pub fn name(self) -> &'static str {
         match self {
             Self::Secret => "secret",
@@ -42,15 +44,15 @@ pub struct PayloadSpec {
     /// Unique among the payloads of its kind.
     pub name: String,
     pub labels: Labels,
-    /// The content has placeholders, which are filled in for each task.
+    /// Whether the content is a template, expanded for each task.
     pub template: bool,
 }
 
-/// Names one version of one payload.
+/// Identifies one version of a payload.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PayloadKey {
     pub payload: PayloadId,
-    /// Counts from 1.
+    /// The version number, starting at 1.
     pub number: u64,
 }
 
@@ -59,38 +61,38 @@ pub struct PayloadKey {
 pub struct PayloadVersion {
     pub key: PayloadKey,
     pub meta: Meta,
-    pub content: Content,
-    /// As its payload's spec was when it was made.
+    pub content: PayloadContent,
+    /// The spec's `template` flag when this version was created.
     pub template: bool,
 }
 
-/// Bytes that are printed nowhere. Cloning shares them.
+/// The bytes of a payload. They are never printed, and clones share them.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Content(Arc<[u8]>);
+pub struct PayloadContent(Arc<[u8]>);
 
-impl Content {
+impl PayloadContent {
     pub fn bytes(&self) -> &[u8] {
         &self.0
     }
 }
 
-impl From<Vec<u8>> for Content {
+impl From<Vec<u8>> for PayloadContent {
     fn from(bytes: Vec<u8>) -> Self {
         Self(bytes.into())
     }
 }
 
-impl fmt::Debug for Content {
+impl fmt::Debug for PayloadContent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Content({} bytes)", self.0.len())
     }
 }
 
-/// A payload that a container has as a file.
+/// A payload mounted as a file in a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PayloadUse {
     pub kind: PayloadKind,
-    /// The payload's name; in a stack its name within the file.
+    /// The payload's name; in a stack, its name in the compose file.
     pub source: String,
     /// An absolute path in the container.
     pub target: String,

@@ -1,16 +1,17 @@
-//! How the files and data folders of a compose project appear in a spec.
+//! How the files and data directories of a compose project are represented in a spec.
 //!
-//! Shipped files are an image that exists only on the cluster's nodes and is mounted like any other. A data folder of a
-//! remote client is a named volume with two labels. Neither needs a field of its own, so both survive a round trip through
-//! Docker's API.
+//! Shipped files become an image that exists only on the cluster's nodes and is mounted like any other. A
+//! remote client's data directory becomes a named volume with two labels. Neither needs a field of its own,
+//! so both survive a round trip through Docker's API.
 
 /// Repository of the images that hold project files. The tag is a hash of the content. No registry has this name.
 pub const PROJECT_REPOSITORY: &str = "shoal.invalid/project-files";
 
-/// Path of the shipped file or folder inside its image.
+/// Path of the shipped file or directory inside its image.
 pub const PROJECT_CONTENT: &str = "content";
 
-/// Volume label with the project folder that the volume stands for. The cluster keeps a single copy of such a volume.
+/// Volume label that names the project directory the volume represents. The cluster keeps a single copy of
+/// such a volume.
 pub const PROJECT_FOLDER_LABEL: &str = "shoal.project.folder";
 
 /// Volume label with the project image that fills the volume when it is created.

@@ -1,6 +1,6 @@
-//! What a node has and what a task reserves.
+//! Schedulable resources: a node's capacity and a task's reservations.
 //!
-//! The scheduler adds reservations up per node; limits are the worker's business alone.
+//! The scheduler sums reservations per node. Limits are enforced by the worker and do not affect scheduling.
 
 use super::bytes::Bytes;
 use serde::{Deserialize, Serialize};

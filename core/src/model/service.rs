@@ -1,11 +1,11 @@
-//! A service: what a user wants run, and the immutable revisions that its tasks name.
+//! Services, and the immutable revisions that their tasks refer to.
 //!
-//! A change of replicas or labels keeps the revision; a change of anything a task is made from makes a
-//! new one, and the updater replaces the tasks of older ones. Values at their default are Swarm's.
+//! Changing replicas or labels keeps the revision. Changing anything that tasks are created from makes a new
+//! one, and the updater then replaces the tasks of older revisions. Defaults match Swarm's.
 
 use super::{
-    ContainerSpec, EndpointMode, Labels, Meta, NetworkUse, NodeId, OwnContainer, PayloadKey, Platform,
-    ResolvedUse, Resources, ServiceEndpoint, ServiceId, StackId, Timestamp, WallTime,
+    ContainerSpec, EndpointMode, Labels, Meta, NetworkUse, NodeId, PayloadKey, Platform, ResolvedNetworkUse,
+    Resources, ServiceEndpoint, ServiceId, StackId, StandaloneSpec, Timestamp, WallTime,
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -14,8 +14,8 @@ use std::{
     time::Duration,
 };
 
-/// A label of a service of one task that is never restarted: the service is removed once that task has ended, as
-/// `docker run --rm` does. It means nothing on any other service.
+/// Label that removes a service when its task has finished, like `docker run --rm`. It applies only to a
+/// service with one task that is never restarted.
 pub const REMOVE_AT_END: &str = "shoal.remove-at-end";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,23 +23,24 @@ pub struct Service {
     pub id: ServiceId,
     pub meta: Meta,
     pub spec: ServiceSpec,
-    /// The number of the revision that `spec.task` and `spec.ports` were stored as.
+    /// The number of the revision that stores `spec.task` and `spec.ports`.
     pub revision: u64,
     /// The stack that owns it.
     pub stack: Option<StackId>,
-    /// The addresses and ports it was given.
+    /// The allocated addresses and ports.
     pub endpoint: ServiceEndpoint,
     pub update: Option<UpdateStatus>,
-    /// The versions of the secrets and configs that `spec.task` names, in its order.
+    /// The versions of the secrets and configs in `spec.task`, in the same order.
     pub payloads: Vec<PayloadKey>,
-    /// Tasks of the current revision are not started before the dependencies of `spec` allow it. Once they did, the service
-    /// runs whatever becomes of them.
+    /// Whether tasks of the current revision still wait for `spec.depends_on`. Once cleared, it stays cleared
+    /// even if a dependency fails later.
     pub awaits_dependencies: bool,
     /// The target of a rollback: the last earlier revision that ran, or the one that a user's rollback replaced.
     pub previous_revision: Option<u64>,
-    /// Where the named volumes of each replica are, by the replica's number. Its later tasks go there.
+    /// The node that holds each replica's named volumes, by replica number. The replica's later tasks are
+    /// placed there.
     pub volume_nodes: BTreeMap<u32, VolumeNode>,
-    /// Its stack was removed, and services that depend on it have not ended yet.
+    /// Set if the service's stack was removed and its dependents have not stopped yet.
     pub removal: Option<Removal>,
 }
 
@@ -47,22 +48,22 @@ pub struct Service {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeNode {
     pub node: NodeId,
-    /// The names of the volumes, placeholders filled in.
+    /// The volume names, with templates expanded.
     pub volumes: BTreeSet<String>,
 }
 
-/// What a service outlives before it is removed.
+/// A pending removal of a service, which waits for its dependents to stop.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Removal {
-    /// Services that depend on it, directly or not.
+    /// The dependents to wait for.
     pub after: BTreeSet<ServiceId>,
-    /// When it is removed though some of them have not ended.
+    /// The deadline after which the service is removed regardless.
     pub until: Timestamp,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceSpec {
-    /// Unique among services, or among the containers of its node.
+    /// Unique among services; for a standalone container, unique on its node.
     pub name: String,
     pub labels: Labels,
     pub mode: Mode,
@@ -71,10 +72,10 @@ pub struct ServiceSpec {
     pub endpoint_mode: EndpointMode,
     pub update: UpdateConfig,
     pub rollback: UpdateConfig,
-    /// What must have happened to other services before tasks of a new revision start.
+    /// Conditions on other services that must hold before tasks of a new revision start.
     pub depends_on: Vec<Dependency>,
-    /// It is one container of a node.
-    pub own: Option<OwnContainer>,
+    /// Set if this is a standalone container.
+    pub own: Option<StandaloneSpec>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,30 +83,30 @@ pub enum Mode {
     Replicated {
         replicas: u32,
     },
-    /// One task on every node that fits.
+    /// One task on every eligible node.
     Global,
-    /// Tasks that run until they complete. Each revision of the service is a run of its own.
+    /// Tasks that run to completion. Each revision of the service is a separate run.
     ReplicatedJob {
         completions: u32,
-        /// Most tasks at a time, at least 1.
+        /// Maximum number of concurrent tasks; at least 1.
         concurrent: u32,
     },
-    /// A task that runs until it completes, on every node that fits.
+    /// One task that runs to completion on every eligible node.
     GlobalJob,
 }
 
 impl Mode {
-    /// Do its tasks run until they complete?
+    /// Returns whether tasks run to completion.
     pub fn is_job(self) -> bool {
         matches!(self, Self::ReplicatedJob { .. } | Self::GlobalJob)
     }
 
-    /// Has it one task on every node that fits?
+    /// Returns whether there is one task per eligible node.
     pub fn is_global(self) -> bool {
         matches!(self, Self::Global | Self::GlobalJob)
     }
 
-    /// The number that users scale: of tasks, or of a job's completions.
+    /// Returns the number of replicas or completions, or `None` for a global mode.
     pub fn replicas(self) -> Option<u32> {
         match self {
             Self::Replicated { replicas } => Some(replicas),
@@ -121,13 +122,13 @@ impl Default for Mode {
     }
 }
 
-/// Another service that must have come so far first.
+/// A start condition on another service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dependency {
-    /// Its name; in a stack its name within the file.
+    /// The service's name; in a stack, its name in the compose file.
     pub service: String,
     pub condition: StartCondition,
-    /// A deploy that replaces the tasks of that service replaces those of the dependent service too.
+    /// Whether a deploy that replaces the dependency's tasks also replaces the dependent service's.
     #[serde(default)]
     pub restart: bool,
 }
@@ -142,11 +143,11 @@ pub enum StartCondition {
     Completed,
 }
 
-/// Everything one task is made from.
+/// The template from which tasks are created.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskSpec {
     pub container: ContainerSpec,
-    /// With the container's network mode `Networks`; the first has the way out.
+    /// The networks to attach to under `NetworkMode::Networks`. The first provides egress.
     pub networks: Vec<NetworkUse>,
     pub reservations: Resources,
     /// How much of each generic resource a task needs.
@@ -154,18 +155,18 @@ pub struct TaskSpec {
     pub generic_reservations: BTreeMap<String, u64>,
     pub placement: Placement,
     pub restart: RestartPolicy,
-    /// Raised by `service update --force`, so that equal specs still roll.
+    /// Incremented by `service update --force` to roll out an otherwise unchanged spec.
     pub force_update: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
-    /// `node.labels.zone==a`, all of which must hold.
+    /// Constraints such as `node.labels.zone==a`. All must hold.
     pub constraints: Vec<String>,
     pub preferences: Vec<Preference>,
-    /// 0 is no limit.
+    /// 0 means no limit.
     pub max_replicas_per_node: u32,
-    /// What the image was built for, from its index; empty when that is not known.
+    /// The platforms that the image supports, from its index; empty if unknown.
     pub platforms: Vec<Platform>,
 }
 
@@ -178,11 +179,12 @@ pub enum Preference {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestartPolicy {
     pub condition: RestartCondition,
-    /// The delay before each restart. Absent: it doubles from the first to a cap, both stated in `restart`.
+    /// The delay before each restart. If unset, it backs off exponentially within the bounds defined in
+    /// `restart`.
     pub delay: Option<Duration>,
-    /// Absent: no bound.
+    /// Unlimited if unset.
     pub max_attempts: Option<u32>,
-    /// Attempts older than this are forgotten; absent: none are.
+    /// Attempts older than this do not count. If unset, all attempts count.
     pub window: Option<Duration>,
 }
 
@@ -207,13 +209,13 @@ pub enum RestartCondition {
 /// How a new revision replaces the old.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateConfig {
-    /// Slots replaced at a time; 0 is all.
+    /// Number of slots updated at a time; 0 means all.
     pub parallelism: u32,
     pub delay: Duration,
-    /// How long a new task is watched for failure.
+    /// How long a new task is monitored for failure.
     pub monitor: Duration,
     pub failure_action: FailureAction,
-    /// Between 0 and 1, in thousandths.
+    /// The tolerated failure ratio, in thousandths.
     pub max_failure_ratio_permille: u32,
     pub order: UpdateOrder,
 }
@@ -247,34 +249,36 @@ pub enum UpdateOrder {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateStatus {
     pub state: UpdateState,
-    /// What happened last, for the user.
+    /// A user-facing description of the latest progress.
     pub message: String,
     /// The revision being rolled out.
     pub revision: u64,
-    /// When it began; failures before are not its own.
+    /// When the update began. Earlier failures do not count against it.
     pub since: Timestamp,
     pub started_at: WallTime,
     pub finished_at: Option<WallTime>,
-    /// When the window that watches the last replaced task ends.
+    /// When monitoring of the last replaced task ends.
     pub monitor_until: Option<Timestamp>,
 }
 
 /// Separates the message of an update from the reason why it cannot finish.
-const BLOCKED: &str = "; cannot finish: ";
+const BLOCKED_SEPARATOR: &str = "; cannot finish: ";
 
 impl UpdateStatus {
-    /// Returns why the update cannot finish without a user's action, if so.
+    /// Returns why the update cannot finish without user action, if it is blocked.
     pub fn blocked(&self) -> Option<&str> {
-        self.message.split_once(BLOCKED).map(|(_, reason)| reason)
+        self.message
+            .split_once(BLOCKED_SEPARATOR)
+            .map(|(_, reason)| reason)
     }
 
     /// Records in the message why the update cannot finish, or removes that part.
     pub fn set_blocked(&mut self, reason: Option<&str>) {
-        if let Some(at) = self.message.find(BLOCKED) {
+        if let Some(at) = self.message.find(BLOCKED_SEPARATOR) {
             self.message.truncate(at);
         }
         if let Some(reason) = reason {
-            self.message.extend([BLOCKED, reason]);
+            self.message.extend([BLOCKED_SEPARATOR, reason]);
         }
     }
 }
@@ -293,14 +297,14 @@ pub enum UpdateState {
 pub struct PublishedPort {
     /// The port in the container.
     pub target: u16,
-    /// The port on the host; 0 in a spec: one is chosen.
+    /// The port on the host. In a spec, 0 requests a dynamic port.
     pub published: u16,
-    /// The end of a range that begins with `published`: the first port of it that is free is chosen. 0: there is no range.
+    /// If not 0, the end of a range that starts at `published`. The first free port in it is allocated.
     #[serde(default)]
     pub published_last: u16,
     pub protocol: Protocol,
     pub mode: PortMode,
-    /// The one address of the host that it is published on; all of them if there is none.
+    /// The host address to publish on; all addresses if unset.
     pub host_ip: Option<IpAddr>,
 }
 
@@ -312,7 +316,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// The word behind a port's number: `53/udp`.
+    /// Returns the lower-case name, as in `53/udp`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Tcp => "tcp",
@@ -324,30 +328,30 @@ impl Protocol {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum PortMode {
-    /// On the task's own node only.
+    /// Published only on the task's node.
     Host,
-    /// On every node.
+    /// Published on every node.
     Ingress,
 }
 
-/// Names one revision of one service.
+/// Identifies one revision of a service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RevisionKey {
     pub service: ServiceId,
-    /// Counts from 1.
+    /// The revision number, starting at 1.
     pub number: u64,
 }
 
-/// What tasks of one revision are made from; never changed once stored.
+/// An immutable snapshot of the settings from which a service's tasks are created.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revision {
     pub key: RevisionKey,
     pub meta: Meta,
     pub task: TaskSpec,
-    /// With every number chosen.
+    /// The published ports, with dynamic ports allocated.
     pub ports: Vec<PublishedPort>,
-    /// The networks of `task`, found; `ingress` where it names none, and nothing in other network modes.
-    pub networks: Vec<ResolvedUse>,
-    /// The versions of the secrets and configs of `task`, in its order.
+    /// The resolved networks of `task`: `ingress` if it lists none, and empty in other network modes.
+    pub networks: Vec<ResolvedNetworkUse>,
+    /// The versions of the secrets and configs in `task`, in the same order.
     pub payloads: Vec<PayloadKey>,
 }

@@ -1,19 +1,19 @@
-//! A stack: the services, networks, secrets and configs that one compose file names, applied as one transaction.
+//! A stack: the services, networks, secrets and configs of one compose file, applied in one transaction.
 //!
-//! The stored spec is what was last deployed, so that the next deploy can tell what changed and what a
-//! user scaled by hand since.
+//! The stored spec is the last one deployed, so the next deploy can distinguish changes in the file from
+//! manual scaling.
 
 use super::{
-    Content, Meta, NetworkSpec, PayloadKey, PayloadKind, PayloadSpec, ServiceSpec, StackId, WallTime,
+    Meta, NetworkSpec, PayloadContent, PayloadKey, PayloadKind, PayloadSpec, ServiceSpec, StackId, WallTime,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The label by which Docker's client tells what belongs to a stack. A service, network, secret or config that is made with
-/// it, and whose name begins with the stack's, belongs to the stack.
+/// The label by which Docker's client identifies a stack's objects. A service, network, secret or config
+/// created with it belongs to the stack if its name starts with the stack's name.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 
-/// The label in which Docker's client records a service's image as the stack's file names it.
+/// The label in which Docker's client records a service's image as written in the compose file.
 pub const STACK_IMAGE_LABEL: &str = "com.docker.stack.image";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,7 +21,7 @@ pub struct Stack {
     pub id: StackId,
     pub meta: Meta,
     pub spec: StackSpec,
-    /// Counts deploys from 1.
+    /// The number of the current deploy, starting at 1.
     pub revision: u64,
     /// Earlier deploys, oldest first.
     pub history: Vec<StackRevision>,
@@ -32,11 +32,11 @@ pub struct Stack {
 pub struct StackRevision {
     pub number: u64,
     pub deployed_at: WallTime,
-    /// With the digests of its images, and without the contents of secrets and configs.
+    /// The deployed spec, with image digests and without the contents of secrets and configs.
     pub spec: StackSpec,
     /// The versions that the stack's own secrets and configs had when the next deploy replaced this one.
     pub payloads: Vec<PayloadKey>,
-    /// One of its services had not run, or was rolled back, when the next deploy replaced it.
+    /// Whether one of its services had not run, or had been rolled back, when the next deploy replaced it.
     pub failed: bool,
 }
 
@@ -44,17 +44,17 @@ pub struct StackRevision {
 pub struct StackSpec {
     /// Unique among stacks.
     pub name: String,
-    /// By the service's name within the file; the stored service is called `<stack>_<name>`.
+    /// Services by their name in the compose file. The stored service is named `<stack>_<name>`.
     pub services: BTreeMap<String, ServiceSpec>,
-    /// By the network's name within the file, which is what the services' uses say.
+    /// Networks by their name in the compose file, which the services refer to.
     pub networks: BTreeMap<String, StackNetwork>,
-    /// By their names within the file, which is what the services' uses say.
+    /// Secrets by their name in the compose file, which the services refer to.
     pub secrets: BTreeMap<String, StackPayload>,
     pub configs: BTreeMap<String, StackPayload>,
 }
 
 impl StackSpec {
-    /// The secrets or the configs.
+    /// Returns the secrets or the configs.
     pub fn payloads(&self, kind: PayloadKind) -> &BTreeMap<String, StackPayload> {
         match kind {
             PayloadKind::Secret => &self.secrets,
@@ -63,24 +63,24 @@ impl StackSpec {
     }
 }
 
-/// A network that a compose file names.
+/// A network declared in a compose file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StackNetwork {
-    /// The stack's own; stored as `<stack>_<name>` unless the spec has a name.
+    /// Owned by the stack, and stored as `<stack>_<name>` unless the spec has a name.
     Own(NetworkSpec),
-    /// Made by somebody else: its stored name. It must be there when the stack is deployed.
+    /// The name of an external network, which must exist when the stack is deployed.
     External(String),
 }
 
-/// A secret or config that a compose file names.
+/// A secret or config declared in a compose file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StackPayload {
-    /// The stack's own; stored as `<stack>_<name>` unless the spec has a name. The content is there in what is deployed, and
-    /// absent in what is stored of the stack.
+    /// Owned by the stack, and stored as `<stack>_<name>` unless the spec has a name. `content` is set in a
+    /// deploy request and cleared in the stored stack.
     Own {
         spec: PayloadSpec,
-        content: Option<Content>,
+        content: Option<PayloadContent>,
     },
-    /// Made by somebody else: its stored name. It must be there when the stack is deployed.
+    /// The name of an external secret or config, which must exist when the stack is deployed.
     External(String),
 }

@@ -1,8 +1,9 @@
-//! A task: one placement of one slot of a service on one node, and how far it has come.
+//! A task: one placement of a service's slot on a node, and its status.
 //!
-//! The managers write up to `assigned`, the worker from `accepted` on. Within an attempt a state never
-//! goes back; a terminal state is final. A restart makes a new task; only a worker that is cut off from
-//! every manager restarts in place and raises `attempt`: reports are ordered by (attempt, state).
+//! Managers write the states up to `assigned`, the worker those from `accepted` on. Within an attempt the
+//! state never moves backwards, and terminal states are final. A restart creates a new task. Only a worker
+//! without contact to any manager restarts in place, incrementing `attempt`; reports are ordered by (attempt,
+//! state).
 
 use super::{
     Attachment, GenericResources, Meta, NodeId, RevisionKey, ServiceId, StopOptions, TaskId, Timestamp, Wait,
@@ -10,8 +11,8 @@ use super::{
 };
 use serde::{Deserialize, Serialize};
 
-/// How the error begins of a task that failed its health check, and of one that the kernel killed for its memory. Workers
-/// write them, and `events` tells such ends from others by them.
+/// Error prefixes of a task that failed its health check, and of one killed for running out of memory.
+/// Workers write them, and `events` matches on them.
 pub const UNHEALTHY: &str = "unhealthy";
 pub const OUT_OF_MEMORY: &str = "out of memory";
 
@@ -29,27 +30,28 @@ pub struct Task {
     /// The revision's number within the service.
     pub revision: u64,
     pub slot: Slot,
-    /// Set once, by the scheduler; a global service's task is born with it.
+    /// Set once, by the scheduler. A global service's task is created with it.
     pub node: Option<NodeId>,
-    /// Its addresses, in the order of the revision's networks; given when it is made, or when there are some again.
+    /// The task's addresses, in the order of the revision's networks. Allocated at creation, or once
+    /// addresses become free.
     pub attachments: Vec<Attachment>,
-    /// The generic resources that it was given with its node.
+    /// The generic resources assigned together with the node.
     pub generic: GenericResources,
-    /// The container of another service on its node whose network, processes or IPC it shares; given together with the
-    /// node.
+    /// The container of another service whose network, PID or IPC namespace the task shares. Assigned
+    /// together with the node.
     pub network_container: Option<String>,
-    /// Only the managers write it, and never back.
+    /// Written only by managers, and never moves backwards.
     pub desired: DesiredState,
     pub status: TaskStatus,
-    /// While set and in the future, the task is held at `ready` (a restart's delay).
+    /// End of the restart delay. Until then the task is held at `ready`.
     pub not_before: Option<Timestamp>,
-    /// Counts the slot's tasks from 1, so that the newest is known.
+    /// Position among the slot's tasks, starting at 1. The newest task has the highest.
     pub sequence: u64,
-    /// The restarts of this slot that led to it; starts anew with a revision.
-    pub restarts: Restarts,
-    /// What it waits for, while it waits.
+    /// The slot's restart history up to this task. Reset by a new revision.
+    pub restarts: RestartHistory,
+    /// What the task is waiting for, if anything.
     pub wait: Option<Wait>,
-    /// How it is stopped, where that is not what its revision says.
+    /// Overrides of the revision's stop signal and grace period.
     pub stop: StopOptions,
 }
 
@@ -62,27 +64,27 @@ impl Task {
     }
 }
 
-/// What the restart policy must remember of a slot, handed from task to task.
+/// A slot's restart history, passed from each task to the next for the restart policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Restarts {
-    /// Restarts after a task ended by itself.
+pub struct RestartHistory {
+    /// Number of restarts after a task exited on its own.
     pub count: u32,
-    /// Those in a row that ended soon after their start; the doubling delay follows it.
+    /// Number of consecutive tasks that exited soon after starting. Determines the backoff delay.
     pub streak: u32,
-    /// When the last of them were, oldest first; kept only where the policy has a window.
+    /// Times of the latest restarts, oldest first. Kept only if the policy has a window.
     pub recent: Vec<Timestamp>,
 }
 
 /// A replica's identity across tasks.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Slot {
-    /// Counts from 1.
+    /// A replica number, starting at 1.
     Replica(u32),
     /// A global service has one slot per node.
     Node(NodeId),
 }
 
-/// What a task shall become.
+/// The state that the managers want a task to reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum DesiredState {
     /// Pulled and created, not started.
@@ -90,26 +92,26 @@ pub enum DesiredState {
     Running,
     /// Stopped, kept as history.
     Shutdown,
-    /// Stopped and forgotten.
+    /// Stopped and deleted.
     Remove,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskStatus {
     pub state: TaskState,
-    /// Raised by a restart in place, from 0.
+    /// Starts at 0 and is incremented by each in-place restart.
     pub attempt: u32,
-    /// What is going on, for the user.
+    /// A user-facing description of the current activity.
     pub message: String,
-    /// Why it failed or was rejected.
+    /// Why the task failed or was rejected.
     pub error: Option<String>,
     pub exit_code: Option<i32>,
     pub container: Option<String>,
     pub pid: Option<u32>,
-    /// When the state was reached: cluster time as the managers saw it, wall time as the writer did.
+    /// When the state was reached: `at` in the managers' cluster time, `wall` on the reporter's clock.
     pub at: Timestamp,
     pub wall: WallTime,
-    /// When it was first seen running; set by the managers.
+    /// When the task was first seen running. Set by the managers.
     pub started: Option<Timestamp>,
 }
 
@@ -130,17 +132,17 @@ pub enum TaskState {
     Ready,
     Starting,
     Running,
-    /// Ended by itself with exit code 0.
+    /// Exited on its own with code 0.
     Complete,
-    /// Ended because it was asked to.
+    /// Stopped on request.
     Shutdown,
-    /// Ended otherwise.
+    /// Exited with an error.
     Failed,
     /// Could not be started.
     Rejected,
     /// Its service was removed.
     Remove,
-    /// Its node was lost for so long that nothing is known of it.
+    /// Its node has been down for so long that the task's state is unknown.
     Orphaned,
 }
 
@@ -149,7 +151,7 @@ impl TaskState {
         self > Self::Running
     }
 
-    /// The word in Docker's API and in `service ps`.
+    /// Returns the name used in Docker's API and in `service ps`.
     pub fn name(self) -> &'static str {
         match self {
             Self::New => "new",

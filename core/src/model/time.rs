@@ -1,20 +1,20 @@
-//! The two times of a cluster: cluster time for decisions, wall time for people.
+//! The cluster's two clocks: cluster time for decisions, and wall time for display.
 //!
-//! Cluster time is stamped into each entry by the leader and never goes back; deadlines are points in
-//! it. Wall time stands beside it for display, certificates and calendars, and decides nothing else.
+//! The leader stamps each entry with cluster time, which is monotonic; all deadlines use it. Wall time is
+//! used only for display, certificates and calendar dates.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// A point in cluster time, in nanoseconds since the cluster began.
+/// A point in cluster time, in nanoseconds since the cluster was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
-    /// The moment the cluster began.
+    /// The time at which the cluster was created.
     pub const ZERO: Self = Self(0);
 
-    /// This point plus a duration; stops at the end of time rather than wrapping.
+    /// Returns this time plus `duration`, saturating on overflow.
     #[must_use]
     pub fn after(self, duration: Duration) -> Self {
         Self(
@@ -23,7 +23,7 @@ impl Timestamp {
         )
     }
 
-    /// How long after `earlier` this is; zero if it is not.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }

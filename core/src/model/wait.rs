@@ -1,7 +1,7 @@
-//! Why something waits: a closed list of codes, each with an age and an owner.
+//! Why a task is waiting: a closed set of codes, each with a start time and an owner.
 //!
-//! `service ps` and `service why` show them; the simulator proves each one reachable. A new reason to
-//! wait is a new variant here, never a free text.
+//! `service ps` and `service why` show them, and the simulator verifies that each is reachable. Add a variant
+//! for each new reason; do not use free text.
 
 use super::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -10,52 +10,52 @@ use serde::{Deserialize, Serialize};
 pub struct Wait {
     pub code: WaitCode,
     pub since: Timestamp,
-    /// The nouns: which nodes were refused and why, which image, which deadline.
+    /// Specifics, such as the rejected nodes, the image or the deadline.
     pub detail: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum WaitCode {
-    /// The scheduler has not come to it yet.
+    /// The scheduler has not processed the task yet.
     Unscheduled,
-    /// There is no node at all, or none is ready and active.
+    /// No node is ready and active.
     NoReadyNode,
     /// Every ready node lacks the reserved cpu or memory.
     InsufficientResources,
-    /// No ready node meets the placement constraints or has a platform of the image.
+    /// No ready node meets the placement constraints and matches one of the image's platforms.
     ConstraintUnmet,
-    /// The published host port is taken on every node that would do.
+    /// The published host port is in use on every eligible node.
     HostPortTaken,
-    /// Every node that would do has its maximum of replicas.
+    /// Every eligible node already runs the maximum number of replicas.
     MaxReplicasReached,
-    /// The node that has its volume does not take it now.
+    /// The node that holds the task's volume cannot accept it now.
     VolumeNode,
-    /// Assigned; the node has not taken it yet.
+    /// Assigned, but not yet accepted by the node.
     NodeNotTaken,
     /// A restart's delay has not passed.
     RestartDelay,
     /// Another service must have started, be healthy or have completed first.
     Dependency,
-    /// The update stops the slot's old task first.
+    /// The slot's old task must stop first.
     OldTaskStopping,
     /// Running, not yet healthy.
     Unhealthy,
-    /// Started; its `post_start` hooks have not ended.
+    /// Started, but its `post_start` hooks have not finished.
     Hook,
     /// The image is being pulled.
     ImagePull,
-    /// A network of the task has no address free.
+    /// One of the task's networks has no free address.
     NoAddress,
-    /// A port that the task publishes is held by another process of its node. It may run all the same: what waits then is
-    /// the port.
+    /// Another process on the node holds a port that the task publishes. The task may be running regardless;
+    /// only the port is then unavailable.
     PortTaken,
     /// The node's network is not ready for the task.
     NetworkNotReady,
-    /// Asked to stop; the stop signal's grace has not passed.
+    /// Stop requested; the grace period has not ended.
     Stopping,
 }
 
-/// Who must move for the wait to end.
+/// The component or person that has to act for a wait to end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum WaitOwner {
     Scheduler,
@@ -78,7 +78,7 @@ impl WaitOwner {
 }
 
 impl WaitCode {
-    /// Every code, so that a test can prove each reachable.
+    /// All codes, so that tests can verify that each is reachable.
     pub const ALL: [Self; 18] = [
         Self::Unscheduled,
         Self::NoReadyNode,

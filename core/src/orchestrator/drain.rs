@@ -4,9 +4,9 @@
 //! whatever caused its start. A replacement that has stalled no longer counts, so a drain always ends.
 
 use super::{
-    eviction::{Eviction, must_leave},
+    eviction::{Eviction, eviction_reason},
     slot,
-    tasks::{create, is_unplaceable, of_slot},
+    tasks::{create, is_unplaceable, slot_tasks},
 };
 use crate::{
     model::{Mode, REMOVE_AT_END, Service, Task, TaskState, Timestamp, UpdateOrder},
@@ -26,13 +26,13 @@ const MAX_FAILURES: u32 = 3;
 /// Result of one pass over a service.
 #[derive(Debug, Default)]
 pub(crate) struct DrainProgress {
-    /// Some replicas still wait for their turn.
+    /// Whether some replicas are still waiting to move.
     pub(crate) is_pending: bool,
-    /// When a replacement will have stalled.
-    pub(crate) again_at: Option<Timestamp>,
+    /// When the earliest starting replacement will count as stalled.
+    pub(crate) retry_at: Option<Timestamp>,
 }
 
-/// Starts to move as many replicas as the parallelism and `budget` allow.
+/// Starts moving as many replicas as the parallelism and `budget` allow.
 pub(crate) fn reconcile(draft: &mut Draft<'_>, service: &Service, budget: usize) -> DrainProgress {
     let view = draft.view();
     let slots: BTreeSet<_> = view
@@ -41,20 +41,20 @@ pub(crate) fn reconcile(draft: &mut Draft<'_>, service: &Service, budget: usize)
         .collect();
     let (mut queued, mut starting) = (Vec::new(), Vec::new());
     for slot in slots {
-        let tasks = of_slot(view, service, slot);
-        let Some(holder) = slot::holder(service, &tasks) else {
+        let tasks = slot_tasks(view, service, slot);
+        let Some(current) = slot::current_task(service, &tasks) else {
             continue;
         };
-        if let Some(eviction) = planned_eviction(view, service, holder) {
-            // Its replacement has failed for good. Starting another one first would repeat that without end.
+        if let Some(eviction) = planned_eviction(view, service, current) {
+            // If a replacement has already failed for good, start-first would retry forever.
             let was_tried = tasks.iter().any(|task| {
-                task.sequence > holder.sequence
+                task.sequence > current.sequence
                     && task.revision == service.revision
                     && restart::ended_by_itself(task)
             });
-            queued.push((holder.clone(), eviction, was_tried));
-        } else if holder.status.state != TaskState::Running {
-            starting.extend(awaited_until(holder, draft.now));
+            queued.push((current.clone(), eviction, was_tried));
+        } else if current.status.state != TaskState::Running {
+            starting.extend(awaited_until(current, draft.now));
         }
     }
     let config = &service.spec.update;
@@ -64,8 +64,8 @@ pub(crate) fn reconcile(draft: &mut Draft<'_>, service: &Service, budget: usize)
     let starts_first = updater::order(service, config) == UpdateOrder::StartFirst;
     for (task, eviction, was_tried) in queued.iter().take(free) {
         if starts_first && !was_tried {
-            let heritage = slot::moved(draft.view(), service, task);
-            create(draft, service, &task.slot, heritage);
+            let inherited = slot::inherited_on_move(draft.view(), service, task);
+            create(draft, service, &task.slot, inherited);
         } else {
             slot::relocate(draft, service, task, *eviction);
         }
@@ -73,17 +73,18 @@ pub(crate) fn reconcile(draft: &mut Draft<'_>, service: &Service, budget: usize)
     let is_pending = queued.len() > free;
     DrainProgress {
         is_pending,
-        again_at: starting.into_iter().min().filter(|_| is_pending),
+        retry_at: starting.into_iter().min().filter(|_| is_pending),
     }
 }
 
-/// Returns why the task must move, if it is a running replica that moves in its turn and not at once.
+/// Returns the eviction of a running replica that `drain` moves gradually, or `None` if the task stays or
+/// must move at once.
 pub(crate) fn planned_eviction(view: &StoreView, service: &Service, task: &Task) -> Option<Eviction> {
     let is_serving = task.status.state == TaskState::Running && task.network_container.is_none();
     if !is_serving || !is_movable(service) {
         return None;
     }
-    must_leave(view, task).filter(|eviction| eviction.is_planned())
+    eviction_reason(view, task).filter(|eviction| eviction.is_planned())
 }
 
 /// Returns whether the service's tasks are replicas that another node can take over.

@@ -1,10 +1,10 @@
-//! The reasons for which a task may not stay on its node.
+//! The reasons why a task must leave its node.
 //!
-//! Pure functions of a view. The slot orchestrator moves such tasks at once, or leaves planned moves to `drain`.
+//! The slot orchestrator moves such tasks at once, or leaves planned moves to `drain`.
 
 use super::{
     sharing,
-    tasks::{NodeStanding, node_standing},
+    tasks::{TaskNode, task_node},
 };
 use crate::{
     allocator::reserved,
@@ -25,7 +25,8 @@ pub(crate) enum Eviction {
 }
 
 impl Eviction {
-    /// Returns whether a user's change of the node caused it, so that the task can keep running for a while.
+    /// Returns whether a user's change to the node caused the eviction, so that the task can keep running for
+    /// a while.
     pub(crate) fn is_planned(self) -> bool {
         matches!(self, Self::Drain | Self::Constraints)
     }
@@ -36,33 +37,35 @@ impl Eviction {
             Self::NodeDown => NODE_DOWN,
             Self::Drain => "its node is being drained",
             Self::Constraints => "its node no longer meets the placement constraints",
-            Self::SharedContainerEnded => "the container whose namespaces it shares has ended or shall end",
+            Self::SharedContainerEnded => {
+                "the container whose namespaces it shares has stopped or is stopping"
+            }
             Self::PathMissing => "its node lacks a bound path that another node has",
-            Self::AddressClaimed => "its address was chosen for a task of another service",
+            Self::AddressClaimed => "its address is reserved for a task of another service",
         }
     }
 }
 
-/// Why the task may not stay where it is, if so.
-pub(crate) fn must_leave(view: &StoreView, task: &Task) -> Option<Eviction> {
+/// Returns why the task must leave its node, or `None` if it may stay.
+pub(crate) fn eviction_reason(view: &StoreView, task: &Task) -> Option<Eviction> {
     task.node.as_ref()?;
     let service = view.service(&task.service);
-    // A container of a node's own stays with its files, whatever becomes of the node: as in Swarm, where draining leaves it.
-    let is_own = service.is_some_and(|service| service.spec.own.is_some());
-    let node = match node_standing(view, task) {
-        NodeStanding::Gone => return Some(Eviction::NodeRemoved),
-        NodeStanding::Down(_) if is_own => return None,
-        NodeStanding::There(_) if is_own && task.network_container.is_none() => return None,
-        NodeStanding::Down(_) => return Some(Eviction::NodeDown),
-        NodeStanding::There(node) => node,
+    // A standalone container stays with its files even if the node is down or drained, as in Swarm.
+    let is_standalone = service.is_some_and(|service| service.spec.own.is_some());
+    let node = match task_node(view, task) {
+        TaskNode::Gone => return Some(Eviction::NodeRemoved),
+        TaskNode::Down(_) if is_standalone => return None,
+        TaskNode::Up(_) if is_standalone && task.network_container.is_none() => return None,
+        TaskNode::Down(_) => return Some(Eviction::NodeDown),
+        TaskNode::Up(node) => node,
     };
     match node.spec.availability {
         Availability::Drain => return Some(Eviction::Drain),
         Availability::Active | Availability::Pause => {}
     }
     if task.network_container.is_some() {
-        // It is where that container is, whatever else is said of placement.
-        return sharing::has_lost_network(view, task).then_some(Eviction::SharedContainerEnded);
+        // The task follows the shared container, regardless of placement rules.
+        return sharing::has_lost_shared_container(view, task).then_some(Eviction::SharedContainerEnded);
     }
     if reserved::is_claimed(view, &task.service, held_by_task(task)) {
         return Some(Eviction::AddressClaimed);

@@ -1,9 +1,10 @@
-//! Tasks that have the network, the processes or the IPC of another service's task: which one that is, and how long.
+//! Tasks that share the network, PID or IPC namespace of another service's task.
 //!
-//! Such a task waits until a task of the other service runs, goes to that task's node, and is replaced when that task's
-//! container ends or shall end. One that has the network has no addresses of its own.
+//! Such a task waits until a task of the other service runs, is placed on that task's node, and is replaced
+//! when that task's container stops or is about to. A task that shares the network namespace has no addresses
+//! of its own.
 
-use super::tasks::{NodeStanding, is_live, node_standing};
+use super::tasks::{TaskNode, is_live, task_node};
 use crate::{
     model::{Availability, NodeId, Slot, Task, TaskState, WaitCode},
     planner::Draft,
@@ -12,61 +13,63 @@ use crate::{
 };
 use std::{cmp::Reverse, sync::Arc};
 
-/// The service that the task's revision shares namespaces with.
-fn followed<'a>(view: &'a StoreView, task: &Task) -> Option<&'a str> {
+/// Returns the name of the service whose namespaces the task shares.
+fn target_service<'a>(view: &'a StoreView, task: &Task) -> Option<&'a str> {
     let revision = view.revision(&task.revision_key())?;
     revision.task.container.shares_with()
 }
 
-/// The container whose namespaces others can have as long as this does not change.
-pub(crate) fn offered(task: &Task) -> Option<&str> {
+/// Returns the task's container if others can currently join its namespaces.
+pub(crate) fn joinable_container(task: &Task) -> Option<&str> {
     let runs = is_live(task) && task.status.state == TaskState::Running;
     task.status.container.as_deref().filter(|_| runs)
 }
 
-/// The tasks of a service, as `sharer` knows it by name, whose namespaces others can have, with their node and container.
-fn offers<'a>(
+/// Returns the tasks whose namespaces `sharer` can join, with their nodes and containers. `service` is the
+/// name in the sharer's spec.
+fn candidates<'a>(
     view: &'a StoreView,
     service: &str,
     sharer: &Task,
 ) -> impl Iterator<Item = (&'a Arc<Task>, &'a NodeId, &'a str)> {
-    let own = view
+    let standalone = view
         .service(&sharer.service)
         .and_then(|sharer| sharer.spec.own.as_ref());
-    // A container has the name before a service, for another one beside it.
-    let beside = own.and_then(|own| view.container_by_name(&own.node, service));
-    let service = beside.or_else(|| view.service_by_name(service));
+    // For a standalone container, a container on the same node takes precedence over a service of that name.
+    let same_node = standalone.and_then(|standalone| view.container_by_name(&standalone.node, service));
+    let service = same_node.or_else(|| view.service_by_name(service));
     let tasks = service
         .into_iter()
         .flat_map(|service| view.tasks_of_service(&service.id));
     tasks.filter_map(|task| {
-        let stays = match node_standing(view, task) {
-            NodeStanding::There(node) => node.spec.availability != Availability::Drain,
-            NodeStanding::Down(_) | NodeStanding::Gone => false,
+        let stays = match task_node(view, task) {
+            TaskNode::Up(node) => node.spec.availability != Availability::Drain,
+            TaskNode::Down(_) | TaskNode::Gone => false,
         };
-        let container = offered(task).filter(|_| stays)?;
+        let container = joinable_container(task).filter(|_| stays)?;
         Some((task, task.node.as_ref()?, container))
     })
 }
 
-/// Does it wait for a task of another service, to share its namespaces? Then it is not to be placed yet.
-pub(crate) fn awaits_network(task: &Task) -> bool {
+/// Returns whether the task is waiting for a container to share namespaces with, and must not be scheduled
+/// yet.
+pub(crate) fn awaits_shared_container(task: &Task) -> bool {
     let code = task.wait.as_ref().map(|wait| wait.code);
     task.status.state == TaskState::New && code == Some(WaitCode::Dependency)
 }
 
-/// Gives a new task the node and the container whose namespaces it shares, or says that it waits for them. The other
-/// service's task of the same slot comes first.
-pub(crate) fn follow(draft: &Draft<'_>, task: &mut Task) {
+/// Assigns a new task the node and container whose namespaces it shares, or records that it is waiting for
+/// one. Prefers the other service's task in the same slot.
+pub(crate) fn assign_shared_container(draft: &Draft<'_>, task: &mut Task) {
     let view = draft.view();
-    let Some(service) = followed(view, task) else {
+    let Some(service) = target_service(view, task) else {
         return;
     };
     let fits = |node: &NodeId| match &task.slot {
         Slot::Replica(_) => true,
-        Slot::Node(own) => own == node,
+        Slot::Node(slot_node) => slot_node == node,
     };
-    let found = offers(view, service, task)
+    let found = candidates(view, service, task)
         .filter(|(_, node, _)| fits(node))
         .min_by_key(|(other, _, _)| (other.slot != task.slot, &other.slot, Reverse(other.sequence)));
     if let Some((_, node, container)) = found {
@@ -76,14 +79,14 @@ pub(crate) fn follow(draft: &Draft<'_>, task: &mut Task) {
     } else {
         let detail = format!(
             "waits for {service} to run, whose {} it shares",
-            shared(view, task)
+            namespace_name(view, task)
         );
         task.wait = Some(waiting::wait(task, WaitCode::Dependency, detail, draft.now));
     }
 }
 
-/// What the task shares, in a word.
-fn shared(view: &StoreView, task: &Task) -> &'static str {
+/// Returns the name of the shared namespace, for messages.
+fn namespace_name(view: &StoreView, task: &Task) -> &'static str {
     let revision = view.revision(&task.revision_key());
     let container = revision.map(|revision| &revision.task.container);
     match container {
@@ -93,11 +96,12 @@ fn shared(view: &StoreView, task: &Task) -> &'static str {
     }
 }
 
-/// Is the container gone, or going, whose namespaces the task shares?
-pub(crate) fn has_lost_network(view: &StoreView, task: &Task) -> bool {
+/// Returns whether the container whose namespaces the task shares has stopped or is stopping.
+pub(crate) fn has_lost_shared_container(view: &StoreView, task: &Task) -> bool {
     let Some(container) = task.network_container.as_deref() else {
         return false;
     };
-    let service = followed(view, task);
-    !service.is_some_and(|service| offers(view, service, task).any(|(_, _, offered)| offered == container))
+    let service = target_service(view, task);
+    !service
+        .is_some_and(|service| candidates(view, service, task).any(|(_, _, joinable)| joinable == container))
 }

@@ -1,116 +1,116 @@
-//! One slot of a service: restarts, moves away from nodes that must not have it, promotion, history. It has one live task,
-//! and a second one while an update or a drain starts the new task first.
+//! Reconciles one slot of a service: restarts, evictions, promotion to running, and task history.
 //!
-//! ```text
-//! live task ended ──► restart policy ──► next task, held until its delay has passed
-//! its node lost ──► next task, held until the old one has stopped (`drain` paces planned moves)
-//! held and nothing to wait for ──► desired running
-//! ```
+//! A slot has one live task, or two while a start-first update or drain replaces it.
+//!
+//! - If the live task exits, the restart policy may create the next one, which is held until its delay has
+//!   passed.
+//! - If its node is lost, the next task is held until the old one has stopped. `drain` paces planned moves.
+//! - A held task with nothing left to wait for is promoted to desired state `running`.
 
 use super::{
     drain,
-    eviction::{Eviction, must_leave},
-    global, job, own, sharing,
+    eviction::{Eviction, eviction_reason},
+    global, job, sharing, standalone,
     tasks::{
-        Heritage, attach, awaits_others, create, is_in_the_way, is_live, is_unassigned, lacks_address,
-        of_slot, stop,
+        InheritedState, attach, awaits_dependencies, create, is_live, is_stopping, is_unassigned,
+        lacks_address, slot_tasks, stop,
     },
 };
 use crate::{
-    allocator::Lack,
+    allocator::AddressesExhausted,
     dependencies::recovery,
     model::{
-        DesiredState, RestartCondition, RestartPolicy, Restarts, Service, Slot, Task, TaskState, Timestamp,
-        UpdateOrder, UpdateState, WaitCode,
+        DesiredState, RestartCondition, RestartHistory, RestartPolicy, Service, Slot, Task, TaskState,
+        Timestamp, UpdateOrder, UpdateState, WaitCode,
     },
     planner::Draft,
     reaper,
-    restart::{self, Decision},
+    restart::{self, RestartDecision},
     store::StoreView,
     updater, volumes, waiting,
 };
 use std::{sync::Arc, time::Duration};
 
-/// When to look again whether the last task with a chosen address has ended. It may be another service's, whose end nobody
-/// tells this slot of.
-const OCCUPIED: Duration = Duration::from_secs(1);
+/// Interval for checking whether the previous holder of a static address has stopped. It may belong to
+/// another service, whose changes do not wake this slot.
+const STATIC_ADDRESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a slot is, once it is in order.
+/// The state of a slot after reconciliation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
-    /// It has a task that shall run.
+pub(crate) enum SlotState {
+    /// The slot has a task that should run.
     Live,
-    /// Its last task ended and nothing follows.
+    /// The slot's last task finished and will not be replaced.
     Ended,
     Vacant,
 }
 
-/// What looking at a slot found.
+/// The result of reconciling a slot.
 #[derive(Clone, Debug)]
-pub(crate) struct Outcome {
-    pub(crate) standing: Standing,
+pub(crate) struct SlotOutcome {
+    pub(crate) state: SlotState,
     pub(crate) waits: SlotWaits,
 }
 
-/// What the slot waits for. The planner reconciles it again when that changes.
+/// The conditions that a slot is waiting for. The planner reconciles it again when one changes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SlotWaits {
-    /// When to look again though nothing happens.
-    pub(crate) again_at: Option<Timestamp>,
-    /// Its task waits for an address.
-    pub(crate) lack: Option<Lack>,
-    /// Its task must leave its node and waits for its turn.
+    /// When to reconcile again even if nothing changes.
+    pub(crate) retry_at: Option<Timestamp>,
+    /// Set if the slot's task is waiting for an address.
+    pub(crate) exhausted: Option<AddressesExhausted>,
+    /// Whether the slot's task is waiting for its turn to leave its node.
     pub(crate) drain: bool,
-    /// Names of the services whose recovery its task waits for.
+    /// Names of the services whose recovery the slot's task is waiting for.
     pub(crate) recovery: Vec<String>,
 }
 
 impl SlotWaits {
     fn wake_at(&mut self, at: Option<Timestamp>) {
-        self.again_at = [self.again_at, at].into_iter().flatten().min();
+        self.retry_at = [self.retry_at, at].into_iter().flatten().min();
     }
 }
 
-/// Puts one slot in order. `awaited` says what the service's dependencies wait for, if they do.
+/// Reconciles one slot. `awaited` describes the service's unmet dependencies, if any.
 pub(crate) fn reconcile(
     draft: &mut Draft<'_>,
     service: &Service,
     slot: &Slot,
     awaited: Option<&str>,
-) -> Outcome {
-    // Before it may leave its node.
-    volumes::remember(draft, service, slot);
+) -> SlotOutcome {
+    // Record the volumes' location before the task can be evicted.
+    volumes::record_location(draft, service, slot);
     job::end_earlier_runs(draft, service, slot);
-    let tasks = job::of_run(draft.view(), service, slot);
+    let tasks = job::current_run_tasks(draft.view(), service, slot);
     let mut waits = SlotWaits::default();
-    if let Some(holder) = holder(service, &tasks) {
-        for other in tasks.iter().filter(|task| is_live(task) && task.id != holder.id) {
-            if !stays_beside(draft, service, (other, holder), &mut waits) {
+    if let Some(current) = current_task(service, &tasks) {
+        for other in tasks.iter().filter(|task| is_live(task) && task.id != current.id) {
+            if !keeps_running(draft, service, (other, current), &mut waits) {
                 stop(draft, other, DesiredState::Shutdown, "another task has its slot");
             }
         }
-        reconcile_live(draft, service, holder, awaited, &mut waits);
+        reconcile_live(draft, service, current, awaited, &mut waits);
     }
-    let mut standing = standing(draft.view(), service, slot);
-    if standing == Standing::Vacant
+    let mut state = slot_state(draft.view(), service, slot);
+    if state == SlotState::Vacant
         && let (true, Slot::Node(node)) = (global::is_global(service), slot)
-        && global::wants(draft.view(), service, node)
+        && global::is_eligible(draft.view(), service, node)
     {
-        create(draft, service, slot, Heritage::default());
-        standing = Standing::Live;
+        create(draft, service, slot, InheritedState::default());
+        state = SlotState::Live;
     }
-    // An update is known by the old task and by the one that failed, an end by the task that ended. The last task of a
-    // container keeps its files on its node.
-    let keep = match standing {
+    // Some history must survive the limit. The updater needs the old task and the failed one, an ended slot
+    // needs its last task, and a standalone container's last task keeps its files on the node.
+    let keep = match state {
         _ if service.spec.own.is_some() => 1,
         _ if is_updating(service) => 2,
-        Standing::Ended => 1,
-        // A recovery is known by the task that was lost.
-        Standing::Live if !service.spec.depends_on.is_empty() && is_held(draft.view(), service, slot) => 1,
-        Standing::Live | Standing::Vacant => 0,
+        SlotState::Ended => 1,
+        // Recovery is detected from the lost task.
+        SlotState::Live if !service.spec.depends_on.is_empty() && is_held(draft.view(), service, slot) => 1,
+        SlotState::Live | SlotState::Vacant => 0,
     };
     waits.wake_at(reaper::reap_slot(draft, service, slot, keep));
-    Outcome { standing, waits }
+    SlotOutcome { state, waits }
 }
 
 fn is_held(view: &StoreView, service: &Service, slot: &Slot) -> bool {
@@ -118,8 +118,8 @@ fn is_held(view: &StoreView, service: &Service, slot: &Slot) -> bool {
         .any(|task| task.desired == DesiredState::Ready)
 }
 
-/// The task that the slot belongs to: the newest live one, of the current revision if there is one.
-pub(crate) fn holder<'a>(service: &Service, tasks: &'a [Arc<Task>]) -> Option<&'a Arc<Task>> {
+/// Returns the slot's current task: the newest live one, preferring the current revision.
+pub(crate) fn current_task<'a>(service: &Service, tasks: &'a [Arc<Task>]) -> Option<&'a Arc<Task>> {
     let live = || tasks.iter().rev().filter(|task| is_live(task));
     live()
         .find(|task| task.revision == service.revision)
@@ -128,7 +128,7 @@ pub(crate) fn holder<'a>(service: &Service, tasks: &'a [Arc<Task>]) -> Option<&'
 
 /// Returns whether the old task keeps running for now. With start-first it runs until the new task does. With stop-first it
 /// runs until the new task has a node, which only matters where the updater did not stop it at once.
-fn stays_beside(
+fn keeps_running(
     draft: &Draft<'_>,
     service: &Service,
     (old, new): (&Task, &Task),
@@ -137,7 +137,7 @@ fn stays_beside(
     if old.status.state != TaskState::Running || new.status.state == TaskState::Running {
         return false;
     }
-    if must_leave(draft.view(), old).is_some() {
+    if eviction_reason(draft.view(), old).is_some() {
         let until = drain::planned_eviction(draft.view(), service, old)
             .and_then(|_| drain::awaited_until(new, draft.now));
         waits.wake_at(until);
@@ -157,36 +157,36 @@ pub(super) fn starts_first(service: &Service, old: &Task, revision: u64) -> bool
     config.order == UpdateOrder::StartFirst
 }
 
-/// Is an update or a rollback under way?
+/// Returns whether an update or rollback is in progress.
 pub(crate) fn is_updating(service: &Service) -> bool {
     let state = service.update.as_ref().map(|update| update.state);
     matches!(state, Some(UpdateState::Updating | UpdateState::RollingBack))
 }
 
-/// What the slot is, judged by its tasks alone.
-pub(crate) fn standing(view: &StoreView, service: &Service, slot: &Slot) -> Standing {
-    let tasks = job::of_run(view, service, slot);
-    standing_of(view, tasks.iter())
+/// Returns the slot's state, derived from its tasks.
+pub(crate) fn slot_state(view: &StoreView, service: &Service, slot: &Slot) -> SlotState {
+    let tasks = job::current_run_tasks(view, service, slot);
+    state_of(view, tasks.iter())
 }
 
-/// The same for tasks already gathered, oldest first.
-pub(crate) fn standing_of<'a>(
+/// Returns a slot's state given its tasks, oldest first.
+pub(crate) fn state_of<'a>(
     view: &StoreView,
     tasks: impl DoubleEndedIterator<Item = &'a Arc<Task>>,
-) -> Standing {
+) -> SlotState {
     let mut newest = None;
     for task in tasks.rev() {
         if is_live(task) {
-            return Standing::Live;
+            return SlotState::Live;
         }
         if newest.is_none() && task.desired == DesiredState::Shutdown {
             newest = Some(task);
         }
     }
     match newest {
-        Some(task) if returns_to_node(view, task) => Standing::Vacant,
-        Some(task) if restart::is_final(&policy(view, task), task) => Standing::Ended,
-        Some(_) | None => Standing::Vacant,
+        Some(task) if returns_to_node(view, task) => SlotState::Vacant,
+        Some(task) if restart::is_final(&policy(view, task), task) => SlotState::Ended,
+        Some(_) | None => SlotState::Vacant,
     }
 }
 
@@ -210,81 +210,86 @@ fn reconcile_live(
     if task.status.state.is_terminal() {
         return restart_ended(draft, service, task);
     }
-    match must_leave(draft.view(), task) {
+    match eviction_reason(draft.view(), task) {
         Some(_) if drain::planned_eviction(draft.view(), service, task).is_some() => waits.drain = true,
         Some(eviction) => relocate(draft, service, task, eviction),
         None => promote(draft, service, task, awaited, waits),
     }
 }
 
-/// The task has ended though it should run.
+/// Applies the restart policy to a task that finished although it should be running.
 fn restart_ended(draft: &mut Draft<'_>, service: &Service, task: &Task) {
     let policy = policy(draft.view(), task);
     stop(draft, task, DesiredState::Shutdown, "");
-    let Decision::Again { not_before, restarts } = restart::decide(&policy, task) else {
+    let RestartDecision::Restart { not_before, restarts } = restart::decide(&policy, task) else {
         return;
     };
-    if !has_place(draft.view(), service, &task.slot) {
+    if !is_desired(draft.view(), service, &task.slot) {
         return;
     }
-    // What a revision did wrong is not held against the next.
+    // A new revision starts with an empty restart history.
     let revision = running_revision(draft.view(), service, task);
     let same = service.spec.own.is_some() || task.revision == revision.unwrap_or(service.revision);
-    let restarts = if same { restarts } else { Restarts::default() };
-    let heritage = Heritage {
+    let restarts = if same { restarts } else { RestartHistory::default() };
+    let inherited = InheritedState {
         restarts,
         not_before: Some(not_before),
         revision,
     };
-    create(draft, service, &task.slot, heritage);
+    create(draft, service, &task.slot, inherited);
 }
 
-/// The task must leave its node: no fault of its own, so that it counts as no attempt and has no delay.
+/// Stops an evicted task and replaces it. An eviction counts as no restart attempt and adds no delay.
 pub(super) fn relocate(draft: &mut Draft<'_>, service: &Service, task: &Task, eviction: Eviction) {
     let policy = policy(draft.view(), task);
     stop(draft, task, DesiredState::Shutdown, eviction.message());
-    // The next task of a container is made once this one has ended, since it gets its files.
-    let follows = service.spec.own.is_none() && has_place(draft.view(), service, &task.slot);
+    // A standalone container's next task reuses this one's files, so it is created only after this one has
+    // finished.
+    let follows = service.spec.own.is_none() && is_desired(draft.view(), service, &task.slot);
     // A planned move is not a restart, so the restart policy does not prevent it. A task that lacks a path never ran.
     let is_move = eviction == Eviction::PathMissing || (eviction.is_planned() && drain::is_movable(service));
     if follows && (is_move || !restart::is_final(&policy, task)) {
-        let heritage = moved(draft.view(), service, task);
-        create(draft, service, &task.slot, heritage);
+        let inherited = inherited_on_move(draft.view(), service, task);
+        create(draft, service, &task.slot, inherited);
     }
 }
 
-/// Returns what the replacement of a task that leaves its node inherits.
-pub(super) fn moved(view: &StoreView, service: &Service, task: &Task) -> Heritage {
+/// Returns the state that the replacement of an evicted task inherits.
+pub(super) fn inherited_on_move(view: &StoreView, service: &Service, task: &Task) -> InheritedState {
     let mut restarts = task.restarts.clone();
     if task.status.state == TaskState::Running {
         restarts.streak = 0;
     }
-    Heritage {
+    InheritedState {
         restarts,
         not_before: task.not_before,
         revision: running_revision(view, service, task),
     }
 }
 
-/// The revision of the task, where it may run and the service's current one still awaits others.
+/// Returns the task's revision if it may run while the service's current revision still awaits dependencies.
 fn running_revision(view: &StoreView, service: &Service, task: &Task) -> Option<u64> {
-    let slot = of_slot(view, service, &task.slot);
-    let runs = service.awaits_dependencies && !awaits_others(service, &slot, task.revision);
+    let slot = slot_tasks(view, service, &task.slot);
+    let runs = service.awaits_dependencies && !awaits_dependencies(service, &slot, task.revision);
     runs.then_some(task.revision)
 }
 
-/// A slot of a global service ends with its node's fitness, that of a container when a user stops it.
-pub(crate) fn has_place(view: &StoreView, service: &Service, slot: &Slot) -> bool {
+/// Returns whether the slot should still have a task. A global slot ends when its node becomes ineligible, a
+/// standalone container's when a user stops it.
+pub(crate) fn is_desired(view: &StoreView, service: &Service, slot: &Slot) -> bool {
     match slot {
         Slot::Replica(_) => {
-            let own = service.spec.own.as_ref();
-            own.is_none_or(|container| own::shall_run(service) && own::has_node(view, container))
+            let standalone = service.spec.own.as_ref();
+            standalone.is_none_or(|container| {
+                standalone::should_run(service) && standalone::has_node(view, container)
+            })
         }
-        Slot::Node(node) => global::wants(view, service, node),
+        Slot::Node(node) => global::is_eligible(view, service, node),
     }
 }
 
-/// Lets a held task go once nothing holds it, and gives it the addresses that it waits for.
+/// Allocates the addresses that a task is waiting for, and promotes a held task to running once nothing
+/// blocks it.
 fn promote(
     draft: &mut Draft<'_>,
     service: &Service,
@@ -293,15 +298,15 @@ fn promote(
     waits: &mut SlotWaits,
 ) {
     let mut next = task.clone();
-    let slot = of_slot(draft.view(), service, &task.slot);
+    let slot = slot_tasks(draft.view(), service, &task.slot);
     let mut dependency =
-        awaits_others(service, &slot, task.revision).then(|| awaited.unwrap_or_default().to_owned());
-    waits.lack = lacks_address(task).then(|| attach(draft, &mut next)).flatten();
-    if waits.lack.is_none() && lacks_address(&next) {
-        waits.wake_at(Some(draft.now.after(OCCUPIED)));
+        awaits_dependencies(service, &slot, task.revision).then(|| awaited.unwrap_or_default().to_owned());
+    waits.exhausted = lacks_address(task).then(|| attach(draft, &mut next)).flatten();
+    if waits.exhausted.is_none() && lacks_address(&next) {
+        waits.wake_at(Some(draft.now.after(STATIC_ADDRESS_POLL_INTERVAL)));
     }
-    if sharing::awaits_network(task) {
-        sharing::follow(draft, &mut next);
+    if sharing::awaits_shared_container(task) {
+        sharing::assign_shared_container(draft, &mut next);
     }
     if task.desired == DesiredState::Ready {
         let view = draft.view();
@@ -309,12 +314,12 @@ fn promote(
         waits.wake_at(delayed);
         let before = slot.iter().rfind(|other| other.sequence < task.sequence);
         if let Some(wait) = before.and_then(|before| recovery::wait(view, service, before, draft.now)) {
-            waits.wake_at(wait.again_at);
+            waits.wake_at(wait.retry_at);
             waits.recovery = wait.watched;
             dependency.get_or_insert(wait.detail);
         }
         let old_runs = slot.iter().filter(|other| other.id != task.id).any(|other| {
-            is_in_the_way(view, other) || (is_live(other) && !starts_first(service, other, task.revision))
+            is_stopping(view, other) || (is_live(other) && !starts_first(service, other, task.revision))
         });
         if delayed.is_none() && !old_runs && dependency.is_none() {
             next.desired = DesiredState::Running;
@@ -332,14 +337,14 @@ fn promote(
     draft.put_task(next);
 }
 
-/// The restart policy that the task was made with; Swarm's default for one whose revision is gone. A job's task that completed
-/// is not started again: `any` means on-failure there, as in Swarm.
+/// Returns the restart policy of the task's revision, or Swarm's default if that is gone. As in Swarm, `any`
+/// means `on-failure` for jobs, so completed tasks are not restarted.
 fn policy(view: &StoreView, task: &Task) -> RestartPolicy {
     let revision = view.revision(&task.revision_key());
     let mut policy = revision.map_or_else(RestartPolicy::default, |revision| revision.task.restart);
     let service = view.service(&task.service);
     if let Some(service) = service.filter(|service| service.spec.own.is_some()) {
-        // It may be changed while the container runs.
+        // A standalone container's policy can be changed while it runs.
         return service.spec.task.restart;
     }
     let is_job = service.is_some_and(|service| service.spec.mode.is_job());

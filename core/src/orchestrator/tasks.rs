@@ -1,15 +1,15 @@
-//! Making and stopping tasks, and the questions about them that every orchestrator asks.
+//! Creating and stopping tasks, and the task predicates that all orchestrators share.
 //!
-//! A new task of a slot is held at `ready` while an older one of the slot may still run, so that a slot
-//! never runs twice.
+//! A new task is held at `ready` while an older task of its slot may still be running, so a slot never runs
+//! twice.
 
 use super::{sharing, slot};
 use crate::{
-    allocator::{Lack, late, reserved},
+    allocator::{AddressesExhausted, lagging_node_message, reserved},
     dependencies::recovery,
     model::{
-        Availability, DesiredState, GenericResources, Meta, Node, NodeId, NodeState, Restarts, Service, Slot,
-        StopOptions, Task, TaskId, TaskState, TaskStatus, Timestamp, WaitCode, WaitOwner,
+        Availability, DesiredState, GenericResources, Meta, Node, NodeId, NodeState, RestartHistory, Service,
+        Slot, StopOptions, Task, TaskId, TaskState, TaskStatus, Timestamp, WaitCode, WaitOwner,
     },
     planner::Draft,
     store::StoreView,
@@ -17,106 +17,108 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// Shall it run, now or later?
+/// Returns whether the task should run, now or later.
 pub(crate) fn is_live(task: &Task) -> bool {
     task.desired <= DesiredState::Running
 }
 
-/// Has no node ever been told of it?
+/// Returns whether the task was never sent to a node.
 pub(crate) fn is_unassigned(task: &Task) -> bool {
     task.status.state < TaskState::Assigned
 }
 
-/// Where a task's node stands, as far as the task is concerned.
+/// The state of a task's node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NodeStanding<'a> {
-    There(&'a Node),
+pub(crate) enum TaskNode<'a> {
+    Up(&'a Node),
     Down(&'a Node),
-    /// Removed from the cluster, or the task never had one.
+    /// The node was removed from the cluster, or the task never had one.
     Gone,
 }
 
-pub(crate) fn node_standing<'a>(view: &'a StoreView, task: &Task) -> NodeStanding<'a> {
+pub(crate) fn task_node<'a>(view: &'a StoreView, task: &Task) -> TaskNode<'a> {
     match task.node.as_ref().and_then(|id| view.node(id)) {
-        None => NodeStanding::Gone,
+        None => TaskNode::Gone,
         Some(node) => match node.status.state {
-            NodeState::Down => NodeStanding::Down(node),
-            NodeState::Unknown | NodeState::Ready => NodeStanding::There(node),
+            NodeState::Down => TaskNode::Down(node),
+            NodeState::Unknown | NodeState::Ready => TaskNode::Up(node),
         },
     }
 }
 
 /// Returns whether the node exists and takes no new tasks: it is paused, drained or not ready.
-pub(crate) fn is_closed(view: &StoreView, node: &NodeId) -> bool {
+pub(crate) fn is_unschedulable(view: &StoreView, node: &NodeId) -> bool {
     view.node(node).is_some_and(|node| {
         (node.status.state, node.spec.availability) != (NodeState::Ready, Availability::Active)
     })
 }
 
 /// Returns whether the task's node takes no new tasks.
-pub(crate) fn has_closed_node(view: &StoreView, task: &Task) -> bool {
-    task.node.as_ref().is_some_and(|node| is_closed(view, node))
+pub(crate) fn has_unschedulable_node(view: &StoreView, task: &Task) -> bool {
+    task.node
+        .as_ref()
+        .is_some_and(|node| is_unschedulable(view, node))
 }
 
-/// Returns whether the scheduler found no node for the task, for a reason that will not pass by itself.
+/// Returns whether the scheduler found no node for the task, for a reason that needs user action.
 pub(crate) fn is_unplaceable(task: &Task) -> bool {
     let owner = task.wait.as_ref().map(|wait| wait.code.owner());
     is_unassigned(task) && owner == Some(WaitOwner::User)
 }
 
-/// Need nobody wait for it any more? A node that is down runs nothing that counts.
+/// Returns whether the task can be treated as stopped. This includes tasks on a node that is down.
 pub(crate) fn is_stopped(view: &StoreView, task: &Task) -> bool {
     task.status.state.is_terminal()
         || is_unassigned(task)
-        || !matches!(node_standing(view, task), NodeStanding::There(_))
+        || !matches!(task_node(view, task), TaskNode::Up(_))
 }
 
-/// The tasks of a slot, oldest first.
-pub(crate) fn of_slot(view: &StoreView, service: &Service, slot: &Slot) -> Vec<Arc<Task>> {
+/// Returns the tasks of a slot, oldest first.
+pub(crate) fn slot_tasks(view: &StoreView, service: &Service, slot: &Slot) -> Vec<Arc<Task>> {
     let mut tasks: Vec<_> = view.tasks_of_slot(&service.id, slot).cloned().collect();
     tasks.sort_by(|a, b| (a.sequence, &a.id).cmp(&(b.sequence, &b.id)));
     tasks
 }
 
-/// What a new task inherits from the one before it.
+/// The state that a new task inherits from its predecessor.
 #[derive(Debug, Default)]
-pub(crate) struct Heritage {
-    pub(crate) restarts: Restarts,
+pub(crate) struct InheritedState {
+    pub(crate) restarts: RestartHistory,
     pub(crate) not_before: Option<Timestamp>,
-    /// The revision to go on with while the service's current one still awaits others.
+    /// The revision to keep using while the service's current one awaits its dependencies.
     pub(crate) revision: Option<u64>,
 }
 
-/// Must the slot's next task wait for this one? Not where an update starts the new task first: the old one is asked to
-/// stop only once the new one runs.
-pub(crate) fn is_in_the_way(view: &StoreView, task: &Task) -> bool {
+/// Returns whether the task is still stopping, which blocks its slot's next task. A start-first update is
+/// unaffected: it stops the old task only once the new one runs.
+pub(crate) fn is_stopping(view: &StoreView, task: &Task) -> bool {
     !is_live(task) && !is_stopped(view, task)
 }
 
-/// Do the service's dependencies hold back tasks of this revision? Where one of them has run in the slot before, they did
-/// let it start. `slot` has the tasks of the slot.
-pub(crate) fn awaits_others(service: &Service, slot: &[Arc<Task>], revision: u64) -> bool {
+/// Returns whether dependencies hold back tasks of this revision. They do not if such a task has already run
+/// in the slot. `slot` holds the slot's tasks.
+pub(crate) fn awaits_dependencies(service: &Service, slot: &[Arc<Task>], revision: u64) -> bool {
     let has_run = |task: &Arc<Task>| task.revision == revision && task.status.started.is_some();
     service.awaits_dependencies && !slot.iter().any(has_run)
 }
 
-/// Makes the slot's next task, of the service's current revision unless it inherits another.
-pub(crate) fn create(draft: &mut Draft<'_>, service: &Service, slot: &Slot, heritage: Heritage) {
-    let before = of_slot(draft.view(), service, slot);
-    let revision = heritage.revision.unwrap_or(service.revision);
+/// Creates the slot's next task, with the service's current revision unless it inherits another.
+pub(crate) fn create(draft: &mut Draft<'_>, service: &Service, slot: &Slot, inherited: InheritedState) {
+    let before = slot_tasks(draft.view(), service, slot);
+    let revision = inherited.revision.unwrap_or(service.revision);
     let stops_first = |old: &Arc<Task>| is_live(old) && !slot::starts_first(service, old, revision);
     let held = before.iter().any(stops_first)
-        || before.iter().any(|task| is_in_the_way(draft.view(), task))
+        || before.iter().any(|task| is_stopping(draft.view(), task))
         || before
             .last()
             .is_some_and(|last| recovery::applies(draft.view(), service, last))
-        || heritage.not_before.is_some_and(|at| at > draft.now)
-        || awaits_others(service, &before, revision);
-    let own = service.spec.own.as_ref();
-    let earlier = own.map_or(0, |own| own.earlier_tasks);
+        || inherited.not_before.is_some_and(|at| at > draft.now)
+        || awaits_dependencies(service, &before, revision);
+    let standalone = service.spec.own.as_ref();
+    let earlier = standalone.map_or(0, |standalone| standalone.earlier_tasks);
     let sequence = before.iter().map(|task| task.sequence).fold(earlier, u64::max) + 1;
     let node = match slot {
-        Slot::Replica(_) => own.map(|own| own.node.clone()),
+        Slot::Replica(_) => standalone.map(|standalone| standalone.node.clone()),
         Slot::Node(node) => Some(node.clone()),
     };
     let mut task = Task {
@@ -145,36 +147,36 @@ pub(crate) fn create(draft: &mut Draft<'_>, service: &Service, slot: &Slot, heri
         },
         attachments: Vec::new(),
         generic: GenericResources::new(),
-        not_before: heritage.not_before,
+        not_before: inherited.not_before,
         network_container: None,
         sequence,
-        restarts: heritage.restarts,
+        restarts: inherited.restarts,
         wait: None,
         stop: StopOptions::default(),
     };
     if attach(draft, &mut task).is_none() {
-        sharing::follow(draft, &mut task);
+        sharing::assign_shared_container(draft, &mut task);
     }
     draft.put_task(task);
 }
 
-/// Does it wait for an address? Then it is not to be placed yet.
+/// Returns whether the task is waiting for an address, and must not be scheduled yet.
 pub(crate) fn lacks_address(task: &Task) -> bool {
     let code = task.wait.as_ref().map(|wait| wait.code);
     task.status.state == TaskState::New && code == Some(WaitCode::NoAddress)
 }
 
-/// Gives a new task its addresses. Where a network has none it waits, and the caller hears of the first such network. It
-/// waits too for an address that its user chose and an older task still has, until that one has ended.
-pub(crate) fn attach(draft: &mut Draft<'_>, task: &mut Task) -> Option<Lack> {
+/// Allocates a new task's addresses. If a network is full, the task waits and the first such network is
+/// returned. The task also waits while an older task holds one of its static addresses.
+pub(crate) fn attach(draft: &mut Draft<'_>, task: &mut Task) -> Option<AddressesExhausted> {
     let revision = draft.view().revision(&task.revision_key()).cloned();
     let networks = revision.as_ref().map_or(&[][..], |revision| &revision.networks);
     let service = draft.view().service(&task.service).cloned();
     let reserved = service
         .as_ref()
         .map_or(&[][..], |service| &service.endpoint.reserved);
-    if let Some((place, other)) = reserved::occupant(draft.view(), reserved, &task.id) {
-        let addresses = place.addresses.iter().map(|address| address.to_string());
+    if let Some((attachment, other)) = reserved::occupant(draft.view(), reserved, &task.id) {
+        let addresses = attachment.addresses.iter().map(|address| address.to_string());
         let addresses = addresses.collect::<Vec<_>>().join(", ");
         let detail = format!("waits for the end of task {other}, which has its address {addresses}");
         if !lacks_address(task) {
@@ -182,37 +184,40 @@ pub(crate) fn attach(draft: &mut Draft<'_>, task: &mut Task) -> Option<Lack> {
         }
         return None;
     }
-    match draft.addresses(networks, reserved) {
+    match draft.allocate_addresses(networks, reserved) {
         Ok(attachments) => {
             task.attachments = attachments;
             task.wait = Some(waiting::wait(task, WaitCode::Unscheduled, "", draft.now));
             None
         }
-        Err(lack) => {
-            // Which network it is may change with every look, and `explain` says it freshly.
-            if !lacks_address(task) || lack.late.is_some() {
-                let detail = no_address(draft.view(), &lack);
+        Err(exhausted) => {
+            // The exhausted network may differ on each attempt, and `explain` recomputes it anyway.
+            if !lacks_address(task) || exhausted.lagging_node.is_some() {
+                let detail = no_address_detail(draft.view(), &exhausted);
                 task.wait = Some(waiting::wait(task, WaitCode::NoAddress, detail, draft.now));
             }
-            Some(lack)
+            Some(exhausted)
         }
     }
 }
 
-fn no_address(view: &StoreView, lack: &Lack) -> String {
-    let network = &lack.network;
+fn no_address_detail(view: &StoreView, exhausted: &AddressesExhausted) -> String {
+    let network = &exhausted.network;
     let name = view
         .network(network)
         .map_or(network.as_str(), |network| network.spec.name.as_str());
-    let late = lack
-        .late
+    let lagging = exhausted
+        .lagging_node
         .as_ref()
-        .map(|node| format!(", and {}", late(view, node)));
-    format!("network {name:?} has no address free{}", late.unwrap_or_default())
+        .map(|node| format!(", and {}", lagging_node_message(view, node)));
+    format!(
+        "network {name:?} has no address free{}",
+        lagging.unwrap_or_default()
+    )
 }
 
-/// Asks for a task's end. One that no node was told of is simply forgotten.
-pub(crate) fn stop(draft: &mut Draft<'_>, task: &Task, desired: DesiredState, why: &str) {
+/// Requests that a task stop. An unassigned task is deleted instead.
+pub(crate) fn stop(draft: &mut Draft<'_>, task: &Task, desired: DesiredState, reason: &str) {
     if is_unassigned(task) {
         draft.delete_task(&task.id);
         return;
@@ -222,8 +227,8 @@ pub(crate) fn stop(draft: &mut Draft<'_>, task: &Task, desired: DesiredState, wh
     }
     let mut next = task.clone();
     next.desired = desired;
-    next.wait =
-        (!task.status.state.is_terminal()).then(|| waiting::wait(task, WaitCode::Stopping, why, draft.now));
+    next.wait = (!task.status.state.is_terminal())
+        .then(|| waiting::wait(task, WaitCode::Stopping, reason, draft.now));
     draft.put_task(next);
 }
 

@@ -1,28 +1,29 @@
-//! Who waits for which services, so that a change of one leads to those alone that wait for it.
+//! An index of the services with unmet dependencies, so that a change to a service wakes only its waiting
+//! dependents.
 //!
-//! An index that is made anew from the view: a service is entered when its dependencies are looked at and some are
-//! not met, and leaves when they are, or with its own removal.
+//! It can be rebuilt from the view. A service is added when a check finds unmet dependencies, and removed
+//! when they are met or the service is deleted.
 
 use crate::model::{Service, ServiceId};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
-pub(super) struct Awaiting {
-    /// By the name of the service that is awaited.
+pub(super) struct DependencyWaits {
+    /// Waiting services, by the name of the dependency.
     by_name: BTreeMap<String, BTreeSet<ServiceId>>,
-    entries: BTreeMap<ServiceId, Awaited>,
+    entries: BTreeMap<ServiceId, DependencyWait>,
 }
 
 #[derive(Debug)]
-struct Awaited {
+struct DependencyWait {
     names: Vec<String>,
     detail: String,
 }
 
-impl Awaiting {
-    /// Enters a service with what it waits for; says whether that is news.
-    pub(super) fn note(&mut self, service: &Service, detail: String) -> bool {
-        let before = self.forget(&service.id);
+impl DependencyWaits {
+    /// Records a service's unmet dependencies. Returns whether `detail` changed.
+    pub(super) fn insert(&mut self, service: &Service, detail: String) -> bool {
+        let before = self.remove(&service.id);
         let names: Vec<String> = service
             .spec
             .depends_on
@@ -35,14 +36,15 @@ impl Awaiting {
                 .or_default()
                 .insert(service.id.clone());
         }
-        let is_news = before.as_ref() != Some(&detail);
-        self.entries.insert(service.id.clone(), Awaited { names, detail });
-        is_news
+        let changed = before.as_ref() != Some(&detail);
+        self.entries
+            .insert(service.id.clone(), DependencyWait { names, detail });
+        changed
     }
 
-    /// Takes a service out; gives what it waited for.
-    pub(super) fn forget(&mut self, id: &ServiceId) -> Option<String> {
-        let Awaited { names, detail } = self.entries.remove(id)?;
+    /// Removes a service and returns its previous detail.
+    pub(super) fn remove(&mut self, id: &ServiceId) -> Option<String> {
+        let DependencyWait { names, detail } = self.entries.remove(id)?;
         for name in names {
             if let Some(waiting) = self.by_name.get_mut(&name) {
                 waiting.remove(id);
@@ -62,8 +64,8 @@ impl Awaiting {
         self.entries.is_empty()
     }
 
-    /// Those that wait for a service of this name.
-    pub(super) fn on(&self, name: &str) -> impl Iterator<Item = &ServiceId> {
+    /// Returns the services that are waiting for the named one.
+    pub(super) fn waiting_for(&self, name: &str) -> impl Iterator<Item = &ServiceId> {
         self.by_name.get(name).into_iter().flatten()
     }
 }

@@ -1,20 +1,20 @@
-//! What the planner has to look at again, and the rules by which a change makes something dirty.
+//! The planner's work queues, and the rules that decide which objects a change marks dirty.
 //!
-//! Marking is cheap and may be too broad, never too narrow: looking at something that is in order changes
-//! nothing. Everything is sorted, so that the order of work is the same for everyone.
+//! Marking is cheap and may be too broad, but never too narrow: reconciling a converged object changes
+//! nothing. All queues are sorted, so the order of work is deterministic.
 
-use super::{Scheduling, awaiting::Awaiting, draft::Touched, sessions::is_watched};
+use super::{ChangeSource, awaiting::DependencyWaits, draft::TaskChange, sessions::is_watched};
 use crate::{
-    allocator::Lack,
+    allocator::AddressesExhausted,
     dependencies,
     model::{NetworkId, Node, NodeId, Service, ServiceId, Slot, Task, Timestamp},
     orchestrator::{global, sharing, slot, tasks::is_live},
     scheduler::Scheduler,
-    store::{Event, EventKind, Holder, Object, StoreView, held_by_task},
+    store::{AddressHolder, Event, EventKind, Object, StoreView, held_by_task},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Something to look at again at a point in time.
+/// An object to mark dirty at a given time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Timer {
     Slot(ServiceId, Slot),
@@ -25,52 +25,52 @@ pub(crate) enum Timer {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Dirty {
-    /// All their tasks, and what global services want there.
+pub(crate) struct DirtySet {
+    /// Nodes whose tasks and global-service slots need reconciling.
     pub(crate) nodes: BTreeSet<NodeId>,
-    /// Whether their dependencies let them start. Looked at before slots, which show what is awaited.
+    /// Services whose dependencies need checking. Processed before slots, which display the unmet ones.
     pub(crate) dependencies: BTreeSet<ServiceId>,
-    /// All slots of these.
+    /// Services for which every slot needs reconciling.
     pub(crate) sweeps: BTreeSet<ServiceId>,
     pub(crate) slots: BTreeSet<(ServiceId, Slot)>,
-    /// How many slots they have.
+    /// Services whose slot count needs reconciling.
     pub(crate) services: BTreeSet<ServiceId>,
     pub(crate) updates: BTreeSet<ServiceId>,
-    /// Whether further replicas of these may leave their nodes.
+    /// Services that may be able to move further replicas off their nodes.
     pub(crate) drains: BTreeSet<ServiceId>,
-    /// All services with replicas that wait for their turn to leave a node.
+    /// All services with replicas that are waiting to leave a node.
     pub(super) draining: BTreeSet<ServiceId>,
-    /// Services whose update may wait for a node. May name some whose update has ended.
+    /// Services whose update may be waiting for a node. May include finished updates.
     updating: BTreeSet<ServiceId>,
     /// Slots that wait for a service to recover, by that service's name. An entry is removed when it is woken.
     recovering: BTreeMap<String, BTreeSet<(ServiceId, Slot)>>,
     pub(crate) revisions: BTreeSet<ServiceId>,
-    /// Whether these, whose stack was removed, have outlived what depends on them.
+    /// Services of removed stacks whose dependents may have stopped.
     pub(crate) removals: BTreeSet<ServiceId>,
-    /// All such services, by the dependents that they wait for.
-    leaving: BTreeMap<ServiceId, BTreeSet<ServiceId>>,
-    /// Who waits for an address of these, and whether removed ones can go.
+    /// All services pending removal, by the dependents that they wait for.
+    pending_removals: BTreeMap<ServiceId, BTreeSet<ServiceId>>,
+    /// Networks to check for waiting tasks and pending deletion.
     pub(crate) networks: BTreeSet<NetworkId>,
-    /// Slots whose task waits for an address, by the network that had none when the task was last looked at.
-    hungry: BTreeMap<NetworkId, BTreeSet<(ServiceId, Slot)>>,
-    /// The same by slot.
-    hungry_for: BTreeMap<(ServiceId, Slot), NetworkId>,
-    pub(super) awaiting: Awaiting,
-    /// Services that a change of any node may concern.
+    /// Slots whose task is waiting for an address, by the network that was full at the last attempt.
+    address_waiters: BTreeMap<NetworkId, BTreeSet<(ServiceId, Slot)>>,
+    /// The reverse index of `address_waiters`.
+    awaited_network: BTreeMap<(ServiceId, Slot), NetworkId>,
+    pub(super) awaiting: DependencyWaits,
+    /// Global services, which any node change may affect.
     globals: BTreeSet<ServiceId>,
-    /// Services that share the network of another one, by its name. May name some that no longer do.
+    /// Services that share another service's namespaces, by that service's name. May include stale entries.
     sharers: BTreeMap<String, BTreeSet<ServiceId>>,
     timers: BTreeSet<(Timestamp, Timer)>,
-    /// One wake-up each: the earliest asked for.
+    /// The earliest requested time of each timer.
     armed: BTreeMap<Timer, Timestamp>,
 }
 
-impl Dirty {
-    /// Everything is dirty. Tasks and revisions of services that are gone are found by their own ids.
+impl DirtySet {
+    /// Marks everything dirty, including tasks and revisions whose service is gone.
     pub(crate) fn restart(&mut self, view: &StoreView) {
         *self = Self::default();
         for service in view.services() {
-            self.service(service);
+            self.mark_service(service);
         }
         let of_tasks = view.tasks().map(|task| &task.service);
         let of_revisions = view.revisions().map(|revision| &revision.key.service);
@@ -112,7 +112,7 @@ impl Dirty {
         self.timers.insert((at, timer));
     }
 
-    /// Marks what is due.
+    /// Marks the objects of all expired timers dirty.
     pub(crate) fn fire(&mut self, now: Timestamp) {
         while self.timers.first().is_some_and(|(at, _)| *at <= now) {
             let Some((_, timer)) = self.timers.pop_first() else {
@@ -158,46 +158,51 @@ impl Dirty {
             .extend(self.recovering.remove(name).into_iter().flatten());
     }
 
-    /// Notes whether the slot's task waits for an address, and for which network's.
-    pub(crate) fn feeds(&mut self, service: &ServiceId, slot: &Slot, lack: Option<Lack>) {
+    /// Records which network's address the slot's task is waiting for, if any.
+    pub(crate) fn set_address_wait(
+        &mut self,
+        service: &ServiceId,
+        slot: &Slot,
+        exhausted: Option<AddressesExhausted>,
+    ) {
         let key = (service.clone(), slot.clone());
-        if let Some(before) = self.hungry_for.remove(&key)
-            && let Some(slots) = self.hungry.get_mut(&before)
+        if let Some(before) = self.awaited_network.remove(&key)
+            && let Some(slots) = self.address_waiters.get_mut(&before)
         {
             slots.remove(&key);
             if slots.is_empty() {
-                self.hungry.remove(&before);
+                self.address_waiters.remove(&before);
             }
         }
-        let Some(lack) = lack else {
+        let Some(exhausted) = exhausted else {
             return;
         };
-        if let Some(at) = lack.again_at {
-            self.wake_at(at, Timer::Network(lack.network.clone()));
+        if let Some(at) = exhausted.retry_at {
+            self.wake_at(at, Timer::Network(exhausted.network.clone()));
         }
-        self.hungry
-            .entry(lack.network.clone())
+        self.address_waiters
+            .entry(exhausted.network.clone())
             .or_default()
             .insert(key.clone());
-        self.hungry_for.insert(key, lack.network);
+        self.awaited_network.insert(key, exhausted.network);
     }
 
-    /// The first slot that waits for an address of the network.
-    pub(crate) fn hungry(&self, network: &NetworkId) -> Option<(ServiceId, Slot)> {
-        self.hungry.get(network)?.first().cloned()
+    /// Returns the first slot that is waiting for an address in the network.
+    pub(crate) fn first_address_waiter(&self, network: &NetworkId) -> Option<(ServiceId, Slot)> {
+        self.address_waiters.get(network)?.first().cloned()
     }
 
-    /// An address of the network was given back.
-    fn freed(&mut self, view: &StoreView, network: &NetworkId) {
+    /// Marks a network dirty after one of its addresses was released.
+    fn address_released(&mut self, view: &StoreView, network: &NetworkId) {
         let removed = view
             .network(network)
             .is_some_and(|network| network.status.removed);
-        if removed || self.hungry.contains_key(network) {
+        if removed || self.address_waiters.contains_key(network) {
             self.networks.insert(network.clone());
         }
     }
 
-    /// A change committed by others than the planner.
+    /// Handles a change that the planner did not make.
     pub(crate) fn observe(&mut self, view: &StoreView, event: &Event, scheduler: &mut Scheduler) {
         match &event.object {
             Object::Task(task) => {
@@ -206,23 +211,23 @@ impl Dirty {
                     _ => None,
                 };
                 let touched = match event.kind {
-                    EventKind::Removed => Touched {
+                    EventKind::Removed => TaskChange {
                         old: Some(task.clone()),
                         new: None,
                     },
-                    EventKind::Created | EventKind::Updated => Touched {
+                    EventKind::Created | EventKind::Updated => TaskChange {
                         old,
                         new: Some(task.clone()),
                     },
                 };
-                self.touch(view, &touched, scheduler, Scheduling::Elsewhere);
+                self.touch(view, &touched, scheduler, ChangeSource::Other);
             }
             Object::Node(node) => {
                 let old = match &event.old {
                     Some(Object::Node(old)) => Some(old),
                     _ => None,
                 };
-                if old.is_none_or(|old| matters(old, node)) {
+                if old.is_none_or(|old| affects_planning(old, node)) {
                     self.nodes.insert(node.id.clone());
                 }
             }
@@ -232,8 +237,8 @@ impl Dirty {
                     self.globals.remove(&service.id);
                 }
                 if view.service(&service.id).is_some() {
-                    self.service(service);
-                    self.tasks_in_places(view, service);
+                    self.mark_service(service);
+                    self.mark_displaced_tasks(view, service);
                 } else {
                     self.service_gone(view, service);
                 }
@@ -252,11 +257,11 @@ impl Dirty {
         }
     }
 
-    /// Tasks that have addresses which were chosen for this service have to leave them.
-    fn tasks_in_places(&mut self, view: &StoreView, service: &Service) {
-        for place in &service.endpoint.reserved {
-            for holder in view.holders_of(&place.network, place.number) {
-                if let Holder::Task(task) = holder
+    /// Marks the tasks that hold addresses reserved by this service, since they must be evicted.
+    fn mark_displaced_tasks(&mut self, view: &StoreView, service: &Service) {
+        for attachment in &service.endpoint.reserved {
+            for holder in view.holders_of(&attachment.network, attachment.number) {
+                if let AddressHolder::Task(task) = holder
                     && let Some(task) = view.task(task)
                 {
                     self.slots.insert((task.service.clone(), task.slot.clone()));
@@ -265,14 +270,14 @@ impl Dirty {
         }
     }
 
-    /// The service was created or changed, or the planner must look at all of it again.
-    pub(crate) fn service(&mut self, service: &Service) {
+    /// Marks a service and all its slots dirty.
+    pub(crate) fn mark_service(&mut self, service: &Service) {
         if service.awaits_dependencies {
             self.dependencies.insert(service.id.clone());
         }
         if let Some(removal) = &service.removal {
             for dependent in &removal.after {
-                self.leaving
+                self.pending_removals
                     .entry(dependent.clone())
                     .or_default()
                     .insert(service.id.clone());
@@ -280,7 +285,7 @@ impl Dirty {
             self.removals.insert(service.id.clone());
         }
         self.dependencies
-            .extend(self.awaiting.on(&service.spec.name).cloned());
+            .extend(self.awaiting.waiting_for(&service.spec.name).cloned());
         if global::is_global(service) {
             self.globals.insert(service.id.clone());
         }
@@ -300,24 +305,29 @@ impl Dirty {
         self.revisions.insert(service.id.clone());
     }
 
-    /// Its tasks and revisions are to be forgotten, and its addresses are given back.
+    /// Handles a deleted service: its tasks and revisions need cleanup, and its addresses are released.
     pub(crate) fn service_gone(&mut self, view: &StoreView, service: &Service) {
-        self.awaiting.forget(&service.id);
+        self.awaiting.remove(&service.id);
         self.draining.remove(&service.id);
         self.updating.remove(&service.id);
         self.wake_recovering(&service.spec.name);
         for dependent in service.removal.iter().flat_map(|removal| &removal.after) {
-            if let Some(waiting) = self.leaving.get_mut(dependent) {
+            if let Some(waiting) = self.pending_removals.get_mut(dependent) {
                 waiting.remove(&service.id);
                 if waiting.is_empty() {
-                    self.leaving.remove(dependent);
+                    self.pending_removals.remove(dependent);
                 }
             }
         }
-        self.removals
-            .extend(self.leaving.get(&service.id).into_iter().flatten().cloned());
+        self.removals.extend(
+            self.pending_removals
+                .get(&service.id)
+                .into_iter()
+                .flatten()
+                .cloned(),
+        );
         self.dependencies
-            .extend(self.awaiting.on(&service.spec.name).cloned());
+            .extend(self.awaiting.waiting_for(&service.spec.name).cloned());
         self.sweeps.insert(service.id.clone());
         self.sweep_sharers(&service.spec.name);
         if let Some(other) = service.spec.task.container.shares_with()
@@ -329,60 +339,61 @@ impl Dirty {
             }
         }
         self.revisions.insert(service.id.clone());
-        for place in service.endpoint.vips.iter().chain(&service.endpoint.reserved) {
-            self.freed(view, &place.network);
+        for attachment in service.endpoint.vips.iter().chain(&service.endpoint.reserved) {
+            self.address_released(view, &attachment.network);
         }
     }
 
-    /// The tasks that share namespaces with this service's tasks may have to follow them.
+    /// Marks the services that share namespaces with the named one, since their tasks may have to move.
     fn sweep_sharers(&mut self, name: &str) {
         self.sweeps
             .extend(self.sharers.get(name).into_iter().flatten().cloned());
     }
 
-    /// A task was created, changed or deleted.
+    /// Handles a task that was created, changed or deleted.
     pub(crate) fn touch(
         &mut self,
         view: &StoreView,
-        touched: &Touched,
+        touched: &TaskChange,
         scheduler: &mut Scheduler,
-        scheduling: Scheduling,
+        source: ChangeSource,
     ) {
         let sides = [touched.old.as_deref(), touched.new.as_deref()];
         let Some(task) = sides[1].or(sides[0]) else {
             return;
         };
         if !self.awaiting.is_empty()
-            && dependencies::matters(sides[0], sides[1])
+            && dependencies::affects_dependents(sides[0], sides[1])
             && let Some(service) = view.service(&task.service)
         {
             self.dependencies
-                .extend(self.awaiting.on(&service.spec.name).cloned());
+                .extend(self.awaiting.waiting_for(&service.spec.name).cloned());
         }
         if !self.recovering.is_empty()
             && let Some(service) = view.service(&task.service)
         {
             self.wake_recovering(&service.spec.name);
         }
-        if let Some(waiting) = self.leaving.get(&task.service) {
+        if let Some(waiting) = self.pending_removals.get(&task.service) {
             self.removals.extend(waiting.iter().cloned());
         }
-        let offered = |side: Option<&Task>| side.and_then(sharing::offered).map(str::to_owned);
+        let joinable = |side: Option<&Task>| side.and_then(sharing::joinable_container).map(str::to_owned);
         if !self.sharers.is_empty()
-            && offered(sides[0]) != offered(sides[1])
+            && joinable(sides[0]) != joinable(sides[1])
             && let Some(service) = view.service(&task.service)
         {
             self.sweep_sharers(&service.spec.name);
         }
-        // A placement was made for a node that fits. Only updates, drains and predecessors depend on its result.
-        if scheduling == Scheduling::Here
+        // The scheduler chose an eligible node, so only updates, drains and predecessors depend on the
+        // placement.
+        if source == ChangeSource::Scheduler
             && (self.updating.contains(&task.service)
                 || self.draining.contains(&task.service)
                 || view.tasks_of_slot(&task.service, &task.slot).nth(1).is_some())
         {
             self.slots.insert((task.service.clone(), task.slot.clone()));
         }
-        if scheduling == Scheduling::Elsewhere {
+        if source == ChangeSource::Other {
             self.slots.insert((task.service.clone(), task.slot.clone()));
             for side in sides.into_iter().flatten().filter(|_| changes_load(sides)) {
                 if let Some(node) = &side.node {
@@ -397,8 +408,8 @@ impl Dirty {
         if let Some(old) = sides[0]
             && sides[1].is_none_or(|new| held_by_task(new).is_empty())
         {
-            for place in held_by_task(old) {
-                self.freed(view, &place.network);
+            for attachment in held_by_task(old) {
+                self.address_released(view, &attachment.network);
             }
         }
         if touched.new.is_none() {
@@ -409,25 +420,27 @@ impl Dirty {
         }
     }
 
-    /// Marks what a change of the node concerns; says what that cost.
-    pub(crate) fn spread_node(
+    /// Marks everything that a change of the node affects, and returns the cost.
+    pub(crate) fn expand_node(
         &mut self,
         view: &StoreView,
         node: &NodeId,
         scheduler: &mut Scheduler,
     ) -> usize {
         scheduler.node_changed(node);
-        // Nothing that counts runs on a node that is down.
+        // Tasks on a down node count as stopped, which may unblock updates, recoveries and removals.
         self.updates.extend(self.updating.iter().cloned());
         self.slots
             .extend(std::mem::take(&mut self.recovering).into_values().flatten());
-        self.removals.extend(self.leaving.values().flatten().cloned());
+        self.removals
+            .extend(self.pending_removals.values().flatten().cloned());
         if !view.node(node).is_some_and(|node| is_watched(node)) {
-            // Released addresses no longer wait for it.
-            let resting = view
+            // Quarantines no longer wait for this node.
+            let quarantined = view
                 .networks()
                 .filter(|network| !network.status.resting.is_empty());
-            self.networks.extend(resting.map(|network| network.id.clone()));
+            self.networks
+                .extend(quarantined.map(|network| network.id.clone()));
         }
         let mut cost = 1;
         for task in view.tasks_on_node(node) {
@@ -441,8 +454,8 @@ impl Dirty {
         cost
     }
 
-    /// Marks all slots of a service; says what that cost.
-    pub(crate) fn spread_service(&mut self, view: &StoreView, id: &ServiceId) -> usize {
+    /// Marks all slots of a service, and returns the cost.
+    pub(crate) fn expand_service(&mut self, view: &StoreView, id: &ServiceId) -> usize {
         let mut cost = 1;
         for task in view.tasks_of_service(id) {
             self.slots.insert((task.service.clone(), task.slot.clone()));
@@ -452,7 +465,7 @@ impl Dirty {
     }
 }
 
-/// Does the change alter what its node has free, or how the node is judged?
+/// Returns whether the change affects the node's free resources or its ranking.
 fn changes_load(sides: [Option<&Task>; 2]) -> bool {
     let load = |task: &Task| {
         (
@@ -465,7 +478,7 @@ fn changes_load(sides: [Option<&Task>; 2]) -> bool {
     sides[0].map(load) != sides[1].map(load)
 }
 
-/// Is it more than its own bookkeeping that changed of the node?
-fn matters(old: &Node, new: &Node) -> bool {
+/// Returns whether the node changed in more than its metadata.
+fn affects_planning(old: &Node, new: &Node) -> bool {
     old.spec != new.spec || old.description != new.description || old.status.state != new.status.state
 }

@@ -1,22 +1,25 @@
-//! A plan being written: the view it is made against with the plan's own changes already in it.
+//! A plan under construction: the base view with the plan's own changes applied.
 //!
-//! Every component reads and writes through it, so that the scheduler sees the task that the orchestrator
-//! has just made. Several changes of one object become one. It decides nothing.
+//! All components read and write through it, so the scheduler sees a task that an orchestrator has just
+//! created. Multiple changes to one object are merged. It makes no decisions itself.
 
 use crate::{
-    allocator::{Asked, Dropped, Going, Lack, Numbers, reserved},
+    allocator::{
+        AddressAllocator, AddressesExhausted, PendingServices, RequestedPorts, TableProgress, reserved,
+    },
     model::{
-        Attachment, IdGen, Network, NetworkId, Node, ResolvedUse, Service, Task, TaskId, Timestamp, WallTime,
+        Attachment, IdGen, Network, NetworkId, Node, ResolvedNetworkUse, Service, Task, TaskId, Timestamp,
+        WallTime,
     },
     orchestrator::tasks::is_unassigned,
-    request::endpoint::Allocation,
+    request::endpoint::AllocationContext,
     store::{Change, Object, ObjectKey, StoreView, held_by_task},
 };
 use std::{collections::BTreeMap, sync::Arc};
 
-/// A task before and after a change; one side is absent where it was created or deleted.
+/// A task before and after a change. `old` is `None` on creation, `new` on deletion.
 #[derive(Clone, Debug)]
-pub(crate) struct Touched {
+pub(crate) struct TaskChange {
     pub(crate) old: Option<Arc<Task>>,
     pub(crate) new: Option<Arc<Task>>,
 }
@@ -26,8 +29,8 @@ pub(crate) struct Draft<'a> {
     base: &'a StoreView,
     view: StoreView,
     changes: BTreeMap<ObjectKey, Change>,
-    touched: Vec<Touched>,
-    numbers: Numbers,
+    touched: Vec<TaskChange>,
+    allocator: AddressAllocator,
     pub(crate) ids: &'a mut IdGen,
     pub(crate) now: Timestamp,
     pub(crate) wall: WallTime,
@@ -36,7 +39,7 @@ pub(crate) struct Draft<'a> {
 impl<'a> Draft<'a> {
     pub(crate) fn new(
         base: &'a StoreView,
-        numbers: Numbers,
+        allocator: AddressAllocator,
         ids: &'a mut IdGen,
         now: Timestamp,
         wall: WallTime,
@@ -46,23 +49,23 @@ impl<'a> Draft<'a> {
             view: base.clone(),
             changes: BTreeMap::new(),
             touched: Vec::new(),
-            numbers,
+            allocator,
             ids,
             now,
             wall,
         }
     }
 
-    pub(crate) fn set_dropped(&mut self, dropped: Dropped) {
-        self.numbers.set_dropped(dropped);
+    pub(crate) fn set_table_progress(&mut self, progress: TableProgress) {
+        self.allocator.set_table_progress(progress);
     }
 
-    /// The state as the plan so far leaves it.
+    /// Returns the state with the plan's changes so far.
     pub(crate) fn view(&self) -> &StoreView {
         &self.view
     }
 
-    /// Stores a task; nothing happens if it is stored like that already.
+    /// Stores a task, unless it is unchanged.
     pub(crate) fn put_task(&mut self, task: Task) {
         let old = self.view.task(&task.id).cloned();
         if old.as_deref() == Some(&task) {
@@ -73,9 +76,9 @@ impl<'a> Draft<'a> {
         if let Some(old) = &old
             && held_by_task(&new).is_empty()
         {
-            self.give_back(old);
+            self.release_addresses(old);
         }
-        self.touched.push(Touched { old, new: Some(new) });
+        self.touched.push(TaskChange { old, new: Some(new) });
     }
 
     pub(crate) fn delete_task(&mut self, id: &TaskId) {
@@ -83,60 +86,66 @@ impl<'a> Draft<'a> {
             return;
         };
         self.delete(ObjectKey::Task(id.clone()));
-        self.give_back(&old);
-        self.touched.push(Touched {
+        self.release_addresses(&old);
+        self.touched.push(TaskChange {
             old: Some(old),
             new: None,
         });
     }
 
-    /// An address in each network, or none at all: the reserved one where there is one. They are the task's that is put with
-    /// them next.
+    /// Allocates an address in each network, or none at all, using reserved addresses where they exist. The
+    /// caller must store the task that holds them next.
     ///
-    /// Networks with a way out come first, since the first of a container's links is its way out; otherwise they stand
-    /// as the user named them.
-    pub(crate) fn addresses(
+    /// Non-internal networks come first, because a container's first interface provides egress. Otherwise the
+    /// user's order is kept.
+    pub(crate) fn allocate_addresses(
         &mut self,
-        networks: &[ResolvedUse],
+        networks: &[ResolvedNetworkUse],
         reserved: &[Attachment],
-    ) -> Result<Vec<Attachment>, Lack> {
+    ) -> Result<Vec<Attachment>, AddressesExhausted> {
         let mut networks: Vec<_> = networks.iter().map(|used| &used.network).collect();
         let internal = |id: &NetworkId| self.view.network(id).is_some_and(|network| network.spec.internal);
         networks.sort_by_cached_key(|id| internal(id));
-        let own = |id: &NetworkId| reserved::place(reserved, id);
-        let others = networks.iter().copied().filter(|id| own(id).is_none());
-        let mut given = self.numbers.give(&self.view, others, self.now)?.into_iter();
-        let places = networks.iter().map(|id| own(id).or_else(|| given.next()));
-        Ok(places.flatten().collect())
+        let static_attachment = |id: &NetworkId| reserved::static_attachment(reserved, id);
+        let others = networks
+            .iter()
+            .copied()
+            .filter(|id| static_attachment(id).is_none());
+        let mut allocated = self.allocator.allocate(&self.view, others, self.now)?.into_iter();
+        let attachments = networks
+            .iter()
+            .map(|id| static_attachment(id).or_else(|| allocated.next()));
+        Ok(attachments.flatten().collect())
     }
 
-    /// For the addresses and ports of a service, which must be put next.
-    pub(crate) fn allocation(&mut self) -> Allocation<'_> {
-        static NO_SERVICE: Going = Going::new();
-        static NO_PORT: Asked = Asked::new();
-        static NO_STACK: Going = Going::new();
-        Allocation {
+    /// Returns the context for allocating a service's addresses and ports. The caller must store the service
+    /// next.
+    pub(crate) fn allocation(&mut self) -> AllocationContext<'_> {
+        static NO_SERVICE: PendingServices = PendingServices::new();
+        static NO_PORT: RequestedPorts = RequestedPorts::new();
+        static NO_STACK: PendingServices = PendingServices::new();
+        AllocationContext {
             view: &self.view,
-            numbers: &mut self.numbers,
+            allocator: &mut self.allocator,
             now: self.now,
-            going: &NO_SERVICE,
-            asked: &NO_PORT,
+            pending: &NO_SERVICE,
+            requested_ports: &NO_PORT,
             stack: &NO_STACK,
         }
     }
 
-    /// When the last address that was given back in a network has rested, or when to look again.
-    pub(crate) fn resting_until(&self, network: &Network) -> Option<Timestamp> {
-        self.numbers.resting_until(network, self.now)
+    /// Returns when the network's last quarantine ends, or when to check again.
+    pub(crate) fn quarantined_until(&self, network: &Network) -> Option<Timestamp> {
+        self.allocator.quarantined_until(network, self.now)
     }
 
-    /// What a task held is free: after a rest, if any node was told of it.
-    fn give_back(&mut self, task: &Task) {
+    /// Releases a task's addresses. They are quarantined if the task was ever assigned.
+    fn release_addresses(&mut self, task: &Task) {
         let held = held_by_task(task);
         if is_unassigned(task) {
-            self.numbers.unused(held);
+            self.allocator.release_unused(held);
         } else {
-            self.numbers.rest(&self.view, held, self.now);
+            self.allocator.quarantine(&self.view, held, self.now);
         }
     }
 
@@ -146,11 +155,12 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Its addresses rest; its tasks stay to be stopped and forgotten.
+    /// Deletes a service and quarantines its addresses. Its tasks remain until they are stopped and reaped.
     pub(crate) fn delete_service(&mut self, service: &Service) {
-        self.numbers.rest(&self.view, &service.endpoint.vips, self.now);
-        self.numbers
-            .rest(&self.view, &service.endpoint.reserved, self.now);
+        self.allocator
+            .quarantine(&self.view, &service.endpoint.vips, self.now);
+        self.allocator
+            .quarantine(&self.view, &service.endpoint.reserved, self.now);
         self.delete(ObjectKey::Service(service.id.clone()));
     }
 
@@ -165,7 +175,7 @@ impl<'a> Draft<'a> {
         if self.base.get(&key).is_some() {
             self.changes.insert(key.clone(), Change::Delete(key));
         } else {
-            // Made and deleted by this plan: nobody need ever hear of it.
+            // Created and deleted within this plan, so no change is needed.
             self.changes.remove(&key);
         }
     }
@@ -175,19 +185,19 @@ impl<'a> Draft<'a> {
         self.changes.insert(object.key(), Change::Put(object));
     }
 
-    /// The tasks changed since this was last called.
-    pub(crate) fn take_touched(&mut self) -> Vec<Touched> {
+    /// Returns the tasks changed since the last call.
+    pub(crate) fn take_touched(&mut self) -> Vec<TaskChange> {
         std::mem::take(&mut self.touched)
     }
 
-    /// How many changes the plan holds.
+    /// Returns the number of changes in the plan.
     pub(crate) fn len(&self) -> usize {
         self.changes.len()
     }
 
-    /// The finished plan, sorted by kind and id.
+    /// Returns the plan's changes, sorted by kind and id.
     pub(crate) fn finish(mut self) -> Vec<Change> {
-        for network in self.numbers.changed(&self.view, self.now) {
+        for network in self.allocator.changed_networks(&self.view, self.now) {
             self.put(network.into());
         }
         self.changes.into_values().collect()

@@ -1,9 +1,9 @@
-//! Postpones evictions after most managers have moved to other addresses.
+//! Postpones evictions after a majority of managers have moved to new addresses.
 //!
-//! The other nodes then fall silent although their tasks run, until an operator has pointed each at the new addresses. They
-//! count as unknown meanwhile: they keep their tasks and get no new ones.
+//! The other nodes then go silent, although their tasks keep running, until an operator points each at the
+//! new addresses. Meanwhile they are marked unknown: they keep their tasks and get no new ones.
 
-use super::{Draft, sessions::set_state, watched};
+use super::{Draft, sessions::set_state, watched_nodes};
 use crate::{
     liveness::Liveness,
     model::{Node, NodeId, NodeState, Timestamp},
@@ -25,14 +25,14 @@ const MESSAGE: &str =
 pub(super) struct MovedManagers {
     /// When each manager last changed its address under this leader.
     moved: BTreeMap<NodeId, Timestamp>,
-    /// Nodes that have not been heard since.
+    /// Nodes that have sent no heartbeat since the move.
     awaited: BTreeSet<NodeId>,
     until: Timestamp,
 }
 
 impl MovedManagers {
-    /// Continues the wait that an earlier leader began.
-    pub(super) fn of(view: &StoreView) -> Self {
+    /// Resumes a postponement that an earlier leader began.
+    pub(super) fn from_view(view: &StoreView) -> Self {
         let mut waiting = Self::default();
         for node in view.nodes().filter(|node| node.status.message == MESSAGE) {
             waiting.awaited.insert(node.id.clone());
@@ -52,12 +52,12 @@ impl MovedManagers {
         self.moved.retain(|_, at| now < at.after(GRACE));
         self.moved.insert(new.id.clone(), now);
         if self.moved.len() * 2 > view.nodes().filter(|node| node.manager.is_some()).count() {
-            self.awaited = watched(view).collect();
+            self.awaited = watched_nodes(view).collect();
             self.until = now.after(GRACE);
         }
     }
 
-    pub(super) fn heard(&mut self, node: &NodeId) {
+    pub(super) fn heartbeat(&mut self, node: &NodeId) {
         self.awaited.remove(node);
     }
 
@@ -72,10 +72,10 @@ impl MovedManagers {
             self.awaited.clear();
             return Vec::new();
         }
-        let mut overdue = liveness.before(draft.now);
+        let mut overdue = liveness.expiring_by(draft.now);
         overdue.retain(|node| self.awaited.contains(node));
         for node in &overdue {
-            liveness.heard(node, draft.now, period);
+            liveness.heartbeat(node, draft.now, period);
         }
         overdue.retain(|node| set_state(draft, node, NodeState::Unknown, MESSAGE));
         overdue

@@ -1,12 +1,12 @@
-//! What workers' sessions say to the leader, and what of it is written: nodes that come and go, reports.
+//! Processes the leader's input from worker sessions: node state changes and task reports.
 //!
-//! Heartbeats touch memory alone unless they bring a node back. Reports wait in a bounded queue and are
-//! taken in the order in which they came.
+//! A heartbeat changes only memory, unless it brings a node back to ready. Reports wait in a bounded queue
+//! and are processed in arrival order.
 
 use super::Draft;
 use crate::{
     dispatcher::{Position, TaskReport, report},
-    liveness::{Liveness, Verdicts},
+    liveness::{Liveness, LivenessVerdicts},
     model::{Node, NodeDescription, NodeId, NodeState, Timestamp},
     node_identity,
     store::StoreView,
@@ -16,84 +16,84 @@ use std::{
     sync::Arc,
 };
 
-/// Reports that wait to be planned. Every task of the largest cluster that is tested could report once.
+/// Maximum number of queued reports: one for every task of the largest tested cluster.
 const MAX_QUEUED_REPORTS: usize = 100_000;
 
-/// The entry format since which descriptions of nodes say which format their worker knows.
-const MODEL_VERSIONS: u32 = 11;
+/// The entry format that added `model_version` to node descriptions.
+const FORMAT_MODEL_VERSION: u32 = 11;
 
-/// The entry format since which descriptions of nodes have their volumes.
-const VOLUMES: u32 = 5;
-/// And that since which they have a key.
-const KEYS: u32 = 9;
-/// And that since which they have the key that a node uses next, and the ways to other nodes that are bad.
-const NEXT_KEYS: u32 = 10;
+/// The entry format that added volumes to node descriptions.
+const FORMAT_VOLUMES: u32 = 5;
+/// The entry format that added the WireGuard key to node descriptions.
+const FORMAT_KEYS: u32 = 9;
+/// The entry format that added the next WireGuard key and path faults to node descriptions.
+const FORMAT_NEXT_KEYS: u32 = 10;
 
-/// The entry format since which descriptions of nodes have bind sources.
-const HOST_PATHS: u32 = 12;
+/// The entry format that added bind sources to node descriptions.
+const FORMAT_HOST_PATHS: u32 = 12;
 
-/// What a worker's session says.
+/// An input from a worker's session.
 #[derive(Clone, Debug)]
 pub enum PlannerInput {
-    /// A session opened, or its node described itself anew.
+    /// A session opened, or its node sent a new description.
     Opened {
         node: NodeId,
         description: Box<NodeDescription>,
     },
     Heartbeat {
         node: NodeId,
-        /// Up to where its network tables are in force; nodes of older versions do not say.
-        in_force: Option<Position>,
+        /// The position up to which the node has applied its network tables. Older versions do not report it.
+        applied_tables: Option<Position>,
     },
-    /// The node stops on purpose. A session that merely breaks says nothing: its expiry decides.
+    /// The node is shutting down cleanly. A broken session sends nothing; the heartbeat expiry handles it.
     Goodbye { node: NodeId },
     Reports {
         node: NodeId,
-        /// The caller's name for these, given back by `Plan::reports_taken`.
+        /// The caller's id for this batch, returned in `Plan::acknowledge_reports`.
         ticket: u64,
         reports: Vec<TaskReport>,
     },
 }
 
-/// Why an input was not taken in.
+/// Why the planner rejected an input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refuse {
-    #[error("the node is not of this cluster")]
+pub enum PlannerInputError {
+    #[error("the node is not a member of this cluster")]
     UnknownNode,
-    #[error("too many reports wait: {queued} of at most {MAX_QUEUED_REPORTS}")]
+    #[error("too many queued reports: {queued} of at most {MAX_QUEUED_REPORTS}")]
     Busy { queued: usize },
 }
 
 #[derive(Debug)]
-struct Batch {
+struct ReportBatch {
     node: NodeId,
     ticket: u64,
     reports: Vec<TaskReport>,
-    /// How many of them are planned.
+    /// Number of reports already planned.
     planned: usize,
 }
 
-/// What became of a node.
+/// A pending change of a node's state.
 #[derive(Clone, Debug)]
-enum Turned {
-    /// Back, as far as its heartbeat tells.
-    Heard,
+enum NodeTransition {
+    /// A heartbeat arrived from a node that is not ready.
+    Heartbeat,
     Opened(Box<NodeDescription>),
     Left,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Sessions {
-    nodes: BTreeMap<NodeId, Turned>,
-    /// What each node last said of itself to this leader.
+pub(crate) struct SessionInputs {
+    nodes: BTreeMap<NodeId, NodeTransition>,
+    /// The latest description that each node sent to this leader.
     described: BTreeMap<NodeId, NodeDescription>,
-    batches: VecDeque<Batch>,
+    batches: VecDeque<ReportBatch>,
     queued: usize,
-    /// The entry format of the view last seen.
+    /// The entry format of the latest view.
     version: u32,
 }
 
-/// Is the node one whose silence would be noticed?
+/// Returns whether the node's heartbeats are tracked.
 pub(crate) fn is_watched(node: &Node) -> bool {
     node.description.is_some()
         && match node.status.state {
@@ -102,28 +102,28 @@ pub(crate) fn is_watched(node: &Node) -> bool {
         }
 }
 
-impl Sessions {
+impl SessionInputs {
     pub(crate) fn has_work(&self) -> bool {
         !self.nodes.is_empty() || !self.batches.is_empty()
     }
 
-    /// What nodes said of themselves may not have been written, nor the reports of a batch that is half
-    /// planned: were only its rest planned again, its sender would hear that all of it is taken.
-    pub(crate) fn say_again(&mut self, view: &StoreView) {
+    /// Requeues input whose plan may have been lost: node descriptions, and a partly planned batch of
+    /// reports. Planning only the rest of that batch would acknowledge reports that were never stored.
+    pub(crate) fn requeue(&mut self, view: &StoreView) {
         if let Some(batch) = self.batches.front_mut() {
             batch.planned = 0;
         }
-        self.describe_again(view);
+        self.requeue_descriptions(view);
     }
 
-    fn describe_again(&mut self, view: &StoreView) {
+    fn requeue_descriptions(&mut self, view: &StoreView) {
         self.described.retain(|node, _| view.node(node).is_some());
         for (id, description) in &self.described {
             let stored = view.node(id).and_then(|node| node.description.as_ref());
             if stored != Some(description) {
                 self.nodes
                     .entry(id.clone())
-                    .or_insert_with(|| Turned::Opened(Box::new(description.clone())));
+                    .or_insert_with(|| NodeTransition::Opened(Box::new(description.clone())));
             }
         }
     }
@@ -134,33 +134,33 @@ impl Sessions {
         input: PlannerInput,
         liveness: &mut Liveness,
         now: Timestamp,
-    ) -> Result<(), Refuse> {
+    ) -> Result<(), PlannerInputError> {
         let period = super::heartbeat_period(view);
-        let known = |node: &NodeId| view.node(node).ok_or(Refuse::UnknownNode);
+        let known = |node: &NodeId| view.node(node).ok_or(PlannerInputError::UnknownNode);
         if self.version < view.version() {
-            // The last manager was upgraded: what the older ones did not know can be written.
-            self.describe_again(view);
+            // The last manager was upgraded, so newer description fields can now be stored.
+            self.requeue_descriptions(view);
         }
         self.version = view.version();
         match input {
             PlannerInput::Opened { node, description } => {
                 known(&node)?;
-                liveness.heard(&node, now, period);
+                liveness.heartbeat(&node, now, period);
                 self.described.insert(node.clone(), (*description).clone());
-                self.nodes.insert(node, Turned::Opened(description));
+                self.nodes.insert(node, NodeTransition::Opened(description));
             }
             PlannerInput::Heartbeat { node, .. } => {
                 let stored = known(&node)?;
-                liveness.heard(&node, now, period);
+                liveness.heartbeat(&node, now, period);
                 if stored.status.state != NodeState::Ready && stored.description.is_some() {
-                    self.nodes.entry(node).or_insert(Turned::Heard);
+                    self.nodes.entry(node).or_insert(NodeTransition::Heartbeat);
                 }
             }
             PlannerInput::Goodbye { node } => {
                 known(&node)?;
                 liveness.forget(&node);
                 self.described.remove(&node);
-                self.nodes.insert(node, Turned::Left);
+                self.nodes.insert(node, NodeTransition::Left);
             }
             PlannerInput::Reports {
                 node,
@@ -169,10 +169,10 @@ impl Sessions {
             } => {
                 known(&node)?;
                 if self.queued + reports.len() > MAX_QUEUED_REPORTS {
-                    return Err(Refuse::Busy { queued: self.queued });
+                    return Err(PlannerInputError::Busy { queued: self.queued });
                 }
                 self.queued += reports.len();
-                self.batches.push_back(Batch {
+                self.batches.push_back(ReportBatch {
                     node,
                     ticket,
                     reports,
@@ -183,11 +183,11 @@ impl Sessions {
         Ok(())
     }
 
-    /// Writes what sessions said; gives the nodes that changed, the tickets done and what it cost.
+    /// Writes the queued input into the draft. Returns the changed nodes, the completed tickets and the cost.
     pub(crate) fn write(&mut self, draft: &mut Draft<'_>, budget: usize) -> (Vec<NodeId>, Vec<u64>, usize) {
         let mut changed = Vec::new();
-        for (id, turned) in std::mem::take(&mut self.nodes) {
-            if turn_node(draft, &id, turned) {
+        for (id, transition) in std::mem::take(&mut self.nodes) {
+            if apply_transition(draft, &id, transition) {
                 changed.push(id.clone());
             }
             self.hand_over_address(draft, &id, &mut changed);
@@ -201,7 +201,7 @@ impl Sessions {
             if let Some(next) = batch.reports.get(batch.planned) {
                 batch.planned += 1;
                 used += 1;
-                // One that changes nothing is late, repeated or another's; its sender has nothing to do.
+                // An ignored report is late, duplicate or for another node's task. Its sender need not know.
                 if let Ok(task) = report::apply(draft.view(), &batch.node, next, draft.now) {
                     draft.put_task(task);
                 }
@@ -215,8 +215,12 @@ impl Sessions {
         (changed, taken, used)
     }
 
-    /// Writes which nodes are down or silent; gives those that changed.
-    pub(crate) fn write_verdicts(&mut self, draft: &mut Draft<'_>, verdicts: &Verdicts) -> Vec<NodeId> {
+    /// Marks nodes as down or unknown, and returns those that changed.
+    pub(crate) fn write_verdicts(
+        &mut self,
+        draft: &mut Draft<'_>,
+        verdicts: &LivenessVerdicts,
+    ) -> Vec<NodeId> {
         let mut changed = Vec::new();
         for id in &verdicts.down {
             if set_state(draft, id, NodeState::Down, "three heartbeats were missed") {
@@ -255,27 +259,27 @@ impl Sessions {
             .map(|(id, claimed)| (id.clone(), claimed.clone()))
             .collect();
         for (id, claimed) in denied {
-            if turn_node(draft, &id, Turned::Opened(Box::new(claimed))) {
+            if apply_transition(draft, &id, NodeTransition::Opened(Box::new(claimed))) {
                 changed.push(id.clone());
                 self.hand_over_address(draft, &id, changed);
             }
         }
     }
 
-    /// A machine that leaves and joins again is another node at the same address. The one that it was, or whoever had the
-    /// address before, is not reached there any more.
+    /// Clears the address of down nodes that share it with a live node. This happens when a machine leaves
+    /// and rejoins as a new node, or inherits another's address.
     fn hand_over_address(&mut self, draft: &mut Draft<'_>, id: &NodeId, changed: &mut Vec<NodeId>) {
         let Some(address) = draft.view().node(id).and_then(|node| address(node)) else {
             return;
         };
-        let at_it = |node: &&Arc<Node>| self::address(node) == Some(address);
-        let (gone, there): (Vec<_>, Vec<_>) = draft
+        let has_address = |node: &&Arc<Node>| self::address(node) == Some(address);
+        let (gone, live): (Vec<_>, Vec<_>) = draft
             .view()
             .nodes()
-            .filter(at_it)
+            .filter(has_address)
             .cloned()
             .partition(|node| node.status.state == NodeState::Down);
-        if there.is_empty() {
+        if live.is_empty() {
             return;
         }
         for node in gone {
@@ -291,36 +295,36 @@ impl Sessions {
     }
 }
 
-/// Where other nodes reach it.
+/// Returns the node's advertised address.
 fn address(node: &Node) -> Option<&str> {
     let described = node.description.as_ref()?;
     Some(described.address.as_str()).filter(|address| !address.is_empty())
 }
 
-fn turn_node(draft: &mut Draft<'_>, id: &NodeId, turned: Turned) -> bool {
-    let (state, message) = match &turned {
-        Turned::Heard | Turned::Opened(_) => (NodeState::Ready, ""),
-        Turned::Left => (NodeState::Down, "the node was stopped"),
+fn apply_transition(draft: &mut Draft<'_>, id: &NodeId, transition: NodeTransition) -> bool {
+    let (state, message) = match &transition {
+        NodeTransition::Heartbeat | NodeTransition::Opened(_) => (NodeState::Ready, ""),
+        NodeTransition::Left => (NodeState::Down, "the node was stopped"),
     };
-    let Turned::Opened(mut description) = turned else {
+    let NodeTransition::Opened(mut description) = transition else {
         return set_state(draft, id, state, message);
     };
-    // Before the state changes: a node that was down holds neither its name nor its address.
+    // Resolve before the state changes: a node that was down holds neither its name nor its address.
     node_identity::resolve(draft.view(), id, &mut description);
     let moved = set_state(draft, id, state, message);
-    if draft.view().version() < MODEL_VERSIONS {
+    if draft.view().version() < FORMAT_MODEL_VERSION {
         description.model_version = 0;
     }
-    if draft.view().version() < HOST_PATHS {
+    if draft.view().version() < FORMAT_HOST_PATHS {
         description.host_paths.clear();
     }
-    if draft.view().version() < VOLUMES {
+    if draft.view().version() < FORMAT_VOLUMES {
         description.volumes.clear();
     }
-    if draft.view().version() < KEYS {
+    if draft.view().version() < FORMAT_KEYS {
         description.encryption = None;
     }
-    if draft.view().version() < NEXT_KEYS {
+    if draft.view().version() < FORMAT_NEXT_KEYS {
         description.paths.clear();
         if let Some(encryption) = &mut description.encryption {
             encryption.next_key = None;

@@ -1,16 +1,16 @@
-//! The cluster's first entry, and changes of its settings, join tokens and unlock key. Called by `request::plan`;
-//! certificates are made by the shell and only stored here.
+//! Cluster bootstrap, and changes to the cluster's settings, join tokens and unlock key. Certificates are
+//! created by the I/O layer and only stored here.
 
 use super::{
     RequestContext, Response, check_version, network,
-    transaction::{Planned, Transaction},
+    transaction::{PlanResult, Transaction},
 };
 use crate::{
     model::{
         Cluster, ClusterSpec, ENCRYPTED, INGRESS, IdGen, NetworkSpec, Node, RequestId, Role, Version,
         id::ID_LEN,
     },
-    refusal::{Refusal, RefusalCode},
+    rejection::{Rejection, RejectionCode},
     store::{Change, StoreView},
     validate,
 };
@@ -23,16 +23,16 @@ pub const UNLOCK_KEY_PREFIX: &str = "SHOALKEY-1-";
 /// Base-36 digits after the prefix: two ids, which carry the 256 random bits of their generator's seed.
 pub const UNLOCK_KEY_DIGITS: usize = 2 * ID_LEN;
 
-/// The cluster, its first node and the network `ingress`.
-pub(super) fn bootstrap(tx: &mut Transaction<'_>, cluster: &Cluster, node: &Node) -> Planned<Response> {
-    if let Some(there) = tx.view.cluster() {
-        return Err(Refusal::new(
-            RefusalCode::Conflict,
-            format!("this manager already belongs to cluster {}", there.id),
+/// Creates the cluster object, its first node and the `ingress` network.
+pub(super) fn bootstrap(tx: &mut Transaction<'_>, cluster: &Cluster, node: &Node) -> PlanResult<Response> {
+    if let Some(existing) = tx.view.cluster() {
+        return Err(Rejection::new(
+            RejectionCode::Conflict,
+            format!("this manager already belongs to cluster {}", existing.id),
         ));
     }
-    if let Some(refusal) = Refusal::of_faults(validate::cluster(&cluster.spec)) {
-        return Err(refusal);
+    if let Some(rejection) = Rejection::from_field_errors(validate::cluster(&cluster.spec)) {
+        return Err(rejection);
     }
     let first = with_unlock_key(cluster.clone(), tx.ids);
     tx.put(first);
@@ -45,7 +45,7 @@ fn add_ingress(
     tx: &mut Transaction<'_>,
     cluster: &Cluster,
     options: BTreeMap<String, String>,
-) -> Planned<()> {
+) -> PlanResult<()> {
     let ingress = NetworkSpec {
         name: INGRESS.to_owned(),
         ipv6: cluster.spec.pools.v6.is_some(),
@@ -53,12 +53,12 @@ fn add_ingress(
         options,
         ..NetworkSpec::default()
     };
-    network::created(tx, ingress, None).map(|_| ())
+    network::insert(tx, ingress, None).map(|_| ())
 }
 
-/// What a state lacks that a version without networks stored: the range that their IPv6 subnets are from, and the
-/// network `ingress`. A leader adds it when it begins to lead; where the pools have no room for `ingress`, the next
-/// leader tries again. It is not encrypted: nodes of that version have no key, and shall go on.
+/// Returns the changes that upgrade a state stored by a version without networks: an IPv6 pool and the
+/// `ingress` network. Each new leader calls it, so if the pools have no room for `ingress`, the next leader
+/// retries. That network is unencrypted, because nodes of the old version have no key and must keep working.
 pub fn upgrade(view: &StoreView, ctx: &mut RequestContext<'_>) -> Vec<Change> {
     let Some(cluster) = view.cluster() else {
         return Vec::new();
@@ -69,15 +69,15 @@ pub fn upgrade(view: &StoreView, ctx: &mut RequestContext<'_>) -> Vec<Change> {
         cluster.spec.pools.v6 = Some(unique_local(tx.ids));
         tx.put(cluster.clone());
     }
-    let has = view.networks().any(|network| network.spec.ingress);
-    if !has {
+    let has_ingress = view.networks().any(|network| network.spec.ingress);
+    if !has_ingress {
         let plain = [(ENCRYPTED.to_owned(), "false".to_owned())].into();
         let _no_room = add_ingress(&mut tx, &cluster, plain).err();
     }
     tx.finish()
 }
 
-/// A unique local /48 (RFC 4193): 40 random bits behind fd00::/8.
+/// Generates a unique local /48 (RFC 4193): fd00::/8 followed by 40 random bits.
 fn unique_local(ids: &mut IdGen) -> Ipv6Net {
     let [a, b, c, d, e] = ids.next_bits();
     let pair = u16::from_be_bytes;
@@ -85,27 +85,27 @@ fn unique_local(ids: &mut IdGen) -> Ipv6Net {
     Ipv6Net::new_assert(network, 48)
 }
 
-pub(super) fn update(tx: &mut Transaction<'_>, version: Version, spec: &ClusterSpec) -> Planned<Response> {
+pub(super) fn update(tx: &mut Transaction<'_>, version: Version, spec: &ClusterSpec) -> PlanResult<Response> {
     let Some(cluster) = tx.base().cluster() else {
-        return Err(Refusal::new(RefusalCode::NotFound, "there is no cluster yet"));
+        return Err(Rejection::new(RejectionCode::NotFound, "there is no cluster yet"));
     };
     check_version("cluster", &cluster.spec.name, version, cluster.meta.version)?;
-    if let Some(refusal) = Refusal::of_faults(validate::cluster(spec)) {
-        return Err(refusal);
+    if let Some(rejection) = Rejection::from_field_errors(validate::cluster(spec)) {
+        return Err(rejection);
     }
-    if let Some(refusal) = Refusal::of_faults(validate::external_cas(spec, &cluster.status)) {
-        return Err(refusal);
+    if let Some(rejection) = Rejection::from_field_errors(validate::external_cas(spec, &cluster.status)) {
+        return Err(rejection);
     }
     if spec.pools != cluster.spec.pools {
-        return Err(Refusal::new(
-            RefusalCode::Unsupported,
-            "the ranges that networks are from are fixed when the cluster is made",
+        return Err(Rejection::new(
+            RejectionCode::Unsupported,
+            "the address pools cannot be changed after the cluster is created",
         )
         .with_field("pools"));
     }
     if spec.data_path_port != cluster.spec.data_path_port {
-        let message = "the data path port is fixed when the cluster is made";
-        return Err(Refusal::new(RefusalCode::Unsupported, message).with_field("data_path_port"));
+        let message = "the data path port cannot be changed after the cluster is created";
+        return Err(Rejection::new(RejectionCode::Unsupported, message).with_field("data_path_port"));
     }
     if *spec != cluster.spec {
         let updated = Cluster {
@@ -118,7 +118,7 @@ pub(super) fn update(tx: &mut Transaction<'_>, version: Version, spec: &ClusterS
     Ok(Response::Done)
 }
 
-/// A cluster has an unlock key exactly while autolock is on.
+/// Generates or clears the unlock key, so that it exists exactly while autolock is on.
 fn with_unlock_key(mut cluster: Cluster, ids: &mut IdGen) -> Cluster {
     if !cluster.spec.autolock {
         cluster.status.unlock_key.clear();
@@ -133,13 +133,13 @@ fn new_unlock_key(ids: &mut IdGen) -> String {
     format!("{UNLOCK_KEY_PREFIX}{first}{second}")
 }
 
-pub(super) fn rotate_unlock_key(tx: &mut Transaction<'_>) -> Planned<Response> {
+pub(super) fn rotate_unlock_key(tx: &mut Transaction<'_>) -> PlanResult<Response> {
     let Some(cluster) = tx.base().cluster() else {
-        return Err(Refusal::new(RefusalCode::NotFound, "there is no cluster yet"));
+        return Err(Rejection::new(RejectionCode::NotFound, "there is no cluster yet"));
     };
     if !cluster.spec.autolock {
         let message = "autolock is off, so there is no unlock key to rotate";
-        return Err(Refusal::new(RefusalCode::Conflict, message)
+        return Err(Rejection::new(RejectionCode::Conflict, message)
             .with_hint("`shoal cluster update --autolock` turns it on"));
     }
     let mut cluster = Cluster::clone(cluster);
@@ -148,10 +148,10 @@ pub(super) fn rotate_unlock_key(tx: &mut Transaction<'_>) -> Planned<Response> {
     Ok(Response::Done)
 }
 
-/// Nodes that have joined stay: a token is shown once.
-pub(super) fn rotate_join_token(tx: &mut Transaction<'_>, role: Role) -> Planned<Response> {
+/// Replaces a join token. Existing nodes are unaffected, since a token is presented only when joining.
+pub(super) fn rotate_join_token(tx: &mut Transaction<'_>, role: Role) -> PlanResult<Response> {
     let Some(cluster) = tx.base().cluster() else {
-        return Err(Refusal::new(RefusalCode::NotFound, "there is no cluster yet"));
+        return Err(Rejection::new(RejectionCode::NotFound, "there is no cluster yet"));
     };
     let mut cluster = Cluster::clone(cluster);
     // 25 characters of base 36: 129 bits.
@@ -171,7 +171,7 @@ mod tests {
     use crate::model::{ClusterId, ClusterStatus, Meta};
 
     #[test]
-    fn the_unlock_key_lasts_as_long_as_autolock_is_on() {
+    fn unlock_key_exists_only_with_autolock() {
         let mut ids = IdGen::from_number(1);
         let mut cluster = Cluster {
             id: ClusterId::mint(&mut ids),

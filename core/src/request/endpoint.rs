@@ -1,100 +1,104 @@
-//! What a service is given to be reached by: its networks found, its ports chosen, its virtual addresses.
+//! Builds a service's endpoint: resolves its networks, and allocates its ports and VIPs.
 //!
-//! Called where a service is created or updated. What it has and still needs it keeps, so that an update moves no
-//! address that clients know; what it no longer needs rests.
+//! Called when a service is created or updated. Allocations that are still needed are kept, so an update
+//! changes no address that clients know. Released addresses are quarantined.
 
-use super::transaction::{Planned, Transaction};
+use super::transaction::{PlanResult, Transaction};
 use crate::{
     allocator::{
-        self, Asked, Going, Lack, Numbers,
-        reserved::{self, Yielding},
+        self, AddressAllocator, AddressesExhausted, PendingServices, RequestedPorts,
+        reserved::{self, Preemptible},
     },
     model::{
         Addresses, Attachment, EndpointMode, INGRESS, Network, NetworkId, NetworkMode, PortMode,
-        PublishedPort, ResolvedUse, Service, ServiceEndpoint, ServiceSpec, StackNetwork, StackSpec,
+        PublishedPort, ResolvedNetworkUse, Service, ServiceEndpoint, ServiceSpec, StackNetwork, StackSpec,
         Timestamp,
     },
-    refusal::{Refusal, RefusalCode},
+    rejection::{Rejection, RejectionCode},
     resolve,
     store::StoreView,
 };
 use std::sync::Arc;
 
-/// The endpoint of a service with this spec. `stack` is the one that owns it, as it shall be.
-pub(super) fn endpoint(
+/// Returns the endpoint for a service with this spec. `stack` is the new spec of its stack, if any.
+pub(super) fn build(
     tx: &mut Transaction<'_>,
     spec: &ServiceSpec,
     stack: Option<&StackSpec>,
     old: Option<&Service>,
-) -> Planned<ServiceEndpoint> {
-    let networks = networks(&tx.view, spec, stack)?;
-    in_networks(&mut Allocation::of(tx), spec, networks, old)
+) -> PlanResult<ServiceEndpoint> {
+    let networks = resolve_networks(&tx.view, spec, stack)?;
+    build_resolved(&mut AllocationContext::from_transaction(tx), spec, networks, old)
 }
 
-/// What addresses and ports are given from.
+/// The context for allocating a service's addresses and ports.
 #[derive(Debug)]
-pub(crate) struct Allocation<'a> {
+pub(crate) struct AllocationContext<'a> {
     pub(crate) view: &'a StoreView,
-    pub(crate) numbers: &'a mut Numbers,
+    pub(crate) allocator: &'a mut AddressAllocator,
     pub(crate) now: Timestamp,
-    pub(crate) going: &'a Going,
-    pub(crate) asked: &'a Asked,
+    pub(crate) pending: &'a PendingServices,
+    pub(crate) requested_ports: &'a RequestedPorts,
     /// The services of the stack that is being deployed.
-    pub(crate) stack: &'a Going,
+    pub(crate) stack: &'a PendingServices,
 }
 
-impl<'a> Allocation<'a> {
-    pub(super) fn of(tx: &'a mut Transaction<'_>) -> Self {
+impl<'a> AllocationContext<'a> {
+    pub(super) fn from_transaction(tx: &'a mut Transaction<'_>) -> Self {
         Self {
             view: &tx.view,
-            numbers: &mut tx.numbers,
+            allocator: &mut tx.allocator,
             now: tx.now,
-            going: &tx.going,
-            asked: &tx.asked,
+            pending: &tx.pending,
+            requested_ports: &tx.requested_ports,
             stack: &tx.stack,
         }
     }
 }
 
-/// The same with the networks found.
-pub(crate) fn in_networks(
-    from: &mut Allocation<'_>,
+/// Builds an endpoint from networks that are already resolved.
+pub(crate) fn build_resolved(
+    ctx: &mut AllocationContext<'_>,
     spec: &ServiceSpec,
-    networks: Vec<ResolvedUse>,
+    networks: Vec<ResolvedNetworkUse>,
     old: Option<&Service>,
-) -> Result<ServiceEndpoint, Refusal> {
-    let view = from.view;
-    let ports = allocator::ports(
+) -> Result<ServiceEndpoint, Rejection> {
+    let view = ctx.view;
+    let ports = allocator::allocate_ports(
         view,
         spec,
         old,
-        (from.going, from.asked),
-        &mut from.numbers.last_ports,
+        (ctx.pending, ctx.requested_ports),
+        &mut ctx.allocator.last_ports,
     )?;
-    let yielding = Yielding {
+    let preemptible = Preemptible {
         owner: old.map(|old| &old.id),
-        going: from.going,
-        stack: from.stack,
+        pending: ctx.pending,
+        stack: ctx.stack,
     };
-    let reserved = reserved::reserve(view, from.numbers, &networks, yielding, from.now)?;
-    let wanted = vip_networks(view, spec.endpoint_mode, &networks, &ports);
+    let reserved = reserved::reserve(view, ctx.allocator, &networks, preemptible, ctx.now)?;
+    let needed = vip_networks(view, spec.endpoint_mode, &networks, &ports);
     let before: &[Attachment] = old.map_or(&[], |old| &old.endpoint.vips);
-    // One that a user chose for a task is that task's.
+    // Give up a VIP that is now reserved as a task's static address.
     let (kept, mut gone): (Vec<_>, Vec<_>) = before
         .iter()
         .cloned()
-        .partition(|vip| wanted.contains(&vip.network) && !from.numbers.is_chosen(vip));
+        .partition(|vip| needed.contains(&vip.network) && !ctx.allocator.is_reserved(vip));
     let has = |network: &NetworkId| kept.iter().any(|vip| vip.network == *network);
-    let missing = wanted.iter().filter(|network| !has(network));
-    let given = from
-        .numbers
-        .give(view, missing, from.now)
-        .map_err(|lack| no_address(view, &lack, from.now))?;
+    let missing = needed.iter().filter(|network| !has(network));
+    let allocated = ctx
+        .allocator
+        .allocate(view, missing, ctx.now)
+        .map_err(|exhausted| no_address_error(view, &exhausted, ctx.now))?;
     let released = old.into_iter().flat_map(|old| &old.endpoint.reserved);
-    gone.extend(released.filter(|place| !reserved.contains(place)).cloned());
-    from.numbers.rest(view, &gone, from.now);
-    let mut vips: Vec<_> = kept.into_iter().chain(given).collect();
-    vips.sort_by_key(|vip| wanted.iter().position(|network| *network == vip.network));
+    gone.extend(
+        released
+            .filter(|attachment| !reserved.contains(attachment))
+            .cloned(),
+    );
+    ctx.allocator.quarantine(view, &gone, ctx.now);
+    let mut vips: Vec<_> = kept.into_iter().chain(allocated).collect();
+    vips.sort_by_key(|vip| needed.iter().position(|network| *network == vip.network));
     Ok(ServiceEndpoint {
         networks,
         vips,
@@ -103,70 +107,79 @@ pub(crate) fn in_networks(
     })
 }
 
-/// Keeps addresses that services of the stack choose from being given to others of them.
-pub(super) fn set_aside(tx: &mut Transaction<'_>, stack: &StackSpec) {
+/// Excludes the static addresses of a stack's services from dynamic allocation.
+pub(super) fn reserve_static_addresses(tx: &mut Transaction<'_>, stack: &StackSpec) {
     let uses = stack.services.values().flat_map(|service| &service.task.networks);
     for used in uses.filter(|used| used.addresses != Addresses::default()) {
-        // What is wrong with it is said where the service is written.
+        // Errors are reported later, when the service is written.
         let network = find(&tx.view, Some(stack), &used.network).ok();
-        let places = network.and_then(|network| reserved::places(network, used.addresses).ok());
-        for place in places.into_iter().flatten() {
-            tx.numbers.choose(&tx.view, &place.network, place.number);
+        let attachments =
+            network.and_then(|network| reserved::static_attachments(network, used.addresses).ok());
+        for attachment in attachments.into_iter().flatten() {
+            tx.allocator
+                .reserve(&tx.view, &attachment.network, attachment.number);
         }
     }
 }
 
-/// The networks that the spec names, or `ingress` where it names none.
-fn networks(view: &StoreView, spec: &ServiceSpec, stack: Option<&StackSpec>) -> Planned<Vec<ResolvedUse>> {
+/// Resolves the spec's networks, defaulting to `ingress`.
+fn resolve_networks(
+    view: &StoreView,
+    spec: &ServiceSpec,
+    stack: Option<&StackSpec>,
+) -> PlanResult<Vec<ResolvedNetworkUse>> {
     match spec.task.container.network {
         NetworkMode::Networks => {}
         NetworkMode::Host | NetworkMode::None | NetworkMode::Service => return Ok(Vec::new()),
     }
-    let mut found: Vec<ResolvedUse> = Vec::new();
+    let mut resolved: Vec<ResolvedNetworkUse> = Vec::new();
     if spec.task.networks.is_empty() {
-        found.extend(view.network_by_name(INGRESS).map(|ingress| ResolvedUse {
+        resolved.extend(view.network_by_name(INGRESS).map(|ingress| ResolvedNetworkUse {
             network: ingress.id.clone(),
             aliases: Vec::new(),
             addresses: Addresses::default(),
         }));
     }
     let in_file = stack.and_then(|stack| spec.name.strip_prefix(&format!("{}_", stack.name)));
-    for (n, wanted) in spec.task.networks.iter().enumerate() {
+    for (n, used_spec) in spec.task.networks.iter().enumerate() {
         let field = format!("task.networks[{n}].network");
-        let network = find(view, stack, &wanted.network).map_err(|refusal| refusal.with_field(&field))?;
-        let invalid = |message| Err(Refusal::new(RefusalCode::Invalid, message).with_field(&field));
+        let network =
+            find(view, stack, &used_spec.network).map_err(|rejection| rejection.with_field(&field))?;
+        let invalid = |message| Err(Rejection::new(RejectionCode::Invalid, message).with_field(&field));
         let name = &network.spec.name;
-        // A container may leave it and come back while it is in others.
+        // A standalone container may name `ingress`, so that it can leave and rejoin it while attached to
+        // other networks.
         if network.spec.ingress && spec.own.is_none() {
             return invalid(format!(
-                "network {name:?} is joined by no name: a service that names no network has it"
+                "network {name:?} cannot be joined by name: it is the default for services that name \
+                 no network"
             ));
         }
         if network.spec.config_only {
             return invalid(format!(
-                "network {name:?} holds settings for others (--config-only), and nobody joins it"
+                "network {name:?} is only a configuration (--config-only) and cannot be joined"
             ));
         }
-        if found.iter().any(|used| used.network == network.id) {
+        if resolved.iter().any(|used| used.network == network.id) {
             return invalid(format!("network {name:?} is named twice"));
         }
         let mut aliases: Vec<String> = Vec::new();
-        for alias in wanted.aliases.iter().map(String::as_str).chain(in_file) {
+        for alias in used_spec.aliases.iter().map(String::as_str).chain(in_file) {
             if !aliases.iter().any(|known| known == alias) {
                 aliases.push(alias.to_owned());
             }
         }
-        found.push(ResolvedUse {
+        resolved.push(ResolvedNetworkUse {
             network: network.id.clone(),
             aliases,
-            addresses: wanted.addresses,
+            addresses: used_spec.addresses,
         });
     }
-    Ok(found)
+    Ok(resolved)
 }
 
-/// A name of the stack's file stands for what the file says of it, any other for the network of that name.
-fn find<'a>(view: &'a StoreView, stack: Option<&StackSpec>, name: &str) -> Planned<&'a Arc<Network>> {
+/// Resolves a network name, looking first at the networks that the stack declares.
+fn find<'a>(view: &'a StoreView, stack: Option<&StackSpec>, name: &str) -> PlanResult<&'a Arc<Network>> {
     let stored = match stack.and_then(|stack| stack.networks.get(name)) {
         Some(StackNetwork::Own(spec)) => &spec.name,
         Some(StackNetwork::External(stored)) => stored,
@@ -175,46 +188,52 @@ fn find<'a>(view: &'a StoreView, stack: Option<&StackSpec>, name: &str) -> Plann
     resolve::network(view, stored)
 }
 
-/// Where the service has an address of its own.
+/// Returns the networks in which the service needs a VIP.
 fn vip_networks(
     view: &StoreView,
     mode: EndpointMode,
-    networks: &[ResolvedUse],
+    networks: &[ResolvedNetworkUse],
     ports: &[PublishedPort],
 ) -> Vec<NetworkId> {
     let ingress = view.network_by_name(INGRESS).map(|network| &network.id);
-    let mut wanted: Vec<NetworkId> = match mode {
+    let mut needed: Vec<NetworkId> = match mode {
         EndpointMode::Vip => networks.iter().map(|used| used.network.clone()).collect(),
         EndpointMode::DnsRoundRobin => Vec::new(),
     };
-    let is_carried = |network: &NetworkId| {
+    let supports_vip = |network: &NetworkId| {
         let network = view.network(network);
-        network.is_none_or(|network| !network.spec.driver.is_on_wire())
+        network.is_none_or(|network| !network.spec.driver.is_underlay())
     };
-    wanted.retain(|network| Some(network) != ingress && is_carried(network));
+    needed.retain(|network| Some(network) != ingress && supports_vip(network));
     if ports.iter().any(|port| port.mode == PortMode::Ingress) {
-        wanted.extend(ingress.cloned());
+        needed.extend(ingress.cloned());
     }
-    wanted
+    needed
 }
 
-pub(super) fn no_address(view: &StoreView, lack: &Lack, now: Timestamp) -> Refusal {
-    let network = view.network(&lack.network);
+pub(super) fn no_address_error(
+    view: &StoreView,
+    exhausted: &AddressesExhausted,
+    now: Timestamp,
+) -> Rejection {
+    let network = view.network(&exhausted.network);
     let name = network.map_or("", |network| network.spec.name.as_str());
-    let refusal = Refusal::new(
-        RefusalCode::Exhausted,
-        format!("network {name:?} has no address free for the service's own"),
+    let rejection = Rejection::new(
+        RejectionCode::Exhausted,
+        format!("network {name:?} has no address free for the service's VIP"),
     );
-    if let Some(node) = &lack.late {
-        return refusal.with_hint(allocator::hint_of_late(view, node));
+    if let Some(node) = &exhausted.lagging_node {
+        return rejection.with_hint(allocator::lagging_node_hint(view, node));
     }
-    match lack.again_at {
+    match exhausted.retry_at {
         Some(at) => {
-            let seconds = allocator::seconds(at, now);
-            refusal.with_hint(format!(
-                "addresses that were given back rest for a while: try again in {seconds} s"
+            let seconds = allocator::seconds_until(at, now);
+            rejection.with_hint(format!(
+                "released addresses are quarantined for a while: try again in {seconds} s"
             ))
         }
-        None => refusal.with_hint("scale a service down that uses it, or use a network with a larger subnet"),
+        None => {
+            rejection.with_hint("scale down a service that uses it, or use a network with a larger subnet")
+        }
     }
 }

@@ -1,6 +1,7 @@
-//! Which entry format an object needs: a manager that does not know it would lose a part of the object.
+//! Determines the minimum entry format that an object needs. A manager with an older format would drop part
+//! of the object.
 //!
-//! Called for what users write while the managers of a cluster are upgraded one by one.
+//! This guards user writes during a rolling upgrade of the managers.
 
 use crate::{
     model::{
@@ -8,54 +9,54 @@ use crate::{
         NetworkSpec, NodeId, Propagation, Protocol, PublishedPort, Service, ServiceSpec, Stack, StackNetwork,
         StopOptions, TaskSpec, UpdateConfig, UpdateState, VolumeDriver,
     },
-    refusal::{Refusal, RefusalCode},
+    rejection::{Rejection, RejectionCode},
     store::{Change, ENTRY_VERSION, OLDEST_VERSION, Object, StoreView},
 };
 
-/// Since which format there are secrets, configs, dependencies and the rest of `ContainerSpec`.
+/// The format that added secrets, configs, dependencies and the rest of `ContainerSpec`.
 const PAYLOADS: u32 = 4;
 
-/// Since which format there are jobs, named resources and GPUs.
+/// The format that added jobs, generic resources and GPUs.
 const JOBS: u32 = 5;
 
-/// Since which format there are chosen addresses, limits of swap, domain names and lifecycle hooks.
+/// The format that added static addresses, swap limits, domain names and lifecycle hooks.
 const ADDRESSES: u32 = 6;
 
-/// Since which format processes and IPC can be another service's, and there are mounted images, limits of disks and chosen
-/// hardware addresses.
+/// The format that added shared PID and IPC namespaces, image mounts, block I/O limits and static MAC
+/// addresses.
 const SHARING: u32 = 7;
 
-/// Since which format there are containers of nodes' own.
-const OWN_CONTAINERS: u32 = 8;
+/// The format that added standalone containers.
+const STANDALONE_CONTAINERS: u32 = 8;
 
-/// Since which format there are encrypted networks: an older leader would have their packets sent in plain.
+/// The format that added encrypted networks. Under an older leader their traffic would be plaintext.
 pub(super) const ENCRYPTED_NETWORKS: u32 = 9;
 
-/// Since which format a published port is chosen from a range, and containers have names of their own for others.
+/// The format that added published port ranges and links (per-container aliases).
 const RANGES_AND_LINKS: u32 = 9;
 
-/// Since which format ports can be SCTP's.
+/// The format that added SCTP ports.
 const SCTP: u32 = 10;
 
-/// Since which format networks can have several subnets, no IPv4, and addresses that are kept free.
+/// The format that added multiple subnets, IPv6-only networks and excluded addresses.
 const ADDRESS_PLANS: u32 = 10;
 
-/// Since which format containers can have the system's paths as they are.
+/// The format that added `systempaths=unconfined`.
 const SYSTEM_PATHS: u32 = 10;
 
-/// Since which format stacks keep their earlier deploys, and a service can be restarted with a dependency.
+/// The format that added stack history and restarting a service with its dependency.
 pub(super) const STACK_HISTORY: u32 = 10;
 
-/// Since which format a cluster has a data path port, snapshot settings, autolock and external CAs.
+/// The format that added the data path port, snapshot settings, autolock and external CAs.
 const CLUSTER_SETTINGS: u32 = 11;
 
-/// Since which format containers can have their own seccomp profile, and binds a choice about submounts.
+/// The format that added custom seccomp profiles and `bind-recursive`.
 const SECCOMP_AND_SUBMOUNTS: u32 = 11;
 
-/// Since which format there are users, and legacy administrator certificates can be turned off.
+/// The format that added users and the option to disable legacy administrator certificates.
 const USERS: u32 = 12;
 
-/// Since which format container ids look random.
+/// The format that added random-looking container ids.
 const RANDOM_CONTAINER_IDS: u32 = 12;
 
 /// Returns the id format of a new standalone container. All managers and the container's node must derive the same id.
@@ -68,48 +69,48 @@ pub(super) fn container_id_format(view: &StoreView, node: &NodeId, version: u32)
     }
 }
 
-/// Refuses changes that a manager would not understand which reads `version` at most.
-pub(super) fn check(changes: &[Change], version: u32) -> Result<(), Refusal> {
+/// Rejects changes that need a newer entry format than `version`.
+pub(super) fn check(changes: &[Change], version: u32) -> Result<(), Rejection> {
     if version >= ENTRY_VERSION {
         return Ok(());
     }
-    let needed = changes.iter().map(|change| match change {
-        Change::Put(object) => needed(object),
+    let required = changes.iter().map(|change| match change {
+        Change::Put(object) => required_format(object),
         Change::Delete(_) => OLDEST_VERSION,
     });
-    if needed.max().is_none_or(|needed| needed <= version) {
+    if required.max().is_none_or(|required| required <= version) {
         return Ok(());
     }
-    let message =
-        "a manager of the cluster runs an older version of Shoal, which does not know a part of this";
-    Err(Refusal::new(RefusalCode::Unsupported, message).with_hint("upgrade all managers first"))
+    let message = "a manager of the cluster runs an older version of Shoal, which does not support part of this \
+         request";
+    Err(Rejection::new(RejectionCode::Unsupported, message).with_hint("upgrade all managers first"))
 }
 
-fn needed(object: &Object) -> u32 {
+fn required_format(object: &Object) -> u32 {
     let has_links = |task: &TaskSpec| task.networks.iter().any(|used| !used.links.is_empty());
-    if is_about_users(object) {
+    if uses_users(object) {
         USERS
     } else if matches!(object, Object::Cluster(cluster) if has_later_settings(&cluster.spec)) {
         CLUSTER_SETTINGS
-    } else if is_of_task(object, |task| task.container.needs_format_11()) {
+    } else if has_task(object, |task| task.container.needs_format_11()) {
         SECCOMP_AND_SUBMOUNTS
     } else if has_port(object, |port| port.protocol == Protocol::Sctp) {
         SCTP
     } else if has_network(object, network_since_plans) {
         ADDRESS_PLANS
-    } else if is_of_task(object, |task| task.container.system_paths_unconfined) {
+    } else if has_task(object, |task| task.container.system_paths_unconfined) {
         SYSTEM_PATHS
     } else if restarts_with_dependency(object) {
         STACK_HISTORY
     } else if has_network(object, NetworkSpec::is_encrypted) {
         ENCRYPTED_NETWORKS
-    } else if has_port(object, |port| port.published_last != 0) || is_of_task(object, has_links) {
+    } else if has_port(object, |port| port.published_last != 0) || has_task(object, has_links) {
         RANGES_AND_LINKS
-    } else if is_of_own_container(object) {
-        OWN_CONTAINERS
-    } else if is_of_task(object, task_since_sharing) {
+    } else if uses_standalone(object) {
+        STANDALONE_CONTAINERS
+    } else if has_task(object, task_since_sharing) {
         SHARING
-    } else if is_of_task(object, task_since_addresses) {
+    } else if has_task(object, task_since_addresses) {
         ADDRESSES
     } else if since_jobs(object) {
         JOBS
@@ -120,7 +121,7 @@ fn needed(object: &Object) -> u32 {
     }
 }
 
-fn is_about_users(object: &Object) -> bool {
+fn uses_users(object: &Object) -> bool {
     matches!(object, Object::User(_))
         || matches!(object, Object::Cluster(cluster) if !cluster.spec.legacy_admins)
 }
@@ -129,13 +130,13 @@ fn restarts_with_dependency(object: &Object) -> bool {
     matches!(object, Object::Service(service) if service.spec.depends_on.iter().any(|other| other.restart))
 }
 
-/// Is there such a port among those that the object describes?
-fn has_port(object: &Object, is_such: fn(&PublishedPort) -> bool) -> bool {
+/// Returns whether any port in the object matches the predicate.
+fn has_port(object: &Object, predicate: fn(&PublishedPort) -> bool) -> bool {
     match object {
-        Object::Service(service) => service.spec.ports.iter().any(is_such),
+        Object::Service(service) => service.spec.ports.iter().any(predicate),
         Object::Stack(stack) => {
             let mut ports = stack.spec.services.values().flat_map(|service| &service.ports);
-            ports.any(is_such)
+            ports.any(predicate)
         }
         Object::Cluster(_)
         | Object::Node(_)
@@ -148,14 +149,14 @@ fn has_port(object: &Object, is_such: fn(&PublishedPort) -> bool) -> bool {
     }
 }
 
-/// Is there such a network among those that the object describes?
-fn has_network(object: &Object, is_such: fn(&NetworkSpec) -> bool) -> bool {
+/// Returns whether any network in the object matches the predicate.
+fn has_network(object: &Object, predicate: fn(&NetworkSpec) -> bool) -> bool {
     match object {
-        Object::Network(network) => is_such(&network.spec),
+        Object::Network(network) => predicate(&network.spec),
         Object::Stack(stack) => {
             let mut networks = stack.spec.networks.values();
             networks.any(|network| match network {
-                StackNetwork::Own(spec) => is_such(spec),
+                StackNetwork::Own(spec) => predicate(spec),
                 StackNetwork::External(_) => false,
             })
         }
@@ -170,11 +171,12 @@ fn has_network(object: &Object, is_such: fn(&NetworkSpec) -> bool) -> bool {
     }
 }
 
-/// Links of the hosts, several subnets of a family, IPv6 alone, or addresses that are kept free.
+/// Returns whether the network is macvlan, ipvlan, config-only or IPv6-only, or has several subnets of a
+/// family or excluded addresses.
 fn network_since_plans(spec: &NetworkSpec) -> bool {
     let v4 = spec.subnets.iter().filter(|subnet| subnet.addr().is_ipv4());
     let v4 = v4.count();
-    spec.driver.is_on_wire()
+    spec.driver.is_underlay()
         || spec.config_only
         || spec.without_ipv4
         || v4 > 1
@@ -184,7 +186,7 @@ fn network_since_plans(spec: &NetworkSpec) -> bool {
         || !spec.aux_addresses.is_empty()
 }
 
-fn is_of_own_container(object: &Object) -> bool {
+fn uses_standalone(object: &Object) -> bool {
     match object {
         Object::Service(service) => service.spec.own.is_some(),
         Object::Task(task) => task.stop != StopOptions::default(),
@@ -199,14 +201,14 @@ fn is_of_own_container(object: &Object) -> bool {
     }
 }
 
-/// Is there such a task among those that the object describes?
-fn is_of_task(object: &Object, is_such: fn(&TaskSpec) -> bool) -> bool {
+/// Returns whether any task spec in the object matches the predicate.
+fn has_task(object: &Object, predicate: fn(&TaskSpec) -> bool) -> bool {
     match object {
-        Object::Service(service) => is_such(&service.spec.task),
-        Object::Revision(revision) => is_such(&revision.task),
+        Object::Service(service) => predicate(&service.spec.task),
+        Object::Revision(revision) => predicate(&revision.task),
         Object::Stack(stack) => {
             let mut services = stack.spec.services.values();
-            services.any(|service| is_such(&service.task))
+            services.any(|service| predicate(&service.task))
         }
         Object::Cluster(_)
         | Object::Node(_)
@@ -218,7 +220,8 @@ fn is_of_task(object: &Object, is_such: fn(&TaskSpec) -> bool) -> bool {
     }
 }
 
-/// Another service's processes or IPC, a mounted image, limits of disks, or a chosen hardware address.
+/// Returns whether the task shares a PID or IPC namespace, or has an image mount, block I/O limits or a
+/// static MAC address.
 fn task_since_sharing(task: &TaskSpec) -> bool {
     let container = &task.container;
     let mut mounts = container.mounts.iter();
@@ -230,7 +233,7 @@ fn task_since_sharing(task: &TaskSpec) -> bool {
         || mounts.any(|mount| matches!(mount.source, MountSource::Image { .. }))
 }
 
-/// Has it a part that format 5 does not know?
+/// Returns whether the task uses a feature that format 5 lacks.
 fn task_since_addresses(task: &TaskSpec) -> bool {
     let container = &task.container;
     let mut networks = task.networks.iter();
@@ -253,7 +256,7 @@ fn has_later_settings(spec: &ClusterSpec) -> bool {
         || !spec.external_cas.is_empty()
 }
 
-/// Has it a part that format 4 does not know?
+/// Returns whether the object uses a feature that format 4 lacks.
 fn since_jobs(object: &Object) -> bool {
     match object {
         Object::Cluster(cluster) => !cluster.spec.allow_privileged,
@@ -273,7 +276,7 @@ fn service_since_jobs(spec: &ServiceSpec) -> bool {
     spec.mode.is_job() || task_since_jobs(&spec.task)
 }
 
-/// A shared network, CDI devices, generic resources, or an AppArmor profile.
+/// Returns whether the task has a shared network, CDI devices, generic resources or an AppArmor profile.
 fn task_since_jobs(task: &TaskSpec) -> bool {
     let container = &task.container;
     container.network == NetworkMode::Service
@@ -282,22 +285,22 @@ fn task_since_jobs(task: &TaskSpec) -> bool {
         || container.apparmor.is_some()
 }
 
-/// Has it a part that format 3 does not know?
+/// Returns whether the object uses a feature that format 3 lacks.
 fn since_payloads(object: &Object) -> bool {
     match object {
         Object::Payload(_) | Object::PayloadVersion(_) => true,
-        Object::Service(service) => of_service(&service.spec) || is_rollback(service),
-        Object::Revision(revision) => of_container(&revision.task.container),
-        Object::Stack(stack) => of_stack(stack),
+        Object::Service(service) => service_since_payloads(&service.spec) || is_rollback(service),
+        Object::Revision(revision) => container_since_payloads(&revision.task.container),
+        Object::Stack(stack) => stack_since_payloads(stack),
         Object::Cluster(_) | Object::Node(_) | Object::Task(_) | Object::Network(_) | Object::User(_) => {
             false
         }
     }
 }
 
-fn of_stack(stack: &Stack) -> bool {
+fn stack_since_payloads(stack: &Stack) -> bool {
     let spec = &stack.spec;
-    !spec.secrets.is_empty() || !spec.configs.is_empty() || spec.services.values().any(of_service)
+    !spec.secrets.is_empty() || !spec.configs.is_empty() || spec.services.values().any(service_since_payloads)
 }
 
 fn is_rollback(service: &Service) -> bool {
@@ -308,8 +311,8 @@ fn is_rollback(service: &Service) -> bool {
     )
 }
 
-fn of_service(spec: &ServiceSpec) -> bool {
-    // An older leader knows no other option of an update, and would carry out the default.
+fn service_since_payloads(spec: &ServiceSpec) -> bool {
+    // An older leader supports no other update option and would apply the defaults.
     let older = UpdateConfig {
         monitor: spec.update.monitor,
         ..UpdateConfig::default()
@@ -317,10 +320,10 @@ fn of_service(spec: &ServiceSpec) -> bool {
     !spec.depends_on.is_empty()
         || spec.update != older
         || spec.rollback != UpdateConfig::default()
-        || of_container(&spec.task.container)
+        || container_since_payloads(&spec.task.container)
 }
 
-fn of_container(spec: &ContainerSpec) -> bool {
+fn container_since_payloads(spec: &ContainerSpec) -> bool {
     let older = ContainerSpec {
         payloads: Vec::new(),
         privileged: false,
@@ -352,7 +355,7 @@ mod tests {
     use crate::model::{Cluster, ClusterId, ClusterStatus, ExternalCa, IdGen, Meta};
 
     #[test]
-    fn new_cluster_settings_are_refused_while_a_manager_of_format_10_is_a_member() {
+    fn format_10_rejects_new_cluster_settings() {
         let put = |change: fn(&mut ClusterSpec)| {
             let mut cluster = Cluster {
                 id: ClusterId::mint(&mut IdGen::from_number(1)),
@@ -371,8 +374,8 @@ mod tests {
             put(|spec| spec.autolock = true),
             put(|spec| spec.external_cas = vec![ExternalCa::default()]),
         ] {
-            let refusal = check(&changes, 10).unwrap_err();
-            assert_eq!(refusal.hint.as_deref(), Some("upgrade all managers first"));
+            let rejection = check(&changes, 10).unwrap_err();
+            assert_eq!(rejection.hint.as_deref(), Some("upgrade all managers first"));
             assert!(check(&changes, 11).is_ok());
         }
     }

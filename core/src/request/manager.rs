@@ -1,15 +1,15 @@
-//! Which nodes run a manager, and where each is reached.
+//! Records which nodes run a manager, and at which addresses.
 //!
-//! A manager announces itself whenever it starts; the leader makes it a Raft member by that, and has it retired here once it
-//! is none any more. The order of these steps is the shell's business.
+//! A manager announces itself on every start. The leader then adds it to Raft, and retires it here once it
+//! has left Raft. The I/O layer orders these steps.
 
 use super::{
     Response, node,
-    transaction::{Planned, Transaction},
+    transaction::{PlanResult, Transaction},
 };
 use crate::{
     model::{ManagerStatus, Node, NodeId, Role, host_of},
-    refusal::{Refusal, RefusalCode},
+    rejection::{Rejection, RejectionCode},
     store::StoreView,
 };
 
@@ -18,18 +18,18 @@ pub(super) fn announce(
     id: &NodeId,
     manager: &ManagerStatus,
     key_digest: [u8; 32],
-) -> Planned<Response> {
-    let node = node::known(&tx.view, id)?;
+) -> PlanResult<Response> {
+    let node = node::get(&tx.view, id)?;
     if node.spec.role != Role::Manager {
-        return Err(Refusal::new(
-            RefusalCode::InUse,
-            format!("node {id} runs a manager, and is a worker in the cluster"),
+        return Err(Rejection::new(
+            RejectionCode::InUse,
+            format!("node {id} runs a manager, but its role in the cluster is worker"),
         )
         .with_hint("promote it first (`shoal node promote`)"));
     }
-    refuse_taken_raft_id(&tx.view, id, manager.raft_id)?;
+    check_raft_id_free(&tx.view, id, manager.raft_id)?;
     if !has_taken_over(&tx.view, &node, &manager.address) {
-        refuse_taken_address(&tx.view, id, &manager.address)?;
+        check_address_free(&tx.view, id, &manager.address)?;
     }
     let announced = Node {
         manager: Some(manager.clone()),
@@ -42,8 +42,8 @@ pub(super) fn announce(
     Ok(Response::Node { id: id.clone() })
 }
 
-/// Returns whether `node` holds the host of `address`, and the manager that announced it has moved to another one. Managers
-/// that swap their addresses would otherwise refuse each other.
+/// Returns whether `node` now has the host of `address`, and the manager that announced it has moved
+/// elsewhere. Managers that swap addresses would otherwise block each other.
 fn has_taken_over(view: &StoreView, node: &Node, address: &str) -> bool {
     let is_there = |node: &Node| {
         let described = node.description.as_ref().filter(|it| !it.address.is_empty());
@@ -53,27 +53,30 @@ fn has_taken_over(view: &StoreView, node: &Node, address: &str) -> bool {
     is_there(node) == Some(true) && holder.and_then(|holder| is_there(view.node(&holder)?)) == Some(false)
 }
 
-fn refuse_taken_raft_id(view: &StoreView, id: &NodeId, raft_id: u64) -> Planned<()> {
+fn check_raft_id_free(view: &StoreView, id: &NodeId, raft_id: u64) -> PlanResult<()> {
     let Some(holder) = other_manager(view, id, |manager| manager.raft_id == raft_id) else {
         return Ok(());
     };
-    Err(Refusal::new(
-        RefusalCode::Conflict,
-        format!("the manager on node {holder} has the Raft id {raft_id} already: this state directory is a copy of its own"),
+    Err(Rejection::new(
+        RejectionCode::Conflict,
+        format!(
+            "the manager on node {holder} has the Raft id {raft_id} already: this state directory is a \
+             copy of that node's"
+        ),
     )
     .with_hint("remove the state directory here, and join again"))
 }
 
-/// An empty address is nobody's.
-pub(super) fn refuse_taken_address(view: &StoreView, id: &NodeId, address: &str) -> Planned<()> {
+/// Rejects an address that another manager has. An empty address never conflicts.
+pub(super) fn check_address_free(view: &StoreView, id: &NodeId, address: &str) -> PlanResult<()> {
     let Some(holder) = other_manager(view, id, |manager| manager.address == address) else {
         return Ok(());
     };
     if address.is_empty() {
         return Ok(());
     }
-    Err(Refusal::new(
-        RefusalCode::Conflict,
+    Err(Rejection::new(
+        RejectionCode::Conflict,
         format!("the manager on node {holder} has the address {address} already"),
     )
     .with_field("address")
@@ -83,15 +86,19 @@ pub(super) fn refuse_taken_address(view: &StoreView, id: &NodeId, address: &str)
     )))
 }
 
-fn other_manager(view: &StoreView, id: &NodeId, is_it: impl Fn(&ManagerStatus) -> bool) -> Option<NodeId> {
+fn other_manager(
+    view: &StoreView,
+    id: &NodeId,
+    predicate: impl Fn(&ManagerStatus) -> bool,
+) -> Option<NodeId> {
     let mut others = view.nodes().filter(|other| other.id != *id);
-    let holder = others.find(|other| other.manager.as_ref().is_some_and(&is_it))?;
+    let holder = others.find(|other| other.manager.as_ref().is_some_and(&predicate))?;
     Some(holder.id.clone())
 }
 
-/// Nothing happens if the node has become a manager again meanwhile, with another Raft id.
-pub(super) fn retire(tx: &mut Transaction<'_>, id: &NodeId, raft_id: u64) -> Planned<Response> {
-    let node = node::known(&tx.view, id)?;
+/// Clears a node's manager status, unless it has since rejoined Raft with another id.
+pub(super) fn retire(tx: &mut Transaction<'_>, id: &NodeId, raft_id: u64) -> PlanResult<Response> {
+    let node = node::get(&tx.view, id)?;
     if node
         .manager
         .as_ref()

@@ -1,7 +1,7 @@
-//! Creating and removing networks.
+//! Creates and removes networks.
 //!
-//! A network gets its ranges when it is made and keeps them. One that is removed goes at once if nobody holds an
-//! address of it; otherwise its name is free at once, and the planner deletes it when the last address has rested.
+//! A network's subnets are fixed at creation. A removed network is deleted at once if it has no addresses in
+//! use. Otherwise its name is freed at once, and the planner deletes it after the last quarantine ends.
 
 mod ranges;
 mod settings;
@@ -10,17 +10,17 @@ use super::{
     Response,
     formats::ENCRYPTED_NETWORKS,
     stack,
-    transaction::{Planned, Transaction},
+    transaction::{PlanResult, Transaction},
 };
 use crate::{
     allocator,
     model::{
         DesiredState, ENCRYPTED, Labels, Meta, Network, NetworkDriver, NetworkId, NetworkSpec, NetworkStatus,
-        StackId, WIRE_OPTIONS,
+        StackId, UNDERLAY_OPTIONS,
     },
-    refusal::{Refusal, RefusalCode},
+    rejection::{Rejection, RejectionCode},
     resolve,
-    store::{Holder, ObjectKey, StoreView},
+    store::{AddressHolder, ObjectKey, StoreView},
     validate,
 };
 use std::{
@@ -28,64 +28,64 @@ use std::{
     sync::Arc,
 };
 
-/// How many users of a network are named.
-const NAMED: usize = 3;
+/// Maximum number of a network's users listed in a message.
+const MAX_LISTED_USERS: usize = 3;
 
-pub(super) fn create(tx: &mut Transaction<'_>, spec: &NetworkSpec) -> Planned<Response> {
-    let spec = &settings::completed(&tx.view, spec)?;
-    if let Some(refusal) = Refusal::of_faults(validate::network(spec)) {
-        return Err(refusal);
+pub(super) fn create(tx: &mut Transaction<'_>, spec: &NetworkSpec) -> PlanResult<Response> {
+    let spec = &settings::resolve_spec(&tx.view, spec)?;
+    if let Some(rejection) = Rejection::from_field_errors(validate::network(spec)) {
+        return Err(rejection);
     }
     if spec.ingress {
         return replace_ingress(tx, spec);
     }
-    if let Some(network) = settings::joined(&tx.view, spec)? {
+    if let Some(network) = settings::merge_node_options(&tx.view, spec)? {
         let id = network.id.clone();
         tx.put(network);
         let warnings = Vec::new();
         return Ok(Response::Network { id, warnings });
     }
-    let stack = stack::of_part(tx, &spec.name, &spec.labels);
-    let id = created(tx, spec.clone(), stack.as_ref().map(|stack| &stack.id))?;
+    let stack = stack::from_label(tx, &spec.name, &spec.labels);
+    let id = insert(tx, spec.clone(), stack.as_ref().map(|stack| &stack.id))?;
     let warnings = warnings(spec);
     Ok(Response::Network { id, warnings })
 }
 
 /// Replaces `ingress` in one step, so that the cluster is never without it.
-fn replace_ingress(tx: &mut Transaction<'_>, spec: &NetworkSpec) -> Planned<Response> {
+fn replace_ingress(tx: &mut Transaction<'_>, spec: &NetworkSpec) -> PlanResult<Response> {
     if let Some(old) = tx.view.network_by_name(&spec.name).cloned() {
         let mut users: BTreeSet<String> = users(&tx.view, &old).into_iter().collect();
-        // Services of other networks have an address in it for their published ports.
+        // Services on other networks also hold an address here, for their published ports.
         let holders = tx.view.holders(&old.id).filter_map(|(_, holder)| match holder {
-            Holder::Service(service) => tx.view.service(service),
-            Holder::Task(task) => tx.view.service(&tx.view.task(task)?.service),
+            AddressHolder::Service(service) => tx.view.service(service),
+            AddressHolder::Task(task) => tx.view.service(&tx.view.task(task)?.service),
         });
         users.extend(holders.map(|service| format!("service {:?}", service.spec.name)));
         if !users.is_empty() {
             let message = format!(
                 "network {:?} is used by {}",
                 spec.name,
-                listed(&Vec::from_iter(users))
+                format_users(&Vec::from_iter(users))
             );
-            return Err(Refusal::new(RefusalCode::InUse, message).with_hint(
+            return Err(Rejection::new(RejectionCode::InUse, message).with_hint(
                 "first remove the services and containers that publish ports or name no network",
             ));
         }
-        removed(tx, &old);
+        delete(tx, &old);
     }
-    // Decided here: otherwise it would inherit the choice of a predecessor with the same subnet.
-    let id = created(tx, encrypted_by_default(spec.clone(), tx.version), None)?;
+    // Set encryption explicitly, or it would be inherited from a predecessor with the same subnet.
+    let id = insert(tx, encrypted_by_default(spec.clone(), tx.version), None)?;
     let warnings = warnings(spec);
     Ok(Response::Network { id, warnings })
 }
 
-pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> Planned<Response> {
+pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> PlanResult<Response> {
     let network = resolve::network(tx.base(), reference)?;
     let name = &network.spec.name;
     if network.spec.ingress {
-        return Err(Refusal::new(
-            RefusalCode::InUse,
-            format!("network {name:?} cannot be removed: it is what services without a network have"),
+        return Err(Rejection::new(
+            RejectionCode::InUse,
+            format!("network {name:?} cannot be removed: it is the default for services without a network"),
         )
         .with_hint("`shoal network create --ingress ingress` replaces it"));
     }
@@ -94,48 +94,48 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> Planned<Respo
         users.extend(former_users(&tx.view, network));
     }
     if !users.is_empty() {
-        return Err(Refusal::new(
-            RefusalCode::InUse,
-            format!("network {name:?} is used by {}", listed(&users)),
+        return Err(Rejection::new(
+            RejectionCode::InUse,
+            format!("network {name:?} is used by {}", format_users(&users)),
         )
         .with_hint("remove these first, or update them to use another network"));
     }
-    removed(tx, network);
+    delete(tx, network);
     Ok(Response::Network {
         id: network.id.clone(),
         warnings: Vec::new(),
     })
 }
 
-/// A new network with its ranges. The spec has been checked.
-pub(super) fn created(
+/// Creates a network and allocates its subnets. The spec must be valid.
+pub(super) fn insert(
     tx: &mut Transaction<'_>,
     spec: NetworkSpec,
     stack: Option<&StackId>,
-) -> Planned<NetworkId> {
+) -> PlanResult<NetworkId> {
     if tx.view.network_by_name(&spec.name).is_some() {
-        return Err(Refusal::new(
-            RefusalCode::Conflict,
+        return Err(Rejection::new(
+            RejectionCode::Conflict,
             format!("there is already a network {:?}", spec.name),
         )
         .with_field("name")
         .with_hint("choose another name"));
     }
-    let network = match came_back(&tx.view, &spec) {
-        Some(going) => Network {
-            spec: with_encryption_of(&going.spec, spec),
+    let network = match find_revivable(&tx.view, &spec) {
+        Some(existing) => Network {
+            spec: with_encryption_of(&existing.spec, spec),
             stack: stack.cloned(),
             status: NetworkStatus {
                 removed: false,
-                ..going.status.clone()
+                ..existing.status.clone()
             },
-            ..Network::clone(going)
+            ..Network::clone(existing)
         },
         None => {
             let spec = encrypted_by_default(spec, tx.version);
             let status = match spec.config_only {
                 true => NetworkStatus::default(),
-                false => ranges::ranges(tx, &spec)?,
+                false => ranges::allocate(tx, &spec)?,
             };
             Network {
                 id: NetworkId::mint(tx.ids),
@@ -146,14 +146,14 @@ pub(super) fn created(
             }
         }
     };
-    check_room(&network)?;
+    check_has_addresses(&network)?;
     let id = network.id.clone();
     tx.put(network);
     Ok(id)
 }
 
-/// The spec of a new network as it is stored: encrypted, unless the user says otherwise. While a manager is older, the network
-/// is a plain one: such a manager would have its packets sent in plain all the same.
+/// Enables encryption unless the user set the option. While any manager has an older format, the network
+/// stays unencrypted, since its traffic would be plaintext under that manager anyway.
 fn encrypted_by_default(mut spec: NetworkSpec, version: u32) -> NetworkSpec {
     let spans_nodes = match spec.driver {
         // Connections to published ports cross nodes in a bridge network too.
@@ -167,44 +167,47 @@ fn encrypted_by_default(mut spec: NetworkSpec, version: u32) -> NetworkSpec {
     spec
 }
 
-/// Keeps what a network is, encrypted or not, where the user does not choose. Networks without the option were made before
-/// encryption was the default; they are plain.
-fn with_encryption_of(current: &NetworkSpec, mut asked: NetworkSpec) -> NetworkSpec {
+/// Keeps the current encryption setting unless the user set one. Networks without the option predate the
+/// encrypted default and are unencrypted.
+fn with_encryption_of(current: &NetworkSpec, mut requested: NetworkSpec) -> NetworkSpec {
     if let Some(choice) = current.options.get(ENCRYPTED) {
-        let asked = asked.options.entry(ENCRYPTED.to_owned());
-        asked.or_insert_with(|| choice.clone());
+        let requested = requested.options.entry(ENCRYPTED.to_owned());
+        requested.or_insert_with(|| choice.clone());
     }
-    asked
+    requested
 }
 
-/// Refuses a network that would have no address for anybody.
-pub(super) fn check_room(network: &Network) -> Planned<()> {
-    if network.spec.config_only || !allocator::for_anybody(network).is_empty() {
+/// Rejects a network with no dynamically allocatable address.
+pub(super) fn check_has_addresses(network: &Network) -> PlanResult<()> {
+    if network.spec.config_only || !allocator::dynamic_ranges(network).is_empty() {
         return Ok(());
     }
     let message = format!(
-        "network {:?} would have no address to give: a container has one of each family at the same place of both subnets",
+        "network {:?} would have no address to give: a container needs an address at the same offset \
+         in the IPv4 and IPv6 subnets",
         network.spec.name
     );
-    Err(Refusal::new(RefusalCode::Invalid, message)
+    Err(Rejection::new(RejectionCode::Invalid, message)
         .with_field("ip_ranges")
-        .with_hint("ask for larger ranges, or for ranges of one family only"))
+        .with_hint("use larger ranges, or ranges of one family only"))
 }
 
-/// The network of that name that is on its way out and had the subnets that are asked for again: what was removed a
-/// moment ago and is deployed anew is the same network, with the last tasks of its old services still in it.
-fn came_back<'a>(view: &'a StoreView, spec: &NetworkSpec) -> Option<&'a Arc<Network>> {
+/// Returns a network pending deletion that has the same name and settings. Redeploying just after a removal
+/// revives that network, with the old services' last tasks still in it.
+fn find_revivable<'a>(view: &'a StoreView, spec: &NetworkSpec) -> Option<&'a Arc<Network>> {
     if spec.subnets.is_empty() {
         return None;
     }
-    let mut going = view.networks().filter(|network| network.status.removed);
-    let same = |current: &NetworkSpec| fixed(current) == fixed(&with_encryption_of(current, spec.clone()));
-    going.find(|network| network.spec.name == spec.name && same(&network.spec))
+    let mut pending = view.networks().filter(|network| network.status.removed);
+    let same = |current: &NetworkSpec| {
+        immutable_part(current) == immutable_part(&with_encryption_of(current, spec.clone()))
+    };
+    pending.find(|network| network.spec.name == spec.name && same(&network.spec))
 }
 
-/// What of a network's spec cannot change while it is there.
-pub(super) fn fixed(spec: &NetworkSpec) -> NetworkSpec {
-    // Users have several words for it.
+/// Returns the immutable part of a network spec, for comparisons.
+pub(super) fn immutable_part(spec: &NetworkSpec) -> NetworkSpec {
+    // Normalize the option, which has several spellings.
     let mut options = spec.options.clone();
     options.insert(ENCRYPTED.to_owned(), spec.is_encrypted().to_string());
     NetworkSpec {
@@ -219,34 +222,34 @@ pub(super) fn fixed(spec: &NetworkSpec) -> NetworkSpec {
     }
 }
 
-/// The spec of a stack's network after another deploy. One that was made before there was a choice of `ipv6_names` goes on
-/// answering with IPv6 addresses, and a client that does not know of the choice changes nothing about it. One that is plain
-/// or encrypted stays so unless the file says otherwise.
-pub(super) fn redeployed(current: &NetworkSpec, asked: &NetworkSpec) -> NetworkSpec {
-    let ipv6_names = match (current.ipv6_names, asked.ipv6_names) {
+/// Returns the spec of a stack's network after a redeploy. A network that predates `ipv6_names` keeps
+/// resolving to IPv6 addresses, and a client that omits the field does not change it. Encryption is kept
+/// unless the compose file sets it.
+pub(super) fn redeployed(current: &NetworkSpec, requested: &NetworkSpec) -> NetworkSpec {
+    let ipv6_names = match (current.ipv6_names, requested.ipv6_names) {
         (None, Some(false)) | (_, None) => current.ipv6_names,
-        (_, asked) => asked,
+        (_, requested) => requested,
     };
     NetworkSpec {
         ipv6_names,
-        ..with_encryption_of(current, asked.clone())
+        ..with_encryption_of(current, requested.clone())
     }
 }
 
 /// Removes a network that no service uses in the transaction's view.
-pub(super) fn removed(tx: &mut Transaction<'_>, network: &Network) {
+pub(super) fn delete(tx: &mut Transaction<'_>, network: &Network) {
     let held = tx.view.holders(&network.id).next().is_some();
-    if held || tx.numbers.resting_until(network, tx.now).is_some() {
-        let mut going = network.clone();
-        going.status.removed = true;
-        going.stack = None;
-        tx.put(going);
+    if held || tx.allocator.quarantined_until(network, tx.now).is_some() {
+        let mut next = network.clone();
+        next.status.removed = true;
+        next.stack = None;
+        tx.put(next);
     } else {
         tx.delete(ObjectKey::Network(network.id.clone()));
     }
 }
 
-/// The services that use a network and stay.
+/// Describes the services that use a network and are not being removed.
 pub(super) fn users(view: &StoreView, network: &Network) -> Vec<String> {
     let services = view.services_of_network(&network.id);
     services
@@ -255,11 +258,11 @@ pub(super) fn users(view: &StoreView, network: &Network) -> Vec<String> {
         .collect()
 }
 
-/// Services that have left the network and whose older tasks still run in it, until they are replaced.
+/// Describes the services that have left the network but still have old tasks in it.
 fn former_users(view: &StoreView, network: &Network) -> BTreeSet<String> {
     let tasks = view.holders(&network.id).filter_map(|(_, holder)| match holder {
-        Holder::Service(_) => None,
-        Holder::Task(task) => view.task(task),
+        AddressHolder::Service(_) => None,
+        AddressHolder::Task(task) => view.task(task),
     });
     tasks
         .filter(|task| task.desired <= DesiredState::Running)
@@ -268,10 +271,15 @@ fn former_users(view: &StoreView, network: &Network) -> BTreeSet<String> {
         .collect()
 }
 
-/// The first few, and that there are more.
-pub(super) fn listed(users: &[String]) -> String {
-    let named = users.iter().take(NAMED).cloned().collect::<Vec<_>>().join(", ");
-    let more = users.len().saturating_sub(NAMED);
+/// Lists the first few users and the count of the rest.
+pub(super) fn format_users(users: &[String]) -> String {
+    let named = users
+        .iter()
+        .take(MAX_LISTED_USERS)
+        .cloned()
+        .collect::<Vec<_>>()
+        .join(", ");
+    let more = users.len().saturating_sub(MAX_LISTED_USERS);
     if more == 0 {
         named
     } else {
@@ -282,22 +290,22 @@ pub(super) fn listed(users: &[String]) -> String {
 pub(super) fn warnings(spec: &NetworkSpec) -> Vec<String> {
     let mut warnings = Vec::new();
     let kept = spec.options.keys().map(String::as_str);
-    let on_wire = spec.config_only || spec.driver.is_on_wire();
-    let is_done = |name: &str| match on_wire {
-        true => WIRE_OPTIONS.contains(&name),
+    let is_underlay = spec.config_only || spec.driver.is_underlay();
+    let is_supported = |name: &str| match is_underlay {
+        true => UNDERLAY_OPTIONS.contains(&name),
         false => name == ENCRYPTED,
     };
-    let names: Vec<&str> = kept.filter(|name| !is_done(name)).collect();
+    let names: Vec<&str> = kept.filter(|name| !is_supported(name)).collect();
     if !names.is_empty() {
         warnings.push(format!(
-            "options that are kept and have no effect: {}",
+            "options that are stored but have no effect: {}",
             names.join(", ")
         ));
     }
     match spec.driver {
         NetworkDriver::Overlay | NetworkDriver::Macvlan | NetworkDriver::Ipvlan => {}
         NetworkDriver::Bridge => {
-            warnings.push("a bridge network joins the tasks of one node only".to_owned());
+            warnings.push("a bridge network connects only the tasks on one node".to_owned());
         }
     }
     warnings

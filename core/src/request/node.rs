@@ -1,37 +1,38 @@
-//! Adding, changing and removing nodes.
+//! Adds, updates and removes nodes.
 //!
-//! A node's role says whether it shall be a manager. Its place in Raft follows by itself (see `manager`), so that the shell
-//! checks beforehand whether a majority would be left.
+//! A node's role states whether it should be a manager. Raft membership follows asynchronously (see
+//! `manager`), so the I/O layer checks beforehand that a quorum would remain.
 
 use super::{
     Response, check_version, container, manager,
-    transaction::{Planned, Transaction},
+    transaction::{PlanResult, Transaction},
 };
 use crate::{
     model::{Cluster, Node, NodeDescription, NodeId, NodeSpec, NodeState, Role, Version, WallTime, host_of},
-    refusal::{Refusal, RefusalCode},
+    rejection::{Rejection, RejectionCode},
     resolve,
     store::{ObjectKey, StoreView},
     validate,
 };
 use std::{sync::Arc, time::Duration};
 
-/// Certificates were made for so long at least, whatever the cluster's setting is now.
-const LEAST_CERTIFICATE_LIFE: Duration = Duration::from_secs(90 * 24 * 3600);
+/// The certificate lifetime to assume at least, since existing certificates may predate the cluster's current
+/// setting.
+const MIN_CERTIFICATE_LIFE: Duration = Duration::from_secs(90 * 24 * 3600);
 
 pub(super) fn update(
     tx: &mut Transaction<'_>,
     reference: &str,
     version: Version,
     spec: &NodeSpec,
-) -> Planned<Response> {
+) -> PlanResult<Response> {
     let node = resolve::node(tx.base(), reference)?;
     check_version("node", reference, version, node.meta.version)?;
-    if let Some(refusal) = Refusal::of_faults(validate::node(spec)) {
-        return Err(refusal);
+    if let Some(rejection) = Rejection::from_field_errors(validate::node(spec)) {
+        return Err(rejection);
     }
     if spec.role == Role::Worker {
-        keep_a_manager(tx.base(), node, reference)?;
+        check_not_last_manager(tx.base(), node, reference)?;
     }
     let response = Response::Node { id: node.id.clone() };
     if *spec != node.spec {
@@ -43,13 +44,14 @@ pub(super) fn update(
     Ok(response)
 }
 
-pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str, force: bool) -> Planned<Response> {
+pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str, force: bool) -> PlanResult<Response> {
     let node = match former_entry(tx.base(), reference) {
         Some(former) => former,
         None => resolve::node(tx.base(), reference)?,
     };
-    keep_a_manager(tx.base(), node, reference)?;
-    let in_use = |message: String, hint: &str| Err(Refusal::new(RefusalCode::InUse, message).with_hint(hint));
+    check_not_last_manager(tx.base(), node, reference)?;
+    let in_use =
+        |message: String, hint: &str| Err(Rejection::new(RejectionCode::InUse, message).with_hint(hint));
     if !force && (node.spec.role == Role::Manager || node.manager.is_some()) {
         return in_use(
             format!("node {reference:?} is a manager"),
@@ -60,19 +62,21 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str, force: bool) -> 
         NodeState::Unknown | NodeState::Ready if !force => {
             return in_use(
                 format!("node {reference:?} is not down"),
-                "run `shoal cluster leave` on it first, so that nothing runs there unseen, or use --force",
+                "run `shoal cluster leave` on it first, so that no containers are left running there, \
+                 or use --force",
             );
         }
         NodeState::Down | NodeState::Unknown | NodeState::Ready => {}
     }
     let id = node.id.clone();
-    container::remove_all_of(tx, &id);
+    container::remove_all_on_node(tx, &id);
     tx.delete(ObjectKey::Node(id.clone()));
-    refuse_from_now_on(tx, &id);
+    revoke_node(tx, &id);
     Ok(Response::Node { id })
 }
 
-/// Returns the node of this host name that has been down the longest. A machine that has joined again leaves such an entry.
+/// Returns the node with this host name that has been down the longest. A machine that rejoined leaves such
+/// an entry behind.
 fn former_entry<'v>(view: &'v StoreView, hostname: &str) -> Option<&'v Arc<Node>> {
     let is_former = |node: &&Arc<Node>| {
         let described = node.description.as_ref();
@@ -81,13 +85,14 @@ fn former_entry<'v>(view: &'v StoreView, hostname: &str) -> Option<&'v Arc<Node>
     view.nodes().filter(is_former).min_by_key(|node| node.status.at)
 }
 
-/// The removed node's certificate may be valid for long. Managers that do not know all nodes yet refuse it by this.
-fn refuse_from_now_on(tx: &mut Transaction<'_>, node: &NodeId) {
+/// Adds the node to `removed_nodes` until its certificate expires, so that even managers without the full
+/// node list reject it.
+fn revoke_node(tx: &mut Transaction<'_>, node: &NodeId) {
     let Some(cluster) = tx.view.cluster() else { return };
     let mut cluster = Cluster::clone(cluster);
-    // An external CA chooses the life of certificates itself.
+    // An external CA chooses the certificate lifetime itself.
     let life = if cluster.spec.external_cas.is_empty() {
-        cluster.spec.certificate_life.max(LEAST_CERTIFICATE_LIFE)
+        cluster.spec.certificate_life.max(MIN_CERTIFICATE_LIFE)
     } else {
         Duration::MAX
     };
@@ -99,40 +104,47 @@ fn refuse_from_now_on(tx: &mut Transaction<'_>, node: &NodeId) {
     tx.put(cluster);
 }
 
-/// Without a manager nothing could be changed any more. One that has joined and never ran does not count beside one that did.
-fn keep_a_manager(view: &StoreView, node: &Node, reference: &str) -> Planned<()> {
+/// Rejects demoting or removing the last manager. A manager that has joined but never ran cannot replace one
+/// that did.
+fn check_not_last_manager(view: &StoreView, node: &Node, reference: &str) -> PlanResult<()> {
     let counts = |other: &Node| other.manager.is_some() || node.manager.is_none();
     let mut others = view.nodes().filter(|other| other.id != node.id);
     if node.spec.role == Role::Worker || others.any(|other| other.spec.role == Role::Manager && counts(other))
     {
         return Ok(());
     }
-    Err(Refusal::new(
-        RefusalCode::InUse,
+    Err(Rejection::new(
+        RejectionCode::InUse,
         format!("node {reference:?} is the last manager of the cluster"),
     )
     .with_hint("promote another node first (`shoal node promote`)"))
 }
 
-pub(super) fn add(tx: &mut Transaction<'_>, node: &Node, hostname: &str, address: &str) -> Planned<Response> {
+pub(super) fn add(
+    tx: &mut Transaction<'_>,
+    node: &Node,
+    hostname: &str,
+    address: &str,
+) -> PlanResult<Response> {
     if tx.view.node(&node.id).is_none() {
-        refuse_taken_hostname(&tx.view, hostname)?;
+        check_hostname_free(&tx.view, hostname)?;
         if node.spec.role == Role::Manager {
-            manager::refuse_taken_address(&tx.view, &node.id, address)?;
+            manager::check_address_free(&tx.view, &node.id, address)?;
         }
-        refuse_taken_host(&tx.view, host_of(address))?;
+        check_host_free(&tx.view, host_of(address))?;
         tx.put(node.clone());
     }
     Ok(Response::Node { id: node.id.clone() })
 }
 
-/// Containers on both would be looked for on one of them.
-fn refuse_taken_host(view: &StoreView, host: &str) -> Planned<()> {
+/// Rejects an address that another node has, since traffic for both nodes' containers would go to one of
+/// them.
+fn check_host_free(view: &StoreView, host: &str) -> PlanResult<()> {
     let Some(holder) = holder(view, host, |described| &described.address) else {
         return Ok(());
     };
-    Err(Refusal::new(
-        RefusalCode::Conflict,
+    Err(Rejection::new(
+        RejectionCode::Conflict,
         format!("the cluster has a node with the address {host} already: {}", holder.id),
     )
     .with_field("address")
@@ -143,28 +155,28 @@ fn refuse_taken_host(view: &StoreView, host: &str) -> Planned<()> {
     )))
 }
 
-/// The node that is not down and says this of itself. One that has never had a session is known by its id alone: whoever
-/// failed to join may try again.
+/// Returns the node that is not down and whose description has this value. A node that never opened a session
+/// has no description, so a failed join can be retried.
 fn holder<'v>(
     view: &'v StoreView,
-    what: &str,
-    said: impl Fn(&NodeDescription) -> &String,
+    value: &str,
+    field: impl Fn(&NodeDescription) -> &String,
 ) -> Option<&'v Arc<Node>> {
-    let mut there = view.nodes().filter(|node| node.status.state != NodeState::Down);
-    let has_it = |node: &&Arc<Node>| {
+    let mut live = view.nodes().filter(|node| node.status.state != NodeState::Down);
+    let matches = |node: &&Arc<Node>| {
         node.description
             .as_ref()
-            .is_some_and(|described| said(described) == what)
+            .is_some_and(|described| field(described) == value)
     };
-    there.find(has_it).filter(|_| !what.is_empty())
+    live.find(matches).filter(|_| !value.is_empty())
 }
 
-fn refuse_taken_hostname(view: &StoreView, hostname: &str) -> Planned<()> {
+fn check_hostname_free(view: &StoreView, hostname: &str) -> PlanResult<()> {
     let Some(holder) = holder(view, hostname, |described| &described.hostname) else {
         return Ok(());
     };
-    Err(Refusal::new(
-        RefusalCode::Conflict,
+    Err(Rejection::new(
+        RejectionCode::Conflict,
         format!("the cluster has a node with the host name {hostname:?} already: {}", holder.id),
     )
     .with_field("hostname")
@@ -174,8 +186,8 @@ fn refuse_taken_hostname(view: &StoreView, hostname: &str) -> Planned<()> {
     )))
 }
 
-pub(super) fn record_key(tx: &mut Transaction<'_>, id: &NodeId, digest: [u8; 32]) -> Planned<Response> {
-    let node = known(&tx.view, id)?;
+pub(super) fn record_key(tx: &mut Transaction<'_>, id: &NodeId, digest: [u8; 32]) -> PlanResult<Response> {
+    let node = get(&tx.view, id)?;
     if node.key_digest != Some(digest) {
         tx.put(Node {
             key_digest: Some(digest),
@@ -185,10 +197,10 @@ pub(super) fn record_key(tx: &mut Transaction<'_>, id: &NodeId, digest: [u8; 32]
     Ok(Response::Done)
 }
 
-pub(super) fn known(view: &StoreView, id: &NodeId) -> Planned<Node> {
+pub(super) fn get(view: &StoreView, id: &NodeId) -> PlanResult<Node> {
     let unknown = || {
-        Refusal::new(
-            RefusalCode::NotFound,
+        Rejection::new(
+            RejectionCode::NotFound,
             format!("node {id} does not belong to the cluster"),
         )
     };

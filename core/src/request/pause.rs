@@ -1,21 +1,21 @@
-//! Pausing and resuming rolling updates at a user's request.
+//! Pauses and resumes rolling updates on request.
 //!
-//! A paused update is in the same state as one that a failure paused: slots that are being replaced finish, and the updater
-//! begins no further one.
+//! The resulting state is the same as after a failure: slots being replaced finish, and the updater starts no
+//! others.
 
 use super::{
     Response, service,
-    transaction::{Planned, Transaction},
+    transaction::{PlanResult, Transaction},
 };
 use crate::{
     model::{Service, UpdateState, UpdateStatus},
-    refusal::{Refusal, RefusalCode},
+    rejection::{Rejection, RejectionCode},
     resolve,
     store::StoreView,
 };
 use std::sync::Arc;
 
-/// Whose updates are meant, by name or id.
+/// The service or stack whose updates to pause or resume, by name or id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UpdateTarget {
     Service(String),
@@ -23,8 +23,8 @@ pub enum UpdateTarget {
 }
 
 impl UpdateTarget {
-    /// The service, or all services of the stack.
-    pub fn services<'a>(&self, view: &'a StoreView) -> Result<Vec<&'a Arc<Service>>, Refusal> {
+    /// Returns the service, or all services of the stack.
+    pub fn services<'a>(&self, view: &'a StoreView) -> Result<Vec<&'a Arc<Service>>, Rejection> {
         Ok(match self {
             Self::Service(reference) => vec![resolve::service(view, reference)?],
             Self::Stack(reference) => view
@@ -34,10 +34,10 @@ impl UpdateTarget {
     }
 }
 
-pub(super) fn set(tx: &mut Transaction<'_>, target: &UpdateTarget, resume: bool) -> Planned<Response> {
+pub(super) fn set(tx: &mut Transaction<'_>, target: &UpdateTarget, resume: bool) -> PlanResult<Response> {
     for service in target.services(tx.base())? {
         let update = if resume {
-            service::resumed(service, tx)
+            service::resumed_status(service, tx)
         } else {
             paused(service)
         };
@@ -51,13 +51,13 @@ pub(super) fn set(tx: &mut Transaction<'_>, target: &UpdateTarget, resume: bool)
     if !tx.is_empty() {
         return Ok(Response::Done);
     }
-    let (noun, name) = match target {
+    let (kind, name) = match target {
         UpdateTarget::Service(name) => ("service", name),
         UpdateTarget::Stack(name) => ("stack", name),
     };
     let expected = if resume { "paused" } else { "in progress" };
-    let message = format!("{noun} {name:?} has no update that is {expected}");
-    Err(Refusal::new(RefusalCode::Invalid, message)
+    let message = format!("{kind} {name:?} has no update that is {expected}");
+    Err(Rejection::new(RejectionCode::Invalid, message)
         .with_hint("`shoal service why` shows the state of a service's update"))
 }
 

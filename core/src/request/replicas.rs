@@ -1,24 +1,24 @@
-//! The limit on replicas that spans services: those of one stack, and those that one request adds.
+//! The replica limits that span services: per stack, and added by one request.
 //!
-//! It is checked on the planned changes, so it covers scaling and stacks that Docker's client creates service by service.
-//! A stack that is already above the limit may shrink.
+//! They are checked on the planned changes, so they also cover scaling, and stacks that Docker's client
+//! creates service by service. A stack that is already above the limit may shrink.
 
 use crate::{
     limits::{MAX_REPLICAS, replicas},
     model::StackId,
-    refusal::{Refusal, RefusalCode},
+    rejection::{Rejection, RejectionCode},
     store::{Change, Object, ObjectKey, StoreView},
 };
 use std::collections::BTreeMap;
 
-/// Replicas before and after a request, of the services that it changes.
+/// Replica totals of the changed services, before and after a request.
 #[derive(Debug, Default)]
 struct Totals {
     before: u64,
     after: u64,
 }
 
-pub(super) fn check(view: &StoreView, changes: &[Change]) -> Result<(), Refusal> {
+pub(super) fn check(view: &StoreView, changes: &[Change]) -> Result<(), Rejection> {
     let mut by_stack: BTreeMap<Option<&StackId>, Totals> = BTreeMap::new();
     for change in changes {
         let ObjectKey::Service(id) = change.key() else {
@@ -46,10 +46,10 @@ pub(super) fn check(view: &StoreView, changes: &[Change]) -> Result<(), Refusal>
     within_limit(added, "added by one request")
 }
 
-fn within_limit(count: u64, scope: &str) -> Result<(), Refusal> {
+fn within_limit(count: u64, scope: &str) -> Result<(), Rejection> {
     if count <= MAX_REPLICAS.into() {
         return Ok(());
     }
     let message = format!("expected at most {MAX_REPLICAS} replicas {scope}, found {count}");
-    Err(Refusal::new(RefusalCode::TooLarge, message))
+    Err(Rejection::new(RejectionCode::TooLarge, message))
 }

@@ -1,46 +1,46 @@
-//! Creating, updating, scaling and removing one service.
+//! Creates, updates, scales and removes a service.
 //!
-//! A revision is made only where something that tasks are made from changed; replicas and labels are
-//! changed in place. Removal deletes the service at once: the planner then stops what is left of it.
+//! Only a change to what tasks are created from makes a new revision; replicas and labels change in place.
+//! Removal deletes the service at once, and the planner then stops its tasks.
 
 use super::{
     Response, check_version, endpoint, payload, stack,
-    transaction::{Planned, Transaction},
+    transaction::{PlanResult, Transaction},
 };
 use crate::{
     model::{
         Addresses, Meta, Mode, NetworkUse, PayloadKey, Preference, Revision, RevisionKey, STACK_LABEL,
         Service, ServiceId, ServiceSpec, StackId, StackSpec, UpdateOrder, UpdateState, UpdateStatus, Version,
     },
-    refusal::{Refusal, RefusalCode},
+    rejection::{Rejection, RejectionCode},
     resolve, rollback,
     store::{ObjectKey, StoreView},
     validate,
 };
 use std::collections::BTreeSet;
 
-/// The entry format since which services know the revision that ran before.
-const PREVIOUS_REVISIONS: u32 = 4;
+/// The entry format that added `Service::previous_revision`.
+const FORMAT_PREVIOUS_REVISION: u32 = 4;
 
-/// What an update shall lead to.
+/// The requested changes to a service.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Wanted<'a> {
+pub(super) struct ServiceUpdate<'a> {
     pub(super) spec: &'a ServiceSpec,
-    /// Replace all tasks although nothing about them changed.
+    /// Replaces all tasks even if nothing changed.
     pub(super) force: bool,
 }
 
-pub(super) fn create(tx: &mut Transaction<'_>, spec: &ServiceSpec) -> Planned<Response> {
+pub(super) fn create(tx: &mut Transaction<'_>, spec: &ServiceSpec) -> PlanResult<Response> {
     check(spec, spec.labels.get(STACK_LABEL))?;
     if spec.own.is_some() {
-        let message = "a container of a node's own is no service";
-        return Err(Refusal::new(RefusalCode::Invalid, message).with_field("own"));
+        let message = "a standalone container cannot be created as a service";
+        return Err(Rejection::new(RejectionCode::Invalid, message).with_field("own"));
     }
-    end_leaving(tx, &spec.name, |name| name == spec.name);
+    delete_pending_removals(tx, &spec.name, |name| name == spec.name);
     check_name_free(&tx.view, &spec.name)?;
     check_shared(&tx.view, spec)?;
-    let stack = stack::of_part(tx, &spec.name, &spec.labels);
-    let id = created(
+    let stack = stack::from_label(tx, &spec.name, &spec.labels);
+    let id = insert(
         tx,
         spec.clone(),
         stack.as_ref().map(|stack| (&stack.id, &stack.spec)),
@@ -53,73 +53,85 @@ pub(super) fn update(
     tx: &mut Transaction<'_>,
     reference: &str,
     version: Version,
-    wanted: &Wanted<'_>,
-) -> Planned<Response> {
+    desired: &ServiceUpdate<'_>,
+) -> PlanResult<Response> {
     let service = resolve::service(tx.base(), reference)?;
-    refuse_container(service, "update")?;
+    reject_container(service, "update")?;
     check_version("service", &service.spec.name, version, service.meta.version)?;
     let stack = service.stack.as_ref().and_then(|id| tx.base().stack(id));
-    check(wanted.spec, stack.map(|stack| &stack.spec.name))?;
-    super::volumes::check_options(tx.base(), service, &wanted.spec.task.container)?;
+    check(desired.spec, stack.map(|stack| &stack.spec.name))?;
+    super::volumes::check_options(tx.base(), service, &desired.spec.task.container)?;
     let shared = |spec: &ServiceSpec| spec.task.container.shares_with().map(str::to_owned);
-    if shared(wanted.spec) != shared(&service.spec) {
-        check_shared(tx.base(), wanted.spec)?;
+    if shared(desired.spec) != shared(&service.spec) {
+        check_shared(tx.base(), desired.spec)?;
     }
-    // After a rollback these are not the newest versions, which another update of the service does not bring back.
+    // Keep the current payload versions. After a rollback they are not the newest, and an unrelated update
+    // must not undo that.
     let stack = stack.map(|stack| &stack.spec);
-    let payloads = match wanted.spec.task.container.payloads == service.spec.task.container.payloads {
+    let payloads = match desired.spec.task.container.payloads == service.spec.task.container.payloads {
         true => service.payloads.clone(),
-        false => payload::used(&tx.view, wanted.spec, stack, &service.payloads)?,
+        false => payload::resolve_versions(&tx.view, desired.spec, stack, &service.payloads)?,
     };
-    rewritten(tx, service, wanted, (stack, Some(payloads)))?;
+    apply_update_with(tx, service, desired, (stack, Some(payloads)))?;
     Ok(Response::Service {
         id: service.id.clone(),
-        warnings: warnings(wanted.spec),
+        warnings: warnings(desired.spec),
     })
 }
 
-pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> Planned<Response> {
+pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> PlanResult<Response> {
     let service = resolve::service(tx.base(), reference)?;
-    if service.spec.own.as_ref().is_some_and(|own| !own.listed) {
-        refuse_container(service, "rm")?;
+    if service
+        .spec
+        .own
+        .as_ref()
+        .is_some_and(|standalone| !standalone.listed)
+    {
+        reject_container(service, "rm")?;
     }
-    deleted(tx, service);
+    delete(tx, service);
     Ok(Response::Service {
         id: service.id.clone(),
         warnings: Vec::new(),
     })
 }
 
-/// Goes back to an earlier revision, slot by slot.
+/// Starts a rolling update to an earlier revision.
 pub(super) fn roll_back(
     tx: &mut Transaction<'_>,
     reference: &str,
     version: Version,
     to: Option<u64>,
-) -> Planned<Response> {
+) -> PlanResult<Response> {
     let service = resolve::service(tx.base(), reference)?;
-    refuse_container(service, "update")?;
+    reject_container(service, "update")?;
     let name = &service.spec.name;
     check_version("service", name, version, service.meta.version)?;
     if service.spec.mode.is_job() {
         let message = format!("service {name:?} is a job, which cannot be rolled back");
-        return Err(Refusal::new(RefusalCode::Invalid, message).with_hint(format!(
+        return Err(Rejection::new(RejectionCode::Invalid, message).with_hint(format!(
             "`shoal service update` changes it and runs it again; `shoal service update --force {name}` runs it as it is"
         )));
     }
     let Some(number) = to.or(service.previous_revision) else {
         let message = format!("service {name:?} has no revision before its last update");
-        return Err(Refusal::new(RefusalCode::NotFound, message).with_hint(format!(
-            "`shoal service history {name}` lists its revisions, and --to goes back to one of them; how many replicas there are \
-             is no part of a revision: `shoal service scale` sets it"
-        )));
+        return Err(
+            Rejection::new(RejectionCode::NotFound, message).with_hint(format!(
+                "`shoal service history {name}` lists its revisions, and --to selects one; the replica \
+             count is not part of a revision: set it with `shoal service scale`"
+            )),
+        );
     };
     if number == service.revision {
         let message = format!("service {name:?} is at revision {number} already");
-        return Err(Refusal::new(RefusalCode::Invalid, message).with_field("to"));
+        return Err(Rejection::new(RejectionCode::Invalid, message).with_field("to"));
     }
-    let mut next = rollback::to(&mut endpoint::Allocation::of(tx), service, number)?;
-    next.update = Some(rollback_begun(number, tx));
+    let mut next = rollback::restore(
+        &mut endpoint::AllocationContext::from_transaction(tx),
+        service,
+        number,
+    )?;
+    next.update = Some(rolling_back_status(number, tx));
     next.previous_revision = Some(service.revision);
     let warnings = warnings(&next.spec);
     tx.put(next);
@@ -129,12 +141,13 @@ pub(super) fn roll_back(
     })
 }
 
-pub(super) fn scale(tx: &mut Transaction<'_>, scales: &[(String, u32)]) -> Planned<Response> {
+pub(super) fn scale(tx: &mut Transaction<'_>, scales: &[(String, u32)]) -> PlanResult<Response> {
     let (mut ids, mut seen) = (Vec::new(), BTreeSet::new());
     for (n, (reference, replicas)) in scales.iter().enumerate() {
         let field = format!("scales[{n}]");
-        let service = resolve::service(tx.base(), reference).map_err(|refusal| refusal.with_field(&field))?;
-        refuse_container(service, "start")?;
+        let service =
+            resolve::service(tx.base(), reference).map_err(|rejection| rejection.with_field(&field))?;
+        reject_container(service, "start")?;
         let mut spec = service.spec.clone();
         match &mut spec.mode {
             Mode::Replicated { replicas: current }
@@ -142,8 +155,8 @@ pub(super) fn scale(tx: &mut Transaction<'_>, scales: &[(String, u32)]) -> Plann
                 completions: current, ..
             } => *current = *replicas,
             Mode::Global | Mode::GlobalJob => {
-                return Err(Refusal::new(
-                    RefusalCode::Invalid,
+                return Err(Rejection::new(
+                    RejectionCode::Invalid,
                     format!(
                         "service {:?} is global: it has one task on every node",
                         service.spec.name
@@ -152,24 +165,24 @@ pub(super) fn scale(tx: &mut Transaction<'_>, scales: &[(String, u32)]) -> Plann
                 .with_field(field));
             }
         }
-        Refusal::of_faults(validate::scaled(&spec)).map_or(Ok(()), Err)?;
+        Rejection::from_field_errors(validate::scaled(&spec)).map_or(Ok(()), Err)?;
         if !seen.insert(&service.id) {
             let name = &service.spec.name;
             return Err(
-                Refusal::new(RefusalCode::Invalid, format!("service {name:?} is named twice"))
+                Rejection::new(RejectionCode::Invalid, format!("service {name:?} is named twice"))
                     .with_field(field),
             );
         }
         ids.push(service.id.clone());
         if spec.mode.is_job() {
-            // As in Swarm it runs again, all of it.
+            // As in Swarm, scaling a job runs all of it again.
             let stack = service.stack.as_ref().and_then(|id| tx.base().stack(id));
-            let wanted = Wanted {
+            let desired = ServiceUpdate {
                 spec: &spec,
                 force: false,
             };
             let payloads = Some(service.payloads.clone());
-            rewritten(tx, service, &wanted, (stack.map(|stack| &stack.spec), payloads))?;
+            apply_update_with(tx, service, &desired, (stack.map(|stack| &stack.spec), payloads))?;
         } else if spec != service.spec {
             let mut next = Service::clone(service);
             next.spec = spec;
@@ -179,28 +192,28 @@ pub(super) fn scale(tx: &mut Transaction<'_>, scales: &[(String, u32)]) -> Plann
     Ok(Response::Scaled { ids })
 }
 
-/// Containers have verbs of their own.
-fn refuse_container(service: &Service, verb: &str) -> Planned<()> {
+/// Rejects a service command on a standalone container, and suggests the container command.
+fn reject_container(service: &Service, command: &str) -> PlanResult<()> {
     if service.spec.own.is_none() {
         return Ok(());
     }
     let name = &service.spec.name;
     let message = format!("{name:?} is a container, not a service");
-    Err(Refusal::new(RefusalCode::Invalid, message).with_hint(format!("use `shoal {verb} {name}`")))
+    Err(Rejection::new(RejectionCode::Invalid, message).with_hint(format!("use `shoal {command} {name}`")))
 }
 
-/// A new service with its first revision. The spec has been checked.
-pub(super) fn created(
+/// Creates a service with its first revision. The spec must be valid.
+pub(super) fn insert(
     tx: &mut Transaction<'_>,
     spec: ServiceSpec,
     stack: Option<(&StackId, &StackSpec)>,
-) -> Planned<ServiceId> {
-    let endpoint = endpoint::endpoint(tx, &spec, stack.map(|(_, spec)| spec), None)?;
-    let payloads = payload::used(&tx.view, &spec, stack.map(|(_, spec)| spec), &[])?;
+) -> PlanResult<ServiceId> {
+    let endpoint = endpoint::build(tx, &spec, stack.map(|(_, spec)| spec), None)?;
+    let payloads = payload::resolve_versions(&tx.view, &spec, stack.map(|(_, spec)| spec), &[])?;
     let awaits_dependencies = !spec.depends_on.is_empty();
     let id = match &spec.own {
-        Some(own) => {
-            let format = super::formats::container_id_format(&tx.view, &own.node, tx.version);
+        Some(standalone) => {
+            let format = super::formats::container_id_format(&tx.view, &standalone.node, tx.version);
             crate::model::container_id::mint_standalone(tx.ids, format)
         }
         None => ServiceId::mint(tx.ids),
@@ -225,35 +238,35 @@ pub(super) fn created(
     Ok(id)
 }
 
-/// Brings a service to another spec, and to the newest versions of its secrets and configs; says whether anything
-/// differed. The spec has been checked.
-pub(super) fn updated(
+/// Updates a service to a new spec and to the newest versions of its secrets and configs. Returns whether
+/// anything changed. The spec must be valid.
+pub(super) fn apply_update(
     tx: &mut Transaction<'_>,
     service: &Service,
-    wanted: &Wanted<'_>,
+    desired: &ServiceUpdate<'_>,
     stack: Option<&StackSpec>,
-) -> Planned<bool> {
-    rewritten(tx, service, wanted, (stack, None))
+) -> PlanResult<bool> {
+    apply_update_with(tx, service, desired, (stack, None))
 }
 
-/// Like [`updated`], but with the given versions of secrets and configs, if any.
-pub(super) fn rewritten(
+/// Like `apply_update`, but uses the given payload versions if there are any.
+pub(super) fn apply_update_with(
     tx: &mut Transaction<'_>,
     service: &Service,
-    wanted: &Wanted<'_>,
+    desired: &ServiceUpdate<'_>,
     (stack, payloads): (Option<&StackSpec>, Option<Vec<PayloadKey>>),
-) -> Planned<bool> {
-    let mut spec = wanted.spec.clone();
-    check_kept(service, &spec)?;
+) -> PlanResult<bool> {
+    let mut spec = desired.spec.clone();
+    check_immutable(service, &spec)?;
     let current = service.spec.task.force_update;
-    spec.task.force_update = spec.task.force_update.max(current) + u64::from(wanted.force);
+    spec.task.force_update = spec.task.force_update.max(current) + u64::from(desired.force);
     let mut next = service.clone();
-    next.endpoint = endpoint::endpoint(tx, &spec, stack, Some(service))?;
+    next.endpoint = endpoint::build(tx, &spec, stack, Some(service))?;
     next.payloads = match payloads {
         Some(kept) => kept,
-        None => payload::used(&tx.view, &spec, stack, &[])?,
+        None => payload::resolve_versions(&tx.view, &spec, stack, &[])?,
     };
-    // Each revision of a job is a run of it, and every change of its spec runs it again.
+    // Each revision of a job is one run, and any change to its spec starts a new run.
     let is_job = spec.mode.is_job();
     let same = spec.task == service.spec.task
         && (!is_job || spec == service.spec)
@@ -262,20 +275,20 @@ pub(super) fn rewritten(
         && next.payloads == service.payloads;
     next.spec = spec;
     if !same {
-        // Numbers count on from every revision kept, so that none is used twice.
+        // Continue after the highest stored revision, so that no number is reused.
         let last = tx
             .view
             .revisions_of_service(&service.id)
             .map(|r| r.key.number)
             .max();
         next.revision = last.unwrap_or(0).max(service.revision) + 1;
-        next.update = (!is_job).then(|| update_begun(next.revision, tx));
+        next.update = (!is_job).then(|| updating_status(next.revision, tx));
         next.awaits_dependencies = !next.spec.depends_on.is_empty();
-        let can_go_back = !is_job && tx.version >= PREVIOUS_REVISIONS;
+        let can_go_back = !is_job && tx.version >= FORMAT_PREVIOUS_REVISION;
         next.previous_revision = can_go_back.then(|| rollback::last_good(tx.base(), service));
         tx.put(revision(&next));
-    } else if let Some(update) = resumed(service, tx) {
-        // Saying it again resumes what is paused, as in Swarm.
+    } else if let Some(update) = resumed_status(service, tx) {
+        // As in Swarm, repeating an update resumes it if it is paused.
         next.update = Some(update);
     }
     let differs = next != *service;
@@ -285,33 +298,38 @@ pub(super) fn rewritten(
     Ok(differs)
 }
 
-/// Deletes a service; its addresses rest.
-pub(super) fn deleted(tx: &mut Transaction<'_>, service: &Service) {
-    tx.numbers.rest(&tx.view, &service.endpoint.vips, tx.now);
-    tx.numbers.rest(&tx.view, &service.endpoint.reserved, tx.now);
+/// Deletes a service and quarantines its addresses.
+pub(super) fn delete(tx: &mut Transaction<'_>, service: &Service) {
+    tx.allocator.quarantine(&tx.view, &service.endpoint.vips, tx.now);
+    tx.allocator
+        .quarantine(&tx.view, &service.endpoint.reserved, tx.now);
     tx.delete(ObjectKey::Service(service.id.clone()));
 }
 
-/// Deletes services at once that wait for the end of others: what replaces them needs their names and ports. These names
-/// follow each other, from `first` on.
-pub(super) fn end_leaving(tx: &mut Transaction<'_>, first: &str, is_replaced: impl Fn(&str) -> bool) {
+/// Immediately deletes services that are pending removal, because their replacements need their names and
+/// ports. The matching names must be contiguous in sort order, starting at `first`.
+pub(super) fn delete_pending_removals(
+    tx: &mut Transaction<'_>,
+    first: &str,
+    is_replaced: impl Fn(&str) -> bool,
+) {
     let named = tx.base().services_from_name(first);
     let replaced = named.take_while(|service| is_replaced(&service.spec.name));
     for service in replaced.filter(|service| service.removal.is_some()) {
-        deleted(tx, service);
+        delete(tx, service);
     }
 }
 
-pub(super) fn check_name_free(view: &StoreView, name: &str) -> Result<(), Refusal> {
+pub(super) fn check_name_free(view: &StoreView, name: &str) -> Result<(), Rejection> {
     if view.service_by_name(name).is_none() {
         return Ok(());
     }
-    Err(Refusal::new(
-        RefusalCode::Conflict,
+    Err(Rejection::new(
+        RejectionCode::Conflict,
         format!("there is already a service {name:?}"),
     )
     .with_field("name")
-    .with_hint("choose another name, or update the one there is"))
+    .with_hint("choose another name, or update the existing service"))
 }
 
 pub(super) fn warnings(spec: &ServiceSpec) -> Vec<String> {
@@ -330,52 +348,54 @@ pub(super) fn warnings(spec: &ServiceSpec) -> Vec<String> {
             ));
         }
     }
-    let chosen = |used: &NetworkUse| used.addresses != Addresses::default();
-    if spec.update.order == UpdateOrder::StartFirst && spec.task.networks.iter().any(chosen) {
+    let is_static = |used: &NetworkUse| used.addresses != Addresses::default();
+    if spec.update.order == UpdateOrder::StartFirst && spec.task.networks.iter().any(is_static) {
         warnings.push(
-            "an address can have one task at a time: updates stop the old one first, whatever their order"
+            "a static address can be held by only one task: updates stop the old one first, whatever \
+             their order"
                 .to_owned(),
         );
     }
     warnings
 }
 
-/// Is it a label of nodes that tasks can be spread over?
+/// Returns whether `text` names a node or engine label that tasks can be spread over.
 fn is_label(text: &str) -> bool {
     let prefixes = ["node.labels.", "engine.labels."];
     let mut names = prefixes.iter().filter_map(|prefix| text.strip_prefix(prefix));
     names.any(|name| !name.is_empty())
 }
 
-fn check(spec: &ServiceSpec, stack: Option<&String>) -> Result<(), Refusal> {
-    Refusal::of_faults(validate::service_of_stack(spec, stack.map(String::as_str))).map_or(Ok(()), Err)
+fn check(spec: &ServiceSpec, stack: Option<&String>) -> Result<(), Rejection> {
+    Rejection::from_field_errors(validate::service_of_stack(spec, stack.map(String::as_str)))
+        .map_or(Ok(()), Err)
 }
 
-/// The service whose namespaces it shares is there, and another one.
-pub(super) fn check_shared(view: &StoreView, spec: &ServiceSpec) -> Result<(), Refusal> {
+/// Checks that the service whose namespaces are shared exists and is not this one.
+pub(super) fn check_shared(view: &StoreView, spec: &ServiceSpec) -> Result<(), Rejection> {
     let Some(other) = spec.task.container.shares_with() else {
         return Ok(());
     };
     if other == spec.name {
         let message = format!("service {other:?} cannot share the namespaces of its own containers");
-        return Err(Refusal::new(RefusalCode::Invalid, message));
+        return Err(Rejection::new(RejectionCode::Invalid, message));
     }
-    let own = spec.own.as_ref();
-    let beside = own.and_then(|own| view.container_by_name(&own.node, other));
-    if view.service_by_name(other).is_none() && beside.is_none() {
-        let message = format!("there is no service {other:?} whose container could be shared with");
-        return Err(Refusal::new(RefusalCode::NotFound, message)
-            .with_hint("give the whole name of a service, as `shoal service ls` shows it"));
+    let standalone = spec.own.as_ref();
+    let same_node = standalone.and_then(|standalone| view.container_by_name(&standalone.node, other));
+    if view.service_by_name(other).is_none() && same_node.is_none() {
+        let message = format!("there is no service {other:?} to share namespaces with");
+        return Err(Rejection::new(RejectionCode::NotFound, message)
+            .with_hint("use the full service name, as shown by `shoal service ls`"));
     }
     Ok(())
 }
 
-/// What an update may not change, as in Swarm.
-fn check_kept(service: &Service, spec: &ServiceSpec) -> Result<(), Refusal> {
+/// Rejects changes to the name or the kind of mode, as Swarm does.
+fn check_immutable(service: &Service, spec: &ServiceSpec) -> Result<(), Rejection> {
     let fixed = |field: &str, message: String| {
-        Refusal::new(RefusalCode::Unsupported, message)
+        Rejection::new(RejectionCode::Unsupported, message)
             .with_field(field)
-            .with_hint("remove the service and create it anew")
+            .with_hint("remove the service and create it again")
     };
     if spec.name != service.spec.name {
         return Err(fixed(
@@ -396,7 +416,7 @@ fn check_kept(service: &Service, spec: &ServiceSpec) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// What the service's tasks are made from as it is.
+/// Returns the revision for the service's current spec.
 fn revision(service: &Service) -> Revision {
     Revision {
         key: RevisionKey {
@@ -411,11 +431,11 @@ fn revision(service: &Service) -> Revision {
     }
 }
 
-/// The status with which a paused update or rollback continues. Earlier failures no longer count.
-pub(super) fn resumed(service: &Service, tx: &Transaction<'_>) -> Option<UpdateStatus> {
+/// Returns the status with which a paused update or rollback resumes. Earlier failures no longer count.
+pub(super) fn resumed_status(service: &Service, tx: &Transaction<'_>) -> Option<UpdateStatus> {
     match service.update.as_ref()?.state {
-        UpdateState::Paused => Some(update_begun(service.revision, tx)),
-        UpdateState::RollbackPaused => Some(rollback_begun(service.revision, tx)),
+        UpdateState::Paused => Some(updating_status(service.revision, tx)),
+        UpdateState::RollbackPaused => Some(rolling_back_status(service.revision, tx)),
         UpdateState::Updating
         | UpdateState::Completed
         | UpdateState::RollingBack
@@ -423,7 +443,7 @@ pub(super) fn resumed(service: &Service, tx: &Transaction<'_>) -> Option<UpdateS
     }
 }
 
-fn update_begun(revision: u64, tx: &Transaction<'_>) -> UpdateStatus {
+fn updating_status(revision: u64, tx: &Transaction<'_>) -> UpdateStatus {
     UpdateStatus {
         state: UpdateState::Updating,
         message: "update in progress".to_owned(),
@@ -435,10 +455,10 @@ fn update_begun(revision: u64, tx: &Transaction<'_>) -> UpdateStatus {
     }
 }
 
-fn rollback_begun(revision: u64, tx: &Transaction<'_>) -> UpdateStatus {
+fn rolling_back_status(revision: u64, tx: &Transaction<'_>) -> UpdateStatus {
     UpdateStatus {
         state: UpdateState::RollingBack,
         message: "requested by a user".to_owned(),
-        ..update_begun(revision, tx)
+        ..updating_status(revision, tx)
     }
 }

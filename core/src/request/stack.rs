@@ -1,20 +1,20 @@
-//! Deploying and removing a stack: all its networks and services in one transaction.
+//! Deploys and removes a stack, with all its networks and services in one transaction.
 //!
-//! A deploy compares what is stored with what is asked, network by network and service by service, and says of each
-//! what changes and what a user changed by hand since the last deploy. What the file says wins.
+//! A deploy compares each stored network and service with the requested one. It reports the changes, and any
+//! manual changes since the last deploy. The compose file takes precedence.
 
 use super::{
     Response, StackAction, StackChange, StackNetworkChange, endpoint, formats, network, payload, service,
-    transaction::{Planned, Transaction},
+    transaction::{PlanResult, Transaction},
     volumes,
 };
 use crate::{
     dependencies, differences,
     model::{
-        Content, Labels, Meta, Network, NetworkSpec, Payload, PayloadKind, PayloadSpec, STACK_LABEL, Service,
-        ServiceSpec, Stack, StackId, StackNetwork, StackPayload, StackSpec,
+        Labels, Meta, Network, NetworkSpec, Payload, PayloadContent, PayloadKind, PayloadSpec, STACK_LABEL,
+        Service, ServiceSpec, Stack, StackId, StackNetwork, StackPayload, StackSpec,
     },
-    refusal::{Refusal, RefusalCode},
+    rejection::{Rejection, RejectionCode},
     resolve, rollback, stack_history,
     store::{ObjectKey, StoreView},
     validate,
@@ -24,15 +24,15 @@ use std::{
     sync::Arc,
 };
 
-/// The entry format since which a removed stack's services end one after the other.
-const REMOVALS: u32 = 5;
+/// The entry format that added stopping a removed stack's services in dependency order.
+const FORMAT_ORDERED_REMOVAL: u32 = 5;
 
-pub(super) fn deploy(tx: &mut Transaction<'_>, spec: &StackSpec, prune: bool) -> Planned<Response> {
-    if let Some(refusal) = Refusal::of_faults(validate::stack(spec)) {
-        return Err(refusal);
+pub(super) fn deploy(tx: &mut Transaction<'_>, spec: &StackSpec, prune: bool) -> PlanResult<Response> {
+    if let Some(rejection) = Rejection::from_field_errors(validate::stack(spec)) {
+        return Err(rejection);
     }
     let mut stored = spec.clone();
-    name_all(&mut stored);
+    qualify_names(&mut stored);
     apply(tx, stored, prune)
 }
 
@@ -41,14 +41,14 @@ pub(super) fn roll_back(
     reference: &str,
     to: Option<u64>,
     prune: bool,
-) -> Planned<Response> {
+) -> PlanResult<Response> {
     let stack = resolve::stack(tx.base(), reference)?;
     let spec = stack_history::restored(tx.base(), stack, to)?;
     apply(tx, spec, prune)
 }
 
-/// Deploys a valid spec whose parts have their stored names.
-fn apply(tx: &mut Transaction<'_>, mut stored: StackSpec, prune: bool) -> Planned<Response> {
+/// Deploys a valid spec whose objects already have their stored names.
+fn apply(tx: &mut Transaction<'_>, mut stored: StackSpec, prune: bool) -> PlanResult<Response> {
     let old = tx.base().stack_by_name(&stored.name).cloned();
     let id = old
         .as_ref()
@@ -58,38 +58,40 @@ fn apply(tx: &mut Transaction<'_>, mut stored: StackSpec, prune: bool) -> Planne
         id: &id,
         spec: &stored,
         networks: Vec::new(),
-        said: Vec::new(),
+        changes: Vec::new(),
     };
-    // What is left of the stack's last removal ends at once.
+    // Finish any earlier removal of this stack now.
     let prefix = format!("{}_", stored.name);
-    service::end_leaving(tx, &prefix, |name| name.starts_with(&prefix));
+    service::delete_pending_removals(tx, &prefix, |name| name.starts_with(&prefix));
     reserve(tx, &stored);
     deploy.networks(tx)?;
     deploy.payloads(tx)?;
-    let wanted: BTreeSet<&String> = stored.services.values().map(|service| &service.name).collect();
-    let (kept, left): (Vec<_>, Vec<_>) = of_stack(tx.base(), &id)
+    let desired: BTreeSet<&String> = stored.services.values().map(|service| &service.name).collect();
+    let (kept, undeclared): (Vec<_>, Vec<_>) = stack_services(tx.base(), &id)
         .into_iter()
-        .partition(|service| wanted.contains(&service.spec.name));
-    // What is pruned gives its ports and addresses to the others.
-    for service in left.iter().filter(|_| prune) {
-        service::deleted(tx, service);
+        .partition(|service| desired.contains(&service.spec.name));
+    // Prune first, which frees ports and addresses for the other services.
+    for service in undeclared.iter().filter(|_| prune) {
+        service::delete(tx, service);
     }
-    tx.going = kept.into_iter().map(|service| service.id.clone()).collect();
-    tx.stack = tx.going.clone();
-    endpoint::set_aside(tx, &stored);
+    tx.pending = kept.into_iter().map(|service| service.id.clone()).collect();
+    tx.stack = tx.pending.clone();
+    endpoint::reserve_static_addresses(tx, &stored);
     let mut warnings = Vec::new();
     for (name, service) in &stored.services {
         warnings.extend(service::warnings(service));
         deploy.service(tx, name, service)?;
     }
     deploy.restart_dependents(tx)?;
-    for service in left {
-        deploy.left(&service, prune);
+    for service in undeclared {
+        deploy.report_undeclared(&service, prune);
     }
-    deploy.left_networks(tx, prune);
-    deploy.left_payloads(tx, prune);
-    let Deploy { networks, said, .. } = deploy;
-    without_contents(&mut stored);
+    deploy.prune_networks(tx, prune);
+    deploy.prune_payloads(tx, prune);
+    let Deploy {
+        networks, changes, ..
+    } = deploy;
+    clear_contents(&mut stored);
     if !tx.is_empty() || old.as_ref().is_none_or(|old| old.spec != stored) {
         let replaced = old.as_ref().filter(|_| tx.version >= formats::STACK_HISTORY);
         let history = replaced.map(|old| stack_history::after_deploy((tx.base(), old), (&tx.view, &stored)));
@@ -104,41 +106,41 @@ fn apply(tx: &mut Transaction<'_>, mut stored: StackSpec, prune: bool) -> Planne
     Ok(Response::Stack {
         id,
         networks,
-        changes: said,
+        changes,
         warnings,
     })
 }
 
-pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> Planned<Response> {
+pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> PlanResult<Response> {
     let stack = resolve::stack(tx.base(), reference)?;
     tx.delete(ObjectKey::Stack(stack.id.clone()));
-    let mut said = Vec::new();
-    let services = of_stack(tx.base(), &stack.id);
-    let mut removals = match tx.version >= REMOVALS {
+    let mut changes = Vec::new();
+    let services = stack_services(tx.base(), &stack.id);
+    let mut removals = match tx.version >= FORMAT_ORDERED_REMOVAL {
         true => dependencies::removals(&services, tx.now),
         false => BTreeMap::new(),
     };
     for service in services {
         match removals.remove(&service.id) {
-            // The planner removes it after those that depend on it.
+            // The planner removes the service after its dependents.
             Some(removal) => tx.put(Service {
                 removal: Some(removal),
                 ..Service::clone(&service)
             }),
-            None => service::deleted(tx, &service),
+            None => service::delete(tx, &service),
         }
-        said.push(change(&service, StackAction::Remove, Vec::new()));
+        changes.push(change(&service, StackAction::Remove, Vec::new()));
     }
     let mut networks = Vec::new();
     for network in own_networks(tx.base(), &stack.id) {
         let users = network::users(&tx.view, &network);
         if users.is_empty() {
-            network::removed(tx, &network);
+            network::delete(tx, &network);
             networks.push(network_change(&network, StackAction::Remove, Vec::new()));
         } else {
             let detail = format!(
-                "still used by {}; it is no stack's any more",
-                network::listed(&users)
+                "still used by {}; it no longer belongs to a stack",
+                network::format_users(&users)
             );
             networks.push(network_change(&network, StackAction::Keep, vec![detail]));
             let mut next = Network::clone(&network);
@@ -148,9 +150,9 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> Planned<Respo
     }
     let in_use = payload::in_use(&tx.view);
     for payload in own_payloads(tx.base(), &stack.id) {
-        // What services outside of the stack use stays, and is no stack's any more.
+        // A payload that services outside the stack use is kept, without an owner.
         if !in_use.contains(&payload.id) {
-            payload::removed(tx, &payload);
+            payload::delete(tx, &payload);
         } else {
             let mut next = Payload::clone(&payload);
             next.stack = None;
@@ -160,14 +162,14 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> Planned<Respo
     Ok(Response::Stack {
         id: stack.id.clone(),
         networks,
-        changes: said,
+        changes,
         warnings: Vec::new(),
     })
 }
 
-/// The stack that something belongs to which is made by itself, as Docker's client makes the parts of one. The first part
-/// makes the stack.
-pub(super) fn of_part(tx: &mut Transaction<'_>, name: &str, labels: &Labels) -> Option<Stack> {
+/// Returns the stack of an object that is created individually with the stack label, as Docker's client does.
+/// The first such object creates the stack.
+pub(super) fn from_label(tx: &mut Transaction<'_>, name: &str, labels: &Labels) -> Option<Stack> {
     let stack = labels.get(STACK_LABEL)?;
     if name.strip_prefix(stack.as_str())?.strip_prefix('_')?.is_empty() {
         return None;
@@ -193,22 +195,26 @@ pub(super) fn of_part(tx: &mut Transaction<'_>, name: &str, labels: &Labels) -> 
     Some(stack)
 }
 
-/// Keeps what the file asks for from being chosen for another part of it that asks for any.
+/// Reserves the subnets and ports that the spec requests explicitly, so they are not allocated dynamically to
+/// its other objects.
 fn reserve(tx: &mut Transaction<'_>, spec: &StackSpec) {
     let base = tx.base();
     for network in spec.networks.values() {
         if let StackNetwork::Own(network) = network
             && base.network_by_name(&network.name).is_none()
         {
-            network.subnets.iter().for_each(|subnet| tx.taken().add(*subnet));
+            network
+                .subnets
+                .iter()
+                .for_each(|subnet| tx.used_subnets().add(*subnet));
         }
     }
     let ports = spec.services.values().flat_map(|service| &service.ports);
-    tx.asked = ports.map(|port| (port.protocol, port.published)).collect();
+    tx.requested_ports = ports.map(|port| (port.protocol, port.published)).collect();
 }
 
-/// Gives services and networks the names under which they are stored.
-fn name_all(stack: &mut StackSpec) {
+/// Converts names from the compose file to stored names.
+fn qualify_names(stack: &mut StackSpec) {
     let names: BTreeSet<String> = stack.services.keys().cloned().collect();
     for (name, service) in &mut stack.services {
         service.name = format!("{}_{name}", stack.name);
@@ -248,8 +254,8 @@ fn name_all(stack: &mut StackSpec) {
     }
 }
 
-/// What is kept of a stack has no secrets in it.
-fn without_contents(stack: &mut StackSpec) {
+/// Clears payload contents, so that the stored stack holds no secrets.
+fn clear_contents(stack: &mut StackSpec) {
     for declared in stack.secrets.values_mut().chain(stack.configs.values_mut()) {
         if let StackPayload::Own { content, .. } = declared {
             *content = None;
@@ -264,7 +270,7 @@ fn own_payloads(view: &StoreView, id: &StackId) -> Vec<Arc<Payload>> {
     own.cloned().collect()
 }
 
-fn of_stack(view: &StoreView, id: &StackId) -> Vec<Arc<Service>> {
+fn stack_services(view: &StoreView, id: &StackId) -> Vec<Arc<Service>> {
     view.services_of_stack(id).cloned().collect()
 }
 
@@ -275,27 +281,29 @@ fn own_networks(view: &StoreView, id: &StackId) -> Vec<Arc<Network>> {
     own.cloned().collect()
 }
 
-/// One deploy under way.
+/// The state of a deploy in progress.
 struct Deploy<'a> {
-    /// What was deployed last.
+    /// The previously deployed spec.
     old: Option<&'a StackSpec>,
     id: &'a StackId,
-    /// As it is stored.
+    /// The new spec, with stored names.
     spec: &'a StackSpec,
     networks: Vec<StackNetworkChange>,
-    said: Vec<StackChange>,
+    changes: Vec<StackChange>,
 }
 
 impl Deploy<'_> {
-    fn networks(&mut self, tx: &mut Transaction<'_>) -> Planned<()> {
+    fn networks(&mut self, tx: &mut Transaction<'_>) -> PlanResult<()> {
         for (name, network) in &self.spec.networks {
-            let at = |refusal: Refusal| in_field(&format!("networks.{name}"), refusal);
+            let at = |rejection: Rejection| prefix_field(&format!("networks.{name}"), rejection);
             match network {
                 StackNetwork::Own(spec) => self.own_network(tx, spec).map_err(at)?,
                 StackNetwork::External(stored) if tx.view.network_by_name(stored).is_none() => {
                     let message = format!("there is no network {stored:?}");
-                    let refusal = Refusal::new(RefusalCode::NotFound, message);
-                    return Err(at(refusal.with_hint("it is external to the stack: make it first")));
+                    let rejection = Rejection::new(RejectionCode::NotFound, message);
+                    return Err(at(
+                        rejection.with_hint("it is external to the stack: create it first")
+                    ));
                 }
                 StackNetwork::External(_) => {}
             }
@@ -303,9 +311,9 @@ impl Deploy<'_> {
         Ok(())
     }
 
-    fn own_network(&mut self, tx: &mut Transaction<'_>, spec: &NetworkSpec) -> Planned<()> {
+    fn own_network(&mut self, tx: &mut Transaction<'_>, spec: &NetworkSpec) -> PlanResult<()> {
         let Some(current) = tx.base().network_by_name(&spec.name) else {
-            let network_id = network::created(tx, spec.clone(), Some(self.id))?;
+            let network_id = network::insert(tx, spec.clone(), Some(self.id))?;
             self.networks.push(StackNetworkChange {
                 network: spec.name.clone(),
                 network_id,
@@ -316,26 +324,27 @@ impl Deploy<'_> {
         };
         if current.stack.as_ref() != Some(self.id) {
             let message = format!(
-                "there is already a network {:?}, which is not of this stack",
+                "there is already a network {:?}, which does not belong to this stack",
                 spec.name
             );
-            return Err(Refusal::new(RefusalCode::Conflict, message)
+            return Err(Rejection::new(RejectionCode::Conflict, message)
                 .with_hint("rename it, declare it external, or remove that network"));
         }
         let spec = network::redeployed(&current.spec, spec);
-        if network::fixed(&current.spec) != network::fixed(&spec) {
+        if network::immutable_part(&current.spec) != network::immutable_part(&spec) {
             let message = format!(
-                "network {:?} is there with other subnets, driver or options; they are fixed when it is made",
+                "network {:?} exists with other subnets, driver or options; they cannot be changed \
+                 after it is created",
                 spec.name
             );
-            return Err(Refusal::new(RefusalCode::InUse, message)
+            return Err(Rejection::new(RejectionCode::InUse, message)
                 .with_hint("remove the stack first, or give the network another name"));
         }
         let mut action = StackAction::Keep;
         if current.spec != spec {
             let mut next = Network::clone(current);
             next.spec = spec;
-            network::check_room(&next)?;
+            network::check_has_addresses(&next)?;
             tx.put(next);
             action = StackAction::Update;
         }
@@ -343,10 +352,10 @@ impl Deploy<'_> {
         Ok(())
     }
 
-    fn payloads(&self, tx: &mut Transaction<'_>) -> Planned<()> {
+    fn payloads(&self, tx: &mut Transaction<'_>) -> PlanResult<()> {
         for kind in [PayloadKind::Secret, PayloadKind::Config] {
             for (name, declared) in self.spec.payloads(kind) {
-                let at = |refusal: Refusal| in_field(&format!("{}s.{name}", kind.name()), refusal);
+                let at = |rejection: Rejection| prefix_field(&format!("{}s.{name}", kind.name()), rejection);
                 match declared {
                     StackPayload::Own { spec, content } => {
                         self.own_payload(tx, spec, content.as_ref()).map_err(at)?;
@@ -354,10 +363,12 @@ impl Deploy<'_> {
                     StackPayload::External(stored) if tx.view.payload_by_name(kind, stored).is_none() => {
                         let message = format!("there is no {} {stored:?}", kind.name());
                         let hint = format!(
-                            "it is external to the stack: make it first with `shoal {} create`",
+                            "it is external to the stack: create it first with `shoal {} create`",
                             kind.name()
                         );
-                        return Err(at(Refusal::new(RefusalCode::NotFound, message).with_hint(hint)));
+                        return Err(at(
+                            Rejection::new(RejectionCode::NotFound, message).with_hint(hint)
+                        ));
                     }
                     StackPayload::External(_) => {}
                 }
@@ -370,30 +381,30 @@ impl Deploy<'_> {
         &self,
         tx: &mut Transaction<'_>,
         spec: &PayloadSpec,
-        content: Option<&Content>,
-    ) -> Planned<()> {
-        let noun = spec.kind.name();
+        content: Option<&PayloadContent>,
+    ) -> PlanResult<()> {
+        let kind = spec.kind.name();
         let Some(current) = tx.base().payload_by_name(spec.kind, &spec.name).cloned() else {
             let Some(content) = content else {
-                let message = format!("expected the content of {noun} {:?}, found none", spec.name);
-                return Err(Refusal::new(RefusalCode::Invalid, message).with_field("content"));
+                let message = format!("expected the content of {kind} {:?}, found none", spec.name);
+                return Err(Rejection::new(RejectionCode::Invalid, message).with_field("content"));
             };
-            return payload::created(tx, spec, content, Some(self.id)).map(|_| ());
+            return payload::insert(tx, spec, content, Some(self.id)).map(|_| ());
         };
         if current.stack.as_ref() != Some(self.id) {
             let message = format!(
-                "there is already a {noun} {:?}, which is not of this stack",
+                "there is already a {kind} {:?}, which does not belong to this stack",
                 spec.name
             );
-            return Err(Refusal::new(RefusalCode::Conflict, message)
+            return Err(Rejection::new(RejectionCode::Conflict, message)
                 .with_hint("rename it, declare it external, or remove that one"));
         }
-        payload::updated(tx, &current, spec, content);
+        payload::apply_update(tx, &current, spec, content);
         Ok(())
     }
 
-    /// Secrets and configs of the stack that the file no longer names. One that somebody uses stays.
-    fn left_payloads(&self, tx: &mut Transaction<'_>, prune: bool) {
+    /// With `prune`, deletes the stack's secrets and configs that are neither in the spec nor in use.
+    fn prune_payloads(&self, tx: &mut Transaction<'_>, prune: bool) {
         if !prune {
             return;
         }
@@ -407,46 +418,49 @@ impl Deploy<'_> {
         let in_use = payload::in_use(&tx.view);
         for payload in own_payloads(tx.base(), self.id) {
             if !named.contains(&(payload.spec.kind, &payload.spec.name)) && !in_use.contains(&payload.id) {
-                payload::removed(tx, &payload);
+                payload::delete(tx, &payload);
             }
         }
     }
 
-    /// Networks of the stack that the file no longer names. One that somebody uses stays.
-    fn left_networks(&mut self, tx: &mut Transaction<'_>, prune: bool) {
+    /// Reports the stack's networks that are not in the spec. With `prune`, removes the unused ones.
+    fn prune_networks(&mut self, tx: &mut Transaction<'_>, prune: bool) {
         let named: BTreeSet<_> = (self.spec.networks.values())
             .filter_map(|declared| match declared {
                 StackNetwork::Own(spec) => Some(&spec.name),
                 StackNetwork::External(_) => None,
             })
             .collect();
-        let left: Vec<_> = own_networks(tx.base(), self.id)
+        let undeclared: Vec<_> = own_networks(tx.base(), self.id)
             .into_iter()
             .filter(|network| !named.contains(&network.spec.name))
             .collect();
-        for network in left {
+        for network in undeclared {
             let users = network::users(&tx.view, &network);
             let detail = if !prune {
                 "no longer in the file; --prune removes it".to_owned()
             } else if users.is_empty() {
-                network::removed(tx, &network);
+                network::delete(tx, &network);
                 self.networks
                     .push(network_change(&network, StackAction::Remove, Vec::new()));
                 continue;
             } else {
-                format!("no longer in the file; still used by {}", network::listed(&users))
+                format!(
+                    "no longer in the file; still used by {}",
+                    network::format_users(&users)
+                )
             };
             self.networks
                 .push(network_change(&network, StackAction::Keep, vec![detail]));
         }
     }
 
-    fn service(&mut self, tx: &mut Transaction<'_>, name: &str, spec: &ServiceSpec) -> Planned<()> {
-        let at = |refusal: Refusal| in_field(&format!("services.{name}"), refusal);
+    fn service(&mut self, tx: &mut Transaction<'_>, name: &str, spec: &ServiceSpec) -> PlanResult<()> {
+        let at = |rejection: Rejection| prefix_field(&format!("services.{name}"), rejection);
         let current = tx.base().service_by_name(&spec.name);
         let Some(current) = current.filter(|current| current.removal.is_none()) else {
-            let id = service::created(tx, spec.clone(), Some((self.id, self.spec))).map_err(at)?;
-            self.said.push(StackChange {
+            let id = service::insert(tx, spec.clone(), Some((self.id, self.spec))).map_err(at)?;
+            self.changes.push(StackChange {
                 service: spec.name.clone(),
                 service_id: Some(id),
                 action: StackAction::Create,
@@ -456,39 +470,40 @@ impl Deploy<'_> {
         };
         if current.stack.as_ref() != Some(self.id) {
             let message = format!(
-                "there is already a service {:?}, which is not of this stack",
+                "there is already a service {:?}, which does not belong to this stack",
                 spec.name
             );
-            return Err(at(Refusal::new(RefusalCode::Conflict, message)
+            return Err(at(Rejection::new(RejectionCode::Conflict, message)
                 .with_hint("rename the stack, or remove that service")));
         }
         volumes::check_options(tx.base(), current, &spec.task.container).map_err(at)?;
-        tx.going.remove(&current.id);
+        tx.pending.remove(&current.id);
         let mut details = self.drift(name, current);
-        let wanted = service::Wanted { spec, force: false };
-        let action = if service::updated(tx, current, &wanted, Some(self.spec)).map_err(at)? {
-            let found = differences::of_specs(&current.spec, spec);
+        let update = service::ServiceUpdate { spec, force: false };
+        let action = if service::apply_update(tx, current, &update, Some(self.spec)).map_err(at)? {
+            let found = differences::between_specs(&current.spec, spec);
             if found.is_empty() {
                 let now = tx.view.service(&current.id);
                 let content = now.is_some_and(|now| now.payloads != current.payloads);
-                let what = if content {
+                let detail = if content {
                     differences::CONTENT
                 } else {
                     differences::OTHER
                 };
-                details.push(what.to_owned());
+                details.push(detail.to_owned());
             }
             details.extend(found);
             StackAction::Update
         } else {
             StackAction::Keep
         };
-        self.said.push(change(current, action, details));
+        self.changes.push(change(current, action, details));
         Ok(())
     }
 
-    /// Carries out `restart: true` of `depends_on`. Each service gets at most one new revision, so the loop ends.
-    fn restart_dependents(&mut self, tx: &mut Transaction<'_>) -> Planned<()> {
+    /// Implements `restart: true` of `depends_on`. Each service gets at most one new revision, so the loop
+    /// ends.
+    fn restart_dependents(&mut self, tx: &mut Transaction<'_>) -> PlanResult<()> {
         let mut dependents: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for spec in self.spec.services.values() {
             for other in spec.depends_on.iter().filter(|other| other.restart) {
@@ -507,25 +522,25 @@ impl Deploy<'_> {
                 let Some(service) = unchanged.cloned() else {
                     continue;
                 };
-                let wanted = service::Wanted {
+                let update = service::ServiceUpdate {
                     spec: &service.spec,
                     force: true,
                 };
-                service::updated(tx, &service, &wanted, Some(self.spec))?;
+                service::apply_update(tx, &service, &update, Some(self.spec))?;
                 causes.insert(*name, cause);
                 replaced.push_back(name);
             }
         }
-        for said in &mut self.said {
-            if let Some(cause) = causes.get(said.service.as_str()) {
-                said.action = StackAction::Update;
-                said.details.push(format!("restarted with {cause}"));
+        for change in &mut self.changes {
+            if let Some(cause) = causes.get(change.service.as_str()) {
+                change.action = StackAction::Update;
+                change.details.push(format!("restarted with {cause}"));
             }
         }
         Ok(())
     }
 
-    /// What a user changed by hand since the last deploy.
+    /// Describes manual changes to the service since the last deploy.
     fn drift(&self, name: &str, current: &Service) -> Vec<String> {
         let Some(deployed) = self.old.and_then(|old| old.services.get(name)) else {
             return Vec::new();
@@ -535,7 +550,7 @@ impl Deploy<'_> {
                 vec![format!("replicas: scaled by hand from {was} to {is}")]
             }
             _ if deployed.task.container.image != current.spec.task.container.image => {
-                let how = match rollback::went_back(current) {
+                let how = match rollback::was_rolled_back(current) {
                     true => "rolled back",
                     false => "changed by hand",
                 };
@@ -548,13 +563,15 @@ impl Deploy<'_> {
         }
     }
 
-    /// A service of the stack that the file no longer names.
-    fn left(&mut self, service: &Service, prune: bool) {
+    /// Reports a service of the stack that is not in the spec.
+    fn report_undeclared(&mut self, service: &Service, prune: bool) {
         if prune {
-            self.said.push(change(service, StackAction::Remove, Vec::new()));
+            self.changes
+                .push(change(service, StackAction::Remove, Vec::new()));
         } else {
             let detail = "no longer in the file; --prune removes it".to_owned();
-            self.said.push(change(service, StackAction::Keep, vec![detail]));
+            self.changes
+                .push(change(service, StackAction::Keep, vec![detail]));
         }
     }
 }
@@ -568,10 +585,10 @@ fn is_replaced(tx: &Transaction<'_>, name: &str) -> bool {
     revision(tx.base()) != revision(&tx.view)
 }
 
-/// Puts the place in the file before the refusal's field.
-fn in_field(place: &str, refusal: Refusal) -> Refusal {
-    let field = refusal.field.clone().unwrap_or_default();
-    refusal.with_field(format!("{place}.{field}").trim_end_matches('.').to_owned())
+/// Prefixes the rejection's field with its path in the compose file.
+fn prefix_field(path: &str, rejection: Rejection) -> Rejection {
+    let field = rejection.field.clone().unwrap_or_default();
+    rejection.with_field(format!("{path}.{field}").trim_end_matches('.').to_owned())
 }
 
 fn network_change(network: &Network, action: StackAction, details: Vec<String>) -> StackNetworkChange {

@@ -1,4 +1,4 @@
-//! Users' writes: what they change, and what they are refused for. What follows from them is in the
+//! Tests of user requests: their changes and their rejections. The planner's reactions are covered by the
 //! scenario scripts.
 
 mod encryption;
@@ -6,14 +6,14 @@ mod jobs;
 mod labels;
 mod limits;
 mod nodes;
-mod parts;
 mod rollbacks;
 mod sharing;
+mod stack_label;
 
 use super::{formats::ENCRYPTED_NETWORKS, *};
 use crate::{
     model::*,
-    store::{Applied, ENTRY_VERSION, Entry, Object, ObjectKey, Store},
+    store::{ApplyOutcome, ENTRY_VERSION, Entry, Object, ObjectKey, Store},
 };
 
 struct World {
@@ -34,18 +34,18 @@ impl World {
         }
     }
 
-    fn plan(&mut self, request: &Request) -> Result<(Vec<Change>, Response), Refusal> {
+    fn plan(&mut self, request: &Request) -> Result<(Vec<Change>, Response), Rejection> {
         let mut ctx = RequestContext {
             ids: &mut self.ids,
             now: Timestamp(1),
-            dropped: Dropped::default(),
+            table_progress: TableProgress::default(),
             wall: WallTime(1),
             version: self.version,
         };
         plan(self.store.view(), request, &mut ctx)
     }
 
-    fn carry_out(&mut self, request: &Request) -> Response {
+    fn execute(&mut self, request: &Request) -> Response {
         let (changes, response) = self.plan(request).unwrap();
         self.apply(changes);
         response
@@ -60,7 +60,10 @@ impl World {
             changes,
             ..Entry::default()
         };
-        assert!(matches!(self.store.apply(self.index, 1, entry), Applied::Took(_)));
+        assert!(matches!(
+            self.store.apply(self.index, 1, entry),
+            ApplyOutcome::Applied(_)
+        ));
     }
 
     fn update(&mut self, version: u64, change: impl FnOnce(&mut ServiceSpec), force: bool) -> Request {
@@ -88,15 +91,15 @@ fn web() -> ServiceSpec {
     }
 }
 
-fn kinds(changes: &[Change]) -> Vec<crate::store::Kind> {
+fn kinds(changes: &[Change]) -> Vec<crate::store::ObjectKind> {
     changes.iter().map(|change| change.key().kind()).collect()
 }
 
 #[test]
-fn a_revision_is_made_only_of_what_tasks_are_made_from() {
-    use crate::store::Kind::{Revision, Service};
+fn only_task_changes_create_revision() {
+    use crate::store::ObjectKind::{Revision, Service};
     let mut world = World::new();
-    let created = world.carry_out(&Request::CreateService { spec: web() });
+    let created = world.execute(&Request::CreateService { spec: web() });
     let Response::Service { warnings, .. } = created else {
         panic!("{created:?}");
     };
@@ -121,23 +124,23 @@ fn a_revision_is_made_only_of_what_tasks_are_made_from() {
 }
 
 #[test]
-fn a_stale_update_is_refused_and_says_so() {
+fn rejects_stale_update() {
     let mut world = World::new();
-    world.carry_out(&Request::CreateService { spec: web() });
+    world.execute(&Request::CreateService { spec: web() });
     let first = world.update(1, |s| s.task.container.image = "web:2".to_owned(), false);
-    world.carry_out(&first);
-    let refusal = world.plan(&first).unwrap_err();
+    world.execute(&first);
+    let rejection = world.plan(&first).unwrap_err();
     assert_eq!(
-        (refusal.code, refusal.field.as_deref()),
-        (RefusalCode::Stale, Some("version"))
+        (rejection.code, rejection.field.as_deref()),
+        (RejectionCode::Stale, Some("version"))
     );
-    assert!(refusal.hint.is_some());
+    assert!(rejection.hint.is_some());
 }
 
 #[test]
 fn references_are_ids_names_and_prefixes() {
     let mut world = World::new();
-    let Response::Service { id, .. } = world.carry_out(&Request::CreateService { spec: web() }) else {
+    let Response::Service { id, .. } = world.execute(&Request::CreateService { spec: web() }) else {
         panic!("no service");
     };
     for reference in [id.as_str(), "web", &id.as_str()[..5]] {
@@ -153,14 +156,14 @@ fn references_are_ids_names_and_prefixes() {
         };
         assert_eq!(
             world.plan(&remove).unwrap_err().code,
-            RefusalCode::NotFound,
+            RejectionCode::NotFound,
             "{reference:?}"
         );
     }
 }
 
 #[test]
-fn a_transaction_has_a_bound() {
+fn rejects_oversized_transaction() {
     let mut world = World::new();
     let services = (0..MAX_CHANGES / 4).map(|n| (format!("s{n}"), web()));
     let config = StackPayload::Own {
@@ -170,7 +173,7 @@ fn a_transaction_has_a_bound() {
             labels: Labels::new(),
             template: false,
         },
-        content: Some(Content::default()),
+        content: Some(PayloadContent::default()),
     };
     let spec = StackSpec {
         name: "app".to_owned(),
@@ -182,14 +185,14 @@ fn a_transaction_has_a_bound() {
             .collect(),
         ..StackSpec::default()
     };
-    let refusal = world
+    let rejection = world
         .plan(&Request::DeployStack { spec, prune: false })
         .unwrap_err();
-    assert_eq!(refusal.code, RefusalCode::TooLarge);
+    assert_eq!(rejection.code, RejectionCode::TooLarge);
 }
 
 #[test]
-fn a_deploy_names_the_keys_that_changed() {
+fn deploy_reports_changed_keys() {
     let mut world = World::new();
     let deploy = |service: ServiceSpec| {
         let service = ServiceSpec {
@@ -204,7 +207,7 @@ fn a_deploy_names_the_keys_that_changed() {
         };
         Request::DeployStack { spec, prune: false }
     };
-    world.carry_out(&deploy(web()));
+    world.execute(&deploy(web()));
     let mut changed = web();
     let container = &mut changed.task.container;
     container.extra_hosts = vec![("db".to_owned(), "10.0.0.1".to_owned())];
@@ -219,7 +222,7 @@ fn a_deploy_names_the_keys_that_changed() {
 #[test]
 fn revision_numbers_are_never_used_twice() {
     let mut world = World::new();
-    world.carry_out(&Request::CreateService { spec: web() });
+    world.execute(&Request::CreateService { spec: web() });
     for n in 2..5 {
         let version = world.store.view().service_by_name("web").unwrap().meta.version.0;
         let request = world.update(version, |s| s.task.container.image = format!("web:{n}"), false);
@@ -228,11 +231,11 @@ fn revision_numbers_are_never_used_twice() {
             panic!("{changes:?}");
         };
         assert_eq!(revision.key.number, n);
-        world.carry_out(&request);
+        world.execute(&request);
     }
 }
 
-fn first_entry() -> Request {
+fn bootstrap_request() -> Request {
     let mut ids = IdGen::from_number(7);
     let pools = AddressPools {
         v6: Some("fd12:3456:789a::/48".parse().unwrap()),
@@ -272,15 +275,15 @@ fn first_entry() -> Request {
 }
 
 #[test]
-fn the_first_entry_makes_the_network_that_everybody_has() {
+fn bootstrap_creates_ingress() {
     let mut world = World::new();
-    world.carry_out(&first_entry());
+    world.execute(&bootstrap_request());
     let view = world.store.view();
     let ingress = view.network_by_name("ingress").unwrap();
     assert!(ingress.spec.ingress);
     assert_eq!(ingress.status.v4, Some("10.128.0.0/15".parse().unwrap()));
     assert_eq!(ingress.status.v6, Some("fd12:3456:789a:1::/64".parse().unwrap()));
-    world.carry_out(&Request::CreateService { spec: web() });
+    world.execute(&Request::CreateService { spec: web() });
     let view = world.store.view();
     let service = view.service_by_name("web").unwrap();
     assert_eq!(
@@ -290,30 +293,30 @@ fn the_first_entry_makes_the_network_that_everybody_has() {
     assert_eq!(
         service.endpoint.vips,
         [],
-        "nobody meets in it, and nothing is published"
+        "a service without published ports needs no VIP in ingress"
     );
 }
 
 #[test]
-fn the_pools_are_fixed_when_the_cluster_is_made() {
+fn pools_are_immutable() {
     let mut world = World::new();
-    world.carry_out(&first_entry());
+    world.execute(&bootstrap_request());
     let cluster = world.store.view().cluster().unwrap().clone();
     let mut spec = cluster.spec.clone();
     spec.pools.v4_subnet_length = 24;
-    let refusal = world
+    let rejection = world
         .plan(&Request::UpdateCluster {
             version: cluster.meta.version,
             spec,
         })
         .unwrap_err();
-    assert_eq!(refusal.field.as_deref(), Some("pools"));
+    assert_eq!(rejection.field.as_deref(), Some("pools"));
 }
 
-/// A node that says of itself that its host has these routes.
+/// Returns a node whose description lists these routes.
 fn node_with(routes: &[&str]) -> Node {
-    let Request::Bootstrap { mut node, .. } = first_entry() else {
-        panic!("no first entry");
+    let Request::Bootstrap { mut node, .. } = bootstrap_request() else {
+        panic!("expected a bootstrap request");
     };
     node.description = Some(NodeDescription {
         hostname: "laptop".to_owned(),
@@ -324,14 +327,14 @@ fn node_with(routes: &[&str]) -> Node {
 }
 
 #[test]
-fn a_route_that_takes_the_pools_is_named() {
+fn exhaustion_error_names_conflicting_route() {
     for (routes, named) in [
         (vec![], None),
         (vec!["0.0.0.0/1", "128.0.0.0/1", "fc00::/7", "10.0.0.0/8"], None),
         (vec!["10.128.0.0/12", "10.129.0.0/16"], Some("10.128.0.0/12")),
     ] {
         let mut world = World::new();
-        world.carry_out(&first_entry());
+        world.execute(&bootstrap_request());
         world.apply(vec![node_with(&routes).into()]);
         let request = Request::CreateNetwork {
             spec: NetworkSpec {
@@ -340,27 +343,27 @@ fn a_route_that_takes_the_pools_is_named() {
                 ..NetworkSpec::default()
             },
         };
-        let refusal = world.plan(&request).err();
+        let rejection = world.plan(&request).err();
         let expect = named.map(|route| {
             (
-                RefusalCode::Exhausted,
+                RejectionCode::Exhausted,
                 format!("node \"laptop\" (25) has the route {route}"),
             )
         });
-        let said = refusal.map(|refusal| {
+        let found = rejection.map(|rejection| {
             let id = node_with(&[]).id.to_string();
-            let (_, place) = refusal.message.split_once("10.128.0.0/12, where ").unwrap();
-            assert!(refusal.hint.unwrap().contains("a VPN perhaps"));
-            (refusal.code, place.replace(&id, "25"))
+            let (_, location) = rejection.message.split_once("10.128.0.0/12, where ").unwrap();
+            assert!(rejection.hint.unwrap().contains("perhaps a VPN"));
+            (rejection.code, location.replace(&id, "25"))
         });
-        assert_eq!(said, expect, "{routes:?}");
+        assert_eq!(found, expect, "{routes:?}");
     }
 }
 
 #[test]
-fn who_asks_for_the_subnet_of_what_goes_is_told_what_to_wait_for() {
+fn subnet_of_removed_network_is_inherited_or_awaited() {
     let mut world = World::new();
-    world.carry_out(&first_entry());
+    world.execute(&bootstrap_request());
     let network = |name: &str, subnet: &str| Request::CreateNetwork {
         spec: NetworkSpec {
             name: name.to_owned(),
@@ -368,43 +371,43 @@ fn who_asks_for_the_subnet_of_what_goes_is_told_what_to_wait_for() {
             ..NetworkSpec::default()
         },
     };
-    world.carry_out(&network("front", "10.9.0.0/29"));
+    world.execute(&network("front", "10.9.0.0/29"));
     let mut service = web();
     service.task.networks = vec![NetworkUse {
         network: "front".to_owned(),
         aliases: Vec::new(),
         ..NetworkUse::default()
     }];
-    world.carry_out(&Request::CreateService { spec: service });
+    world.execute(&Request::CreateService { spec: service });
     for reference in ["web", "front"] {
         let reference = reference.to_owned();
-        world.carry_out(&match reference.as_str() {
+        world.execute(&match reference.as_str() {
             "web" => Request::RemoveService { reference },
             _ => Request::RemoveNetwork { reference },
         });
     }
-    let refusal = world.plan(&network("back", "10.9.0.0/28")).unwrap_err();
+    let rejection = world.plan(&network("back", "10.9.0.0/28")).unwrap_err();
     assert_eq!(
-        (refusal.code, refusal.hint.as_deref()),
+        (rejection.code, rejection.hint.as_deref()),
         (
-            RefusalCode::Conflict,
-            Some("try again in 10 s, or ask for another subnet, or for none: then a free one is chosen")
+            RejectionCode::Conflict,
+            Some("try again in 10 s, or use another subnet, or omit it to get a free one")
         )
     );
     let (changes, _) = world.plan(&network("back", "10.9.0.0/29")).unwrap();
-    let [Change::Delete(_), Change::Put(Object::Network(heir))] = changes.as_slice() else {
+    let [Change::Delete(_), Change::Put(Object::Network(successor))] = changes.as_slice() else {
         panic!("{changes:?}");
     };
-    assert_eq!((heir.status.last, heir.status.resting.len()), (1, 1));
+    assert_eq!((successor.status.last, successor.status.resting.len()), (1, 1));
 }
 
 #[test]
-fn what_changes_of_networks_makes_a_revision_where_tasks_differ() {
-    use crate::store::Kind::{Network, Revision, Service};
+fn network_changes_create_revision_only_if_tasks_differ() {
+    use crate::store::ObjectKind::{Network, Revision, Service};
     let mut world = World::new();
-    world.carry_out(&first_entry());
+    world.execute(&bootstrap_request());
     for name in ["front", "back"] {
-        world.carry_out(&Request::CreateNetwork {
+        world.execute(&Request::CreateNetwork {
             spec: NetworkSpec {
                 name: name.to_owned(),
                 ..NetworkSpec::default()
@@ -427,13 +430,13 @@ fn what_changes_of_networks_makes_a_revision_where_tasks_differ() {
         host_ip: None,
     };
     spec.ports = vec![published];
-    world.carry_out(&Request::CreateService { spec });
+    world.execute(&Request::CreateService { spec });
     let version = world.store.view().service_by_name("web").unwrap().meta.version.0;
     let id = world.store.view().network_by_name("front").unwrap().id.clone();
     type ChangeOf = Box<dyn Fn(&mut ServiceSpec)>;
-    let cases: Vec<(Vec<crate::store::Kind>, ChangeOf)> = vec![
+    let cases: Vec<(Vec<crate::store::ObjectKind>, ChangeOf)> = vec![
         (vec![], Box::new(|_| {})),
-        // The number that was chosen, said aloud.
+        // Specifying the port that was allocated needs no new revision.
         (vec![Service], Box::new(|s| s.ports[0].published = 30_000)),
         (
             vec![Revision, Service],
@@ -464,9 +467,9 @@ fn what_changes_of_networks_makes_a_revision_where_tasks_differ() {
 }
 
 #[test]
-fn addresses_of_a_stack_are_given_in_one_transaction() {
+fn stack_addresses_are_allocated_in_one_transaction() {
     let mut world = World::new();
-    world.carry_out(&first_entry());
+    world.execute(&bootstrap_request());
     let services = (0..20).map(|n| {
         let mut service = web();
         service.task.networks = vec![NetworkUse {
@@ -484,20 +487,20 @@ fn addresses_of_a_stack_are_given_in_one_transaction() {
         networks: [("in".to_owned(), StackNetwork::Own(NetworkSpec::default()))].into(),
         ..StackSpec::default()
     };
-    world.carry_out(&Request::DeployStack { spec, prune: false });
+    world.execute(&Request::DeployStack { spec, prune: false });
     assert_eq!(crate::check::addresses(world.store.view()), Vec::<String>::new());
     let network = world.store.view().network_by_name("app_in").unwrap().clone();
     assert_eq!((network.status.last, network.meta.version.0), (20, world.index));
-    world.carry_out(&Request::RemoveStack {
+    world.execute(&Request::RemoveStack {
         reference: "app".to_owned(),
     });
     let network = world.store.view().network(&network.id).unwrap();
-    assert!(network.status.removed, "its addresses rest");
+    assert!(network.status.removed, "its addresses are quarantined");
     assert_eq!(network.status.resting.len(), 1);
 }
 
 #[test]
-fn a_stacks_network_keeps_its_ipv6_names_until_a_file_asks_for_others() {
+fn redeploy_keeps_ipv6_names_unless_changed() {
     let deploy = |world: &mut World, ipv6_names: Option<bool>| {
         let mut service = web();
         service.task.networks = vec![NetworkUse {
@@ -515,12 +518,12 @@ fn a_stacks_network_keeps_its_ipv6_names_until_a_file_asks_for_others() {
             networks: [("in".to_owned(), StackNetwork::Own(network))].into(),
             ..StackSpec::default()
         };
-        world.carry_out(&Request::DeployStack { spec, prune: false });
+        world.execute(&Request::DeployStack { spec, prune: false });
         let network = world.store.view().network_by_name("app_in").unwrap();
         network.spec.ipv6_names
     };
-    for (made, deployed, expect) in [
-        // Made by an older version.
+    for (created, deployed, expect) in [
+        // Created by an older version.
         (None, Some(false), None),
         (None, Some(true), Some(true)),
         (Some(true), Some(false), Some(false)),
@@ -529,12 +532,12 @@ fn a_stacks_network_keeps_its_ipv6_names_until_a_file_asks_for_others() {
         (Some(false), None, Some(false)),
     ] {
         let mut world = World::new();
-        world.carry_out(&first_entry());
-        assert_eq!(deploy(&mut world, made), made);
+        world.execute(&bootstrap_request());
+        assert_eq!(deploy(&mut world, created), created);
         assert_eq!(
             deploy(&mut world, deployed),
             expect,
-            "{made:?}, then {deployed:?}"
+            "{created:?}, then {deployed:?}"
         );
     }
 }

@@ -1,38 +1,39 @@
-//! One user's transaction being written: the view with its own changes already in it.
+//! A user's transaction under construction: the base view with its own changes applied.
 //!
-//! Every noun of `request` reads and writes through it, so that the second service of a stack sees what the first one
-//! was given. Several changes of one object become one, in the place of the first. It decides nothing.
+//! All request handlers read and write through it, so a stack's second service sees the first one's
+//! allocations. Multiple changes to one object are merged, at the position of the first. It makes no
+//! decisions itself.
 
 use super::RequestContext;
 use crate::{
-    allocator::{Asked, Going, Numbers, Taken},
+    allocator::{AddressAllocator, PendingServices, RequestedPorts, UsedSubnets},
     model::{IdGen, Timestamp, WallTime},
-    refusal::Refusal,
+    rejection::Rejection,
     store::{Change, Object, ObjectKey, StoreView},
 };
 use std::collections::BTreeMap;
 
-pub(super) type Planned<T> = Result<T, Refusal>;
+pub(super) type PlanResult<T> = Result<T, Rejection>;
 
 #[derive(Debug)]
 pub(super) struct Transaction<'a> {
     base: &'a StoreView,
     pub(super) view: StoreView,
     changes: Vec<Option<Change>>,
-    places: BTreeMap<ObjectKey, usize>,
-    pub(super) numbers: Numbers,
-    /// Ranges that no new network may have, once anybody asked.
-    taken: Option<Taken>,
-    /// Services still to be written.
-    pub(super) going: Going,
-    /// All services of the stack that is being deployed, as they were.
-    pub(super) stack: Going,
-    /// Published ports that some service of the transaction names.
-    pub(super) asked: Asked,
+    positions: BTreeMap<ObjectKey, usize>,
+    pub(super) allocator: AddressAllocator,
+    /// Ranges that new networks must avoid, computed on first use.
+    used_subnets: Option<UsedSubnets>,
+    /// Services that the transaction has yet to write.
+    pub(super) pending: PendingServices,
+    /// The existing services of the stack being deployed.
+    pub(super) stack: PendingServices,
+    /// Published ports that the transaction's services request explicitly.
+    pub(super) requested_ports: RequestedPorts,
     pub(super) ids: &'a mut IdGen,
     pub(super) now: Timestamp,
     pub(super) wall: WallTime,
-    /// The entry format that it is written in.
+    /// The entry format to write.
     pub(super) version: u32,
 }
 
@@ -42,12 +43,12 @@ impl<'a> Transaction<'a> {
             base,
             view: base.clone(),
             changes: Vec::new(),
-            places: BTreeMap::new(),
-            numbers: Numbers::new(ctx.dropped.clone()),
-            taken: None,
-            going: Going::new(),
-            stack: Going::new(),
-            asked: Asked::new(),
+            positions: BTreeMap::new(),
+            allocator: AddressAllocator::new(ctx.table_progress.clone()),
+            used_subnets: None,
+            pending: PendingServices::new(),
+            stack: PendingServices::new(),
+            requested_ports: RequestedPorts::new(),
             ids: ctx.ids,
             now: ctx.now,
             wall: ctx.wall,
@@ -55,7 +56,7 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// The state as the transaction found it.
+    /// Returns the state before the transaction.
     pub(super) fn base(&self) -> &'a StoreView {
         self.base
     }
@@ -63,38 +64,39 @@ impl<'a> Transaction<'a> {
     pub(super) fn put(&mut self, object: impl Into<Object>) {
         let object = object.into();
         self.view.put(object.clone());
-        self.note(object.key(), Some(Change::Put(object)));
+        self.record(object.key(), Some(Change::Put(object)));
     }
 
     pub(super) fn delete(&mut self, key: ObjectKey) {
         self.view.delete(&key);
-        let known = self.base.get(&key).is_some();
-        self.note(key.clone(), known.then_some(Change::Delete(key)));
+        let exists = self.base.get(&key).is_some();
+        self.record(key.clone(), exists.then_some(Change::Delete(key)));
     }
 
-    pub(super) fn taken(&mut self) -> &mut Taken {
+    pub(super) fn used_subnets(&mut self) -> &mut UsedSubnets {
         let view = &self.view;
-        self.taken.get_or_insert_with(|| Taken::of(view))
+        self.used_subnets
+            .get_or_insert_with(|| UsedSubnets::from_view(view))
     }
 
-    /// Is there anything to change so far?
+    /// Returns whether the transaction has no changes yet.
     pub(super) fn is_empty(&self) -> bool {
         self.changes.iter().all(Option::is_none)
     }
 
     pub(super) fn finish(mut self) -> Vec<Change> {
-        for network in self.numbers.changed(&self.view, self.now) {
+        for network in self.allocator.changed_networks(&self.view, self.now) {
             self.put(network);
         }
         self.changes.into_iter().flatten().collect()
     }
 
-    fn note(&mut self, key: ObjectKey, change: Option<Change>) {
-        let place = *self.places.entry(key).or_insert(self.changes.len());
-        if place == self.changes.len() {
+    fn record(&mut self, key: ObjectKey, change: Option<Change>) {
+        let index = *self.positions.entry(key).or_insert(self.changes.len());
+        if index == self.changes.len() {
             self.changes.push(change);
         } else {
-            self.changes[place] = change;
+            self.changes[index] = change;
         }
     }
 }

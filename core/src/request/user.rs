@@ -1,15 +1,16 @@
-//! Recording and revoking client certificates, and removing users.
+//! Records and revokes client certificates, and removes users.
 //!
-//! The first certificate for a name creates the user. The manager's shell signs certificates; only their key digests are stored.
+//! The first certificate for a name creates the user. The manager's I/O layer signs certificates; only their
+//! key digests are stored.
 
 use super::{
     Response,
-    transaction::{Planned, Transaction},
+    transaction::{PlanResult, Transaction},
 };
 use crate::{
     limits::{MAX_CERTIFICATES, MAX_USERS},
     model::{Credential, Meta, User},
-    refusal::{Refusal, RefusalCode},
+    rejection::{Rejection, RejectionCode},
     store::ObjectKey,
 };
 
@@ -23,7 +24,7 @@ pub enum UserChange {
     Remove { name: String },
 }
 
-pub(super) fn change(tx: &mut Transaction<'_>, change: &UserChange) -> Planned<Response> {
+pub(super) fn change(tx: &mut Transaction<'_>, change: &UserChange) -> PlanResult<Response> {
     match change {
         UserChange::AddCredential { name, credential } => add_credential(tx, name, credential)?,
         UserChange::RevokeCertificate { reference } => revoke(tx, reference)?,
@@ -32,17 +33,19 @@ pub(super) fn change(tx: &mut Transaction<'_>, change: &UserChange) -> Planned<R
     Ok(Response::Done)
 }
 
-fn add_credential(tx: &mut Transaction<'_>, name: &str, credential: &Credential) -> Planned<()> {
+fn add_credential(tx: &mut Transaction<'_>, name: &str, credential: &Credential) -> PlanResult<()> {
     let existing = tx.base().user(name);
     if existing.is_none() && tx.base().users().count() >= MAX_USERS {
         let message = format!("a cluster has at most {MAX_USERS} users");
-        return Err(Refusal::new(RefusalCode::TooLarge, message).with_hint("remove one with `shoal user rm`"));
+        return Err(
+            Rejection::new(RejectionCode::TooLarge, message).with_hint("remove one with `shoal user rm`")
+        );
     }
     let mut credentials = existing.map(|user| user.credentials.clone()).unwrap_or_default();
     credentials.retain(|old| old.expires_at > tx.wall && old.key_digest != credential.key_digest);
     if credentials.len() >= MAX_CERTIFICATES {
         let message = format!("user {name:?} can have at most {MAX_CERTIFICATES} valid certificates");
-        return Err(Refusal::new(RefusalCode::TooLarge, message)
+        return Err(Rejection::new(RejectionCode::TooLarge, message)
             .with_hint("revoke one with `shoal user revoke`, or choose another --name"));
     }
     credentials.push(credential.clone());
@@ -54,7 +57,7 @@ fn add_credential(tx: &mut Transaction<'_>, name: &str, credential: &Credential)
     Ok(())
 }
 
-fn revoke(tx: &mut Transaction<'_>, reference: &str) -> Planned<()> {
+fn revoke(tx: &mut Transaction<'_>, reference: &str) -> PlanResult<()> {
     let all = tx.base().users().flat_map(|user| {
         let credentials = user.credentials.iter();
         credentials.map(move |credential| (user, credential))
@@ -64,14 +67,14 @@ fn revoke(tx: &mut Transaction<'_>, reference: &str) -> Planned<()> {
     let hint = "`shoal user certs` lists the ids of certificates";
     let Some((_, revoked)) = found.first() else {
         let message = format!("there is no certificate {reference:.80?}");
-        return Err(Refusal::new(RefusalCode::NotFound, message).with_hint(hint));
+        return Err(Rejection::new(RejectionCode::NotFound, message).with_hint(hint));
     };
     if found
         .iter()
         .any(|(_, other)| other.key_digest != revoked.key_digest)
     {
         let message = format!("{reference:?} is a prefix of {} certificate ids", found.len());
-        return Err(Refusal::new(RefusalCode::Invalid, message).with_hint(hint));
+        return Err(Rejection::new(RejectionCode::Invalid, message).with_hint(hint));
     }
     // One key can be certified for several users.
     for (user, _) in &found {
@@ -83,10 +86,10 @@ fn revoke(tx: &mut Transaction<'_>, reference: &str) -> Planned<()> {
     Ok(())
 }
 
-fn remove(tx: &mut Transaction<'_>, name: &str) -> Planned<()> {
+fn remove(tx: &mut Transaction<'_>, name: &str) -> PlanResult<()> {
     if tx.base().user(name).is_none() {
         let message = format!("there is no user {name:.80?}");
-        return Err(Refusal::new(RefusalCode::NotFound, message).with_hint(
+        return Err(Rejection::new(RejectionCode::NotFound, message).with_hint(
             "`shoal user ls` lists the users; certificates of older releases belong to no user, and \
              `shoal cluster update --legacy-admins=false` revokes them all",
         ));
@@ -99,7 +102,7 @@ fn remove(tx: &mut Transaction<'_>, name: &str) -> Planned<()> {
 mod tests {
     use super::*;
     use crate::{
-        allocator::Dropped,
+        allocator::TableProgress,
         model::{IdGen, Timestamp, WallTime},
         request::{Request, RequestContext, plan},
         store::{Change, ENTRY_VERSION, StoreView},
@@ -107,16 +110,16 @@ mod tests {
 
     const NOW: WallTime = WallTime(100);
 
-    fn write(view: &mut StoreView, version: u32, change: UserChange) -> Result<(), RefusalCode> {
+    fn write(view: &mut StoreView, version: u32, change: UserChange) -> Result<(), RejectionCode> {
         let mut ctx = RequestContext {
             ids: &mut IdGen::from_number(1),
             now: Timestamp::ZERO,
-            dropped: Dropped::default(),
+            table_progress: TableProgress::default(),
             wall: NOW,
             version,
         };
         let (changes, _) =
-            plan(view, &Request::ChangeUser(change), &mut ctx).map_err(|refusal| refusal.code)?;
+            plan(view, &Request::ChangeUser(change), &mut ctx).map_err(|rejection| rejection.code)?;
         for change in changes {
             match change {
                 Change::Put(object) => view.put(object),
@@ -167,10 +170,10 @@ mod tests {
             write(&mut view, ENTRY_VERSION, change).unwrap();
         }
         for (reference, expected) in [
-            ("", Err(RefusalCode::NotFound)),
-            ("a", Err(RefusalCode::Invalid)),
+            ("", Err(RejectionCode::NotFound)),
+            ("a", Err(RejectionCode::Invalid)),
             ("a2a", Ok(())),
-            ("a2a", Err(RefusalCode::NotFound)),
+            ("a2a", Err(RejectionCode::NotFound)),
         ] {
             let reference = reference.to_owned();
             let change = UserChange::RevokeCertificate { reference };
@@ -181,7 +184,7 @@ mod tests {
 
     #[test]
     fn no_user_is_stored_while_an_older_manager_is_a_member() {
-        let refused = write(&mut StoreView::default(), 11, add("ann", 1, 200));
-        assert_eq!(refused, Err(RefusalCode::Unsupported));
+        let rejected = write(&mut StoreView::default(), 11, add("ann", 1, 200));
+        assert_eq!(rejected, Err(RejectionCode::Unsupported));
     }
 }

@@ -1,28 +1,31 @@
-//! Checks a change of a volume's options before any task is stopped for it.
+//! Validates a change to a volume's driver options before any task is stopped for it.
 //!
-//! Nodes apply changed options when they create the next container. They cannot apply removed ones, because a mount without
-//! options also means "use the volume as it is", and added ones would hide the volume's files.
+//! Nodes apply changed options when they create the next container. They cannot apply removed ones, because a
+//! mount without options also means "use the volume as it is". Added ones would hide the volume's files.
 
-use super::transaction::Planned;
+use super::transaction::PlanResult;
 use crate::{
     model::{ContainerSpec, MountSource, Service},
-    refusal::{Refusal, RefusalCode},
+    rejection::{Rejection, RejectionCode},
     store::StoreView,
 };
 use std::collections::BTreeSet;
 
-/// Refuses new options for a volume that is on a node's disk, and in a stack the removal of all options.
-pub(super) fn check_options(view: &StoreView, service: &Service, new: &ContainerSpec) -> Planned<()> {
-    let (had, has) = (named(&service.spec.task.container, true), named(new, true));
+/// Rejects adding options to a volume that is on a node's disk, and removing all options in a stack.
+pub(super) fn check_options(view: &StoreView, service: &Service, new: &ContainerSpec) -> PlanResult<()> {
+    let (had, has) = (
+        volume_names(&service.spec.task.container, true),
+        volume_names(new, true),
+    );
     let is_on_disk = |name: &String| {
         let mut descriptions = view.nodes().filter_map(|node| node.description.as_ref());
         descriptions.any(|described| described.volumes.contains(name))
     };
-    let had_none = named(&service.spec.task.container, false);
+    let had_none = volume_names(&service.spec.task.container, false);
     let added = has
         .intersection(&had_none)
         .find(|name| !had.contains(*name) && is_on_disk(name));
-    let has_none = named(new, false);
+    let has_none = volume_names(new, false);
     let removed = had
         .intersection(&has_none)
         .find(|name| !has.contains(*name) && service.stack.is_some());
@@ -41,13 +44,13 @@ pub(super) fn check_options(view: &StoreView, service: &Service, new: &Container
         "give the volume another name, or remove the service and run `shoal volume --node NODE rm {name}` for each node that has it"
     );
     Err(
-        Refusal::new(RefusalCode::InUse, format!("volume {name:?} {reason}"))
+        Rejection::new(RejectionCode::InUse, format!("volume {name:?} {reason}"))
             .with_field("task.container.mounts")
             .with_hint(hint),
     )
 }
 
-fn named(spec: &ContainerSpec, with_options: bool) -> BTreeSet<&String> {
+fn volume_names(spec: &ContainerSpec, with_options: bool) -> BTreeSet<&String> {
     let names = spec.mounts.iter().filter_map(|mount| match &mount.source {
         MountSource::Volume { name, driver, .. } if driver.options.is_empty() != with_options => {
             name.as_ref()

@@ -1,10 +1,10 @@
-//! Delays, attempts and windows of a task that ends again and again. How the next task is made is in
-//! the scenario scripts.
+//! Tests of restart delays, attempt limits and windows. Creating the next task is covered by the scenario
+//! scripts.
 
 use super::*;
 use crate::model::{DesiredState, IdGen, Meta, ServiceId, Slot, TaskId, TaskStatus, WallTime};
 
-fn ended(state: TaskState, started: u64, at: u64, restarts: Restarts) -> Task {
+fn ended(state: TaskState, started: u64, at: u64, restarts: RestartHistory) -> Task {
     let mut ids = IdGen::from_number(1);
     let seconds = |s: u64| Timestamp(s * 1_000_000_000);
     Task {
@@ -38,12 +38,13 @@ fn ended(state: TaskState, started: u64, at: u64, restarts: Restarts) -> Task {
     }
 }
 
-/// Lets a task that runs for `runs` seconds fail again and again; the delays until it is given up.
+/// Fails a task up to `times` times, each after `runs` seconds, and returns the delays until the policy gives
+/// up.
 fn delays(policy: &RestartPolicy, runs: u64, times: usize) -> Vec<u64> {
-    let (mut now, mut restarts, mut delays) = (0, Restarts::default(), Vec::new());
+    let (mut now, mut restarts, mut delays) = (0, RestartHistory::default(), Vec::new());
     for _ in 0..times {
         let end = now + runs;
-        let Decision::Again {
+        let RestartDecision::Restart {
             not_before,
             restarts: next,
         } = decide(policy, &ended(TaskState::Failed, now, end, restarts.clone()))
@@ -57,19 +58,19 @@ fn delays(policy: &RestartPolicy, runs: u64, times: usize) -> Vec<u64> {
 }
 
 #[test]
-fn delays_double_to_the_cap_unless_given() {
+fn backoff_doubles_to_cap_unless_delay_is_set() {
     let policy = RestartPolicy::default();
     assert_eq!(delays(&policy, 1, 9), [1, 2, 4, 8, 16, 32, 60, 60, 60]);
-    assert_eq!(delays(&policy, 60, 3), [1, 1, 1], "it ran well");
-    let given = RestartPolicy {
+    assert_eq!(delays(&policy, 60, 3), [1, 1, 1], "a long run resets the backoff");
+    let fixed = RestartPolicy {
         delay: Some(Duration::from_secs(5)),
         ..policy
     };
-    assert_eq!(delays(&given, 1, 3), [5, 5, 5]);
+    assert_eq!(delays(&fixed, 1, 3), [5, 5, 5]);
 }
 
 #[test]
-fn attempts_end_unless_the_window_forgets_them() {
+fn max_attempts_counts_within_window() {
     let policy = RestartPolicy {
         delay: Some(Duration::from_secs(1)),
         max_attempts: Some(3),
@@ -80,17 +81,17 @@ fn attempts_end_unless_the_window_forgets_them() {
         window: Some(Duration::from_secs(10)),
         ..policy
     };
-    assert_eq!(delays(&window, 1, 100).len(), 3, "four ends within ten seconds");
+    assert_eq!(delays(&window, 1, 100).len(), 3, "four exits within ten seconds");
     assert_eq!(delays(&window, 4, 100).len(), 100, "never three within ten");
     let none = RestartPolicy {
         max_attempts: Some(0),
         ..policy
     };
-    assert_eq!(delays(&none, 1, 100).len(), 100, "0 is no bound, as in Swarm");
+    assert_eq!(delays(&none, 1, 100).len(), 100, "0 means unlimited, as in Swarm");
 }
 
 #[test]
-fn conditions_say_which_ends_are_followed() {
+fn condition_selects_states_to_restart() {
     for (condition, state, follows) in [
         (RestartCondition::Any, TaskState::Complete, true),
         (RestartCondition::Any, TaskState::Rejected, true),
@@ -103,7 +104,11 @@ fn conditions_say_which_ends_are_followed() {
             condition,
             ..RestartPolicy::default()
         };
-        let decision = decide(&policy, &ended(state, 0, 1, Restarts::default()));
-        assert_eq!(decision != Decision::Final, follows, "{condition:?} {state:?}");
+        let decision = decide(&policy, &ended(state, 0, 1, RestartHistory::default()));
+        assert_eq!(
+            decision != RestartDecision::Final,
+            follows,
+            "{condition:?} {state:?}"
+        );
     }
 }

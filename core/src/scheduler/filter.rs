@@ -1,18 +1,18 @@
-//! The filters of the scheduler, and how a refusal is told.
+//! The scheduler's node filters, and the messages that explain why nodes were rejected.
 //!
-//! They stand in the order in which a user would think of them: a node of the wrong kind is refused for
-//! that, before anybody asks what room it has. The code of a group that found no node is that of the
-//! last filter any node came to: what was nearest to success.
+//! Filters run in the order in which a user would consider them: node properties before free resources. A
+//! group that found no node gets the wait code of the last filter that any node reached, which was the
+//! closest to success.
 
-use super::{Demand, generic, table::Entry};
+use super::{Requirements, generic, table::NodeInfo};
 use crate::{
-    constraint::normal_arch,
+    constraint::normalize_arch,
     devices, host_paths,
     model::{CpuNanos, HostPath, NodeId, Platform, Resources, WaitCode},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// In the order of their application.
+/// The filters, in the order in which they are applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Filter {
     Ready,
@@ -28,17 +28,22 @@ pub(crate) enum Filter {
     HostPath,
 }
 
-/// May a task with this demand go to the node now?
-pub(crate) fn check(entry: &Entry, demand: &Demand) -> Result<(), Filter> {
+/// Returns the first filter that rejects the node, if any.
+pub(crate) fn check(entry: &NodeInfo, requirements: &Requirements) -> Result<(), Filter> {
     let node = &entry.node;
-    if !entry.is_open() {
+    if !entry.is_schedulable() {
         return Err(Filter::Ready);
     }
     let platform = node.description.as_ref().map(|described| &described.platform);
-    if !demand.platforms.is_empty() && !demand.platforms.iter().any(|p| runs(platform, p)) {
+    if !requirements.platforms.is_empty()
+        && !requirements
+            .platforms
+            .iter()
+            .any(|p| supports_platform(platform, p))
+    {
         return Err(Filter::Platform);
     }
-    if !demand
+    if !requirements
         .constraints
         .iter()
         .all(|constraint| constraint.matches(node))
@@ -48,57 +53,59 @@ pub(crate) fn check(entry: &Entry, demand: &Demand) -> Result<(), Filter> {
     let has_devices = || {
         let described = node.description.as_ref();
         let present = described.map_or(&[][..], |described| &described.devices);
-        devices::choose(&demand.devices, present).is_ok()
+        devices::choose(&requirements.devices, present).is_ok()
     };
-    if !demand.devices.is_empty() && !has_devices() {
+    if !requirements.devices.is_empty() && !has_devices() {
         return Err(Filter::Device);
     }
     let described = node.description.as_ref();
     let has_key = described.is_some_and(|described| described.encryption.is_some());
-    if !demand.encrypted.is_empty() && !has_key {
+    if !requirements.encrypted.is_empty() && !has_key {
         return Err(Filter::Encryption);
     }
-    if described.map_or(0, |described| described.model_version) < demand.model_version {
+    if described.map_or(0, |described| described.model_version) < requirements.model_version {
         return Err(Filter::Version);
     }
-    if demand.resources.cpu > entry.free.cpu
-        || demand.resources.memory > entry.free.memory
-        || !generic::fits(&entry.free_generic, &demand.generic)
+    if requirements.resources.cpu > entry.free.cpu
+        || requirements.resources.memory > entry.free.memory
+        || !generic::fits(&entry.free_generic, &requirements.generic)
     {
         return Err(Filter::Resources);
     }
-    if demand.ports.iter().any(|port| entry.has_port(port)) {
+    if requirements.ports.iter().any(|port| entry.has_port(port)) {
         return Err(Filter::HostPort);
     }
-    if demand.max_replicas != 0 && entry.tasks_of(&demand.key.service) >= demand.max_replicas {
+    if requirements.max_replicas != 0
+        && entry.tasks_of(&requirements.key.service) >= requirements.max_replicas
+    {
         return Err(Filter::MaxReplicas);
     }
     let lacks = |path: &String| host_paths::state(node, path) == Some(HostPath::Missing);
-    if demand.host_paths.iter().any(lacks) {
+    if requirements.host_paths.iter().any(lacks) {
         return Err(Filter::HostPath);
     }
     Ok(())
 }
 
-/// An image without an architecture or a system runs on any, as in Swarm.
-fn runs(node: Option<&Platform>, image: &Platform) -> bool {
+/// Returns whether the node can run the image. As in Swarm, an empty OS or architecture matches any.
+fn supports_platform(node: Option<&Platform>, image: &Platform) -> bool {
     let same = |found: &str, wanted: &str| wanted.is_empty() || found.eq_ignore_ascii_case(wanted);
     node.is_some_and(|node| {
-        let (node_arch, image_arch) = (normal_arch(&node.arch), normal_arch(&image.arch));
-        // 64-bit processors run the programs of their 32-bit siblings.
+        let (node_arch, image_arch) = (normalize_arch(&node.arch), normalize_arch(&image.arch));
+        // 64-bit CPUs also run the corresponding 32-bit architecture.
         let sibling = matches!((node_arch, image_arch), ("amd64", "386") | ("arm64", "arm"));
         same(&node.os, &image.os) && (sibling || same(node_arch, image_arch))
     })
 }
 
-/// How many nodes each filter refused, and which came furthest.
+/// The number of nodes that each filter rejected, and the nodes that got furthest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Refused {
+pub(crate) struct Rejections {
     nodes: BTreeMap<Filter, usize>,
     nearest: BTreeSet<NodeId>,
 }
 
-impl Refused {
+impl Rejections {
     pub(crate) fn add(&mut self, filter: Filter, node: &NodeId) {
         let furthest = self.furthest();
         if furthest < Some(filter) {
@@ -110,20 +117,21 @@ impl Refused {
         *self.nodes.entry(filter).or_default() += 1;
     }
 
-    /// Adds nodes that are not open.
-    pub(crate) fn add_closed(&mut self, count: usize) {
+    /// Adds nodes that are not ready and active.
+    pub(crate) fn add_unschedulable(&mut self, count: usize) {
         if count > 0 {
             *self.nodes.entry(Filter::Ready).or_default() += count;
         }
     }
 
-    /// The last filter that any node came to.
+    /// Returns the last filter that any node reached.
     fn furthest(&self) -> Option<Filter> {
         self.nodes.last_key_value().map(|(filter, _)| *filter)
     }
 
-    /// A node is now refused by `filter`, or gone. Does that change what is nearest to success?
-    pub(crate) fn moves(&mut self, node: &NodeId, filter: Option<Filter>) -> bool {
+    /// Records that a node now fails `filter`, or is gone if `None`. Returns whether the furthest filter
+    /// changed.
+    pub(crate) fn update(&mut self, node: &NodeId, filter: Option<Filter>) -> bool {
         let furthest = self.furthest();
         if filter > furthest {
             return true;
@@ -153,9 +161,9 @@ impl Refused {
     }
 }
 
-impl Refused {
-    /// Which filter refused how many nodes, and what of the demand it was: a user must find in it what to change.
-    pub(crate) fn tell(&self, demand: &Demand) -> String {
+impl Rejections {
+    /// Describes how many nodes each filter rejected, and the requirement that they failed.
+    pub(crate) fn describe(&self, requirements: &Requirements) -> String {
         if self.nodes.is_empty() {
             return "the cluster has no nodes".to_owned();
         }
@@ -165,73 +173,76 @@ impl Refused {
             .rev()
             .map(|(filter, count)| {
                 let nodes = if *count == 1 { "node" } else { "nodes" };
-                format!("{} on {count} {nodes}", what(*filter, demand))
+                format!("{} on {count} {nodes}", describe_filter(*filter, requirements))
             })
             .collect();
         parts.join("; ")
     }
 }
 
-pub(super) fn what(filter: Filter, demand: &Demand) -> String {
+pub(super) fn describe_filter(filter: Filter, requirements: &Requirements) -> String {
     match filter {
         Filter::Ready => "not ready and active".to_owned(),
         Filter::Platform => {
-            let platforms = demand
+            let platforms = requirements
                 .platforms
                 .iter()
                 .map(|platform| format!("{}/{}", platform.os, platform.arch));
-            format!("not a platform of the image ({})", listed(platforms))
+            format!("not a platform of the image ({})", join(platforms))
         }
         Filter::Constraint => {
             format!(
                 "placement constraints not met ({})",
-                listed(demand.constraints.iter().map(ToString::to_string))
+                join(requirements.constraints.iter().map(ToString::to_string))
             )
         }
         Filter::Device => format!(
-            "no CDI file describes what is asked for ({})",
-            listed(devices::listed(&demand.devices))
+            "no CDI spec describes the requested devices ({})",
+            join(devices::describe_all(&requirements.devices))
         ),
         Filter::Encryption => format!(
             "no key for encrypted networks ({}): the node's version of Shoal is too old for them",
-            listed(demand.encrypted.iter().cloned())
+            join(requirements.encrypted.iter().cloned())
         ),
         Filter::Version => {
             "Shoal must be upgraded for a seccomp profile, bind-recursive or project data".to_owned()
         }
         Filter::Resources => {
-            let Resources { cpu, memory } = demand.resources;
+            let Resources { cpu, memory } = requirements.resources;
             let cpu = (cpu.0 > 0).then(|| format!("{} cpus", cores(cpu)));
             let memory = (memory.0 > 0).then(|| format!("memory {memory}"));
-            let generic = demand
+            let generic = requirements
                 .generic
                 .iter()
                 .map(|(kind, count)| format!("{count} {kind}"));
             format!(
                 "insufficient resources ({} to be reserved)",
-                listed(cpu.into_iter().chain(memory).chain(generic))
+                join(cpu.into_iter().chain(memory).chain(generic))
             )
         }
         Filter::HostPort => {
-            let ports = demand
+            let ports = requirements
                 .ports
                 .iter()
                 .map(|port| format!("{}/{}", port.published, port.protocol.name()));
-            format!("host port already in use ({})", listed(ports))
+            format!("host port already in use ({})", join(ports))
         }
         Filter::HostPath => format!(
             "a bound path that another node has is missing ({})",
-            listed(demand.host_paths.iter().cloned())
+            join(requirements.host_paths.iter().cloned())
         ),
-        Filter::MaxReplicas => format!("maximum of {} replicas per node reached", demand.max_replicas),
+        Filter::MaxReplicas => format!(
+            "maximum of {} replicas per node reached",
+            requirements.max_replicas
+        ),
     }
 }
 
-fn listed(parts: impl Iterator<Item = String>) -> String {
+fn join(parts: impl Iterator<Item = String>) -> String {
     parts.collect::<Vec<_>>().join(", ")
 }
 
-/// Thousandths of a core are as fine as anybody reserves.
+/// Formats CPU as cores, with up to three decimals.
 fn cores(cpu: CpuNanos) -> String {
     let thousandths = cpu.0 / 1_000_000;
     let text = format!("{}.{:03}", thousandths / 1000, thousandths % 1000);
@@ -240,7 +251,7 @@ fn cores(cpu: CpuNanos) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Platform, runs};
+    use super::{Platform, supports_platform};
 
     #[test]
     fn processors_run_the_images_of_their_32_bit_siblings() {
@@ -257,7 +268,11 @@ mod tests {
             ("amd64", "arm", false),
             ("amd64", "", true),
         ] {
-            assert_eq!(runs(Some(&of(node)), &of(image)), expect, "{image} on {node}");
+            assert_eq!(
+                supports_platform(Some(&of(node)), &of(image)),
+                expect,
+                "{image} on {node}"
+            );
         }
     }
 }

@@ -1,24 +1,24 @@
-//! Generic resources of one node: what is free, and what a task is given of it.
+//! Accounts for a node's generic resources.
 //!
-//! Named ones are given out by name, the first free ones first, and are free again once their task has stopped.
+//! Named resources are allocated in order, and become free again once their task has stopped.
 
 use crate::model::{GenericAmount, GenericResources};
 use std::collections::BTreeMap;
 
-/// How much a task reserves of each kind.
-pub(crate) type Reserved = BTreeMap<String, u64>;
+/// The amount of each kind that a task reserves.
+pub(crate) type GenericReservations = BTreeMap<String, u64>;
 
-/// Is there enough of every kind?
-pub(crate) fn fits(free: &GenericResources, reserved: &Reserved) -> bool {
+/// Returns whether enough of every kind is free.
+pub(crate) fn fits(free: &GenericResources, reserved: &GenericReservations) -> bool {
     let has = |kind: &String| free.get(kind).map_or(0, GenericAmount::count);
     reserved.iter().all(|(kind, count)| *count <= has(kind))
 }
 
-/// What a task gets: it is no longer free. Call it where it `fits`.
-pub(super) fn take(free: &mut GenericResources, reserved: &Reserved) -> GenericResources {
+/// Removes the reserved amounts from `free` and returns them. Call only if `fits` is true.
+pub(super) fn take(free: &mut GenericResources, reserved: &GenericReservations) -> GenericResources {
     let mut taken = GenericResources::new();
     for (kind, count) in reserved.iter().filter(|(_, count)| **count > 0) {
-        let given = match free.get_mut(kind) {
+        let allocated = match free.get_mut(kind) {
             Some(GenericAmount::Count(left)) => {
                 *left = left.saturating_sub(*count);
                 GenericAmount::Count(*count)
@@ -29,12 +29,12 @@ pub(super) fn take(free: &mut GenericResources, reserved: &Reserved) -> GenericR
             }
             None => continue,
         };
-        taken.insert(kind.clone(), given);
+        taken.insert(kind.clone(), allocated);
     }
     taken
 }
 
-/// Takes what a task holds already.
+/// Subtracts the resources that an existing task holds.
 pub(super) fn hold(free: &mut GenericResources, held: &GenericResources) {
     for (kind, amount) in held {
         match (free.get_mut(kind), amount) {
@@ -42,7 +42,7 @@ pub(super) fn hold(free: &mut GenericResources, held: &GenericResources) {
                 left.retain(|name| !names.contains(name));
             }
             (Some(GenericAmount::Count(left)), amount) => *left = left.saturating_sub(amount.count()),
-            // The node says something else of this kind than it did when the task was given to it.
+            // The node has redefined or dropped this kind since the task was assigned.
             (Some(GenericAmount::Names(_)), GenericAmount::Count(_)) | (None, _) => {}
         }
     }
@@ -57,14 +57,14 @@ mod tests {
     }
 
     #[test]
-    fn names_go_to_one_task_at_a_time() {
+    fn named_resources_are_exclusive() {
         let kind = |name: &str| name.to_owned();
         let all: GenericResources = [
             (kind("gpu"), names(&["a", "b", "c"])),
             (kind("ssd"), GenericAmount::Count(3)),
         ]
         .into();
-        let reserved: Reserved = [(kind("gpu"), 2), (kind("ssd"), 1)].into();
+        let reserved: GenericReservations = [(kind("gpu"), 2), (kind("ssd"), 1)].into();
         let mut free = all.clone();
         assert!(fits(&free, &reserved));
         let first = take(&mut free, &reserved);
@@ -73,7 +73,7 @@ mod tests {
         assert!(!fits(&free, &reserved));
         assert!(fits(&free, &[(kind("gpu"), 1), (kind("ssd"), 2)].into()));
         assert!(!fits(&free, &[(kind("fpga"), 1)].into()));
-        // Read anew from the tasks it is the same.
+        // Recomputing from the tasks gives the same result.
         let mut again = all;
         hold(&mut again, &first);
         assert_eq!(again, free);

@@ -1,13 +1,12 @@
-//! Which of the nodes that would do: the one with the fewest tasks of the service, then the fewest at all.
+//! Ranks eligible nodes: fewest tasks of the service first, then fewest tasks overall.
 //!
-//! With placement preferences, values of the labels come first: the branch with the fewest tasks of the
-//! service is taken at each level. Without, the table's own orders are walked, so that one task costs
-//! what it takes to find it a node and not the size of the cluster. Nodes on which the revision keeps
-//! failing come last of all.
+//! With spread preferences, label values come first: at each level the branch with the fewest tasks of the
+//! service is taken. Without them, the node table's sorted indexes are walked, so placing one task need not
+//! visit the whole cluster. Nodes on which the revision keeps failing come last.
 
 use super::{
-    Demand, Refused, filter,
-    table::{Entry, Host, NodeTable},
+    Rejections, Requirements, filter,
+    table::{HostRank, NodeInfo, NodeTable},
 };
 use crate::model::{Node, NodeId, Preference};
 use std::{
@@ -15,136 +14,141 @@ use std::{
     ops::Bound,
 };
 
-/// Lower is better: failures that matter, tasks of the service, tasks in all, id.
+/// Sort key, lowest first: repeated failures, tasks of the service, total tasks, node id.
 type Rank = (u32, u32, u32, NodeId);
 
-/// Chooses nodes for the tasks of one group, one after the other.
+/// Selects nodes for the tasks of one group, one at a time.
 #[derive(Debug)]
-pub(super) struct Chooser {
+pub(super) struct NodeSelector {
     walk: Walk,
     ranked: Branch,
-    faulty: BTreeSet<Rank>,
-    refused: Refused,
+    failing: BTreeSet<Rank>,
+    rejections: Rejections,
 }
 
-/// How far the walk over the table's orders has come. What lies before was refused, or was given a task
-/// and lies further on by it.
+/// A cursor into the node table's indexes. Earlier nodes were either rejected, or received a task and moved
+/// further down.
 #[derive(Debug)]
 enum Walk {
-    /// Nodes that have no task of the service, by load.
+    /// Nodes without a task of the service, by load.
     Fresh(Option<(u32, NodeId)>),
-    /// Nodes that have some.
-    Hosts(Option<Host>),
+    /// Nodes that already have tasks of the service.
+    Hosts(Option<HostRank>),
     Done,
 }
 
-/// A level of the preferences: values, or at the end the nodes themselves.
+/// A level of the spread tree: one child per label value, with the nodes at the leaves.
 #[derive(Debug, Default)]
 struct Branch {
-    /// Of the service, on all nodes that were ever in it.
+    /// Number of the service's tasks on all nodes ever added to this branch.
     tasks: u32,
-    /// Nodes in it now.
+    /// Number of nodes currently in this branch.
     size: usize,
     children: BTreeMap<String, Branch>,
     nodes: BTreeSet<Rank>,
 }
 
-impl Chooser {
-    pub(super) fn new(table: &NodeTable, demand: &Demand) -> Self {
-        let mut chooser = Self {
+impl NodeSelector {
+    pub(super) fn new(table: &NodeTable, requirements: &Requirements) -> Self {
+        let mut selector = Self {
             walk: Walk::Fresh(None),
             ranked: Branch::default(),
-            faulty: BTreeSet::new(),
-            refused: Refused::default(),
+            failing: BTreeSet::new(),
+            rejections: Rejections::default(),
         };
-        if !demand.preferences.is_empty() {
-            chooser.walk = Walk::Done;
+        if !requirements.preferences.is_empty() {
+            selector.walk = Walk::Done;
             for (_, id) in table.by_load() {
-                chooser.add(table, id, demand, None);
+                selector.add(table, id, requirements, None);
             }
         }
-        chooser
+        selector
     }
 
-    /// The best node that would do now. The caller places the task and says so by `placed`.
-    pub(super) fn next(&mut self, table: &NodeTable, demand: &Demand) -> Option<NodeId> {
-        if let Some(node) = self.next_fresh(table, demand) {
+    /// Returns the best eligible node. The caller places the task and then calls `placed`.
+    pub(super) fn next(&mut self, table: &NodeTable, requirements: &Requirements) -> Option<NodeId> {
+        if let Some(node) = self.next_fresh(table, requirements) {
             return Some(node);
         }
-        if let Some(node) = self.next_host(table, demand) {
+        if let Some(node) = self.next_host(table, requirements) {
             return Some(node);
         }
         while let Some((_, _, _, id)) = self.ranked.pop() {
-            if self.passes(table, &id, demand) {
+            if self.passes(table, &id, requirements) {
                 return Some(id);
             }
         }
-        while let Some((_, _, _, id)) = self.faulty.pop_first() {
-            if self.passes(table, &id, demand) {
+        while let Some((_, _, _, id)) = self.failing.pop_first() {
+            if self.passes(table, &id, requirements) {
                 return Some(id);
             }
         }
         None
     }
 
-    /// A node was given a task: it may be chosen again, in its new place. The walk finds it there by itself.
-    pub(super) fn placed(&mut self, table: &NodeTable, id: &NodeId, demand: &Demand) {
+    /// Reinserts a node that received a task, with its new rank. An unfinished walk finds it again by itself.
+    pub(super) fn placed(&mut self, table: &NodeTable, id: &NodeId, requirements: &Requirements) {
         if matches!(self.walk, Walk::Done) {
-            self.add(table, id, demand, Some(1));
+            self.add(table, id, requirements, Some(1));
         }
     }
 
-    /// Why no node is left.
-    pub(super) fn refused(&self, table: &NodeTable) -> Refused {
-        let mut refused = self.refused.clone();
-        refused.add_closed(table.len() - table.by_load().len());
-        refused
+    /// Returns the reasons why no node is left.
+    pub(super) fn rejections(&self, table: &NodeTable) -> Rejections {
+        let mut rejections = self.rejections.clone();
+        rejections.add_unschedulable(table.len() - table.by_load().len());
+        rejections
     }
 
-    fn passes(&mut self, table: &NodeTable, id: &NodeId, demand: &Demand) -> bool {
+    fn passes(&mut self, table: &NodeTable, id: &NodeId, requirements: &Requirements) -> bool {
         let Some(entry) = table.get(id) else {
             return false;
         };
-        match filter::check(entry, demand) {
+        match filter::check(entry, requirements) {
             Ok(()) => true,
             Err(filter) => {
-                // Within a group room only shrinks: a node refused once stays out.
-                self.refused.add(filter, id);
+                // Free resources only shrink while a group is scheduled, so a rejected node stays rejected.
+                self.rejections.add(filter, id);
                 false
             }
         }
     }
 
-    /// `more`: how many tasks of the service this adds to its branch, all of the node's by default.
-    fn add(&mut self, table: &NodeTable, id: &NodeId, demand: &Demand, more: Option<u32>) {
-        let Some(entry) = table.get(id).filter(|entry| entry.is_open()) else {
+    /// Adds a node to the ranking. `more` is the number of the service's tasks to add to its branch; all of
+    /// the node's by default.
+    fn add(&mut self, table: &NodeTable, id: &NodeId, requirements: &Requirements, more: Option<u32>) {
+        let Some(entry) = table.get(id).filter(|entry| entry.is_schedulable()) else {
             return;
         };
-        let faults = entry.faults(&demand.key);
+        let failures = entry.repeated_failures(&requirements.key);
         let rank = (
-            faults,
-            entry.tasks_of(&demand.key.service),
+            failures,
+            entry.tasks_of(&requirements.key.service),
             entry.load(),
             id.clone(),
         );
-        if faults > 0 {
-            self.faulty.insert(rank);
+        if failures > 0 {
+            self.failing.insert(rank);
         } else {
-            let path: Vec<_> = demand.preferences.iter().map(|p| value(&entry.node, p)).collect();
+            let path: Vec<_> = requirements
+                .preferences
+                .iter()
+                .map(|p| value(&entry.node, p))
+                .collect();
             let more = more.unwrap_or(rank.1);
             self.ranked.insert(&path, rank, more);
         }
     }
 
-    fn next_fresh(&mut self, table: &NodeTable, demand: &Demand) -> Option<NodeId> {
+    fn next_fresh(&mut self, table: &NodeTable, requirements: &Requirements) -> Option<NodeId> {
         let Walk::Fresh(last) = &self.walk else {
             return None;
         };
-        let hosts = table.hosts(&demand.key.service).map_or(0, BTreeSet::len);
+        let hosts = table.hosts(&requirements.key.service).map_or(0, BTreeSet::len);
         let all_host = hosts >= table.by_load().len();
         for (load, id) in after(table.by_load(), last.as_ref()).take(if all_host { 0 } else { usize::MAX }) {
-            let fresh = |entry: &Entry| entry.tasks_of(&demand.key.service) == 0;
-            if table.get(id).is_some_and(fresh) && self.may_take(table, id, demand) {
+            let fresh = |entry: &NodeInfo| entry.tasks_of(&requirements.key.service) == 0;
+            if table.get(id).is_some_and(fresh) && self.may_take(table, id, requirements) {
                 self.walk = Walk::Fresh(Some((*load, id.clone())));
                 return Some(id.clone());
             }
@@ -153,13 +157,13 @@ impl Chooser {
         None
     }
 
-    fn next_host(&mut self, table: &NodeTable, demand: &Demand) -> Option<NodeId> {
+    fn next_host(&mut self, table: &NodeTable, requirements: &Requirements) -> Option<NodeId> {
         let Walk::Hosts(last) = &self.walk else {
             return None;
         };
-        if let Some(hosts) = table.hosts(&demand.key.service) {
+        if let Some(hosts) = table.hosts(&requirements.key.service) {
             for host in after(hosts, last.as_ref()) {
-                if self.may_take(table, &host.2, demand) {
+                if self.may_take(table, &host.2, requirements) {
                     self.walk = Walk::Hosts(Some(host.clone()));
                     return Some(host.2.clone());
                 }
@@ -169,13 +173,16 @@ impl Chooser {
         None
     }
 
-    /// One on which the revision keeps failing is put off.
-    fn may_take(&mut self, table: &NodeTable, id: &NodeId, demand: &Demand) -> bool {
-        if table.get(id).is_some_and(|entry| entry.faults(&demand.key) > 0) {
-            self.add(table, id, demand, None);
+    /// Returns whether the node is eligible now. A node on which the revision keeps failing is deferred.
+    fn may_take(&mut self, table: &NodeTable, id: &NodeId, requirements: &Requirements) -> bool {
+        if table
+            .get(id)
+            .is_some_and(|entry| entry.repeated_failures(&requirements.key) > 0)
+        {
+            self.add(table, id, requirements, None);
             return false;
         }
-        self.passes(table, id, demand)
+        self.passes(table, id, requirements)
     }
 }
 
@@ -203,8 +210,8 @@ impl Branch {
         }
     }
 
-    /// Takes the best node out of the branch with the fewest tasks. Its own tasks stay counted: they are
-    /// there whether or not it can take another.
+    /// Removes the best node from the branch with the fewest tasks. The node's tasks stay counted, whether or
+    /// not it can take another.
     fn pop(&mut self) -> Option<Rank> {
         let rank = match self.nodes.pop_first() {
             Some(rank) => rank,

@@ -1,16 +1,16 @@
-//! Places a new task that has no room only because the task that it replaces still runs, as in a start-first update.
+//! Places a task that is blocked only by the running task it replaces, as in a start-first update.
 //!
-//! The predecessor does not count against the limit of replicas per node. Host ports and reservations cannot be shared, so a
-//! predecessor that holds them is stopped first.
+//! The predecessor does not count against the limit of replicas per node. Host ports and reservations cannot
+//! be shared, so a predecessor that holds them is stopped first.
 
 use super::{
-    Demand, Scheduler, assign,
+    Requirements, Scheduler, assign,
     filter::{self, Filter},
-    table::Entry,
+    table::NodeInfo,
 };
 use crate::{
     model::{DesiredState, Task, TaskId, TaskState},
-    orchestrator::tasks::{is_in_the_way, is_live, is_unassigned, stop},
+    orchestrator::tasks::{is_live, is_stopping, is_unassigned, stop},
     planner::Draft,
     store::StoreView,
     volumes,
@@ -18,8 +18,13 @@ use crate::{
 use std::sync::Arc;
 
 impl Scheduler {
-    /// Gives a task that found no node the place of its predecessor, if it fits there. Returns whether it was placed.
-    pub(super) fn run_in_place(&mut self, draft: &mut Draft<'_>, id: &TaskId, demand: &Demand) -> bool {
+    /// Tries to place an unschedulable task on its predecessor's node. Returns whether it was placed.
+    pub(super) fn run_in_place(
+        &mut self,
+        draft: &mut Draft<'_>,
+        id: &TaskId,
+        requirements: &Requirements,
+    ) -> bool {
         let view = draft.view();
         let Some(task) = view.task(id).filter(|task| is_unassigned(task)).cloned() else {
             return false;
@@ -31,25 +36,25 @@ impl Scheduler {
             return false;
         };
         let node = entry.node.id.clone();
-        let homes = volumes::homes(view, &task);
+        let locations = volumes::locations(view, &task);
         let may_go_there = match &task.node {
             Some(required) => *required == node,
-            None => homes.is_empty() || homes.iter().any(|home| home.node == node),
+            None => locations.is_empty() || locations.iter().any(|location| location.node == node),
         };
-        let without_old = Entry::of(view, &entry.node, Some(&old.id), draft.now);
-        if !may_go_there || filter::check(&without_old, demand).is_err() {
+        let without_old = NodeInfo::of(view, &entry.node, Some(&old.id), draft.now);
+        if !may_go_there || filter::check(&without_old, requirements).is_err() {
             return false;
         }
         // Ports and reservations are checked before this filter.
-        if filter::check(entry, demand) == Err(Filter::MaxReplicas) {
+        if filter::check(entry, requirements) == Err(Filter::MaxReplicas) {
             self.forget(&task);
-            let generic = self.place(&node, demand);
+            let generic = self.place(&node, requirements);
             assign(draft, &task, node, generic);
             return true;
         }
-        if !predecessor_runs(view, &task) {
-            let why = "its replacement needs its host ports or reservations";
-            stop(draft, &old, DesiredState::Shutdown, why);
+        if !predecessor_stopping(view, &task) {
+            let reason = "its replacement needs its host ports or reservations";
+            stop(draft, &old, DesiredState::Shutdown, reason);
             self.stale.insert(node);
         }
         false
@@ -62,10 +67,10 @@ pub(super) fn predecessor<'a>(view: &'a StoreView, task: &Task) -> Option<&'a Ar
         .find(|old| old.id != task.id && is_live(old) && old.status.state == TaskState::Running)
 }
 
-/// Returns whether a task that is stopping may soon leave room for this one: a task of its slot or, while its own predecessor
-/// can be spared, of its service.
-pub(super) fn predecessor_runs(view: &StoreView, task: &Task) -> bool {
-    let is_stopping = |other: &Arc<Task>| is_in_the_way(view, other);
+/// Returns whether a stopping task may soon free resources for this one. That is a task of its slot or, if
+/// this one still has a running predecessor, any task of its service.
+pub(super) fn predecessor_stopping(view: &StoreView, task: &Task) -> bool {
+    let is_stopping = |other: &Arc<Task>| is_stopping(view, other);
     view.tasks_of_slot(&task.service, &task.slot).any(is_stopping)
         || (task.node.is_none()
             && predecessor(view, task).is_some()

@@ -1,10 +1,10 @@
-//! What the scheduler knows of each node: room, ports, load, recent failures. A cache of the view.
+//! The scheduler's cache of each node's free resources, ports, load and recent failures.
 //!
-//! An entry is made anew from the node's own tasks whenever one of them changes, so that it cannot drift,
-//! and kept up to date in between as the scheduler places tasks. Nodes that may take tasks are kept in
-//! the order of their load, so that placing one task does not look at all of them.
+//! An entry is rebuilt from the node's tasks whenever one of them changes, so it cannot drift, and is updated
+//! incrementally as the scheduler places tasks. Schedulable nodes are indexed by load, so placing one task
+//! does not scan all of them.
 
-use super::{Demand, demand::host_ports, generic};
+use super::{Requirements, generic, requirements::host_ports};
 use crate::{
     allocator::addresses_meet,
     model::{
@@ -22,38 +22,39 @@ use std::{
     time::Duration,
 };
 
-/// A node on which a revision failed this often lately is chosen last; Swarm's figures.
-const MANY_FAILURES: u32 = 5;
-const LATELY: Duration = Duration::from_secs(5 * 60);
+/// A node on which a revision failed this many times within the window is ranked last. Both values are
+/// Swarm's.
+const FAILURE_THRESHOLD: u32 = 5;
+const FAILURE_WINDOW: Duration = Duration::from_secs(5 * 60);
 
 #[derive(Debug, Default)]
 pub(crate) struct NodeTable {
-    nodes: BTreeMap<NodeId, Entry>,
-    /// Open nodes by the number of their live tasks.
+    nodes: BTreeMap<NodeId, NodeInfo>,
+    /// Schedulable nodes, by their number of live tasks.
     by_load: BTreeSet<(u32, NodeId)>,
-    /// Open nodes that have live tasks of a service: by how many, then by load.
-    hosts: BTreeMap<ServiceId, BTreeSet<Host>>,
+    /// For each service, the schedulable nodes that run it, by replica count and then by load.
+    hosts: BTreeMap<ServiceId, BTreeSet<HostRank>>,
 }
 
-/// Tasks of the service, tasks in all, and the node.
-pub(crate) type Host = (u32, u32, NodeId);
+/// Sort key: tasks of the service, total tasks, node id.
+pub(crate) type HostRank = (u32, u32, NodeId);
 
 #[derive(Debug)]
-pub(crate) struct Entry {
+pub(crate) struct NodeInfo {
     pub(crate) node: Arc<Node>,
-    /// What no task on it has reserved.
+    /// Unreserved resources.
     pub(crate) free: Resources,
     pub(crate) free_generic: GenericResources,
-    /// Ports that tasks on it publish, with the address of the host where one was named.
+    /// Host ports in use, with their host addresses.
     ports: BTreeMap<(Protocol, u16), BTreeSet<Option<IpAddr>>>,
     tasks: u32,
     services: BTreeMap<ServiceId, u32>,
     failures: BTreeMap<RevisionKey, u32>,
 }
 
-impl Entry {
-    /// May it take tasks?
-    pub(crate) fn is_open(&self) -> bool {
+impl NodeInfo {
+    /// Returns whether the node is ready and active.
+    pub(crate) fn is_schedulable(&self) -> bool {
         matches!(
             (self.node.status.state, self.node.spec.availability),
             (NodeState::Ready, Availability::Active)
@@ -64,18 +65,22 @@ impl Entry {
         self.services.get(service).copied().unwrap_or(0)
     }
 
-    /// All its live tasks.
+    /// Returns the number of live tasks.
     pub(crate) fn load(&self) -> u32 {
         self.tasks
     }
 
-    /// How often the revision failed here lately, if that is often enough to matter.
-    pub(crate) fn faults(&self, revision: &RevisionKey) -> u32 {
+    /// Returns the revision's recent failures on this node, or 0 if they are below the threshold.
+    pub(crate) fn repeated_failures(&self, revision: &RevisionKey) -> u32 {
         let failures = self.failures.get(revision).copied().unwrap_or(0);
-        if failures >= MANY_FAILURES { failures } else { 0 }
+        if failures >= FAILURE_THRESHOLD {
+            failures
+        } else {
+            0
+        }
     }
 
-    /// Does a task on it publish this port on an address that meets the port's own?
+    /// Returns whether a task on the node publishes this port on an overlapping address.
     pub(crate) fn has_port(&self, port: &PublishedPort) -> bool {
         let taken = self.ports.get(&(port.protocol, port.published));
         taken.is_some_and(|taken| taken.iter().any(|address| addresses_meet(*address, port.host_ip)))
@@ -92,7 +97,7 @@ impl Entry {
             if state.is_terminal() {
                 let failed =
                     matches!(state, TaskState::Failed | TaskState::Rejected) && !restart::was_lost(task);
-                if failed && now.since(task.status.at) < LATELY {
+                if failed && now.since(task.status.at) < FAILURE_WINDOW {
                     *entry.failures.entry(task.revision_key()).or_default() += 1;
                 }
                 continue;
@@ -100,7 +105,7 @@ impl Entry {
             if is_unassigned(task) {
                 continue;
             }
-            // One that is stopping still has what it reserved.
+            // A stopping task still holds its reservations.
             if let Some(revision) = view.revision(&task.revision_key()) {
                 entry.reserve(&revision.task.reservations, host_ports(revision));
             }
@@ -143,7 +148,7 @@ impl Entry {
 }
 
 impl NodeTable {
-    /// The whole table of a view.
+    /// Builds the table for all nodes of a view.
     pub(crate) fn of(view: &StoreView, now: Timestamp) -> Self {
         let mut table = Self::default();
         for node in view.nodes() {
@@ -152,7 +157,7 @@ impl NodeTable {
         table
     }
 
-    pub(crate) fn get(&self, node: &NodeId) -> Option<&Entry> {
+    pub(crate) fn get(&self, node: &NodeId) -> Option<&NodeInfo> {
         self.nodes.get(node)
     }
 
@@ -160,23 +165,23 @@ impl NodeTable {
         self.nodes.len()
     }
 
-    /// Open nodes, by load, then id.
+    /// Returns the schedulable nodes, by load and then id.
     pub(crate) fn by_load(&self) -> &BTreeSet<(u32, NodeId)> {
         &self.by_load
     }
 
-    /// Open nodes that have live tasks of the service, the best first.
-    pub(crate) fn hosts(&self, service: &ServiceId) -> Option<&BTreeSet<Host>> {
+    /// Returns the schedulable nodes with live tasks of the service, best first.
+    pub(crate) fn hosts(&self, service: &ServiceId) -> Option<&BTreeSet<HostRank>> {
         self.hosts.get(service)
     }
 
-    /// Learns a node anew from its tasks.
+    /// Rebuilds a node's entry from its tasks.
     pub(crate) fn refresh(&mut self, view: &StoreView, id: &NodeId, now: Timestamp) {
         self.remove(id);
         let Some(node) = view.node(id) else {
             return;
         };
-        let entry = Entry::of(view, node, None, now);
+        let entry = NodeInfo::of(view, node, None, now);
         self.rank(&entry);
         self.nodes.insert(id.clone(), entry);
     }
@@ -187,8 +192,8 @@ impl NodeTable {
         }
     }
 
-    fn rank(&mut self, entry: &Entry) {
-        if !entry.is_open() {
+    fn rank(&mut self, entry: &NodeInfo) {
+        if !entry.is_schedulable() {
             return;
         }
         let id = &entry.node.id;
@@ -199,7 +204,7 @@ impl NodeTable {
         }
     }
 
-    fn unrank(&mut self, entry: &Entry) {
+    fn unrank(&mut self, entry: &NodeInfo) {
         let id = &entry.node.id;
         self.by_load.remove(&(entry.tasks, id.clone()));
         for (service, count) in &entry.services {
@@ -212,15 +217,15 @@ impl NodeTable {
         }
     }
 
-    /// Counts a task that was just placed, and gives it generic resources of the node.
-    pub(crate) fn place(&mut self, id: &NodeId, demand: &Demand) -> GenericResources {
+    /// Accounts for a newly placed task and returns its generic resources.
+    pub(crate) fn place(&mut self, id: &NodeId, requirements: &Requirements) -> GenericResources {
         let Some(mut entry) = self.nodes.remove(id) else {
             return GenericResources::new();
         };
         self.unrank(&entry);
-        entry.reserve(&demand.resources, demand.ports.iter().copied());
-        let generic = generic::take(&mut entry.free_generic, &demand.generic);
-        entry.add_live(&demand.key.service);
+        entry.reserve(&requirements.resources, requirements.ports.iter().copied());
+        let generic = generic::take(&mut entry.free_generic, &requirements.generic);
+        entry.add_live(&requirements.key.service);
         self.rank(&entry);
         self.nodes.insert(id.clone(), entry);
         generic

@@ -1,8 +1,8 @@
-//! A hash of the whole state, kept up to date change by change.
+//! An incrementally maintained hash of the whole state.
 //!
-//! Each object is hashed by itself and the hashes are added, so that a change costs one hash however
-//! large the store is, and the order of changes does not matter. Members compare digests to find out
-//! that they have diverged; nobody relies on it against an attacker.
+//! Each object is hashed separately and the hashes are summed, so a change costs the same in a store of any
+//! size and the order of changes does not matter. Members compare digests to detect divergence. This is not a
+//! defence against attackers.
 
 use super::{
     entry::{Event, EventKind, RequestOutcome},
@@ -12,17 +12,17 @@ use crate::model::RequestId;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
-/// Raised whenever an object's fields change: digests of two versions are not compared.
+/// Increment whenever an object's fields change. Digests of different versions are not compared.
 pub const DIGEST_VERSION: u32 = 13;
 
-/// The sum over everything in the store, modulo 2^64 in each of four lanes.
+/// The sum of all hashes in the store, modulo 2^64 in each of four lanes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Sum {
+pub(super) struct HashSum {
     lanes: [u64; 4],
     scratch: Vec<u8>,
 }
 
-impl Sum {
+impl HashSum {
     pub(super) fn of(view: &StoreView) -> Self {
         let mut sum = Self::default();
         for object in view.objects() {
@@ -52,7 +52,7 @@ impl Sum {
         self.subtract(&("request", request));
     }
 
-    /// The digest of the state whose objects this is the sum of.
+    /// Combines the sum with the view's header into the final digest.
     pub(super) fn finish(&self, view: &StoreView) -> [u8; 32] {
         let header = [view.epoch(), view.last_effective_index(), view.now().0];
         let mut hash = Sha256::new();
@@ -79,8 +79,7 @@ impl Sum {
     fn hash<T: Serialize>(&mut self, item: &T) -> [u64; 4] {
         let mut buffer = std::mem::take(&mut self.scratch);
         buffer.clear();
-        let buffer = postcard::to_extend(item, buffer)
-            .expect("postcard writes every sized type to memory, and every noun is one");
+        let buffer = postcard::to_extend(item, buffer).expect("model types always serialize to memory");
         let digest = Sha256::digest(&buffer);
         self.scratch = buffer;
         let mut lanes = [0; 4];

@@ -1,11 +1,11 @@
-//! The state as plain data, for snapshots: out of one member's store and into another's.
+//! Exports and imports the store as plain data, for snapshots.
 //!
-//! The codec in `api` gives an `Export` its bytes. An import checks the digest, so that a snapshot that
-//! lost something on its way is refused rather than served.
+//! The codec in `api` encodes the export. Importing verifies the digest, so a damaged snapshot is rejected
+//! instead of served.
 
 use super::{
     Store,
-    digest::{DIGEST_VERSION, Sum},
+    digest::{DIGEST_VERSION, HashSum},
     entry::RequestOutcome,
     object::Object,
     view::{Header, StoreView},
@@ -13,16 +13,16 @@ use super::{
 use crate::model::{RequestId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// Everything a store holds.
+/// The full contents of a store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Export {
+pub struct StoreExport {
     pub epoch: u64,
     /// The Raft index of the last entry seen.
     pub index: u64,
     /// The Raft index of the last entry that took effect.
     pub last_effective: u64,
     pub now: Timestamp,
-    /// `StoreView::version`: what a member must understand to take this in.
+    /// `StoreView::version`: the entry format that a member needs to import this.
     pub version: u32,
     pub digest_version: u32,
     pub digest: [u8; 32],
@@ -30,11 +30,11 @@ pub struct Export {
     pub objects: Vec<Object>,
 }
 
-/// Why a snapshot is not taken in.
+/// An error from importing a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ImportError {
     #[error(
-        "the snapshot at index {index} does not have the digest it was made with: expected {}, found {}",
+        "the snapshot at index {index} has the wrong digest: expected {}, found {}",
         short(.expected), short(.found)
     )]
     DigestDiffers {
@@ -49,8 +49,8 @@ fn short(digest: &[u8; 32]) -> String {
 }
 
 impl Store {
-    pub fn export(&self) -> Export {
-        Export {
+    pub fn export(&self) -> StoreExport {
+        StoreExport {
             epoch: self.view.epoch(),
             index: self.view.index(),
             last_effective: self.view.last_effective_index(),
@@ -67,8 +67,8 @@ impl Store {
         }
     }
 
-    /// Takes a snapshot in. The digest is checked if both sides compute it alike.
-    pub fn import(export: Export) -> Result<Self, ImportError> {
+    /// Imports a snapshot. The digest is verified if it has the same `DIGEST_VERSION`.
+    pub fn import(export: StoreExport) -> Result<Self, ImportError> {
         let header = Header {
             epoch: export.epoch,
             index: export.index,
@@ -87,7 +87,7 @@ impl Store {
             view.insert_request(request, outcome);
         }
         let store = Self {
-            sum: Sum::of(&view),
+            sum: HashSum::of(&view),
             view,
         };
         let found = store.digest();

@@ -1,26 +1,26 @@
-//! Who holds which number of each network: an index over tasks and services.
+//! An index of the tasks and services that hold each address number of each network.
 //!
-//! Held numbers are kept as runs too, so that the next free one is found in one step however full the network is.
-//! A number that a service reserved for its task is held by both, and stays held until both have let go.
+//! Held numbers are also stored as contiguous runs, so the next free one is found in one lookup however full
+//! the network is. A static address is held by both the service and its task, until both release it.
 
 use crate::model::{Attachment, NetworkId, Service, ServiceId, Task, TaskId};
 use imbl::{OrdMap, OrdSet};
 
-/// What an address in a network belongs to.
+/// The task or service that holds an address.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Holder {
+pub enum AddressHolder {
     Service(ServiceId),
     Task(TaskId),
 }
 
 #[derive(Clone, Default, PartialEq)]
-pub(super) struct NumberIndex {
-    holders: OrdSet<(NetworkId, u32, Holder)>,
-    /// Runs of held numbers without a gap: the first of each, and its last.
+pub(super) struct AddressIndex {
+    holders: OrdSet<(NetworkId, u32, AddressHolder)>,
+    /// Maximal runs of consecutive held numbers, mapping the first to the last.
     runs: OrdMap<(NetworkId, u32), u32>,
 }
 
-/// The places that a task holds: none once it has ended.
+/// Returns the addresses that a task holds. A finished task holds none.
 pub(crate) fn held_by_task(task: &Task) -> &[Attachment] {
     if task.status.state.is_terminal() {
         &[]
@@ -29,16 +29,16 @@ pub(crate) fn held_by_task(task: &Task) -> &[Attachment] {
     }
 }
 
-impl NumberIndex {
-    /// A task was put in the place of `old`, or deleted.
+impl AddressIndex {
+    /// Updates the index after a task was created, replaced or deleted.
     pub(super) fn task(&mut self, id: &TaskId, old: Option<&Task>, new: Option<&Task>) {
-        let holder = Holder::Task(id.clone());
+        let holder = AddressHolder::Task(id.clone());
         let held = |task| held_by_task(task);
         self.change(&holder, old.map_or(&[], held), new.map_or(&[], held));
     }
 
     pub(super) fn service(&mut self, id: &ServiceId, old: Option<&Service>, new: Option<&Service>) {
-        let holder = Holder::Service(id.clone());
+        let holder = AddressHolder::Service(id.clone());
         let held = |service: Option<&Service>| {
             service.map_or_else(Vec::new, |service| {
                 let endpoint = &service.endpoint;
@@ -48,31 +48,31 @@ impl NumberIndex {
         self.change(&holder, &held(old), &held(new));
     }
 
-    /// Who holds one number: the service that reserved it and its task, or one of them.
-    pub(super) fn of_number(&self, network: &NetworkId, number: u32) -> impl Iterator<Item = &Holder> {
+    /// Returns the holders of one number: a service, a task, or both for a static address.
+    pub(super) fn of_number(&self, network: &NetworkId, number: u32) -> impl Iterator<Item = &AddressHolder> {
         let network = network.clone();
         self.holders
-            .range((network.clone(), number, Holder::Service(ServiceId::LOWEST))..)
+            .range((network.clone(), number, AddressHolder::Service(ServiceId::LOWEST))..)
             .take_while(move |(of, at, _)| *of == network && *at == number)
             .map(|(_, _, holder)| holder)
     }
 
-    /// Who holds numbers of the network, by number.
-    pub(super) fn of_network(&self, network: &NetworkId) -> impl Iterator<Item = (u32, &Holder)> {
+    /// Returns all holders in the network, by number.
+    pub(super) fn of_network(&self, network: &NetworkId) -> impl Iterator<Item = (u32, &AddressHolder)> {
         let network = network.clone();
         self.holders
-            .range((network.clone(), 0, Holder::Service(ServiceId::LOWEST))..)
+            .range((network.clone(), 0, AddressHolder::Service(ServiceId::LOWEST))..)
             .take_while(move |(of, _, _)| *of == network)
             .map(|(_, number, holder)| (*number, holder))
     }
 
-    /// The first number from `number` on that nobody holds.
+    /// Returns the first number at or after `number` that is not held.
     pub(super) fn free_from(&self, network: &NetworkId, number: u32) -> u32 {
         self.run_with(network, number)
             .map_or(number, |(_, last)| last.saturating_add(1))
     }
 
-    fn change(&mut self, holder: &Holder, old: &[Attachment], new: &[Attachment]) {
+    fn change(&mut self, holder: &AddressHolder, old: &[Attachment], new: &[Attachment]) {
         if old == new {
             return;
         }
@@ -84,7 +84,7 @@ impl NumberIndex {
         }
     }
 
-    fn hold(&mut self, network: &NetworkId, number: u32, holder: &Holder) {
+    fn hold(&mut self, network: &NetworkId, number: u32, holder: &AddressHolder) {
         self.holders.insert((network.clone(), number, holder.clone()));
         if self.run_with(network, number).is_some() {
             return;
@@ -98,7 +98,7 @@ impl NumberIndex {
         self.runs.insert((network.clone(), first), last.unwrap_or(number));
     }
 
-    fn release(&mut self, network: &NetworkId, number: u32, holder: &Holder) {
+    fn release(&mut self, network: &NetworkId, number: u32, holder: &AddressHolder) {
         self.holders.remove(&(network.clone(), number, holder.clone()));
         let still = self.of_number(network, number).next().is_some();
         let Some((first, last)) = self.run_with(network, number).filter(|_| !still) else {

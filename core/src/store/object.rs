@@ -1,7 +1,7 @@
-//! What the store holds: one enum over the nouns, their keys, and changes to them.
+//! The stored object types as one enum, their keys, and changes to them.
 //!
-//! A change puts or deletes a whole object, nothing finer. Planners make changes, `apply` carries them
-//! out; nobody else builds an `Object` but the codec that reads entries and snapshots.
+//! A change puts or deletes a whole object. Planners create changes and `apply` executes them. The only other
+//! place that builds an `Object` is the codec for entries and snapshots.
 
 use crate::model::{
     Cluster, Meta, Network, NetworkId, Node, NodeId, Payload, PayloadId, PayloadKey, PayloadVersion,
@@ -10,7 +10,7 @@ use crate::model::{
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// A stored object of any kind. Cloning shares it.
+/// A stored object of any kind. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Object {
     Cluster(Arc<Cluster>),
@@ -25,7 +25,7 @@ pub enum Object {
     User(Arc<User>),
 }
 
-/// Names an object of any kind; there is one cluster, so that it needs no name.
+/// Identifies a stored object. The cluster is a singleton and needs no id.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum ObjectKey {
     Cluster,
@@ -41,7 +41,7 @@ pub enum ObjectKey {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Kind {
+pub enum ObjectKind {
     Cluster,
     Node,
     Service,
@@ -54,12 +54,12 @@ pub enum Kind {
     User,
 }
 
-/// One step of an entry.
+/// One operation of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// Creates or replaces. The object's `meta` is ignored: `apply` sets it.
+    /// Creates or replaces an object. Its `meta` is ignored: `apply` sets it.
     Put(Object),
-    /// Removes; nothing happens if it is not there.
+    /// Deletes an object, if it exists.
     Delete(ObjectKey),
 }
 
@@ -79,18 +79,18 @@ impl Object {
         }
     }
 
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> ObjectKind {
         match self {
-            Self::Cluster(_) => Kind::Cluster,
-            Self::Node(_) => Kind::Node,
-            Self::Service(_) => Kind::Service,
-            Self::Revision(_) => Kind::Revision,
-            Self::Task(_) => Kind::Task,
-            Self::Stack(_) => Kind::Stack,
-            Self::Network(_) => Kind::Network,
-            Self::Payload(_) => Kind::Payload,
-            Self::PayloadVersion(_) => Kind::PayloadVersion,
-            Self::User(_) => Kind::User,
+            Self::Cluster(_) => ObjectKind::Cluster,
+            Self::Node(_) => ObjectKind::Node,
+            Self::Service(_) => ObjectKind::Service,
+            Self::Revision(_) => ObjectKind::Revision,
+            Self::Task(_) => ObjectKind::Task,
+            Self::Stack(_) => ObjectKind::Stack,
+            Self::Network(_) => ObjectKind::Network,
+            Self::Payload(_) => ObjectKind::Payload,
+            Self::PayloadVersion(_) => ObjectKind::PayloadVersion,
+            Self::User(_) => ObjectKind::User,
         }
     }
 
@@ -109,7 +109,7 @@ impl Object {
         }
     }
 
-    /// The same object with another `meta`; copies it only if it is shared.
+    /// Returns the object with `meta` replaced, copying it only if it is shared.
     #[must_use]
     pub fn with_meta(mut self, meta: Meta) -> Self {
         match &mut self {
@@ -129,18 +129,18 @@ impl Object {
 }
 
 impl ObjectKey {
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> ObjectKind {
         match self {
-            Self::Cluster => Kind::Cluster,
-            Self::Node(_) => Kind::Node,
-            Self::Service(_) => Kind::Service,
-            Self::Revision(_) => Kind::Revision,
-            Self::Task(_) => Kind::Task,
-            Self::Stack(_) => Kind::Stack,
-            Self::Network(_) => Kind::Network,
-            Self::Payload(_) => Kind::Payload,
-            Self::PayloadVersion(_) => Kind::PayloadVersion,
-            Self::User(_) => Kind::User,
+            Self::Cluster => ObjectKind::Cluster,
+            Self::Node(_) => ObjectKind::Node,
+            Self::Service(_) => ObjectKind::Service,
+            Self::Revision(_) => ObjectKind::Revision,
+            Self::Task(_) => ObjectKind::Task,
+            Self::Stack(_) => ObjectKind::Stack,
+            Self::Network(_) => ObjectKind::Network,
+            Self::Payload(_) => ObjectKind::Payload,
+            Self::PayloadVersion(_) => ObjectKind::PayloadVersion,
+            Self::User(_) => ObjectKind::User,
         }
     }
 }

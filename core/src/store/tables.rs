@@ -1,10 +1,13 @@
-//! The write side of a view: putting and deleting objects with their indexes, and fencing.
+//! The write side of a view: fencing, and putting and deleting objects with their indexes.
 //!
-//! Called by `Store::apply` on the applied state and by the machine on its overlay of what is in flight,
-//! so that both can never differ. Deterministic; cannot fail.
+//! `Store::apply` uses it for the applied state and the state machine for its in-flight overlay, so the two
+//! cannot diverge. Deterministic and infallible.
 
 use super::{
-    entry::{Applied, DropReason, ENTRY_VERSION, Entry, Event, EventKind, RequestOutcome, TIMED_REQUESTS},
+    entry::{
+        ApplyOutcome, DropReason, ENTRY_VERSION, Entry, Event, EventKind, FORMAT_TIMED_REQUESTS,
+        RequestOutcome,
+    },
     object::{Change, Object, ObjectKey},
     view::{StoreView, hash_of},
 };
@@ -13,34 +16,34 @@ use crate::model::{
 };
 use std::{sync::Arc, time::Duration};
 
-/// How long a request is remembered, so that asking again is safe. A client gives up within minutes.
-pub const REQUESTS_KEPT_FOR: Duration = Duration::from_secs(600);
+/// How long a request id is kept to make retries safe. Clients give up within minutes.
+pub const REQUEST_RETENTION: Duration = Duration::from_secs(600);
 
-/// How many are remembered of those whose time is not known.
-pub const UNTIMED_REQUESTS_KEPT: usize = 4096;
+/// Maximum number of kept request ids that have no timestamp.
+pub const MAX_UNTIMED_REQUESTS: usize = 4096;
 
 impl StoreView {
-    /// Carries out one entry, if its fences hold. `index` and `raft_term` are those of the Raft entry.
-    pub fn apply(&mut self, index: u64, raft_term: u64, entry: Entry) -> Applied {
-        self.apply_and_tell(index, raft_term, entry, &mut Vec::new())
+    /// Applies one entry if its fencing checks pass. `index` and `raft_term` are those of the Raft entry.
+    pub fn apply(&mut self, index: u64, raft_term: u64, entry: Entry) -> ApplyOutcome {
+        self.apply_tracking_expiry(index, raft_term, entry, &mut Vec::new())
     }
 
-    /// Tells which requests were forgotten, too.
-    pub(super) fn apply_and_tell(
+    /// Like `apply`, but also collects the request outcomes that expired.
+    pub(super) fn apply_tracking_expiry(
         &mut self,
         index: u64,
         raft_term: u64,
         entry: Entry,
-        forgotten: &mut Vec<(RequestId, RequestOutcome)>,
-    ) -> Applied {
+        expired: &mut Vec<(RequestId, RequestOutcome)>,
+    ) -> ApplyOutcome {
         if entry.min_version > ENTRY_VERSION {
-            return Applied::TooNew {
+            return ApplyOutcome::TooNew {
                 min_version: entry.min_version,
             };
         }
         self.header.index = index;
         if let Some(reason) = self.fence(raft_term, &entry) {
-            return Applied::Dropped(reason);
+            return ApplyOutcome::Dropped(reason);
         }
         self.header.epoch = entry.epoch;
         self.header.last_effective = index;
@@ -51,14 +54,15 @@ impl StoreView {
             .filter_map(|change| self.change(index, entry.wall, change))
             .collect();
         if let Some(request) = entry.request {
-            let timed = entry.min_version >= TIMED_REQUESTS;
-            self.remember_request(index, request, timed, &events);
-            self.forget_requests(forgotten);
+            let timed = entry.min_version >= FORMAT_TIMED_REQUESTS;
+            self.record_request(index, request, timed, &events);
+            self.expire_requests(expired);
         }
-        Applied::Took(events)
+        ApplyOutcome::Applied(events)
     }
 
-    /// Passes a Raft entry that carries no transaction (a leader's empty one, a membership change).
+    /// Advances past a Raft entry that carries no transaction (a new leader's empty entry, a membership
+    /// change).
     pub fn skip(&mut self, index: u64) {
         self.header.index = index;
     }
@@ -81,7 +85,7 @@ impl StoreView {
         }
     }
 
-    fn remember_request(&mut self, index: u64, request: RequestId, timed: bool, events: &[Event]) {
+    fn record_request(&mut self, index: u64, request: RequestId, timed: bool, events: &[Event]) {
         let created = events
             .iter()
             .filter(|event| event.kind == EventKind::Created)
@@ -100,29 +104,30 @@ impl StoreView {
         self.insert_request(request, RequestOutcome { index, at, created });
     }
 
-    /// Forgets the oldest requests. Called only when another one is remembered, and always in the order of the log.
-    fn forget_requests(&mut self, forgotten: &mut Vec<(RequestId, RequestOutcome)>) {
+    /// Expires old request outcomes. Runs only when a new one is recorded, so every member does it at the
+    /// same point in the log.
+    fn expire_requests(&mut self, expired: &mut Vec<(RequestId, RequestOutcome)>) {
         while let Some((index, request)) = self.indexes.timed_requests.get_min().cloned()
             && let Some(at) = self.requests.get(&request).and_then(|outcome| outcome.at)
-            && self.header.now.since(at) >= REQUESTS_KEPT_FOR
+            && self.header.now.since(at) >= REQUEST_RETENTION
         {
-            // What came before it is older still, whether its time is known or not.
-            self.forget_requests_to(index, forgotten);
+            // All earlier requests are older still, with or without a timestamp.
+            self.expire_requests_through(index, expired);
         }
-        while self.requests.len() - self.indexes.timed_requests.len() > UNTIMED_REQUESTS_KEPT
+        while self.requests.len() - self.indexes.timed_requests.len() > MAX_UNTIMED_REQUESTS
             && let Some((oldest, _)) = self.indexes.requests_by_age.get_min().cloned()
         {
-            self.forget_requests_to(oldest, forgotten);
+            self.expire_requests_through(oldest, expired);
         }
     }
 
-    fn forget_requests_to(&mut self, last: u64, forgotten: &mut Vec<(RequestId, RequestOutcome)>) {
+    fn expire_requests_through(&mut self, last: u64, expired: &mut Vec<(RequestId, RequestOutcome)>) {
         while let Some((index, request)) = self.indexes.requests_by_age.get_min().cloned()
             && index <= last
         {
             self.indexes.requests_by_age.remove(&index);
             self.indexes.timed_requests.remove(&index);
-            forgotten.extend(self.requests.remove_with_key(&request));
+            expired.extend(self.requests.remove_with_key(&request));
         }
     }
 
@@ -189,7 +194,7 @@ impl StoreView {
                 }
                 for payload in &revision.payloads {
                     let pair = (payload.clone(), revision.key.clone());
-                    self.indexes.named_payloads.insert(pair);
+                    self.indexes.payload_references.insert(pair);
                 }
             }
             Object::Service(service) => {
@@ -206,7 +211,7 @@ impl StoreView {
                 let old = self.tasks.insert(task.id.clone(), task.clone());
                 self.indexes.numbers.task(&task.id, old.as_deref(), Some(&task));
                 match old {
-                    // Equal keys are overwritten below; unequal ones would be left behind.
+                    // Equal index keys are overwritten below; changed ones would be left behind.
                     Some(old)
                         if old.slot != task.slot || old.node != task.node || old.service != task.service =>
                     {
@@ -219,9 +224,9 @@ impl StoreView {
             Object::Network(network) => self.put_network(network),
             Object::Payload(payload) => {
                 if let Some(old) = self.payloads.insert(payload.id.clone(), payload.clone()) {
-                    self.indexes.payload_names.remove(&name_of(&old));
+                    self.indexes.payload_names.remove(&payload_name_key(&old));
                 }
-                self.indexes.payload_names.insert(name_of(&payload));
+                self.indexes.payload_names.insert(payload_name_key(&payload));
             }
             Object::PayloadVersion(version) => {
                 self.payload_versions.insert(version.key.clone(), version);
@@ -280,7 +285,7 @@ impl StoreView {
             }
             ObjectKey::Payload(id) => {
                 let payload = self.payloads.remove(id)?;
-                self.indexes.payload_names.remove(&name_of(&payload));
+                self.indexes.payload_names.remove(&payload_name_key(&payload));
                 Some(Object::Payload(payload))
             }
             ObjectKey::PayloadVersion(key) => self.payload_versions.remove(key).map(Object::PayloadVersion),
@@ -313,8 +318,8 @@ impl StoreView {
         }
         let name = Arc::from(service.spec.name.as_str());
         match &service.spec.own {
-            Some(own) => {
-                let key = (own.node.clone(), name, id);
+            Some(standalone) => {
+                let key = (standalone.node.clone(), name, id);
                 self.indexes.container_names.insert(key, service);
             }
             None => {
@@ -340,7 +345,10 @@ impl StoreView {
         }
         let name = Arc::from(service.spec.name.as_str());
         match &service.spec.own {
-            Some(own) => self.indexes.container_names.remove(&(own.node.clone(), name, id)),
+            Some(standalone) => self
+                .indexes
+                .container_names
+                .remove(&(standalone.node.clone(), name, id)),
             None => self.indexes.service_names.remove(&(name, id)),
         };
     }
@@ -348,7 +356,7 @@ impl StoreView {
     fn unindex_revision(&mut self, revision: &Revision) {
         for payload in &revision.payloads {
             let pair = (payload.clone(), revision.key.clone());
-            self.indexes.named_payloads.remove(&pair);
+            self.indexes.payload_references.remove(&pair);
         }
     }
 
@@ -370,7 +378,7 @@ impl StoreView {
         self.indexes.slot_tasks.remove(&key);
     }
 
-    /// The same view with its indexes made anew from its tables.
+    /// Returns a copy with its indexes rebuilt from its tables.
     #[cfg(test)]
     pub(super) fn reindexed(&self) -> Self {
         let mut fresh = Self {
@@ -387,6 +395,6 @@ impl StoreView {
     }
 }
 
-fn name_of(payload: &Payload) -> (PayloadKind, u64, PayloadId) {
+fn payload_name_key(payload: &Payload) -> (PayloadKind, u64, PayloadId) {
     (payload.spec.kind, hash_of(&payload.spec.name), payload.id.clone())
 }

@@ -1,7 +1,7 @@
-//! Properties of the store over random histories: apply is deterministic, indexes and digest equal a
-//! full recompute, snapshots stay as they were, fences hold, exports come back whole.
+//! Property tests of the store over random histories: applying is deterministic, indexes and digest equal a
+//! full recompute, snapshots are immutable, fencing holds, and exports round-trip.
 
-use super::{digest::Sum, *};
+use super::{digest::HashSum, *};
 use crate::model::*;
 use proptest::prelude::*;
 use std::time::Duration;
@@ -15,18 +15,19 @@ where
     format!("{n:025}").parse().unwrap()
 }
 
-/// Places that others have too: the index must bear what no planner gives.
-fn places(flavour: usize) -> Vec<Attachment> {
+/// Returns attachments that collide with other objects'. The index must handle this although no planner
+/// produces it.
+fn attachments(flavour: usize) -> Vec<Attachment> {
     let number = |flavour: usize| u32::try_from(flavour % 5).unwrap();
-    let place = |network: usize, number| Attachment {
+    let attachment = |network: usize, number| Attachment {
         network: id(network % 2),
         number,
         addresses: Addresses::default(),
     };
     match flavour % 3 {
         0 => Vec::new(),
-        1 => vec![place(flavour, number(flavour))],
-        _ => vec![place(0, number(flavour)), place(1, number(flavour + 1))],
+        1 => vec![attachment(flavour, number(flavour))],
+        _ => vec![attachment(0, number(flavour)), attachment(1, number(flavour + 1))],
     }
 }
 
@@ -74,17 +75,17 @@ fn service(n: usize, flavour: usize) -> Service {
         revision: 1,
         stack: flavour.is_multiple_of(2).then(|| id(flavour % POOL)),
         endpoint: ServiceEndpoint {
-            networks: places(flavour)
+            networks: attachments(flavour)
                 .into_iter()
-                .map(|place| ResolvedUse {
-                    network: place.network,
+                .map(|attachment| ResolvedNetworkUse {
+                    network: attachment.network,
                     aliases: Vec::new(),
                     addresses: Default::default(),
                 })
                 .collect(),
-            vips: places(flavour + 1),
+            vips: attachments(flavour + 1),
             ports: vec![port(flavour); flavour % 3],
-            reserved: places(flavour + 2),
+            reserved: attachments(flavour + 2),
         },
         update: None,
         awaits_dependencies: false,
@@ -107,7 +108,7 @@ fn task(n: usize, flavour: usize) -> Task {
             Slot::Replica(u32::try_from(flavour % 3).unwrap())
         },
         node: (!flavour.is_multiple_of(3)).then(|| id(flavour % POOL)),
-        attachments: places(flavour),
+        attachments: attachments(flavour),
         generic: Default::default(),
         desired: DesiredState::Running,
         status: TaskStatus {
@@ -129,7 +130,7 @@ fn task(n: usize, flavour: usize) -> Task {
         not_before: None,
         network_container: None,
         sequence: 1,
-        restarts: Restarts::default(),
+        restarts: RestartHistory::default(),
         wait: None,
         stop: Default::default(),
     }
@@ -217,7 +218,7 @@ fn history() -> impl Strategy<Value = Vec<Step>> {
 fn entry(store: &Store, index: u64, (changes, request, broken): &Step) -> (u64, Entry) {
     let fresh = Entry {
         epoch: store.view().epoch(),
-        // An upgrade happens once, somewhere.
+        // Upgrade the entry format partway through.
         min_version: if index < 20 { OLDEST_VERSION } else { ENTRY_VERSION },
         term: 3,
         planned_after: store.view().last_effective_index(),
@@ -259,7 +260,7 @@ fn check_derived(store: &Store) {
         *store.view() == store.view().reindexed(),
         "indexes differ from a full recompute"
     );
-    assert_eq!(store.digest(), Sum::of(store.view()).finish(store.view()));
+    assert_eq!(store.digest(), HashSum::of(store.view()).finish(store.view()));
 }
 
 proptest! {
@@ -276,21 +277,21 @@ proptest! {
             prop_assert_eq!(left.digest(), right.digest());
             check_derived(&left);
             match (step.2, &applied) {
-                (1, _) => prop_assert_eq!(&applied, &Applied::Dropped(DropReason::TermDiffers)),
-                (2, _) => prop_assert_eq!(&applied, &Applied::Dropped(DropReason::PlannedAfterDiffers)),
+                (1, _) => prop_assert_eq!(&applied, &ApplyOutcome::Dropped(DropReason::TermDiffers)),
+                (2, _) => prop_assert_eq!(&applied, &ApplyOutcome::Dropped(DropReason::PlannedAfterDiffers)),
                 (4, _) => {
                     let stays_as_it_was = *left.view() == before.0;
-                    let too_new = matches!(applied, Applied::TooNew { .. });
+                    let too_new = matches!(applied, ApplyOutcome::TooNew { .. });
                     prop_assert!(too_new && stays_as_it_was);
                 }
-                (_, Applied::Took(events)) => {
+                (_, ApplyOutcome::Applied(events)) => {
                     prop_assert!(events.iter().all(|event| event.index == index));
                     prop_assert_eq!(left.view().last_effective_index(), index);
                 }
-                (_, Applied::Dropped(reason)) => prop_assert_eq!(*reason, DropReason::RequestSeen),
-                (_, Applied::TooNew { .. }) => prop_assert!(false, "an entry of this version is not too new"),
+                (_, ApplyOutcome::Dropped(reason)) => prop_assert_eq!(*reason, DropReason::RequestSeen),
+                (_, ApplyOutcome::TooNew { .. }) => prop_assert!(false, "an entry of this version is not too new"),
             }
-            if matches!(applied, Applied::Dropped(_)) {
+            if matches!(applied, ApplyOutcome::Dropped(_)) {
                 prop_assert_eq!(left.digest(), before.1);
             }
         }
@@ -308,7 +309,7 @@ proptest! {
         for (step, index) in history.iter().zip(1..) {
             let (raft_term, entry) = entry(&store, index, step);
             let mut replay = store.snapshot();
-            if let Applied::Took(events) = store.apply(index, raft_term, entry) {
+            if let ApplyOutcome::Applied(events) = store.apply(index, raft_term, entry) {
                 for event in events {
                     let key = event.object.key();
                     match event.kind {
@@ -349,7 +350,7 @@ fn reads_by_name_slot_node_and_stack() {
         changes,
         ..Entry::default()
     };
-    assert!(matches!(store.apply(1, 1, entry), Applied::Took(events) if events.len() == 6));
+    assert!(matches!(store.apply(1, 1, entry), ApplyOutcome::Applied(events) if events.len() == 6));
     let view = store.snapshot();
     assert_eq!(view.service_by_name("service-3").unwrap().id, id(1));
     assert!(view.service_by_name("service-0").is_none());
@@ -360,8 +361,8 @@ fn reads_by_name_slot_node_and_stack() {
     assert_eq!(view.tasks_on_node(&id(2)).count(), 1);
 }
 
-/// An entry with nothing but a request, which is numbered like the entry.
-fn ask(store: &mut Store, n: usize, min_version: u32, at: Duration) {
+/// Applies an entry with only a request id, using `n` as both the id and the index.
+fn apply_request(store: &mut Store, n: usize, min_version: u32, at: Duration) {
     let index = u64::try_from(n).unwrap();
     let entry = Entry {
         min_version,
@@ -371,60 +372,60 @@ fn ask(store: &mut Store, n: usize, min_version: u32, at: Duration) {
         request: Some(id(n)),
         ..Entry::default()
     };
-    assert!(matches!(store.apply(index, 1, entry), Applied::Took(_)));
+    assert!(matches!(store.apply(index, 1, entry), ApplyOutcome::Applied(_)));
 }
 
 #[test]
-fn remembers_requests_for_ten_minutes_however_many_there_are() {
+fn keeps_timed_requests_for_ten_minutes() {
     let mut store = Store::new();
-    let many = 2 * UNTIMED_REQUESTS_KEPT;
+    let many = 2 * MAX_UNTIMED_REQUESTS;
     for n in 1..=many {
-        ask(&mut store, n, 3, Duration::from_secs(u64::from(n > 10)));
+        apply_request(&mut store, n, 3, Duration::from_secs(u64::from(n > 10)));
     }
     assert_eq!(store.view().request_count(), many);
-    ask(&mut store, many + 1, 3, REQUESTS_KEPT_FOR);
+    apply_request(&mut store, many + 1, 3, REQUEST_RETENTION);
     assert!(store.view().request_outcome(&id(10)).is_none());
     assert_eq!(store.view().request_count(), many + 1 - 10);
     check_derived(&store);
-    ask(
+    apply_request(
         &mut store,
         many + 2,
         3,
-        REQUESTS_KEPT_FOR + Duration::from_secs(1),
+        REQUEST_RETENTION + Duration::from_secs(1),
     );
     assert_eq!(store.view().request_count(), 2);
     check_derived(&store);
 }
 
-/// As the version before did, which knows no times: its members must keep the same.
+/// Format 2 has no timestamps and keeps a fixed count. All members must keep the same requests.
 #[test]
-fn remembers_a_number_of_requests_of_an_older_format() {
+fn keeps_fixed_number_of_untimed_requests() {
     let mut store = Store::new();
     let extra = 10;
-    for n in 1..=UNTIMED_REQUESTS_KEPT + extra {
-        ask(
+    for n in 1..=MAX_UNTIMED_REQUESTS + extra {
+        apply_request(
             &mut store,
             n,
             2,
             Duration::from_secs(3600 * u64::try_from(n).unwrap()),
         );
     }
-    assert_eq!(store.view().request_count(), UNTIMED_REQUESTS_KEPT);
+    assert_eq!(store.view().request_count(), MAX_UNTIMED_REQUESTS);
     assert!(store.view().request_outcome(&id(extra)).is_none());
     assert!(store.view().request_outcome(&id(extra + 1)).is_some());
     check_derived(&store);
-    // They go with the first one whose time is known and over.
-    let next = UNTIMED_REQUESTS_KEPT + extra + 1;
+    // Untimed requests expire together with the first timed one.
+    let next = MAX_UNTIMED_REQUESTS + extra + 1;
     let upgraded = Duration::from_secs(3600 * 10_000);
-    ask(&mut store, next, 3, upgraded);
-    assert_eq!(store.view().request_count(), UNTIMED_REQUESTS_KEPT + 1);
-    ask(&mut store, next + 1, 3, upgraded + REQUESTS_KEPT_FOR);
+    apply_request(&mut store, next, 3, upgraded);
+    assert_eq!(store.view().request_count(), MAX_UNTIMED_REQUESTS + 1);
+    apply_request(&mut store, next + 1, 3, upgraded + REQUEST_RETENTION);
     assert_eq!(store.view().request_count(), 1);
     check_derived(&store);
 }
 
 #[test]
-fn refuses_a_snapshot_that_lost_a_task() {
+fn import_rejects_damaged_snapshot() {
     let mut store = Store::new();
     store.apply(
         1,

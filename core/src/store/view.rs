@@ -1,12 +1,12 @@
-//! A state of the store that never changes under its holder: the read side.
+//! `StoreView`, an immutable snapshot of the store, and its read methods.
 //!
-//! Cloning is O(1) and never stops `apply`. Planners read the leader's overlay (the applied state plus
-//! what is in flight), RPC handlers and sessions the applied state; both are a `StoreView`. Every
-//! iteration is sorted by id, so that the same state gives the same plan.
+//! Cloning is O(1) and never blocks `apply`. Planners read the leader's overlay (the applied state plus
+//! entries in flight); RPC handlers and sessions read the applied state. Every iteration has a fixed sort
+//! order, so the same state produces the same plan.
 
 use super::{
     entry::RequestOutcome,
-    numbers::{Holder, NumberIndex},
+    numbers::{AddressHolder, AddressIndex},
     object::{Object, ObjectKey},
 };
 use crate::model::{
@@ -40,7 +40,7 @@ pub struct StoreView {
     pub(super) indexes: Indexes,
 }
 
-/// The numbers that order states.
+/// The position, time and format of a state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) epoch: u64,
@@ -50,62 +50,63 @@ pub(super) struct Header {
     pub(super) version: u32,
 }
 
-/// Derived from the tables alone; the tests recompute them.
+/// Secondary indexes, derived from the tables alone. The tests recompute them.
 ///
-/// Names map to sets, so that even two objects of one name (which validation refuses) leave an index
-/// that does not depend on the order of changes. They are shared text: a change copies the part of a table that it is in.
+/// Name keys include the id, so that even duplicate names (which validation rejects) give an index that does
+/// not depend on the order of changes. Names are `Arc<str>` because each change copies part of the map.
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct Indexes {
-    /// Without containers of a node's own.
+    /// Excludes standalone containers.
     pub(super) service_names: OrdMap<(Arc<str>, ServiceId), Arc<Service>>,
-    /// Containers of nodes' own: their names are unique on their node.
+    /// Standalone containers, whose names are unique per node.
     pub(super) container_names: OrdMap<(NodeId, Arc<str>, ServiceId), Arc<Service>>,
     pub(super) stack_names: OrdMap<(Arc<str>, StackId), Arc<Stack>>,
-    /// Without those that are removed and whose addresses still rest.
+    /// Excludes networks pending deletion.
     pub(super) network_names: OrdMap<(Arc<str>, NetworkId), Arc<Network>>,
-    /// By the hash of the name, which is copied faster than shared text: there may be many of them.
+    /// Keyed by name hash, which is cheaper to copy than an `Arc<str>`. There may be many payloads.
     pub(super) payload_names: OrdSet<(PayloadKind, u64, PayloadId)>,
-    /// The versions that revisions name.
-    pub(super) named_payloads: OrdSet<(PayloadKey, RevisionKey)>,
+    /// The payload versions that revisions refer to.
+    pub(super) payload_references: OrdSet<(PayloadKey, RevisionKey)>,
     pub(super) network_services: OrdMap<(NetworkId, ServiceId), Arc<Service>>,
     pub(super) ports: OrdSet<(Protocol, u16, ServiceId)>,
-    pub(super) numbers: NumberIndex,
+    pub(super) numbers: AddressIndex,
     pub(super) stack_services: OrdMap<(StackId, ServiceId), Arc<Service>>,
     pub(super) slot_tasks: OrdMap<(ServiceId, Slot, TaskId), Arc<Task>>,
     pub(super) node_tasks: OrdMap<(NodeId, TaskId), Arc<Task>>,
     pub(super) requests_by_age: OrdMap<u64, RequestId>,
-    /// Those whose time is known.
+    /// The requests that have a timestamp.
     pub(super) timed_requests: OrdMap<u64, RequestId>,
 }
 
 impl StoreView {
-    /// (epoch, index) orders states, events and assignments.
+    /// Returns the epoch. (epoch, index) orders states, events and assignments.
     pub fn epoch(&self) -> u64 {
         self.header.epoch
     }
 
-    /// The Raft index of the last entry seen, of whatever effect.
+    /// Returns the Raft index of the last entry seen, whether or not it took effect.
     pub fn index(&self) -> u64 {
         self.header.index
     }
 
-    /// The Raft index of the last entry that took effect: what a plan made from this state names.
+    /// Returns the Raft index of the last entry that took effect. Plans made from this state use it as
+    /// `planned_after`.
     pub fn last_effective_index(&self) -> u64 {
         self.header.last_effective
     }
 
-    /// Cluster time of the last entry that took effect.
+    /// Returns the cluster time of the last entry that took effect.
     pub fn now(&self) -> Timestamp {
         self.header.now
     }
 
-    /// The newest entry format that was ever applied. Every member understands it: one that did not has stopped. What
-    /// needs a newer one must wait until all members are upgraded.
+    /// Returns the newest entry format ever applied. All running members support it, since any other would
+    /// have stopped. Features that need a newer format must wait until all members are upgraded.
     pub fn version(&self) -> u32 {
         self.header.version
     }
 
-    /// Absent only before the cluster is initialised.
+    /// Returns the cluster object, or `None` before bootstrap.
     pub fn cluster(&self) -> Option<&Arc<Cluster>> {
         self.cluster.as_ref()
     }
@@ -131,14 +132,14 @@ impl StoreView {
         first.filter(|service| service.spec.name == name)
     }
 
-    /// The services with this name or a later one, sorted by their names.
+    /// Returns the services whose names sort at or after `name`, in name order.
     pub(crate) fn services_from_name(&self, name: &str) -> impl Iterator<Item = &Arc<Service>> + use<'_> {
         let from = (Arc::from(name), ServiceId::LOWEST);
         let rest = self.indexes.service_names.range(from..);
         rest.map(|(_, service)| service)
     }
 
-    /// The container of this name among those of a node's own.
+    /// Returns the node's standalone container with this name.
     pub fn container_by_name(&self, node: &NodeId, name: &str) -> Option<&Arc<Service>> {
         let from = (node.clone(), Arc::from(name), ServiceId::LOWEST);
         let first = self.indexes.container_names.range(from..).next();
@@ -147,7 +148,7 @@ impl StoreView {
             .map(|(_, container)| container)
     }
 
-    /// A node's own containers, by name.
+    /// Returns a node's standalone containers, sorted by name.
     pub fn containers_of_node(&self, node: &NodeId) -> impl Iterator<Item = &Arc<Service>> {
         let node = node.clone();
         self.indexes
@@ -157,7 +158,7 @@ impl StoreView {
             .map(|(_, container)| container)
     }
 
-    /// The own containers of all nodes, by node and name.
+    /// Returns all standalone containers, sorted by node and name.
     pub fn containers(&self) -> impl Iterator<Item = &Arc<Service>> {
         self.indexes.container_names.values()
     }
@@ -183,7 +184,7 @@ impl StoreView {
         self.revisions.get(key)
     }
 
-    /// A service's revisions, oldest first.
+    /// Returns a service's revisions, oldest first.
     pub fn revisions_of_service(&self, service: &ServiceId) -> impl Iterator<Item = &Arc<Revision>> {
         let service = service.clone();
         self.revisions
@@ -213,7 +214,7 @@ impl StoreView {
         self.tasks.len()
     }
 
-    /// A service's tasks, by slot, then id.
+    /// Returns a service's tasks, sorted by slot and then id.
     pub fn tasks_of_service(&self, service: &ServiceId) -> impl Iterator<Item = &Arc<Task>> {
         let service = service.clone();
         self.indexes
@@ -232,7 +233,7 @@ impl StoreView {
             .map(|(_, task)| task)
     }
 
-    /// The tasks that were ever placed on a node and are still kept.
+    /// Returns all stored tasks of a node, including finished ones.
     pub fn tasks_on_node(&self, node: &NodeId) -> impl Iterator<Item = &Arc<Task>> {
         let node = node.clone();
         self.indexes
@@ -270,12 +271,12 @@ impl StoreView {
             .map(|(_, network)| network)
     }
 
-    /// All of them, those included that are removed and whose addresses still rest.
+    /// Returns all networks, including those pending deletion.
     pub fn networks(&self) -> impl Iterator<Item = &Arc<Network>> {
         self.networks.values()
     }
 
-    /// The services that have names in a network.
+    /// Returns the services whose current revision uses the network.
     pub fn services_of_network(&self, network: &NetworkId) -> impl Iterator<Item = &Arc<Service>> {
         let network = network.clone();
         self.indexes
@@ -285,7 +286,7 @@ impl StoreView {
             .map(|(_, service)| service)
     }
 
-    /// The services that publish a port, in whatever mode and on whatever address.
+    /// Returns the services that publish this port, in any mode and on any address.
     pub fn services_on_port(&self, protocol: Protocol, port: u16) -> impl Iterator<Item = &Arc<Service>> {
         self.indexes
             .ports
@@ -294,22 +295,26 @@ impl StoreView {
             .filter_map(|(_, _, service)| self.services.get(service))
     }
 
-    /// The services that publish any port.
+    /// Returns the services that publish any port.
     pub(crate) fn publishing_services(&self) -> BTreeSet<&ServiceId> {
         self.indexes.ports.iter().map(|(_, _, service)| service).collect()
     }
 
-    /// Who holds numbers of a network, by number: services, and tasks that have not ended.
-    pub fn holders(&self, network: &NetworkId) -> impl Iterator<Item = (u32, &Holder)> {
+    /// Returns the services and unfinished tasks that hold addresses in a network, sorted by number.
+    pub fn holders(&self, network: &NetworkId) -> impl Iterator<Item = (u32, &AddressHolder)> {
         self.indexes.numbers.of_network(network)
     }
 
-    /// Who holds one number of a network.
-    pub(crate) fn holders_of(&self, network: &NetworkId, number: u32) -> impl Iterator<Item = &Holder> {
+    /// Returns the holders of one address number.
+    pub(crate) fn holders_of(
+        &self,
+        network: &NetworkId,
+        number: u32,
+    ) -> impl Iterator<Item = &AddressHolder> {
         self.indexes.numbers.of_number(network, number)
     }
 
-    /// The first number from `number` on that nobody in the network holds.
+    /// Returns the first address number at or after `number` that is not held.
     pub(crate) fn free_number(&self, network: &NetworkId, number: u32) -> u32 {
         self.indexes.numbers.free_from(network, number)
     }
@@ -336,18 +341,18 @@ impl StoreView {
         self.payload_versions.get(key)
     }
 
-    /// Does a revision of any service name this version?
-    pub fn is_payload_named(&self, key: &PayloadKey) -> bool {
+    /// Returns whether any revision refers to this payload version.
+    pub fn is_payload_referenced(&self, key: &PayloadKey) -> bool {
         let first = RevisionKey {
             service: ServiceId::LOWEST,
             number: 0,
         };
         let from = (key.clone(), first);
-        let next = self.indexes.named_payloads.range(from..).next();
+        let next = self.indexes.payload_references.range(from..).next();
         next.is_some_and(|(named, _)| named == key)
     }
 
-    /// A payload's versions, oldest first.
+    /// Returns a payload's versions, oldest first.
     pub fn versions_of_payload(&self, payload: &PayloadId) -> impl Iterator<Item = &Arc<PayloadVersion>> {
         let payload = payload.clone();
         let first = PayloadKey {
@@ -369,7 +374,7 @@ impl StoreView {
         self.users.values()
     }
 
-    /// What became of a request, if it took effect and is not yet forgotten.
+    /// Returns a request's outcome, if it took effect and has not expired.
     pub fn request_outcome(&self, request: &RequestId) -> Option<&RequestOutcome> {
         self.requests.get(request)
     }
@@ -378,7 +383,7 @@ impl StoreView {
         self.requests.len()
     }
 
-    /// The requests still known, sorted by id.
+    /// Returns all stored request outcomes, sorted by id.
     pub fn request_outcomes(&self) -> impl Iterator<Item = (&RequestId, &RequestOutcome)> {
         self.requests.iter()
     }
@@ -402,7 +407,7 @@ impl StoreView {
         }
     }
 
-    /// Every object: kinds in the order of `Kind`, each sorted by id.
+    /// Returns all objects, sorted by `ObjectKind` and then by id.
     pub fn objects(&self) -> impl Iterator<Item = Object> + '_ {
         let cluster = self.cluster.iter().cloned().map(Object::Cluster);
         cluster
@@ -423,7 +428,7 @@ impl StoreView {
     }
 }
 
-/// The same for the same name, in one process.
+/// Hashes a name. The result is stable only within one process.
 pub(super) fn hash_of(name: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     name.hash(&mut hasher);

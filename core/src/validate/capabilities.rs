@@ -1,10 +1,10 @@
-//! Names of Linux capabilities, as they are written: in any case, with or without `CAP_`, and `ALL`.
+//! Linux capability names. They are case-insensitive, the `CAP_` prefix is optional, and `ALL` is accepted.
 //!
-//! Which of them a node's kernel knows is known there alone.
+//! Only the node knows which of them its kernel supports.
 
-use super::Faults;
+use super::FieldErrors;
 
-/// By their numbers in the kernel. A worker's test compares them with those that its containers are given.
+/// All capabilities, indexed by kernel number. A worker test compares them with those that containers get.
 pub const CAPABILITIES: [&str; 41] = [
     "CHOWN",
     "DAC_OVERRIDE",
@@ -49,13 +49,13 @@ pub const CAPABILITIES: [&str; 41] = [
     "CHECKPOINT_RESTORE",
 ];
 
-pub(super) fn check(faults: &mut Faults, field: &str, names: &[String]) {
+pub(super) fn check(errors: &mut FieldErrors, field: &str, names: &[String]) {
     for name in names {
         let upper = name.trim().to_ascii_uppercase();
         let bare = upper.strip_prefix("CAP_").unwrap_or(&upper);
         if upper != "ALL" && !CAPABILITIES.contains(&bare) {
             let found = format!("{name:.64?}");
-            faults.expected(
+            errors.expected(
                 field,
                 "the name of a capability, such as NET_ADMIN, or ALL",
                 found,

@@ -1,6 +1,6 @@
 //! Finds the edges of a directed graph that lie on a cycle, in linear time.
 //!
-//! Kosaraju's algorithm, with explicit stacks because a path can be as long as a stack has services.
+//! Uses Kosaraju's algorithm. It is iterative, because a path can include every service of a stack.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ type Graph<'a> = BTreeMap<&'a str, Vec<&'a str>>;
 /// The strongly connected components of a graph.
 #[derive(Debug)]
 pub(super) struct Components<'a> {
-    /// For each vertex, the one that represents its component.
+    /// Maps each vertex to the representative of its component.
     roots: BTreeMap<&'a str, &'a str>,
 }
 

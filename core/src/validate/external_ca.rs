@@ -1,11 +1,11 @@
-//! The checks of a cluster's external CAs: their URLs, and that all of them sign with the cluster's root.
+//! Validates a cluster's external CAs: their URLs, and that all of them sign with the cluster's root.
 //!
-//! Certificates are compared as text here; the manager parses the root when the cluster is made.
+//! Certificates are compared as text here; the manager parses the root at bootstrap.
 
-use super::Faults;
+use super::FieldErrors;
 use crate::model::{ClusterStatus, ExternalCa};
 
-/// All of them are tried within the time that a node waits for its certificate.
+/// Maximum number of external CAs. All must be tried within the time that a node waits for its certificate.
 const MAX_EXTERNAL_CAS: usize = 8;
 
 /// The longest URL that common HTTP servers accept.
@@ -14,22 +14,22 @@ const MAX_URL_BYTES: usize = 2048;
 /// Several times the size of a root certificate with an RSA key of 4096 bits.
 const MAX_CERTIFICATE_BYTES: usize = 16 * 1024;
 
-pub(super) fn check(faults: &mut Faults, cas: &[ExternalCa]) {
+pub(super) fn check(errors: &mut FieldErrors, cas: &[ExternalCa]) {
     if cas.len() > MAX_EXTERNAL_CAS {
-        return faults.expected("external_cas", "at most 8", cas.len());
+        return errors.expected("external_cas", "at most 8", cas.len());
     }
     let root = cas.iter().find_map(|ca| pem_body(&ca.certificate));
     for (n, ca) in cas.iter().enumerate() {
-        url(faults, format!("external_cas[{n}].url"), &ca.url);
+        url(errors, format!("external_cas[{n}].url"), &ca.url);
         let field = format!("external_cas[{n}].certificate");
         match pem_body(&ca.certificate) {
-            // The text is not repeated: it may be a private key.
-            None if !ca.certificate.is_empty() => faults.invalid(
+            // Do not echo the value: it may be a private key.
+            None if !ca.certificate.is_empty() => errors.invalid(
                 field,
                 "expected one certificate in PEM of at most 16 KiB, found something else; \
                  give the CA's certificate alone, without a key or a chain",
             ),
-            Some(body) if Some(&body) != root.as_ref() => faults.invalid(
+            Some(body) if Some(&body) != root.as_ref() => errors.invalid(
                 field,
                 "expected the same root certificate for all external CAs, found a second one; a cluster has one root",
             ),
@@ -38,17 +38,17 @@ pub(super) fn check(faults: &mut Faults, cas: &[ExternalCa]) {
     }
 }
 
-pub(super) fn check_against_root(faults: &mut Faults, cas: &[ExternalCa], status: &ClusterStatus) {
+pub(super) fn check_against_root(errors: &mut FieldErrors, cas: &[ExternalCa], status: &ClusterStatus) {
     let has_root_key = !status.sealed_root_key.is_empty();
     if has_root_key && !cas.is_empty() {
-        return faults.invalid(
+        return errors.invalid(
             "external_cas",
             "only this cluster's managers have the key of its root, so no external CA can sign for it; \
              make a new cluster with `shoal cluster init --external-ca`",
         );
     }
     if !has_root_key && cas.is_empty() && !status.root_certificate.is_empty() {
-        return faults.invalid(
+        return errors.invalid(
             "external_cas",
             "expected at least one external CA, found none; the managers do not have the root's key and cannot sign",
         );
@@ -56,7 +56,7 @@ pub(super) fn check_against_root(faults: &mut Faults, cas: &[ExternalCa], status
     let root = pem_body(&status.root_certificate);
     for (n, ca) in cas.iter().enumerate() {
         if pem_body(&ca.certificate).is_some_and(|body| Some(body) != root) {
-            faults.invalid(
+            errors.invalid(
                 format!("external_cas[{n}].certificate"),
                 "expected the cluster's root certificate, found another one; the root cannot be changed, \
                  so name a CA that signs with it and leave cacert out",
@@ -65,21 +65,21 @@ pub(super) fn check_against_root(faults: &mut Faults, cas: &[ExternalCa], status
     }
 }
 
-fn url(faults: &mut Faults, field: String, url: &str) {
+fn url(errors: &mut FieldErrors, field: String, url: &str) {
     let rest = url.strip_prefix("https://").or(url.strip_prefix("http://"));
     let host = rest.and_then(|rest| rest.split(['/', '?', '#']).next());
     let host = host.unwrap_or_default();
     if host.contains('@') {
         let message =
             "expected a URL without a user name or password, since the cluster's settings are no secret";
-        faults.invalid(field, message);
+        errors.invalid(field, message);
     } else if host.is_empty() || url.len() > MAX_URL_BYTES || !url.chars().all(|c| c.is_ascii_graphic()) {
         let expected = "a URL such as https://ca.example.com:8888/api/v1/cfssl/sign";
-        faults.expected(field, expected, format!("{url:.100?}"));
+        errors.expected(field, expected, format!("{url:.100?}"));
     }
 }
 
-/// The Base64 of a text that is exactly one certificate in PEM, without line breaks.
+/// Returns the Base64 body without whitespace, if `pem` is exactly one PEM certificate.
 fn pem_body(pem: &str) -> Option<String> {
     let body = pem.trim().strip_prefix("-----BEGIN CERTIFICATE-----")?;
     let body = body.strip_suffix("-----END CERTIFICATE-----")?;
@@ -132,8 +132,8 @@ mod tests {
             ),
             (&[(URL, ""); 9], Some("external_cas")),
         ] {
-            let faults = validate::cluster(&spec(cas));
-            let fields: Vec<_> = faults.iter().map(|fault| fault.field.as_str()).collect();
+            let errors = validate::cluster(&spec(cas));
+            let fields: Vec<_> = errors.iter().map(|error| error.field.as_str()).collect();
             assert_eq!(fields, Vec::from_iter(expected), "{cas:?}");
         }
     }
@@ -146,8 +146,8 @@ mod tests {
                 sealed_root_key: key.to_vec(),
                 ..ClusterStatus::default()
             };
-            let faults = validate::external_cas(&spec(cas), &status);
-            let message = faults.first().map_or("accepted", |fault| &fault.message);
+            let errors = validate::external_cas(&spec(cas), &status);
+            let message = errors.first().map_or("accepted", |error| &error.message);
             assert!(message.contains(expected), "{message}");
         };
         check(&[(URL, ""), (URL, &pem("AAAA\r\nBBBB"))], b"", "accepted");

@@ -1,16 +1,16 @@
-//! The checks of a network's spec, of the cluster's pools, of names in networks and of how a container resolves others.
+//! Validates network specs, address pools, network aliases and containers' DNS settings.
 //!
-//! Whether a subnet is free is a question to the store, and asked by `request`.
+//! Whether a subnet is free depends on the store and is checked by `request`.
 
 mod ranges;
 
-use super::{Faults, labels, names};
+use super::{FieldErrors, labels, names};
 use crate::{
     model::{
         AddressPools, ContainerSpec, DnsSpec, ENCRYPTED, INGRESS, NetworkDriver, NetworkMode, NetworkSpec,
-        NetworkUse, TaskSpec, Wire,
+        NetworkUse, TaskSpec, UnderlayConfig,
     },
-    refusal::FieldFault,
+    rejection::FieldError,
 };
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use std::{
@@ -18,88 +18,85 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
-/// Names that mean something else in a service's networks, or in Docker's files.
+/// Names with a special meaning in service specs or in Docker.
 const RESERVED_NAMES: [&str; 5] = [INGRESS, "host", "none", "bridge", "default"];
 
-/// Networks of one service: each is a link of every container.
+/// Maximum networks per service. Each is an interface in every container.
 const MAX_NETWORKS: usize = 256;
-/// Further names of a service in one network.
+/// Maximum aliases of a service in one network.
 const MAX_ALIASES: usize = 64;
-/// As resolv.conf, whose own bounds are three and six, with room.
+/// Maximum DNS servers, search domains or options; well above resolv.conf's traditional three and six.
 const MAX_DNS_ENTRIES: usize = 32;
-/// Lines of /etc/hosts.
+/// Maximum extra /etc/hosts entries.
 const MAX_HOSTS: usize = 1024;
-/// Options of a driver, which are only kept.
+/// Maximum driver options.
 const MAX_OPTIONS: usize = 64;
-/// Nodes that have options of their own for one network.
+/// Maximum nodes with their own options for one network.
 const MAX_NODE_OPTIONS: usize = 1024;
 const MAX_POOLS: usize = 16;
 
-/// The checks of one network's spec.
-pub fn network(spec: &NetworkSpec) -> Vec<FieldFault> {
-    let mut faults = Faults::default();
-    names::check_looked_up(&mut faults, "name", &spec.name);
+/// Validates a network spec.
+pub fn network(spec: &NetworkSpec) -> Vec<FieldError> {
+    let mut errors = FieldErrors::default();
+    names::check_resolvable(&mut errors, "name", &spec.name);
     if spec.ingress {
-        ingress(&mut faults, spec);
+        ingress(&mut errors, spec);
     } else {
-        body(&mut faults, spec);
+        body(&mut errors, spec);
     }
-    faults.found
+    errors.list
 }
 
-/// The checks of a replacement for the network `ingress`.
-fn ingress(faults: &mut Faults, spec: &NetworkSpec) {
+/// Validates a replacement for the `ingress` network.
+fn ingress(errors: &mut FieldErrors, spec: &NetworkSpec) {
     if spec.name != INGRESS {
-        faults.expected("ingress", "the name \"ingress\"", format!("{:.64?}", spec.name));
+        errors.expected("ingress", "the name \"ingress\"", format!("{:.64?}", spec.name));
     }
     if spec.driver != NetworkDriver::Overlay || spec.internal || spec.config_only || spec.without_ipv4 {
-        faults.invalid(
+        errors.invalid(
             "ingress",
             "it must be an overlay network with IPv4 that is neither internal nor config-only",
         );
     }
-    settings(faults, spec);
+    settings(errors, spec);
 }
 
-/// The same without the name where a stack gives it one.
-pub(super) fn body(faults: &mut Faults, spec: &NetworkSpec) {
+/// Validates an ordinary network's spec, except for the syntax of its name, which a stack may supply.
+pub(super) fn body(errors: &mut FieldErrors, spec: &NetworkSpec) {
     if RESERVED_NAMES.contains(&spec.name.as_str()) {
-        faults.invalid(
-            "name",
-            format!("{:?} is not the name of a network of one's own", spec.name),
-        );
+        errors.invalid("name", format!("{:?} is a reserved network name", spec.name));
     }
     if spec.ingress {
-        faults.invalid(
+        errors.invalid(
             "ingress",
             format!("the cluster has its network {INGRESS:?} already"),
         );
     }
-    settings(faults, spec);
+    settings(errors, spec);
 }
 
-fn settings(faults: &mut Faults, spec: &NetworkSpec) {
-    labels(faults, "labels", &spec.labels);
+fn settings(errors: &mut FieldErrors, spec: &NetworkSpec) {
+    labels(errors, "labels", &spec.labels);
     if spec.options.len() > MAX_OPTIONS {
-        faults.expected("options", "at most 64", spec.options.len());
+        errors.expected("options", "at most 64", spec.options.len());
     }
-    labels(faults, "options", &spec.options);
+    labels(errors, "options", &spec.options);
     let encrypted = spec.options.get(ENCRYPTED);
-    if let Some(other) = encrypted.filter(|value| !is_truth(value)) {
-        faults.expected(
+    if let Some(other) = encrypted.filter(|value| !is_boolean(value)) {
+        errors.expected(
             "options.encrypted",
             "true (or nothing) or false",
             format!("{other:.64?}"),
         );
     }
-    ranges::check(faults, spec);
-    wire(faults, spec);
+    ranges::check(errors, spec);
+    underlay(errors, spec);
 }
 
-/// The options of networks whose members are on a link of their host.
-fn wire(faults: &mut Faults, spec: &NetworkSpec) {
+/// Validates per-node options, and the options of macvlan and ipvlan networks.
+fn underlay(errors: &mut FieldErrors, spec: &NetworkSpec) {
     if spec.node_options.len() > MAX_NODE_OPTIONS {
-        return faults.expected(
+        return errors.expected(
             "node_options",
             "those of at most 1024 nodes",
             spec.node_options.len(),
@@ -110,7 +107,7 @@ fn wire(faults: &mut Faults, spec: &NetworkSpec) {
         .values()
         .filter(|options| options.len() > MAX_OPTIONS)
     {
-        faults.expected("node_options", "at most 64 for a node", options.len());
+        errors.expected("node_options", "at most 64 for a node", options.len());
     }
     if spec.config_only || spec.options.len() > MAX_OPTIONS {
         return;
@@ -122,43 +119,44 @@ fn wire(faults: &mut Faults, spec: &NetworkSpec) {
     });
     let common = spec.node_options.is_empty().then(|| spec.options.clone());
     for options in of_nodes.chain(common) {
-        if let Err(error) = Wire::of(spec.driver, &options) {
-            faults.invalid(format!("options.{}", error.option), error.message);
+        if let Err(error) = UnderlayConfig::from_options(spec.driver, &options) {
+            errors.invalid(format!("options.{}", error.option), error.message);
             return;
         }
     }
-    if spec.driver.is_on_wire() && spec.is_encrypted() {
-        faults.invalid(
+    if spec.driver.is_underlay() && spec.is_encrypted() {
+        errors.invalid(
             "options.encrypted",
-            "members are on a link of their host themselves: nothing encrypts for them",
+            "macvlan and ipvlan networks cannot be encrypted",
         );
     }
 }
 
-/// What a mistyped word would mean must not be left to chance: somebody may rely on it.
-fn is_truth(value: &str) -> bool {
+/// Returns whether `value` is a recognized boolean. A typo must not silently decide whether traffic is
+/// encrypted.
+fn is_boolean(value: &str) -> bool {
     let words = ["", "true", "1", "yes", "on", "false", "0"];
     words.contains(&value.to_ascii_lowercase().as_str())
 }
 
-pub(super) fn subnet(faults: &mut Faults, field: &str, subnet: IpNet) {
-    // Five tasks and a service fit into the smallest; beyond the largest nobody has that many.
+pub(super) fn subnet(errors: &mut FieldErrors, field: &str, subnet: IpNet) {
+    // The smallest subnet fits five tasks and a VIP; no cluster needs more than the largest.
     let (lengths, expected) = match subnet {
         IpNet::V4(_) => (8..=29, "a length of /8 to /29"),
         IpNet::V6(_) => (48..=112, "a length of /48 to /112"),
     };
     if !lengths.contains(&subnet.prefix_len()) {
-        faults.expected(field, expected, subnet);
+        errors.expected(field, expected, subnet);
     }
     if subnet.addr() != subnet.network() {
-        faults.expected(field, &format!("{}", subnet.trunc()), subnet);
+        errors.expected(field, &format!("{}", subnet.trunc()), subnet);
     }
-    if let Some(what) = reserved(subnet) {
-        faults.invalid(field, format!("{subnet} is {what}"));
+    if let Some(purpose) = reserved(subnet) {
+        errors.invalid(field, format!("{subnet} is {purpose}"));
     }
 }
 
-/// What is in the range that is nobody's to give, if anything.
+/// Describes the special-purpose range that the subnet overlaps, if any.
 fn reserved(subnet: IpNet) -> Option<&'static str> {
     let v4 = |a, b, c, d, length| IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(a, b, c, d), length));
     let v6 = |first, length| {
@@ -179,142 +177,148 @@ fn reserved(subnet: IpNet) -> Option<&'static str> {
     ];
     all.into_iter()
         .find(|(range, _)| range.contains(&subnet) || subnet.contains(range))
-        .map(|(_, what)| what)
+        .map(|(_, purpose)| purpose)
 }
 
-/// The checks of where a cluster's subnets come from.
-pub(super) fn pools(faults: &mut Faults, pools: &AddressPools) {
+/// Validates a cluster's address pools.
+pub(super) fn pools(errors: &mut FieldErrors, pools: &AddressPools) {
     if pools.v4.len() > MAX_POOLS {
-        return faults.expected("pools.v4", "at most 16 ranges", pools.v4.len());
+        return errors.expected("pools.v4", "at most 16 ranges", pools.v4.len());
     }
     if pools.v4.is_empty() {
-        faults.expected("pools.v4", "1 to 16 ranges", 0);
+        errors.expected("pools.v4", "1 to 16 ranges", 0);
     }
     let length = pools.v4_subnet_length;
     if !(8..=29).contains(&length) {
-        faults.expected("pools.v4_subnet_length", "8 to 29", length);
+        errors.expected("pools.v4_subnet_length", "8 to 29", length);
     }
     for (n, pool) in pools.v4.iter().enumerate() {
         let field = format!("pools.v4[{n}]");
         if pool.prefix_len() < 8 || pool.prefix_len() > length {
-            faults.expected(field.as_str(), &format!("a length of /8 to /{length}"), pool);
+            errors.expected(field.as_str(), &format!("a length of /8 to /{length}"), pool);
         }
         if pool.addr() != pool.network() {
-            faults.expected(field.as_str(), &pool.trunc().to_string(), pool);
+            errors.expected(field.as_str(), &pool.trunc().to_string(), pool);
         }
-        if let Some(what) = reserved(IpNet::V4(*pool)) {
-            faults.invalid(field.as_str(), format!("{pool} is {what}"));
+        if let Some(purpose) = reserved(IpNet::V4(*pool)) {
+            errors.invalid(field.as_str(), format!("{pool} is {purpose}"));
         }
         if let Some(other) = pools.v4[..n]
             .iter()
             .find(|other| other.contains(pool) || pool.contains(*other))
         {
-            faults.invalid(field, format!("{pool} meets {other}"));
+            errors.invalid(field, format!("{pool} overlaps {other}"));
         }
     }
     if let Some(pool) = pools.v6 {
         let local = Ipv6Net::new_assert(Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 0), 8);
         if pool.prefix_len() != 48 || !local.contains(&pool) || pool.addr() != pool.network() {
-            faults.expected("pools.v6", "a unique local /48, of fd00::/8", pool);
+            errors.expected("pools.v6", "a unique local /48, of fd00::/8", pool);
         }
     }
 }
 
-/// The hardware address of a container's first link.
-pub(super) fn mac_address(faults: &mut Faults, spec: &ContainerSpec) {
+/// Validates the MAC address of a container's first interface.
+pub(super) fn mac_address(errors: &mut FieldErrors, spec: &ContainerSpec) {
     if spec.mac_address.is_some() && spec.network != NetworkMode::Networks {
-        faults.invalid(
+        errors.invalid(
             "task.container.mac_address",
-            "the container has no link of its own that could have a hardware address: let it join a network",
+            "the container has no interface of its own to give a MAC address: attach it to a network",
         );
     }
 }
 
-/// The networks that tasks join, and the names they have there.
-pub(super) fn uses(faults: &mut Faults, task: &TaskSpec) {
+/// Validates a task's network mode and network attachments.
+pub(super) fn uses(errors: &mut FieldErrors, task: &TaskSpec) {
     let networks = &task.networks;
     let other = task.container.network_service.as_deref();
     if other.is_some() != (task.container.network == NetworkMode::Service) {
-        faults.invalid(
+        errors.invalid(
             "task.container.network",
-            "a service is named where its network is shared, and only there",
+            "a service name is required for network mode service, and not allowed otherwise",
         );
     }
-    if let Some(other) = other.filter(|other| other.is_empty() || other.len() > super::MAX_WORD_BYTES) {
-        faults.expected(
+    if let Some(other) = other.filter(|other| other.is_empty() || other.len() > super::MAX_NAME_BYTES) {
+        errors.expected(
             "task.container.network",
             "a service's name",
             format!("{other:.64?}"),
         );
     }
     let dns = &task.container.dns;
-    let asked = [
+    let settings_given = [
         ("servers", !dns.servers.is_empty()),
         ("search", !dns.search.is_empty()),
         ("options", !dns.options.is_empty()),
     ];
-    for (part, _) in asked.iter().filter(|(_, given)| *given && other.is_some()) {
-        faults.invalid(
+    for (part, _) in settings_given
+        .iter()
+        .filter(|(_, given)| *given && other.is_some())
+    {
+        errors.invalid(
             format!("task.container.dns.{part}"),
-            "it is that of the container whose network is shared: set it there",
+            "DNS settings come from the container whose network is shared: set them there",
         );
     }
     match task.container.network {
         NetworkMode::Networks => {}
         NetworkMode::Host | NetworkMode::None | NetworkMode::Service if networks.is_empty() => {}
-        NetworkMode::Host => faults.invalid(
+        NetworkMode::Host => errors.invalid(
             "task.networks",
-            "a container on the host's network joins no other",
+            "a container on the host's network cannot join other networks",
         ),
-        NetworkMode::None => faults.invalid("task.networks", "a container without a network joins none"),
-        NetworkMode::Service => faults.invalid(
+        NetworkMode::None => errors.invalid(
             "task.networks",
-            "a container that shares another one's network joins no other",
+            "a container with network mode none cannot join networks",
+        ),
+        NetworkMode::Service => errors.invalid(
+            "task.networks",
+            "a container that shares another one's network cannot join other networks",
         ),
     }
     if networks.len() > MAX_NETWORKS {
-        return faults.expected("task.networks", "at most 256", networks.len());
+        return errors.expected("task.networks", "at most 256", networks.len());
     }
     let mut named = BTreeSet::new();
     for (n, used) in networks.iter().enumerate() {
         let field = format!("task.networks[{n}]");
-        if used.network.is_empty() || used.network.len() > super::MAX_WORD_BYTES {
-            faults.expected(
+        if used.network.is_empty() || used.network.len() > super::MAX_NAME_BYTES {
+            errors.expected(
                 format!("{field}.network"),
                 "a network's name or id",
                 format!("{:.64?}", used.network),
             );
         }
         if !named.insert(&used.network) {
-            faults.invalid(
+            errors.invalid(
                 format!("{field}.network"),
                 format!("network {:?} is named twice", used.network),
             );
         }
-        names_in(faults, &field, used);
+        aliases_and_links(errors, &field, used);
     }
 }
 
-/// The names that a service has in a network, and those that its containers have for others.
-fn names_in(faults: &mut Faults, field: &str, used: &NetworkUse) {
+/// Validates a service's aliases and links in one network.
+fn aliases_and_links(errors: &mut FieldErrors, field: &str, used: &NetworkUse) {
     if used.aliases.len() > MAX_ALIASES {
-        faults.expected(format!("{field}.aliases"), "at most 64", used.aliases.len());
+        errors.expected(format!("{field}.aliases"), "at most 64", used.aliases.len());
     }
     for (m, alias) in used.aliases.iter().enumerate() {
-        names::check_dns(faults, &format!("{field}.aliases[{m}]"), alias);
+        names::check_dns(errors, &format!("{field}.aliases[{m}]"), alias);
     }
     if used.links.len() > MAX_ALIASES {
-        faults.expected(format!("{field}.links"), "at most 64", used.links.len());
+        errors.expected(format!("{field}.links"), "at most 64", used.links.len());
     }
     for (m, (name, target)) in used.links.iter().enumerate() {
         for name in [name, target] {
-            names::check_dns(faults, &format!("{field}.links[{m}]"), name);
+            names::check_dns(errors, &format!("{field}.links[{m}]"), name);
         }
     }
 }
 
-/// How a container resolves what is no name of the cluster's.
-pub(super) fn dns(faults: &mut Faults, dns: &DnsSpec) {
+/// Validates a container's DNS settings.
+pub(super) fn dns(errors: &mut FieldErrors, dns: &DnsSpec) {
     let field = |name: &str| format!("task.container.dns.{name}");
     for (name, count) in [
         ("servers", dns.servers.len()),
@@ -322,19 +326,19 @@ pub(super) fn dns(faults: &mut Faults, dns: &DnsSpec) {
         ("options", dns.options.len()),
     ] {
         if count > MAX_DNS_ENTRIES {
-            faults.expected(field(name), "at most 32", count);
+            errors.expected(field(name), "at most 32", count);
         }
     }
     for (n, server) in dns.servers.iter().enumerate() {
         if server.is_unspecified() || server.is_multicast() {
-            faults.expected(field(&format!("servers[{n}]")), "the address of one host", server);
+            errors.expected(field(&format!("servers[{n}]")), "the address of one host", server);
         }
     }
     for (n, domain) in dns.search.iter().enumerate() {
-        // A single dot switches the search off, as in resolv.conf.
+        // A single dot disables the search list, as in resolv.conf.
         if domain != "." {
             names::check_dns(
-                faults,
+                errors,
                 &field(&format!("search[{n}]")),
                 domain.trim_end_matches('.'),
             );
@@ -345,7 +349,7 @@ pub(super) fn dns(faults: &mut Faults, dns: &DnsSpec) {
         let word = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
         let number = !value.is_empty() && value.len() <= 5 && value.bytes().all(|b| b.is_ascii_digit());
         if name.is_empty() || name.len() > 32 || !name.chars().all(word) || !number {
-            faults.expected(
+            errors.expected(
                 field(&format!("options[{n}]")),
                 "an option of resolv.conf such as ndots:2",
                 format!("{option:.64?}"),
@@ -354,16 +358,16 @@ pub(super) fn dns(faults: &mut Faults, dns: &DnsSpec) {
     }
 }
 
-/// Extra lines of /etc/hosts.
-pub(super) fn hosts(faults: &mut Faults, hosts: &[(String, String)]) {
+/// Validates extra /etc/hosts entries.
+pub(super) fn hosts(errors: &mut FieldErrors, hosts: &[(String, String)]) {
     if hosts.len() > MAX_HOSTS {
-        faults.expected("task.container.extra_hosts", "at most 1024", hosts.len());
+        errors.expected("task.container.extra_hosts", "at most 1024", hosts.len());
     }
     for (n, (name, address)) in hosts.iter().enumerate() {
         let field = format!("task.container.extra_hosts[{n}]");
-        names::check_dns(faults, &field, name);
+        names::check_dns(errors, &field, name);
         if address != "host-gateway" && address.parse::<IpAddr>().is_err() {
-            faults.expected(field, "an IP address or host-gateway", format!("{address:.64?}"));
+            errors.expected(field, "an IP address or host-gateway", format!("{address:.64?}"));
         }
     }
 }

@@ -1,64 +1,65 @@
-//! The checks of secrets and configs, and of what containers do with them.
+//! Validates secrets and configs, and how containers mount them.
 //!
-//! Sizes are Swarm's, so that what fits there fits here.
+//! The size limits are Swarm's, so anything that fits there fits here.
 
-use super::{Faults, labels, names};
+use super::{FieldErrors, labels, names};
 use crate::{
-    model::{Content, PayloadKind, PayloadSpec, PayloadUse},
-    registry::login_of,
+    model::{PayloadContent, PayloadKind, PayloadSpec, PayloadUse},
+    registry::login_registry,
 };
 use std::collections::BTreeSet;
 
-/// Swarm's limits: every manager keeps all of them in memory.
+/// Swarm's size limits. Every manager keeps all payloads in memory.
 pub const MAX_SECRET_BYTES: usize = 500 * 1024;
 pub const MAX_CONFIG_BYTES: usize = 1000 * 1024;
 
-pub(super) fn check(faults: &mut Faults, spec: &PayloadSpec, bytes: Option<&Content>) {
-    match login_of(&spec.name) {
-        Some(registry) if spec.kind == PayloadKind::Secret => host(faults, registry),
-        Some(_) | None => names::check(faults, "name", &spec.name),
+pub(super) fn check(errors: &mut FieldErrors, spec: &PayloadSpec, bytes: Option<&PayloadContent>) {
+    match login_registry(&spec.name) {
+        Some(registry) if spec.kind == PayloadKind::Secret => host(errors, registry),
+        Some(_) | None => names::check(errors, "name", &spec.name),
     }
-    labels(faults, "labels", &spec.labels);
+    labels(errors, "labels", &spec.labels);
     if let Some(bytes) = bytes {
-        content(faults, spec.kind, bytes);
+        content(errors, spec.kind, bytes);
     }
 }
 
-/// A registry's host with its port, if it has one.
-fn host(faults: &mut Faults, name: &str) {
+/// Validates a registry host with an optional port.
+fn host(errors: &mut FieldErrors, name: &str) {
     let inside = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | ':' | '[' | ']');
     if name.is_empty() || name.len() > 255 || !name.chars().all(inside) {
         let expected = "the host of a registry, as in registry.example:5000";
-        faults.expected("name", expected, format!("{name:.300?}"));
+        errors.expected("name", expected, format!("{name:.300?}"));
     }
 }
 
-pub(super) fn content(faults: &mut Faults, kind: PayloadKind, content: &Content) {
+pub(super) fn content(errors: &mut FieldErrors, kind: PayloadKind, content: &PayloadContent) {
     let bytes = content.bytes().len();
     match kind {
-        // Nearly always a variable that is not set.
-        PayloadKind::Secret if bytes == 0 => faults.invalid("content", "a secret cannot be empty"),
+        // An empty secret nearly always comes from an unset variable.
+        PayloadKind::Secret if bytes == 0 => errors.invalid("content", "a secret cannot be empty"),
         PayloadKind::Secret if bytes > MAX_SECRET_BYTES => {
-            faults.expected("content", "at most 500 KiB", format!("{bytes} bytes"));
+            errors.expected("content", "at most 500 KiB", format!("{bytes} bytes"));
         }
         PayloadKind::Config if bytes > MAX_CONFIG_BYTES => {
-            faults.expected("content", "at most 1000 KiB", format!("{bytes} bytes"));
+            errors.expected("content", "at most 1000 KiB", format!("{bytes} bytes"));
         }
         PayloadKind::Secret | PayloadKind::Config => {}
     }
 }
 
-/// No two of them at one path, and none where a mount is.
-pub(super) fn uses<'a>(faults: &mut Faults, used: &'a [PayloadUse], mut targets: BTreeSet<&'a str>) {
+/// Validates payload mounts. Their targets must differ from each other and from `targets`, those of other
+/// mounts.
+pub(super) fn uses<'a>(errors: &mut FieldErrors, used: &'a [PayloadUse], mut targets: BTreeSet<&'a str>) {
     for (n, payload) in used.iter().enumerate() {
         let field = |name: &str| format!("task.container.payloads[{n}].{name}");
-        names::check(faults, &field("source"), &payload.source);
-        names::check_absolute(faults, &field("target"), &payload.target);
+        names::check(errors, &field("source"), &payload.source);
+        names::check_absolute(errors, &field("target"), &payload.target);
         if !targets.insert(&payload.target) {
-            faults.invalid(field("target"), format!("{:?} is mounted twice", payload.target));
+            errors.invalid(field("target"), format!("{:?} is mounted twice", payload.target));
         }
         if payload.mode > 0o7777 {
-            faults.expected(
+            errors.expected(
                 field("mode"),
                 "at most 7777 (octal)",
                 format!("{:o}", payload.mode),

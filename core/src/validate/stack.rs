@@ -1,46 +1,48 @@
-//! The checks of a stack's spec: its services, networks, secrets and configs, and what they say of each other.
+//! Validates a stack spec: its services, networks, secrets and configs, and the references between them.
 //!
-//! Fields are named `services.<name>.…`. A service names what the file declares, so that nothing outside of it is meant by
+//! A service may refer only to objects that the compose file declares, so it cannot use an outside object by
 //! accident.
 
-use super::{Faults, cycles::Components, names, network, payload, service::body};
+use super::{FieldErrors, cycles::Components, names, network, payload, service::body};
 use crate::{
     limits,
     model::{PayloadKind, ServiceSpec, StackNetwork, StackPayload, StackSpec},
-    refusal::FieldFault,
+    rejection::FieldError,
 };
 
-/// The checks of a stack's spec; fields are named `services.<name>.…`.
-pub fn stack(spec: &StackSpec) -> Vec<FieldFault> {
+/// Validates a stack spec. Field paths look like `services.<name>.…`.
+pub fn stack(spec: &StackSpec) -> Vec<FieldError> {
     let exceeded = limits::stack(spec);
     if !exceeded.is_empty() {
         return exceeded;
     }
-    let mut faults = Faults::default();
-    names::check(&mut faults, "name", &spec.name);
-    let waits = Components::of(waits(spec));
+    let mut errors = FieldErrors::default();
+    names::check(&mut errors, "name", &spec.name);
+    let waits = Components::of(wait_edges(spec));
     for (name, service) in &spec.services {
-        let mut own = Faults::default();
+        let mut nested = FieldErrors::default();
         let stored = format!("{}_{name}", spec.name);
-        names::check_looked_up(&mut own, "name", &stored);
-        if own.found.is_empty() {
-            // Within the stack it is looked up by this one.
-            names::check_dns(&mut own, "name", name);
+        names::check_resolvable(&mut nested, "name", &stored);
+        if nested.list.is_empty() {
+            // Within the stack, the service is resolved by its short name.
+            names::check_dns(&mut nested, "name", name);
         }
         if service.name != stored && service.name != *name {
-            own.expected("name", &format!("{stored:?}"), format!("{:?}", service.name));
+            nested.expected("name", &format!("{stored:?}"), format!("{:?}", service.name));
         }
-        body(&mut own, service, Some(&spec.name));
-        stack_uses(&mut own, spec, service);
-        dependencies(&mut own, (spec, &waits), (name, service));
-        shared_namespaces(&mut own, (spec, &waits), (name, service));
-        faults.found.extend(own.found.into_iter().map(|fault| FieldFault {
-            field: format!("services.{name}.{}", fault.field),
-            ..fault
-        }));
+        body(&mut nested, service, Some(&spec.name));
+        stack_uses(&mut nested, spec, service);
+        dependencies(&mut nested, (spec, &waits), (name, service));
+        shared_namespaces(&mut nested, (spec, &waits), (name, service));
+        errors
+            .list
+            .extend(nested.list.into_iter().map(|error| FieldError {
+                field: format!("services.{name}.{}", error.field),
+                ..error
+            }));
     }
     for (name, stack_network) in &spec.networks {
-        let mut own = Faults::default();
+        let mut nested = FieldErrors::default();
         match stack_network {
             StackNetwork::Own(network) => {
                 let stored = format!("{}_{name}", spec.name);
@@ -49,31 +51,35 @@ pub fn stack(spec: &StackSpec) -> Vec<FieldFault> {
                 } else {
                     &network.name
                 };
-                names::check_looked_up(&mut own, "name", named);
-                network::body(&mut own, network);
+                names::check_resolvable(&mut nested, "name", named);
+                network::body(&mut nested, network);
             }
-            StackNetwork::External(stored) => names::check(&mut own, "external", stored),
+            StackNetwork::External(stored) => names::check(&mut nested, "external", stored),
         }
-        faults.found.extend(own.found.into_iter().map(|fault| FieldFault {
-            field: format!("networks.{name}.{}", fault.field),
-            ..fault
-        }));
+        errors
+            .list
+            .extend(nested.list.into_iter().map(|error| FieldError {
+                field: format!("networks.{name}.{}", error.field),
+                ..error
+            }));
     }
     for kind in [PayloadKind::Secret, PayloadKind::Config] {
         for (name, declared) in spec.payloads(kind) {
-            let mut own = Faults::default();
-            stack_payload(&mut own, (kind, &spec.name, name), declared);
-            faults.found.extend(own.found.into_iter().map(|fault| FieldFault {
-                field: format!("{}s.{name}.{}", kind.name(), fault.field),
-                ..fault
-            }));
+            let mut nested = FieldErrors::default();
+            stack_payload(&mut nested, (kind, &spec.name, name), declared);
+            errors
+                .list
+                .extend(nested.list.into_iter().map(|error| FieldError {
+                    field: format!("{}s.{name}.{}", kind.name(), error.field),
+                    ..error
+                }));
         }
     }
-    faults.found
+    errors.list
 }
 
 fn stack_payload(
-    faults: &mut Faults,
+    errors: &mut FieldErrors,
     (kind, stack, name): (PayloadKind, &str, &str),
     declared: &StackPayload,
 ) {
@@ -83,19 +89,19 @@ fn stack_payload(
             if stored.name.is_empty() {
                 stored.name = format!("{stack}_{name}");
             }
-            payload::check(faults, &stored, content.as_ref());
+            payload::check(errors, &stored, content.as_ref());
             if spec.kind != kind {
-                faults.expected("kind", kind.name(), spec.kind.name());
+                errors.expected("kind", kind.name(), spec.kind.name());
             }
         }
-        StackPayload::External(stored) => names::check(faults, "external", stored),
+        StackPayload::External(stored) => names::check(errors, "external", stored),
     }
 }
 
-fn stack_uses(faults: &mut Faults, stack: &StackSpec, service: &ServiceSpec) {
+fn stack_uses(errors: &mut FieldErrors, stack: &StackSpec, service: &ServiceSpec) {
     for (n, used) in service.task.networks.iter().enumerate() {
         if !stack.networks.contains_key(&used.network) {
-            faults.invalid(
+            errors.invalid(
                 format!("task.networks[{n}].network"),
                 format!("network {:?} is not among the stack's networks", used.network),
             );
@@ -104,7 +110,7 @@ fn stack_uses(faults: &mut Faults, stack: &StackSpec, service: &ServiceSpec) {
     for (n, used) in service.task.container.payloads.iter().enumerate() {
         if !stack.payloads(used.kind).contains_key(&used.source) {
             let kind = used.kind.name();
-            faults.invalid(
+            errors.invalid(
                 format!("task.container.payloads[{n}].source"),
                 format!("{kind} {:?} is not among the stack's {kind}s", used.source),
             );
@@ -112,54 +118,54 @@ fn stack_uses(faults: &mut Faults, stack: &StackSpec, service: &ServiceSpec) {
     }
 }
 
-/// Each dependency is another service of the stack that does not wait for this one in its turn.
+/// Checks that each dependency is in the stack and creates no cycle.
 fn dependencies(
-    faults: &mut Faults,
+    errors: &mut FieldErrors,
     (stack, waits): (&StackSpec, &Components<'_>),
     (name, service): (&str, &ServiceSpec),
 ) {
     for (n, dependency) in service.depends_on.iter().enumerate() {
         let field = format!("depends_on[{n}].service");
-        let other = within(stack, &dependency.service);
+        let other = short_name(stack, &dependency.service);
         if !stack.services.contains_key(other) {
-            faults.invalid(field, format!("service {other:?} is not in the stack"));
+            errors.invalid(field, format!("service {other:?} is not in the stack"));
         } else if waits.is_on_cycle(name, other) {
-            faults.invalid(
+            errors.invalid(
                 field,
-                format!("service {name:?} waits for {other:?}, which waits for it in its turn"),
+                format!("service {name:?} waits for {other:?}, which waits for it in turn"),
             );
         }
     }
 }
 
-/// The service that it shares namespaces with is another one of the stack that does not wait for this one.
+/// Checks that each service whose namespaces are shared is in the stack and creates no cycle.
 fn shared_namespaces(
-    faults: &mut Faults,
+    errors: &mut FieldErrors,
     (stack, waits): (&StackSpec, &Components<'_>),
     (name, service): (&str, &ServiceSpec),
 ) {
     let container = &service.task.container;
-    for (field, what, other) in [
+    for (field, namespace, other) in [
         ("network", "network", &container.network_service),
         ("pid_service", "processes", &container.pid_service),
         ("ipc_service", "IPC", &container.ipc_service),
     ] {
         let Some(other) = other else { continue };
-        let other = within(stack, other);
+        let other = short_name(stack, other);
         let field = format!("task.container.{field}");
         if !stack.services.contains_key(other) {
-            faults.invalid(field, format!("service {other:?} is not in the stack"));
+            errors.invalid(field, format!("service {other:?} is not in the stack"));
         } else if waits.is_on_cycle(name, other) {
-            faults.invalid(
+            errors.invalid(
                 field,
-                format!("service {name:?} shares the {what} of {other:?}, which waits for it in its turn"),
+                format!("service {name:?} shares the {namespace} of {other:?}, which waits for it in turn"),
             );
         }
     }
 }
 
-/// A service's name within the file, whichever of its two names this is.
-fn within<'a>(stack: &StackSpec, name: &'a str) -> &'a str {
+/// Returns a service's name in the compose file, given that name or its stored name.
+fn short_name<'a>(stack: &StackSpec, name: &'a str) -> &'a str {
     let stored = name.strip_prefix(stack.name.as_str());
     let inner = stored.and_then(|rest| rest.strip_prefix('_'));
     inner
@@ -168,7 +174,7 @@ fn within<'a>(stack: &StackSpec, name: &'a str) -> &'a str {
 }
 
 /// Returns each service with each one that it waits for: its dependencies, and those whose namespaces it shares.
-fn waits(stack: &StackSpec) -> impl Iterator<Item = (&str, &str)> {
+fn wait_edges(stack: &StackSpec) -> impl Iterator<Item = (&str, &str)> {
     stack.services.iter().flat_map(move |(name, service)| {
         let container = &service.task.container;
         let shared = [
@@ -178,6 +184,6 @@ fn waits(stack: &StackSpec) -> impl Iterator<Item = (&str, &str)> {
         ];
         let depends_on = service.depends_on.iter().map(|dependency| &dependency.service);
         let others = depends_on.chain(shared.into_iter().flatten());
-        others.map(move |other| (name.as_str(), within(stack, other)))
+        others.map(move |other| (name.as_str(), short_name(stack, other)))
     })
 }

@@ -1,5 +1,4 @@
-//! Faults and the fields they are found in, spec by spec. How refusals are worded for users is in the
-//! scenario scripts.
+//! Tests of which fields validation rejects. The wording of messages is covered by the scenario scripts.
 
 use super::*;
 use crate::model::*;
@@ -46,7 +45,7 @@ fn joined(network: &str, aliases: &[&str]) -> NetworkUse {
 fn check(change: impl FnOnce(&mut ServiceSpec), fields: &[&str]) {
     let mut spec = spec();
     change(&mut spec);
-    let found: Vec<_> = service(&spec).into_iter().map(|fault| fault.field).collect();
+    let found: Vec<_> = service(&spec).into_iter().map(|error| error.field).collect();
     assert_eq!(found, fields, "{spec:?}");
 }
 
@@ -56,7 +55,7 @@ fn a_plain_service_is_accepted() {
 }
 
 #[test]
-fn capabilities_have_the_kernels_names() {
+fn capability_names_are_validated() {
     check(
         |s| {
             let names = ["all", "cap_net_admin", "SYS_TIME", "WARP"];
@@ -68,7 +67,7 @@ fn capabilities_have_the_kernels_names() {
 }
 
 #[test]
-fn every_fault_names_its_field() {
+fn every_error_names_its_field() {
     check(|s| s.name = "a b".to_owned(), &["name"]);
     check(|s| s.task.container.image.clear(), &["task.container.image"]);
     check(
@@ -141,7 +140,7 @@ fn every_fault_names_its_field() {
 }
 
 #[test]
-fn disks_and_hardware_addresses_have_bounds() {
+fn block_io_and_mac_address_are_validated() {
     let device = |path: &str, io: DeviceIo| BlockIo {
         devices: [(path.to_owned(), io)].into(),
         ..BlockIo::default()
@@ -238,7 +237,7 @@ fn mounts_are_absolute_and_do_not_collide() {
 }
 
 #[test]
-fn updates_and_rollbacks_have_options_within_bounds() {
+fn update_options_are_bounded() {
     let longer = Duration::from_secs(8 * 24 * 3600);
     let options = |config: &mut UpdateConfig| {
         *config = UpdateConfig {
@@ -271,7 +270,7 @@ fn updates_and_rollbacks_have_options_within_bounds() {
 }
 
 #[test]
-fn a_job_ends_and_is_not_updated_task_by_task() {
+fn jobs_reject_update_options() {
     let job = |s: &mut ServiceSpec| {
         s.mode = Mode::ReplicatedJob {
             completions: 2,
@@ -305,7 +304,7 @@ fn a_job_ends_and_is_not_updated_task_by_task() {
 }
 
 #[test]
-fn a_dependency_is_another_service_named_once() {
+fn rejects_self_and_duplicate_dependencies() {
     let on = |names: &[&str]| -> Vec<Dependency> {
         let dependency = |name: &&str| Dependency {
             service: (*name).to_owned(),
@@ -322,7 +321,7 @@ fn a_dependency_is_another_service_named_once() {
 }
 
 #[test]
-fn a_stack_names_the_service_and_the_field() {
+fn stack_errors_name_service_and_field() {
     let mut bad = spec();
     bad.name = "api".to_owned();
     bad.update.max_failure_ratio_permille = 1001;
@@ -338,7 +337,7 @@ fn a_stack_names_the_service_and_the_field() {
         .into(),
         ..StackSpec::default()
     };
-    let fields: Vec<_> = stack(&stack_spec).into_iter().map(|fault| fault.field).collect();
+    let fields: Vec<_> = stack(&stack_spec).into_iter().map(|error| error.field).collect();
     assert_eq!(
         fields,
         [
@@ -363,7 +362,7 @@ fn cluster_settings_have_bounds() {
         labels: Labels::from([(String::new(), "x".to_owned())]),
         ..ClusterSpec::default()
     };
-    let fields: Vec<_> = cluster(&wild).into_iter().map(|fault| fault.field).collect();
+    let fields: Vec<_> = cluster(&wild).into_iter().map(|error| error.field).collect();
     assert_eq!(
         fields,
         [
@@ -380,7 +379,7 @@ fn cluster_settings_have_bounds() {
 }
 
 #[test]
-fn what_a_node_says_of_itself_is_short_and_plain() {
+fn node_description_strings_are_bounded() {
     let plain = NodeDescription {
         hostname: "one.example".to_owned(),
         ..NodeDescription::default()
@@ -389,7 +388,7 @@ fn what_a_node_says_of_itself_is_short_and_plain() {
     let fields = |described: NodeDescription| -> Vec<String> {
         description(&described)
             .into_iter()
-            .map(|fault| fault.field)
+            .map(|error| error.field)
             .collect()
     };
     let long = NodeDescription {
@@ -406,7 +405,7 @@ fn what_a_node_says_of_itself_is_short_and_plain() {
 }
 
 #[test]
-fn ports_are_published_as_the_container_can_be_reached() {
+fn published_ports_are_validated() {
     let twice = || vec![port(80, 8080, PortMode::Ingress), port(81, 8080, PortMode::Host)];
     check(
         |s| s.ports = vec![port(80, 8080, PortMode::Ingress), port(80, 0, PortMode::Host)],
@@ -542,14 +541,14 @@ fn resolvers_and_hosts_are_checked() {
 }
 
 #[test]
-fn subnets_are_ones_that_can_be_given() {
+fn rejects_unusable_subnets() {
     let fields = |subnets: &[&str], ipv6| -> Vec<String> {
         let spec = NetworkSpec {
             subnets: subnets.iter().map(|subnet| subnet.parse().unwrap()).collect(),
             ipv6,
             ..named("front")
         };
-        network(&spec).into_iter().map(|fault| fault.field).collect()
+        network(&spec).into_iter().map(|error| error.field).collect()
     };
     let none: [&str; 0] = [];
     for good in ["10.1.0.0/16", "192.168.7.0/29", "100.64.0.0/10", "8.0.0.0/8"] {
@@ -585,14 +584,14 @@ fn subnets_are_ones_that_can_be_given() {
 }
 
 #[test]
-fn what_is_said_of_addresses_is_said_of_a_subnet() {
+fn ranges_and_addresses_must_be_in_a_subnet() {
     let check = |change: &dyn Fn(&mut NetworkSpec), expect: &[&str]| {
         let mut spec = NetworkSpec {
             subnets: vec!["10.1.0.0/16".parse().unwrap(), "10.2.0.0/24".parse().unwrap()],
             ..named("front")
         };
         change(&mut spec);
-        let fields: Vec<String> = network(&spec).into_iter().map(|fault| fault.field).collect();
+        let fields: Vec<String> = network(&spec).into_iter().map(|error| error.field).collect();
         assert_eq!(fields, expect);
     };
     let range = |text: &str| text.parse().unwrap();
@@ -633,7 +632,7 @@ fn what_is_said_of_addresses_is_said_of_a_subnet() {
 }
 
 #[test]
-fn whether_a_network_is_encrypted_is_said_in_dockers_words() {
+fn encrypted_option_accepts_docker_booleans() {
     for (value, expect) in [
         ("", Some(true)),
         ("true", Some(true)),
@@ -648,9 +647,9 @@ fn whether_a_network_is_encrypted_is_said_in_dockers_words() {
             options: [("encrypted".to_owned(), value.to_owned())].into(),
             ..named("front")
         };
-        let faults = network(&spec);
-        assert_eq!(faults.is_empty(), expect.is_some(), "{value:?}");
-        assert!(faults.iter().all(|fault| fault.field == "options.encrypted"));
+        let errors = network(&spec);
+        assert_eq!(errors.is_empty(), expect.is_some(), "{value:?}");
+        assert!(errors.iter().all(|error| error.field == "options.encrypted"));
         assert!(
             expect.is_none_or(|encrypted| spec.is_encrypted() == encrypted),
             "{value:?}"
@@ -659,7 +658,7 @@ fn whether_a_network_is_encrypted_is_said_in_dockers_words() {
 }
 
 #[test]
-fn what_is_looked_up_has_a_name_that_resolvers_take() {
+fn names_must_be_valid_in_dns() {
     for (name, valid) in [
         ("web", true),
         ("my_web.v2", true),
@@ -669,8 +668,8 @@ fn what_is_looked_up_has_a_name_that_resolvers_take() {
     ] {
         let expect: &[&str] = if valid { &[] } else { &["name"] };
         check(|service| service.name = name.to_owned(), expect);
-        let faults = network(&named(name));
-        assert_eq!(faults.is_empty(), valid, "network {name}: {faults:?}");
+        let errors = network(&named(name));
+        assert_eq!(errors.is_empty(), valid, "network {name}: {errors:?}");
         let mut inside = spec();
         inside.name = name.to_owned();
         let stack_spec = StackSpec {
@@ -679,14 +678,14 @@ fn what_is_looked_up_has_a_name_that_resolvers_take() {
             networks: [(name.to_owned(), StackNetwork::Own(NetworkSpec::default()))].into(),
             ..StackSpec::default()
         };
-        let faults = stack(&stack_spec);
+        let errors = stack(&stack_spec);
         assert_eq!(
-            faults.len(),
+            errors.len(),
             if valid { 0 } else { 2 },
-            "stack with {name}: {faults:?}"
+            "stack with {name}: {errors:?}"
         );
     }
-    // The stack's name before it makes it a name, which the file's own is not.
+    // The stored name `app_-web` is valid, but the short name is not.
     let stack_spec = StackSpec {
         name: "app".to_owned(),
         services: [(
@@ -699,14 +698,14 @@ fn what_is_looked_up_has_a_name_that_resolvers_take() {
         .into(),
         ..StackSpec::default()
     };
-    let fields: Vec<_> = stack(&stack_spec).into_iter().map(|fault| fault.field).collect();
+    let fields: Vec<_> = stack(&stack_spec).into_iter().map(|error| error.field).collect();
     assert_eq!(fields, ["services.-web.name"]);
 }
 
 #[test]
-fn a_networks_name_is_its_own() {
+fn rejects_reserved_network_names() {
     let fields =
-        |spec: NetworkSpec| -> Vec<String> { network(&spec).into_iter().map(|fault| fault.field).collect() };
+        |spec: NetworkSpec| -> Vec<String> { network(&spec).into_iter().map(|error| error.field).collect() };
     for taken in ["host", "none", "bridge", "default", "ingress", ""] {
         assert_eq!(fields(named(taken)), ["name"], "{taken}");
     }
@@ -718,7 +717,7 @@ fn a_networks_name_is_its_own() {
 }
 
 #[test]
-fn pools_are_ranges_that_networks_fit_into() {
+fn address_pools_are_validated() {
     let fields = |v4: &[&str], length, v6: Option<&str>| -> Vec<String> {
         let spec = ClusterSpec {
             pools: AddressPools {
@@ -728,7 +727,7 @@ fn pools_are_ranges_that_networks_fit_into() {
             },
             ..ClusterSpec::default()
         };
-        cluster(&spec).into_iter().map(|fault| fault.field).collect()
+        cluster(&spec).into_iter().map(|error| error.field).collect()
     };
     let none: [&str; 0] = [];
     assert_eq!(
@@ -750,7 +749,7 @@ fn routes_and_problems_of_a_node_are_bounded() {
     let fields = |described: NodeDescription| -> Vec<String> {
         description(&described)
             .into_iter()
-            .map(|fault| fault.field)
+            .map(|error| error.field)
             .collect()
     };
     let problem = |what: &str| NodeProblem {
@@ -808,13 +807,13 @@ fn named_devices_and_generic_resources_are_checked() {
     described.generic = [("gpu".to_owned(), GenericAmount::Names(names(&["a,b"])))].into();
     let fields: Vec<_> = description(&described)
         .into_iter()
-        .map(|fault| fault.field)
+        .map(|error| error.field)
         .collect();
     assert_eq!(fields, ["devices", "devices", "generic"]);
 }
 
 #[test]
-fn hooks_are_programs_with_arguments() {
+fn hooks_are_validated() {
     let hook = |command: &[&str]| Hook {
         command: command.iter().map(|word| (*word).to_owned()).collect(),
         ..Hook::default()

@@ -1,8 +1,9 @@
-//! Keeps the services of a stack that share data on one node.
+//! Co-locates the services of a stack that share data.
 //!
-//! Replicas of the same number meet, also through a third service. Where a project folder is shared, all replicas meet.
+//! Replicas with the same number run on one node, also if they are linked through a third service. If a
+//! project directory is shared, all replicas run on one node.
 
-use super::{Home, VOLUME_NODES, is_path, names, project_volumes, settled};
+use super::{DataLocation, FORMAT_VOLUME_NODES, existing_location, is_path, names, project_volumes};
 use crate::{
     host_paths,
     model::{HostPath, Service, Slot, Task, TaskSpec},
@@ -14,20 +15,24 @@ use crate::{
 };
 use std::{collections::BTreeSet, sync::Arc};
 
-/// Another service of the stack, and the name of data that links it to the first.
+/// Another service of the stack, and the name of the data that links it to this one.
 pub(crate) struct Sharer<'a> {
     pub(crate) service: &'a Arc<Service>,
     name: String,
 }
 
-/// Returns the services that share data with this one, the nearest first.
+/// Returns the services that share data with this one, direct sharers first.
 pub(crate) fn sharers<'a>(
     view: &'a StoreView,
     service: &Service,
     slot: &Slot,
     spec: &TaskSpec,
 ) -> Vec<Sharer<'a>> {
-    let Some(stack) = service.stack.as_ref().filter(|_| view.version() >= VOLUME_NODES) else {
+    let Some(stack) = service
+        .stack
+        .as_ref()
+        .filter(|_| view.version() >= FORMAT_VOLUME_NODES)
+    else {
         return Vec::new();
     };
     let data_of = |owner: &Service, spec: &TaskSpec| {
@@ -60,45 +65,51 @@ pub(crate) fn sharers<'a>(
 }
 
 /// Returns the node on which a sharer has its data, or else the one on which a sharer is about to create it.
-pub(super) fn home(view: &StoreView, service: &Service, slot: &Slot, spec: &TaskSpec) -> Option<Home> {
+pub(super) fn location(
+    view: &StoreView,
+    service: &Service,
+    slot: &Slot,
+    spec: &TaskSpec,
+) -> Option<DataLocation> {
     let sharers = sharers(view, service, slot, spec);
-    let with = |sharer: &Sharer<'_>, home: Home| Home {
+    let with = |sharer: &Sharer<'_>, location: DataLocation| DataLocation {
         volume: sharer.name.clone(),
-        with: Some(sharer.service.spec.name.clone()),
-        ..home
+        shared_with: Some(sharer.service.spec.name.clone()),
+        ..location
     };
     let stored = sharers.iter().find_map(|sharer| {
-        let home = settled(view, sharer.service, slot, &sharer.service.spec.task)?;
-        Some(with(sharer, home))
+        let location = existing_location(view, sharer.service, slot, &sharer.service.spec.task)?;
+        Some(with(sharer, location))
     });
     if stored.is_some() {
         return stored;
     }
-    let own_folder = project_volumes(&spec.container).next();
-    let has_folder = |sharer: &Sharer<'_>| {
+    let project_volume = project_volumes(&spec.container).next();
+    let has_project_volume = |sharer: &Sharer<'_>| {
         project_volumes(&sharer.service.spec.task.container)
             .next()
             .is_some()
     };
-    let all_meet = own_folder.is_some() || sharers.iter().any(has_folder);
+    let all_colocated = project_volume.is_some() || sharers.iter().any(has_project_volume);
     let assigned = sharers.iter().find_map(|sharer| {
-        let home = match all_meet {
+        let location = match all_colocated {
             true => first_assigned(view, view.tasks_of_service(&sharer.service.id), &sharer.name),
             false => first_assigned(view, view.tasks_of_slot(&sharer.service.id, slot), &sharer.name),
         }?;
-        (!is_path(&sharer.name) || leads(view, sharer, &home, service)).then(|| with(sharer, home))
+        (!is_path(&sharer.name) || leads(view, sharer, &location, service)).then(|| with(sharer, location))
     });
     assigned.or_else(|| {
         let replicas = view
             .tasks_of_service(&service.id)
             .filter(|task| task.slot != *slot);
-        first_assigned(view, replicas, own_folder?)
+        first_assigned(view, replicas, project_volume?)
     })
 }
 
-/// Returns whether the sharer decides where a folder is. Of two services that both lack it, the one with the lower id does.
-fn leads(view: &StoreView, sharer: &Sharer<'_>, home: &Home, service: &Service) -> bool {
-    let node = view.node(&home.node);
+/// Returns whether the sharer determines the directory's node. If neither service has it yet, the lower id
+/// wins.
+fn leads(view: &StoreView, sharer: &Sharer<'_>, location: &DataLocation, service: &Service) -> bool {
+    let node = view.node(&location.node);
     match node.and_then(|node| host_paths::state(node, &sharer.name)) {
         Some(HostPath::Held | HostPath::Project) => true,
         Some(HostPath::Missing) => sharer.service.id < service.id,
@@ -110,11 +121,11 @@ fn first_assigned<'a>(
     view: &StoreView,
     mut tasks: impl Iterator<Item = &'a Arc<Task>>,
     name: &str,
-) -> Option<Home> {
+) -> Option<DataLocation> {
     let task = tasks.find(|task| is_live(task) && !is_unassigned(task))?;
     let node = view.node(task.node.as_ref()?)?;
-    Some(Home {
-        is_there: false,
-        ..Home::at(node, name.to_owned())
+    Some(DataLocation {
+        exists: false,
+        ..DataLocation::at(node, name.to_owned())
     })
 }

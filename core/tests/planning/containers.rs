@@ -1,16 +1,17 @@
-//! Containers of nodes' own: one task at a time, a new one for each start, and nothing left of one that was removed.
+//! Tests of standalone containers: one task at a time, a new task for each start, and complete cleanup on
+//! removal.
 
 use super::world::{self, World};
 use shoal_core::{
     containers::{ContainerPhase, state},
     model::*,
-    refusal::RefusalCode,
+    rejection::RejectionCode,
     request::{ContainerChange as Change, ContainerUpdate, Request, Response},
-    resolve::ContainersOf,
+    resolve::ContainerScope,
 };
 use std::{sync::Arc, time::Duration};
 
-/// A world with nodes of these names; their ids.
+/// Creates a world with the named nodes, and returns it with their ids.
 fn with_nodes(names: &[&str]) -> (World, Vec<NodeId>) {
     let mut world = World::new(7);
     let ids = names.iter().map(|name| {
@@ -27,7 +28,7 @@ fn with_nodes(names: &[&str]) -> (World, Vec<NodeId>) {
 fn container(name: &str, node: &NodeId, condition: RestartCondition) -> ServiceSpec {
     let mut spec = world::service(name, Mode::Replicated { replicas: 0 });
     spec.task.restart.condition = condition;
-    spec.own = Some(OwnContainer {
+    spec.own = Some(StandaloneSpec {
         node: node.clone(),
         listed: false,
         unless_stopped: false,
@@ -39,17 +40,17 @@ fn container(name: &str, node: &NodeId, condition: RestartCondition) -> ServiceS
 }
 
 fn create(world: &mut World, spec: ServiceSpec) -> ServiceId {
-    let elsewhere = false;
-    match world.request(&Request::CreateContainer { spec, elsewhere }) {
+    let any_node = false;
+    match world.request(&Request::CreateContainer { spec, any_node }) {
         Ok(Response::Container { id, changed: true }) => id,
         other => panic!("{other:?}"),
     }
 }
 
-/// Carries a change out; whether there was anything to change.
+/// Applies a container operation and returns whether it changed anything.
 fn change(world: &mut World, id: &ServiceId, change: Change) -> bool {
     let request = Request::ChangeContainer {
-        of: ContainersOf::Cluster,
+        of: ContainerScope::Cluster,
         reference: container_id(id),
         change,
     };
@@ -76,7 +77,7 @@ fn phase(world: &World, id: &ServiceId) -> ContainerPhase {
 }
 
 #[test]
-fn each_start_has_a_task_of_its_own() {
+fn each_start_creates_new_task() {
     let (mut world, nodes) = with_nodes(&["a", "b"]);
     let id = create(&mut world, container("box", &nodes[1], RestartCondition::None));
     world.run_workers();
@@ -86,7 +87,7 @@ fn each_start_has_a_task_of_its_own() {
     );
     for run in 1..=3 {
         assert!(change(&mut world, &id, START));
-        assert!(!change(&mut world, &id, START), "it shall run already");
+        assert!(!change(&mut world, &id, START), "it is already started");
         world.run_workers();
         assert_eq!(phase(&world, &id), ContainerPhase::Running);
         let last = tasks(&world, &id).pop().unwrap();
@@ -103,7 +104,7 @@ fn each_start_has_a_task_of_its_own() {
 }
 
 #[test]
-fn the_next_task_waits_for_the_end_of_the_one_that_has_the_files() {
+fn next_task_waits_until_previous_has_stopped() {
     let (mut world, nodes) = with_nodes(&["a"]);
     let id = create(&mut world, container("box", &nodes[0], RestartCondition::Any));
     change(&mut world, &id, START);
@@ -129,7 +130,7 @@ fn the_next_task_waits_for_the_end_of_the_one_that_has_the_files() {
         assert_eq!((last.sequence, last.status.state), (run, TaskState::Running));
         assert_eq!(last.restarts.count, 0);
     }
-    // By its policy it comes back from an end of its own, and from no other.
+    // The policy restarts the container after it exits on its own, but not after a stop.
     let last = tasks(&world, &id).pop().unwrap();
     world.end(&last.id, TaskState::Complete);
     world.settle();
@@ -148,7 +149,7 @@ fn the_next_task_waits_for_the_end_of_the_one_that_has_the_files() {
 }
 
 #[test]
-fn names_belong_to_nodes_and_removal_forgets_everything() {
+fn names_are_per_node_and_removal_deletes_tasks() {
     let (mut world, nodes) = with_nodes(&["a", "b"]);
     let web = world::service("web", Mode::Replicated { replicas: 1 });
     world.request(&Request::CreateService { spec: web }).unwrap();
@@ -159,12 +160,12 @@ fn names_belong_to_nodes_and_removal_forgets_everything() {
     ];
     let twice = Request::CreateContainer {
         spec: spec(&nodes[0]),
-        elsewhere: false,
+        any_node: false,
     };
-    assert_eq!(world.request(&twice).unwrap_err().code, RefusalCode::Conflict);
+    assert_eq!(world.request(&twice).unwrap_err().code, RejectionCode::Conflict);
     for (node, id) in nodes.iter().zip(&ids) {
         let request = Request::ChangeContainer {
-            of: ContainersOf::Node(node.clone()),
+            of: ContainerScope::Node(node.clone()),
             reference: "web".to_owned(),
             change: START,
         };
@@ -174,11 +175,11 @@ fn names_belong_to_nodes_and_removal_forgets_everything() {
     }
     world.run_workers();
     let in_use = Request::ChangeContainer {
-        of: ContainersOf::Cluster,
+        of: ContainerScope::Cluster,
         reference: ids[0].to_string(),
         change: Change::Remove { force: false },
     };
-    assert_eq!(world.request(&in_use).unwrap_err().code, RefusalCode::InUse);
+    assert_eq!(world.request(&in_use).unwrap_err().code, RejectionCode::InUse);
     assert!(change(&mut world, &ids[0], Change::Rename("site".to_owned())));
     assert!(change(&mut world, &ids[0], Change::Remove { force: true }));
     world.settle();
@@ -186,13 +187,18 @@ fn names_belong_to_nodes_and_removal_forgets_everything() {
     assert_eq!(killed.stop.signal.as_deref(), Some("KILL"));
     world.run_workers();
     assert_eq!(tasks(&world, &ids[0]), []);
-    assert!(world.workers[&nodes[0]].tasks.values().all(|task| !task.own));
+    assert!(
+        world.workers[&nodes[0]]
+            .tasks
+            .values()
+            .all(|task| !task.standalone)
+    );
     assert_eq!(phase(&world, &ids[1]), ContainerPhase::Running);
     assert!(world.view().service_by_name("web").is_some());
 }
 
 #[test]
-fn what_can_be_changed_while_it_runs_does_not_end_it() {
+fn live_update_does_not_restart_container() {
     let (mut world, nodes) = with_nodes(&["a"]);
     let id = create(&mut world, container("box", &nodes[0], RestartCondition::None));
     change(&mut world, &id, START);
@@ -216,12 +222,12 @@ fn what_can_be_changed_while_it_runs_does_not_end_it() {
     assert_eq!(
         phase(&world, &id),
         ContainerPhase::Restarting,
-        "by its new policy"
+        "the new policy applies"
     );
 }
 
 #[test]
-fn a_container_stays_on_its_node_and_goes_with_it() {
+fn container_stays_on_node_and_is_removed_with_it() {
     let (mut world, nodes) = with_nodes(&["a", "b"]);
     let id = create(&mut world, container("box", &nodes[0], RestartCondition::Any));
     change(&mut world, &id, START);
@@ -240,7 +246,7 @@ fn a_container_stays_on_its_node_and_goes_with_it() {
 }
 
 #[test]
-fn it_goes_where_it_fits_unless_a_node_is_named() {
+fn picks_eligible_node_unless_pinned() {
     let (mut world, nodes) = with_nodes(&["a", "b"]);
     let drain = |world: &mut World, node: &NodeId| {
         let found = world.view().node(node).unwrap().clone();
@@ -256,29 +262,29 @@ fn it_goes_where_it_fits_unless_a_node_is_named() {
         world.request(&request).unwrap();
     };
     drain(&mut world, &nodes[0]);
-    for (elsewhere, expect) in [(true, &nodes[1]), (false, &nodes[0])] {
+    for (any_node, expect) in [(true, &nodes[1]), (false, &nodes[0])] {
         let spec = container("box", &nodes[0], RestartCondition::None);
-        let Ok(Response::Container { id, .. }) = world.request(&Request::CreateContainer { spec, elsewhere })
+        let Ok(Response::Container { id, .. }) = world.request(&Request::CreateContainer { spec, any_node })
         else {
             panic!("refused")
         };
-        let own = world.view().service(&id).unwrap().spec.own.clone();
-        assert_eq!(&own.unwrap().node, expect);
+        let standalone = world.view().service(&id).unwrap().spec.own.clone();
+        assert_eq!(&standalone.unwrap().node, expect);
     }
 }
 
 #[test]
-fn containers_wait_until_every_manager_knows_them() {
+fn containers_need_upgraded_managers() {
     let mut world = World::of_version(1, &AddressPools::default(), 7);
     let (node, description) = world::node(&mut world.ids, "a");
     let id = node.id.clone();
     world.add_node(node, description);
     let request = Request::CreateContainer {
         spec: container("box", &id, RestartCondition::None),
-        elsewhere: false,
+        any_node: false,
     };
-    let refusal = world.request(&request).unwrap_err();
-    assert_eq!(refusal.hint.as_deref(), Some("upgrade all managers first"));
+    let rejection = world.request(&request).unwrap_err();
+    assert_eq!(rejection.hint.as_deref(), Some("upgrade all managers first"));
 }
 
 #[test]
@@ -293,7 +299,8 @@ fn a_container_id_has_the_legacy_format_while_its_node_or_a_manager_is_older() {
         let service = create(&mut world, spec);
         let id = container_id(&service);
         assert_eq!(id.ends_with("c0000000000000"), is_legacy, "{id}");
-        let found = shoal_core::resolve::container(world.view(), &ContainersOf::Cluster, &id[..12]).cloned();
+        let found =
+            shoal_core::resolve::container(world.view(), &ContainerScope::Cluster, &id[..12]).cloned();
         assert_eq!(found.unwrap().id, service);
     }
 }

@@ -1,4 +1,5 @@
-//! Tasks find their data again: after `stack rm`, after a rejoin, and by the paths that nodes report.
+//! Tests that tasks are placed with their data: after `stack rm`, after a rejoin, and by the paths that nodes
+//! report.
 
 use super::world::{self, World};
 use shoal_core::{explain, model::*, planner::PlannerInput, request::Request};
@@ -18,7 +19,7 @@ fn give_volume(world: &mut World, node: &NodeId, volume: &str) {
         .unwrap()
         .volumes
         .insert(volume.to_owned());
-    world.tell_volumes(node);
+    world.report_volumes(node);
     world.settle();
 }
 
@@ -62,7 +63,7 @@ fn volume(name: &str) -> MountSource {
     MountSource::volume(Some(name.to_owned()), false)
 }
 
-/// Returns the nodes of the tasks that shall run.
+/// Returns the nodes of the service's live tasks.
 fn nodes_of(world: &World, name: &str) -> Vec<Option<NodeId>> {
     let service = world.view().service_by_name(name).unwrap();
     let tasks = world.view().tasks_of_service(&service.id);
@@ -126,7 +127,7 @@ fn a_volume_follows_a_machine_that_joins_again() {
 }
 
 #[test]
-fn a_task_moves_on_from_a_node_that_lacks_its_path_even_without_restarts() {
+fn task_leaves_node_without_its_path_despite_restart_none() {
     let mut world = World::new(1);
     let one = add_node(&mut world, "n1");
     let mut spec = service("web", 1, MountSource::bind("/srv", true));
@@ -144,7 +145,7 @@ fn a_task_moves_on_from_a_node_that_lacks_its_path_even_without_restarts() {
 }
 
 #[test]
-fn a_created_folder_holds_one_replica_and_a_project_folder_all() {
+fn held_dir_pins_one_replica_and_project_dir_pins_all() {
     for (state, expected) in [(HostPath::Held, 1), (HostPath::Project, 3)] {
         let mut world = World::new(1);
         let nodes = ["n1", "n2", "n3"].map(|name| add_node(&mut world, name));
@@ -159,7 +160,7 @@ fn a_created_folder_holds_one_replica_and_a_project_folder_all() {
 }
 
 #[test]
-fn all_users_of_a_project_volume_meet_where_all_may_run() {
+fn project_volume_users_share_a_node_that_suits_all() {
     let mut world = World::new(1);
     let nodes = ["n1", "n2", "n3"].map(|name| add_node(&mut world, name));
     let mut source = volume("shop_project_data");
@@ -186,7 +187,7 @@ fn all_users_of_a_project_volume_meet_where_all_may_run() {
 }
 
 #[test]
-fn a_deploy_that_drops_the_options_of_a_volume_is_refused() {
+fn rejects_deploy_that_removes_volume_options() {
     let mut world = World::new(1);
     let mut deploy = |device: Option<&str>| {
         let mut source = volume("files");
@@ -205,12 +206,12 @@ fn a_deploy_that_drops_the_options_of_a_volume_is_refused() {
     };
     deploy(Some(":/old")).unwrap();
     deploy(Some(":/new")).unwrap();
-    let refusal = deploy(None).unwrap_err();
-    assert!(refusal.message.contains("cannot be removed"), "{refusal:?}");
+    let rejection = deploy(None).unwrap_err();
+    assert!(rejection.message.contains("cannot be removed"), "{rejection:?}");
 }
 
 #[test]
-fn options_for_a_volume_on_a_nodes_disk_are_refused_before_its_task_stops() {
+fn rejects_adding_options_to_local_volume() {
     let mut world = World::new(1);
     add_node(&mut world, "n1");
     create(&mut world, service("db", 1, volume("data")));
@@ -228,6 +229,9 @@ fn options_for_a_volume_on_a_nodes_disk_are_refused_before_its_task_stops() {
         spec,
         force: false,
     };
-    let refusal = world.request(&request).unwrap_err();
-    assert!(refusal.message.contains("would hide its files"), "{refusal:?}");
+    let rejection = world.request(&request).unwrap_err();
+    assert!(
+        rejection.message.contains("would hide its files"),
+        "{rejection:?}"
+    );
 }

@@ -1,6 +1,6 @@
-//! Host names and addresses that change, and managers that move.
+//! Tests of changing host names and addresses, and of managers that move.
 //!
-//! A name or an address belongs to the live node that had it first.
+//! A name or address belongs to the live node that had it first.
 
 use crate::world::{World, node};
 use shoal_core::{
@@ -10,7 +10,7 @@ use shoal_core::{
 };
 use std::time::Duration;
 
-/// A world with the nodes `one`, `two` and `three` at the addresses `a`, `b` and `c`; the first is a manager.
+/// Creates the nodes `one`, `two` and `three` at the addresses `a`, `b` and `c`. The first is a manager.
 fn cluster() -> (World, [NodeId; 3]) {
     let mut world = World::new(1);
     let ids = [("one", "a"), ("two", "b"), ("three", "c")].map(|(name, address)| {
@@ -72,8 +72,8 @@ fn an_address_stays_with_its_node_until_that_is_down() {
     let described = claim(&mut world, &three, "three", "b");
     assert_eq!(described.address, "");
     assert!(described.problems[0].what.contains(two.as_str()));
-    let refusal = check(world.view(), &three, "three", "b").unwrap_err();
-    assert!(refusal.to_string().contains(two.as_str()), "{refusal}");
+    let rejection = check(world.view(), &three, "three", "b").unwrap_err();
+    assert!(rejection.to_string().contains(two.as_str()), "{rejection}");
     check(world.view(), &two, "two", "b").unwrap();
 
     assert_eq!(silence(&mut world, &two, 10), NodeState::Down);

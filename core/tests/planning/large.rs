@@ -1,5 +1,5 @@
-//! What planning costs on a large cluster. The bounds are for builds without optimisation on a slow
-//! machine; `cargo test --release -p shoal-core --test planning large -- --nocapture` prints the figures.
+//! Performance tests of planning on a large cluster. The bounds suit unoptimized builds on a slow machine;
+//! `cargo test --release -p shoal-core --test planning large -- --nocapture` prints the figures.
 
 use super::world::{self, World};
 use rustix::time::{ClockId, clock_gettime};
@@ -27,23 +27,23 @@ fn cluster(nodes: usize) -> World {
             ..node
         };
         let id = node.id.clone();
-        world.request(&world::added(node)).unwrap();
+        world.request(&world::add_node_request(node)).unwrap();
         world.workers.entry(id).or_default();
     }
     world.settle();
     world
 }
 
-/// The CPU time of this thread, which does not count the time that other programs run.
+/// Returns this thread's CPU time, which is unaffected by other processes.
 fn cpu_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap()
 }
 
-fn timed(what: &str, work: impl FnOnce()) -> Duration {
+fn timed(label: &str, work: impl FnOnce()) -> Duration {
     let before = cpu_time();
     work();
     let took = cpu_time() - before;
-    println!("{what}: {took:?}");
+    println!("{label}: {took:?}");
     took
 }
 
@@ -101,9 +101,9 @@ fn large_clusters_are_planned_in_time() {
         }
     });
 
-    // One event costs what it touches.
+    // The cost of one event must not depend on the cluster's size.
     let task = world.view().tasks_of_service(&web).next().unwrap().id.clone();
-    let took = timed("one task fails and is placed anew", || {
+    let took = timed("one task fails and is rescheduled", || {
         let node = world.view().task(&task).unwrap().node.clone().unwrap();
         world.report(&node, vec![(task.clone(), TaskState::Failed)]);
         world.settle();
@@ -117,7 +117,7 @@ fn large_clusters_are_planned_in_time() {
     assert!(took < Duration::from_millis(500));
     assert_eq!(placed(&world, &small), (1, 1));
 
-    let took = timed("a new leader looks at everything", || {
+    let took = timed("a new leader reconciles everything", || {
         world.take_over();
         world.settle();
     });
@@ -134,7 +134,7 @@ fn large_clusters_are_planned_in_time() {
 }
 
 #[test]
-fn who_waits_for_an_address_costs_nothing_while_it_waits() {
+fn tasks_waiting_for_address_cost_nothing() {
     let mut world = cluster(10);
     let tiny = NetworkSpec {
         name: "tiny".to_owned(),
@@ -161,7 +161,7 @@ fn who_waits_for_an_address_costs_nothing_while_it_waits() {
     let ended = placed(&world).remove(0);
     assert_eq!(placed(&world).len(), 5);
     let node = ended.node.clone().unwrap();
-    let took = timed("one ends and its address rests and is given again", || {
+    let took = timed("one ends and its address is quarantined and reused", || {
         world.report(&node, vec![(ended.id.clone(), TaskState::Failed)]);
         world.settle();
         for _ in 0..12 {
@@ -174,7 +174,7 @@ fn who_waits_for_an_address_costs_nothing_while_it_waits() {
 }
 
 #[test]
-fn tasks_that_no_node_takes_are_held_back_within_the_budget() {
+fn unschedulable_tasks_are_parked_within_budget() {
     let mut world = cluster(1);
     world.budget = 50;
     let mut spec = world::service("web", Mode::Replicated { replicas: 500 });

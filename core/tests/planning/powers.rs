@@ -1,14 +1,14 @@
-//! The cluster setting `allow-privileged=false` refuses each power over the host.
+//! Tests that `allow-privileged=false` rejects each host privilege.
 //!
-//! Each is tried in a new service and in an update, and is accepted where the setting is true.
+//! Each is tried in a new service and in an update, and must be accepted when the setting is true.
 
 use super::world::{self, World};
 use shoal_core::{model::*, request::Request};
 
 type SpecChange = fn(&mut ContainerSpec);
 
-/// Each power, with the field that its refusal names.
-const POWERS: &[(&str, SpecChange)] = &[
+/// Each host privilege, with the field that its rejection names.
+const PRIVILEGES: &[(&str, SpecChange)] = &[
     ("privileged", |spec| spec.privileged = true),
     ("devices", |spec| spec.devices.push(fuse())),
     ("device_rules", |spec| {
@@ -68,8 +68,8 @@ fn service(name: &str, change: SpecChange) -> ServiceSpec {
     spec
 }
 
-/// The refusals of a new service with the change, and of an update that makes it.
-fn refusals(allow_privileged: bool, change: SpecChange) -> [Option<String>; 2] {
+/// Returns the rejections for creating a service with the change, and for updating one to it.
+fn rejections(allow_privileged: bool, change: SpecChange) -> [Option<String>; 2] {
     let mut world = cluster(allow_privileged);
     let spec = service("old", |_| {});
     world.request(&Request::CreateService { spec }).unwrap();
@@ -80,32 +80,36 @@ fn refusals(allow_privileged: bool, change: SpecChange) -> [Option<String>; 2] {
         force: false,
     };
     let spec = service("new", change);
-    [Request::CreateService { spec }, update]
-        .map(|request| world.request(&request).err().map(|refusal| refusal.to_string()))
+    [Request::CreateService { spec }, update].map(|request| {
+        world
+            .request(&request)
+            .err()
+            .map(|rejection| rejection.to_string())
+    })
 }
 
 #[test]
-fn each_power_is_refused_only_where_the_cluster_forbids_it() {
-    for (field, change) in POWERS {
-        assert_eq!(refusals(true, *change), [None, None], "{field}");
-        for refusal in refusals(false, *change) {
-            let refusal = refusal.expect(field);
+fn privileges_are_rejected_only_when_forbidden() {
+    for (field, change) in PRIVILEGES {
+        assert_eq!(rejections(true, *change), [None, None], "{field}");
+        for rejection in rejections(false, *change) {
+            let rejection = rejection.expect(field);
             assert!(
-                refusal.starts_with(&format!("task.container.{field}: ")),
-                "{refusal}"
+                rejection.starts_with(&format!("task.container.{field}: ")),
+                "{rejection}"
             );
-            assert!(refusal.contains("allow-privileged is false"), "{refusal}");
+            assert!(rejection.contains("allow-privileged is false"), "{rejection}");
         }
     }
 }
 
 #[test]
-fn default_capabilities_and_plain_hooks_are_no_powers() {
+fn default_capabilities_and_plain_hooks_are_allowed() {
     let harmless: SpecChange = |spec| {
         spec.cap_add = vec!["CHOWN".to_owned(), "cap_net_bind_service".to_owned()];
         spec.cap_drop = vec!["ALL".to_owned()];
         spec.post_start = vec![hook(false)];
         spec.no_new_privileges = true;
     };
-    assert_eq!(refusals(false, harmless), [None, None]);
+    assert_eq!(rejections(false, harmless), [None, None]);
 }

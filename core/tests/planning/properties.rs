@@ -1,16 +1,16 @@
-//! What holds whatever happens: random histories of users, nodes, workers and time.
+//! Property tests over random histories of user requests, node changes, worker progress and time.
 //!
-//! Every applied entry is checked by the world itself (no node over its reservations, no port twice, one
-//! live task a slot, states never back, a code for whatever waits). Here: a plan applied leaves nothing
-//! to plan, not even for a planner that starts from the store alone; the same history gives the same
-//! bytes; and when everything is well again, everything runs.
+//! `World` checks every applied entry (no overcommitted node, no duplicate port, one live task per slot,
+//! monotonic states, a code for every wait). This file adds three properties: an applied plan leaves nothing
+//! to plan, even for a fresh planner; the same history produces the same bytes; and the cluster converges
+//! once all faults are healed.
 
 use super::world::{self, World};
 use proptest::prelude::*;
 use shoal_core::{model::*, planner::PlannerInput, request::Request};
 use std::{collections::BTreeSet, time::Duration};
 
-/// Indexes are taken modulo what there is.
+/// One step of a history. Indices wrap around the number of existing objects.
 #[derive(Clone, Debug)]
 enum Step {
     Node {
@@ -20,14 +20,14 @@ enum Step {
     Availability(u8, u8),
     Label(u8, u8),
     Silence(u8),
-    Speak(u8),
+    Reconnect(u8),
     Goodbye(u8),
     RemoveNode(u8),
     Create(Shape),
     Update(u8, Shape),
     Scale(u8, u8),
     Remove(u8),
-    /// To the revision before, or to one that may not be there.
+    /// Rolls back to the previous revision, or to a numbered one that may not exist.
     Rollback(u8, u8),
     Work(u8),
     End {
@@ -37,10 +37,10 @@ enum Step {
     Pass(u8),
     Budget(u8),
     TakeOver,
-    /// A network with a subnet of its own, or one of the pools.
+    /// Creates a network with a fixed subnet or one from the pools.
     Network(u8),
     RemoveNetwork(u8),
-    /// Two services in one stack, with a network of its own.
+    /// Deploys a stack of up to two services, optionally with its own network.
     Stack {
         name: u8,
         shape: Shape,
@@ -48,13 +48,13 @@ enum Step {
         prune: bool,
     },
     RemoveStack(u8),
-    /// Sessions hear of several entries at once.
-    HoldUp(u8),
-    /// A plan is lost on its way into the log.
-    Lose,
+    /// Delays delivery to the sessions by several entries.
+    DelayDelivery(u8),
+    /// Drops a plan before it is committed.
+    LosePlan,
 }
 
-/// A service's options, each 0 for none.
+/// A service's options. 0 means unset.
 #[derive(Clone, Debug)]
 struct Shape {
     replicas: u8,
@@ -64,16 +64,16 @@ struct Shape {
     port: u8,
     zone: u8,
     spread: bool,
-    most: u8,
+    max_per_node: u8,
     restart: u8,
-    /// Bits: which networks.
+    /// A bit mask of the networks to attach to.
     networks: u8,
-    /// A port on every node, or one that is chosen.
+    /// Selects a fixed or a dynamic ingress port.
     publish: u8,
     dnsrr: bool,
-    /// Order, failure action, parallelism, delay.
+    /// Bits for order, failure action, parallelism and delay.
     update: u8,
-    /// What the second service of a stack waits for in the first.
+    /// The condition with which a stack's second service depends on the first.
     depends: u8,
 }
 
@@ -104,7 +104,7 @@ fn shapes() -> impl Strategy<Value = Shape> {
                 port,
                 zone,
                 spread,
-                most,
+                max_per_node,
                 restart,
                 (networks, publish, dnsrr, update, depends, job),
             )| Shape {
@@ -115,7 +115,7 @@ fn shapes() -> impl Strategy<Value = Shape> {
                 port,
                 zone,
                 spread,
-                most,
+                max_per_node,
                 restart,
                 networks,
                 publish,
@@ -133,7 +133,7 @@ fn steps() -> impl Strategy<Value = Step> {
         2 => (any(), 0..3_u8).prop_map(|(node, a)| Step::Availability(node, a)),
         1 => (any(), 0..3_u8).prop_map(|(node, zone)| Step::Label(node, zone)),
         1 => any().prop_map(Step::Silence),
-        2 => any().prop_map(Step::Speak),
+        2 => any().prop_map(Step::Reconnect),
         1 => any().prop_map(Step::Goodbye),
         1 => any().prop_map(Step::RemoveNode),
         3 => shapes().prop_map(Step::Create),
@@ -151,8 +151,8 @@ fn steps() -> impl Strategy<Value = Step> {
         2 => (0..2_u8, shapes(), prop::bool::ANY, prop::bool::ANY)
             .prop_map(|(name, shape, network, prune)| Step::Stack { name, shape, network, prune }),
         1 => (0..2_u8).prop_map(Step::RemoveStack),
-        2 => (1..6_u8).prop_map(Step::HoldUp),
-        1 => Just(Step::Lose),
+        2 => (1..6_u8).prop_map(Step::DelayDelivery),
+        1 => Just(Step::LosePlan),
     ]
 }
 
@@ -222,7 +222,7 @@ fn shaped(name: &str, shape: &Shape) -> ServiceSpec {
             .push(Preference::Spread("node.labels.zone".to_owned()));
     }
     if !shape.global {
-        placement.max_replicas_per_node = shape.most.into();
+        placement.max_replicas_per_node = shape.max_per_node.into();
     }
     if shape.dnsrr {
         spec.labels.insert(REMOVE_AT_END.to_owned(), String::new());
@@ -281,7 +281,8 @@ fn pick<T: Clone>(all: &[T], index: u8) -> Option<T> {
     (!all.is_empty()).then(|| all[usize::from(index) % all.len()].clone())
 }
 
-/// Small ones: `ingress` has room for fourteen, any other network for six, and there are few of them.
+/// Returns small pools that are easy to exhaust: `ingress` has fourteen addresses, other networks six, and
+/// few networks fit.
 fn pools() -> AddressPools {
     AddressPools {
         v4: vec!["10.128.0.0/25".parse().unwrap()],
@@ -293,7 +294,7 @@ fn pools() -> AddressPools {
 struct History {
     world: World,
     descriptions: Vec<(NodeId, NodeDescription)>,
-    made: u32,
+    created: u32,
 }
 
 impl History {
@@ -301,18 +302,18 @@ impl History {
         Self {
             world: World::with_pools(3, &pools()),
             descriptions: Vec::new(),
-            made: 0,
+            created: 0,
         }
     }
 
     fn node(&self, index: u8) -> Option<(NodeId, NodeDescription)> {
-        let there: Vec<_> = self
+        let existing: Vec<_> = self
             .descriptions
             .iter()
             .filter(|(id, _)| self.world.view().node(id).is_some())
             .cloned()
             .collect();
-        pick(&there, index)
+        pick(&existing, index)
     }
 
     fn service(&self, index: u8) -> Option<Service> {
@@ -320,8 +321,8 @@ impl History {
         pick(&all, index).map(|service| Service::clone(&service))
     }
 
-    /// Asks; what is refused changes nothing.
-    fn ask(&mut self, request: &Request) {
+    /// Sends a request and ignores a rejection, which changes nothing.
+    fn request(&mut self, request: &Request) {
         let _answer = self.world.request(request);
     }
 
@@ -332,14 +333,14 @@ impl History {
         let node = self.world.view().node(&id).unwrap();
         let (version, mut spec) = (node.meta.version, node.spec.clone());
         change(&mut spec);
-        self.ask(&Request::UpdateNode {
+        self.request(&Request::UpdateNode {
             reference: id.to_string(),
             version,
             spec,
         });
     }
 
-    /// Takes a step whose first plan is dropped, as a fenced entry is.
+    /// Executes a step and drops its first plan, as fencing would.
     fn lose_plans_of(&mut self, step: &Step) {
         self.world.lose_next = true;
         self.take(step);
@@ -352,7 +353,7 @@ impl History {
             | Step::Availability(..)
             | Step::Label(..)
             | Step::Silence(_)
-            | Step::Speak(_)
+            | Step::Reconnect(_)
             | Step::Goodbye(_)
             | Step::RemoveNode(_) => self.take_node(step),
             Step::Create(..) | Step::Update(..) | Step::Scale(..) | Step::Remove(_) | Step::Rollback(..) => {
@@ -361,7 +362,7 @@ impl History {
             Step::Network(_) | Step::RemoveNetwork(_) | Step::Stack { .. } | Step::RemoveStack(_) => {
                 self.take_network(step);
             }
-            Step::HoldUp(entries) => self.world.held_up = *entries,
+            Step::DelayDelivery(entries) => self.world.delayed_entries = *entries,
             Step::Work(times) => {
                 for _ in 0..*times {
                     self.world.settle();
@@ -394,9 +395,9 @@ impl History {
             Step::Pass(seconds) => self.world.pass(Duration::from_millis(u64::from(*seconds) * 300)),
             Step::Budget(budget) => self.world.budget = usize::from(*budget),
             Step::TakeOver => self.world.take_over(),
-            Step::Lose => {}
+            Step::LosePlan => {}
         }
-        if matches!(step, Step::Lose) {
+        if matches!(step, Step::LosePlan) {
             return;
         }
         self.world.settle();
@@ -422,7 +423,7 @@ impl History {
                     spec.labels.insert("zone".to_owned(), zone);
                 });
             }
-            Step::Speak(node) => {
+            Step::Reconnect(node) => {
                 if let Some((id, description)) = self.node(*node) {
                     self.world.open_session(&id, description);
                 }
@@ -439,7 +440,7 @@ impl History {
                 }
                 if matches!(step, Step::RemoveNode(_)) {
                     self.world.settle();
-                    self.ask(&Request::RemoveNode {
+                    self.request(&Request::RemoveNode {
                         reference: id.to_string(),
                         force: false,
                     });
@@ -449,7 +450,7 @@ impl History {
         }
     }
 
-    /// The spec on those of the networks that there are.
+    /// Attaches the spec to those of its networks that exist.
     fn on_networks(&self, mut spec: ServiceSpec, shape: &Shape) -> ServiceSpec {
         for n in (0..4).filter(|n| shape.networks & (1 << n) != 0) {
             let network = format!("n{n}");
@@ -467,9 +468,9 @@ impl History {
     fn take_network(&mut self, step: &Step) {
         match step {
             Step::Network(n) => {
-                // They have their range in turn, one of them with another beside it.
+                // Two networks compete for one subnet, and one of them also has IPv6.
                 let subnets = (*n == 0 || *n == 3).then(|| "10.9.0.0/29".parse().unwrap());
-                self.ask(&Request::CreateNetwork {
+                self.request(&Request::CreateNetwork {
                     spec: NetworkSpec {
                         name: format!("n{n}"),
                         ipv6: *n % 2 == 1,
@@ -478,7 +479,7 @@ impl History {
                     },
                 });
             }
-            Step::RemoveNetwork(n) => self.ask(&Request::RemoveNetwork {
+            Step::RemoveNetwork(n) => self.request(&Request::RemoveNetwork {
                 reference: format!("n{n}"),
             }),
             Step::Stack {
@@ -522,9 +523,9 @@ impl History {
                     }
                     spec.services.insert(service.to_owned(), service_spec);
                 }
-                self.ask(&Request::DeployStack { spec, prune: *prune });
+                self.request(&Request::DeployStack { spec, prune: *prune });
             }
-            Step::RemoveStack(name) => self.ask(&Request::RemoveStack {
+            Step::RemoveStack(name) => self.request(&Request::RemoveStack {
                 reference: format!("stack{name}"),
             }),
             _ => unreachable!(),
@@ -534,15 +535,15 @@ impl History {
     fn take_service(&mut self, step: &Step) {
         match step {
             Step::Create(shape) => {
-                self.made += 1;
-                let spec = self.on_networks(shaped(&format!("s{}", self.made), shape), shape);
-                self.ask(&Request::CreateService { spec });
+                self.created += 1;
+                let spec = self.on_networks(shaped(&format!("s{}", self.created), shape), shape);
+                self.request(&Request::CreateService { spec });
             }
             Step::Update(service, shape) => {
                 if let Some(service) = self.service(*service) {
                     let mut spec = self.on_networks(shaped(&service.spec.name, shape), shape);
                     spec.mode = service.spec.mode;
-                    self.ask(&Request::UpdateService {
+                    self.request(&Request::UpdateService {
                         reference: service.id.to_string(),
                         version: service.meta.version,
                         spec,
@@ -552,14 +553,14 @@ impl History {
             }
             Step::Scale(service, replicas) => {
                 if let Some(service) = self.service(*service) {
-                    self.ask(&Request::ScaleServices {
+                    self.request(&Request::ScaleServices {
                         scales: vec![(service.id.to_string(), (*replicas).into())],
                     });
                 }
             }
             Step::Rollback(service, to) => {
                 if let Some(service) = self.service(*service) {
-                    self.ask(&Request::RollbackService {
+                    self.request(&Request::RollbackService {
                         reference: service.id.to_string(),
                         version: service.meta.version,
                         to: (*to > 0).then_some(u64::from(*to)),
@@ -568,7 +569,7 @@ impl History {
             }
             Step::Remove(service) => {
                 if let Some(service) = self.service(*service) {
-                    self.ask(&Request::RemoveService {
+                    self.request(&Request::RemoveService {
                         reference: service.id.to_string(),
                     });
                 }
@@ -577,7 +578,7 @@ impl History {
         }
     }
 
-    /// A planner that knows nothing but the store finds nothing to do.
+    /// Checks that a fresh planner finds nothing to do.
     fn check_fixpoint(&mut self) {
         let view = self.world.store.snapshot();
         let mut fresh = shoal_core::planner::Planner::new();
@@ -605,10 +606,10 @@ impl History {
         assert!(!plan.more);
     }
 
-    /// All nodes are well, workers work and time passes: whatever may run runs.
+    /// Heals all nodes, lets workers run and time pass, and checks that everything that can run does.
     fn heal(&mut self) {
         self.world.budget = 2000;
-        self.world.held_up = 0;
+        self.world.delayed_entries = 0;
         self.world.deliver();
         for (id, description) in self.descriptions.clone() {
             if self.world.view().node(&id).is_some() {
@@ -623,14 +624,14 @@ impl History {
         self.world.run_workers();
         for task in self.world.view().tasks() {
             let live = task.desired <= DesiredState::Running;
-            let hungry = task
+            let lacks_address = task
                 .wait
                 .as_ref()
                 .is_some_and(|wait| wait.code == WaitCode::NoAddress);
-            // Its dependency may have no place itself, or never end.
+            // Its dependency may be unschedulable or never complete.
             let code = task.wait.as_ref().map(|wait| wait.code);
             let awaits = code == Some(WaitCode::Dependency);
-            let waits = task.status.state == TaskState::Pending || hungry || awaits;
+            let waits = task.status.state == TaskState::Pending || lacks_address || awaits;
             let stuck = live && task.status.state != TaskState::Running && !waits;
             assert!(!stuck, "it neither runs nor waits for a node: {task:#?}");
             assert!(
@@ -642,25 +643,28 @@ impl History {
             self.check_count(service);
         }
         for network in self.world.view().networks() {
-            // A service whose update cannot go on still has tasks in it.
+            // A service with a stuck update may still have tasks in the network.
             let held = self.world.view().holders(&network.id).next().is_some();
-            assert!(!network.status.removed || held, "it never went: {network:#?}");
+            assert!(
+                !network.status.removed || held,
+                "the network was never deleted: {network:#?}"
+            );
         }
     }
 
-    /// A job runs as many tasks as it may, until every slot has ended.
+    /// Checks that a job runs as many tasks as allowed until every slot has ended.
     fn check_job(&self, service: &Service, (completions, concurrent): (u32, u32)) {
         let run = self.world.view().tasks_of_service(&service.id);
         let run = run.filter(|task| task.revision == service.revision);
-        let (mut live, mut begun) = (BTreeSet::new(), BTreeSet::new());
+        let (mut live, mut started) = (BTreeSet::new(), BTreeSet::new());
         for task in run {
-            begun.insert(&task.slot);
+            started.insert(&task.slot);
             if task.desired <= DesiredState::Running {
                 live.insert(&task.slot);
             }
         }
         let count = |number: u32| usize::try_from(number).unwrap();
-        let open = count(completions) - (begun.len() - live.len());
+        let open = count(completions) - (started.len() - live.len());
         assert_eq!(live.len(), open.min(count(concurrent)), "{}", service.spec.name);
     }
 
@@ -692,7 +696,7 @@ impl History {
 }
 
 #[test]
-fn a_service_goes_with_its_task_though_a_surplus_one_ends_later() {
+fn auto_remove_waits_for_surplus_task() {
     let shape = Shape {
         replicas: 2,
         global: false,
@@ -701,8 +705,8 @@ fn a_service_goes_with_its_task_though_a_surplus_one_ends_later() {
         port: 0,
         zone: 0,
         spread: false,
-        most: 1,
-        // Never restarted, and removed at its end.
+        max_per_node: 1,
+        // Never restarted, and labelled `REMOVE_AT_END`.
         restart: 5,
         dnsrr: true,
         networks: 0,
@@ -710,7 +714,7 @@ fn a_service_goes_with_its_task_though_a_surplus_one_ends_later() {
         update: 0,
         depends: 0,
     };
-    // One of the two nodes has the surplus task, and says nothing of its end until all is well again.
+    // One of the two nodes has the surplus task, and reports its end only after healing.
     for silent in 0..2 {
         let mut history = History::new();
         for step in [
@@ -737,8 +741,8 @@ proptest! {
     fn a_plan_applied_leaves_nothing_to_plan(steps in prop::collection::vec(steps(), 1..60)) {
         let mut history = History::new();
         for (n, step) in steps.iter().enumerate() {
-            // What a lost step would have planned is planned again after it.
-            if matches!(steps.get(n + 1), Some(Step::Lose)) {
+            // The work of a lost plan must be replanned afterwards.
+            if matches!(steps.get(n + 1), Some(Step::LosePlan)) {
                 history.lose_plans_of(step);
             } else {
                 history.take(step);

@@ -1,6 +1,6 @@
-//! A worker that reconnects and gets a diff ends up with the same as one that gets everything.
+//! Checks that a reconnecting worker that gets a diff ends up in the same state as one that gets everything.
 //!
-//! Checked along every scenario and random history, for absences of varying length.
+//! Runs along every scenario and random history, with disconnections of varying length.
 
 use shoal_core::{
     dispatcher::{Assignments, Position, Sessions, tables_for},
@@ -16,7 +16,7 @@ pub(crate) struct Absence {
 }
 
 impl Absence {
-    /// `events` have led to `view`.
+    /// Records `events`, which led to `view`, and runs the check when the simulated disconnection ends.
     pub(crate) fn record(&mut self, view: &StoreView, events: &[Event]) {
         if let Some(since) = &self.since {
             self.missed.extend_from_slice(events);

@@ -1,7 +1,7 @@
-//! Scenario scripts: `core/tests/scenarios/*.txt`, commands with the output they shall give.
+//! Runs the scenario scripts in `core/tests/scenarios/*.txt`, which list commands and their expected output.
 //!
-//! A line that starts with `> ` is a command, `#` a comment, all else golden output. With
-//! `SHOAL_REGENERATE=1` in the environment the output is written anew; then read the difference.
+//! A line that starts with `> ` is a command, `#` is a comment, and everything else is golden output. Set
+//! `SHOAL_REGENERATE=1` to rewrite the output, then review the diff.
 
 #[path = "scenarios/options.rs"]
 mod options;
@@ -24,7 +24,7 @@ use std::{
 };
 
 #[test]
-fn scenarios_give_their_golden_output() {
+fn scenarios_match_golden_output() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios");
     let mut paths: Vec<PathBuf> = std::fs::read_dir(&directory)
         .unwrap()
@@ -51,7 +51,6 @@ fn scenarios_give_their_golden_output() {
     assert!(differing.is_empty(), "{}", differing.join("\n"));
 }
 
-/// Every code of the list is reached by some script.
 #[test]
 fn every_wait_code_is_reachable() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios");
@@ -94,32 +93,40 @@ fn first_difference(golden: &str, found: &str) -> String {
     "output is missing at the end".to_owned()
 }
 
-/// The commands:
+/// The script interpreter. Its commands:
 ///
 /// ```text
-/// node NAME [cpu=N] [memory=SIZE] [arch=A] [ip=ADDRESS] [label.X=V]    a node joins
+/// node NAME [cpu=N] [memory=SIZE] [arch=A] [ip=ADDRESS] [label.X=V]    join a node
 ///      [device=CDI-NAME] [generic=KIND:N|A+B]
 /// availability NODE active|pause|drain      label NODE X=V      rmnode NODE
 /// silence NODE...      speak NODE...      goodbye NODE      rmvolume NODE NAME
-/// service NAME [replicas=N | global | job=N[/N] | global-job] [OPTION=V]...      update NAME [OPTION=V]...      force NAME
-/// scale NAME=N...      rm NAME      stack NAME [prune] SERVICE[:OPTION=V,...]...      rmstack NAME
-/// options: network=NAME[@ADDRESS]...[+ALIAS]... no-networks network-mode publish=[host:][PORT:]PORT[/udp][@ADDRESS] no-ports dnsrr
-///          image cpu memory port (a host's own) constraint spread max-per-node restart delay attempts window monitor
-///          generic=KIND:N device=CDI-NAME gpus=N|all privileged privileged-hook
-///          volume=NAME no-volumes
-///          remove-at-end depends=SERVICE:started|healthy|completed shares=SERVICE (its network) sees=SERVICE (its processes)
-///          parallelism pause (the delay) on-failure ratio order, of a rollback with `rollback-` before them
-/// rollback NAME [REVISION]      rollback-stack NAME      reboot NODE  its containers are lost
-/// budget N  steps a turn has      turn  one of them (a `service` with `later` takes none)
-/// step      workers go one state on          run       until nothing moves
-/// fail|complete|reject SERVICE.SLOT          after DURATION
-/// network NAME [subnet=RANGE]... [range=RANGE] [gateway=ADDRESS] [aux=ADDRESS] [ipv6] [no-ipv4] [internal]
-/// rmnetwork NAME      in a stack: `+NAME[:OPTION,...]`
-/// hold SERVICE.SLOT CODE    its worker says that it waits
-/// allow-privileged true|false      given    which generic resources tasks have
-/// live [SERVICE]  tasks that have not ended
-/// tasks [SERVICE]      nodes      services      why SERVICE      takeover
-/// networks      endpoints  what services are reached by      tables NODE  what its worker holds
+/// stick|unstick NODE    stop or resume applying network tables
+/// service NAME [replicas=N | global | job=N[/N] | global-job] [OPTION=V]...
+/// update NAME [OPTION=V]...      force NAME      scale NAME=N...      rm NAME
+/// stack NAME [prune] SERVICE[:OPTION=V,...]...      rmstack NAME
+/// options: network=NAME[@ADDRESS]...[+ALIAS]... no-networks network-mode dnsrr
+///     publish=[host:][PORT:]PORT[/udp][@ADDRESS] no-ports port (host mode)
+///     image cpu memory constraint spread max-per-node restart delay attempts window monitor
+///     generic=KIND:N device=CDI-NAME gpus=N|all privileged privileged-hook
+///     volume=NAME no-volumes remove-at-end depends=SERVICE:started|healthy|completed
+///     shares=SERVICE (network namespace) sees=SERVICE (PID namespace)
+///     parallelism pause (update delay) on-failure ratio order; prefix `rollback-` for rollbacks
+/// rollback NAME [REVISION]      rollback-stack NAME
+/// reboot NODE    lose the node's containers
+/// budget N    set the budget of a turn
+/// turn    run one turn (a `service` with `later` runs none)
+/// step    advance all tasks by one state
+/// run     advance until nothing changes
+/// fail|complete|reject SERVICE.SLOT      after DURATION
+/// network NAME [subnet=RANGE]... [range=RANGE] [gateway=ADDRESS] [aux=ADDRESS]
+///      [ipv6] [no-ipv4] [internal]      in a stack: `+NAME[:OPTION,...]`
+/// rmnetwork NAME
+/// hold SERVICE.SLOT CODE    report a wait from the task's worker
+/// allow-privileged true|false      takeover
+/// given    print the tasks' generic resources
+/// live [SERVICE]    print unfinished tasks
+/// tasks [SERVICE]      nodes      services      why SERVICE      networks      endpoints
+/// tables NODE    print the worker's network tables
 /// ```
 struct Script {
     world: World,
@@ -144,7 +151,7 @@ impl Script {
             "node" | "availability" | "label" | "rmnode" | "silence" | "speak" | "goodbye" | "rmvolume" => {
                 self.node_command(verb, &words)
             }
-            // Its kernel takes no new tables, or takes them again.
+            // Stop or resume applying network tables on the node.
             "stick" | "unstick" => {
                 let worker = self.world.workers.get_mut(&self.nodes[words[0]]).unwrap();
                 worker.set_stuck(verb == "stick");
@@ -187,7 +194,7 @@ impl Script {
             "hold" => self.hold(words[0], words[1]),
             "tasks" => self.tasks(words.first().copied()),
             "live" => self.live(words.first().copied()),
-            "given" => self.given(),
+            "given" => self.generic_resources(),
             "allow-privileged" => self.allow_privileged(words[0] == "true"),
             "networks" => self.networks(),
             "endpoints" => self.endpoints(),
@@ -243,7 +250,7 @@ impl Script {
             }
             "rmvolume" => {
                 self.world.workers.get_mut(&id).unwrap().volumes.remove(words[1]);
-                self.world.tell_volumes(&id);
+                self.world.report_volumes(&id);
                 self.world.settle();
                 String::new()
             }
@@ -254,16 +261,16 @@ impl Script {
                     _ => Availability::Drain,
                 };
                 let request = request(&self.world, &|spec| spec.availability = availability);
-                self.ask(&request)
+                self.execute(&request)
             }
             "label" => {
                 let (key, value) = words[1].split_once('=').unwrap();
                 let request = request(&self.world, &|spec| {
                     spec.labels.insert(key.to_owned(), value.to_owned());
                 });
-                self.ask(&request)
+                self.execute(&request)
             }
-            _ => self.ask(&Request::RemoveNode {
+            _ => self.execute(&Request::RemoveNode {
                 reference: id.to_string(),
                 force: false,
             }),
@@ -279,7 +286,7 @@ impl Script {
                 ..cluster.spec.clone()
             },
         };
-        self.ask(&request)
+        self.execute(&request)
     }
 
     fn new_node(&mut self, name: &str, options: &[&str]) -> (Node, NodeDescription) {
@@ -368,15 +375,15 @@ impl Script {
             self.world.request(&request).unwrap();
             return String::new();
         }
-        self.ask(&request)
+        self.execute(&request)
     }
 
-    fn ask(&mut self, request: &Request) -> String {
-        let answer = self.world.request(request);
+    fn execute(&mut self, request: &Request) -> String {
+        let response = self.world.request(request);
         self.world.settle();
         let mut out = String::new();
-        match answer {
-            Err(refusal) => writeln!(out, "refused ({:?}): {refusal}", refusal.code).unwrap(),
+        match response {
+            Err(rejection) => writeln!(out, "refused ({:?}): {rejection}", rejection.code).unwrap(),
             Ok(Response::Stack {
                 changes, networks, ..
             }) => {
@@ -418,7 +425,7 @@ impl Script {
         out
     }
 
-    /// The newest live task of `SERVICE.SLOT`.
+    /// Returns the newest live task of `SERVICE.SLOT`.
     fn task(&self, task: &str) -> TaskId {
         let (service, slot) = task.rsplit_once('.').unwrap();
         let view = self.world.view();
@@ -435,11 +442,11 @@ impl Script {
             .clone()
     }
 
-    /// Its worker says that it waits.
+    /// Reports a wait from the task's worker.
     fn hold(&mut self, task: &str, code: &str) -> String {
         let id = self.task(task);
         let task = self.world.view().task(&id).unwrap();
-        let mut report = world::told(id.clone(), task.status.state);
+        let mut report = world::task_report(id.clone(), task.status.state);
         report.wait = Some(Wait {
             code: WaitCode::ALL
                 .into_iter()
@@ -461,7 +468,7 @@ impl Script {
         let lost = states.iter_mut().filter(|(_, state)| !state.is_terminal());
         let reports = lost.map(|(id, state)| {
             *state = TaskState::Failed;
-            let mut report = world::told(id.clone(), TaskState::Failed);
+            let mut report = world::task_report(id.clone(), TaskState::Failed);
             report.status.error = Some(CONTAINER_LOST.to_owned());
             report
         });

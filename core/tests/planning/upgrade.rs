@@ -1,10 +1,10 @@
-//! Managers that are upgraded one by one: what an older one does not know is written once the last of them knows it.
+//! Tests of rolling manager upgrades: a new feature is stored only once every manager supports it.
 
 use super::world::{self, World};
 use shoal_core::{explain, model::*, request::Request, store::ENTRY_VERSION};
 
 #[test]
-fn the_nodes_of_volumes_are_remembered_after_the_last_manager_was_upgraded() {
+fn volume_nodes_are_recorded_after_last_upgrade() {
     let mut world = World::of_version(1, &AddressPools::default(), 4);
     let (node, description) = world::node(&mut world.ids, "n1");
     let id = node.id.clone();
@@ -19,10 +19,10 @@ fn the_nodes_of_volumes_are_remembered_after_the_last_manager_was_upgraded() {
     world.run_workers();
     let found = |world: &World| {
         let view = world.view();
-        let told = view.node(&id).unwrap().description.clone().unwrap().volumes;
+        let reported = view.node(&id).unwrap().description.clone().unwrap().volumes;
         let remembered = view.service_by_name("db").unwrap().volume_nodes.clone();
         (
-            told.len(),
+            reported.len(),
             remembered.into_values().map(|at| at.node).collect::<Vec<_>>(),
         )
     };
@@ -45,7 +45,7 @@ fn the_nodes_of_volumes_are_remembered_after_the_last_manager_was_upgraded() {
 }
 
 #[test]
-fn options_are_refused_as_long_as_a_manager_would_lose_them() {
+fn newer_options_need_every_manager() {
     let options: [fn(&mut TaskSpec); 5] = [
         |task| {
             task.container.pre_stop.push(Hook {
@@ -75,15 +75,15 @@ fn options_are_refused_as_long_as_a_manager_would_lose_them() {
         let mut spec = world::service("app", Mode::Replicated { replicas: 1 });
         option(&mut spec.task);
         let request = Request::CreateService { spec };
-        let refusal = world.request(&request).unwrap_err();
-        assert_eq!(refusal.hint.as_deref(), Some("upgrade all managers first"));
+        let rejection = world.request(&request).unwrap_err();
+        assert_eq!(rejection.hint.as_deref(), Some("upgrade all managers first"));
         world.version = ENTRY_VERSION;
         world.request(&request).unwrap();
     }
 }
 
 #[test]
-fn ports_of_sctp_need_every_manager() {
+fn sctp_ports_need_every_manager() {
     let mut world = World::of_version(1, &AddressPools::default(), 9);
     let mut spec = world::service("hss", Mode::Replicated { replicas: 1 });
     spec.ports.push(PublishedPort {
@@ -95,8 +95,8 @@ fn ports_of_sctp_need_every_manager() {
         host_ip: None,
     });
     let request = Request::CreateService { spec };
-    let refusal = world.request(&request).unwrap_err();
-    assert_eq!(refusal.hint.as_deref(), Some("upgrade all managers first"));
+    let rejection = world.request(&request).unwrap_err();
+    assert_eq!(rejection.hint.as_deref(), Some("upgrade all managers first"));
     world.version = ENTRY_VERSION;
     world.request(&request).unwrap();
 }
@@ -120,8 +120,8 @@ fn encrypted_networks_need_every_manager_and_the_nodes_that_run_their_tasks() {
             ..NetworkSpec::default()
         },
     };
-    let refusal = world.request(&request).unwrap_err();
-    assert_eq!(refusal.hint.as_deref(), Some("upgrade all managers first"));
+    let rejection = world.request(&request).unwrap_err();
+    assert_eq!(rejection.hint.as_deref(), Some("upgrade all managers first"));
 
     world.version = ENTRY_VERSION;
     world.request(&request).unwrap();
@@ -200,8 +200,8 @@ fn seccomp_profiles_and_submount_choices_need_every_manager_and_an_upgraded_work
                 change(&mut spec.task.container);
                 Request::CreateService { spec }
             };
-            let refusal = world.request(&create("new")).unwrap_err();
-            assert_eq!(refusal.hint.as_deref(), Some("upgrade all managers first"));
+            let rejection = world.request(&create("new")).unwrap_err();
+            assert_eq!(rejection.hint.as_deref(), Some("upgrade all managers first"));
 
             world.version = ENTRY_VERSION;
             world.request(&create("new")).unwrap();
@@ -224,7 +224,7 @@ fn seccomp_profiles_and_submount_choices_need_every_manager_and_an_upgraded_work
 
 #[test]
 fn managers_check_seccomp_profiles_and_submount_choices() {
-    let refusal = |change: fn(&mut ContainerSpec)| {
+    let rejection = |change: fn(&mut ContainerSpec)| {
         let mut spec = world::service("web", Mode::Global);
         change(&mut spec.task.container);
         format!(
@@ -234,11 +234,12 @@ fn managers_check_seccomp_profiles_and_submount_choices() {
                 .unwrap_err()
         )
     };
-    assert!(refusal(|it| it.seccomp_profile = Some("{}".to_owned())).contains("defaultAction"));
-    let both = refusal(|it| (it.seccomp_profile, it.seccomp_unconfined) = (Some(PROFILE.to_owned()), true));
+    assert!(rejection(|it| it.seccomp_profile = Some("{}".to_owned())).contains("defaultAction"));
+    let both = rejection(|it| (it.seccomp_profile, it.seccomp_unconfined) = (Some(PROFILE.to_owned()), true));
     assert!(both.contains("either a profile or"), "{both}");
-    let writable = refusal(|it| it.mounts = vec![bind(BindRecursive::Readonly, Propagation::Private, false)]);
-    let slave = refusal(|it| it.mounts = vec![bind(BindRecursive::Readonly, Propagation::Slave, true)]);
+    let writable =
+        rejection(|it| it.mounts = vec![bind(BindRecursive::Readonly, Propagation::Private, false)]);
+    let slave = rejection(|it| it.mounts = vec![bind(BindRecursive::Readonly, Propagation::Slave, true)]);
     for found in [writable, slave] {
         assert!(found.contains("needs a read-only bind"), "{found}");
     }

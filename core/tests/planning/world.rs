@@ -1,17 +1,17 @@
-//! A cluster in one value: store, planner, sessions and workers that do as they are told.
+//! An in-memory test cluster: store, planner, sessions and simulated workers.
 //!
-//! Every plan is applied at once and checked against what must always hold. Time moves only when told to,
-//! from deadline to deadline.
+//! Every plan is applied at once and checked against the invariants. Time advances only on request, from
+//! deadline to deadline.
 
 use shoal_core::{
-    allocator::REST,
+    allocator::QUARANTINE_PERIOD,
     check,
     dispatcher::{Assignments, NetworkTables, Position, Sessions, TaskAssignment, TaskReport},
     model::*,
     planner::{Planner, PlannerInput, TurnContext},
-    refusal::Refusal,
+    rejection::Rejection,
     request::{self, Request, RequestContext, Response},
-    store::{Applied, Change, ENTRY_VERSION, Entry, Event, EventKind, Object, Store, StoreView},
+    store::{ApplyOutcome, Change, ENTRY_VERSION, Entry, Event, EventKind, Object, Store, StoreView},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,38 +31,38 @@ pub(crate) struct World {
     pub(crate) budget: usize,
     /// The entry format that every manager understands.
     pub(crate) version: u32,
-    /// Every wait code a task was ever seen with.
+    /// Every wait code seen on any task.
     pub(crate) waits_seen: BTreeSet<WaitCode>,
     pub(crate) changes: usize,
-    /// Checks are O(cluster): off for the large ones.
+    /// Whether to check invariants. The checks scan the whole cluster, so large tests disable them.
     pub(crate) checked: bool,
-    /// The next plan does not come to be.
+    /// Whether to drop the next plan.
     pub(crate) lose_next: bool,
-    /// So many entries are applied before the sessions hear of any.
-    pub(crate) held_up: u8,
-    unheard: Vec<Event>,
+    /// Number of entries to apply before delivering events to the sessions.
+    pub(crate) delayed_entries: u8,
+    undelivered: Vec<Event>,
     absence: crate::resuming::Absence,
-    /// Reports that no applied plan has taken, by ticket: their workers send them again.
-    unanswered: BTreeMap<u64, (NodeId, Vec<TaskReport>)>,
-    /// When an address was last given back by somebody that a node knew.
-    given_back: BTreeMap<IpAddr, Timestamp>,
+    /// Unacknowledged reports by ticket, which workers resend.
+    unacknowledged: BTreeMap<u64, (NodeId, Vec<TaskReport>)>,
+    /// When each address was last released by a service or an assigned task.
+    released_at: BTreeMap<IpAddr, Timestamp>,
     ticket: u64,
     index: u64,
 }
 
-/// What one node's worker holds.
+/// A simulated worker.
 #[derive(Default)]
 pub(crate) struct Worker {
     pub(crate) tasks: BTreeMap<TaskId, TaskAssignment>,
-    /// How far each has come.
+    /// The current state of each task.
     pub(crate) states: BTreeMap<TaskId, TaskState>,
     pub(crate) tables: NetworkTables,
     pub(crate) silent: bool,
-    /// Of the last assignments.
+    /// The position of the last assignments received.
     position: Position,
-    /// Its kernel takes no tables after those of this position.
+    /// If set, the worker applies no tables after this position.
     stuck_at: Option<Position>,
-    /// On its disk.
+    /// The volumes on the node's disk.
     pub(crate) volumes: BTreeSet<String>,
 }
 
@@ -91,11 +91,11 @@ impl World {
             changes: 0,
             checked: true,
             lose_next: false,
-            held_up: 0,
-            unheard: Vec::new(),
+            delayed_entries: 0,
+            undelivered: Vec::new(),
             absence: Default::default(),
-            unanswered: BTreeMap::new(),
-            given_back: BTreeMap::new(),
+            unacknowledged: BTreeMap::new(),
+            released_at: BTreeMap::new(),
             ticket: 0,
             index: 0,
         };
@@ -114,7 +114,7 @@ impl World {
         world
     }
 
-    /// The first entry without its node: scripts have none that they did not name.
+    /// Bootstraps the cluster without its first node, so that scripts have only the nodes that they create.
     fn bootstrap(&mut self, cluster: Cluster) {
         let mut ids = IdGen::from_number(u64::MAX);
         let (node, _) = node(&mut ids, "first");
@@ -126,7 +126,7 @@ impl World {
         let mut ctx = RequestContext {
             ids: &mut ids,
             now: self.now,
-            dropped: self.planner.dropped(self.store.view(), self.now),
+            table_progress: self.planner.table_progress(self.store.view(), self.now),
             wall,
             version: self.version,
         };
@@ -145,7 +145,7 @@ impl World {
         WallTime(i64::try_from(self.now.0).unwrap())
     }
 
-    /// Applies changes as one entry and lets the sessions hear of it.
+    /// Applies changes as one entry and delivers its events to the sessions.
     pub(crate) fn apply(&mut self, changes: Vec<Change>) -> Vec<Event> {
         if changes.is_empty() {
             return Vec::new();
@@ -161,14 +161,14 @@ impl World {
             changes,
             ..Entry::default()
         };
-        let Applied::Took(events) = self.store.apply(self.index, TERM, entry) else {
+        let ApplyOutcome::Applied(events) = self.store.apply(self.index, TERM, entry) else {
             panic!("dropped");
         };
-        self.unheard.extend(events.iter().cloned());
-        if self.held_up == 0 {
+        self.undelivered.extend(events.iter().cloned());
+        if self.delayed_entries == 0 {
             self.deliver();
         }
-        self.held_up = self.held_up.saturating_sub(1);
+        self.delayed_entries = self.delayed_entries.saturating_sub(1);
         self.check_events(&events);
         if self.checked {
             self.check_state();
@@ -176,23 +176,29 @@ impl World {
         events
     }
 
-    /// Lets the sessions hear of everything.
+    /// Delivers all pending events to the sessions.
     pub(crate) fn deliver(&mut self) {
         let view = self.store.snapshot();
         if self.checked {
-            self.absence.record(&view, &self.unheard);
+            self.absence.record(&view, &self.undelivered);
         }
-        for (node, assignments) in self.sessions.handle(&view, &std::mem::take(&mut self.unheard)) {
-            self.workers.get_mut(&node).unwrap().take(assignments);
+        for (node, assignments) in self
+            .sessions
+            .handle(&view, &std::mem::take(&mut self.undelivered))
+        {
+            self.workers
+                .get_mut(&node)
+                .unwrap()
+                .apply_assignments(assignments);
         }
     }
 
-    pub(crate) fn request(&mut self, request: &Request) -> Result<Response, Refusal> {
+    pub(crate) fn request(&mut self, request: &Request) -> Result<Response, Rejection> {
         let wall = self.wall();
         let mut ctx = RequestContext {
             ids: &mut self.ids,
             now: self.now,
-            dropped: self.planner.dropped(self.store.view(), self.now),
+            table_progress: self.planner.table_progress(self.store.view(), self.now),
             wall,
             version: self.version,
         };
@@ -204,15 +210,15 @@ impl World {
         Ok(response)
     }
 
-    /// Takes turns until nothing is left to plan.
+    /// Runs turns until nothing is left to plan.
     pub(crate) fn settle(&mut self) {
-        // The small worlds of these tests need a few hundred steps, the large one turns of its own.
+        // The bound suits small worlds, which need a few hundred steps, and large ones with a large budget.
         for _ in 0..50 + 20_000 / self.budget {
             if !self.turn() {
                 return;
             }
         }
-        panic!("planning does not come to an end");
+        panic!("planning does not terminate");
     }
 
     pub(crate) fn turn(&mut self) -> bool {
@@ -230,28 +236,28 @@ impl World {
         if std::mem::take(&mut self.lose_next) {
             self.planner.replan(&view, self.now);
             for ticket in plan.reports_taken {
-                let (node, reports) = self.unanswered.remove(&ticket).unwrap();
+                let (node, reports) = self.unacknowledged.remove(&ticket).unwrap();
                 self.send(&node, reports);
             }
             return true;
         }
         self.apply(plan.changes);
         for ticket in plan.reports_taken {
-            self.unanswered.remove(&ticket).unwrap();
+            self.unacknowledged.remove(&ticket).unwrap();
         }
         plan.more
     }
 
-    /// A new planner of the same cluster: what workers were not answered they send again.
+    /// Simulates a new leader. Workers resend their unacknowledged reports.
     pub(crate) fn take_over(&mut self) {
         let view = self.store.snapshot();
         self.planner.lead(&view, self.now);
-        for (node, reports) in std::mem::take(&mut self.unanswered).into_values() {
+        for (node, reports) in std::mem::take(&mut self.unacknowledged).into_values() {
             self.send(&node, reports);
         }
     }
 
-    /// Lets time pass, stopping at every deadline; workers that are not silent are heard every second.
+    /// Advances time, stopping at every deadline. Workers that are not silent send a heartbeat every second.
     pub(crate) fn pass(&mut self, duration: Duration) {
         let end = self.now.after(duration);
         let mut beat = self.now;
@@ -277,33 +283,38 @@ impl World {
                 return;
             }
             if deadline <= self.now && self.planner.next_deadline().is_some_and(|at| at <= self.now) {
-                panic!("a deadline that has passed is asked for again");
+                panic!("the planner keeps an expired deadline");
             }
         }
     }
 
     pub(crate) fn heartbeats(&mut self) {
         let view = self.store.snapshot();
-        let heard: Vec<_> = self
+        let connected: Vec<_> = self
             .workers
             .iter()
             .filter(|(_, worker)| !worker.silent)
             .map(|(node, worker)| (node.clone(), worker.stuck_at.unwrap_or(worker.position)))
             .collect();
-        for (node, said) in heard {
+        for (node, reported) in connected {
             // The large worlds open no sessions.
             let is_open = self.sessions.is_open(&node);
-            let in_force = is_open.then(|| self.sessions.in_force(&view, &node, said));
-            // A node that was removed is refused.
-            let _known = self
-                .planner
-                .handle(&view, PlannerInput::Heartbeat { node, in_force }, self.now);
+            let in_force = is_open.then(|| self.sessions.applied_position(&view, &node, reported));
+            // Heartbeats of removed nodes are rejected.
+            let _known = self.planner.handle(
+                &view,
+                PlannerInput::Heartbeat {
+                    node,
+                    applied_tables: in_force,
+                },
+                self.now,
+            );
         }
     }
 
     pub(crate) fn add_node(&mut self, node: Node, description: NodeDescription) {
         let id = node.id.clone();
-        self.request(&added(node)).unwrap();
+        self.request(&add_node_request(node)).unwrap();
         self.open_session(&id, description);
     }
 
@@ -320,10 +331,10 @@ impl World {
         let assignments = self.sessions.open(&view, id).full();
         let worker = self.workers.entry(id.clone()).or_default();
         worker.silent = false;
-        worker.take(assignments);
+        worker.apply_assignments(assignments);
     }
 
-    /// Every worker that is heard moves each of its tasks one state on. False if none moved.
+    /// Advances each task of every connected worker by one state. Returns whether any changed.
     pub(crate) fn step_workers(&mut self) -> bool {
         let mut moved = false;
         let nodes: Vec<_> = self.workers.keys().cloned().collect();
@@ -338,14 +349,14 @@ impl World {
             let has_new = worker.volumes.len() != before;
             self.report(&node, reports);
             if has_new {
-                self.tell_volumes(&node);
+                self.report_volumes(&node);
             }
         }
         moved
     }
 
-    /// The node describes itself anew, with the volumes that it has.
-    pub(crate) fn tell_volumes(&mut self, node: &NodeId) {
+    /// Resends the node's description with its current volumes.
+    pub(crate) fn report_volumes(&mut self, node: &NodeId) {
         let view = self.store.snapshot();
         let described = view.node(node).and_then(|node| node.description.clone());
         let Some(mut description) = described else {
@@ -361,7 +372,7 @@ impl World {
     }
 
     pub(crate) fn run_workers(&mut self) {
-        self.held_up = 0;
+        self.delayed_entries = 0;
         self.deliver();
         self.settle();
         while self.step_workers() {
@@ -372,12 +383,12 @@ impl World {
     pub(crate) fn report(&mut self, node: &NodeId, reports: Vec<(TaskId, TaskState)>) {
         let reports: Vec<_> = reports
             .into_iter()
-            .map(|(task, state)| told(task, state))
+            .map(|(task, state)| task_report(task, state))
             .collect();
         self.send(node, reports);
     }
 
-    /// Sends reports; a node that was removed meanwhile is refused, and has nothing to say any more.
+    /// Sends reports. Those of a removed node are rejected and not resent.
     pub(crate) fn send(&mut self, node: &NodeId, reports: Vec<TaskReport>) {
         self.ticket += 1;
         let view = self.store.snapshot();
@@ -387,13 +398,16 @@ impl World {
             reports: reports.clone(),
         };
         if self.planner.handle(&view, input, self.now).is_ok() {
-            self.unanswered.insert(self.ticket, (node.clone(), reports));
+            self.unacknowledged.insert(self.ticket, (node.clone(), reports));
         } else {
-            assert!(view.node(node).is_none(), "a known node's reports are refused");
+            assert!(
+                view.node(node).is_none(),
+                "reports of an existing node were rejected"
+            );
         }
     }
 
-    /// A task ends by itself.
+    /// Makes a task exit on its own.
     pub(crate) fn end(&mut self, task: &TaskId, state: TaskState) {
         let node = self.view().task(task).and_then(|task| task.node.clone()).unwrap();
         self.workers
@@ -405,7 +419,7 @@ impl World {
     }
 
     fn check_events(&mut self, events: &[Event]) {
-        self.check_rests(events);
+        self.check_quarantine(events);
         for event in events {
             let (Object::Task(new), Some(Object::Task(old))) = (&event.object, &event.old) else {
                 continue;
@@ -423,8 +437,8 @@ impl World {
         }
     }
 
-    /// Nobody is given an address that somebody had a moment ago, be it in another network.
-    fn check_rests(&mut self, events: &[Event]) {
+    /// Checks that no address is reused before its quarantine ends, even in another network.
+    fn check_quarantine(&mut self, events: &[Event]) {
         let now = self.now;
         for event in events {
             let removed = event.kind == EventKind::Removed;
@@ -434,24 +448,24 @@ impl World {
             };
             let known =
                 !matches!(&event.object, Object::Task(task) if task.status.state < TaskState::Assigned);
-            for place in was.iter().filter(|place| known && !is.contains(place)) {
-                self.given_back.insert(*place, now);
+            for allocated in was.iter().filter(|allocated| known && !is.contains(allocated)) {
+                self.released_at.insert(*allocated, now);
             }
-            // An address that a user chose goes from task to task.
-            let is_chosen = |place: &&IpAddr| {
+            // Static addresses pass directly from task to task.
+            let is_static = |allocated: &&IpAddr| {
                 let services = self.store.view().services();
                 let mut reserved = services.flat_map(|service| &service.endpoint.reserved);
-                reserved.any(|own| own.addresses.iter().any(|address| address == **place))
+                reserved.any(|own| own.addresses.iter().any(|address| address == **allocated))
             };
-            let chosen: Vec<IpAddr> = is.iter().filter(is_chosen).copied().collect();
-            for place in is
+            let chosen: Vec<IpAddr> = is.iter().filter(is_static).copied().collect();
+            for allocated in is
                 .iter()
-                .filter(|place| !was.contains(place) && !chosen.contains(place))
+                .filter(|allocated| !was.contains(allocated) && !chosen.contains(allocated))
             {
-                let since = self.given_back.remove(place).map(|at| now.since(at));
+                let since = self.released_at.remove(allocated).map(|at| now.since(at));
                 assert!(
-                    since.is_none_or(|since| since >= REST),
-                    "{place:?} rested {since:?} only"
+                    since.is_none_or(|since| since >= QUARANTINE_PERIOD),
+                    "{allocated:?} was quarantined for only {since:?}"
                 );
             }
         }
@@ -460,7 +474,7 @@ impl World {
     fn check_state(&mut self) {
         let view = self.store.snapshot();
         assert_eq!(check::addresses(&view), Vec::<String>::new());
-        for (node, worker) in self.workers.iter().filter(|_| self.unheard.is_empty()) {
+        for (node, worker) in self.workers.iter().filter(|_| self.undelivered.is_empty()) {
             if self.sessions.is_open(node) {
                 assert_eq!(check::tables(&view, node, &worker.tables), Vec::<String>::new());
             }
@@ -476,10 +490,7 @@ impl World {
                     service.spec.update.order == UpdateOrder::StartFirst || service.update.is_some()
                 });
                 let two = revisions.is_empty() || (revisions.len() == 1 && starts_first);
-                assert!(
-                    two,
-                    "a slot has too many tasks that shall run: {revisions:?} {task:?}"
-                );
+                assert!(two, "a slot has too many live tasks: {revisions:?} {task:?}");
                 revisions.push(task.revision);
             }
             check_wait(task);
@@ -494,35 +505,39 @@ impl World {
     }
 }
 
-/// What an object holds in networks.
+/// Returns the addresses that an object holds.
 fn held(object: &Object) -> Vec<IpAddr> {
-    let places = match object {
+    let attachments = match object {
         Object::Task(task) if task.status.state.is_terminal() => &[][..],
         Object::Task(task) => &task.attachments,
         Object::Service(service) => &service.endpoint.vips,
         _ => &[],
     };
-    places.iter().flat_map(|place| place.addresses.iter()).collect()
+    attachments
+        .iter()
+        .flat_map(|attachment| attachment.addresses.iter())
+        .collect()
 }
 
-/// Whatever waits has a code, and what has ended or runs has none, but for what its node says of its ports.
+/// Checks that waiting tasks have a wait code, and that running and finished ones have none except
+/// `PortTaken`.
 fn check_wait(task: &Task) {
     let state = task.status.state;
-    let shall_run = task.desired == DesiredState::Running;
+    let should_run = task.desired == DesiredState::Running;
     let stopping = task.desired >= DesiredState::Shutdown;
     let waits = !state.is_terminal()
-        && (stopping || state <= TaskState::Assigned || (state == TaskState::Ready && !shall_run));
+        && (stopping || state <= TaskState::Assigned || (state == TaskState::Ready && !should_run));
     if waits {
         assert!(task.wait.is_some(), "it waits without a reason: {task:?}");
     }
     if state.is_terminal() || (state == TaskState::Running && !stopping) {
         let code = task.wait.as_ref().map(|wait| wait.code);
-        let said = code.filter(|code| *code != WaitCode::PortTaken || state.is_terminal());
-        assert_eq!(said, None, "it does not wait: {task:?}");
+        let reported = code.filter(|code| *code != WaitCode::PortTaken || state.is_terminal());
+        assert_eq!(reported, None, "it does not wait: {task:?}");
     }
 }
 
-/// No node has more reserved than it has, nor a port twice.
+/// Checks that a node is not overcommitted and has no duplicate host port.
 fn check_node(view: &StoreView, node: &Node) {
     let (mut cpu, mut memory, mut ports) = (0, 0, BTreeSet::new());
     let on_node = view.tasks_on_node(&node.id);
@@ -547,7 +562,7 @@ fn check_node(view: &StoreView, node: &Node) {
     );
 }
 
-pub(crate) fn told(task: TaskId, state: TaskState) -> TaskReport {
+pub(crate) fn task_report(task: TaskId, state: TaskState) -> TaskReport {
     let failed = matches!(state, TaskState::Failed | TaskState::Rejected);
     let health = state == TaskState::Starting;
     let container = Some(format!("container-{task}"));
@@ -574,7 +589,7 @@ impl Worker {
         self.stuck_at = stuck.then_some(self.position);
     }
 
-    fn take(&mut self, assignments: Assignments) {
+    fn apply_assignments(&mut self, assignments: Assignments) {
         self.position = assignments.position;
         if assignments.prev.is_none() {
             self.tables = NetworkTables::default();
@@ -624,8 +639,8 @@ impl Worker {
     }
 }
 
-/// The write of a node that joins.
-pub(crate) fn added(node: Node) -> Request {
+/// Returns the request that adds a node.
+pub(crate) fn add_node_request(node: Node) -> Request {
     Request::AddNode {
         node: Box::new(node),
         hostname: String::new(),

@@ -20,7 +20,7 @@ use shoal_api::{
     },
     v1::{self, image_build_progress::Progress, image_build_request::Request as Sent},
 };
-use shoal_core::registry::registry_of;
+use shoal_core::registry::image_registry;
 use shoal_dockerfile::{IgnorePatterns, Options, Plan, Platform, Source, parse};
 use std::{collections::BTreeSet, sync::Arc};
 use tokio::sync::mpsc;
@@ -260,7 +260,7 @@ fn registries(plan: &Plan) -> BTreeSet<String> {
         .iter()
         .flat_map(|stage| plan.sources(*stage).chain([plan.base(*stage)]));
     let images = sources.filter_map(|source| match source {
-        Source::Image(name) => Some(registry_of(name).to_owned()),
+        Source::Image(name) => Some(image_registry(name).to_owned()),
         Source::Scratch | Source::Context | Source::Stage(_) => None,
     });
     images.collect()

@@ -20,7 +20,7 @@ use crate::{
 use http::StatusCode;
 use serde_json::json;
 use shoal_api::{
-    convert::details_of,
+    convert::error_details,
     v1::{self, ContainerCondition},
 };
 use shoal_core::model::{ContainerSpec, INGRESS, MountSource, REMOVE_AT_END, RestartPolicy, Service};
@@ -339,7 +339,7 @@ pub(super) async fn remove(app: App, request: Request) -> Result<HttpResponse, A
         force: request.flag("force"),
     };
     let removed = app.shoald.containers().remove_container(rpc).await;
-    removed.map_err(|status| match details_of(&status).code() {
+    removed.map_err(|status| match error_details(&status).code() {
         v1::ErrorCode::InUse => {
             let name = resolved.service.and_then(|service| service.spec).unwrap_or_default().name;
             let message = format!(

@@ -11,7 +11,8 @@ use crate::{networks, stacks, time::seconds};
 use serde_json::{Map, Value, json};
 use shoal_api::v1::{self, ContainerPhase};
 use shoal_core::model::{
-    Addresses, ContainerSpec, MacAddress, Mount, MountSource, NetworkUse, PublishedPort, ResolvedUse, Service,
+    Addresses, ContainerSpec, MacAddress, Mount, MountSource, NetworkUse, PublishedPort, ResolvedNetworkUse,
+    Service,
 };
 use std::collections::BTreeMap;
 
@@ -279,7 +280,7 @@ fn task_endpoints(service: &Service, task: &v1::Task, networks: &[v1::NetworkSum
     let uses = service.endpoint.networks.iter().enumerate();
     let uses = uses.zip(named.chain(std::iter::repeat(None)));
     let primary_mac = service.spec.task.container.mac_address;
-    let endpoint = |((number, used), named): ((usize, &ResolvedUse), Option<&NetworkUse>)| {
+    let endpoint = |((number, used), named): ((usize, &ResolvedNetworkUse), Option<&NetworkUse>)| {
         let is_match = |network: &&v1::NetworkSummary| {
             network
                 .network

@@ -20,7 +20,7 @@ use shoal_api::{
     limits::CHUNK_BYTES,
     v1::{self, image_import_request},
 };
-use shoal_core::registry::registry_of;
+use shoal_core::registry::image_registry;
 use std::io;
 
 pub(super) async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
@@ -42,7 +42,7 @@ pub(super) async fn create(app: App, request: Request) -> Result<HttpResponse, A
 /// Associates the request's credentials with the image's registry.
 pub(crate) fn login_for(login: Option<Vec<u8>>, image: &str) -> Option<v1::RegistryLogin> {
     login.map(|credential| v1::RegistryLogin {
-        registry: registry_of(image).to_owned(),
+        registry: image_registry(image).to_owned(),
         credential,
     })
 }

@@ -11,7 +11,7 @@ use shoal_api::v1;
 use shoal_core::model::{
     BindRecursive, ContainerSpec, EndpointMode, FailureAction, HealthCheck, HealthTest, LogSpec, Mode, Mount,
     MountSource, NetworkMode, PayloadKey, PayloadKind, PayloadUse, Preference, Propagation, PublishedPort,
-    ResolvedUse, RestartCondition, Service, TaskSpec, Ulimit, UpdateConfig, UpdateOrder, UpdateState,
+    ResolvedNetworkUse, RestartCondition, Service, TaskSpec, Ulimit, UpdateConfig, UpdateOrder, UpdateState,
 };
 use std::time::Duration;
 
@@ -156,7 +156,7 @@ fn update(update: &UpdateConfig) -> Value {
 }
 
 /// Renders a task template. `networks` and `payloads` are the resolved references, in the spec's order.
-pub(crate) fn template(task: &TaskSpec, networks: &[ResolvedUse], payloads: &[PayloadKey]) -> Value {
+pub(crate) fn template(task: &TaskSpec, networks: &[ResolvedNetworkUse], payloads: &[PayloadKey]) -> Value {
     let container = &task.container;
     let amount = |amount: u64| (amount > 0).then_some(amount);
     let preferences = task.placement.preferences.iter();
@@ -208,7 +208,7 @@ pub(crate) fn template(task: &TaskSpec, networks: &[ResolvedUse], payloads: &[Pa
     template
 }
 
-fn networks(task: &TaskSpec, resolved: &[ResolvedUse]) -> Vec<Value> {
+fn networks(task: &TaskSpec, resolved: &[ResolvedNetworkUse]) -> Vec<Value> {
     match task.container.network {
         NetworkMode::Host => vec![json!({"Target": "host"})],
         NetworkMode::None => vec![json!({"Target": "none"})],

@@ -1,36 +1,36 @@
-//! Committed entries into the store, in the order of the log, and what follows from each.
+//! Applies committed entries to the store in log order and handles their effects.
 //!
-//! An entry that this code cannot read, or that a newer version wrote, stops the member: applying it
-//! wrongly would make it diverge without a word.
+//! An entry that cannot be decoded, or that requires a newer version, stops the member: applying it
+//! incorrectly would cause silent divergence.
 
-use super::{Bug, Leadership, Machine, Now, Output, StopReason, config::DIGESTS_KEPT, leading::Waiting};
+use super::{Bug, Leadership, Now, Output, StateMachine, StopReason, config::MAX_DIGESTS, leading::Waiter};
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, Entry as RaftEntry, EntryType};
-use shoal_core::store::{Applied, DIGEST_VERSION, DigestCheck, ENTRY_VERSION, Entry, Event};
+use shoal_core::store::{ApplyOutcome, DIGEST_VERSION, DigestCheck, ENTRY_VERSION, Entry, Event};
 use std::collections::VecDeque;
 
-/// Hashes of the state at some indexes, to compare with those of others.
+/// Hashes of the state at recent indexes, for comparison with other members.
 #[derive(Debug, Default)]
 pub(crate) struct Digests {
-    known: VecDeque<(u64, [u8; 32])>,
-    /// The newest that this member, while leading, has put into an entry.
-    sent: u64,
+    recent: VecDeque<(u64, [u8; 32])>,
+    /// The index of the newest digest that this member has put into an entry as leader.
+    last_sent: u64,
 }
 
 impl Digests {
     fn record(&mut self, index: u64, digest: [u8; 32]) {
-        if self.known.len() == DIGESTS_KEPT {
-            self.known.pop_front();
+        if self.recent.len() == MAX_DIGESTS {
+            self.recent.pop_front();
         }
-        self.known.push_back((index, digest));
+        self.recent.push_back((index, digest));
     }
 
-    /// What the next entry shall carry, if something new is known.
+    /// Returns the check to attach to the next entry, if there is a digest that has not been sent yet.
     pub(crate) fn next_check(&mut self) -> Option<DigestCheck> {
-        let (index, digest) = *self.known.back()?;
-        if index <= self.sent {
+        let (index, digest) = *self.recent.back()?;
+        if index <= self.last_sent {
             return None;
         }
-        self.sent = index;
+        self.last_sent = index;
         Some(DigestCheck {
             index,
             version: DIGEST_VERSION,
@@ -41,28 +41,28 @@ impl Digests {
     fn differs(&self, check: &DigestCheck) -> bool {
         check.version == DIGEST_VERSION
             && self
-                .known
+                .recent
                 .iter()
                 .any(|(index, digest)| *index == check.index && *digest != check.digest)
     }
 }
 
-impl Machine {
+impl StateMachine {
     pub(crate) fn apply_committed(&mut self, entries: &[RaftEntry], now: Now) {
         let mut events = Vec::new();
-        let begun = self.outputs.len();
+        let first_output = self.outputs.len();
         for entry in entries {
             if let Err(reason) = self.apply_one(entry, &mut events, now) {
-                self.publish(events, begun);
+                self.publish(events, first_output);
                 self.halt(reason);
                 return;
             }
         }
-        self.publish(events, begun);
+        self.publish(events, first_output);
         if let Some(last) = entries.last() {
             self.member.applied(last.index);
             self.finish_draining(now);
-            self.consider_snapshot(now);
+            self.maybe_snapshot(now);
         }
     }
 
@@ -70,8 +70,9 @@ impl Machine {
         match entry.get_entry_type() {
             EntryType::EntryNormal if entry.data.is_empty() => {
                 self.store.skip(entry.index);
-                let own = matches!(self.leadership, Leadership::Awaiting { term } if term == entry.term);
-                if own {
+                let is_own_term =
+                    matches!(self.leadership, Leadership::Awaiting { term } if term == entry.term);
+                if is_own_term {
                     self.establish(now);
                 }
             }
@@ -106,17 +107,17 @@ impl Machine {
         }
         let entry = self.with_bugs(entry, raft.term);
         match self.store.apply(index, raft.term, entry) {
-            Applied::Took(new) => {
+            ApplyOutcome::Applied(new) => {
                 events.extend(new);
                 self.resolve(index, true);
                 Ok(())
             }
-            Applied::Dropped(reason) => {
+            ApplyOutcome::Dropped(reason) => {
                 self.outputs.push(Output::Dropped { index, reason });
                 self.resolve(index, false);
                 Ok(())
             }
-            Applied::TooNew { min_version } => Err(StopReason::TooOld {
+            ApplyOutcome::TooNew { min_version } => Err(StopReason::TooOld {
                 index,
                 min_version,
                 ours: ENTRY_VERSION,
@@ -142,7 +143,7 @@ impl Machine {
         let undecodable = |reason: String| StopReason::Undecodable { index, reason };
         if entry.get_entry_type() == EntryType::EntryConfChange {
             return Err(undecodable(
-                "no version of Shoal writes this kind of membership change".to_owned(),
+                "unsupported membership change type: no version of Shoal writes it".to_owned(),
             ));
         }
         let change = shoal_api::storage::decode_member_change(&entry.data)
@@ -152,7 +153,7 @@ impl Machine {
             .map_err(|error| StopReason::Raft {
                 reason: error.to_string(),
             })?;
-        // Ids are never reused: a member that is removed does not come back.
+        // Raft ids are never reused, so a removed member never returns.
         let removed = |single: &&ConfChangeSingle| single.get_change_type() == ConfChangeType::RemoveNode;
         for single in change.changes.iter().filter(removed) {
             if single.node_id == self.member.id() {
@@ -163,22 +164,24 @@ impl Machine {
         Ok(())
     }
 
-    /// Tells whoever waits for an entry of this leader. A dropped one means that the overlay is wrong:
-    /// nothing more is planned until everything proposed so far is applied.
-    fn resolve(&mut self, index: u64, took: bool) {
+    /// Responds to the callers waiting for an entry proposed by this leader.
+    ///
+    /// A dropped entry means that the overlay is wrong, so planning pauses until all proposed entries are
+    /// applied.
+    fn resolve(&mut self, index: u64, succeeded: bool) {
         let Leadership::Leading(leading) = &mut self.leadership else {
             return;
         };
         let entry = leading.take(index);
-        if !took {
+        if !succeeded {
             let last = self.member.last_index();
             leading.drain_to = Some(leading.drain_to.map_or(last, |to| to.max(last)));
         }
-        for waiting in entry.into_iter().flat_map(|entry| entry.waiting) {
-            if took {
-                self.answer(waiting);
+        for waiting in entry.into_iter().flat_map(|entry| entry.waiters) {
+            if succeeded {
+                self.send_reply(waiting);
             } else {
-                self.answer_lost(waiting);
+                self.fail_waiter(waiting);
             }
         }
     }
@@ -194,37 +197,39 @@ impl Machine {
         }
     }
 
-    pub(crate) fn answer(&mut self, waiting: Waiting) {
+    pub(crate) fn send_reply(&mut self, waiting: Waiter) {
         match waiting {
-            Waiting::Writer { token, response } => {
+            Waiter::Writer { token, response } => {
                 self.outputs.push(Output::Reply {
                     token,
                     result: Ok(response),
                 });
             }
-            Waiting::Reader { token, result } => self.outputs.push(Output::Reply { token, result }),
-            Waiting::Reports { via, receipt } => self.reports_taken(via, receipt),
+            Waiter::Reader { token, result } => self.outputs.push(Output::Reply { token, result }),
+            Waiter::Reports { via, receipt } => self.acknowledge_reports(via, receipt),
         }
     }
 
-    /// Hands events to watchers and sessions: before the answers of the same entries, which stand from `begun` on, so that
-    /// whoever is answered finds what was done.
-    fn publish(&mut self, mut events: Vec<Event>, begun: usize) {
+    /// Publishes events to watchers and sessions.
+    ///
+    /// The events are inserted at `first_output`, before the replies for the same entries, so that a caller
+    /// that receives a reply can already observe the change.
+    fn publish(&mut self, mut events: Vec<Event>, first_output: usize) {
         if events.is_empty() {
             return;
         }
         let view = self.store.snapshot();
         if self.config.bugs.has(Bug::EventDropped) {
-            let kept: Vec<Event> = events
+            let remaining: Vec<Event> = events
                 .iter()
                 .filter(|event| event.index % 5 != 0)
                 .cloned()
                 .collect();
-            self.assign(&view, &kept);
-            events = kept;
+            self.assign(&view, &remaining);
+            events = remaining;
         } else {
             self.assign(&view, &events);
         }
-        self.outputs.insert(begun, Output::Events(events));
+        self.outputs.insert(first_output, Output::Events(events));
     }
 }

@@ -1,55 +1,55 @@
-//! Bugs that can be planted, so that the simulator can prove that it would find them.
+//! Bugs that can be planted to prove that the simulator detects them.
 //!
-//! Without the feature `planted-bugs` every question is answered `false` at compile time, and nothing of
-//! this is left in the product.
+//! Without the `planted-bugs` feature every check is `false` at compile time, so none of this remains in the
+//! product.
 
-/// One bug in the machine itself. The simulator plants others around it.
+/// A bug in the state machine itself. The simulator plants others in the I/O layer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Bug {
-    /// Raft is told that a write is synced when it was only asked for.
+    /// A write is reported to Raft as synced when it has only been requested.
     AcknowledgedBeforeSync,
-    /// The user is answered when the entry is proposed, not when it is applied.
+    /// The reply is sent when the entry is proposed rather than when it is applied.
     AnsweredBeforeCommit,
-    /// An entry is applied whatever state it was planned against.
+    /// An entry is applied regardless of the state it was planned against.
     FenceSkipped,
     /// A session misses some events.
     EventDropped,
     /// A new leader plans before its own term's empty entry is applied.
     PlansBeforeEmptyEntry,
-    /// A request id is not looked up.
+    /// Request ids are not deduplicated.
     RequestNotDeduplicated,
     /// A snapshot lacks the tasks.
     SnapshotMissesTable,
-    /// A new leader goes by what it heard of nodes when it last led.
+    /// A new leader reuses the node liveness data from its previous term as leader.
     LivenessNotRestarted,
-    /// Nodes are not told that a service has left their tables.
+    /// Nodes are not notified that a service was removed from their network tables.
     VipOfRemovedService,
-    /// A learner gets its vote whether it answers or not.
+    /// A learner is promoted to voter even if it is unresponsive.
     SilentMemberPromoted,
-    /// A member with a vote can be added as a learner, which takes its vote.
+    /// A voter can be added as a learner, which demotes it.
     VoterAddedAsLearner,
-    /// Snapshots for others do not name the members without a vote.
+    /// Snapshots sent to other members omit the learners.
     SnapshotWithoutLearners,
-    /// A change of members is applied before a restart would know that it is committed.
+    /// A membership change is applied before its commit index is durable.
     MemberChangeNotSynced,
-    /// A leader whose disk hangs or is nearly full leads on.
+    /// A leader whose disk hangs or is nearly full does not hand over.
     UnfitLeaderStays,
-    /// A member does not notice that its log is older than what it has acknowledged.
+    /// A member does not detect that its log lacks entries that it has acknowledged.
     OldCopyNotNoticed,
-    /// A read is answered from what is applied here.
+    /// A read is served from the local state without a read index.
     ReadNotConfirmed,
-    /// A read waits for one answer, which may be lost.
+    /// A read index request is not retried, although its response may be lost.
     ReadNotRepeated,
 }
 
-/// The bug planted in this machine, if any.
+/// The bug planted in this state machine, if any.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Planted {
+pub struct BugSelection {
     bug: Option<Bug>,
 }
 
-impl Planted {
-    /// Does a planted bug take effect in this build?
+impl BugSelection {
+    /// Whether planted bugs take effect in this build.
     pub const POSSIBLE: bool = cfg!(feature = "planted-bugs");
 
     pub fn none() -> Self {

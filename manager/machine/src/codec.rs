@@ -1,23 +1,24 @@
-//! The bytes of entries and snapshots, as the machine asks for them.
+//! The serialization interface for entries and snapshots.
 //!
-//! `api` implements this in protobuf; the simulator in postcard. The machine never looks inside.
+//! `api` implements it with protobuf and the simulator with postcard. The state machine treats the bytes as
+//! opaque.
 
-use shoal_core::store::{Entry, Export};
+use shoal_core::store::{Entry, StoreExport};
 use std::fmt;
 
-/// Bytes that are no entry or snapshot.
+/// An error decoding an entry or a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{what} cannot be read: {reason}")]
+#[error("{kind} cannot be read: {reason}")]
 pub struct CodecError {
     /// `entry` or `snapshot`.
-    pub what: &'static str,
+    pub kind: &'static str,
     pub reason: String,
 }
 
-/// Gives entries and snapshots their bytes. What it writes it must read back equal.
+/// Encodes and decodes entries and snapshots. Every value must round-trip unchanged.
 pub trait Codec: fmt::Debug + Send {
     fn encode_entry(&self, entry: &Entry) -> Vec<u8>;
     fn decode_entry(&self, bytes: &[u8]) -> Result<Entry, CodecError>;
-    fn encode_snapshot(&self, export: &Export) -> Vec<u8>;
-    fn decode_snapshot(&self, bytes: &[u8]) -> Result<Export, CodecError>;
+    fn encode_snapshot(&self, export: &StoreExport) -> Vec<u8>;
+    fn decode_snapshot(&self, bytes: &[u8]) -> Result<StoreExport, CodecError>;
 }

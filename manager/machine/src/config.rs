@@ -1,132 +1,136 @@
-//! What a machine is started with, and every bound it keeps, each with its reason.
+//! The state machine's configuration, limits and timeouts.
 //!
-//! Made by the shell and the simulator; never changed while the machine runs.
+//! The I/O layer or the simulator creates the configuration. It never changes while the state machine runs.
 
-use super::bugs::Planted;
+use super::bugs::BugSelection;
 use shoal_core::model::IdGen;
 use std::time::Duration;
 
-/// Between two ticks; the shell calls `step(Input::Tick)` this often.
+/// The interval at which the I/O layer calls `step(Input::Tick)`.
 pub const TICK: Duration = Duration::from_millis(50);
 
-/// Election timeouts are drawn from 500 to 1000 ms: long against a synced write and a round trip, short
-/// enough that a lost leader is replaced within a second.
+/// Election timeouts are drawn from 500 to 1000 ms: much longer than a synced write plus a round trip, but
+/// short enough to replace a lost leader within a second.
 pub(crate) const ELECTION_TICKS: usize = 10;
 pub(crate) const MAX_ELECTION_TICKS: usize = 20;
 
-/// 100 ms: five heartbeats fit the shortest election timeout.
+/// 100 ms, so that five heartbeats fit in the shortest election timeout.
 pub(crate) const HEARTBEAT_TICKS: usize = 2;
 
-/// The shortest election timeout. Whoever was heard within it can be counted on.
-pub(crate) const ANSWER_PATIENCE: Duration = Duration::from_millis(500);
+/// A peer counts as responsive if a message from it arrived within this time. Equals the shortest election
+/// timeout.
+pub(crate) const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// One Raft append message: a follower far behind is sent parts that never hold up a heartbeat.
+/// Maximum size of a Raft append message, so that catching up a follower never delays a heartbeat.
 pub(crate) const MAX_APPEND_BYTES: u64 = 1 << 20;
 
-/// Raft append messages on their way to one follower.
+/// Maximum number of in-flight append messages per follower.
 pub(crate) const MAX_APPENDS_IN_FLIGHT: usize = 64;
 
-/// Entries proposed and not yet applied: enough to keep the disk busy while one is synced.
+/// Maximum number of entries proposed but not yet applied. Enough to keep the disk busy during a sync.
 pub(crate) const MAX_ENTRIES_IN_FLIGHT: usize = 256;
 
-/// Their bytes: a few of the largest user transactions.
+/// Maximum total size of those entries. Fits a few of the largest user transactions.
 pub(crate) const MAX_BYTES_IN_FLIGHT: usize = 16 << 20;
 
-/// Users' requests that wait for room; more are told to come back.
+/// Maximum number of queued user requests. Further requests are rejected as busy.
 pub(crate) const MAX_REQUESTS_QUEUED: usize = 1024;
 
-/// Requests remembered for their time, about 100 MB: more than 800 a second for ten minutes are told to come back.
-pub(crate) const MAX_REQUESTS_KNOWN: usize = 500_000;
+/// Maximum number of request ids retained for deduplication, about 100 MB. Requests beyond roughly 800 per
+/// second for ten minutes are rejected as busy.
+pub(crate) const MAX_REQUEST_IDS: usize = 500_000;
 
-/// A user's transaction, encoded. Above it, the leader's other work would be held up noticeably.
+/// Maximum encoded size of a user transaction. A larger one would noticeably delay the leader's other work.
 pub const MAX_USER_ENTRY_BYTES: usize = 4 << 20;
 
-/// One of the system's own entries, encoded; a larger plan is cut into several.
+/// Maximum encoded size of a system entry. A larger plan is split into several entries.
 pub const MAX_SYSTEM_ENTRY_BYTES: usize = 512 << 10;
 
-/// Changes in a user's transaction.
+/// Maximum number of changes in a user transaction.
 pub const MAX_USER_CHANGES: usize = 10_000;
 
-/// Steps of one planning turn: a few milliseconds, so that ticks and Raft messages come through in time.
+/// Steps per planning turn. A turn takes a few milliseconds, so ticks and Raft messages are handled in time.
 const TURN_STEPS: usize = 1_000;
 
-/// A leader that is never idle still plans a turn of its backlog this often.
+/// A leader that is never idle still plans one turn of its backlog at this interval.
 pub(crate) const MAX_BACKLOG_PAUSE: Duration = Duration::from_millis(20);
 
-/// Turns within one call of `step`: what one turn plans, the next may build on (a task is created, then
-/// placed), and all of it shares one sync.
+/// Planning turns per call of `step`. A turn can build on the previous one (create a task, then schedule it),
+/// and all of them share one sync.
 pub(crate) const TURNS_PER_STEP: usize = 8;
 
-/// A step that comes this long after the last one means that the process did not run: nobody could be
-/// heard meanwhile. Twenty missed ticks, and well below the three heartbeats that make a node down.
-pub(crate) const LOOP_GAP: Duration = Duration::from_secs(1);
+/// A gap of this length between steps means that the process was not running and could not receive
+/// heartbeats. It is twenty ticks, well below the three missed heartbeats that mark a node as down.
+pub(crate) const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 
-/// How long a leader that stops waits for another to take over.
-pub(crate) const HANDOVER_PATIENCE: Duration = Duration::from_secs(1);
+/// How long a stopping leader waits for another member to take over.
+pub(crate) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A write takes milliseconds. One that takes this long holds up the whole cluster if this member leads it.
-pub(crate) const DISK_PATIENCE: Duration = Duration::from_secs(1);
+/// A write normally takes milliseconds. One that takes this long on the leader stalls the whole cluster.
+pub(crate) const SLOW_WRITE_THRESHOLD: Duration = Duration::from_secs(1);
 
-/// A member that was asked to lead because this one's disk is unfit, and gave leadership back, is left alone for so long:
-/// its own disk is no better.
-pub(crate) const ASK_AGAIN: Duration = Duration::from_secs(60);
+/// How long to avoid a member that took over because of this member's disk and then handed leadership back.
+/// Its disk is no better.
+pub(crate) const HANDBACK_BACKOFF: Duration = Duration::from_secs(60);
 
-/// A member that did not take over is asked again after this: meanwhile there is time to ask the others.
-pub(crate) const ASK_NEXT: Duration = Duration::from_secs(1);
+/// Delay before retrying a handover to a member that did not take over. It leaves time to try the others.
+pub(crate) const HANDOVER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A read waits for a leader this long: two elections, with a lost vote between them.
-pub(crate) const READ_PATIENCE: Duration = Duration::from_secs(5);
+/// How long a read waits for a leader: two elections, with a failed vote between them.
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An answer takes a round trip between members, or two; what takes longer is lost.
-pub(crate) const READ_AGAIN: Duration = Duration::from_millis(200);
+/// A read index response takes one or two round trips. After this time it is considered lost.
+pub(crate) const READ_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Reads that wait for the leader's answer. One question serves all of them.
+/// Maximum number of reads waiting for a read index. One request serves all of them.
 pub(crate) const MAX_READS_WAITING: usize = 10_000;
 
-/// The snapshot interval of a new cluster, for which the pause between snapshots is chosen.
+/// The snapshot interval of a new cluster. The pause between snapshots is tuned for this value.
 pub(crate) const DEFAULT_SNAPSHOT_INTERVAL: u32 = 10_000;
 
-/// Entries kept behind a snapshot, so that a follower slightly behind needs no snapshot: so many at most, and half of the
-/// bytes after which the next one is due.
-pub(crate) const ENTRIES_KEPT: u64 = 1_000;
+/// Maximum number of entries retained before a snapshot's index, so that a slightly lagging follower needs no
+/// snapshot. They are also limited to half the bytes that trigger the next snapshot.
+pub(crate) const MAX_RETAINED_ENTRIES: u64 = 1_000;
 
-/// Entries kept beyond that for followers that are being sent a snapshot: what is written in minutes at full load. Whoever
-/// needs more is sent another snapshot.
-pub(crate) const MAX_HELD_BYTES: usize = 64 << 20;
+/// Maximum size of additional entries retained for followers that are receiving a snapshot. It covers minutes
+/// of writes at full load. A follower that needs more gets another snapshot.
+pub(crate) const MAX_CATCH_UP_BYTES: usize = 64 << 20;
 
-/// Nothing is kept for a follower that has been silent for so long: it may never come back.
-pub(crate) const FOLLOWER_PATIENCE: Duration = Duration::from_secs(30);
+/// No entries are retained for a follower that has been silent this long, since it may never return.
+pub(crate) const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// However large the state is and however much is written, the log takes no more than so many times the bytes that it takes for
-/// a small state at rest.
-pub(crate) const MOST_BYTES_FACTOR: usize = 8;
+/// Upper bound on the log size as a multiple of its size for a small, idle state, regardless of state size
+/// and write rate.
+pub(crate) const MAX_LOG_GROWTH_FACTOR: usize = 8;
 
-/// Digests remembered for comparison; a follower may be this many checks behind.
-pub(crate) const DIGESTS_KEPT: usize = 16;
+/// Number of digests retained for comparison. A follower may lag by this many checks.
+pub(crate) const MAX_DIGESTS: usize = 16;
 
-/// What a machine is started with.
+/// The configuration of a state machine.
 #[derive(Debug)]
 pub struct MachineConfig {
-    /// This member's Raft id, never 0, never reused.
+    /// This member's Raft id. Never 0 and never reused.
     pub raft_id: u64,
-    /// Seeds the election timeouts: the same seed gives the same timeouts.
+    /// Seed for the election timeouts. The same seed yields the same timeouts.
     pub seed: u64,
-    /// Mints the ids of what this member creates while it leads; seeded apart from every other's.
+    /// Generates the ids of objects that this member creates as leader. Each member's generator has a
+    /// different seed.
     pub ids: IdGen,
-    /// A snapshot is made after this many entries; absent, the cluster's `snapshot_interval` applies.
+    /// Number of entries that triggers a snapshot. If `None`, the cluster's `snapshot_interval` applies.
     pub snapshot_every_entries: Option<u64>,
-    /// Or after this many bytes of entries, for a small state. They are in memory, be there ever so little to do.
+    /// Log size that triggers a snapshot while the state is small. The log is held in memory even when the
+    /// cluster is idle.
     pub snapshot_every_bytes: usize,
-    /// Under load a snapshot is made no sooner after the last: it costs as much as many writes. The log may grow to
-    /// `MOST_BYTES_FACTOR` times those bytes meanwhile.
+    /// Minimum time between snapshots under load, since one costs as much as many writes. In the meantime the
+    /// log may grow to `MAX_LOG_GROWTH_FACTOR` times `snapshot_every_bytes`.
     pub snapshot_pause: Duration,
-    /// Members compare the hash of their state every so many entries.
+    /// Number of entries between comparisons of the members' state hashes.
     pub digest_every: u64,
-    /// Steps of one planning turn.
+    /// Steps per planning turn.
     pub turn_steps: usize,
-    /// Where Raft's own log lines go.
+    /// The logger for the Raft library.
     pub logger: slog::Logger,
-    pub bugs: Planted,
+    pub bugs: BugSelection,
 }
 
 impl MachineConfig {
@@ -141,7 +145,7 @@ impl MachineConfig {
             digest_every: 1024,
             turn_steps: TURN_STEPS,
             logger: slog::Logger::root(slog::Discard, slog::o!()),
-            bugs: Planted::none(),
+            bugs: BugSelection::none(),
         }
     }
 }

@@ -1,27 +1,28 @@
-//! Which entry format a leader writes: the newest one that every member understands.
+//! Selects the entry format that a leader writes: the newest one that every member supports.
 //!
-//! The store says of each manager's node what that manager understands. The state remembers the newest format in it, so
-//! that the cluster never goes back.
+//! The store records the newest supported format on each manager's node. It also records the newest format
+//! applied so far, so the cluster never downgrades.
 
-use super::Machine;
+use super::StateMachine;
 use shoal_core::store::{ENTRY_VERSION, OLDEST_VERSION, StoreView};
 
-impl Machine {
-    /// The version to write an entry in that is planned against this state.
+impl StateMachine {
+    /// Returns the format version for an entry planned against `view`.
     pub(crate) fn entry_version(&self, view: &StoreView) -> u32 {
         if view.version() >= ENTRY_VERSION {
             return ENTRY_VERSION;
         }
         let others = self.members().into_iter().filter(|id| *id != self.raft_id());
-        let oldest = others.map(|id| understood(view, id)).min();
+        let oldest = others.map(|id| supported_version(view, id)).min();
         oldest
             .unwrap_or(ENTRY_VERSION)
             .clamp(view.version(), ENTRY_VERSION)
     }
 }
 
-/// A member that has not said it yet counts as the oldest.
-fn understood(view: &StoreView, raft_id: u64) -> u32 {
+/// Returns the newest format that a member supports, or the oldest format if the member has not announced
+/// one.
+fn supported_version(view: &StoreView, raft_id: u64) -> u32 {
     let managers = view.nodes().filter_map(|node| node.manager.as_ref());
     let manager = managers.into_iter().find(|manager| manager.raft_id == raft_id);
     manager.map_or(OLDEST_VERSION, |manager| {

@@ -1,11 +1,11 @@
-//! Handing leadership over: when asked, when stopping, and when this member's disk does not keep up.
+//! Leadership transfer: on request, on shutdown, and when this member's disk is unhealthy.
 //!
-//! A leader whose disk hangs or is nearly full would hold up every write while others could take them. Nobody knows
-//! whose disk has room, so that the others are asked in turn, each at most once in a while.
+//! A leader whose disk hangs or is nearly full would block writes that other members could accept. The leader
+//! does not know which members have free space, so it tries them in turn, with a backoff for each.
 
 use super::{
-    Bug, Machine, MemberRefusal, Now, ProposeError, StopReason, Stopping, Token,
-    config::{ASK_AGAIN, ASK_NEXT, DISK_PATIENCE, HANDOVER_PATIENCE},
+    Bug, MemberChangeError, Now, ProposeError, ShutdownState, StateMachine, StopReason, Token,
+    config::{HANDBACK_BACKOFF, HANDOVER_RETRY_INTERVAL, HANDOVER_TIMEOUT, SLOW_WRITE_THRESHOLD},
 };
 use shoal_core::request::Response;
 use std::{
@@ -15,15 +15,15 @@ use std::{
 
 #[derive(Debug, Default)]
 pub(crate) struct Handover {
-    /// There is little or no room for further writes.
+    /// Whether the disk is full or nearly full.
     disk_full: bool,
-    /// Writes on their way to the disk, and since when.
+    /// In-flight writes as (batch number, start time).
     writes: VecDeque<(u64, u64)>,
-    /// Members that are not asked to lead because of this one's disk, and until when.
-    left_alone: BTreeMap<u64, u64>,
-    /// Who is being asked because of it.
-    asked: Option<u64>,
-    /// Who wants to know whether another member has taken over, and which was asked.
+    /// Members excluded from disk-triggered handovers, with the time at which the exclusion ends.
+    backoff_until: BTreeMap<u64, u64>,
+    /// The target of the disk-triggered handover in progress.
+    target: Option<u64>,
+    /// The caller waiting for a requested transfer, and the transfer's target.
     requested: Option<(Token, u64)>,
 }
 
@@ -32,19 +32,19 @@ impl Handover {
         self.disk_full
     }
 
-    pub(crate) fn write_begins(&mut self, number: u64, now: Now) {
+    pub(crate) fn write_started(&mut self, number: u64, now: Now) {
         self.writes.push_back((number, now.mono_ns));
     }
 
-    /// This write and all before it are on disk.
-    pub(crate) fn write_ended(&mut self, number: u64) {
+    /// Records that this write and all earlier ones are on disk.
+    pub(crate) fn write_finished(&mut self, number: u64) {
         while self.writes.front().is_some_and(|(first, _)| *first <= number) {
             self.writes.pop_front();
         }
     }
 
-    /// The process did not run: its disk is not to blame for the time.
-    pub(crate) fn restart_patience(&mut self, now: Now) {
+    /// Restarts the timers of in-flight writes after a process stall, which is not the disk's fault.
+    pub(crate) fn restart_write_timers(&mut self, now: Now) {
         for (_, since) in &mut self.writes {
             *since = now.mono_ns;
         }
@@ -53,63 +53,69 @@ impl Handover {
     fn disk_hangs(&self, now: Now) -> bool {
         self.writes
             .front()
-            .is_some_and(|(_, since)| elapsed(*since, now) >= DISK_PATIENCE)
+            .is_some_and(|(_, since)| elapsed(*since, now) >= SLOW_WRITE_THRESHOLD)
     }
 
-    fn ask(&mut self, member: u64, now: Now) {
-        self.asked = Some(member);
-        self.leave_alone(member, ASK_AGAIN, now);
+    fn set_target(&mut self, member: u64, now: Now) {
+        self.target = Some(member);
+        self.back_off(member, HANDBACK_BACKOFF, now);
     }
 
-    fn leave_alone(&mut self, member: u64, time: Duration, now: Now) {
+    fn back_off(&mut self, member: u64, time: Duration, now: Now) {
         let time = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-        self.left_alone.insert(member, now.mono_ns.saturating_add(time));
+        self.backoff_until
+            .insert(member, now.mono_ns.saturating_add(time));
     }
 
-    fn is_left_alone(&self, member: u64, now: Now) -> bool {
-        self.left_alone
+    fn is_backed_off(&self, member: u64, now: Now) -> bool {
+        self.backoff_until
             .get(&member)
             .is_some_and(|until| now.mono_ns < *until)
     }
 }
 
-impl Machine {
-    pub(crate) fn set_disk(&mut self, full: bool) {
+impl StateMachine {
+    pub(crate) fn set_disk_full(&mut self, full: bool) {
         if self.handover.disk_full && !full {
-            // Next time, the others may have room that they lacked this time.
-            self.handover.left_alone.clear();
+            // Members that had no space this time may have some next time.
+            self.handover.backoff_until.clear();
         }
         self.handover.disk_full = full;
     }
 
-    /// A member whose disk does not keep up does not lead while another one can.
-    pub(crate) fn look_at_disk(&mut self, now: Now) {
-        let fit = !self.handover.disk_full && !self.handover.disk_hangs(now)
+    /// Hands leadership to another member, if possible, while this member's disk is full or hanging.
+    pub(crate) fn check_disk_health(&mut self, now: Now) {
+        let healthy = !self.handover.disk_full && !self.handover.disk_hangs(now)
             || self.config.bugs.has(Bug::UnfitLeaderStays);
-        self.member.prefer(fit);
-        self.see_who_took_over(now);
-        if fit || !self.member.is_leader() || self.member.hands_over() || self.stopping != Stopping::No {
+        self.member.set_preferred(healthy);
+        self.check_handover_result(now);
+        if healthy
+            || !self.member.is_leader()
+            || self.member.is_transferring()
+            || self.stopping != ShutdownState::No
+        {
             return;
         }
-        if let Some(successor) = self.successor(now, |member| !self.handover.is_left_alone(member, now)) {
-            self.handover.ask(successor, now);
+        if let Some(successor) = self.successor(now, |member| !self.handover.is_backed_off(member, now)) {
+            self.handover.set_target(successor, now);
             self.member.transfer(successor);
         }
     }
 
-    /// A member that was asked and does not lead was not reached or could not win, which says nothing of its disk.
-    fn see_who_took_over(&mut self, now: Now) {
-        if let (Some(asked), Some(leader)) = (self.handover.asked, self.member.leader())
-            && !self.member.hands_over()
+    /// Shortens the backoff of a target that did not become leader. It was unreachable or lost the election,
+    /// which implies nothing about its disk.
+    fn check_handover_result(&mut self, now: Now) {
+        if let (Some(target), Some(leader)) = (self.handover.target, self.member.leader())
+            && !self.member.is_transferring()
         {
-            self.handover.asked = None;
-            if leader != asked {
-                self.handover.leave_alone(asked, ASK_NEXT, now);
+            self.handover.target = None;
+            if leader != target {
+                self.handover.back_off(target, HANDOVER_RETRY_INTERVAL, now);
             }
         }
     }
 
-    /// Hands leadership to the member asked for, or to the one that is furthest along.
+    /// Transfers leadership to `to`, or to the most up-to-date voter.
     pub(crate) fn transfer_leadership(&mut self, token: Token, to: Option<u64>, now: Now) {
         let refusal = match self.check_transfer(to, now) {
             Ok(successor) => {
@@ -127,72 +133,74 @@ impl Machine {
             let leader = self.member.leader();
             return Err(ProposeError::NotLeader { leader });
         }
-        if self.member.hands_over() || self.handover.requested.is_some() {
-            return Err(MemberRefusal::HandingOver.into());
+        if self.member.is_transferring() || self.handover.requested.is_some() {
+            return Err(MemberChangeError::HandingOver.into());
         }
         let Some(member) = to else {
             let successor = self.successor(now, |_| true);
-            return successor.ok_or(MemberRefusal::NoSuccessor.into());
+            return successor.ok_or(MemberChangeError::NoSuccessor.into());
         };
         if !self.members().contains(&member) {
-            return Err(MemberRefusal::Unknown { member }.into());
+            return Err(MemberChangeError::Unknown { member }.into());
         }
         if !self.member.conf_state().voters.contains(&member) {
-            return Err(MemberRefusal::HasNoVote { member }.into());
+            return Err(MemberChangeError::NotVoter { member }.into());
         }
         if member == self.raft_id() {
-            return Err(MemberRefusal::Leads { member }.into());
+            return Err(MemberChangeError::IsLeader { member }.into());
         }
-        if !self.answers(member, now) {
+        if !self.is_responsive(member, now) {
             let silence = self.peers.silence(member, now);
-            return Err(MemberRefusal::Silent { member, silence }.into());
+            return Err(MemberChangeError::Unreachable { member, silence }.into());
         }
         Ok(member)
     }
 
-    /// Answers whoever asked for another leader, once there is one or Raft has given up.
+    /// Replies to a transfer request once another member leads or Raft has aborted the transfer.
     pub(crate) fn finish_transfer(&mut self) {
         let Some((token, member)) = self.handover.requested else {
             return;
         };
-        if self.member.hands_over() {
+        if self.member.is_transferring() {
             return;
         }
         self.handover.requested = None;
         if self.member.is_leader() {
-            self.reply(token, Err(MemberRefusal::NotTakenOver { member }.into()));
+            self.reply(token, Err(MemberChangeError::NotTakenOver { member }.into()));
         } else {
             self.reply(token, Ok(Response::Done));
         }
     }
 
     pub(crate) fn begin_stopping(&mut self, now: Now) {
-        let patience = u64::try_from(HANDOVER_PATIENCE.as_nanos()).unwrap_or(u64::MAX);
+        let timeout = u64::try_from(HANDOVER_TIMEOUT.as_nanos()).unwrap_or(u64::MAX);
         if self.member.is_leader()
             && let Some(successor) = self.successor(now, |_| true)
         {
             self.member.transfer(successor);
         }
-        self.stopping = Stopping::Until(now.mono_ns.saturating_add(patience));
-        self.refuse_queued();
-        self.refuse_promotion();
+        self.stopping = ShutdownState::Until(now.mono_ns.saturating_add(timeout));
+        self.reject_queued();
+        self.reject_promotion();
     }
 
     pub(crate) fn finish_stopping(&mut self, now: Now) {
-        let Stopping::Until(end) = self.stopping else {
+        let ShutdownState::Until(end) = self.stopping else {
             return;
         };
-        if !self.member.hands_over() || now.mono_ns >= end {
+        if !self.member.is_transferring() || now.mono_ns >= end {
             self.lose_leadership();
             self.halt(StopReason::Requested);
         }
     }
 
-    /// The voter that answers and is furthest along, of those that will do.
-    fn successor(&self, now: Now, will_do: impl Fn(u64) -> bool) -> Option<u64> {
+    /// Returns the most up-to-date responsive voter for which `is_eligible` holds.
+    fn successor(&self, now: Now, is_eligible: impl Fn(u64) -> bool) -> Option<u64> {
         let voters = self.member.conf_state().voters.iter().copied();
         voters
-            .filter(|voter| *voter != self.raft_id() && self.answers(*voter, now) && will_do(*voter))
+            .filter(|voter| {
+                *voter != self.raft_id() && self.is_responsive(*voter, now) && is_eligible(*voter)
+            })
             .max_by_key(|voter| self.member.acknowledged(*voter))
     }
 }

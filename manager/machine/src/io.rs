@@ -1,110 +1,111 @@
-//! What goes into the machine and what comes out: two closed enums.
+//! The inputs and outputs of the state machine.
 //!
-//! The shell turns sockets, disk and clock into inputs and carries outputs out, in order; the simulator
-//! does the same with a seeded world. Nothing else passes between them.
+//! The I/O layer turns socket, disk and clock events into inputs and executes the outputs in order. The
+//! simulator does the same with a seeded world. These two enums are the entire interface.
 
 use super::{
-    config::READ_PATIENCE,
-    members::{MemberChange, MemberRefusal},
+    config::READ_TIMEOUT,
+    members::{MemberChange, MemberChangeError},
 };
 use raft::eraftpb::{ConfState, Entry as RaftEntry, HardState, Message, Snapshot};
 use shoal_core::{
-    dispatcher::{Assignments, Opening, Position, TaskReport},
+    dispatcher::{Assignments, Position, SessionStart, TaskReport},
     model::{NodeDescription, NodeId, RequestId, WallTime},
-    refusal::Refusal,
+    rejection::Rejection,
     request::{Request, Response},
     store::{DropReason, Event, Store},
 };
 
-/// The caller's two clocks.
+/// The current time on the caller's monotonic and wall clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
-    /// Nanoseconds that never go back, from whatever zero this process likes.
+    /// Monotonic nanoseconds since an arbitrary, process-specific origin.
     pub mono_ns: u64,
     pub wall: WallTime,
 }
 
-/// The caller's name for a question, given back with its answer.
+/// A caller-chosen id that matches a reply to its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
 #[derive(Debug)]
 pub enum Input {
-    /// Every `TICK`. After a pause the missed ones are not made up for.
+    /// Sent every `TICK`. Ticks missed during a stall are not replayed.
     Tick,
-    /// `next_deadline` has come.
+    /// The time returned by `next_deadline` has been reached.
     Wake,
-    /// From another member. `MsgPropose` is refused.
+    /// A Raft message from another member. `MsgPropose` is ignored.
     Raft(Box<Message>),
-    /// The batch of this number, and all before it, are on disk.
+    /// The batch with this number and all earlier batches are on disk.
     Persisted { number: u64 },
-    /// The snapshot asked for with `SaveSnapshot` is on disk; `bytes` is its encoded size.
+    /// The snapshot requested by `SaveSnapshot` is on disk. `bytes` is its encoded size.
     SnapshotSaved { index: u64, bytes: usize },
-    /// It could not be written; the machine asks again later.
+    /// The snapshot could not be written. The state machine retries later.
     SnapshotNotSaved { index: u64 },
     /// A message to this member could not be sent.
     Unreachable { member: u64 },
-    /// A snapshot message to this member arrived, or did not.
-    SnapshotSent { member: u64, arrived: bool },
-    /// A user's write; answered by exactly one `Reply`.
+    /// The delivery result of a snapshot message to this member.
+    SnapshotSent { member: u64, delivered: bool },
+    /// A user's write. Produces exactly one `Reply`.
     Propose {
         token: Token,
         request: Box<Request>,
         id: Option<RequestId>,
     },
-    /// A worker's session opened on this manager. Answered by `Opening`.
+    /// A worker opened a session on this manager. Produces an `Opening`.
     SessionOpened {
         node: NodeId,
         description: Box<NodeDescription>,
     },
-    /// The node says of itself what has changed.
-    Described {
+    /// The node's description changed.
+    DescriptionChanged {
         node: NodeId,
         description: Box<NodeDescription>,
     },
     SessionClosed {
         node: NodeId,
-        /// The node shuts down on purpose.
+        /// Whether the node is shutting down gracefully.
         goodbye: bool,
     },
-    /// The worker cannot apply a diff: it wants everything.
+    /// The worker cannot apply a diff and requests full assignments.
     Resync { node: NodeId },
     Heartbeat {
         node: NodeId,
-        /// Of the network tables that its kernel has; nodes of older versions do not say.
-        in_force: Option<Position>,
+        /// The position of the network tables applied in the node's kernel. Older nodes do not report it.
+        applied_tables: Option<Position>,
     },
-    /// Answered by `ReportsTaken` once they are durable or known; sent again until then.
+    /// Task reports. Produces `ReportsTaken` once they are durable or redundant; the worker resends them
+    /// until then.
     Reports {
         node: NodeId,
         sequence: u64,
         reports: Vec<TaskReport>,
     },
-    /// From another manager's machine.
+    /// A message from another manager's state machine.
     Peer { from: u64, message: Box<PeerMessage> },
-    /// A write failed for want of room, or there is room again.
+    /// The disk became full, or has space again.
     Disk { full: bool },
-    /// One member at a time; answered by a `Reply`.
+    /// Changes one member at a time. Produces a `Reply`.
     ChangeMembers {
         token: Token,
         change: MemberChange,
-        /// Even if the voters that answer would not be a majority any more.
+        /// Apply the change even if the responsive voters would no longer form a quorum.
         force: bool,
     },
-    /// To this member, or to the best one; answered by a `Reply` once another one leads.
+    /// Transfers leadership to `to`, or to the best candidate. Produces a `Reply` once another member leads.
     TransferLeadership { token: Token, to: Option<u64> },
-    /// Answered by `Output::Read` once the state here is at least as new as everything that was acknowledged anywhere before
-    /// this.
+    /// A linearizable read. Produces `Output::Read` once the local state includes every write acknowledged
+    /// anywhere before this input.
     Read { token: Token },
-    /// Another manager refused this one: the cluster was recovered without it, and goes on in this epoch.
+    /// Another manager rejected this one because the cluster was recovered without it and is now in `epoch`.
     NewerEpoch { epoch: u64 },
-    /// Hand leadership over, then `StoppedDevices`.
+    /// Hands over leadership, then produces `StoppedDevices`.
     Stop,
 }
 
-/// One of several users' writes that came together; answered like `Input::Propose`.
+/// A user's write within a batch. It is handled like `Input::Propose`.
 #[derive(Debug)]
-pub struct Write {
+pub struct ProposedWrite {
     pub token: Token,
     pub request: Box<Request>,
     pub id: Option<RequestId>,
@@ -112,13 +113,13 @@ pub struct Write {
 
 #[derive(Debug)]
 pub enum Output {
-    /// Write all of it or nothing, then answer `Persisted`. Later batches may be written together.
+    /// Write the batch atomically, then send `Persisted`. Later batches may be written together.
     Persist(Box<PersistBatch>),
-    /// Write a snapshot beside the log, then answer `SnapshotSaved` or `SnapshotNotSaved`.
+    /// Write a snapshot in parallel with the log, then send `SnapshotSaved` or `SnapshotNotSaved`.
     SaveSnapshot(Box<SnapshotJob>),
-    /// To other members, in order, each by its `to`.
+    /// Send these Raft messages in order, each to the member in its `to` field.
     Send(Vec<Message>),
-    /// To another manager's machine.
+    /// Send a message to another manager's state machine.
     Peer {
         to: u64,
         message: Box<PeerMessage>,
@@ -127,21 +128,21 @@ pub enum Output {
         token: Token,
         result: Result<Response, ProposeError>,
     },
-    /// `Machine::view` may be read now on behalf of this token.
+    /// On success, `StateMachine::view` may now be read for this token.
     Read {
         token: Token,
         result: Result<(), ReadError>,
     },
-    /// Applied here, in order. `Machine::view` is the state after them.
+    /// Events applied on this member, in order. `StateMachine::view` is the state after them.
     Events(Vec<Event>),
-    /// The state was replaced by a snapshot: watchers must begin anew.
+    /// A snapshot replaced the state, so watchers must resync.
     Resync,
-    /// A worker's session begins, or begins again: the caller computes its first assignments.
+    /// A worker's session starts or restarts. The caller computes its initial assignments.
     Opening {
         node: NodeId,
-        opening: Box<Opening>,
+        opening: Box<SessionStart>,
     },
-    /// To a worker's session.
+    /// Send assignments to a worker's session.
     Assignments {
         node: NodeId,
         assignments: Box<Assignments>,
@@ -150,60 +151,60 @@ pub enum Output {
         node: NodeId,
         sequence: u64,
     },
-    /// A committed entry had no effect. It is worth a warning: a leader does not plan such entries.
+    /// A committed entry had no effect. This deserves a warning, since a leader should not plan such entries.
     Dropped {
         index: u64,
         reason: DropReason,
     },
     Leader {
-        /// Whoever leads as far as this member knows.
+        /// The leader known to this member.
         leader: Option<u64>,
         term: u64,
-        /// This member leads and has caught up: it plans.
+        /// Whether this member is the leader, has caught up and is planning.
         established: bool,
-        /// And no other one has a vote: whatever was acknowledged is applied here.
-        alone: bool,
+        /// Whether this member is also the only voter, so that every acknowledged write is applied here.
+        sole_voter: bool,
     },
-    /// This machine does nothing any more.
+    /// The state machine has stopped permanently.
     Stopped(StopReason),
 }
 
-/// What must be on disk before Raft may count on it. Atomic: all of it or nothing.
+/// Data that must be on disk before Raft may rely on it. It must be written atomically.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PersistBatch {
-    /// Counts up; answer `Persisted` with it.
+    /// An increasing batch number, returned in `Persisted`.
     pub number: u64,
-    /// Replaces the whole log, if not empty.
+    /// If set, replaces the whole log.
     pub snapshot: Option<Snapshot>,
-    /// Appended; entries from the first one's index on are replaced.
+    /// Entries to append. Existing entries from the first one's index onward are replaced.
     pub entries: Vec<RaftEntry>,
     pub hard_state: Option<HardState>,
-    /// The members as of `snapshot`.
+    /// The membership as of `snapshot`.
     pub conf_state: Option<ConfState>,
-    /// Entries up to this index are no longer needed: a saved snapshot holds them.
+    /// Entries up to this index can be deleted because a saved snapshot covers them.
     pub compact_to: Option<u64>,
-    /// False: the write may be answered before it is synced.
+    /// If false, the write may be acknowledged before it is synced.
     pub sync: bool,
 }
 
-/// A snapshot to be encoded and written away from the machine's own time.
+/// A snapshot to encode and write outside the state machine's loop.
 #[derive(Clone, Debug)]
 pub struct SnapshotJob {
     pub index: u64,
     pub term: u64,
     pub conf_state: ConfState,
-    /// Cheap to carry: it shares everything with the applied state. Write `store.export()`.
+    /// A cheap clone that shares its data with the applied state. Write `store.export()`.
     pub store: Store,
 }
 
-/// What a member finds on its disk when it starts.
+/// The persisted state with which a member starts.
 #[derive(Clone, Debug, Default)]
-pub struct Restored {
+pub struct RestoredState {
     pub hard_state: HardState,
     pub conf_state: ConfState,
     /// The newest snapshot, decoded by the caller, with its index and term.
     pub snapshot: Option<RestoredSnapshot>,
-    /// The log, gapless, ascending; what the snapshot holds may be missing.
+    /// The log, in ascending order and without gaps. Entries covered by the snapshot may be missing.
     pub entries: Vec<RaftEntry>,
 }
 
@@ -211,22 +212,22 @@ pub struct Restored {
 pub struct RestoredSnapshot {
     pub index: u64,
     pub term: u64,
-    /// Its encoded size.
+    /// The encoded size.
     pub bytes: usize,
     pub store: Store,
 }
 
-/// Between managers: what is passed on to the leader, and back.
+/// A message forwarded from a manager to the leader, or the leader's response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerMessage {
-    /// Sessions that are open on the sender, all of them when the leader changed.
+    /// Sessions open on the sender. All of them are sent after a leader change.
     SessionsOpen(Vec<(NodeId, NodeDescription)>),
     Goodbye(NodeId),
-    /// With the position up to which the node's tables are in force, if it says so.
+    /// Includes the position of the node's applied network tables, if it reported one.
     Heartbeat(NodeId, Option<Position>),
     Reports {
         node: NodeId,
-        /// Names the session among all that there ever were: a node counts its reports anew in each.
+        /// A globally unique session id, needed because report sequence numbers restart in each session.
         session: u64,
         sequence: u64,
         reports: Vec<TaskReport>,
@@ -238,17 +239,17 @@ pub enum PeerMessage {
     },
 }
 
-/// Why a write was not answered with a response.
+/// The reason why a write failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] Rejection),
     #[error(transparent)]
-    Members(#[from] MemberRefusal),
-    /// Nothing happened here; ask the leader.
+    Members(#[from] MemberChangeError),
+    /// The write was not proposed. Retry on the leader.
     #[error("this manager does not lead the cluster")]
     NotLeader { leader: Option<u64> },
-    /// It may or may not have taken effect; asking again with the same request id is safe.
+    /// The write may or may not have taken effect. Retrying with the same request id is safe.
     #[error("leadership changed before the outcome was known")]
     OutcomeUnknown,
     #[error("{waiting} requests are waiting already; try again")]
@@ -259,12 +260,12 @@ pub enum ProposeError {
     Stopping,
 }
 
-/// Why a read cannot be answered.
+/// The reason why a read failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     #[error(
         "no leader has answered within {} s: a majority of the managers must run and reach each other; try again",
-        READ_PATIENCE.as_secs()
+        READ_TIMEOUT.as_secs()
     )]
     NoLeader,
     #[error("{waiting} reads are waiting already; try again")]
@@ -273,10 +274,10 @@ pub enum ReadError {
     Stopping,
 }
 
-/// Why a machine does nothing any more.
+/// The reason why a state machine stopped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StopReason {
-    #[error("it was asked to stop")]
+    #[error("shutdown was requested")]
     Requested,
     #[error(
         "entry {index} needs version {min_version} of the entry format, this is {ours}: upgrade this manager"
@@ -298,17 +299,17 @@ pub enum StopReason {
          have; remove this manager from the cluster, and join it again with an empty data directory"
     )]
     OldCopy { acknowledged: u64 },
-    #[error("Raft cannot go on: {reason}")]
+    #[error("Raft failed: {reason}")]
     Raft { reason: String },
 }
 
-/// Why a machine cannot start from what is on its disk.
+/// The reason why a state machine cannot start from its persisted state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
     #[error("the log has a gap: entry {expected} is missing, the next one is {found}")]
     Gap { expected: u64, found: u64 },
     #[error("the log ends at {last}, but {commit} was committed")]
     CommittedMissing { last: u64, commit: u64 },
-    #[error("Raft refuses the state: {reason}")]
+    #[error("Raft rejected the persisted state: {reason}")]
     Raft { reason: String },
 }

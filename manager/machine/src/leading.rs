@@ -1,6 +1,7 @@
-//! What a leader holds beside the applied state: the overlay, what is in flight, and cluster time.
+//! Leader-only state: the overlay, in-flight entries and the cluster clock.
 //!
-//! Made when the member's own term's empty entry is applied, thrown away when leadership is lost.
+//! It is created when the empty entry of the leader's own term is applied, and discarded when leadership is
+//! lost.
 
 use super::{
     config::{MAX_BYTES_IN_FLIGHT, MAX_ENTRIES_IN_FLIGHT},
@@ -12,48 +13,49 @@ use std::{collections::VecDeque, time::Duration};
 
 #[derive(Debug)]
 pub(crate) enum Leadership {
-    /// Another leads, or nobody.
+    /// This member is not the leader.
     None,
-    /// Elected; the empty entry of this term is not applied yet, so that nothing may be planned.
+    /// Elected, but this term's empty entry is not applied yet, so planning must wait.
     Awaiting {
         term: u64,
     },
-    Leading(Box<Leading>),
+    Leading(Box<LeaderContext>),
 }
 
 #[derive(Debug)]
-pub(crate) struct Leading {
+pub(crate) struct LeaderContext {
     pub(crate) term: u64,
-    /// The applied state with everything in flight.
+    /// The applied state plus all in-flight entries.
     pub(crate) overlay: StoreView,
-    pub(crate) in_flight: VecDeque<InFlight>,
+    pub(crate) in_flight: VecDeque<InFlightEntry>,
     pub(crate) bytes_in_flight: usize,
-    /// They asked for a change of members that too few voters know of yet.
-    pub(crate) changing_members: Vec<Waiting>,
-    /// The change of members that was asked for whatever becomes of the majority.
+    /// Callers whose membership change is applied but not yet known to a quorum of voters.
+    pub(crate) member_change_waiters: Vec<Waiter>,
+    /// The index of a membership change that was forced regardless of quorum.
     pub(crate) forced_change: Option<u64>,
     clock: ClusterClock,
-    /// An entry was dropped: nothing is planned until everything proposed so far is applied.
+    /// Set after an entry was dropped. Planning pauses until all entries up to this index are applied.
     pub(crate) drain_to: Option<u64>,
 }
 
-/// One proposed entry, and whom to tell what became of it.
+/// A proposed entry and the callers waiting for its outcome.
 #[derive(Debug)]
-pub(crate) struct InFlight {
+pub(crate) struct InFlightEntry {
     pub(crate) index: u64,
     pub(crate) bytes: usize,
-    pub(crate) waiting: Vec<Waiting>,
+    pub(crate) waiters: Vec<Waiter>,
 }
 
-/// Someone who is answered once everything up to an entry has taken effect.
+/// A caller that gets its reply once an entry and all earlier ones have been applied.
 #[derive(Debug)]
-pub(crate) enum Waiting {
-    /// Whose write the entry is.
+pub(crate) enum Waiter {
+    /// The caller whose write is in the entry.
     Writer {
         token: Token,
         response: Response,
     },
-    /// Whose answer was made from the overlay, and must not be given before that is certain.
+    /// A caller whose result was computed from the overlay and must be withheld until that state is
+    /// committed.
     Reader {
         token: Token,
         result: Result<Response, ProposeError>,
@@ -64,7 +66,7 @@ pub(crate) enum Waiting {
     },
 }
 
-impl Leading {
+impl LeaderContext {
     pub(crate) fn new(term: u64, overlay: StoreView, now: Now) -> Self {
         let clock = ClusterClock {
             base: overlay.now(),
@@ -75,44 +77,44 @@ impl Leading {
             overlay,
             in_flight: VecDeque::new(),
             bytes_in_flight: 0,
-            changing_members: Vec::new(),
+            member_change_waiters: Vec::new(),
             forced_change: None,
             clock,
             drain_to: None,
         }
     }
 
-    /// Cluster time: never before the last stamp.
+    /// Returns the cluster time, which is never earlier than the last entry's timestamp.
     pub(crate) fn cluster_time(&self, now: Now) -> Timestamp {
         self.clock.at(now).max(self.overlay.now())
     }
 
-    /// The caller's time of a deadline.
-    pub(crate) fn mono_ns_of(&self, deadline: Timestamp) -> u64 {
-        self.clock.mono_ns_of(deadline)
+    /// Converts a deadline in cluster time to the caller's monotonic time.
+    pub(crate) fn to_mono_ns(&self, deadline: Timestamp) -> u64 {
+        self.clock.to_mono_ns(deadline)
     }
 
-    /// May another entry be proposed?
-    pub(crate) fn has_room(&self) -> bool {
+    /// Returns whether another entry may be proposed.
+    pub(crate) fn has_capacity(&self) -> bool {
         self.drain_to.is_none()
             && self.in_flight.len() < MAX_ENTRIES_IN_FLIGHT
             && self.bytes_in_flight < MAX_BYTES_IN_FLIGHT
     }
 
-    /// The entry in flight at this index, out of the queue.
-    pub(crate) fn take(&mut self, index: u64) -> Option<InFlight> {
+    /// Removes and returns the oldest in-flight entry if it has this index.
+    pub(crate) fn take(&mut self, index: u64) -> Option<InFlightEntry> {
         let entry = self.in_flight.pop_front_if(|entry| entry.index == index)?;
         self.bytes_in_flight -= entry.bytes;
         Some(entry)
     }
 
-    pub(crate) fn push(&mut self, entry: InFlight) {
+    pub(crate) fn push(&mut self, entry: InFlightEntry) {
         self.bytes_in_flight += entry.bytes;
         self.in_flight.push_back(entry);
     }
 }
 
-/// The leader's monotonic clock on top of the last stamp before it led.
+/// Cluster time: the last timestamp before this member became leader, plus the monotonic time since.
 #[derive(Clone, Copy, Debug)]
 struct ClusterClock {
     base: Timestamp,
@@ -126,7 +128,7 @@ impl ClusterClock {
         ))
     }
 
-    fn mono_ns_of(self, deadline: Timestamp) -> u64 {
+    fn to_mono_ns(self, deadline: Timestamp) -> u64 {
         self.base_mono_ns
             .saturating_add(deadline.0.saturating_sub(self.base.0))
     }

@@ -1,8 +1,8 @@
-//! One manager without its input and output: Raft member, store, leader loop, sessions.
+//! The manager's state machine: Raft member, store, leader loop and sessions, without any I/O.
 //!
-//! The shell (and the simulator) owns sockets, disk and clocks and calls `step` with one input at a
-//! time; what comes back is done in order. Same inputs and times, same outputs: the machine names no
-//! async runtime, clock, socket or file, and draws no randomness of its own.
+//! The I/O layer (or the simulator) owns the sockets, disk and clocks. It calls `step` with one input at a
+//! time and executes the outputs in order. The state machine is deterministic: it uses no async runtime,
+//! clock, socket, file or randomness of its own.
 
 mod apply;
 mod bugs;
@@ -28,26 +28,26 @@ mod snapshots;
 mod tests;
 mod turns;
 
-pub use bugs::{Bug, Planted};
+pub use bugs::{Bug, BugSelection};
 pub use codec::{Codec, CodecError};
 pub use config::{MAX_SYSTEM_ENTRY_BYTES, MAX_USER_CHANGES, MAX_USER_ENTRY_BYTES, MachineConfig, TICK};
 pub use io::{
-    Input, Now, Output, PeerMessage, PersistBatch, ProposeError, ReadError, RestoreError, Restored,
-    RestoredSnapshot, SnapshotJob, StopReason, Token, Write,
+    Input, Now, Output, PeerMessage, PersistBatch, ProposeError, ProposedWrite, ReadError, RestoreError,
+    RestoredSnapshot, RestoredState, SnapshotJob, StopReason, Token,
 };
-pub use members::{MemberChange, MemberProgress, MemberRefusal};
+pub use members::{MemberChange, MemberChangeError, MemberProgress};
 pub use planning::{CorePlanning, PlannedRequest, Planning};
 pub use protobuf::ProtobufCodec;
-pub use restore::{Restore, SavedSnapshot, SnapshotError, restore};
+pub use restore::{DiskState, SavedSnapshot, SnapshotError, restore};
 
-use config::LOOP_GAP;
+use config::STALL_THRESHOLD;
 use handover::Handover;
-use leading::{Leadership, Leading};
-use member::Member;
+use leading::{LeaderContext, Leadership};
+use member::RaftMember;
 use members::Promotion;
 use peers::Peers;
 use propose::RequestQueue;
-use reads::Reads;
+use reads::PendingReads;
 use reports::{Receipt, ReportTickets};
 use sessions::OpenSessions;
 use shoal_core::{
@@ -60,11 +60,11 @@ use snapshots::Snapshots;
 use std::time::Duration;
 
 #[derive(Debug)]
-pub struct Machine {
+pub struct StateMachine {
     config: MachineConfig,
     codec: Box<dyn Codec>,
     planning: Box<dyn Planning>,
-    member: Member,
+    member: RaftMember,
     store: Store,
     leadership: Leadership,
     requests: RequestQueue,
@@ -76,46 +76,47 @@ pub struct Machine {
     peers: Peers,
     promotion: Option<Promotion>,
     handover: Handover,
-    reads: Reads,
-    announced: Option<Announced>,
+    reads: PendingReads,
+    reported_leader: Option<LeaderStatus>,
     last_step_ns: Option<u64>,
-    stopping: Stopping,
+    stopping: ShutdownState,
     outputs: Vec<Output>,
 }
 
-/// What the shell was last told of the leader.
+/// The leadership status last reported to the I/O layer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Announced {
+struct LeaderStatus {
     leader: Option<u64>,
     term: u64,
     established: bool,
-    alone: bool,
+    sole_voter: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stopping {
+enum ShutdownState {
     No,
-    /// Leadership is being handed over, until then.
+    /// Handing over leadership, until this deadline.
     Until(u64),
     Done,
 }
 
-impl Machine {
-    /// A machine from what is on disk; `conf_state` names the first members when there is nothing else.
+impl StateMachine {
+    /// Creates a state machine from persisted state. If there is no other state, `conf_state` lists the
+    /// initial members.
     pub fn new(
         config: MachineConfig,
         codec: Box<dyn Codec>,
         planning: Box<dyn Planning>,
-        mut restored: Restored,
+        mut restored: RestoredState,
     ) -> Result<Self, RestoreError> {
         let snapshot = restored.snapshot.as_mut();
         let (bytes, store) = snapshot
             .map(|snapshot| (snapshot.bytes, std::mem::take(&mut snapshot.store)))
             .unwrap_or_default();
-        let member = Member::new(&config, restored)?;
+        let member = RaftMember::new(&config, restored)?;
         Ok(Self {
             snapshots: Snapshots::new(store.view().index(), bytes),
-            reads: Reads::new(config.raft_id, config.seed),
+            reads: PendingReads::new(config.raft_id, config.seed),
             sessions: OpenSessions::new(config.raft_id, config.seed),
             config,
             codec,
@@ -130,62 +131,63 @@ impl Machine {
             peers: Peers::default(),
             promotion: None,
             handover: Handover::default(),
-            announced: None,
+            reported_leader: None,
             last_step_ns: None,
-            stopping: Stopping::No,
+            stopping: ShutdownState::No,
             outputs: Vec::new(),
         })
     }
 
-    /// Takes one input; does what it leads to. Call it with `Tick` first: a sole voter leads at once.
+    /// Handles one input and returns the resulting outputs. Call it with `Tick` first, so that a sole voter
+    /// becomes leader immediately.
     pub fn step(&mut self, input: Input, now: Now) -> Vec<Output> {
-        if self.stopping == Stopping::Done {
+        if self.stopping == ShutdownState::Done {
             return Vec::new();
         }
-        self.note_gap(now);
+        self.detect_stall(now);
         self.handle(input, now);
-        self.follow(now)
+        self.advance(now)
     }
 
-    /// Takes users' writes that came together, each as `Input::Propose` would be: they share one batch for the disk.
-    pub fn propose_all(&mut self, writes: impl IntoIterator<Item = Write>, now: Now) -> Vec<Output> {
-        if self.stopping == Stopping::Done {
+    /// Handles several user writes like `Input::Propose`, sharing one disk batch.
+    pub fn propose_all(&mut self, writes: impl IntoIterator<Item = ProposedWrite>, now: Now) -> Vec<Output> {
+        if self.stopping == ShutdownState::Done {
             return Vec::new();
         }
-        self.note_gap(now);
-        for Write { token, request, id } in writes {
-            self.take_request(token, request, id);
+        self.detect_stall(now);
+        for ProposedWrite { token, request, id } in writes {
+            self.enqueue_request(token, request, id);
         }
-        self.follow(now)
+        self.advance(now)
     }
 
-    /// Does what the inputs just taken lead to.
-    fn follow(&mut self, now: Now) -> Vec<Output> {
-        self.pump(now);
-        self.look_at_disk(now);
-        self.follow_promotion(now);
-        self.work(now);
-        self.ask_reads(now);
-        self.pump(now);
+    /// Performs all work that follows from the inputs just handled, and returns the outputs.
+    fn advance(&mut self, now: Now) -> Vec<Output> {
+        self.process_raft_work(now);
+        self.check_disk_health(now);
+        self.advance_promotion(now);
+        self.run_leader_work(now);
+        self.request_read_index(now);
+        self.process_raft_work(now);
         self.offer_snapshot();
-        self.answer_member_changes();
+        self.reply_to_member_changes();
         self.finish_reads();
         self.finish_transfer();
         self.finish_stopping(now);
         std::mem::take(&mut self.outputs)
     }
 
-    /// The applied state.
+    /// Returns the applied state.
     pub fn view(&self) -> StoreView {
         self.store.snapshot()
     }
 
-    /// The index of the last entry applied.
+    /// Returns the index of the last applied entry.
     pub fn applied(&self) -> u64 {
         self.store.view().index()
     }
 
-    /// The index up to which the log is committed, as far as this member knows.
+    /// Returns the commit index known to this member.
     pub fn committed(&self) -> u64 {
         self.member.committed()
     }
@@ -198,7 +200,7 @@ impl Machine {
         self.member.id()
     }
 
-    /// The members that this one knows of, those without a vote too.
+    /// Returns all known members, including learners.
     pub fn members(&self) -> Vec<u64> {
         let conf_state = self.member.conf_state();
         conf_state
@@ -209,7 +211,7 @@ impl Machine {
             .collect()
     }
 
-    /// Whoever leads, as far as this member knows.
+    /// Returns the leader known to this member.
     pub fn leader(&self) -> Option<u64> {
         self.member.leader()
     }
@@ -218,17 +220,17 @@ impl Machine {
         self.member.term()
     }
 
-    /// Leads and has caught up.
+    /// Returns whether this member is the leader and has caught up.
     pub fn is_established(&self) -> bool {
         matches!(self.leadership, Leadership::Leading(_))
     }
 
-    /// Is this member the leader of its term, established or not?
+    /// Returns whether this member is the leader of its term, even if it has not caught up.
     pub fn is_leader(&self) -> bool {
         self.member.is_leader()
     }
 
-    /// Cluster time at a moment, while this member leads and has caught up.
+    /// Returns the cluster time at `now` if this member is an established leader.
     pub fn cluster_time(&self, now: Now) -> Option<Timestamp> {
         match &self.leadership {
             Leadership::Leading(leading) => Some(leading.cluster_time(now)),
@@ -236,7 +238,7 @@ impl Machine {
         }
     }
 
-    /// How often a worker shall be heard of, in a cluster of this size.
+    /// Returns the worker heartbeat period for the current cluster size.
     pub fn heartbeat_period(&self) -> Duration {
         let view = self.store.view();
         let configured = view
@@ -245,8 +247,8 @@ impl Machine {
         liveness::period(configured, view.node_count())
     }
 
-    /// When to call `step(Input::Wake)` at the latest, in the caller's monotonic nanoseconds; a time
-    /// that has passed means at once.
+    /// Returns the latest time at which to call `step(Input::Wake)`, in the caller's monotonic nanoseconds. A
+    /// time in the past means immediately.
     pub fn next_deadline(&self) -> Option<u64> {
         let Leadership::Leading(leading) = &self.leadership else {
             return None;
@@ -254,38 +256,40 @@ impl Machine {
         if !self.may_propose() || self.backlog_waits_for_disk() {
             return None;
         }
-        // Requests that wait for the disk are looked at when it answers.
+        // Requests queued behind a disk write are handled when it completes.
         if self.planning.has_work() || !(self.requests.is_empty() || self.member.is_writing()) {
             return Some(0);
         }
         self.planning
             .next_deadline()
-            .map(|deadline| leading.mono_ns_of(deadline))
+            .map(|deadline| leading.to_mono_ns(deadline))
     }
 
     fn handle(&mut self, input: Input, now: Now) {
         match input {
             Input::Tick => {
                 self.member.tick();
-                self.consider_snapshot(now);
+                self.maybe_snapshot(now);
             }
             Input::Wake => self.resume_backlog(),
             Input::Raft(message) => self.receive(*message, now),
             Input::Persisted { number } => {
-                self.handover.write_ended(number);
+                self.handover.write_finished(number);
                 let messages = self.member.persisted(number);
                 self.send(messages, now);
             }
             Input::SnapshotSaved { index, bytes } => self.snapshot_saved(index, bytes, now),
-            Input::SnapshotNotSaved { index } => self.snapshots.not_saved(index),
+            Input::SnapshotNotSaved { index } => self.snapshots.clear_saving(index),
             Input::Unreachable { member } => self.member.unreachable(member),
-            Input::SnapshotSent { member, arrived } => self.member.snapshot_sent(member, arrived),
-            Input::Propose { token, request, id } => self.take_request(token, request, id),
+            Input::SnapshotSent { member, delivered } => self.member.snapshot_sent(member, delivered),
+            Input::Propose { token, request, id } => self.enqueue_request(token, request, id),
             Input::SessionOpened { node, description } => self.open_session(node, *description, now),
-            Input::Described { node, description } => self.describe(node, *description, now),
+            Input::DescriptionChanged { node, description } => {
+                self.update_description(node, *description, now)
+            }
             Input::SessionClosed { node, goodbye } => self.close_session(&node, goodbye, now),
             Input::Resync { node } => self.resync_session(&node),
-            Input::Heartbeat { node, in_force } => self.heartbeat(node, in_force, now),
+            Input::Heartbeat { node, applied_tables } => self.heartbeat(node, applied_tables, now),
             Input::Reports {
                 node,
                 sequence,
@@ -297,36 +301,38 @@ impl Machine {
                         session,
                         sequence,
                     };
-                    self.take_reports(None, receipt, reports, now);
+                    self.handle_reports(None, receipt, reports, now);
                 }
             }
-            Input::Peer { from, message } => self.hear_peer(from, *message, now),
-            Input::Disk { full } => self.set_disk(full),
+            Input::Peer { from, message } => self.handle_peer_message(from, *message, now),
+            Input::Disk { full } => self.set_disk_full(full),
             Input::ChangeMembers { token, change, force } => self.change_members(token, change, force, now),
             Input::TransferLeadership { token, to } => self.transfer_leadership(token, to, now),
-            Input::Read { token } => self.take_read(token, now),
-            Input::NewerEpoch { epoch } => self.hear_of_epoch(epoch),
+            Input::Read { token } => self.enqueue_read(token, now),
+            Input::NewerEpoch { epoch } => self.handle_newer_epoch(epoch),
             Input::Stop => self.begin_stopping(now),
         }
     }
 
-    /// Carries out whatever Raft wants done, until it wants nothing more.
-    fn pump(&mut self, now: Now) {
-        while self.stopping != Stopping::Done {
-            let Some(work) = self.member.work() else { break };
+    /// Processes Raft's pending work until there is none left.
+    fn process_raft_work(&mut self, now: Now) {
+        while self.stopping != ShutdownState::Done {
+            let Some(work) = self.member.take_work() else {
+                break;
+            };
             if let Some(snapshot) = work.snapshot {
                 self.install(snapshot);
             }
             if let Some(batch) = work.persist {
-                self.handover.write_begins(batch.number, now);
+                self.handover.write_started(batch.number, now);
                 self.outputs.push(Output::Persist(Box::new(batch)));
             }
             self.send(work.send, now);
-            self.take_read_states(work.reads);
-            self.follow_leadership(now);
+            self.handle_read_states(work.reads);
+            self.update_leadership(now);
             self.apply_committed(&work.committed, now);
         }
-        self.announce(now);
+        self.report_leader_status(now);
     }
 
     fn send(&mut self, messages: Vec<raft::eraftpb::Message>, now: Now) {
@@ -337,18 +343,18 @@ impl Machine {
         }
     }
 
-    /// Notices that Raft's idea of who leads has changed.
-    fn follow_leadership(&mut self, now: Now) {
-        let (leads, term) = (self.member.is_leader(), self.member.term());
+    /// Updates `leadership` to match Raft's state.
+    fn update_leadership(&mut self, now: Now) {
+        let (is_leader, term) = (self.member.is_leader(), self.member.term());
         let stale = match &self.leadership {
             Leadership::None => false,
-            Leadership::Awaiting { term: of } => !leads || *of != term,
-            Leadership::Leading(leading) => !leads || leading.term != term,
+            Leadership::Awaiting { term: awaited_term } => !is_leader || *awaited_term != term,
+            Leadership::Leading(leading) => !is_leader || leading.term != term,
         };
         if stale {
             self.lose_leadership();
         }
-        if leads && matches!(self.leadership, Leadership::None) {
+        if is_leader && matches!(self.leadership, Leadership::None) {
             self.leadership = Leadership::Awaiting { term };
             if self.config.bugs.has(Bug::PlansBeforeEmptyEntry) {
                 self.establish(now);
@@ -356,9 +362,10 @@ impl Machine {
         }
     }
 
-    /// The own term's empty entry is applied: everything before it is too. From here on this member plans.
+    /// Starts planning as leader. Called once this term's empty entry, and therefore every earlier entry, is
+    /// applied.
     fn establish(&mut self, now: Now) {
-        let leading = Leading::new(self.member.term(), self.store.snapshot(), now);
+        let leading = LeaderContext::new(self.member.term(), self.store.snapshot(), now);
         let (view, at) = (&leading.overlay, leading.cluster_time(now));
         if self.config.bugs.has(Bug::LivenessNotRestarted) {
             self.planning.replan(view, at);
@@ -367,7 +374,7 @@ impl Machine {
         }
         for (node, description) in self.sessions.alive(self.heartbeat_period(), now) {
             let description = Box::new(description);
-            // Refused only for a node that the cluster does not have: nothing is owed to it.
+            // Fails only for a node that is not in the cluster, which can be ignored.
             self.planning
                 .handle(view, PlannerInput::Opened { node, description }, at)
                 .ok();
@@ -375,66 +382,66 @@ impl Machine {
         self.leadership = Leadership::Leading(Box::new(leading));
     }
 
-    /// Throws away what was planned. Whoever waits for an answer is told how much is known.
+    /// Discards the leader state and fails all waiting callers.
     fn lose_leadership(&mut self) {
         let leadership = std::mem::replace(&mut self.leadership, Leadership::None);
         if let Leadership::Leading(leading) = leadership {
-            let in_flight = leading.in_flight.into_iter().flat_map(|entry| entry.waiting);
-            for waiting in in_flight.chain(leading.changing_members) {
-                self.answer_lost(waiting);
+            let in_flight = leading.in_flight.into_iter().flat_map(|entry| entry.waiters);
+            for waiting in in_flight.chain(leading.member_change_waiters) {
+                self.fail_waiter(waiting);
             }
         }
         self.reports.clear();
-        self.refuse_queued();
+        self.reject_queued();
     }
 
-    fn announce(&mut self, now: Now) {
-        let state = Announced {
+    fn report_leader_status(&mut self, now: Now) {
+        let state = LeaderStatus {
             leader: self.member.leader(),
             term: self.member.term(),
             established: self.is_established(),
-            alone: self.leads_alone(),
+            sole_voter: self.is_sole_leader(),
         };
-        if self.announced == Some(state) {
+        if self.reported_leader == Some(state) {
             return;
         }
-        let leader_changed = self.announced.map(|before| before.leader) != Some(state.leader);
-        self.announced = Some(state);
-        let Announced {
+        let leader_changed = self.reported_leader.map(|before| before.leader) != Some(state.leader);
+        self.reported_leader = Some(state);
+        let LeaderStatus {
             leader,
             term,
             established,
-            alone,
+            sole_voter,
         } = state;
         self.outputs.push(Output::Leader {
             leader,
             term,
             established,
-            alone,
+            sole_voter,
         });
         if leader_changed {
             self.announce_sessions(now);
         }
         if leader != Some(self.member.id()) && !self.member.is_leader() {
-            self.refuse_queued();
+            self.reject_queued();
         }
     }
 
-    fn note_gap(&mut self, now: Now) {
+    fn detect_stall(&mut self, now: Now) {
         let last = self.last_step_ns.replace(now.mono_ns);
         let gap = last.map_or(0, |last| now.mono_ns.saturating_sub(last));
-        if u128::from(gap) < LOOP_GAP.as_nanos() {
+        if u128::from(gap) < STALL_THRESHOLD.as_nanos() {
             return;
         }
-        self.handover.restart_patience(now);
+        self.handover.restart_write_timers(now);
         if let Leadership::Leading(leading) = &self.leadership {
             self.planning
                 .restart_liveness(&leading.overlay, leading.cluster_time(now));
         }
     }
 
-    /// A member that has no state yet belongs to no epoch.
-    fn hear_of_epoch(&mut self, epoch: u64) {
+    /// Stops the member if the cluster has moved to a newer epoch. A member without state has no epoch.
+    fn handle_newer_epoch(&mut self, epoch: u64) {
         let view = self.store.view();
         if view.cluster().is_some() && epoch > view.epoch() {
             self.lose_leadership();
@@ -443,8 +450,8 @@ impl Machine {
     }
 
     fn halt(&mut self, reason: StopReason) {
-        self.stopping = Stopping::Done;
-        self.refuse_reads();
+        self.stopping = ShutdownState::Done;
+        self.reject_reads();
         self.outputs.push(Output::Stopped(reason));
     }
 }

@@ -1,7 +1,7 @@
-//! The Raft log as Raft reads it: in memory, from the last snapshot on.
+//! The in-memory Raft log, from the last snapshot onward.
 //!
-//! Entries get here before they are on disk; which of them are is Raft's own book-keeping, told by
-//! `Persisted`. Snapshots bound its size. A snapshot for a follower is made on demand by the machine.
+//! Entries are added before they are on disk; Raft tracks which ones are durable through `Persisted`.
+//! Snapshots bound the log's size. The state machine creates snapshots for followers on demand.
 
 use raft::{
     Error, GetEntriesContext, RaftState, Result, Storage, StorageError,
@@ -13,14 +13,14 @@ use std::{cell::Cell, collections::VecDeque};
 pub(crate) struct MemoryLog {
     pub(crate) hard_state: HardState,
     pub(crate) conf_state: ConfState,
-    /// Index and term of the last entry that is no longer here.
+    /// Index and term of the last compacted entry.
     base: (u64, u64),
     entries: VecDeque<Entry>,
     bytes: usize,
-    /// The snapshot that followers are sent, if one was asked for.
+    /// The snapshot to send to followers, if one was requested.
     outgoing: Option<Snapshot>,
-    /// Raft asked for a snapshot that was not there.
-    wanted: Cell<bool>,
+    /// Whether Raft requested a snapshot that was not available.
+    snapshot_requested: Cell<bool>,
 }
 
 impl MemoryLog {
@@ -44,12 +44,12 @@ impl MemoryLog {
         self.entries.extend(entries.iter().cloned());
     }
 
-    /// Forgets everything: a snapshot up to `base` takes its place.
+    /// Replaces the whole log with a snapshot at `base`.
     pub(crate) fn replace(&mut self, base: (u64, u64), conf_state: ConfState) {
         *self = Self::new(self.hard_state.clone(), conf_state, base);
     }
 
-    /// Forgets entries up to `index`, which a saved snapshot holds.
+    /// Drops the entries up to `index`, which a saved snapshot covers.
     pub(crate) fn compact(&mut self, index: u64) {
         while self.entries.front().is_some_and(|first| first.index <= index) {
             if let Some(removed) = self.entries.pop_front() {
@@ -66,30 +66,31 @@ impl MemoryLog {
         }
     }
 
-    /// Up to where to forget, so that no more than these entries and bytes stay of those that a snapshot at `saved` holds.
-    pub(crate) fn surplus(&self, saved: u64, entries: u64, bytes: usize) -> u64 {
-        let held = self.entries.iter().rev().filter(|entry| entry.index <= saved);
-        let mut left = bytes;
-        let mut surplus = saved;
-        for entry in held.take_while(|entry| entry.index + entries > saved) {
-            let Some(rest) = left.checked_sub(entry.data.len()) else {
+    /// Returns the index to compact to, so that at most `entries` entries and `bytes` bytes remain of those
+    /// covered by the snapshot at `saved`.
+    pub(crate) fn compaction_index(&self, saved: u64, entries: u64, bytes: usize) -> u64 {
+        let covered = self.entries.iter().rev().filter(|entry| entry.index <= saved);
+        let mut remaining = bytes;
+        let mut compaction_index = saved;
+        for entry in covered.take_while(|entry| entry.index + entries > saved) {
+            let Some(rest) = remaining.checked_sub(entry.data.len()) else {
                 break;
             };
-            left = rest;
-            surplus = entry.index - 1;
+            remaining = rest;
+            compaction_index = entry.index - 1;
         }
-        surplus
+        compaction_index
     }
 
-    /// Bytes of the entries kept.
+    /// Returns the total size of the retained entries.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Bytes of those up to an index.
+    /// Returns the total size of the retained entries up to `index`.
     pub(crate) fn bytes_to(&self, index: u64) -> usize {
-        let held = self.entries.iter().take_while(|entry| entry.index <= index);
-        held.map(|entry| entry.data.len()).sum()
+        let covered = self.entries.iter().take_while(|entry| entry.index <= index);
+        covered.map(|entry| entry.data.len()).sum()
     }
 
     pub(crate) fn first(&self) -> u64 {
@@ -100,8 +101,8 @@ impl MemoryLog {
         self.entries.back().map_or(self.base.0, |last| last.index)
     }
 
-    pub(crate) fn snapshot_wanted(&self) -> bool {
-        self.wanted.replace(false)
+    pub(crate) fn take_snapshot_request(&self) -> bool {
+        self.snapshot_requested.replace(false)
     }
 
     pub(crate) fn offer_snapshot(&mut self, snapshot: Snapshot) {
@@ -134,17 +135,17 @@ impl Storage for MemoryLog {
         if to > self.entries.len() {
             return Err(Error::Store(StorageError::Unavailable));
         }
-        let mut left = max_size.into().unwrap_or(u64::MAX);
-        let mut found = Vec::new();
+        let mut remaining = max_size.into().unwrap_or(u64::MAX);
+        let mut selected = Vec::new();
         for entry in self.entries.range(from..to) {
             let size = u64::try_from(entry.data.len() + ENTRY_OVERHEAD).unwrap_or(u64::MAX);
-            if size > left && !found.is_empty() {
+            if size > remaining && !selected.is_empty() {
                 break;
             }
-            left = left.saturating_sub(size);
-            found.push(entry.clone());
+            remaining = remaining.saturating_sub(size);
+            selected.push(entry.clone());
         }
-        Ok(found)
+        Ok(selected)
     }
 
     fn term(&self, index: u64) -> Result<u64> {
@@ -169,23 +170,24 @@ impl Storage for MemoryLog {
         Ok(self.last())
     }
 
-    /// A follower refuses a snapshot without itself among the members: whoever was added later gets a fresh one.
+    /// Returns the cached snapshot if it is recent enough and lists `to` as a member. A follower rejects a
+    /// snapshot that omits it, so a member added later needs a fresh one.
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
-        let will_do = |snapshot: &&Snapshot| {
+        let is_usable = |snapshot: &&Snapshot| {
             let metadata = snapshot.get_metadata();
             let members = metadata.get_conf_state();
             metadata.index >= request_index.max(self.base.0)
                 && (members.voters.contains(&to) || members.learners.contains(&to))
         };
-        match self.outgoing.as_ref().filter(will_do) {
+        match self.outgoing.as_ref().filter(is_usable) {
             Some(snapshot) => Ok(snapshot.clone()),
             None => {
-                self.wanted.set(true);
+                self.snapshot_requested.set(true);
                 Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable))
             }
         }
     }
 }
 
-/// Index, term and type of an entry, encoded.
+/// The encoded size of an entry's index, term and type.
 const ENTRY_OVERHEAD: usize = 16;

@@ -1,15 +1,15 @@
-//! This member's Raft: a `RawNode`, kept to the order persist, send, apply, advance.
+//! Wraps this member's `RawNode` and enforces the order persist, send, apply, advance.
 //!
-//! Messages that promise something wait here until what they promise is on disk. Election timeouts come
-//! from the caller's seed: Raft's own draw is overwritten after everything that may have drawn.
+//! Messages that depend on persisted state are held until that state is on disk. Election timeouts derive
+//! from the caller's seed, so Raft's own random timeout is overwritten after every call that may reset it.
 
 use super::{
-    bugs::{Bug, Planted},
+    bugs::{Bug, BugSelection},
     config::{
         ELECTION_TICKS, HEARTBEAT_TICKS, MAX_APPEND_BYTES, MAX_APPENDS_IN_FLIGHT, MAX_ELECTION_TICKS,
         MachineConfig,
     },
-    io::{PersistBatch, RestoreError, Restored},
+    io::{PersistBatch, RestoreError, RestoredState},
     log::MemoryLog,
 };
 use raft::{
@@ -19,49 +19,51 @@ use raft::{
 };
 use std::collections::VecDeque;
 
-pub(crate) struct Member {
+pub(crate) struct RaftMember {
     node: RawNode<MemoryLog>,
     /// Batches not yet on disk.
-    unsynced: VecDeque<Unsynced>,
-    /// Committed entries that are not handed out yet: a change of members waits until its commit is on disk. A restart would
-    /// otherwise bring back members that are gone for good, and wait for their votes.
+    unsynced: VecDeque<UnsyncedBatch>,
+    /// Committed entries not yet released for applying. A membership change waits until its commit index is
+    /// on disk. Otherwise a restart could bring back removed members and wait for their votes.
     committed: VecDeque<Entry>,
-    commits: Commits,
-    /// Messages that wait for all batches up to a number.
+    commits: CommitIndexes,
+    /// Messages held until all batches up to the given number are on disk.
     held: VecDeque<(u64, Vec<Message>)>,
-    /// The number of the last ready.
+    /// The number of the last `Ready`.
     last_ready: u64,
-    timeouts: Timeouts,
-    bugs: Planted,
-    /// To be written with the next batch.
+    timeouts: ElectionTimeouts,
+    bugs: BugSelection,
+    /// The compaction to write with the next batch.
     compact_to: Option<u64>,
-    /// Applied, and not on disk yet.
+    /// An index that is applied but not yet on disk.
     applied_early: Option<u64>,
-    /// The index at which the members became what they are, or a later one.
+    /// The index of the latest membership change, or a later index.
     members_since: u64,
 }
 
 #[derive(Debug)]
-struct Unsynced {
+struct UnsyncedBatch {
     number: u64,
     commit: Option<u64>,
     sync: bool,
 }
 
-/// How far the disk knows the log to be committed.
+/// The commit index at each stage of being persisted.
 #[derive(Debug)]
-struct Commits {
-    /// Whatever happens.
+struct CommitIndexes {
+    /// Synced to disk.
     durable: u64,
-    /// If the next sync comes through: a batch without one may be lost.
+    /// Written, but it may be lost until the next sync completes.
     written: u64,
-    /// By a batch with a sync that is on its way.
-    promised: u64,
+    /// Contained in an in-flight batch that will be synced.
+    syncing: u64,
 }
 
-/// Index and term of the entry before the first one kept. A cluster begins with its members at index 1,
-/// as if in a snapshot: whoever joins later must be sent one, since no entry names them.
-fn base_of(restored: &Restored) -> (u64, u64) {
+/// Returns the index and term of the entry before the first retained one.
+///
+/// A cluster starts with its initial members at index 1, as if from a snapshot. No entry lists them, so every
+/// member that joins later must receive a snapshot.
+fn log_base(restored: &RestoredState) -> (u64, u64) {
     match &restored.snapshot {
         Some(snapshot) => (snapshot.index, snapshot.term),
         None if restored.conf_state.voters.is_empty() => (0, 0),
@@ -69,21 +71,21 @@ fn base_of(restored: &Restored) -> (u64, u64) {
     }
 }
 
-/// What Raft wants done next.
+/// The pending work from one Raft `Ready`.
 #[derive(Debug, Default)]
-pub(crate) struct Work {
+pub(crate) struct RaftWork {
     pub(crate) persist: Option<PersistBatch>,
     pub(crate) send: Vec<Message>,
     pub(crate) snapshot: Option<Snapshot>,
     pub(crate) committed: Vec<Entry>,
-    /// Answers to `read_index`.
+    /// Responses to `read_index`.
     pub(crate) reads: Vec<ReadState>,
 }
 
-impl Member {
-    /// `base` is the index and term of the snapshot that the store was restored from.
-    pub(crate) fn new(config: &MachineConfig, restored: Restored) -> Result<Self, RestoreError> {
-        let base = base_of(&restored);
+impl RaftMember {
+    /// Creates the Raft node from persisted state.
+    pub(crate) fn new(config: &MachineConfig, restored: RestoredState) -> Result<Self, RestoreError> {
+        let base = log_base(&restored);
         let mut hard_state = restored.hard_state;
         let commit = hard_state.commit;
         hard_state.commit = hard_state.commit.max(base.0);
@@ -116,24 +118,24 @@ impl Member {
             pre_vote: true,
             ..Config::default()
         };
-        let failed = |error: raft::Error| RestoreError::Raft {
+        let to_restore_error = |error: raft::Error| RestoreError::Raft {
             reason: error.to_string(),
         };
-        let node = RawNode::new(&raft, log, &config.logger).map_err(failed)?;
+        let node = RawNode::new(&raft, log, &config.logger).map_err(to_restore_error)?;
         let mut member = Self {
             node,
             unsynced: VecDeque::new(),
             committed: VecDeque::new(),
-            commits: Commits {
+            commits: CommitIndexes {
                 durable: commit,
                 written: commit,
-                promised: commit,
+                syncing: commit,
             },
             held: VecDeque::new(),
             last_ready: 0,
-            timeouts: Timeouts {
+            timeouts: ElectionTimeouts {
                 seed: config.seed,
-                drawn: 0,
+                draws: 0,
                 key: None,
                 ticks: ELECTION_TICKS,
             },
@@ -142,8 +144,8 @@ impl Member {
             applied_early: None,
             members_since: base.0,
         };
-        member.settle();
-        member.lead_alone();
+        member.override_election_timeout();
+        member.campaign_if_sole_voter();
         Ok(member)
     }
 
@@ -179,41 +181,47 @@ impl Member {
         &self.node.store().conf_state
     }
 
-    /// Entries are on their way to the disk. What is proposed meanwhile could only be written after them.
+    /// Returns whether a synced write is in progress. Entries proposed now could only be written after it.
     pub(crate) fn is_writing(&self) -> bool {
         self.unsynced.iter().any(|batch| batch.sync)
     }
 
-    /// Leadership is being handed over: nothing may be proposed meanwhile.
-    pub(crate) fn hands_over(&self) -> bool {
+    /// Returns whether a leadership transfer is in progress, during which nothing may be proposed.
+    pub(crate) fn is_transferring(&self) -> bool {
         self.node.raft.lead_transferee.is_some()
     }
 
-    /// While a snapshot is on its way to the disk, Raft could not campaign: it would look for entries that
-    /// the snapshot has replaced.
+    /// Advances Raft's clock, except while a snapshot is being written. Raft cannot campaign then, because it
+    /// would look up entries that the snapshot has replaced.
     pub(crate) fn tick(&mut self) {
         if self.applied_early.is_none() {
             self.node.tick();
-            self.settle();
+            self.override_election_timeout();
         }
     }
 
-    /// The last entry that the leader knows this member to have, if the log here ends before it or has another one in its
-    /// place. Over the first Raft would panic, the second it would take for certain. Nothing that was acknowledged is ever
-    /// lost, so that this log is a copy from an earlier time.
-    pub(crate) fn acknowledged_and_lost(&self, message: &Message) -> Option<u64> {
-        let counts = message.get_msg_type() == MessageType::MsgHeartbeat
+    /// Returns the commit index in a heartbeat if the local log lacks that entry or has a different one
+    /// there.
+    ///
+    /// The leader only sends an index that this member has acknowledged, and acknowledged entries are never
+    /// lost, so the local log must be an outdated copy. Raft would panic on the missing entry and treat the
+    /// different one as committed.
+    pub(crate) fn lost_acknowledged_index(&self, message: &Message) -> Option<u64> {
+        let is_current_heartbeat = message.get_msg_type() == MessageType::MsgHeartbeat
             && message.to == self.id()
             && message.term >= self.term();
-        let is_another = |index: u64| {
-            let own = self.node.raft.raft_log.term(index);
-            // A leader of an earlier release does not say the term; of what went into a snapshot the log may not know it.
-            message.log_term != 0 && own.is_ok_and(|own| own != 0 && own != message.log_term)
+        let conflicts = |index: u64| {
+            let local_term = self.node.raft.raft_log.term(index);
+            // A leader of an older release omits the term, and the log may not know the term of a compacted
+            // entry.
+            message.log_term != 0
+                && local_term.is_ok_and(|local_term| local_term != 0 && local_term != message.log_term)
         };
-        Some(message.commit).filter(|commit| counts && (*commit > self.last_index() || is_another(*commit)))
+        Some(message.commit)
+            .filter(|commit| is_current_heartbeat && (*commit > self.last_index() || conflicts(*commit)))
     }
 
-    /// Raft's heartbeats say up to where the receiver's log is certain, but not of which term its entry there is.
+    /// Adds the term of the entry at the commit index to each heartbeat. Raft itself sends only the index.
     fn with_terms(&self, mut messages: Vec<Message>) -> Vec<Message> {
         for message in &mut messages {
             if message.get_msg_type() == MessageType::MsgHeartbeat {
@@ -223,17 +231,18 @@ impl Member {
         messages
     }
 
-    /// A message from another member. What Raft refuses is a message that came too late to matter.
+    /// Handles a message from another member. Errors are ignored: Raft rejects only messages that are too
+    /// late to matter.
     pub(crate) fn receive(&mut self, message: Message) {
         let kind = message.get_msg_type();
         let would_campaign = kind == MessageType::MsgTimeoutNow && self.applied_early.is_some();
         if kind != MessageType::MsgPropose && !would_campaign && message.to == self.id() {
             self.node.step(message).ok();
-            self.settle();
+            self.override_election_timeout();
         }
     }
 
-    /// Appends an entry; returns its index, or `None` if nothing can be proposed now.
+    /// Appends an entry and returns its index, or `None` if nothing can be proposed now.
     pub(crate) fn propose(&mut self, data: Vec<u8>) -> Option<u64> {
         if !self.is_leader() {
             return None;
@@ -242,7 +251,8 @@ impl Member {
         Some(self.last_index())
     }
 
-    /// Appends a membership change; `None` if an earlier one is not applied yet, or nothing can be proposed.
+    /// Appends a membership change. Returns `None` if an earlier one is not applied yet or nothing can be
+    /// proposed.
     pub(crate) fn propose_members(&mut self, change: ConfChangeV2) -> Option<u64> {
         if self.node.raft.has_pending_conf() {
             return None;
@@ -251,25 +261,26 @@ impl Member {
         Some(self.last_index())
     }
 
-    /// Is a change of members proposed and not applied yet? It may also say so for a moment after an election.
-    pub(crate) fn changes_members(&self) -> bool {
+    /// Returns whether a membership change is proposed but not applied. May also be true briefly after an
+    /// election.
+    pub(crate) fn has_pending_member_change(&self) -> bool {
         self.node.raft.has_pending_conf()
     }
 
-    /// The last entry that a member is known to have on its disk, while this one leads.
+    /// Returns the last index that `member` is known to have persisted. Valid only on the leader.
     pub(crate) fn acknowledged(&self, member: u64) -> Option<u64> {
         Some(self.node.raft.prs().get(member)?.matched)
     }
 
-    /// Asks the leader how far the log is committed; the answer comes with `Work`, or never.
+    /// Requests the commit index from the leader. The response arrives in `RaftWork`, or not at all.
     pub(crate) fn read_index(&mut self, context: Vec<u8>) {
         self.node.read_index(context);
-        self.settle();
+        self.override_election_timeout();
     }
 
-    /// Does a majority of the voters know that they are the voters? If not, the loss of one member may leave the others
-    /// with the voters of before, without a majority.
-    pub(crate) fn members_are_known(&self) -> bool {
+    /// Returns whether a quorum of voters knows that the current membership is committed. Until then, losing
+    /// one member could leave the others with the old membership and no quorum.
+    pub(crate) fn quorum_knows_members(&self) -> bool {
         let progress = self.node.raft.prs();
         let knows = |voter: &&u64| {
             let progress = progress.get(**voter);
@@ -279,39 +290,41 @@ impl Member {
         voters.iter().filter(knows).count() > voters.len() / 2
     }
 
-    /// The membership change committed at this index takes effect here.
+    /// Applies the membership change committed at `index`.
     pub(crate) fn apply_members(&mut self, index: u64, change: &ConfChangeV2) -> Result<(), raft::Error> {
         self.members_since = index;
-        // Not written by itself: a restart begins with the members of its snapshot and applies this again.
+        // Not persisted separately: a restart begins with the snapshot's membership and applies this change
+        // again.
         self.node.mut_store().conf_state = self.node.apply_conf_change(change)?;
-        self.settle();
+        self.override_election_timeout();
         Ok(())
     }
 
-    /// Asks a voter to take over.
+    /// Starts a leadership transfer to `voter`.
     pub(crate) fn transfer(&mut self, voter: u64) {
         self.node.transfer_leader(voter);
-        self.settle();
+        self.override_election_timeout();
     }
 
-    /// A member that is not preferred is elected only if it has more of the log than others.
-    pub(crate) fn prefer(&mut self, preferred: bool) {
+    /// Sets the election priority. A member that is not preferred wins only if its log is longer than the
+    /// others'.
+    pub(crate) fn set_preferred(&mut self, preferred: bool) {
         self.node.set_priority(if preferred { 0 } else { -1 });
     }
 
     pub(crate) fn unreachable(&mut self, member: u64) {
         self.node.report_unreachable(member);
-        self.settle();
+        self.override_election_timeout();
     }
 
-    pub(crate) fn snapshot_sent(&mut self, member: u64, arrived: bool) {
-        let status = if arrived {
+    pub(crate) fn snapshot_sent(&mut self, member: u64, delivered: bool) {
+        let status = if delivered {
             raft::SnapshotStatus::Finish
         } else {
             raft::SnapshotStatus::Failure
         };
         self.node.report_snapshot(member, status);
-        self.settle();
+        self.override_election_timeout();
     }
 
     pub(crate) fn offer_snapshot(&mut self, snapshot: Snapshot) {
@@ -323,7 +336,8 @@ impl Member {
         self.compact_to = Some(index);
     }
 
-    /// The batch of this number and all before it are on disk: what waited for them may go out.
+    /// Records that batch `number` and all earlier ones are on disk, and returns the messages that were held
+    /// for them.
     pub(crate) fn persisted(&mut self, number: u64) -> Vec<Message> {
         while let Some(batch) = self.unsynced.pop_front_if(|first| first.number <= number) {
             self.commits.written = batch.commit.unwrap_or(self.commits.written);
@@ -336,7 +350,7 @@ impl Member {
             .front()
             .map_or(self.last_ready, |first| first.number - 1);
         self.node.on_persist_ready(synced);
-        self.settle();
+        self.override_election_timeout();
         if let Some(index) = self.applied_early.take() {
             self.applied(index);
         }
@@ -349,19 +363,19 @@ impl Member {
         send
     }
 
-    /// The next work, if there is any. Apply what it commits, then say so with `applied`.
-    pub(crate) fn work(&mut self) -> Option<Work> {
-        if !self.node.has_ready() && self.compact_to.is_none() && !self.has_released() {
+    /// Returns the pending work, if any. The caller applies its committed entries and then calls `applied`.
+    pub(crate) fn take_work(&mut self) -> Option<RaftWork> {
+        if !self.node.has_ready() && self.compact_to.is_none() && !self.has_releasable() {
             return None;
         }
         let mut ready = self.node.ready();
         self.last_ready = ready.number();
-        let mut work = Work {
+        let mut work = RaftWork {
             send: self.with_terms(ready.take_messages()),
             reads: ready.take_read_states(),
-            ..Work::default()
+            ..RaftWork::default()
         };
-        let mut promises = ready.take_persisted_messages();
+        let mut after_persist = ready.take_persisted_messages();
         let committed = ready.take_committed_entries();
         let mut batch = PersistBatch {
             number: ready.number(),
@@ -381,7 +395,7 @@ impl Member {
             batch.conf_state = Some(conf_state);
             batch.snapshot = Some(snapshot.clone());
             work.snapshot = Some(snapshot);
-            // It holds them all.
+            // The snapshot covers all of them.
             self.committed.clear();
         }
         self.committed.extend(committed);
@@ -393,44 +407,45 @@ impl Member {
         self.node.advance_append_async(ready);
         work.committed = self.release();
         if let Some(change) = self.committed.front() {
-            // Others must not hear of the change either before it is certain here.
-            promises.append(&mut work.send);
-            if change.index > self.commits.promised {
+            // Other members must not learn of the change before its commit is durable here.
+            after_persist.append(&mut work.send);
+            if change.index > self.commits.syncing {
                 let hard_state = self.node.store().hard_state.clone();
-                self.commits.promised = hard_state.commit;
+                self.commits.syncing = hard_state.commit;
                 batch.hard_state = Some(hard_state);
                 batch.sync = true;
             }
         }
-        self.hold(batch, promises, &mut work);
-        self.settle();
+        self.hold(batch, after_persist, &mut work);
+        self.override_election_timeout();
         Some(work)
     }
 
-    /// Everything up to this index is applied. A snapshot is applied before it is on disk; Raft is told
-    /// when it is.
+    /// Reports that all entries up to `index` are applied. A snapshot is applied before it is on disk; Raft
+    /// is notified only once it is.
     pub(crate) fn applied(&mut self, index: u64) {
         let log = &self.node.raft.raft_log;
         if index > log.persisted {
             self.applied_early = Some(index);
         } else if index > log.applied {
             self.node.advance_apply_to(index);
-            self.settle();
-            self.lead_alone();
+            self.override_election_timeout();
+            self.campaign_if_sole_voter();
         }
     }
 
-    /// Committed entries up to the first change of members that a restart might not know to be committed.
+    /// Removes and returns the committed entries before the first membership change whose commit is not yet
+    /// durable.
     fn release(&mut self) -> Vec<Entry> {
         let durable = self.durable_commit();
-        let withheld = |entry: &Entry| changes_members(entry) && entry.index > durable;
+        let withheld = |entry: &Entry| is_member_change(entry) && entry.index > durable;
         let released = self.committed.iter().position(withheld);
         self.committed
             .drain(..released.unwrap_or(self.committed.len()))
             .collect()
     }
 
-    /// The commit index that a restart finds.
+    /// Returns the commit index that survives a restart.
     fn durable_commit(&self) -> u64 {
         if self.bugs.has(Bug::MemberChangeNotSynced) {
             u64::MAX
@@ -439,39 +454,40 @@ impl Member {
         }
     }
 
-    fn has_released(&self) -> bool {
+    fn has_releasable(&self) -> bool {
         let first = self.committed.front();
-        first.is_some_and(|entry| !changes_members(entry) || entry.index <= self.durable_commit())
+        first.is_some_and(|entry| !is_member_change(entry) || entry.index <= self.durable_commit())
     }
 
-    /// The only voter need not wait for the election timeout: nobody else could win.
-    fn lead_alone(&mut self) {
+    /// Campaigns immediately if this member is the only voter, since no other member could win.
+    fn campaign_if_sole_voter(&mut self) {
         let raft = &self.node.raft;
-        let whole = raft.raft_log.persisted == raft.raft_log.last_index();
-        if self.is_sole_voter() && raft.state == StateRole::Follower && whole {
-            // Refused while a committed change of members is not applied yet; it is tried again after that.
+        let fully_persisted = raft.raft_log.persisted == raft.raft_log.last_index();
+        if self.is_sole_voter() && raft.state == StateRole::Follower && fully_persisted {
+            // Fails while a committed membership change is unapplied, and is retried after that.
             self.node.campaign().ok();
-            self.settle();
+            self.override_election_timeout();
         }
     }
 
-    /// Sends promises at once if nothing is left to be synced, else keeps them.
-    fn hold(&mut self, batch: PersistBatch, promises: Vec<Message>, work: &mut Work) {
+    /// Queues `batch` for writing and holds `after_persist` until it is on disk. If no write is pending, the
+    /// messages are sent immediately.
+    fn hold(&mut self, batch: PersistBatch, after_persist: Vec<Message>, work: &mut RaftWork) {
         let empty = PersistBatch {
             number: batch.number,
             ..PersistBatch::default()
         };
         let number = batch.number;
         if batch != empty {
-            self.unsynced.push_back(Unsynced {
+            self.unsynced.push_back(UnsyncedBatch {
                 number,
                 commit: batch.hard_state.as_ref().map(|state| state.commit),
                 sync: batch.sync,
             });
             work.persist = Some(batch);
         }
-        if !promises.is_empty() {
-            self.held.push_back((number, promises));
+        if !after_persist.is_empty() {
+            self.held.push_back((number, after_persist));
         }
         if self.unsynced.is_empty() || self.bugs.has(Bug::AcknowledgedBeforeSync) {
             let sent = self.persisted(number);
@@ -484,15 +500,15 @@ impl Member {
         conf_state.voters == [self.id()] && conf_state.voters_outgoing.is_empty()
     }
 
-    /// Puts the caller's election timeout in the place of whatever Raft has drawn.
-    fn settle(&mut self) {
+    /// Overwrites Raft's random election timeout with the seeded one.
+    fn override_election_timeout(&mut self) {
         let raft = &mut self.node.raft;
         let ticks = self.timeouts.ticks((raft.term, raft.state, raft.leader_id));
         raft.set_randomized_election_timeout(ticks);
     }
 }
 
-impl std::fmt::Debug for Member {
+impl std::fmt::Debug for RaftMember {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Member")
             .field("id", &self.id())
@@ -502,38 +518,38 @@ impl std::fmt::Debug for Member {
     }
 }
 
-/// Election timeouts from a seed: a new one whenever term, role or leader change, as Raft draws them.
+/// Seeded election timeouts. Like Raft, it draws a new one whenever the term, role or leader changes.
 #[derive(Debug)]
-struct Timeouts {
+struct ElectionTimeouts {
     seed: u64,
-    drawn: u64,
+    draws: u64,
     key: Option<(u64, StateRole, u64)>,
     ticks: usize,
 }
 
-impl Timeouts {
+impl ElectionTimeouts {
     fn ticks(&mut self, key: (u64, StateRole, u64)) -> usize {
         if self.key != Some(key) {
             self.key = Some(key);
-            self.drawn += 1;
+            self.draws += 1;
             let span = MAX_ELECTION_TICKS - ELECTION_TICKS;
             let draw = mix(self
                 .seed
-                .wrapping_add(self.drawn.wrapping_mul(0x9e37_79b9_7f4a_7c15)));
+                .wrapping_add(self.draws.wrapping_mul(0x9e37_79b9_7f4a_7c15)));
             self.ticks = ELECTION_TICKS + usize::try_from(draw % span as u64).unwrap_or(0);
         }
         self.ticks
     }
 }
 
-/// The finaliser of SplitMix64: neighbouring numbers give unrelated ones.
+/// Scrambles `number` with the SplitMix64 finalizer, so that adjacent inputs give unrelated outputs.
 pub(crate) fn mix(number: u64) -> u64 {
     let a = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let b = (a ^ (a >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     b ^ (b >> 31)
 }
 
-fn changes_members(entry: &Entry) -> bool {
+fn is_member_change(entry: &Entry) -> bool {
     entry.get_entry_type() != EntryType::EntryNormal
 }
 

@@ -1,49 +1,50 @@
-//! Changes of the cluster's members: which are allowed now, and what a leader knows of each member.
+//! Validates and proposes membership changes, and reports each member's progress.
 //!
-//! The membership service asks through `Input::ChangeMembers`. A change that has been made already is made once more, so
-//! that asking again is safe. No change may leave the voters that answer without a majority.
-//! An answer means that the change outlives the loss of any one member that the new voters can do without.
+//! The membership service requests changes through `Input::ChangeMembers`. A change that is already in effect
+//! is proposed again, so retries are safe. No change may leave the responsive voters without a quorum. A
+//! successful reply means that the change survives the loss of any one member that the new quorum can
+//! tolerate.
 
 use super::{
-    Bug, Leadership, Machine, Now, ProposeError, Stopping, Token,
-    config::ANSWER_PATIENCE,
-    leading::{InFlight, Waiting},
+    Bug, Leadership, Now, ProposeError, ShutdownState, StateMachine, Token,
+    config::PEER_TIMEOUT,
+    leading::{InFlightEntry, Waiter},
 };
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2};
 use shoal_core::request::Response;
 use std::{collections::BTreeSet, time::Duration};
 
-/// A step from one membership to the next.
+/// A single membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// The member follows without a vote.
+    /// Adds a non-voting member.
     AddLearner(u64),
-    /// Gives a learner its vote once it has everything that the leader has now.
+    /// Makes a learner a voter once it has caught up with the leader's current log.
     Promote(u64),
-    /// Takes a member's vote; it goes on as a learner.
+    /// Makes a voter a learner.
     Demote(u64),
-    /// For good: a Raft id is never used again.
+    /// Removes a member permanently. Its Raft id is never reused.
     Remove(u64),
 }
 
-/// Why the members stay as they are.
+/// The reason why a membership change or leadership transfer was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum MemberRefusal {
+pub enum MemberChangeError {
     #[error("member {member} does not belong to the cluster: add it as a learner first")]
     Unknown { member: u64 },
-    #[error("member {member} has a vote already: it can only be added as a learner while it has none")]
-    HasVote { member: u64 },
-    #[error("member {member} has no vote: promote it first")]
-    HasNoVote { member: u64 },
+    #[error("member {member} is already a voter and cannot be added as a learner")]
+    AlreadyVoter { member: u64 },
+    #[error("member {member} is not a voter: promote it first")]
+    NotVoter { member: u64 },
     #[error("member {member} leads the cluster: transfer leadership to another member first")]
-    Leads { member: u64 },
+    IsLeader { member: u64 },
     #[error(
         "member {member} {}: check that it runs and can be reached at its address, then try again",
-        said(.silence)
+        describe_silence(.silence)
     )]
-    Silent {
+    Unreachable {
         member: u64,
-        /// Since it was last heard; `None` if it never was.
+        /// The time since the member's last message, or `None` if none was ever received.
         silence: Option<Duration>,
     },
     #[error(
@@ -56,67 +57,68 @@ pub enum MemberRefusal {
         needed: u64,
     },
     #[error(
-        "{voters} members would have a vote, and {answering} of them answer now, fewer than the {needed} that a \
-         majority takes: bring the silent ones back first, or force the change"
+        "only {reachable} of the resulting {voters} voters are reachable, but a quorum needs {needed}: \
+         bring the unreachable members back first, or force the change"
     )]
-    NoMajority {
+    NoQuorum {
         voters: usize,
-        answering: usize,
+        reachable: usize,
         needed: usize,
     },
-    #[error("another change of members is under way: try again when it is done")]
-    UnderWay,
+    #[error("another membership change is in progress: try again when it is done")]
+    InProgress,
     #[error("leadership is being transferred: ask the next leader")]
     HandingOver,
     #[error("member {member} did not take over in time: this manager still leads")]
     NotTakenOver { member: u64 },
-    #[error("no other member with a vote answers: there is nobody to lead instead of this one")]
+    #[error("no other voter is reachable to take over leadership")]
     NoSuccessor,
 }
 
-fn said(silence: &Option<Duration>) -> String {
+fn describe_silence(silence: &Option<Duration>) -> String {
     match silence {
         Some(silence) => format!("has been silent for {:.1} s", silence.as_secs_f32()),
         None => "has never answered".to_owned(),
     }
 }
 
-/// What the leader knows of a member.
+/// The leader's view of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberProgress {
     pub raft_id: u64,
-    pub votes: bool,
-    pub leads: bool,
-    /// The last entry that the member is known to have on its disk.
+    pub is_voter: bool,
+    pub is_leader: bool,
+    /// The last index that the member is known to have persisted.
     pub acknowledged: u64,
-    /// It was heard within an election timeout.
-    pub answers: bool,
-    /// Of the last heartbeat; `None` for the leader itself, and for a member that never answered one.
+    /// Whether a message from the member arrived within an election timeout.
+    pub is_responsive: bool,
+    /// The round-trip time of the last heartbeat. `None` for the leader itself and for a member that never
+    /// responded to one.
     pub round_trip: Option<Duration>,
 }
 
-/// A learner that was to get its vote and did not have everything yet.
+/// A promotion that is waiting for the learner to catch up.
 #[derive(Debug)]
 pub(crate) struct Promotion {
     token: Token,
     member: u64,
-    /// Everything that the leader had when it was asked.
+    /// The leader's last index at the time of the request.
     needed: u64,
-    until: u64,
+    deadline: u64,
 }
 
-/// What to do about a change that is allowed.
-enum Step {
+/// The next action for a valid membership change.
+enum ChangeStep {
     Propose,
-    /// The learner lacks what was written last; it gets a moment to acknowledge that.
+    /// Wait briefly for the learner to acknowledge the latest entries.
     Await {
         needed: u64,
     },
 }
 
-impl Machine {
+impl StateMachine {
     pub(crate) fn change_members(&mut self, token: Token, change: MemberChange, force: bool, now: Now) {
-        if self.stopping != Stopping::No {
+        if self.stopping != ShutdownState::No {
             self.reply(token, Err(ProposeError::Stopping));
             return;
         }
@@ -126,22 +128,22 @@ impl Machine {
             return;
         }
         match self.next_step(change, force, now) {
-            Ok(Step::Propose) => self.propose_members(token, change, force),
-            Ok(Step::Await { needed }) => {
-                let patience = u64::try_from(ANSWER_PATIENCE.as_nanos()).unwrap_or(u64::MAX);
+            Ok(ChangeStep::Propose) => self.propose_members(token, change, force),
+            Ok(ChangeStep::Await { needed }) => {
+                let timeout = u64::try_from(PEER_TIMEOUT.as_nanos()).unwrap_or(u64::MAX);
                 self.promotion = Some(Promotion {
                     token,
                     member: change.member(),
                     needed,
-                    until: now.mono_ns.saturating_add(patience),
+                    deadline: now.mono_ns.saturating_add(timeout),
                 });
             }
             Err(refusal) => self.reply(token, Err(refusal.into())),
         }
     }
 
-    /// Goes on with a promotion that waits for the learner.
-    pub(crate) fn follow_promotion(&mut self, now: Now) {
+    /// Proposes a pending promotion once the learner has caught up, or rejects it at its deadline.
+    pub(crate) fn advance_promotion(&mut self, now: Now) {
         let Some(promotion) = self.promotion.take() else {
             return;
         };
@@ -149,7 +151,7 @@ impl Machine {
             token,
             member,
             needed,
-            until,
+            deadline,
         } = promotion;
         if !self.is_established() {
             let leader = self.member.leader();
@@ -159,8 +161,8 @@ impl Machine {
         let acknowledged = self.member.acknowledged(member).unwrap_or(0);
         if acknowledged >= needed {
             self.propose_members(token, MemberChange::Promote(member), false);
-        } else if now.mono_ns >= until {
-            let refusal = MemberRefusal::Behind {
+        } else if now.mono_ns >= deadline {
+            let refusal = MemberChangeError::Behind {
                 member,
                 acknowledged,
                 needed,
@@ -171,42 +173,43 @@ impl Machine {
         }
     }
 
-    /// A change of members is applied. Whoever asked for it is answered once enough voters know.
+    /// Handles an applied membership change. Its caller gets the reply once a quorum of voters knows of the
+    /// change.
     pub(crate) fn members_changed(&mut self, index: u64) {
         let Leadership::Leading(leading) = &mut self.leadership else {
             return;
         };
-        let waiting = leading.take(index).map(|entry| entry.waiting);
-        // After a forced one there may be no majority that could hear of it.
+        let waiting = leading.take(index).map(|entry| entry.waiters);
+        // After a forced change there may be no quorum to wait for.
         let is_forced = leading.forced_change.take() == Some(index);
-        let (asked, others): (Vec<_>, Vec<_>) = waiting
+        let (requesters, others): (Vec<_>, Vec<_>) = waiting
             .into_iter()
             .flatten()
-            .partition(|waiting| !is_forced && matches!(waiting, Waiting::Writer { .. }));
-        leading.changing_members.extend(asked);
+            .partition(|waiting| !is_forced && matches!(waiting, Waiter::Writer { .. }));
+        leading.member_change_waiters.extend(requesters);
         for waiting in others {
-            self.answer(waiting);
+            self.send_reply(waiting);
         }
     }
 
-    pub(crate) fn answer_member_changes(&mut self) {
+    pub(crate) fn reply_to_member_changes(&mut self) {
         if let Leadership::Leading(leading) = &mut self.leadership
-            && !leading.changing_members.is_empty()
-            && self.member.members_are_known()
+            && !leading.member_change_waiters.is_empty()
+            && self.member.quorum_knows_members()
         {
-            for waiting in std::mem::take(&mut leading.changing_members) {
-                self.answer(waiting);
+            for waiting in std::mem::take(&mut leading.member_change_waiters) {
+                self.send_reply(waiting);
             }
         }
     }
 
-    pub(crate) fn refuse_promotion(&mut self) {
+    pub(crate) fn reject_promotion(&mut self) {
         if let Some(promotion) = self.promotion.take() {
             self.reply(promotion.token, Err(ProposeError::Stopping));
         }
     }
 
-    /// What the leader knows of every member, sorted by id; `None` if this member does not lead.
+    /// Returns the progress of every member, sorted by id, or `None` if this member is not the leader.
     pub fn progress(&self, now: Now) -> Option<Vec<MemberProgress>> {
         if !self.is_leader() {
             return None;
@@ -216,100 +219,111 @@ impl Machine {
         members.sort_unstable();
         let progress = |raft_id| MemberProgress {
             raft_id,
-            votes: conf_state.voters.contains(&raft_id),
-            leads: raft_id == self.raft_id(),
+            is_voter: conf_state.voters.contains(&raft_id),
+            is_leader: raft_id == self.raft_id(),
             acknowledged: self.member.acknowledged(raft_id).unwrap_or(0),
-            answers: self.answers(raft_id, now),
+            is_responsive: self.is_responsive(raft_id, now),
             round_trip: self.peers.round_trip(raft_id),
         };
         Some(members.into_iter().map(progress).collect())
     }
 
-    pub(crate) fn answers(&self, member: u64, now: Now) -> bool {
-        member == self.raft_id() || self.peers.answers(member, now)
+    pub(crate) fn is_responsive(&self, member: u64, now: Now) -> bool {
+        member == self.raft_id() || self.peers.is_responsive(member, now)
     }
 
-    fn next_step(&self, change: MemberChange, force: bool, now: Now) -> Result<Step, MemberRefusal> {
+    fn next_step(
+        &self,
+        change: MemberChange,
+        force: bool,
+        now: Now,
+    ) -> Result<ChangeStep, MemberChangeError> {
         let member = change.member();
         let conf_state = self.member.conf_state();
-        let votes = conf_state.voters.contains(&member);
-        let learns = conf_state.learners.contains(&member);
-        if self.member.hands_over() {
-            return Err(MemberRefusal::HandingOver);
+        let is_voter = conf_state.voters.contains(&member);
+        let is_learner = conf_state.learners.contains(&member);
+        if self.member.is_transferring() {
+            return Err(MemberChangeError::HandingOver);
         }
         match change {
-            MemberChange::AddLearner(_) if votes && !self.config.bugs.has(Bug::VoterAddedAsLearner) => {
-                return Err(MemberRefusal::HasVote { member });
+            MemberChange::AddLearner(_) if is_voter && !self.config.bugs.has(Bug::VoterAddedAsLearner) => {
+                return Err(MemberChangeError::AlreadyVoter { member });
             }
-            MemberChange::Promote(_) | MemberChange::Demote(_) if !votes && !learns => {
-                return Err(MemberRefusal::Unknown { member });
+            MemberChange::Promote(_) | MemberChange::Demote(_) if !is_voter && !is_learner => {
+                return Err(MemberChangeError::Unknown { member });
             }
             MemberChange::Demote(_) | MemberChange::Remove(_) if member == self.raft_id() => {
-                return Err(MemberRefusal::Leads { member });
+                return Err(MemberChangeError::IsLeader { member });
             }
-            // It seems to be made. Whether this member still leads, and knows the members, shows when it is committed again.
-            MemberChange::AddLearner(_) | MemberChange::Demote(_) if learns => return Ok(Step::Propose),
-            MemberChange::Promote(_) if votes => return Ok(Step::Propose),
-            MemberChange::Remove(_) if !votes && !learns => return Ok(Step::Propose),
+            // The change appears to be in effect. Committing it again confirms that this member is still the
+            // leader and that its view of the membership is current.
+            MemberChange::AddLearner(_) | MemberChange::Demote(_) if is_learner => {
+                return Ok(ChangeStep::Propose);
+            }
+            MemberChange::Promote(_) if is_voter => return Ok(ChangeStep::Propose),
+            MemberChange::Remove(_) if !is_voter && !is_learner => return Ok(ChangeStep::Propose),
             MemberChange::AddLearner(_)
             | MemberChange::Promote(_)
             | MemberChange::Demote(_)
             | MemberChange::Remove(_) => {}
         }
-        if self.promotion.is_some() || self.member.changes_members() {
-            return Err(MemberRefusal::UnderWay);
+        if self.promotion.is_some() || self.member.has_pending_member_change() {
+            return Err(MemberChangeError::InProgress);
         }
         if matches!(change, MemberChange::Promote(_)) && self.config.bugs.has(Bug::SilentMemberPromoted) {
-            return Ok(Step::Propose);
+            return Ok(ChangeStep::Propose);
         }
-        if matches!(change, MemberChange::Promote(_)) && !self.answers(member, now) {
+        if matches!(change, MemberChange::Promote(_)) && !self.is_responsive(member, now) {
             let silence = self.peers.silence(member, now);
-            return Err(MemberRefusal::Silent { member, silence });
+            return Err(MemberChangeError::Unreachable { member, silence });
         }
         if !force {
-            self.check_majority(change, now)?;
+            self.check_quorum(change, now)?;
         }
         let needed = self.member.last_index();
         if matches!(change, MemberChange::Promote(_)) && self.member.acknowledged(member) < Some(needed) {
-            return Ok(Step::Await { needed });
+            return Ok(ChangeStep::Await { needed });
         }
-        Ok(Step::Propose)
+        Ok(ChangeStep::Propose)
     }
 
-    /// Would those who vote after the change and answer now be a majority?
-    fn check_majority(&self, change: MemberChange, now: Now) -> Result<(), MemberRefusal> {
+    /// Checks that the responsive voters still form a quorum after the change.
+    fn check_quorum(&self, change: MemberChange, now: Now) -> Result<(), MemberChangeError> {
         let mut voters: BTreeSet<u64> = self.member.conf_state().voters.iter().copied().collect();
         let changed = match change {
-            // Nobody waits for a learner.
+            // Learners do not count towards the quorum.
             MemberChange::AddLearner(_) => false,
             MemberChange::Promote(member) => voters.insert(member),
             MemberChange::Demote(member) | MemberChange::Remove(member) => voters.remove(&member),
         };
-        let answering = voters.iter().filter(|voter| self.answers(**voter, now)).count();
+        let reachable = voters
+            .iter()
+            .filter(|voter| self.is_responsive(**voter, now))
+            .count();
         let needed = voters.len() / 2 + 1;
-        if !changed || answering >= needed {
+        if !changed || reachable >= needed {
             return Ok(());
         }
-        Err(MemberRefusal::NoMajority {
+        Err(MemberChangeError::NoQuorum {
             voters: voters.len(),
-            answering,
+            reachable,
             needed,
         })
     }
 
-    /// A change of members is an entry of its own kind: no fence, no overlay.
+    /// Proposes a membership change. It is a separate entry type that bypasses the fence and the overlay.
     fn propose_members(&mut self, token: Token, change: MemberChange, force: bool) {
         let index = self.member.propose_members(change.into());
         let (Leadership::Leading(leading), Some(index)) = (&mut self.leadership, index) else {
-            self.reply(token, Err(MemberRefusal::UnderWay.into()));
+            self.reply(token, Err(MemberChangeError::InProgress.into()));
             return;
         };
         let response = Response::Done;
         leading.forced_change = force.then_some(index);
-        leading.push(InFlight {
+        leading.push(InFlightEntry {
             index,
             bytes: 0,
-            waiting: vec![Waiting::Writer { token, response }],
+            waiters: vec![Waiter::Writer { token, response }],
         });
     }
 }
@@ -328,7 +342,7 @@ impl MemberChange {
 impl From<MemberChange> for ConfChangeV2 {
     fn from(change: MemberChange) -> Self {
         let kind = match change {
-            // Adding a voter as a learner takes its vote.
+            // Adding a voter as a learner demotes it.
             MemberChange::AddLearner(_) | MemberChange::Demote(_) => ConfChangeType::AddLearnerNode,
             MemberChange::Promote(_) => ConfChangeType::AddNode,
             MemberChange::Remove(_) => ConfChangeType::RemoveNode,

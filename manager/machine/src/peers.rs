@@ -1,21 +1,21 @@
-//! Which other members answer, and how fast.
+//! Tracks which other members are responsive and their round-trip times.
 //!
-//! Fed with every Raft message that is sent and received. Changes of members and hand-overs ask it whom they can count
-//! on; it decides nothing itself.
+//! It observes every Raft message sent and received. Membership changes and leadership transfers use it to
+//! find responsive members.
 
-use super::{Now, config::ANSWER_PATIENCE};
+use super::{Now, config::PEER_TIMEOUT};
 use raft::eraftpb::{Message, MessageType};
 use std::{collections::BTreeMap, time::Duration};
 
 #[derive(Debug, Default)]
 pub(crate) struct Peers(BTreeMap<u64, Peer>);
 
-/// One other member. Times are the caller's monotonic nanoseconds.
+/// The state of another member. Times are in the caller's monotonic nanoseconds.
 #[derive(Debug, Default)]
 struct Peer {
-    heard: Option<u64>,
-    /// When the heartbeat was sent whose answer is timed.
-    timed: Option<u64>,
+    last_seen: Option<u64>,
+    /// The send time of the heartbeat whose round trip is being measured.
+    probe_sent: Option<u64>,
     round_trip: Option<Duration>,
 }
 
@@ -26,45 +26,50 @@ impl Peers {
             .filter(|message| message.get_msg_type() == MessageType::MsgHeartbeat);
         for message in heartbeats {
             let peer = self.0.entry(message.to).or_default();
-            // An answer that was lost must not be waited for: the next one would seem slow.
-            let lost = peer.timed.is_some_and(|sent| since(sent, now) > ANSWER_PATIENCE);
-            if peer.timed.is_none() || lost {
-                peer.timed = Some(now.mono_ns);
+            // Stop waiting for a lost response; otherwise the next response would appear slow.
+            let lost = peer
+                .probe_sent
+                .is_some_and(|sent| elapsed(sent, now) > PEER_TIMEOUT);
+            if peer.probe_sent.is_none() || lost {
+                peer.probe_sent = Some(now.mono_ns);
             }
         }
     }
 
     pub(crate) fn received(&mut self, message: &Message, now: Now) {
         let peer = self.0.entry(message.from).or_default();
-        peer.heard = Some(now.mono_ns);
+        peer.last_seen = Some(now.mono_ns);
         if message.get_msg_type() == MessageType::MsgHeartbeatResponse
-            && let Some(sent) = peer.timed.take()
+            && let Some(sent) = peer.probe_sent.take()
         {
-            peer.round_trip = Some(since(sent, now));
+            peer.round_trip = Some(elapsed(sent, now));
         }
     }
 
-    /// Has the member been heard within the shortest election timeout?
-    pub(crate) fn answers(&self, member: u64, now: Now) -> bool {
+    /// Returns whether a message from the member arrived within the shortest election timeout.
+    pub(crate) fn is_responsive(&self, member: u64, now: Now) -> bool {
         self.silence(member, now)
-            .is_some_and(|silence| silence <= ANSWER_PATIENCE)
+            .is_some_and(|silence| silence <= PEER_TIMEOUT)
     }
 
-    /// How long the member has been silent; `None` if it was never heard.
+    /// Returns the time since the member's last message, or `None` if none was ever received.
     pub(crate) fn silence(&self, member: u64, now: Now) -> Option<Duration> {
-        self.0.get(&member)?.heard.map(|heard| since(heard, now))
+        self.0
+            .get(&member)?
+            .last_seen
+            .map(|last_seen| elapsed(last_seen, now))
     }
 
     pub(crate) fn round_trip(&self, member: u64) -> Option<Duration> {
         self.0.get(&member)?.round_trip
     }
 
-    /// Forgets a member that was removed.
+    /// Drops the state of a removed member.
     pub(crate) fn forget(&mut self, member: u64) {
         self.0.remove(&member);
     }
 }
 
-fn since(then: u64, now: Now) -> Duration {
+fn elapsed(then: u64, now: Now) -> Duration {
     Duration::from_nanos(now.mono_ns.saturating_sub(then))
 }

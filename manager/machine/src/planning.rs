@@ -1,40 +1,45 @@
-//! What the machine asks of the pure components that decide: one trait, so that the simulator can plant
-//! a bug between them and the machine.
+//! The interface between the state machine and the pure planning components.
 //!
-//! `CorePlanning` is the one the product has: the planner of core, as it is. It is only asked while this
-//! member leads, and always with the overlay: the applied state plus everything in flight.
+//! It is a trait so that the simulator can plant bugs in between. Production uses `CorePlanning`, which wraps
+//! core's planner. It is called only on the leader, and always with the overlay: the applied state plus all
+//! in-flight entries.
 
 use shoal_core::{
-    allocator::Dropped,
+    allocator::TableProgress,
     model::Timestamp,
-    planner::{Plan, Planner, PlannerInput, Refuse, TurnContext},
-    refusal::Refusal,
+    planner::{Plan, Planner, PlannerInput, PlannerInputError, TurnContext},
+    rejection::Rejection,
     request::{self, Request, RequestContext, Response},
     store::{Change, Event, OLDEST_VERSION, StoreView},
 };
 use std::fmt;
 
-/// A user's write as changes, and what to answer once they have taken effect.
-pub type PlannedRequest = Result<(Vec<Change>, Response), Refusal>;
+/// The changes for a user's write, and the response to send once they are applied.
+pub type PlannedRequest = Result<(Vec<Change>, Response), Rejection>;
 
 pub trait Planning: fmt::Debug + Send {
-    /// This member begins to lead: nothing is known but the store, and every node gets its grace.
+    /// Starts planning as a new leader. Only the store is known, and every node gets a grace period.
     fn lead(&mut self, view: &StoreView, now: Timestamp);
 
-    /// What was planned did not come to be: everything is looked at anew. Liveness is kept.
+    /// Re-examines all objects after a plan failed to take effect. Liveness data is kept.
     fn replan(&mut self, view: &StoreView, now: Timestamp);
 
-    /// The process did not run for a while: nobody could be heard, nobody is to blame.
+    /// Restarts liveness tracking after a process stall, during which no heartbeats could be received.
     fn restart_liveness(&mut self, view: &StoreView, now: Timestamp);
 
-    /// A user's changes took effect in the overlay; `view` is the state after them.
+    /// Observes a user's changes to the overlay. `view` is the state after them.
     fn observe(&mut self, view: &StoreView, events: &[Event]);
 
-    /// A session said something. A refusal means that a bound is reached: it must be said again.
-    fn handle(&mut self, view: &StoreView, input: PlannerInput, now: Timestamp) -> Result<(), Refuse>;
+    /// Handles input from a session. An error means that a limit was reached and the input must be resent.
+    fn handle(
+        &mut self,
+        view: &StoreView,
+        input: PlannerInput,
+        now: Timestamp,
+    ) -> Result<(), PlannerInputError>;
 
-    /// Which of the addresses that were given back the live nodes have dropped from their tables.
-    fn dropped(&mut self, view: &StoreView, now: Timestamp) -> Dropped;
+    /// Returns which released addresses all live nodes have dropped from their network tables.
+    fn dropped(&mut self, view: &StoreView, now: Timestamp) -> TableProgress;
 
     fn request(
         &mut self,
@@ -45,18 +50,18 @@ pub trait Planning: fmt::Debug + Send {
 
     fn has_work(&self) -> bool;
 
-    /// A bounded piece of planning.
+    /// Runs one bounded turn of planning.
     fn turn(&mut self, view: &StoreView, ctx: TurnContext<'_>) -> Plan;
 
-    /// When to take a turn though nothing happens, in cluster time.
+    /// Returns the cluster time at which a turn is due even without new input.
     fn next_deadline(&self) -> Option<Timestamp>;
 }
 
-/// The product's decisions.
+/// The production implementation of `Planning`.
 #[derive(Debug, Default)]
 pub struct CorePlanning {
     planner: Planner,
-    /// What an older version stored may lack something: looked at once, at the beginning of a lead.
+    /// Whether to upgrade objects stored by older versions. Done once after becoming leader.
     upgrading: bool,
 }
 
@@ -73,7 +78,7 @@ impl Planning for CorePlanning {
     }
 
     fn replan(&mut self, view: &StoreView, now: Timestamp) {
-        // The plan that was thrown away may have been the upgrade's.
+        // The discarded plan may have been the upgrade.
         self.upgrading = true;
         self.planner.replan(view, now);
     }
@@ -86,12 +91,17 @@ impl Planning for CorePlanning {
         self.planner.observe(view, events);
     }
 
-    fn handle(&mut self, view: &StoreView, input: PlannerInput, now: Timestamp) -> Result<(), Refuse> {
+    fn handle(
+        &mut self,
+        view: &StoreView,
+        input: PlannerInput,
+        now: Timestamp,
+    ) -> Result<(), PlannerInputError> {
         self.planner.handle(view, input, now)
     }
 
-    fn dropped(&mut self, view: &StoreView, now: Timestamp) -> Dropped {
-        self.planner.dropped(view, now)
+    fn dropped(&mut self, view: &StoreView, now: Timestamp) -> TableProgress {
+        self.planner.table_progress(view, now)
     }
 
     fn request(
@@ -112,7 +122,7 @@ impl Planning for CorePlanning {
             let mut request = RequestContext {
                 ids: &mut *ctx.ids,
                 now: ctx.now,
-                dropped: self.planner.dropped(view, ctx.now),
+                table_progress: self.planner.table_progress(view, ctx.now),
                 wall: ctx.wall,
                 version: OLDEST_VERSION,
             };

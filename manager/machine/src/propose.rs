@@ -1,50 +1,50 @@
-//! Users' writes: queued while there is no room, planned against the overlay, proposed one entry each.
+//! Queues user writes, plans them against the overlay and proposes one entry for each.
 //!
-//! Every token is answered exactly once. An answer that was made from what is in flight is held back
-//! until that has taken effect.
+//! Every token gets exactly one reply. A reply computed from in-flight entries is withheld until they are
+//! applied.
 
 use super::{
-    Bug, Leadership, Machine, Now, Output, ProposeError, Stopping, Token,
-    config::{MAX_REQUESTS_KNOWN, MAX_REQUESTS_QUEUED, MAX_USER_CHANGES, MAX_USER_ENTRY_BYTES},
-    leading::{InFlight, Waiting},
+    Bug, Leadership, Now, Output, ProposeError, ShutdownState, StateMachine, Token,
+    config::{MAX_REQUEST_IDS, MAX_REQUESTS_QUEUED, MAX_USER_CHANGES, MAX_USER_ENTRY_BYTES},
+    leading::{InFlightEntry, Waiter},
 };
 use shoal_api::identity::CLOCK_TOLERANCE;
 use shoal_core::{
     model::{RequestId, WallTime},
-    refusal::{Refusal, RefusalCode},
+    rejection::{Rejection, RejectionCode},
     request::{Request, RequestContext, Response},
-    store::{Applied, Change, Entry, ObjectKey, REQUESTS_KEPT_FOR, RequestOutcome},
+    store::{ApplyOutcome, Change, Entry, ObjectKey, REQUEST_RETENTION, RequestOutcome},
 };
 use std::{collections::VecDeque, time::Duration};
 
 #[derive(Debug, Default)]
 pub(crate) struct RequestQueue {
-    waiting: VecDeque<Queued>,
+    waiting: VecDeque<QueuedRequest>,
 }
 
 #[derive(Debug)]
-struct Queued {
+struct QueuedRequest {
     token: Token,
     request: Box<Request>,
     id: Option<RequestId>,
 }
 
-/// What an entry is to be made from.
+/// The contents of an entry to be proposed.
 #[derive(Debug)]
-pub(crate) struct Draft {
+pub(crate) struct EntryDraft {
     pub(crate) request: Option<RequestId>,
     pub(crate) changes: Vec<Change>,
-    pub(crate) waiting: Vec<Waiting>,
+    pub(crate) waiting: Vec<Waiter>,
 }
 
-/// A draft as an entry and its bytes.
+/// An entry and its encoded bytes.
 #[derive(Debug)]
-pub(crate) struct Encoded {
+pub(crate) struct EncodedEntry {
     pub(crate) entry: Entry,
     pub(crate) data: Vec<u8>,
 }
 
-/// Who planned an entry.
+/// The source of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
     User,
@@ -57,29 +57,34 @@ impl RequestQueue {
     }
 }
 
-impl Machine {
-    pub(crate) fn take_request(&mut self, token: Token, request: Box<Request>, id: Option<RequestId>) {
+impl StateMachine {
+    pub(crate) fn enqueue_request(&mut self, token: Token, request: Box<Request>, id: Option<RequestId>) {
         let waiting = self.requests.waiting.len();
-        let refusal = if self.stopping != Stopping::No {
+        let error = if self.stopping != ShutdownState::No {
             ProposeError::Stopping
         } else if matches!(self.leadership, Leadership::None) {
             ProposeError::NotLeader {
                 leader: self.member.leader(),
             }
-        } else if self.handover.disk_is_full() && !self.member.hands_over() {
-            // While leadership is handed over it waits: the next leader may have room.
+        } else if self.handover.disk_is_full() && !self.member.is_transferring() {
+            // During a leadership transfer the request is queued instead, since the next leader may have
+            // space.
             ProposeError::DiskFull
         } else if waiting >= MAX_REQUESTS_QUEUED {
             ProposeError::Busy { waiting }
         } else {
-            self.requests.waiting.push_back(Queued { token, request, id });
+            self.requests
+                .waiting
+                .push_back(QueuedRequest { token, request, id });
             return;
         };
-        self.reply(token, Err(refusal));
+        self.reply(token, Err(error));
     }
 
-    /// Plans and proposes what waits, as far as there is room. Requests that come while a batch is written make up the next one:
-    /// they are written no later for it, and share what a batch costs all members.
+    /// Plans and proposes queued requests while there is capacity.
+    ///
+    /// Requests that arrive during a disk write form the next batch. This does not delay them, and it
+    /// amortizes the cost of a batch on all members.
     pub(crate) fn propose_requests(&mut self, now: Now) {
         while self.may_propose()
             && !self.member.is_writing()
@@ -89,42 +94,42 @@ impl Machine {
         }
     }
 
-    fn propose_request(&mut self, queued: Queued, now: Now) {
-        let Queued { token, request, id } = queued;
+    fn propose_request(&mut self, queued: QueuedRequest, now: Now) {
+        let QueuedRequest { token, request, id } = queued;
         let Leadership::Leading(leading) = &self.leadership else {
             return;
         };
-        let known = id.as_ref().and_then(|id| leading.overlay.request_outcome(id));
-        if let Some(outcome) = known
+        let recorded = id.as_ref().and_then(|id| leading.overlay.request_outcome(id));
+        if let Some(outcome) = recorded
             && !self.config.bugs.has(Bug::RequestNotDeduplicated)
         {
-            let result = Ok(response_again(outcome));
-            self.answer_after_flight(token, result);
+            let result = Ok(replayed_response(outcome));
+            self.reply_after_in_flight(token, result);
             return;
         }
-        if let Err(refusal) = check_id(id.as_ref(), leading.overlay.request_count(), now.wall) {
-            self.answer_after_flight(token, Err(refusal));
+        if let Err(error) = check_id(id.as_ref(), leading.overlay.request_count(), now.wall) {
+            self.reply_after_in_flight(token, Err(error));
             return;
         }
         let version = self.entry_version(&leading.overlay);
         let mut ctx = RequestContext {
             ids: &mut self.config.ids,
             now: leading.cluster_time(now),
-            dropped: self.planning.dropped(&leading.overlay, leading.cluster_time(now)),
+            table_progress: self.planning.dropped(&leading.overlay, leading.cluster_time(now)),
             wall: now.wall,
             version,
         };
         let planned = self.planning.request(&leading.overlay, &request, &mut ctx);
         match planned.and_then(check_changes) {
-            Err(refusal) => self.answer_after_flight(token, Err(refusal.into())),
+            Err(error) => self.reply_after_in_flight(token, Err(error.into())),
             Ok((changes, response)) if changes.is_empty() && id.is_none() => {
-                self.answer_after_flight(token, Ok(response));
+                self.reply_after_in_flight(token, Ok(response));
             }
             Ok((changes, response)) => {
-                let waiting = vec![Waiting::Writer { token, response }];
+                let waiting = vec![Waiter::Writer { token, response }];
                 self.propose_user_draft(
                     token,
-                    Draft {
+                    EntryDraft {
                         request: id,
                         changes,
                         waiting,
@@ -135,29 +140,29 @@ impl Machine {
         }
     }
 
-    fn propose_user_draft(&mut self, token: Token, draft: Draft, now: Now) {
+    fn propose_user_draft(&mut self, token: Token, draft: EntryDraft, now: Now) {
         let Some(encoded) = self.encode(draft.request.clone(), draft.changes, now) else {
             return;
         };
         let size = encoded.data.len();
         if size > MAX_USER_ENTRY_BYTES {
-            let refusal = Refusal::new(
-                RefusalCode::TooLarge,
+            let error = Rejection::new(
+                RejectionCode::TooLarge,
                 format!("the request takes {size} bytes; at most {MAX_USER_ENTRY_BYTES} fit one transaction"),
             );
-            self.answer_after_flight(token, Err(refusal.with_hint("split it").into()));
+            self.reply_after_in_flight(token, Err(error.with_hint("split it").into()));
         } else {
             self.propose_encoded(encoded, draft.waiting, Origin::User);
         }
     }
 
-    /// Fences changes and gives them their bytes.
+    /// Builds a fenced entry from `changes` and encodes it.
     pub(crate) fn encode(
         &mut self,
         request: Option<RequestId>,
         changes: Vec<Change>,
         now: Now,
-    ) -> Option<Encoded> {
+    ) -> Option<EncodedEntry> {
         let Leadership::Leading(leading) = &self.leadership else {
             return None;
         };
@@ -173,75 +178,75 @@ impl Machine {
             changes,
         };
         let data = self.codec.encode_entry(&entry);
-        Some(Encoded { entry, data })
+        Some(EncodedEntry { entry, data })
     }
 
     /// Appends an entry to the log and to the overlay.
-    pub(crate) fn propose_encoded(&mut self, encoded: Encoded, waiting: Vec<Waiting>, origin: Origin) {
-        let Encoded { entry, data } = encoded;
+    pub(crate) fn propose_encoded(&mut self, encoded: EncodedEntry, waiting: Vec<Waiter>, origin: Origin) {
+        let EncodedEntry { entry, data } = encoded;
         let bytes = data.len();
         let Leadership::Leading(leading) = &mut self.leadership else {
             return;
         };
         let Some(index) = self.member.propose(data) else {
-            // Nothing was appended; what the planner holds for done is not.
+            // Nothing was appended, but the planner considers its changes done, so it must replan.
             leading.drain_to = Some(self.member.last_index());
             for waiting in waiting {
-                self.answer_lost(waiting);
+                self.fail_waiter(waiting);
             }
             return;
         };
         let applied = leading.overlay.apply(index, leading.term, entry);
-        // The planner knows what it planned itself.
-        if let (Applied::Took(events), Origin::User) = (applied, origin) {
+        // The planner already knows its own changes.
+        if let (ApplyOutcome::Applied(events), Origin::User) = (applied, origin) {
             self.planning.observe(&leading.overlay, &events);
         }
         let early = self.config.bugs.has(Bug::AnsweredBeforeCommit);
-        let (now_told, waiting) = if early {
+        let (immediate, waiting) = if early {
             (waiting, Vec::new())
         } else {
             (Vec::new(), waiting)
         };
-        leading.push(InFlight {
+        leading.push(InFlightEntry {
             index,
             bytes,
-            waiting,
+            waiters: waiting,
         });
-        for waiting in now_told {
-            self.answer(waiting);
+        for waiting in immediate {
+            self.send_reply(waiting);
         }
     }
 
-    /// Answers once everything in flight has taken effect: at once if nothing is.
-    pub(crate) fn answer_after_flight(&mut self, token: Token, result: Result<Response, ProposeError>) {
-        self.after_flight(Waiting::Reader { token, result });
+    /// Replies once all in-flight entries are applied, or immediately if there are none.
+    pub(crate) fn reply_after_in_flight(&mut self, token: Token, result: Result<Response, ProposeError>) {
+        self.wait_for_in_flight(Waiter::Reader { token, result });
     }
 
-    pub(crate) fn after_flight(&mut self, waiting: Waiting) {
+    pub(crate) fn wait_for_in_flight(&mut self, waiting: Waiter) {
         if let Leadership::Leading(leading) = &mut self.leadership
             && let Some(last) = leading.in_flight.back_mut()
         {
-            last.waiting.push(waiting);
+            last.waiters.push(waiting);
         } else {
-            self.answer(waiting);
+            self.send_reply(waiting);
         }
     }
 
-    /// The entry that someone waits for is lost to this leader, whatever becomes of it.
-    pub(crate) fn answer_lost(&mut self, waiting: Waiting) {
+    /// Fails a waiter whose entry this leader has lost track of, whatever the entry's outcome.
+    pub(crate) fn fail_waiter(&mut self, waiting: Waiter) {
         let leader = self.member.leader();
         match waiting {
-            Waiting::Writer { token, .. } => self.reply(token, Err(ProposeError::OutcomeUnknown)),
-            Waiting::Reader { token, .. } => self.reply(token, Err(ProposeError::NotLeader { leader })),
-            // The worker sends them again.
-            Waiting::Reports { .. } => {}
+            Waiter::Writer { token, .. } => self.reply(token, Err(ProposeError::OutcomeUnknown)),
+            Waiter::Reader { token, .. } => self.reply(token, Err(ProposeError::NotLeader { leader })),
+            // The worker resends them.
+            Waiter::Reports { .. } => {}
         }
     }
 
-    pub(crate) fn refuse_queued(&mut self) {
+    pub(crate) fn reject_queued(&mut self) {
         let leader = self.member.leader();
         for queued in std::mem::take(&mut self.requests.waiting) {
-            let error = if self.stopping == Stopping::No {
+            let error = if self.stopping == ShutdownState::No {
                 ProposeError::NotLeader { leader }
             } else {
                 ProposeError::Stopping
@@ -250,15 +255,17 @@ impl Machine {
         }
     }
 
-    /// Puts bytes into the log that nobody has fenced, as a bug or a broken member might. For the simulator alone.
+    /// Appends raw, unfenced bytes to the log, as a bug or a faulty member might. For the simulator only.
     pub fn propose_raw(&mut self, data: Vec<u8>) -> Option<u64> {
         self.member.propose(data)
     }
 
-    /// Leads, has caught up, has room, and is not about to hand over.
+    /// Returns whether this member is an established leader that has capacity and is not handing over.
     pub(crate) fn may_propose(&self) -> bool {
-        let room = matches!(&self.leadership, Leadership::Leading(leading) if leading.has_room());
-        room && !self.member.hands_over() && !self.handover.disk_is_full() && self.stopping == Stopping::No
+        let room = matches!(&self.leadership, Leadership::Leading(leading) if leading.has_capacity());
+        room && !self.member.is_transferring()
+            && !self.handover.disk_is_full()
+            && self.stopping == ShutdownState::No
     }
 
     pub(crate) fn reply(&mut self, token: Token, result: Result<Response, ProposeError>) {
@@ -266,31 +273,32 @@ impl Machine {
     }
 }
 
-/// Treats an unknown request as new, unless it is too old to be remembered whatever the client's clock says.
-fn check_id(id: Option<&RequestId>, known: usize, now: WallTime) -> Result<(), ProposeError> {
+/// Accepts an unknown request id as new, unless the id table is full or the id is older than the retention
+/// period plus the allowed clock skew.
+fn check_id(id: Option<&RequestId>, id_count: usize, now: WallTime) -> Result<(), ProposeError> {
     let Some(id) = id else { return Ok(()) };
-    if known >= MAX_REQUESTS_KNOWN {
-        return Err(ProposeError::Busy { waiting: known });
+    if id_count >= MAX_REQUEST_IDS {
+        return Err(ProposeError::Busy { waiting: id_count });
     }
-    let minted = id.minted_at().unwrap_or(now);
-    let age = Duration::from_nanos(u64::try_from(now.0.saturating_sub(minted.0)).unwrap_or(0));
-    if age < REQUESTS_KEPT_FOR + CLOCK_TOLERANCE {
+    let created = id.minted_at().unwrap_or(now);
+    let age = Duration::from_nanos(u64::try_from(now.0.saturating_sub(created.0)).unwrap_or(0));
+    if age < REQUEST_RETENTION + CLOCK_TOLERANCE {
         return Ok(());
     }
     let message = format!(
-        "the request's id was made {} s ago by the leader's clock; requests are remembered for {} s, and clocks may \
-         differ by {} s",
+        "the request id was created {} s ago by the leader's clock; requests are remembered for {} s, \
+         and clocks may differ by {} s",
         age.as_secs(),
-        REQUESTS_KEPT_FOR.as_secs(),
+        REQUEST_RETENTION.as_secs(),
         CLOCK_TOLERANCE.as_secs()
     );
-    let refusal = Refusal::new(RefusalCode::Invalid, message).with_field("request_id");
-    let hint = "look whether it was carried out and ask with a new id if not; if this is the first try, set this \
-                machine's clock";
-    Err(refusal.with_hint(hint).into())
+    let error = Rejection::new(RejectionCode::Invalid, message).with_field("request_id");
+    let hint = "check whether the request was applied, and retry with a new id if not; if this is the first \
+         attempt, set this machine's clock";
+    Err(error.with_hint(hint).into())
 }
 
-fn check_changes((changes, response): (Vec<Change>, Response)) -> Result<(Vec<Change>, Response), Refusal> {
+fn check_changes((changes, response): (Vec<Change>, Response)) -> Result<(Vec<Change>, Response), Rejection> {
     if changes.len() <= MAX_USER_CHANGES {
         return Ok((changes, response));
     }
@@ -298,11 +306,11 @@ fn check_changes((changes, response): (Vec<Change>, Response)) -> Result<(Vec<Ch
         "the request makes {} changes; at most {MAX_USER_CHANGES} fit one transaction",
         changes.len()
     );
-    Err(Refusal::new(RefusalCode::TooLarge, message).with_hint("split it"))
+    Err(Rejection::new(RejectionCode::TooLarge, message).with_hint("split it"))
 }
 
-/// The answer to a request that has already taken effect.
-fn response_again(outcome: &RequestOutcome) -> Response {
+/// Builds the response to a retried request that has already taken effect.
+fn replayed_response(outcome: &RequestOutcome) -> Response {
     match &outcome.created {
         Some(ObjectKey::Service(id)) => Response::Service {
             id: id.clone(),

@@ -1,17 +1,17 @@
-//! The machine's codec in protobuf: what the replicated disk of a real manager holds.
+//! The protobuf codec that real managers use for their log and snapshots.
 //!
-//! `shoal_api::storage` does the work; this only joins it to the machine's trait.
+//! A thin adapter from `shoal_api::storage` to the `Codec` trait.
 
 use crate::{Codec, CodecError};
 use shoal_api::storage::{self, StorageError};
-use shoal_core::store::{Entry, Export};
+use shoal_core::store::{Entry, StoreExport};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ProtobufCodec;
 
-fn failed(what: &'static str) -> impl FnOnce(StorageError) -> CodecError {
+fn codec_error(kind: &'static str) -> impl FnOnce(StorageError) -> CodecError {
     move |error| CodecError {
-        what,
+        kind,
         reason: error.to_string(),
     }
 }
@@ -22,14 +22,14 @@ impl Codec for ProtobufCodec {
     }
 
     fn decode_entry(&self, bytes: &[u8]) -> Result<Entry, CodecError> {
-        storage::decode_entry(bytes).map_err(failed("entry"))
+        storage::decode_entry(bytes).map_err(codec_error("entry"))
     }
 
-    fn encode_snapshot(&self, export: &Export) -> Vec<u8> {
+    fn encode_snapshot(&self, export: &StoreExport) -> Vec<u8> {
         storage::encode_snapshot(export)
     }
 
-    fn decode_snapshot(&self, bytes: &[u8]) -> Result<Export, CodecError> {
-        storage::decode_snapshot(bytes).map_err(failed("snapshot"))
+    fn decode_snapshot(&self, bytes: &[u8]) -> Result<StoreExport, CodecError> {
+        storage::decode_snapshot(bytes).map_err(codec_error("snapshot"))
     }
 }

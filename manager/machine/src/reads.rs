@@ -1,27 +1,29 @@
-//! Linearizable reads: when is the state here at least as new as a question?
+//! Linearizable reads using Raft's read index.
 //!
-//! A sole voter knows at once. Any other member asks the leader, who asks a majority whether it still leads, and then waits
-//! until it has applied what was committed by then. Raft drops such questions without a word while there is no leader,
-//! while a new one has committed nothing yet, and when a message is lost: they are repeated until they are answered.
+//! A sole voter can serve reads immediately. Any other member requests the commit index from the leader,
+//! which confirms its leadership with a quorum, and then waits until it has applied that index. Raft silently
+//! drops such requests when there is no leader, when a new leader has not committed yet, or when a message is
+//! lost, so they are retried.
 
 use super::{
-    Bug, Machine, Now, Output, ReadError, Stopping, Token,
-    config::{MAX_READS_WAITING, READ_AGAIN, READ_PATIENCE},
+    Bug, Now, Output, ReadError, ShutdownState, StateMachine, Token,
+    config::{MAX_READS_WAITING, READ_RETRY_INTERVAL, READ_TIMEOUT},
     member::mix,
 };
 use raft::ReadState;
 use std::{collections::VecDeque, time::Duration};
 
 #[derive(Debug)]
-pub(crate) struct Reads {
-    /// No other member and no earlier process asks by this name: an answer to one of theirs would prove nothing here.
-    name: (u64, u64),
-    asked: u64,
-    /// They came after the question under way was asked, which does not speak for them.
+pub(crate) struct PendingReads {
+    /// The prefix of request contexts. It is unique to this member and process, because a response to
+    /// another's request proves nothing here.
+    context_prefix: (u64, u64),
+    attempts: u64,
+    /// Reads that arrived after the pending request was sent, which therefore does not cover them.
     waiting: Vec<Reader>,
-    question: Option<Question>,
-    /// The leader has answered; what was committed by then is not applied here yet.
-    answered: VecDeque<(u64, Vec<Reader>)>,
+    request: Option<ReadIndexRequest>,
+    /// Reads with their read index, waiting for that index to be applied locally.
+    confirmed: VecDeque<(u64, Vec<Reader>)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -30,157 +32,156 @@ struct Reader {
     since: u64,
 }
 
-/// One question to the leader on behalf of everyone who came before it.
+/// A read index request on behalf of all reads that arrived before it.
 #[derive(Debug)]
-struct Question {
-    /// One for each time it was sent. Raft takes a member's answer to an earlier sending for one to the latest with the same
-    /// context, and then confirms everything that was asked before: a leader that was replaced would answer with old state.
+struct ReadIndexRequest {
+    /// A distinct context for each attempt. If a context were reused, Raft would count an acknowledgement of
+    /// an earlier attempt for the latest one and confirm all earlier requests, so a deposed leader could
+    /// serve stale state.
     contexts: Vec<Vec<u8>>,
     readers: Vec<Reader>,
     sent: u64,
 }
 
-impl Reads {
+impl PendingReads {
     pub(crate) fn new(raft_id: u64, seed: u64) -> Self {
         Self {
-            name: (raft_id, mix(seed)),
-            asked: 0,
+            context_prefix: (raft_id, mix(seed)),
+            attempts: 0,
             waiting: Vec::new(),
-            question: None,
-            answered: VecDeque::new(),
+            request: None,
+            confirmed: VecDeque::new(),
         }
     }
 
     fn next_context(&mut self) -> Vec<u8> {
-        self.asked += 1;
-        [self.name.0, self.name.1, self.asked]
+        self.attempts += 1;
+        [self.context_prefix.0, self.context_prefix.1, self.attempts]
             .into_iter()
             .flat_map(u64::to_be_bytes)
             .collect()
     }
 
     fn count(&self) -> usize {
-        let asked = self
-            .question
-            .as_ref()
-            .map_or(0, |question| question.readers.len());
-        let answered: usize = self.answered.iter().map(|(_, readers)| readers.len()).sum();
-        self.waiting.len() + asked + answered
+        let requested = self.request.as_ref().map_or(0, |request| request.readers.len());
+        let confirmed: usize = self.confirmed.iter().map(|(_, readers)| readers.len()).sum();
+        self.waiting.len() + requested + confirmed
     }
 
-    /// Takes out everyone who has waited too long.
-    fn take_late(&mut self, now: Now) -> Vec<Reader> {
-        let question = self.question.iter_mut().map(|question| &mut question.readers);
-        let answered = self.answered.iter_mut().map(|(_, readers)| readers);
-        question
-            .chain(answered)
+    /// Removes and returns the reads that have timed out.
+    fn take_expired(&mut self, now: Now) -> Vec<Reader> {
+        let request = self.request.iter_mut().map(|request| &mut request.readers);
+        let confirmed = self.confirmed.iter_mut().map(|(_, readers)| readers);
+        request
+            .chain(confirmed)
             .chain([&mut self.waiting])
             .flat_map(|readers| {
-                readers.extract_if(.., move |reader| elapsed(reader.since, now) >= READ_PATIENCE)
+                readers.extract_if(.., move |reader| elapsed(reader.since, now) >= READ_TIMEOUT)
             })
             .collect()
     }
 
     fn take_all(&mut self) -> Vec<Reader> {
-        let question = self
-            .question
+        let request = self
+            .request
             .take()
             .into_iter()
-            .flat_map(|question| question.readers);
-        let answered = std::mem::take(&mut self.answered);
-        let answered = answered.into_iter().flat_map(|(_, readers)| readers);
+            .flat_map(|request| request.readers);
+        let confirmed = std::mem::take(&mut self.confirmed);
+        let confirmed = confirmed.into_iter().flat_map(|(_, readers)| readers);
         let waiting = std::mem::take(&mut self.waiting);
-        question.chain(answered).chain(waiting).collect()
+        request.chain(confirmed).chain(waiting).collect()
     }
 }
 
-impl Machine {
-    pub(crate) fn take_read(&mut self, token: Token, now: Now) {
+impl StateMachine {
+    pub(crate) fn enqueue_read(&mut self, token: Token, now: Now) {
         let waiting = self.reads.count();
-        if self.stopping != Stopping::No {
-            self.answer_read(token, Err(ReadError::Stopping));
-        } else if self.leads_alone() || self.config.bugs.has(Bug::ReadNotConfirmed) {
-            self.answer_read(token, Ok(()));
+        if self.stopping != ShutdownState::No {
+            self.reply_to_read(token, Err(ReadError::Stopping));
+        } else if self.is_sole_leader() || self.config.bugs.has(Bug::ReadNotConfirmed) {
+            self.reply_to_read(token, Ok(()));
         } else if waiting >= MAX_READS_WAITING {
-            self.answer_read(token, Err(ReadError::Busy { waiting }));
+            self.reply_to_read(token, Err(ReadError::Busy { waiting }));
         } else {
             let since = now.mono_ns;
             self.reads.waiting.push(Reader { token, since });
         }
     }
 
-    /// The only voter, with everything applied: what it has is what there is.
-    pub(crate) fn leads_alone(&self) -> bool {
+    /// Returns whether this member is an established leader and the only voter, so that its state is current.
+    pub(crate) fn is_sole_leader(&self) -> bool {
         self.is_established() && self.member.is_sole_voter()
     }
 
-    /// Asks the leader, again if it does not answer, and gives up on whoever has waited too long.
-    pub(crate) fn ask_reads(&mut self, now: Now) {
-        for reader in self.reads.take_late(now) {
-            self.answer_read(reader.token, Err(ReadError::NoLeader));
+    /// Sends or retries the read index request, and fails reads that have timed out.
+    pub(crate) fn request_read_index(&mut self, now: Now) {
+        for reader in self.reads.take_expired(now) {
+            self.reply_to_read(reader.token, Err(ReadError::NoLeader));
         }
-        if self.leads_alone() {
+        if self.is_sole_leader() {
             for reader in self.reads.take_all() {
-                self.answer_read(reader.token, Ok(()));
+                self.reply_to_read(reader.token, Ok(()));
             }
             return;
         }
         let reads = &mut self.reads;
-        let repeats = !self.config.bugs.has(Bug::ReadNotRepeated);
-        // Nobody waits for it any more. So a question is repeated for no longer than a reader waits.
+        let retries = !self.config.bugs.has(Bug::ReadNotRepeated);
+        // Drop a request without readers, so that retries last no longer than a read's timeout.
         reads
-            .question
-            .take_if(|question| repeats && question.readers.is_empty());
-        let due = match &reads.question {
+            .request
+            .take_if(|request| retries && request.readers.is_empty());
+        let due = match &reads.request {
             None => !reads.waiting.is_empty(),
-            Some(question) => repeats && elapsed(question.sent, now) >= READ_AGAIN,
+            Some(request) => retries && elapsed(request.sent, now) >= READ_RETRY_INTERVAL,
         };
         if !due {
             return;
         }
         let context = reads.next_context();
         self.member.read_index(context.clone());
-        let question = reads.question.get_or_insert_with(|| Question {
+        let request = reads.request.get_or_insert_with(|| ReadIndexRequest {
             contexts: Vec::new(),
             readers: std::mem::take(&mut reads.waiting),
             sent: 0,
         });
-        question.contexts.push(context);
-        question.sent = now.mono_ns;
+        request.contexts.push(context);
+        request.sent = now.mono_ns;
     }
 
-    pub(crate) fn take_read_states(&mut self, states: Vec<ReadState>) {
+    pub(crate) fn handle_read_states(&mut self, states: Vec<ReadState>) {
         for state in states {
-            let asked = |question: &mut Question| question.contexts.contains(&state.request_ctx);
-            if let Some(question) = self.reads.question.take_if(asked) {
-                self.reads.answered.push_back((state.index, question.readers));
+            let matches_context =
+                |request: &mut ReadIndexRequest| request.contexts.contains(&state.request_ctx);
+            if let Some(request) = self.reads.request.take_if(matches_context) {
+                self.reads.confirmed.push_back((state.index, request.readers));
             }
         }
     }
 
-    /// Answers whoever waited for something that is applied by now.
+    /// Completes the reads whose read index is now applied.
     pub(crate) fn finish_reads(&mut self) {
         let applied = self.store.view().index();
-        let mut left = VecDeque::new();
-        for (index, readers) in std::mem::take(&mut self.reads.answered) {
+        let mut remaining = VecDeque::new();
+        for (index, readers) in std::mem::take(&mut self.reads.confirmed) {
             if index > applied {
-                left.push_back((index, readers));
+                remaining.push_back((index, readers));
                 continue;
             }
             for reader in readers {
-                self.answer_read(reader.token, Ok(()));
+                self.reply_to_read(reader.token, Ok(()));
             }
         }
-        self.reads.answered = left;
+        self.reads.confirmed = remaining;
     }
 
-    pub(crate) fn refuse_reads(&mut self) {
+    pub(crate) fn reject_reads(&mut self) {
         for reader in self.reads.take_all() {
-            self.answer_read(reader.token, Err(ReadError::Stopping));
+            self.reply_to_read(reader.token, Err(ReadError::Stopping));
         }
     }
 
-    fn answer_read(&mut self, token: Token, result: Result<(), ReadError>) {
+    fn reply_to_read(&mut self, token: Token, result: Result<(), ReadError>) {
         self.outputs.push(Output::Read { token, result });
     }
 }

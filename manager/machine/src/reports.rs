@@ -1,23 +1,25 @@
-//! Workers' reports on their way to the planner, and the answers that they are durable.
+//! Passes workers' reports to the planner and acknowledges them once they are durable.
 //!
-//! The planner keeps the latest of each task and writes many with one entry. A report is said to be
-//! taken once what it changes is durable, or once it changes nothing of what is. A member that does not
-//! lead passes reports on; what is lost on the way the worker sends again.
+//! The planner keeps the latest report of each task and writes many in one entry. A report is acknowledged
+//! once its changes are durable, or once it is found to change nothing. A follower forwards reports to the
+//! leader; the worker resends any that are lost.
 
-use super::{Machine, Now, Output, PeerMessage, leading::Waiting};
+use super::{Now, Output, PeerMessage, StateMachine, leading::Waiter};
 use shoal_core::{dispatcher::TaskReport, model::NodeId, planner::PlannerInput};
 use std::collections::BTreeMap;
 
-/// Reports that the planner has and that are not yet answered, by ticket. The planner's own bound on
-/// reports bounds this too.
+/// Unacknowledged reports held by the planner, by ticket. The planner's limit on reports also bounds this
+/// map.
 #[derive(Debug, Default)]
 pub(crate) struct ReportTickets {
     issued: u64,
-    open: BTreeMap<u64, Waiting>,
+    open: BTreeMap<u64, Waiter>,
 }
 
-/// What a worker is told when its reports are durable. It counts them anew in each session: an answer that comes after the
-/// session has ended must not pass for one in the next, where it would confirm reports that were lost.
+/// The acknowledgement of a worker's reports.
+///
+/// Sequence numbers restart in each session. The session id keeps a late acknowledgement from confirming lost
+/// reports of the next session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Receipt {
     pub(crate) node: NodeId,
@@ -31,9 +33,9 @@ impl ReportTickets {
     }
 }
 
-impl Machine {
-    /// Reports from a session of this member (`via` is `None`) or of another.
-    pub(crate) fn take_reports(
+impl StateMachine {
+    /// Handles reports from a local session (`via` is `None`) or forwarded by the member `via`.
+    pub(crate) fn handle_reports(
         &mut self,
         via: Option<u64>,
         receipt: Receipt,
@@ -47,7 +49,7 @@ impl Machine {
                     session,
                     sequence,
                 } = receipt;
-                self.pass_on(PeerMessage::Reports {
+                self.forward_to_leader(PeerMessage::Reports {
                     node,
                     session,
                     sequence,
@@ -63,23 +65,21 @@ impl Machine {
             ticket,
             reports,
         };
-        if self.tell_planner(input, now) {
-            self.reports
-                .open
-                .insert(ticket, Waiting::Reports { via, receipt });
+        if self.notify_planner(input, now) {
+            self.reports.open.insert(ticket, Waiter::Reports { via, receipt });
         }
     }
 
-    /// The planner has dealt with these; they are durable once everything in flight is.
+    /// Acknowledges reports that the planner has processed, once all in-flight entries are applied.
     pub(crate) fn reports_planned(&mut self, tickets: &[u64]) {
         for ticket in tickets {
             if let Some(waiting) = self.reports.open.remove(ticket) {
-                self.after_flight(waiting);
+                self.wait_for_in_flight(waiting);
             }
         }
     }
 
-    pub(crate) fn reports_taken(&mut self, via: Option<u64>, receipt: Receipt) {
+    pub(crate) fn acknowledge_reports(&mut self, via: Option<u64>, receipt: Receipt) {
         let current = self.sessions.number(&receipt.node) == Some(receipt.session);
         let Receipt {
             node,

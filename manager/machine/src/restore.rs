@@ -1,26 +1,25 @@
-//! What a member starts with, computed from what is on its disk.
+//! Computes a member's starting state from the contents of its disk.
 //!
-//! The driver calls this with what its storage read, the simulator with what its simulated disk kept, so that both
-//! restart members alike. It is pure: it reads no file and writes none.
+//! Both the driver and the simulator use this, so they restart members the same way. It performs no I/O.
 
-use crate::{Codec, CodecError, Restored, RestoredSnapshot};
+use crate::{Codec, CodecError, RestoredSnapshot, RestoredState};
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use shoal_core::store::{ImportError, Store};
 use std::fmt;
 
-/// What a member finds on its disk.
+/// The contents of a member's disk.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Restore {
+pub struct DiskState {
     pub hard_state: HardState,
-    /// The members as of the last snapshot that another member sent.
+    /// The membership as of the last snapshot received from another member.
     pub conf_state: ConfState,
-    /// The newest.
+    /// The newest snapshot.
     pub snapshot: Option<SavedSnapshot>,
-    /// Ascending. Some may be in the snapshot already.
+    /// In ascending order. Some may already be covered by the snapshot.
     pub entries: Vec<Entry>,
 }
 
-/// A snapshot of the state, encoded by the caller.
+/// An encoded snapshot of the state.
 #[derive(Clone, PartialEq)]
 pub struct SavedSnapshot {
     pub index: u64,
@@ -53,7 +52,7 @@ impl fmt::Debug for SavedSnapshot {
     }
 }
 
-/// Why a member cannot start from its newest snapshot.
+/// The reason why a member cannot start from its newest snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     #[error("the snapshot at index {index} cannot be read")]
@@ -62,7 +61,7 @@ pub enum SnapshotError {
         #[source]
         source: CodecError,
     },
-    #[error("the snapshot at index {index} does not hold together")]
+    #[error("the snapshot at index {index} is inconsistent")]
     Import {
         index: u64,
         #[source]
@@ -70,18 +69,23 @@ pub enum SnapshotError {
     },
 }
 
-/// Turns what was found on a disk into what `Machine::new` takes.
+/// Converts the contents of a disk into the input of `StateMachine::new`.
 ///
-/// The members are those of the newest snapshot; later changes of members are in the log, and the machine applies them
-/// again. `first_voters` counts only where the disk names no members at all: in a log that is still complete.
-pub fn restore(found: Restore, first_voters: &[u64], codec: &dyn Codec) -> Result<Restored, SnapshotError> {
-    let mut restored = Restored {
-        hard_state: found.hard_state,
-        conf_state: found.conf_state,
+/// The membership comes from the newest snapshot. Later changes are in the log, and the state machine
+/// reapplies them. `first_voters` is used only if the disk lists no members, which means that the log is
+/// still complete.
+pub fn restore(
+    disk: DiskState,
+    first_voters: &[u64],
+    codec: &dyn Codec,
+) -> Result<RestoredState, SnapshotError> {
+    let mut restored = RestoredState {
+        hard_state: disk.hard_state,
+        conf_state: disk.conf_state,
         snapshot: None,
-        entries: found.entries,
+        entries: disk.entries,
     };
-    if let Some(saved) = found.snapshot {
+    if let Some(saved) = disk.snapshot {
         drop_covered(&mut restored.entries, &saved);
         if restored.hard_state.commit < saved.index {
             restored.hard_state.commit = saved.index;
@@ -98,10 +102,11 @@ pub fn restore(found: Restore, first_voters: &[u64], codec: &dyn Codec) -> Resul
     Ok(restored)
 }
 
-/// Keeps the entries that follow the snapshot. A log that had another entry in the place of the snapshot's last one may have
-/// more of that history after it: their terms are older, since every leader of the snapshot's term or a later one had that
-/// entry. What lies before proves nothing: a crash may leave the snapshot's file beside an old log, to which the next start
-/// adds.
+/// Keeps only the entries that continue the snapshot.
+///
+/// A log that conflicts with the snapshot's last entry may have more stale entries after it. Their terms are
+/// older, because every leader of the snapshot's term or later had that entry. Entries before the snapshot
+/// prove nothing: a crash can leave the snapshot file next to an old log, which the next start appends to.
 fn drop_covered(entries: &mut Vec<Entry>, snapshot: &SavedSnapshot) {
     entries.retain(|entry| entry.index > snapshot.index && entry.term >= snapshot.term);
 }
@@ -112,7 +117,7 @@ fn read_snapshot(saved: &SavedSnapshot, codec: &dyn Codec) -> Result<RestoredSna
         .decode_snapshot(&saved.data)
         .map_err(|source| SnapshotError::Decode { index, source })?;
     let mut store = Store::import(export).map_err(|source| SnapshotError::Import { index, source })?;
-    // The state may have been exported before an entry without changes was passed.
+    // The state may have been exported before an entry without changes was skipped.
     store.skip(index);
     Ok(RestoredSnapshot {
         index,
@@ -155,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn members_come_from_the_newest_snapshot_and_from_the_founding_only_without_one() {
+    fn members_come_from_snapshot_or_initial_voters() {
         let record = members(&[1, 2]);
         for (snapshot, record, expected) in [
             (None, ConfState::default(), [1].as_slice()),
@@ -163,8 +168,8 @@ mod tests {
             (Some(snapshot(5, 2, &[1, 2, 3])), ConfState::default(), &[1, 2, 3]),
             (Some(snapshot(5, 2, &[1, 2, 3])), record, &[1, 2, 3]),
         ] {
-            let found = Restore {
-                // The commit is past the snapshot, as in a member that was stopped in order.
+            let disk = DiskState {
+                // The commit index is past the snapshot, as after a clean shutdown.
                 hard_state: HardState {
                     term: 2,
                     vote: 1,
@@ -174,30 +179,31 @@ mod tests {
                 snapshot,
                 entries: entries(&[(6, 2), (7, 2)]),
             };
-            let restored = restore(found, &[1], &ProtobufCodec).unwrap();
+            let restored = restore(disk, &[1], &ProtobufCodec).unwrap();
             assert_eq!(restored.conf_state.voters, expected);
         }
     }
 
     #[test]
-    fn the_log_goes_on_after_the_snapshot_unless_it_is_of_another_history() {
+    fn keeps_only_entries_that_continue_the_snapshot() {
         for (log, expected) in [
-            // The log lacks the snapshot's entry, or has another in its place: what follows is not its history.
+            // The log conflicts with the snapshot's last entry, so the following entries are stale.
             (entries(&[(4, 1), (5, 1), (6, 1)]), vec![]),
-            // The log has it: what follows belongs to it.
+            // The log contains the snapshot's last entry, so the following entries are valid.
             (entries(&[(4, 1), (5, 2), (6, 2)]), entries(&[(6, 2)])),
-            // The log begins after it.
+            // The log starts after the snapshot.
             (entries(&[(6, 2), (7, 2)]), entries(&[(6, 2), (7, 2)])),
-            // A start with the snapshot and an old log has added to that log, and whoever acknowledged it must have it.
+            // After a start with the snapshot and an old log, entries were appended and acknowledged. They
+            // must be kept.
             (entries(&[(3, 1), (6, 2), (7, 3)]), entries(&[(6, 2), (7, 3)])),
             (entries(&[(4, 1), (5, 1), (6, 3)]), entries(&[(6, 3)])),
         ] {
-            let found = Restore {
+            let disk = DiskState {
                 snapshot: Some(snapshot(5, 2, &[1])),
                 entries: log,
-                ..Restore::default()
+                ..DiskState::default()
             };
-            let restored = restore(found, &[], &ProtobufCodec).unwrap();
+            let restored = restore(disk, &[], &ProtobufCodec).unwrap();
             assert_eq!(restored.entries, expected);
             assert_eq!((restored.hard_state.commit, restored.hard_state.term), (5, 2));
             assert_eq!(restored.snapshot.unwrap().store.view().index(), 5);
@@ -205,15 +211,15 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_that_does_not_parse_is_named() {
-        let found = Restore {
+    fn undecodable_snapshot_error_names_its_index() {
+        let disk = DiskState {
             snapshot: Some(SavedSnapshot {
                 data: b"nothing".to_vec(),
                 ..snapshot(5, 2, &[1])
             }),
-            ..Restore::default()
+            ..DiskState::default()
         };
-        let error = restore(found, &[1], &ProtobufCodec).unwrap_err();
+        let error = restore(disk, &[1], &ProtobufCodec).unwrap_err();
         assert!(error.to_string().contains("index 5"), "{error}");
     }
 }

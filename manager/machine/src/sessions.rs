@@ -1,9 +1,10 @@
-//! Workers' sessions on this member: assignments out of the applied store, liveness on to the leader.
+//! Worker sessions on this member: sends assignments from the applied store and forwards liveness to the
+//! leader.
 //!
-//! Any member serves sessions. What the leader must know of them (that they are open, that they live,
-//! what they report) is passed on to it, and told again to every new one.
+//! Any member can serve sessions. Open sessions, heartbeats and reports are forwarded to the leader, and open
+//! sessions are announced again to each new leader.
 
-use super::{Bug, Leadership, Machine, Now, Output, PeerMessage, member::mix, reports::Receipt};
+use super::{Bug, Leadership, Now, Output, PeerMessage, StateMachine, member::mix, reports::Receipt};
 use shoal_core::{
     dispatcher::{Assignments, Position, Sessions},
     liveness,
@@ -18,9 +19,9 @@ pub(crate) struct OpenSessions {
     assigned: Sessions,
     descriptions: BTreeMap<NodeId, NodeDescription>,
     numbers: BTreeMap<NodeId, u64>,
-    /// When each node was last heard, in the caller's monotonic nanoseconds.
-    heard: BTreeMap<NodeId, u64>,
-    /// No other member and no earlier process counts from here.
+    /// The time of each node's last message, in the caller's monotonic nanoseconds.
+    last_seen: BTreeMap<NodeId, u64>,
+    /// The session number counter. Its starting value is unique to this member and process.
     next: u64,
 }
 
@@ -30,23 +31,26 @@ impl OpenSessions {
             assigned: Sessions::default(),
             descriptions: BTreeMap::new(),
             numbers: BTreeMap::new(),
-            heard: BTreeMap::new(),
+            last_seen: BTreeMap::new(),
             next: mix(raft_id ^ mix(seed)),
         }
     }
 
-    /// Of the node's present session.
+    /// Returns the number of the node's current session.
     pub(crate) fn number(&self, node: &NodeId) -> Option<u64> {
         self.numbers.get(node).copied()
     }
 
-    /// The sessions whose nodes were heard lately. The connection of a node that lost its power stays open for a while: a
-    /// new leader that heard of its session would take the node for alive.
+    /// Returns the sessions whose nodes were seen recently.
+    ///
+    /// The connection of a node that lost power stays open for a while. Announcing its session would make a
+    /// new leader consider the node alive.
     pub(crate) fn alive(&self, period: Duration, now: Now) -> Vec<(NodeId, NodeDescription)> {
-        let patience = u64::try_from((period * liveness::MISSED).as_nanos()).unwrap_or(u64::MAX);
+        let timeout =
+            u64::try_from((period * liveness::MAX_MISSED_HEARTBEATS).as_nanos()).unwrap_or(u64::MAX);
         let is_alive = |node: &NodeId| {
-            let heard = self.heard.get(node);
-            heard.is_some_and(|heard| now.mono_ns.saturating_sub(*heard) < patience)
+            let last_seen = self.last_seen.get(node);
+            last_seen.is_some_and(|last_seen| now.mono_ns.saturating_sub(*last_seen) < timeout)
         };
         let alive = self.descriptions.iter().filter(|(node, _)| is_alive(node));
         alive
@@ -54,44 +58,44 @@ impl OpenSessions {
             .collect()
     }
 
-    fn hear(&mut self, node: &NodeId, now: Now) {
+    fn mark_seen(&mut self, node: &NodeId, now: Now) {
         if self.numbers.contains_key(node) {
-            self.heard.insert(node.clone(), now.mono_ns);
+            self.last_seen.insert(node.clone(), now.mono_ns);
         }
     }
 }
 
-impl Machine {
+impl StateMachine {
     pub(crate) fn open_session(&mut self, node: NodeId, description: NodeDescription, now: Now) {
         self.sessions.next = self.sessions.next.wrapping_add(1);
         self.sessions.numbers.insert(node.clone(), self.sessions.next);
-        self.sessions.hear(&node, now);
+        self.sessions.mark_seen(&node, now);
         self.sessions
             .descriptions
             .insert(node.clone(), description.clone());
         self.send_opening(&node);
-        self.tell_of_session(node, description, now);
+        self.report_session(node, description, now);
     }
 
-    pub(crate) fn describe(&mut self, node: NodeId, description: NodeDescription, now: Now) {
-        self.sessions.hear(&node, now);
+    pub(crate) fn update_description(&mut self, node: NodeId, description: NodeDescription, now: Now) {
+        self.sessions.mark_seen(&node, now);
         if self.sessions.descriptions.contains_key(&node) {
             self.sessions
                 .descriptions
                 .insert(node.clone(), description.clone());
-            self.tell_of_session(node, description, now);
+            self.report_session(node, description, now);
         }
     }
 
     pub(crate) fn close_session(&mut self, node: &NodeId, goodbye: bool, now: Now) {
         self.sessions.assigned.close(node);
         self.sessions.numbers.remove(node);
-        self.sessions.heard.remove(node);
+        self.sessions.last_seen.remove(node);
         if self.sessions.descriptions.remove(node).is_none() {
             return;
         }
-        if goodbye && !self.tell_planner(PlannerInput::Goodbye { node: node.clone() }, now) {
-            self.pass_on(PeerMessage::Goodbye(node.clone()));
+        if goodbye && !self.notify_planner(PlannerInput::Goodbye { node: node.clone() }, now) {
+            self.forward_to_leader(PeerMessage::Goodbye(node.clone()));
         }
     }
 
@@ -101,7 +105,7 @@ impl Machine {
         }
     }
 
-    /// The store was replaced: everyone is told everything.
+    /// Sends full assignments to every session after the store was replaced.
     pub(crate) fn resync_all_sessions(&mut self) {
         let nodes: Vec<NodeId> = self.sessions.descriptions.keys().cloned().collect();
         for node in nodes {
@@ -109,10 +113,10 @@ impl Machine {
         }
     }
 
-    /// A sign of life. It is also what brings a description through that got lost on its way to the
-    /// leader, or came before its node was known.
-    pub(crate) fn heartbeat(&mut self, node: NodeId, in_force: Option<Position>, now: Now) {
-        self.sessions.hear(&node, now);
+    /// Handles a heartbeat. Also resends a description that the store lacks because it was lost on the way to
+    /// the leader or arrived before its node was known.
+    pub(crate) fn heartbeat(&mut self, node: NodeId, applied_tables: Option<Position>, now: Now) {
+        self.sessions.mark_seen(&node, now);
         let stored = self
             .store
             .view()
@@ -120,35 +124,39 @@ impl Machine {
             .and_then(|node| node.description.as_ref());
         let described = self.sessions.descriptions.get(&node);
         if let Some(description) = described.filter(|described| stored != Some(described)).cloned() {
-            self.tell_of_session(node.clone(), description, now);
+            self.report_session(node.clone(), description, now);
         }
-        let in_force = in_force.map(|said| self.sessions.assigned.in_force(self.store.view(), &node, said));
+        let applied_tables = applied_tables.map(|reported| {
+            self.sessions
+                .assigned
+                .applied_position(self.store.view(), &node, reported)
+        });
         if self.is_established() {
-            self.tell_planner(PlannerInput::Heartbeat { node, in_force }, now);
+            self.notify_planner(PlannerInput::Heartbeat { node, applied_tables }, now);
         } else {
-            self.pass_on(PeerMessage::Heartbeat(node, in_force));
+            self.forward_to_leader(PeerMessage::Heartbeat(node, applied_tables));
         }
     }
 
-    /// What new events mean for the sessions here.
+    /// Sends each local session the assignment changes caused by `events`.
     pub(crate) fn assign(&mut self, view: &StoreView, events: &[Event]) {
         for (node, assignments) in self.sessions.assigned.handle(view, events) {
             self.send_assignments(node, assignments);
         }
     }
 
-    /// Tells a new leader of every session here.
+    /// Announces all live local sessions to a new leader.
     pub(crate) fn announce_sessions(&mut self, now: Now) {
         if self.member.is_leader() {
             return;
         }
         let sessions = self.sessions.alive(self.heartbeat_period(), now);
         if !sessions.is_empty() {
-            self.pass_on(PeerMessage::SessionsOpen(sessions));
+            self.forward_to_leader(PeerMessage::SessionsOpen(sessions));
         }
     }
 
-    pub(crate) fn hear_peer(&mut self, from: u64, message: PeerMessage, now: Now) {
+    pub(crate) fn handle_peer_message(&mut self, from: u64, message: PeerMessage, now: Now) {
         match message {
             PeerMessage::ReportsTaken {
                 node,
@@ -160,7 +168,7 @@ impl Machine {
                     session,
                     sequence,
                 };
-                self.reports_taken(None, receipt);
+                self.acknowledge_reports(None, receipt);
             }
             PeerMessage::Reports {
                 node,
@@ -173,25 +181,25 @@ impl Machine {
                     session,
                     sequence,
                 };
-                self.take_reports(Some(from), receipt, reports, now);
+                self.handle_reports(Some(from), receipt, reports, now);
             }
-            PeerMessage::Heartbeat(node, in_force) => {
-                self.tell_planner(PlannerInput::Heartbeat { node, in_force }, now);
+            PeerMessage::Heartbeat(node, applied_tables) => {
+                self.notify_planner(PlannerInput::Heartbeat { node, applied_tables }, now);
             }
             PeerMessage::SessionsOpen(sessions) => {
                 for (node, description) in sessions {
                     let description = Box::new(description);
-                    self.tell_planner(PlannerInput::Opened { node, description }, now);
+                    self.notify_planner(PlannerInput::Opened { node, description }, now);
                 }
             }
             PeerMessage::Goodbye(node) => {
-                self.tell_planner(PlannerInput::Goodbye { node }, now);
+                self.notify_planner(PlannerInput::Goodbye { node }, now);
             }
         }
     }
 
-    /// To the leader, if one is known and it is another member. What is lost is said again later.
-    pub(crate) fn pass_on(&mut self, message: PeerMessage) {
+    /// Forwards a message to the leader if it is known and is another member. Lost messages are resent later.
+    pub(crate) fn forward_to_leader(&mut self, message: PeerMessage) {
         if let Some(to) = self.member.leader().filter(|leader| *leader != self.member.id()) {
             self.outputs.push(Output::Peer {
                 to,
@@ -200,18 +208,18 @@ impl Machine {
         }
     }
 
-    fn tell_of_session(&mut self, node: NodeId, description: NodeDescription, now: Now) {
+    fn report_session(&mut self, node: NodeId, description: NodeDescription, now: Now) {
         if self.is_established() {
             let description = Box::new(description);
-            self.tell_planner(PlannerInput::Opened { node, description }, now);
+            self.notify_planner(PlannerInput::Opened { node, description }, now);
         } else {
-            self.pass_on(PeerMessage::SessionsOpen(vec![(node, description)]));
+            self.forward_to_leader(PeerMessage::SessionsOpen(vec![(node, description)]));
         }
     }
 
-    /// Lets the planner hear something while this member leads; otherwise it is nobody's business. False
-    /// if it was not taken in: whoever said it says it again.
-    pub(crate) fn tell_planner(&mut self, input: PlannerInput, now: Now) -> bool {
+    /// Passes `input` to the planner if this member is an established leader. Returns false if it was not
+    /// accepted; the sender then resends it.
+    pub(crate) fn notify_planner(&mut self, input: PlannerInput, now: Now) -> bool {
         let Leadership::Leading(leading) = &self.leadership else {
             return false;
         };

@@ -1,32 +1,35 @@
-//! Snapshots: when to make one, what a saved one allows to forget, sending and taking them in.
+//! Snapshots: when to create one, how far to compact the log, and sending and receiving them.
 //!
-//! The state is carried to the shell as it is, without a copy, and encoded there. A snapshot from
-//! another member is decoded and checked before Raft sees the message: a bad one changes nothing.
+//! The state is passed to the I/O layer without copying and encoded there. A snapshot from another member is
+//! decoded and verified before Raft sees the message, so an invalid one changes nothing.
 
 use super::{
-    Bug, Machine, Now, Output, SnapshotJob, StopReason,
-    config::{DEFAULT_SNAPSHOT_INTERVAL, ENTRIES_KEPT, FOLLOWER_PATIENCE, MAX_HELD_BYTES, MOST_BYTES_FACTOR},
+    Bug, Now, Output, SnapshotJob, StateMachine, StopReason,
+    config::{
+        DEFAULT_SNAPSHOT_INTERVAL, FOLLOWER_TIMEOUT, MAX_CATCH_UP_BYTES, MAX_LOG_GROWTH_FACTOR,
+        MAX_RETAINED_ENTRIES,
+    },
 };
 use raft::eraftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
-use shoal_core::store::{Export, Object, Store};
+use shoal_core::store::{Object, Store, StoreExport};
 use std::{collections::BTreeMap, time::Duration};
 
 #[derive(Debug)]
 pub(crate) struct Snapshots {
-    /// The last snapshot on disk.
+    /// The index of the last snapshot on disk.
     saved: u64,
-    /// Its encoded size.
+    /// The encoded size of that snapshot.
     saved_bytes: usize,
-    /// The one being written.
+    /// The index of the snapshot being written.
     saving: Option<u64>,
-    /// When the last one was begun, in the caller's monotonic nanoseconds.
-    begun_ns: u64,
-    /// Decoded from a message that Raft has not handed back yet.
-    arrived: Option<(u64, Store)>,
-    /// Members that are sent a snapshot, with its index: they need the log from there on.
+    /// The start time of the last snapshot, in the caller's monotonic nanoseconds.
+    started_ns: u64,
+    /// The index and decoded store of a received snapshot that Raft has not yet returned for installation.
+    received: Option<(u64, Store)>,
+    /// Members that are being sent a snapshot, with its index. They need the log from that index onward.
     followers: BTreeMap<u64, u64>,
-    /// Bytes of entries that are kept for them alone.
-    held_bytes: usize,
+    /// The size of the entries retained only for those members.
+    catch_up_bytes: usize,
 }
 
 impl Snapshots {
@@ -35,14 +38,14 @@ impl Snapshots {
             saved,
             saved_bytes,
             saving: None,
-            begun_ns: 0,
-            arrived: None,
+            started_ns: 0,
+            received: None,
             followers: BTreeMap::new(),
-            held_bytes: 0,
+            catch_up_bytes: 0,
         }
     }
 
-    /// Takes note of snapshots that leave.
+    /// Records outgoing snapshot messages.
     pub(crate) fn sent(&mut self, messages: &[Message]) {
         let snapshots = messages
             .iter()
@@ -51,35 +54,35 @@ impl Snapshots {
             .extend(snapshots.map(|message| (message.to, message.get_snapshot().get_metadata().index)));
     }
 
-    pub(crate) fn not_saved(&mut self, index: u64) {
+    pub(crate) fn clear_saving(&mut self, index: u64) {
         if self.saving == Some(index) {
             self.saving = None;
         }
     }
 }
 
-impl Machine {
-    /// Asks for a snapshot once enough was applied since the last.
-    pub(crate) fn consider_snapshot(&mut self, now: Now) {
+impl StateMachine {
+    /// Requests a snapshot if enough has been applied since the last one.
+    pub(crate) fn maybe_snapshot(&mut self, now: Now) {
         if self.snapshots.saving.is_some() || self.handover.disk_is_full() {
             return;
         }
         let index = self.applied();
         let entries = index.saturating_sub(self.snapshots.saved);
         let bytes = self.member.log().bytes();
-        let bytes = bytes.saturating_sub(self.snapshots.held_bytes);
+        let bytes = bytes.saturating_sub(self.snapshots.catch_up_bytes);
         let (interval, pause) = self.snapshot_interval_and_pause();
         if entries < interval && bytes < self.snapshot_every_bytes() {
             return;
         }
-        let since = now.mono_ns.saturating_sub(self.snapshots.begun_ns);
-        if u128::from(since) < pause.as_nanos() && bytes < self.most_bytes() {
+        let since = now.mono_ns.saturating_sub(self.snapshots.started_ns);
+        if u128::from(since) < pause.as_nanos() && bytes < self.max_log_bytes() {
             return;
         }
         let Ok(term) = raft::Storage::term(self.member.log(), index) else {
             return;
         };
-        self.snapshots.begun_ns = now.mono_ns;
+        self.snapshots.started_ns = now.mono_ns;
         self.snapshots.saving = Some(index);
         let job = SnapshotJob {
             index,
@@ -90,7 +93,8 @@ impl Machine {
         self.outputs.push(Output::SaveSnapshot(Box::new(job)));
     }
 
-    /// An interval below the default shortens the pause in proportion; otherwise it would have hardly any effect.
+    /// Returns the snapshot interval and the minimum pause. An interval below the default shortens the pause
+    /// proportionally; otherwise it would have little effect.
     fn snapshot_interval_and_pause(&self) -> (u64, Duration) {
         let pause = self.config.snapshot_pause;
         if let Some(interval) = self.config.snapshot_every_entries {
@@ -103,49 +107,55 @@ impl Machine {
         (interval, pause * share / default)
     }
 
-    /// The size of the log at which the next snapshot is due. A snapshot contains the whole state, so a large state is saved
-    /// less often.
+    /// Returns the log size at which the next snapshot is due. A snapshot contains the whole state, so a
+    /// large state is saved less often.
     fn snapshot_every_bytes(&self) -> usize {
-        let least = self.config.snapshot_every_bytes;
-        self.snapshots.saved_bytes.clamp(least, self.most_bytes())
+        let min_bytes = self.config.snapshot_every_bytes;
+        self.snapshots.saved_bytes.clamp(min_bytes, self.max_log_bytes())
     }
 
-    fn most_bytes(&self) -> usize {
-        self.config.snapshot_every_bytes.saturating_mul(MOST_BYTES_FACTOR)
+    fn max_log_bytes(&self) -> usize {
+        self.config
+            .snapshot_every_bytes
+            .saturating_mul(MAX_LOG_GROWTH_FACTOR)
     }
 
     pub(crate) fn snapshot_saved(&mut self, index: u64, bytes: usize, now: Now) {
-        self.snapshots.not_saved(index);
+        self.snapshots.clear_saving(index);
         self.snapshots.saved = self.snapshots.saved.max(index);
         self.snapshots.saved_bytes = bytes;
-        // The cluster's interval does not shorten the log: followers that are slightly behind would need snapshots.
+        // The cluster's interval does not reduce the retained log, or slightly lagging followers would need
+        // snapshots.
         let fixed_interval = self.config.snapshot_every_entries;
-        let entries = fixed_interval.map_or(ENTRIES_KEPT, |interval| ENTRIES_KEPT.min(interval / 2));
+        let entries = fixed_interval.map_or(MAX_RETAINED_ENTRIES, |interval| {
+            MAX_RETAINED_ENTRIES.min(interval / 2)
+        });
         let bytes = self.snapshot_every_bytes() / 2;
-        let surplus = self.member.log().surplus(index, entries, bytes);
-        let compact = surplus.min(self.needed_by_followers(surplus, entries, now));
+        let compactable = self.member.log().compaction_index(index, entries, bytes);
+        let compact = compactable.min(self.follower_compaction_limit(compactable, entries, now));
         if compact >= self.member.log().first() {
             self.member.compact(compact);
         }
-        self.snapshots.held_bytes = self.member.log().bytes_to(surplus);
+        self.snapshots.catch_up_bytes = self.member.log().bytes_to(compactable);
     }
 
-    /// Up to where followers that are sent a snapshot need nothing. Without what comes after it they would need another
-    /// snapshot once they have this one, and under load another after that.
-    fn needed_by_followers(&mut self, surplus: u64, entries: u64, now: Now) -> u64 {
+    /// Returns the highest index that can be compacted without dropping entries needed by followers that are
+    /// receiving a snapshot. Without those entries they would need another snapshot afterwards, and under
+    /// load that would repeat indefinitely.
+    fn follower_compaction_limit(&mut self, compactable: u64, entries: u64, now: Now) -> u64 {
         let last = self.member.last_index();
         let mut followers = std::mem::take(&mut self.snapshots.followers);
         followers.retain(|member, index| {
             *index = self.member.acknowledged(*member).unwrap_or(0).max(*index);
             let silence = self.peers.silence(*member, now);
             self.member.is_leader()
-                && silence.is_some_and(|silence| silence < FOLLOWER_PATIENCE)
+                && silence.is_some_and(|silence| silence < FOLLOWER_TIMEOUT)
                 && self.members().contains(member)
                 && *index + entries < last
         });
         let needed = followers.values().copied().min().unwrap_or(u64::MAX);
-        if self.member.log().bytes_to(surplus) - self.member.log().bytes_to(needed.min(surplus))
-            > MAX_HELD_BYTES
+        if self.member.log().bytes_to(compactable) - self.member.log().bytes_to(needed.min(compactable))
+            > MAX_CATCH_UP_BYTES
         {
             return u64::MAX;
         }
@@ -153,9 +163,9 @@ impl Machine {
         needed
     }
 
-    /// Makes the snapshot that Raft asked for on behalf of a follower far behind.
+    /// Creates the snapshot that Raft requested for a lagging follower.
     pub(crate) fn offer_snapshot(&mut self) {
-        if !self.member.log().snapshot_wanted() {
+        if !self.member.log().take_snapshot_request() {
             return;
         }
         let index = self.store.view().index();
@@ -177,9 +187,9 @@ impl Machine {
         self.member.offer_snapshot(snapshot);
     }
 
-    /// A Raft message; a snapshot in it must be whole before anything else happens.
+    /// Handles a Raft message. A snapshot is verified before Raft sees it.
     pub(crate) fn receive(&mut self, message: Message, now: Now) {
-        if let Some(acknowledged) = self.member.acknowledged_and_lost(&message)
+        if let Some(acknowledged) = self.member.lost_acknowledged_index(&message)
             && !self.config.bugs.has(Bug::OldCopyNotNoticed)
         {
             self.halt(StopReason::OldCopy { acknowledged });
@@ -191,18 +201,18 @@ impl Machine {
                 return;
             };
             let Ok(store) = Store::import(export) else { return };
-            self.snapshots.arrived = Some((message.get_snapshot().get_metadata().index, store));
+            self.snapshots.received = Some((message.get_snapshot().get_metadata().index, store));
         }
         self.member.receive(message);
     }
 
-    /// Raft has accepted a snapshot: it takes the place of the state.
+    /// Replaces the state with a snapshot that Raft has accepted.
     pub(crate) fn install(&mut self, snapshot: Snapshot) {
         let index = snapshot.get_metadata().index;
-        let arrived = self.snapshots.arrived.take().filter(|(at, _)| *at == index);
-        let Some((_, mut store)) = arrived else {
+        let received = self.snapshots.received.take().filter(|(at, _)| *at == index);
+        let Some((_, mut store)) = received else {
             self.halt(StopReason::Raft {
-                reason: format!("the snapshot at {index} was never checked"),
+                reason: format!("the snapshot at index {index} was never verified"),
             });
             return;
         };
@@ -211,13 +221,13 @@ impl Machine {
         self.snapshots.saved = index;
         self.snapshots.saved_bytes = snapshot.data.len();
         self.snapshots.saving = None;
-        self.snapshots.held_bytes = 0;
+        self.snapshots.catch_up_bytes = 0;
         self.member.applied(index);
         self.outputs.push(Output::Resync);
         self.resync_all_sessions();
     }
 
-    fn export(&self) -> Export {
+    fn export(&self) -> StoreExport {
         let mut export = self.store.export();
         if self.config.bugs.has(Bug::SnapshotMissesTable) {
             export.objects.retain(|object| !matches!(object, Object::Task(_)));

@@ -1,4 +1,4 @@
-//! One member alone, with a disk that syncs when told to.
+//! Tests of a single member whose disk syncs on demand.
 
 mod backlog;
 mod members;
@@ -14,10 +14,10 @@ use shoal_core::{
 };
 use std::collections::BTreeSet;
 
-struct Bench {
-    machine: Machine,
+struct Harness {
+    machine: StateMachine,
     now: Now,
-    disk: Restored,
+    disk: RestoredState,
     unsynced: Vec<PersistBatch>,
     outputs: Vec<Output>,
     ids: IdGen,
@@ -32,12 +32,12 @@ fn config() -> MachineConfig {
     }
 }
 
-fn machine(restored: Restored) -> Machine {
+fn machine(restored: RestoredState) -> StateMachine {
     machine_with(config(), restored)
 }
 
-fn machine_with(config: MachineConfig, restored: Restored) -> Machine {
-    Machine::new(
+fn machine_with(config: MachineConfig, restored: RestoredState) -> StateMachine {
+    StateMachine::new(
         config,
         Box::new(ProtobufCodec),
         Box::new(CorePlanning::new()),
@@ -46,9 +46,9 @@ fn machine_with(config: MachineConfig, restored: Restored) -> Machine {
     .unwrap()
 }
 
-impl Bench {
+impl Harness {
     fn new() -> Self {
-        let mut disk = Restored::default();
+        let mut disk = RestoredState::default();
         disk.conf_state.voters = vec![7];
         Self {
             machine: machine(disk.clone()),
@@ -79,7 +79,7 @@ impl Bench {
         }
     }
 
-    /// Everything written so far reaches the disk.
+    /// Persists all pending writes.
     fn sync(&mut self) {
         while !self.unsynced.is_empty() {
             for batch in std::mem::take(&mut self.unsynced) {
@@ -117,9 +117,8 @@ impl Bench {
     }
 
     fn reply(&mut self, token: u64) -> Option<Result<Response, ProposeError>> {
-        let is_it =
-            |output: &Output| matches!(output, Output::Reply { token: of, .. } if *of == Token(token));
-        let position = self.outputs.iter().position(is_it)?;
+        let is_reply = |output: &Output| matches!(output, Output::Reply { token: replied, .. } if *replied == Token(token));
+        let position = self.outputs.iter().position(is_reply)?;
         match self.outputs.remove(position) {
             Output::Reply { result, .. } => Some(result),
             _ => None,
@@ -150,15 +149,15 @@ impl Bench {
         assert!(matches!(self.reply(1), Some(Ok(_))));
         self.step(Input::SessionOpened {
             node: id.clone(),
-            description: described(),
+            description: node_description(),
         });
         self.sync();
         id
     }
 }
 
-/// With a key, without which it takes no tasks in encrypted networks.
-fn described() -> Box<NodeDescription> {
+/// Returns a description with an encryption key, which a node needs for tasks in encrypted networks.
+fn node_description() -> Box<NodeDescription> {
     Box::new(NodeDescription {
         encryption: Some(NodeEncryption {
             key: PublicKey([7; 32]),
@@ -211,30 +210,30 @@ fn create(name: &str, replicas: u32) -> Request {
 }
 
 #[test]
-fn a_sole_voter_leads_at_once_and_answers_only_what_is_synced() {
-    let mut bench = Bench::new();
-    bench.step(Input::Tick);
-    assert!(bench.machine.is_leader() && !bench.machine.is_established());
-    bench.sync();
-    assert!(bench.machine.is_established());
-    bench.propose(5, create("web", 2), None);
-    assert!(bench.reply(5).is_none() && bench.machine.view().service_count() == 0);
-    bench.sync();
-    assert!(matches!(bench.reply(5), Some(Ok(Response::Service { .. }))));
-    assert!(bench.machine.view().service_by_name("web").is_some());
+fn sole_voter_leads_immediately_and_replies_after_sync() {
+    let mut harness = Harness::new();
+    harness.step(Input::Tick);
+    assert!(harness.machine.is_leader() && !harness.machine.is_established());
+    harness.sync();
+    assert!(harness.machine.is_established());
+    harness.propose(5, create("web", 2), None);
+    assert!(harness.reply(5).is_none() && harness.machine.view().service_count() == 0);
+    harness.sync();
+    assert!(matches!(harness.reply(5), Some(Ok(Response::Service { .. }))));
+    assert!(harness.machine.view().service_by_name("web").is_some());
 }
 
 #[test]
-fn whoever_is_answered_finds_what_was_done() {
-    let mut bench = Bench::new();
-    bench.bootstrap();
-    bench.outputs.clear();
-    bench.propose(5, create("web", 2), None);
-    bench.propose(6, create("db", 2), None);
-    bench.sync();
-    // What a reader sees is what was published before.
+fn publishes_events_before_replying() {
+    let mut harness = Harness::new();
+    harness.bootstrap();
+    harness.outputs.clear();
+    harness.propose(5, create("web", 2), None);
+    harness.propose(6, create("db", 2), None);
+    harness.sync();
+    // Readers see only what has been published.
     let mut published = Vec::new();
-    for output in &bench.outputs {
+    for output in &harness.outputs {
         match output {
             Output::Events(events) => published.extend(events.iter().map(|event| event.object.key())),
             Output::Reply { result, .. } => {
@@ -242,29 +241,32 @@ fn whoever_is_answered_finds_what_was_done() {
                     panic!("{result:?}");
                 };
                 let key = shoal_core::store::ObjectKey::Service(id.clone());
-                assert!(published.contains(&key), "answered before it was to be seen");
+                assert!(
+                    published.contains(&key),
+                    "replied before the change was published"
+                );
             }
             _ => {}
         }
     }
-    assert!(bench.reply(5).is_some() && bench.reply(6).is_some());
+    assert!(harness.reply(5).is_some() && harness.reply(6).is_some());
 }
 
 #[test]
-fn a_request_its_tasks_and_their_assignment_share_one_sync() {
-    let mut bench = Bench::new();
-    let node = bench.bootstrap();
-    bench.outputs.clear();
-    bench.propose(5, create("web", 3), None);
-    let last = bench
+fn request_tasks_and_assignment_share_one_sync() {
+    let mut harness = Harness::new();
+    let node = harness.bootstrap();
+    harness.outputs.clear();
+    harness.propose(5, create("web", 3), None);
+    let last = harness
         .unsynced
         .iter()
         .map(|batch| batch.entries.len())
         .sum::<usize>();
     assert!(last >= 2, "request and plan are written together");
-    bench.sync();
-    assert_eq!(bench.machine.view().tasks_on_node(&node).count(), 3);
-    let assigned = bench.outputs.iter().find_map(|output| match output {
+    harness.sync();
+    assert_eq!(harness.machine.view().tasks_on_node(&node).count(), 3);
+    let assigned = harness.outputs.iter().find_map(|output| match output {
         Output::Assignments { assignments, .. } => Some(assignments.tasks.len()),
         _ => None,
     });
@@ -272,12 +274,12 @@ fn a_request_its_tasks_and_their_assignment_share_one_sync() {
 }
 
 #[test]
-fn reports_are_taken_once_durable_and_only_the_latest_counts() {
-    let mut bench = Bench::new();
-    let node = bench.bootstrap();
-    bench.propose(5, create("web", 1), None);
-    bench.sync();
-    let task = Task::clone(bench.machine.view().tasks().next().unwrap());
+fn acknowledges_reports_once_durable_and_keeps_the_latest() {
+    let mut harness = Harness::new();
+    let node = harness.bootstrap();
+    harness.propose(5, create("web", 1), None);
+    harness.sync();
+    let task = Task::clone(harness.machine.view().tasks().next().unwrap());
     let report = |state| TaskReport {
         task: task.id.clone(),
         status: TaskStatus {
@@ -286,107 +288,107 @@ fn reports_are_taken_once_durable_and_only_the_latest_counts() {
         },
         wait: None,
     };
-    bench.outputs.clear();
+    harness.outputs.clear();
     let reports = vec![report(TaskState::Accepted), report(TaskState::Running)];
-    bench.step(Input::Reports {
+    harness.step(Input::Reports {
         node,
         sequence: 9,
         reports,
     });
-    let taken = |bench: &Bench| {
-        bench
+    let acknowledged = |harness: &Harness| {
+        harness
             .outputs
             .iter()
             .any(|output| matches!(output, Output::ReportsTaken { sequence: 9, .. }))
     };
-    assert!(!taken(&bench));
-    bench.sync();
-    assert!(taken(&bench));
+    assert!(!acknowledged(&harness));
+    harness.sync();
+    assert!(acknowledged(&harness));
     assert_eq!(
-        bench.machine.view().task(&task.id).unwrap().status.state,
+        harness.machine.view().task(&task.id).unwrap().status.state,
         TaskState::Running
     );
 }
 
 #[test]
-fn a_request_id_takes_effect_once() {
-    let mut bench = Bench::new();
-    bench.bootstrap();
-    let id = RequestId::mint(&mut bench.ids);
-    bench.propose(5, create("web", 1), Some(id.clone()));
-    bench.propose(6, create("web", 1), Some(id.clone()));
-    bench.sync();
-    bench.propose(7, create("web", 1), Some(id));
-    bench.sync();
-    let mut created = |token| match bench.reply(token) {
+fn deduplicates_request_ids() {
+    let mut harness = Harness::new();
+    harness.bootstrap();
+    let id = RequestId::mint(&mut harness.ids);
+    harness.propose(5, create("web", 1), Some(id.clone()));
+    harness.propose(6, create("web", 1), Some(id.clone()));
+    harness.sync();
+    harness.propose(7, create("web", 1), Some(id));
+    harness.sync();
+    let mut created = |token| match harness.reply(token) {
         Some(Ok(Response::Service { id, .. })) => id,
         other => panic!("{other:?}"),
     };
     let first = created(5);
     assert_eq!([created(6), created(7)], [first.clone(), first]);
-    assert_eq!(bench.machine.view().service_count(), 1);
+    assert_eq!(harness.machine.view().service_count(), 1);
 }
 
 #[test]
-fn a_client_whose_clock_is_an_hour_off_is_served_once() {
+fn deduplicates_requests_despite_clock_skew() {
     const HOUR: i64 = 3_600_000_000_000;
     for offset in [-HOUR, HOUR] {
-        let mut bench = Bench::new();
-        bench.bootstrap();
-        bench.now.wall = WallTime(1_800_000_000_000_000_000);
-        let id = RequestId::mint_at(&mut bench.ids, WallTime(bench.now.wall.0 + offset));
+        let mut harness = Harness::new();
+        harness.bootstrap();
+        harness.now.wall = WallTime(1_800_000_000_000_000_000);
+        let id = RequestId::mint_at(&mut harness.ids, WallTime(harness.now.wall.0 + offset));
         for token in [5, 6] {
-            bench.propose(token, create("web", 1), Some(id.clone()));
-            bench.sync();
-            assert!(matches!(bench.reply(token), Some(Ok(Response::Service { .. }))));
+            harness.propose(token, create("web", 1), Some(id.clone()));
+            harness.sync();
+            assert!(matches!(harness.reply(token), Some(Ok(Response::Service { .. }))));
         }
-        assert_eq!(bench.machine.view().service_count(), 1);
+        assert_eq!(harness.machine.view().service_count(), 1);
     }
 }
 
-/// Requests are remembered for ten minutes, and the client's clock may be an hour behind.
+/// Request ids are retained for ten minutes, and the client's clock may be an hour behind.
 #[test]
-fn a_request_with_an_id_that_may_be_forgotten_is_refused() {
+fn rejects_request_id_that_may_have_expired() {
     const MINUTE: u64 = 60_000_000_000;
-    let mut bench = Bench::new();
-    bench.bootstrap();
-    let begun = 1_800_000_000_000_000_000;
-    bench.now.wall = WallTime(begun);
-    let id = RequestId::mint_at(&mut bench.ids, WallTime(begun));
-    let untimed = RequestId::mint(&mut bench.ids);
-    bench.propose(5, create("web", 1), Some(id.clone()));
-    bench.propose(6, create("db", 1), Some(untimed));
-    bench.sync();
+    let mut harness = Harness::new();
+    harness.bootstrap();
+    let start = 1_800_000_000_000_000_000;
+    harness.now.wall = WallTime(start);
+    let id = RequestId::mint_at(&mut harness.ids, WallTime(start));
+    let untimed = RequestId::mint(&mut harness.ids);
+    harness.propose(5, create("web", 1), Some(id.clone()));
+    harness.propose(6, create("db", 1), Some(untimed));
+    harness.sync();
     for (token, minutes) in [(7, 9), (8, 62)] {
-        bench.now.mono_ns += minutes * MINUTE;
-        bench.now.wall.0 += i64::try_from(minutes * MINUTE).unwrap();
-        // Requests are forgotten when others come.
-        let other = RequestId::mint(&mut bench.ids);
-        bench.propose(100 + token, create(&format!("other-{token}"), 1), Some(other));
-        bench.sync();
-        bench.propose(token, create("web", 1), Some(id.clone()));
-        bench.sync();
+        harness.now.mono_ns += minutes * MINUTE;
+        harness.now.wall.0 += i64::try_from(minutes * MINUTE).unwrap();
+        // Old request ids expire when new requests arrive.
+        let other = RequestId::mint(&mut harness.ids);
+        harness.propose(100 + token, create(&format!("other-{token}"), 1), Some(other));
+        harness.sync();
+        harness.propose(token, create("web", 1), Some(id.clone()));
+        harness.sync();
     }
-    let mut created = |token| match bench.reply(token) {
+    let mut created = |token| match harness.reply(token) {
         Some(Ok(Response::Service { id, .. })) => id,
         other => panic!("{other:?}"),
     };
     assert_eq!(created(5), created(7), "nine minutes later");
-    let Some(Err(ProposeError::Refused(refusal))) = bench.reply(8) else {
-        panic!("it was not refused after 71 minutes")
+    let Some(Err(ProposeError::Refused(refusal))) = harness.reply(8) else {
+        panic!("the request was not rejected after 71 minutes")
     };
     assert!(refusal.to_string().contains("4260 s ago"), "{refusal}");
-    assert_eq!(bench.machine.view().service_count(), 4);
+    assert_eq!(harness.machine.view().service_count(), 4);
 }
 
-/// A worker counts its reports anew in each session.
+/// Report sequence numbers restart in each session.
 #[test]
-fn a_late_answer_does_not_confirm_reports_of_the_next_session() {
-    let mut bench = Bench::new();
-    let node = bench.bootstrap();
-    bench.propose(5, create("web", 1), None);
-    bench.sync();
-    let task = Task::clone(bench.machine.view().tasks().next().unwrap());
+fn late_ack_does_not_confirm_reports_of_next_session() {
+    let mut harness = Harness::new();
+    let node = harness.bootstrap();
+    harness.propose(5, create("web", 1), None);
+    harness.sync();
+    let task = Task::clone(harness.machine.view().tasks().next().unwrap());
     let report = |sequence, state| Input::Reports {
         node: node.clone(),
         sequence,
@@ -399,43 +401,47 @@ fn a_late_answer_does_not_confirm_reports_of_the_next_session() {
             wait: None,
         }],
     };
-    let taken = |bench: &mut Bench| {
-        let taken = |output: &Output| match output {
+    let acknowledged = |harness: &mut Harness| {
+        let acknowledged = |output: &Output| match output {
             Output::ReportsTaken { sequence, .. } => Some(*sequence),
             _ => None,
         };
-        let sequences: Vec<u64> = bench.outputs.iter().filter_map(taken).collect();
-        bench.outputs.clear();
+        let sequences: Vec<u64> = harness.outputs.iter().filter_map(acknowledged).collect();
+        harness.outputs.clear();
         sequences
     };
-    bench.step(report(3, TaskState::Accepted));
-    bench.step(Input::SessionOpened {
+    harness.step(report(3, TaskState::Accepted));
+    harness.step(Input::SessionOpened {
         node: node.clone(),
-        description: described(),
+        description: node_description(),
     });
-    bench.sync();
-    assert_eq!(taken(&mut bench), [0_u64; 0], "the answer is the old session's");
-    bench.step(report(1, TaskState::Running));
-    bench.sync();
-    assert_eq!(taken(&mut bench), [1]);
+    harness.sync();
+    assert_eq!(
+        acknowledged(&mut harness),
+        [0_u64; 0],
+        "the acknowledgement belongs to the old session"
+    );
+    harness.step(report(1, TaskState::Running));
+    harness.sync();
+    assert_eq!(acknowledged(&mut harness), [1]);
 }
 
 #[test]
-fn refusals_made_from_what_is_in_flight_wait_for_it() {
-    let mut bench = Bench::new();
-    bench.bootstrap();
-    bench.propose(5, create("web", 1), None);
-    bench.propose(6, create("web", 1), None);
-    assert!(bench.reply(6).is_none());
-    bench.sync();
-    assert!(matches!(bench.reply(5), Some(Ok(_))));
-    assert!(matches!(bench.reply(6), Some(Err(ProposeError::Refused(_)))));
+fn rejection_waits_for_in_flight_entries() {
+    let mut harness = Harness::new();
+    harness.bootstrap();
+    harness.propose(5, create("web", 1), None);
+    harness.propose(6, create("web", 1), None);
+    assert!(harness.reply(6).is_none());
+    harness.sync();
+    assert!(matches!(harness.reply(5), Some(Ok(_))));
+    assert!(matches!(harness.reply(6), Some(Err(ProposeError::Refused(_)))));
 }
 
 #[test]
-fn a_transaction_beyond_the_limit_is_refused_with_its_size() {
-    let mut bench = Bench::new();
-    bench.bootstrap();
+fn rejects_oversized_transaction() {
+    let mut harness = Harness::new();
+    harness.bootstrap();
     let Request::CreateService { mut spec } = create("web", 1) else {
         unreachable!()
     };
@@ -455,9 +461,9 @@ fn a_transaction_beyond_the_limit_is_refused_with_its_size() {
         networks: std::collections::BTreeMap::new(),
         ..StackSpec::default()
     };
-    bench.propose(5, Request::DeployStack { spec, prune: false }, None);
-    bench.sync();
-    let Some(Err(ProposeError::Refused(refusal))) = bench.reply(5) else {
+    harness.propose(5, Request::DeployStack { spec, prune: false }, None);
+    harness.sync();
+    let Some(Err(ProposeError::Refused(refusal))) = harness.reply(5) else {
         panic!("taken")
     };
     assert!(
@@ -467,10 +473,10 @@ fn a_transaction_beyond_the_limit_is_refused_with_its_size() {
 }
 
 #[test]
-fn an_unfenced_entry_is_dropped_and_planning_goes_on() {
-    let mut bench = Bench::new();
-    bench.bootstrap();
-    let stale = bench
+fn drops_unfenced_entry_and_keeps_planning() {
+    let mut harness = Harness::new();
+    harness.bootstrap();
+    let stale = harness
         .disk
         .entries
         .iter()
@@ -478,9 +484,9 @@ fn an_unfenced_entry_is_dropped_and_planning_goes_on() {
         .unwrap()
         .data
         .clone();
-    bench.machine.propose_raw(stale).unwrap();
-    bench.propose(5, create("web", 2), None);
-    bench.sync();
+    harness.machine.propose_raw(stale).unwrap();
+    harness.propose(5, create("web", 2), None);
+    harness.sync();
     let dropped = |output: &Output| {
         matches!(
             output,
@@ -490,38 +496,38 @@ fn an_unfenced_entry_is_dropped_and_planning_goes_on() {
             }
         )
     };
-    assert!(bench.outputs.iter().any(dropped));
-    assert!(matches!(bench.reply(5), Some(Ok(_))));
-    bench.settle();
-    assert_eq!(bench.machine.view().task_count(), 2);
+    assert!(harness.outputs.iter().any(dropped));
+    assert!(matches!(harness.reply(5), Some(Ok(_))));
+    harness.settle();
+    assert_eq!(harness.machine.view().task_count(), 2);
 }
 
 #[test]
-fn what_was_answered_survives_a_restart_and_the_log_stays_short() {
-    let mut bench = Bench::new();
-    bench.bootstrap();
+fn acknowledged_writes_survive_restart_and_log_is_compacted() {
+    let mut harness = Harness::new();
+    harness.bootstrap();
     for number in 0..100 {
-        bench.propose(number, create(&format!("web-{number}"), 1), None);
-        bench.sync();
-        if let Some(snapshot) = &bench.disk.snapshot {
+        harness.propose(number, create(&format!("web-{number}"), 1), None);
+        harness.sync();
+        if let Some(snapshot) = &harness.disk.snapshot {
             let index = snapshot.index;
-            bench.step(Input::SnapshotSaved { index, bytes: 0 });
-            bench.sync();
+            harness.step(Input::SnapshotSaved { index, bytes: 0 });
+            harness.sync();
         }
     }
-    assert!(bench.disk.entries.len() < 200, "{}", bench.disk.entries.len());
-    let digest = bench.machine.digest();
-    let before = bench.machine.view();
-    bench.machine = machine(bench.disk.clone());
-    bench.settle();
-    assert_eq!(bench.machine.view().service_count(), 100);
+    assert!(harness.disk.entries.len() < 200, "{}", harness.disk.entries.len());
+    let digest = harness.machine.digest();
+    let before = harness.machine.view();
+    harness.machine = machine(harness.disk.clone());
+    harness.settle();
+    assert_eq!(harness.machine.view().service_count(), 100);
     assert_eq!(
-        bench.machine.view().last_effective_index(),
+        harness.machine.view().last_effective_index(),
         before.last_effective_index()
     );
-    assert_eq!(bench.machine.digest(), digest);
+    assert_eq!(harness.machine.digest(), digest);
     assert_eq!(
-        Store::import(bench.disk.snapshot.unwrap().store.export())
+        Store::import(harness.disk.snapshot.unwrap().store.export())
             .unwrap()
             .view()
             .cluster(),
@@ -529,7 +535,7 @@ fn what_was_answered_survives_a_restart_and_the_log_stays_short() {
     );
 }
 
-/// A snapshot is due when the log has 64 KiB, whatever the number of its entries.
+/// Returns a config that triggers a snapshot at 64 KiB of log, regardless of the entry count.
 fn config_by_bytes() -> MachineConfig {
     MachineConfig {
         snapshot_every_entries: Some(10_000),
@@ -539,129 +545,129 @@ fn config_by_bytes() -> MachineConfig {
     }
 }
 
-fn create_large_service(bench: &mut Bench, number: u64) {
+fn create_large_service(harness: &mut Harness, number: u64) {
     let Request::CreateService { mut spec } = create(&format!("web-{number}"), 1) else {
         panic!("no service");
     };
     spec.labels.insert("large".to_owned(), "x".repeat(8 << 10));
-    bench.propose(number, Request::CreateService { spec }, None);
-    bench.sync();
+    harness.propose(number, Request::CreateService { spec }, None);
+    harness.sync();
 }
 
-/// Creates 100 services of 8 KiB each, and reports every snapshot as `bytes` long. Returns the number of snapshots and the
-/// largest size of the log.
-fn create_large_services(bench: &mut Bench, bytes: usize) -> (usize, usize) {
-    bench.machine = machine_with(config_by_bytes(), bench.disk.clone());
-    bench.bootstrap();
-    let (mut saved, mut most) = (BTreeSet::new(), 0);
+/// Creates 100 services of 8 KiB each and reports every snapshot as `bytes` long. Returns the number of
+/// snapshots and the peak log size.
+fn create_large_services(harness: &mut Harness, bytes: usize) -> (usize, usize) {
+    harness.machine = machine_with(config_by_bytes(), harness.disk.clone());
+    harness.bootstrap();
+    let (mut saved, mut peak) = (BTreeSet::new(), 0);
     for number in 0..100 {
-        create_large_service(bench, number);
-        if let Some(snapshot) = &mut bench.disk.snapshot
+        create_large_service(harness, number);
+        if let Some(snapshot) = &mut harness.disk.snapshot
             && saved.insert(snapshot.index)
         {
             snapshot.bytes = bytes;
             let index = snapshot.index;
-            bench.step(Input::SnapshotSaved { index, bytes });
-            bench.sync();
+            harness.step(Input::SnapshotSaved { index, bytes });
+            harness.sync();
         }
-        let kept: usize = bench.disk.entries.iter().map(|entry| entry.data.len()).sum();
-        most = most.max(kept);
+        let log_bytes: usize = harness.disk.entries.iter().map(|entry| entry.data.len()).sum();
+        peak = peak.max(log_bytes);
     }
-    (saved.len(), most)
+    (saved.len(), peak)
 }
 
 #[test]
-fn a_few_large_entries_are_not_kept_in_memory() {
-    let mut bench = Bench::new();
-    let (snapshots, most) = create_large_services(&mut bench, 0);
+fn compacts_large_entries_by_size() {
+    let mut harness = Harness::new();
+    let (snapshots, peak) = create_large_services(&mut harness, 0);
     assert!((15..=22).contains(&snapshots), "{snapshots}");
-    assert!((32 << 10..80 << 10).contains(&most), "{most}");
+    assert!((32 << 10..80 << 10).contains(&peak), "{peak}");
     assert!(
-        bench
+        harness
             .disk
             .entries
             .iter()
-            .any(|entry| entry.index <= bench.disk.snapshot.as_ref().unwrap().index)
+            .any(|entry| entry.index <= harness.disk.snapshot.as_ref().unwrap().index)
     );
-    bench.machine = machine(bench.disk.clone());
-    bench.settle();
-    assert_eq!(bench.machine.view().service_count(), 100);
+    harness.machine = machine(harness.disk.clone());
+    harness.settle();
+    assert_eq!(harness.machine.view().service_count(), 100);
 }
 
 #[test]
-fn a_busy_member_saves_its_state_after_a_pause() {
-    let mut bench = Bench::new();
+fn busy_member_pauses_between_snapshots() {
+    let mut harness = Harness::new();
     let config = MachineConfig {
         snapshot_pause: Duration::from_secs(10),
         ..config_by_bytes()
     };
-    bench.machine = machine_with(config, bench.disk.clone());
-    bench.bootstrap();
-    // Enough for a snapshot, were it not for the pause.
+    harness.machine = machine_with(config, harness.disk.clone());
+    harness.bootstrap();
+    // Enough to trigger a snapshot if there were no pause.
     for number in 0..20 {
-        create_large_service(&mut bench, number);
+        create_large_service(&mut harness, number);
     }
-    assert!(bench.disk.snapshot.is_none());
-    bench.now.mono_ns += 10_000_000_000;
-    bench.settle();
-    let index = bench.disk.snapshot.as_ref().unwrap().index;
-    bench.step(Input::SnapshotSaved { index, bytes: 0 });
-    // So much that its memory counts for more.
+    assert!(harness.disk.snapshot.is_none());
+    harness.now.mono_ns += 10_000_000_000;
+    harness.settle();
+    let index = harness.disk.snapshot.as_ref().unwrap().index;
+    harness.step(Input::SnapshotSaved { index, bytes: 0 });
+    // Enough for the memory limit to override the pause.
     for number in 20..100 {
-        create_large_service(&mut bench, number);
+        create_large_service(&mut harness, number);
     }
-    assert!(bench.disk.snapshot.unwrap().index > index);
+    assert!(harness.disk.snapshot.unwrap().index > index);
 }
 
 #[test]
-fn a_large_state_is_saved_less_often() {
-    let (snapshots, _) = create_large_services(&mut Bench::new(), 192 << 10);
+fn snapshots_large_state_less_often() {
+    let (snapshots, _) = create_large_services(&mut Harness::new(), 192 << 10);
     assert!((7..=9).contains(&snapshots), "{snapshots}");
-    // The log is bounded however large the state is.
-    let mut bench = Bench::new();
-    let (snapshots, _) = create_large_services(&mut bench, 1 << 30);
+    // The log is bounded regardless of the state's size.
+    let mut harness = Harness::new();
+    let (snapshots, _) = create_large_services(&mut harness, 1 << 30);
     assert!((2..=4).contains(&snapshots), "{snapshots}");
-    // A restart is no reason for another snapshot.
-    let last = bench.disk.snapshot.as_ref().unwrap().index;
-    bench.machine = machine_with(config_by_bytes(), bench.disk.clone());
-    bench.settle();
+    // A restart does not trigger another snapshot.
+    let last = harness.disk.snapshot.as_ref().unwrap().index;
+    harness.machine = machine_with(config_by_bytes(), harness.disk.clone());
+    harness.settle();
     for number in 100..112 {
-        create_large_service(&mut bench, number);
+        create_large_service(&mut harness, number);
     }
-    assert_eq!(bench.machine.view().service_count(), 112);
-    assert_eq!(bench.disk.snapshot.unwrap().index, last);
+    assert_eq!(harness.machine.view().service_count(), 112);
+    assert_eq!(harness.disk.snapshot.unwrap().index, last);
 }
 
 #[test]
-fn a_full_disk_refuses_writes_and_heals() {
-    let mut bench = Bench::new();
-    bench.bootstrap();
-    bench.step(Input::Disk { full: true });
-    bench.propose(5, create("web", 1), None);
-    assert_eq!(bench.reply(5), Some(Err(ProposeError::DiskFull)));
-    bench.step(Input::Disk { full: false });
-    bench.propose(6, create("web", 1), None);
-    bench.sync();
-    assert!(matches!(bench.reply(6), Some(Ok(_))));
+fn full_disk_rejects_writes_until_space_is_freed() {
+    let mut harness = Harness::new();
+    harness.bootstrap();
+    harness.step(Input::Disk { full: true });
+    harness.propose(5, create("web", 1), None);
+    assert_eq!(harness.reply(5), Some(Err(ProposeError::DiskFull)));
+    harness.step(Input::Disk { full: false });
+    harness.propose(6, create("web", 1), None);
+    harness.sync();
+    assert!(matches!(harness.reply(6), Some(Ok(_))));
 }
 
 #[test]
-fn an_entry_of_a_newer_version_stops_the_member() {
-    let mut bench = Bench::new();
-    bench.bootstrap();
+fn newer_entry_version_stops_the_member() {
+    let mut harness = Harness::new();
+    harness.bootstrap();
     let entry = shoal_core::store::Entry {
         min_version: 99,
         ..Default::default()
     };
     let data = ProtobufCodec.encode_entry(&entry);
-    bench.machine.propose_raw(data).unwrap();
-    bench.settle();
+    harness.machine.propose_raw(data).unwrap();
+    harness.settle();
     let stopped = |output: &Output| {
         matches!(
             output,
             Output::Stopped(StopReason::TooOld { min_version: 99, .. })
         )
     };
-    assert!(bench.outputs.iter().any(stopped));
-    assert!(bench.machine.step(Input::Tick, bench.now).is_empty());
+    assert!(harness.outputs.iter().any(stopped));
+    assert!(harness.machine.step(Input::Tick, harness.now).is_empty());
 }

@@ -1,11 +1,11 @@
-//! The leader's own work in one step: users' requests, then bounded planning turns.
+//! The leader's work in one step: user requests, then bounded planning turns.
 //!
-//! What one turn plans is proposed and laid over the state before the next, so that a request, its
-//! tasks and their placement go to the disk together. Work that exceeds a turn is a backlog: it is planned one turn at a time,
-//! when the leader has nothing else to do, so that it does not hold up other requests.
+//! Each turn's plan is proposed and applied to the overlay before the next turn, so a request, its tasks and
+//! their placement reach the disk together. Work that exceeds a turn is a backlog. It is planned one turn at
+//! a time while the leader is otherwise idle, so that it does not delay other requests.
 
 use super::{
-    Leadership, Machine, Now,
+    Leadership, Now, StateMachine,
     config::{MAX_BACKLOG_PAUSE, MAX_SYSTEM_ENTRY_BYTES, TURNS_PER_STEP},
     propose::Origin,
 };
@@ -16,24 +16,24 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Backlog {
     None,
-    /// The next turn waits for `Input::Wake`, which the shell sends when it has no other input. `since` is the time of
-    /// the first step that could have taken the turn.
+    /// The next turn waits for `Input::Wake`, which the I/O layer sends when it has no other input. `since`
+    /// is the time of the first step that could have run the turn.
     Paused {
         since: Option<u64>,
     },
-    /// The next turn may be taken.
+    /// The next turn may run.
     Due,
 }
 
-impl Machine {
-    pub(crate) fn work(&mut self, now: Now) {
+impl StateMachine {
+    pub(crate) fn run_leader_work(&mut self, now: Now) {
         self.propose_requests(now);
         if !self.backlog_yields(now) {
             self.plan(now);
         }
     }
 
-    /// Returns whether the planner leaves this step to other work.
+    /// Returns whether the planner should skip this step in favor of other work.
     fn backlog_yields(&mut self, now: Now) -> bool {
         if self.backlog_waits_for_disk() {
             return true;
@@ -45,7 +45,8 @@ impl Machine {
         Duration::from_nanos(paused) < MAX_BACKLOG_PAUSE
     }
 
-    /// Users' requests are proposed only between two writes, so a backlog must leave gaps.
+    /// Returns whether the backlog must wait for the current write. User requests are proposed only between
+    /// writes, so a backlog must leave gaps.
     pub(crate) fn backlog_waits_for_disk(&self) -> bool {
         self.backlog != Backlog::None && self.member.is_writing()
     }
@@ -90,7 +91,7 @@ impl Machine {
         }
     }
 
-    /// Proposes the system's own changes, in as many entries as their size takes.
+    /// Proposes the planner's changes, split into as many entries as their size requires.
     fn propose_system(&mut self, changes: Vec<Change>, now: Now) {
         let mut pieces = vec![changes];
         while let Some(mut piece) = pieces.pop() {

@@ -1,7 +1,7 @@
-//! What must hold of networks after every step: who holds which address and port, and what workers know of it.
+//! Network invariants checked after every step: address and port ownership, and workers' network tables.
 //!
-//! Reads committed events and the state after them, and a worker's tables with the state that they are of. What tests
-//! of the core ask for too is asked there.
+//! The checks read committed events with the resulting state, and a worker's tables with the state they were
+//! derived from. Invariants shared with core's tests are in `shoal_core::check`.
 
 use ipnet::IpNet;
 use shoal_core::{
@@ -11,7 +11,7 @@ use shoal_core::{
     store::{Event, EventKind, Object, StoreView},
 };
 
-/// Events that were just applied; `view` is the state after them.
+/// Checks newly applied events. `view` is the state after them.
 pub(super) fn check(view: &StoreView, events: &[&Event]) -> Result<(), String> {
     let mut addresses = false;
     for event in events {
@@ -19,7 +19,7 @@ pub(super) fn check(view: &StoreView, events: &[&Event]) -> Result<(), String> {
             Object::Task(_) => addresses = true,
             Object::Service(service) => {
                 addresses = true;
-                // As it is after all of the events: a later one may have given its port to another service.
+                // Use the state after all events: a later event may have moved the port to another service.
                 if let Some(service) = view.service(&service.id) {
                     check_ports(view, service)?;
                 }
@@ -39,46 +39,49 @@ pub(super) fn check(view: &StoreView, events: &[&Event]) -> Result<(), String> {
             | Object::User(_) => {}
         }
     }
-    first(if addresses {
+    first_error(if addresses {
         check::addresses(view)
     } else {
         Vec::new()
     })
 }
 
-fn first(faults: Vec<String>) -> Result<(), String> {
+fn first_error(faults: Vec<String>) -> Result<(), String> {
     faults.into_iter().next().map_or(Ok(()), Err)
 }
 
-/// A range is nothing that a node has a route of its own to. Short ones are ways out, and what has a whole pool in it
-/// yields to the pool.
+/// Checks that a network's subnets overlap no route of a node. Routes shorter than /8 count as egress routes
+/// and are ignored, as are routes that contain a whole pool.
 fn check_routes(view: &StoreView, network: &Network) -> Result<(), String> {
     let overlap = |one: &IpNet, other: &IpNet| one.contains(other) || other.contains(one);
     let pools: Vec<IpNet> = view
         .cluster()
         .map_or_else(Vec::new, |cluster| cluster.spec.pools.iter().collect());
     for range in network.status.ranges() {
-        let yields = |route: &IpNet| {
-            let mut around = pools
+        let contains_pool = |route: &IpNet| {
+            let mut enclosing = pools
                 .iter()
                 .filter(|pool| pool.contains(&range) && *pool != route);
-            around.any(|pool| route.contains(pool))
+            enclosing.any(|pool| route.contains(pool))
         };
         let mut routes = view
             .nodes()
             .filter_map(|node| node.description.as_ref())
             .flat_map(|description| &description.routes)
             .filter(|route| route.prefix_len() >= 8);
-        if let Some(route) = routes.find(|route| overlap(route, &range) && !yields(route)) {
+        if let Some(route) = routes.find(|route| overlap(route, &range) && !contains_pool(route)) {
             let name = &network.spec.name;
-            return Err(format!("network {name} got {range}, beside {route}"));
+            return Err(format!(
+                "network {name} got subnet {range}, which overlaps route {route}"
+            ));
         }
     }
     Ok(())
 }
 
-/// Do two ports of one number meet on some address of a host? None, or the unspecified one, is all of them.
-pub(super) fn meet(one: &PublishedPort, other: &PublishedPort) -> bool {
+/// Returns whether two ports bind overlapping host addresses. An absent or unspecified address means all
+/// addresses.
+pub(super) fn addresses_overlap(one: &PublishedPort, other: &PublishedPort) -> bool {
     let (Some(one), Some(other)) = (one.host_ip, other.host_ip) else {
         return true;
     };
@@ -86,17 +89,17 @@ pub(super) fn meet(one: &PublishedPort, other: &PublishedPort) -> bool {
     one == other || (every && one.is_ipv4() == other.is_ipv4())
 }
 
-/// No other service publishes the same port of every node, and no number is left to choose.
+/// Checks that every port has a number and that no ingress port conflicts with another service.
 fn check_ports(view: &StoreView, service: &Service) -> Result<(), String> {
     let clash = |one: &PublishedPort, other: &PublishedPort| {
         (one.mode == PortMode::Ingress || other.mode == PortMode::Ingress)
             && (one.published, one.protocol) == (other.published, other.protocol)
-            && meet(one, other)
+            && addresses_overlap(one, other)
     };
     let name = &service.spec.name;
     for port in &service.endpoint.ports {
         if port.published == 0 {
-            return Err(format!("service {name} has no number for {port:?}"));
+            return Err(format!("service {name} has no port number for {port:?}"));
         }
         let others = view.services().filter(|other| other.id != service.id);
         let other = others.map(AsRef::as_ref).find(|other: &&Service| {
@@ -111,8 +114,8 @@ fn check_ports(view: &StoreView, service: &Service) -> Result<(), String> {
     Ok(())
 }
 
-/// A worker's tables say what they would if it had just been told everything.
-pub(super) fn tables_agree(view: &StoreView, node: &NodeId, held: &NetworkTables) -> Result<(), String> {
+/// Checks that a worker's tables equal those that a full resync would produce.
+pub(super) fn check_tables(view: &StoreView, node: &NodeId, held: &NetworkTables) -> Result<(), String> {
     let gone = held.services.iter().find(|(id, _)| view.service(id).is_none());
     if let Some((id, service)) = gone {
         let name = &service.name;
@@ -120,5 +123,5 @@ pub(super) fn tables_agree(view: &StoreView, node: &NodeId, held: &NetworkTables
             "service {name} ({id}) is removed and still in the tables"
         ));
     }
-    first(check::tables(view, node, held))
+    first_error(check::tables(view, node, held))
 }

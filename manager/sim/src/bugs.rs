@@ -1,12 +1,12 @@
-//! The planted bugs by name, and those that stand between the machine and its planner.
+//! The catalog of planted bugs, and those injected between the state machine and its planner.
 //!
-//! Each is a fault that someone could write; each must be found by the checks within a number of seeds.
+//! Each is a plausible mistake that the checks must detect within a bounded number of seeds.
 
 use shoal_core::{
-    allocator::Dropped,
+    allocator::TableProgress,
     dispatcher::TaskReport,
     model::{Attachment, IdGen, NodeState, Task, TaskId, TaskState, TaskStatus, Timestamp},
-    planner::{Plan, PlannerInput, Refuse, TurnContext},
+    planner::{Plan, PlannerInput, PlannerInputError, TurnContext},
     request::{Request, RequestContext},
     store::{Change, Event, Object, StoreView},
 };
@@ -64,8 +64,8 @@ impl PlantedBug {
         Self::ALL.iter().copied().find(|bug| bug.name() == name)
     }
 
-    /// The bug in the machine itself, if it is one.
-    pub(super) fn in_machine(self) -> Option<Bug> {
+    /// Returns the corresponding state machine bug, if there is one.
+    pub(super) fn machine_bug(self) -> Option<Bug> {
         Some(match self {
             Self::AcknowledgedBeforeSync => Bug::AcknowledgedBeforeSync,
             Self::AnsweredBeforeCommit => Bug::AnsweredBeforeCommit,
@@ -99,24 +99,24 @@ impl PlantedBug {
     }
 }
 
-/// A planner that has one of the bugs, or none.
+/// A planner wrapper that optionally injects a bug.
 #[derive(Debug)]
-pub(super) struct Saboteur<P> {
+pub(super) struct BuggyPlanner<P> {
     inner: P,
     bug: Option<PlantedBug>,
     ids: IdGen,
-    /// What the buggy planner believes in its next plan.
-    heard: Vec<TaskReport>,
+    /// Reports that the next plan applies without validation.
+    reports: Vec<TaskReport>,
     turns: u64,
 }
 
-impl<P: Planning> Saboteur<P> {
+impl<P: Planning> BuggyPlanner<P> {
     pub(super) fn new(inner: P, bug: Option<PlantedBug>, ids: IdGen) -> Self {
         Self {
             inner,
             bug,
             ids,
-            heard: Vec::new(),
+            reports: Vec::new(),
             turns: 0,
         }
     }
@@ -125,28 +125,28 @@ impl<P: Planning> Saboteur<P> {
         self.bug == Some(bug)
     }
 
-    /// Writes down what nodes said, whatever is known already.
-    fn believe(&mut self, view: &StoreView, changes: &mut Vec<Change>) {
-        for report in std::mem::take(&mut self.heard) {
+    /// Applies the received reports regardless of the tasks' current status.
+    fn apply_reports_unchecked(&mut self, view: &StoreView, changes: &mut Vec<Change>) {
+        for report in std::mem::take(&mut self.reports) {
             let planned = changes.iter_mut().find_map(|change| match change {
                 Change::Put(Object::Task(task)) if task.id == report.task => Some(task),
                 _ => None,
             });
-            let believed = |task: &Task| TaskStatus {
+            let reported_status = |task: &Task| TaskStatus {
                 at: task.status.at,
                 started: task.status.started,
                 ..report.status.clone()
             };
             if let Some(task) = planned {
                 *task = Task {
-                    status: believed(task),
+                    status: reported_status(task),
                     ..Task::clone(task)
                 }
                 .into();
             } else if let Some(task) = view.task(&report.task) {
                 changes.push(
                     Task {
-                        status: believed(task),
+                        status: reported_status(task),
                         ..Task::clone(task)
                     }
                     .into(),
@@ -155,20 +155,20 @@ impl<P: Planning> Saboteur<P> {
         }
     }
 
-    fn spoil(&mut self, view: &StoreView, plan: &mut Plan) {
+    fn corrupt_plan(&mut self, view: &StoreView, plan: &mut Plan) {
         self.turns += 1;
         let nodes: Vec<_> = view
             .nodes()
             .filter(|node| node.status.state == NodeState::Ready)
             .collect();
-        let mut twins = Vec::new();
+        let mut duplicates = Vec::new();
         for change in &mut plan.changes {
             let Change::Put(Object::Task(task)) = change else {
                 continue;
             };
             if self.bug == Some(PlantedBug::AddressGivenTwice) && self.turns.is_multiple_of(5) {
                 *task = Task {
-                    attachments: anothers_addresses(view, task),
+                    attachments: duplicate_addresses(view, task),
                     ..Task::clone(task)
                 }
                 .into();
@@ -179,7 +179,7 @@ impl<P: Planning> Saboteur<P> {
             if self.bug == Some(PlantedBug::TaskPlacedTwice) && self.turns.is_multiple_of(7) {
                 let other = nodes.iter().find(|node| Some(&node.id) != task.node.as_ref());
                 let node = other.map(|node| node.id.clone());
-                twins.push(Change::from(Task {
+                duplicates.push(Change::from(Task {
                     id: TaskId::mint(&mut self.ids),
                     node,
                     ..Task::clone(task)
@@ -195,30 +195,30 @@ impl<P: Planning> Saboteur<P> {
                 .into();
             }
         }
-        plan.changes.extend(twins);
-        self.believe(view, &mut plan.changes);
+        plan.changes.extend(duplicates);
+        self.apply_reports_unchecked(view, &mut plan.changes);
     }
 }
 
-/// The attachments of a new task, each with the number and addresses of somebody who has one there already.
-fn anothers_addresses(view: &StoreView, task: &Task) -> Vec<Attachment> {
+/// Returns a new task's attachments, each replaced with an address already in use in that network.
+fn duplicate_addresses(view: &StoreView, task: &Task) -> Vec<Attachment> {
     let mut attachments = task.attachments.clone();
     if view.task(&task.id).is_some() {
         return attachments;
     }
-    for own in &mut attachments {
+    for attachment in &mut attachments {
         let others = view.tasks().filter(|other| !other.status.state.is_terminal());
         let mut held = others.flat_map(|other| &other.attachments);
-        if let Some(other) = held.find(|other| other.network == own.network) {
-            own.clone_from(other);
+        if let Some(other) = held.find(|other| other.network == attachment.network) {
+            attachment.clone_from(other);
         }
     }
     attachments
 }
 
-impl<P: Planning> Planning for Saboteur<P> {
+impl<P: Planning> Planning for BuggyPlanner<P> {
     fn lead(&mut self, view: &StoreView, now: Timestamp) {
-        self.heard.clear();
+        self.reports.clear();
         self.inner.lead(view, now);
     }
 
@@ -240,16 +240,21 @@ impl<P: Planning> Planning for Saboteur<P> {
         }
     }
 
-    fn handle(&mut self, view: &StoreView, input: PlannerInput, now: Timestamp) -> Result<(), Refuse> {
+    fn handle(
+        &mut self,
+        view: &StoreView,
+        input: PlannerInput,
+        now: Timestamp,
+    ) -> Result<(), PlannerInputError> {
         if let PlannerInput::Reports { reports, .. } = &input
             && self.has(PlantedBug::ReportAppliedBackwards)
         {
-            self.heard.extend(reports.iter().cloned());
+            self.reports.extend(reports.iter().cloned());
         }
         self.inner.handle(view, input, now)
     }
 
-    fn dropped(&mut self, view: &StoreView, now: Timestamp) -> Dropped {
+    fn dropped(&mut self, view: &StoreView, now: Timestamp) -> TableProgress {
         self.inner.dropped(view, now)
     }
 
@@ -286,7 +291,7 @@ impl<P: Planning> Planning for Saboteur<P> {
     fn turn(&mut self, view: &StoreView, ctx: TurnContext<'_>) -> Plan {
         let mut plan = self.inner.turn(view, ctx);
         if self.bug.is_some() {
-            self.spoil(view, &mut plan);
+            self.corrupt_plan(view, &mut plan);
         }
         plan
     }

@@ -1,6 +1,7 @@
-//! The users of a simulated cluster: writes of every kind, each with a request id and tried until told.
+//! Simulated users. They issue writes of every kind, each with a request id, and retry until they get a
+//! definite result.
 //!
-//! Updates are made from what some member has applied, which may be old: a stale one must be refused.
+//! Updates are based on an arbitrary member's state, which may be stale. A stale update must be rejected.
 
 mod networks;
 
@@ -13,7 +14,7 @@ use shoal_core::{
         Service, ServiceSpec, StackSpec, StartCondition, TaskSpec, Timestamp, UpdateConfig, UpdateOrder,
         WallTime,
     },
-    refusal::RefusalCode,
+    rejection::RejectionCode,
     request::{Request, Response},
     store::StoreView,
 };
@@ -26,20 +27,20 @@ pub(super) struct Client {
     script: VecDeque<Request>,
     pub(super) pending: Option<Operation>,
     number: u64,
-    /// Services and stacks made, for their names.
-    made: u64,
+    /// The number of objects created so far, used for unique names.
+    created: u64,
 }
 
-/// A write that the user waits for.
+/// A pending write.
 #[derive(Clone, Debug)]
 pub(super) struct Operation {
     pub(super) id: RequestId,
     pub(super) request: Request,
-    pub(super) asked_at: u64,
+    pub(super) issued_at: u64,
     pub(super) tried_at: u64,
 }
 
-/// What an answer means to the user.
+/// The user's interpretation of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Done,
@@ -54,12 +55,12 @@ impl Client {
             number,
             script: VecDeque::new(),
             pending: None,
-            made: 0,
+            created: 0,
         }
     }
 
-    /// A user who first makes a cluster of these nodes.
-    pub(super) fn founder(mut ids: IdGen, nodes: &[NodeId]) -> Self {
+    /// Creates a user that first bootstraps a cluster with these nodes.
+    pub(super) fn bootstrapping(mut ids: IdGen, nodes: &[NodeId]) -> Self {
         let cluster = Cluster {
             id: ClusterId::mint(&mut ids),
             meta: Meta::default(),
@@ -67,19 +68,19 @@ impl Client {
             status: ClusterStatus::default(),
         };
         let first = node(NodeId::mint(&mut ids), Role::Manager);
-        let mut founder = Self::new(ids, 0);
-        founder.script.push_back(Request::Bootstrap {
+        let mut client = Self::new(ids, 0);
+        client.script.push_back(Request::Bootstrap {
             cluster: Box::new(cluster),
             node: Box::new(first),
         });
         for id in nodes {
             let node = Box::new(node(id.clone(), Role::Worker));
-            founder.script.push_back(added(node));
+            client.script.push_back(add_node_request(node));
         }
-        founder
+        client
     }
 
-    /// The next write, made from what the user can see. In a calm world only what was planned before.
+    /// Returns the next write, based on `view`. If `calm` is set, only scripted writes are issued.
     pub(super) fn next(
         &mut self,
         view: &StoreView,
@@ -90,20 +91,21 @@ impl Client {
         let request = match self.script.pop_front() {
             Some(request) => request,
             None if calm => return None,
-            None => self.invent(view, rng)?,
+            None => self.random_request(view, rng)?,
         };
         let operation = Operation {
             id: RequestId::mint(&mut self.ids),
             request,
-            asked_at: now,
+            issued_at: now,
             tried_at: now,
         };
         self.pending = Some(operation.clone());
         Some(operation)
     }
 
-    /// The write was refused for good, unless a cluster cannot do without it: then it is asked for anew.
-    pub(super) fn refused(&mut self, operation: &Operation) {
+    /// Handles a permanent rejection. Writes that the cluster needs (bootstrap, adding a node) are queued
+    /// again.
+    pub(super) fn handle_rejection(&mut self, operation: &Operation) {
         self.pending = None;
         if matches!(
             operation.request,
@@ -113,8 +115,8 @@ impl Client {
         }
     }
 
-    /// Every node takes tasks again, so that the cluster can come to rest.
-    pub(super) fn calm(&mut self, view: &StoreView) {
+    /// Makes every node active again so that the cluster can converge.
+    pub(super) fn activate_nodes(&mut self, view: &StoreView) {
         for node in view
             .nodes()
             .filter(|node| node.spec.availability != Availability::Active)
@@ -136,8 +138,8 @@ impl Client {
         self.pending.is_none() && self.script.is_empty()
     }
 
-    /// Takes an answer in. An error says that it should never have been given.
-    pub(super) fn judge(
+    /// Classifies a reply. Returns an error if the reply violates an invariant.
+    pub(super) fn classify(
         &self,
         operation: &Operation,
         result: &Result<Response, ProposeError>,
@@ -145,19 +147,19 @@ impl Client {
         match result {
             Ok(_) => Ok(Verdict::Done),
             Err(ProposeError::Refused(refusal)) => {
-                let ours_alone = matches!(
+                let has_unique_name = matches!(
                     operation.request,
                     Request::CreateService { .. }
                         | Request::CreateNetwork { .. }
                         | Request::Bootstrap { .. }
                         | Request::DeployStack { .. }
                 );
-                // Ports and subnets are everybody's.
+                // Ports and subnets can legitimately conflict with those of other users.
                 let shared = refusal
                     .field
                     .as_ref()
                     .is_some_and(|field| field.contains("ports[") || field.contains("subnets["));
-                if refusal.code == RefusalCode::Conflict && ours_alone && !shared {
+                if refusal.code == RejectionCode::Conflict && has_unique_name && !shared {
                     return Err(format!("request {} took effect twice: {refusal}", operation.id));
                 }
                 Ok(Verdict::Refused)
@@ -166,7 +168,7 @@ impl Client {
         }
     }
 
-    fn invent(&mut self, view: &StoreView, rng: &mut Rng) -> Option<Request> {
+    fn random_request(&mut self, view: &StoreView, rng: &mut Rng) -> Option<Request> {
         let services: Vec<_> = view.services().collect();
         let service = rng.pick(&services).map(|service| Service::clone(service));
         match rng.between(0, 100) {
@@ -185,13 +187,13 @@ impl Client {
     }
 
     fn service(&mut self, view: &StoreView, rng: &mut Rng) -> ServiceSpec {
-        self.made += 1;
-        let name = format!("service-{}-{}", self.number, self.made);
+        self.created += 1;
+        let name = format!("service-{}-{}", self.number, self.created);
         let mode = if rng.chance(150) {
             Mode::Global
         } else {
             Mode::Replicated {
-                replicas: small(rng, 1, 6),
+                replicas: random_u32(rng, 1, 6),
             }
         };
         let mut spec = service_spec(name, mode, rng);
@@ -201,20 +203,20 @@ impl Client {
 
     fn network_request(&mut self, view: &StoreView, rng: &mut Rng) -> Option<Request> {
         if rng.chance(300) {
-            return networks::removal(view, rng);
+            return networks::remove_request(view, rng);
         }
-        self.made += 1;
-        networks::creation(view, (self.number, self.made), rng)
+        self.created += 1;
+        networks::create_request(view, (self.number, self.created), rng)
     }
 
     fn stack(&mut self, rng: &mut Rng) -> Request {
-        self.made += 1;
-        let name = format!("stack-{}-{}", self.number, self.made);
-        let networks = networks::of_stack(&name, rng);
+        self.created += 1;
+        let name = format!("stack-{}-{}", self.number, self.created);
+        let networks = networks::stack_networks(&name, rng);
         let services = (0..rng.between(1, 4))
             .map(|number| {
                 let mode = Mode::Replicated {
-                    replicas: small(rng, 1, 3),
+                    replicas: random_u32(rng, 1, 3),
                 };
                 let mut spec = service_spec(format!("{name}_part-{number}"), mode, rng);
                 spec.task.networks = networks::uses(networks.keys());
@@ -234,7 +236,7 @@ impl Client {
     }
 }
 
-/// Each part of a stack waits for the one before it.
+/// Makes each service of a stack depend on the previous one.
 fn dependencies(part: u64) -> Vec<Dependency> {
     let dependency = |before| Dependency {
         service: format!("part-{before}"),
@@ -248,7 +250,7 @@ fn dependencies(part: u64) -> Vec<Dependency> {
     part.checked_sub(1).map(dependency).into_iter().collect()
 }
 
-fn small(rng: &mut Rng, low: u64, high: u64) -> u32 {
+fn random_u32(rng: &mut Rng, low: u64, high: u64) -> u32 {
     u32::try_from(rng.between(low, high)).unwrap_or(1)
 }
 
@@ -280,7 +282,7 @@ fn service_spec(name: String, mode: Mode, rng: &mut Rng) -> ServiceSpec {
         task: TaskSpec {
             container: ContainerSpec {
                 image: "busybox:1".to_owned(),
-                mounts: delay.is_none().then(data).into_iter().collect(),
+                mounts: delay.is_none().then(data_mount).into_iter().collect(),
                 ..ContainerSpec::default()
             },
             networks: Vec::new(),
@@ -305,8 +307,8 @@ fn service_spec(name: String, mode: Mode, rng: &mut Rng) -> ServiceSpec {
     }
 }
 
-/// The volume that every simulated node says it has.
-fn data() -> Mount {
+/// Returns a mount of the volume that every simulated node reports.
+fn data_mount() -> Mount {
     Mount {
         source: MountSource::volume(Some("data".to_owned()), false),
         target: "/data".to_owned(),
@@ -321,7 +323,7 @@ fn update_config(rng: &mut Rng) -> UpdateConfig {
     };
     if rng.chance(300) {
         config.order = UpdateOrder::StartFirst;
-        config.parallelism = small(rng, 0, 3);
+        config.parallelism = random_u32(rng, 0, 3);
     }
     if rng.chance(300) {
         config.failure_action = FailureAction::Rollback;
@@ -331,11 +333,11 @@ fn update_config(rng: &mut Rng) -> UpdateConfig {
 
 fn scale(service: &Service, rng: &mut Rng) -> Request {
     Request::ScaleServices {
-        scales: vec![(service.spec.name.clone(), small(rng, 0, 7))],
+        scales: vec![(service.spec.name.clone(), random_u32(rng, 0, 7))],
     }
 }
 
-/// Adds one to the count that it saw; now and then a new revision, too.
+/// Increments the service's `count` label, and sometimes also creates a new revision.
 fn update(service: Service, view: &StoreView, rng: &mut Rng) -> Request {
     let mut spec = service.spec;
     let count = spec
@@ -384,8 +386,8 @@ fn node_request(view: &StoreView, rng: &mut Rng) -> Option<Request> {
     })
 }
 
-/// The write of a node that joins.
-pub(super) fn added(node: Box<Node>) -> Request {
+/// Returns the request that adds a node.
+pub(super) fn add_node_request(node: Box<Node>) -> Request {
     Request::AddNode {
         node,
         hostname: String::new(),
@@ -393,7 +395,7 @@ pub(super) fn added(node: Box<Node>) -> Request {
     }
 }
 
-/// A node that nothing has been heard of.
+/// Returns a node that has not connected yet.
 pub(super) fn node(id: NodeId, role: Role) -> Node {
     Node {
         id,

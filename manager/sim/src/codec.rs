@@ -1,8 +1,8 @@
-//! Entries and snapshots in postcard: quick, and without the product's protobuf in the loop.
+//! A fast postcard codec for entries and snapshots, independent of the production protobuf codec.
 //!
-//! Used by the simulator only; never written to a real disk.
+//! Used only by the simulator; its output never reaches a real disk.
 
-use shoal_core::store::{Entry, Export};
+use shoal_core::store::{Entry, StoreExport};
 use shoal_machine::{Codec, CodecError};
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -17,22 +17,22 @@ impl Codec for PostcardCodec {
         decode("entry", bytes)
     }
 
-    fn encode_snapshot(&self, export: &Export) -> Vec<u8> {
+    fn encode_snapshot(&self, export: &StoreExport) -> Vec<u8> {
         encode(export)
     }
 
-    fn decode_snapshot(&self, bytes: &[u8]) -> Result<Export, CodecError> {
+    fn decode_snapshot(&self, bytes: &[u8]) -> Result<StoreExport, CodecError> {
         decode("snapshot", bytes)
     }
 }
 
 fn encode<T: serde::Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("postcard writes every sized type to memory, and every noun is one")
+    postcard::to_stdvec(value).expect("postcard can serialize every model type to memory")
 }
 
-fn decode<T: serde::de::DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, CodecError> {
+fn decode<T: serde::de::DeserializeOwned>(kind: &'static str, bytes: &[u8]) -> Result<T, CodecError> {
     postcard::from_bytes(bytes).map_err(|error| CodecError {
-        what,
+        kind,
         reason: error.to_string(),
     })
 }

@@ -1,6 +1,6 @@
-//! What a run has been through: how often each fault struck and each wait code was seen.
+//! Coverage counters: how often each fault was injected and each wait code was seen.
 //!
-//! A test sums them over many seeds and wants every one above zero: a fault that never strikes proves
+//! A test sums them over many seeds and requires all to be nonzero, since a fault that never occurs proves
 //! nothing.
 
 use shoal_core::model::WaitCode;
@@ -23,7 +23,7 @@ faults! {
     MessageRepeated,
     Partition,
     OneWayPartition,
-    MemberHeardOrHearing,
+    MemberHalfConnected,
     MemberIsolated,
     MemberCrashed,
     UnsyncedLost,
@@ -49,7 +49,7 @@ faults! {
     LeadershipLost,
     MembershipChanged,
     MemberLost,
-    NonsenseAsked,
+    InvalidMemberChange,
     TaskFailed,
     RestartedInPlace,
 }
@@ -58,14 +58,14 @@ faults! {
 pub struct Counters {
     pub faults: BTreeMap<Fault, u64>,
     pub waits: BTreeMap<WaitCode, u64>,
-    /// Users' writes that were answered with success.
+    /// Successful user writes.
     pub acknowledged: u64,
     pub refused: u64,
     pub outcome_unknown: u64,
-    /// Reads that were answered.
+    /// Successful reads.
     pub reads: u64,
     pub reads_refused: u64,
-    /// Network tables of workers that were compared with the state.
+    /// Number of times a worker's network tables were compared with the state.
     pub tables: u64,
 }
 
@@ -93,7 +93,7 @@ impl Counters {
         self.tables += other.tables;
     }
 
-    /// Faults that never struck.
+    /// Returns the faults that were never injected.
     pub fn missing_faults(&self) -> Vec<Fault> {
         Fault::ALL
             .iter()
@@ -102,7 +102,7 @@ impl Counters {
             .collect()
     }
 
-    /// Wait codes that were never seen.
+    /// Returns the wait codes that were never seen.
     pub fn missing_waits(&self) -> Vec<WaitCode> {
         WaitCode::ALL
             .iter()

@@ -1,8 +1,7 @@
-//! A member's simulated disk: what is durable, what was only written, and what a crash leaves of it.
+//! A member's simulated disk, which separates durable data from unsynced writes.
 //!
-//! It keeps to what `Storage` does on a real one, and `tests` holds the two against each other: a batch is there
-//! whole or not at all, one that asked for no sync is lost with the process unless a later one was synced, and a
-//! snapshot's file is there before the batch that it came with.
+//! It mirrors `Storage`, and `tests` compares the two. A batch is atomic. An unsynced batch is lost in a
+//! crash unless a later one was synced. A snapshot's file is written before the batch that contains it.
 
 #[cfg(test)]
 mod tests;
@@ -13,24 +12,24 @@ use super::{
     rng::Rng,
 };
 use raft::eraftpb::{Entry, EntryType};
-use shoal_machine::{Codec as _, PersistBatch, Restore, SavedSnapshot, SnapshotJob};
+use shoal_machine::{Codec as _, DiskState, PersistBatch, SavedSnapshot, SnapshotJob};
 use std::collections::VecDeque;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
-    /// What a crash leaves.
-    durable: Restore,
-    /// Answered without a sync.
+    /// The data that survives a crash.
+    durable: DiskState,
+    /// Batches acknowledged without a sync.
     unsynced: VecDeque<PersistBatch>,
-    /// Not answered yet.
+    /// Batches not yet acknowledged.
     pending: VecDeque<PersistBatch>,
-    /// Nothing can be written.
+    /// Writes fail.
     pub(super) full: bool,
-    /// Writes do not end.
+    /// Writes never complete.
     pub(super) hung: bool,
-    /// Syncs take this much longer.
+    /// Extra latency of each sync.
     pub(super) stall: u64,
-    /// A planted bug: a torn write is taken for a whole one.
+    /// A planted bug: a torn write is accepted as complete.
     pub(super) accepts_torn: bool,
 }
 
@@ -39,8 +38,8 @@ impl Disk {
         self.pending.push_back(batch);
     }
 
-    /// The batch of this number and all before it are answered.
-    pub(super) fn written(&mut self, number: u64) {
+    /// Completes batch `number` and all earlier ones.
+    pub(super) fn complete_writes(&mut self, number: u64) {
         while let Some(batch) = self.pending.pop_front_if(|batch| batch.number <= number) {
             let syncs = batch.sync;
             self.unsynced.push_back(batch);
@@ -52,11 +51,11 @@ impl Disk {
 
     fn sync(&mut self) {
         for batch in std::mem::take(&mut self.unsynced) {
-            take(&mut self.durable, batch);
+            apply_batch(&mut self.durable, batch);
         }
     }
 
-    /// The number of the newest write that waits for its answer.
+    /// Returns the number of the newest pending write.
     pub(super) fn newest_pending(&self) -> Option<u64> {
         self.pending.back().map(|batch| batch.number)
     }
@@ -74,13 +73,13 @@ impl Disk {
         bytes
     }
 
-    /// The process ends in order: the log is closed, which syncs it.
+    /// Simulates a clean shutdown, which syncs the log.
     pub(super) fn close(&mut self) {
         self.unsynced.append(&mut self.pending);
         self.sync();
     }
 
-    /// The process is killed, or the power goes. Some of the writes that were on their way may have arrived.
+    /// Simulates a kill or power loss. Some pending writes may have reached the disk.
     pub(super) fn crash(&mut self, rng: &mut Rng, counters: &mut Counters) {
         (self.full, self.hung, self.stall) = (false, false, 0);
         while let Some(mut batch) = self.pending.pop_front() {
@@ -96,11 +95,11 @@ impl Disk {
             if let Some(snapshot) = batch.snapshot.as_ref().filter(|_| rng.chance(500)) {
                 keep_newest(&mut self.durable, SavedSnapshot::from_raft(snapshot));
             } else if !batch.entries.is_empty() && rng.chance(500) {
-                // The real log notices by its checksums.
+                // The real log detects this with checksums.
                 counters.fault(Fault::WriteTorn);
                 if self.accepts_torn {
                     tear(&mut batch);
-                    take(&mut self.durable, batch);
+                    apply_batch(&mut self.durable, batch);
                 }
             }
             break;
@@ -112,7 +111,7 @@ impl Disk {
         }
     }
 
-    /// What somebody who copies the files of a running member gets.
+    /// Returns the equivalent of a copy of a running member's files.
     pub(super) fn copy(&self) -> Self {
         Self {
             durable: self.durable.clone(),
@@ -121,28 +120,28 @@ impl Disk {
         }
     }
 
-    pub(super) fn takes_writes(&self) -> bool {
+    pub(super) fn accepts_writes(&self) -> bool {
         !self.full && !self.hung
     }
 
-    pub(super) fn is_well(&self) -> bool {
-        self.takes_writes() && self.stall == 0
+    pub(super) fn is_healthy(&self) -> bool {
+        self.accepts_writes() && self.stall == 0
     }
 
-    /// An entry that was once written here.
+    /// Returns the data of a random transaction entry on this disk.
     pub(super) fn any_entry(&self, rng: &mut Rng) -> Option<Vec<u8>> {
         let transactions = self.durable.entries.iter().filter(|entry| is_transaction(entry));
         let entries: Vec<&Entry> = transactions.collect();
         rng.pick(&entries).map(|entry| entry.data.clone())
     }
 
-    /// What a starting member finds.
-    pub(super) fn restore(&self) -> Restore {
+    /// Returns the state that a starting member reads.
+    pub(super) fn restore(&self) -> DiskState {
         self.durable.clone()
     }
 }
 
-fn take(durable: &mut Restore, batch: PersistBatch) {
+fn apply_batch(durable: &mut DiskState, batch: PersistBatch) {
     if let Some(snapshot) = &batch.snapshot {
         keep_newest(durable, SavedSnapshot::from_raft(snapshot));
         durable.entries.clear();
@@ -165,7 +164,7 @@ fn take(durable: &mut Restore, batch: PersistBatch) {
     }
 }
 
-fn keep_newest(durable: &mut Restore, saved: SavedSnapshot) {
+fn keep_newest(durable: &mut DiskState, saved: SavedSnapshot) {
     let newest = durable.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
     if saved.index >= newest {
         durable.snapshot = Some(saved);
@@ -176,7 +175,7 @@ fn is_transaction(entry: &Entry) -> bool {
     entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty()
 }
 
-/// What a torn write looks like to a reader that checks nothing.
+/// Truncates a batch the way a torn write appears to a reader without checksums.
 fn tear(batch: &mut PersistBatch) {
     let keep = batch.entries.len().div_ceil(2);
     batch.entries.truncate(keep);

@@ -1,7 +1,7 @@
-//! What must hold after every step, whatever struck.
+//! Invariants that must hold after every step, regardless of faults.
 //!
-//! The first member to apply an index writes history there; every other must come to the same state. The
-//! checks read committed events and the state after them, never a member's intentions.
+//! The first member to apply an index defines the history there, and every other member must reach the same
+//! state. The checks read only committed events and the resulting state.
 
 use super::{addresses, counters::Counters};
 use shoal_core::{
@@ -13,34 +13,34 @@ use shoal_core::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// More than a message to a worker is late.
-const STATES_KEPT: usize = 1000;
+/// Number of recent states to retain. Enough to cover the longest delay of a message to a worker.
+const MAX_STATES: usize = 1000;
 
 #[derive(Debug, Default)]
 pub(super) struct History {
-    /// The state's hash at each index where some member has stood.
+    /// The state hash at each index observed on any member.
     digests: BTreeMap<u64, [u8; 32]>,
-    /// Who led in each term.
+    /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
-    /// The furthest state that any member has applied.
+    /// The newest state that any member has applied.
     pub(super) view: StoreView,
-    /// The last states that some member stood at.
+    /// The most recently observed states.
     states: BTreeMap<Position, StoreView>,
-    /// Entries that the world itself put into the log, by their bytes' index.
+    /// Indexes of the entries that the simulator injected into the log.
     pub(super) injected: BTreeSet<u64>,
     acknowledged: BTreeSet<RequestId>,
 }
 
 impl History {
-    /// A member stands at this state.
-    pub(super) fn stand(&mut self, view: StoreView, digest: [u8; 32]) -> Result<(), String> {
+    /// Records a member's state and checks it against other members at the same index.
+    pub(super) fn record_state(&mut self, view: StoreView, digest: [u8; 32]) -> Result<(), String> {
         let index = view.index();
         if *self.digests.entry(index).or_insert(digest) != digest {
-            return Err(format!("members came to different states at index {index}"));
+            return Err(format!("members diverged at index {index}"));
         }
         if index > self.view.index() {
             self.states.insert(Position::of(&view), view.clone());
-            if self.states.len() > STATES_KEPT {
+            if self.states.len() > MAX_STATES {
                 self.states.pop_first();
             }
             self.view = view;
@@ -48,12 +48,12 @@ impl History {
         Ok(())
     }
 
-    /// The state at a position, if some member stood there lately.
+    /// Returns the state at `position`, if it was observed recently.
     pub(super) fn at(&self, position: Position) -> Option<&StoreView> {
         self.states.get(&position)
     }
 
-    pub(super) fn leads(&mut self, term: u64, member: u64) -> Result<(), String> {
+    pub(super) fn record_leader(&mut self, term: u64, member: u64) -> Result<(), String> {
         let leader = *self.leaders.entry(term).or_insert(member);
         if leader == member {
             return Ok(());
@@ -61,7 +61,7 @@ impl History {
         Err(format!("members {leader} and {member} both led in term {term}"))
     }
 
-    pub(super) fn dropped(&self, index: u64) -> Result<(), String> {
+    pub(super) fn check_dropped(&self, index: u64) -> Result<(), String> {
         if self.injected.contains(&index) {
             return Ok(());
         }
@@ -70,7 +70,7 @@ impl History {
         ))
     }
 
-    /// A user was told that a write took effect.
+    /// Records an acknowledged write and checks that it is committed.
     pub(super) fn acknowledge(&mut self, request: &RequestId) -> Result<(), String> {
         self.acknowledged.insert(request.clone());
         if self.view.request_outcome(request).is_none() {
@@ -81,7 +81,7 @@ impl History {
         Ok(())
     }
 
-    /// Nothing acknowledged may be missing from the state in the end.
+    /// Checks that `view` contains every acknowledged write.
     pub(super) fn all_acknowledged_in(&self, view: &StoreView) -> Result<(), String> {
         match self
             .acknowledged
@@ -93,8 +93,8 @@ impl History {
         }
     }
 
-    /// Events that a member has just applied; `view` is the state after them.
-    pub(super) fn events(
+    /// Checks the events that a member has just applied. `view` is the state after them.
+    pub(super) fn check_events(
         &mut self,
         events: &[Event],
         view: &StoreView,
@@ -132,7 +132,7 @@ fn check_event(event: &Event) -> Result<(), String> {
         }
         (Object::Node(new), Some(Object::Node(old))) => check_count(&old.spec.labels, &new.spec.labels),
         _ if event.kind == EventKind::Updated && event.old.is_none() => Err(format!(
-            "an update of {:?} does not say what it replaced",
+            "an update event of {:?} lacks the old object",
             event.object.key()
         )),
         _ => Ok(()),
@@ -153,7 +153,7 @@ fn check_task(old: &Task, new: &Task) -> Result<(), String> {
     }
     if new.desired < old.desired && old.desired != shoal_core::model::DesiredState::Ready {
         return Err(format!(
-            "task {id} was wanted {:?} and is wanted {:?} again",
+            "task {id} went back from desired state {:?} to {:?}",
             old.desired, new.desired
         ));
     }
@@ -161,13 +161,13 @@ fn check_task(old: &Task, new: &Task) -> Result<(), String> {
         return Err(format!("task {id} moved from {:?} to {:?}", old.node, new.node));
     }
     if (&old.service, &old.slot, old.revision) != (&new.service, &new.slot, new.revision) {
-        return Err(format!("task {id} changed what it is"));
+        return Err(format!("task {id} changed its service, slot or revision"));
     }
     Ok(())
 }
 
-/// The users of this world count their updates of an object in a label: each reads, adds one and writes.
-/// An update made from a state that was no longer the current one would lose another's.
+/// Checks for lost updates. Simulated users increment a `count` label with read-modify-write, so an update
+/// based on a stale state would lose another user's increment.
 fn check_count(old: &shoal_core::model::Labels, new: &shoal_core::model::Labels) -> Result<(), String> {
     let count =
         |labels: &shoal_core::model::Labels| labels.get("count").and_then(|text| text.parse::<u64>().ok());
@@ -182,12 +182,12 @@ fn check_count(old: &shoal_core::model::Labels, new: &shoal_core::model::Labels)
     ))
 }
 
-/// Has what it reserves: placed, and not stopped yet.
+/// Returns whether the task holds its reservations: it is assigned and not terminated.
 fn is_placed(task: &Task) -> bool {
     task.status.state >= TaskState::Assigned && !task.status.state.is_terminal()
 }
 
-/// Counts for its slot: shall run and has not ended.
+/// Returns whether the task occupies its slot: it should run and is not terminated.
 fn is_live(task: &Task) -> bool {
     task.desired < shoal_core::model::DesiredState::Shutdown && !task.status.state.is_terminal()
 }
@@ -198,15 +198,16 @@ fn check_slot(view: &StoreView, service: &ServiceId, slot: &Slot) -> Result<(), 
         .map(AsRef::as_ref)
         .filter(|task| is_live(task))
         .collect();
-    // Start-first: the old task runs until the new one does. Where the service is removed meanwhile, both are stopped next.
+    // Start-first: the old task runs until the new one does. If the service was removed in the meantime, both
+    // are stopped next.
     let starts_first = view
         .service(service)
         .is_none_or(|service| service.spec.update.order == UpdateOrder::StartFirst);
-    // Stop-first on a paused node: the new task is held while it looks for another node.
+    // Stop-first on a paused node: the new task is held until another node is found.
     let is_held = live
         .iter()
         .any(|task| task.desired == shoal_core::model::DesiredState::Ready);
-    // A start-first drain replaces a running task by a later one of the same revision.
+    // A start-first drain replaces a running task with a later one of the same revision.
     let is_move = |old: &Task, new: &Task| {
         starts_first && old.sequence < new.sequence && old.status.state == TaskState::Running
     };
@@ -228,7 +229,7 @@ fn check_slot(view: &StoreView, service: &ServiceId, slot: &Slot) -> Result<(), 
 }
 
 fn check_node(view: &StoreView, node: &NodeId) -> Result<(), String> {
-    let Some(has) = view.node(node).and_then(|node| node.description.as_ref()) else {
+    let Some(capacity) = view.node(node).and_then(|node| node.description.as_ref()) else {
         return Ok(());
     };
     let mut reserved = Resources::default();
@@ -241,33 +242,36 @@ fn check_node(view: &StoreView, node: &NodeId) -> Result<(), String> {
         reserved.memory.0 += revision.task.reservations.memory.0;
         for port in revision.ports.iter().filter(|port| port.mode == PortMode::Host) {
             let same = |it: &PublishedPort| (it.published, it.protocol) == (port.published, port.protocol);
-            if ports.iter().any(|it| same(it) && addresses::meet(it, port)) {
+            if ports
+                .iter()
+                .any(|it| same(it) && addresses::addresses_overlap(it, port))
+            {
                 return Err(format!(
                     "host port {} of node {node} is taken twice: {}",
                     port.published,
-                    tasks(view, node)
+                    describe_tasks(view, node)
                 ));
             }
             ports.push(*port);
         }
     }
-    if reserved.cpu > has.resources.cpu || reserved.memory > has.resources.memory {
-        let has = has.resources;
+    if reserved.cpu > capacity.resources.cpu || reserved.memory > capacity.resources.memory {
+        let capacity = capacity.resources;
         return Err(format!(
-            "node {node} has {has:?}, its tasks reserve {reserved:?}: {}",
-            tasks(view, node)
+            "node {node} has {capacity:?}, its tasks reserve {reserved:?}: {}",
+            describe_tasks(view, node)
         ));
     }
     Ok(())
 }
 
-/// The live tasks of a node, for a failure's text.
-fn tasks(view: &StoreView, node: &NodeId) -> String {
+/// Formats the live tasks of a node for a failure message.
+fn describe_tasks(view: &StoreView, node: &NodeId) -> String {
     let live = view.tasks_on_node(node).filter(|task| is_placed(task));
     let lines = live.map(|task| {
         let version = task.meta.version.0;
         format!(
-            "{} of {} {:?}: wanted {:?}, {:?}, written at {version}",
+            "{} of {} {:?}: desired {:?}, {:?}, written at {version}",
             task.id, task.service, task.slot, task.desired, task.status.state
         )
     });

@@ -1,7 +1,7 @@
-//! Whole clusters of machines in one process, under a seeded clock, network and disk.
+//! Deterministic simulation of whole clusters in one process, with a seeded clock, network and disk.
 //!
-//! Real machines and the real planner, fake workers and users. A failure is a seed: the same seed runs
-//! the same way again, step by step. Planted bugs show that the checks find what they are there for.
+//! It runs the real state machines and planner with fake workers and users. A seed reproduces a run exactly.
+//! Planted bugs demonstrate that the checks work.
 
 mod addresses;
 mod bugs;
@@ -21,30 +21,30 @@ mod world;
 
 pub use bugs::PlantedBug;
 pub use counters::{Counters, Fault};
-pub use placements::{Fleet, Placements};
+pub use placements::{Fleet, PlacementBench};
 pub use world::Trial;
 
 use codec::PostcardCodec;
 use network::MS;
 
-/// One run.
+/// The parameters of one run.
 #[derive(Clone, Debug)]
 pub struct Options {
     pub seed: u64,
-    /// How many members the cluster has, one size after the other.
+    /// The sequence of cluster sizes to go through.
     pub sizes: Vec<usize>,
     pub workers: usize,
-    /// Simulated nanoseconds until nothing goes wrong any more.
+    /// Simulated nanoseconds after which fault injection stops.
     pub duration: u64,
     pub faults: bool,
-    /// Most faults strike while members elect a leader.
+    /// Whether most faults are injected during leader elections.
     pub contested: bool,
-    /// What the cluster must be over in time.
+    /// A failure scenario from which the cluster must recover in time.
     pub trial: Option<Trial>,
     pub bug: Option<PlantedBug>,
 }
 
-/// Each seed has one of these sequences of sizes. Most clusters have three members and keep them.
+/// The cluster size sequences from which a seed selects. Most clusters have three members throughout.
 const SIZES: [&[usize]; 10] = [
     &[3],
     &[5],
@@ -59,41 +59,41 @@ const SIZES: [&[usize]; 10] = [
 ];
 
 impl Options {
-    /// Derives the kind of run from the seed, so that neighbouring seeds cover different kinds.
-    pub fn of_seed(seed: u64) -> Self {
+    /// Derives the options from the seed, so that adjacent seeds cover different kinds of run.
+    pub fn from_seed(seed: u64) -> Self {
         Self {
             seed,
-            sizes: SIZES[part(seed, SIZES.len() as u64)].to_vec(),
-            workers: 3 + part(seed, 3),
+            sizes: SIZES[cycle_index(seed, SIZES.len() as u64)].to_vec(),
+            workers: 3 + cycle_index(seed, 3),
             duration: 40_000 * MS,
             faults: true,
-            contested: part(seed, 5) == 0,
-            // One seed in four has none.
-            trial: Trial::ALL.get(part(seed / 10, 4)).copied(),
+            contested: cycle_index(seed, 5) == 0,
+            // One seed in four has no trial.
+            trial: Trial::ALL.get(cycle_index(seed / 10, 4)).copied(),
             bug: None,
         }
     }
 }
 
-/// A seed's place in a cycle of so many.
-fn part(seed: u64, cycle: u64) -> usize {
+/// Returns `seed` modulo `cycle`.
+fn cycle_index(seed: u64, cycle: u64) -> usize {
     usize::try_from(seed % cycle).unwrap_or(0)
 }
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
     pub seed: u64,
-    /// A hash over everything that happened.
+    /// A hash of all events in the run.
     pub trace: u64,
-    /// Calls of `Machine::step`.
+    /// Number of calls to `StateMachine::step`.
     pub steps: u64,
     /// The first check that failed.
     pub failure: Option<String>,
     pub counters: Counters,
 }
 
-/// Runs one world to its end.
+/// Runs one simulation to completion.
 pub fn run(options: Options) -> Outcome {
     world::World::new(options).run()
 }

@@ -1,13 +1,15 @@
-//! Runs simulated clusters, one a seed, on all cores, and prints the seeds that failed.
+//! Runs one simulated cluster per seed on all cores and prints the seeds that failed.
 //!
-//! `--seeds N --start S` run the product as it is; `--bug NAME` with a planted bug; `--planted` looks for
-//! every planted bug within as many seeds; `--placements` prints placements a second, one line a sample;
-//! `--sessions` prints the milliseconds that many workers' sessions cost, a word and a sample on each line.
-//! Exit code 1 means that something was found that should not be there, or not found that should.
+//! - `--seeds N --start S` tests the unmodified product; `--bug NAME` adds a planted bug.
+//! - `--planted` checks that every planted bug is detected within that many seeds.
+//! - `--placements` prints placements per second, one sample per line.
+//! - `--sessions` prints the cost of many worker sessions in milliseconds, one label and sample per line.
+//!
+//! Exit code 1 means that a check failed or a planted bug went undetected.
 
 use shoal_core::model::TaskId;
-use shoal_machine::Planted;
-use shoal_sim::{Counters, Fleet, Options, Outcome, Placements, PlantedBug, run};
+use shoal_machine::BugSelection;
+use shoal_sim::{Counters, Fleet, Options, Outcome, PlacementBench, PlantedBug, run};
 use std::{
     io::{self, Write as _},
     num::NonZero,
@@ -20,19 +22,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// From so many seeds on, every fault must have struck and every wait code must have been seen.
-const SEEDS_THAT_PROVE: u64 = 100;
+/// With at least this many seeds, every fault and every wait code must occur.
+const MIN_SEEDS_FOR_COVERAGE: u64 = 100;
 
-/// Placements are measured on so many nodes, with so many tasks a sample.
+/// The number of nodes, and of tasks per sample, in the placement benchmark.
 const NODES: usize = 5_000;
 const TASKS: u32 = 20_000;
 const SAMPLES: usize = 5;
 
-/// Sessions are measured with so many published endpoints.
+/// The number of published endpoints in the session benchmark.
 const ENDPOINTS: u32 = 10_000;
 
-/// Sessions that are timed together: more than the driver takes between two ticks.
-const SESSIONS_TOGETHER: usize = 100;
+/// The number of sessions timed as one batch. More than the driver handles between two ticks.
+const SESSION_BATCH: usize = 100;
 
 #[derive(Clone, Copy)]
 struct Arguments {
@@ -58,7 +60,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    // A panic of a member is a finding with a seed, printed as such.
+    // A member's panic is reported as a failure with its seed.
     std::panic::set_hook(Box::new(|_| {}));
     let result = match arguments.mode {
         Mode::Seeds => run_seeds(&arguments),
@@ -108,31 +110,31 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, Strin
                 };
                 let bug = PlantedBug::from_name(&name);
                 parsed.bug =
-                    Some(bug.ok_or_else(|| format!("no bug is called {name:?}; known are {}", names()))?);
+                    Some(bug.ok_or_else(|| format!("unknown bug {name:?}; expected one of {}", names()))?);
             }
             other => return Err(format!("unknown argument {other:?}")),
         }
     }
-    if !Planted::POSSIBLE && (parsed.bug.is_some() || matches!(parsed.mode, Mode::Planted)) {
+    if !BugSelection::POSSIBLE && (parsed.bug.is_some() || matches!(parsed.mode, Mode::Planted)) {
         return Err("bugs can only be planted in a build with the feature planted-bugs".to_owned());
     }
     Ok(parsed)
 }
 
-/// Runs seeds from `start` on all cores until they are done or a visit says that it is enough.
-fn each_seed(arguments: &Arguments, visit: impl Fn(Outcome) -> bool + Sync) {
-    let (next, enough) = (AtomicU64::new(0), AtomicBool::new(false));
+/// Runs seeds from `start` on all cores until all are done or `visit` returns true.
+fn for_each_seed(arguments: &Arguments, visit: impl Fn(Outcome) -> bool + Sync) {
+    let (next, stop) = (AtomicU64::new(0), AtomicBool::new(false));
     let work = || {
-        while !enough.load(Ordering::Relaxed) {
+        while !stop.load(Ordering::Relaxed) {
             let number = next.fetch_add(1, Ordering::Relaxed);
             if number >= arguments.seeds {
                 return;
             }
             let outcome = run(Options {
                 bug: arguments.bug,
-                ..Options::of_seed(arguments.start + number)
+                ..Options::from_seed(arguments.start + number)
             });
-            enough.fetch_or(visit(outcome), Ordering::Relaxed);
+            stop.fetch_or(visit(outcome), Ordering::Relaxed);
         }
     };
     let threads = thread::available_parallelism().map_or(1, NonZero::get);
@@ -144,9 +146,9 @@ fn each_seed(arguments: &Arguments, visit: impl Fn(Outcome) -> bool + Sync) {
 }
 
 fn run_seeds(arguments: &Arguments) -> io::Result<bool> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let total = Mutex::new((0_u64, Vec::new(), Counters::default()));
-    each_seed(arguments, |outcome| {
+    for_each_seed(arguments, |outcome| {
         if let Ok(mut total) = total.lock() {
             total.0 += outcome.steps;
             total.2.add(&outcome.counters);
@@ -162,7 +164,7 @@ fn run_seeds(arguments: &Arguments) -> io::Result<bool> {
     for (seed, failure) in &failed {
         writeln!(out, "seed {seed}: {failure}")?;
     }
-    let time = begun.elapsed().as_secs_f64();
+    let time = started.elapsed().as_secs_f64();
     let rate = steps as f64 / time;
     let (seeds, count) = (arguments.seeds, failed.len());
     writeln!(
@@ -172,8 +174,8 @@ fn run_seeds(arguments: &Arguments) -> io::Result<bool> {
     print_counters(&mut out, &counters)?;
     let (faults, waits) = (counters.missing_faults(), counters.missing_waits());
     writeln!(out, "never struck: {faults:?}; never waited: {waits:?}")?;
-    let proves = seeds < SEEDS_THAT_PROVE || (faults.is_empty() && waits.is_empty());
-    Ok(failed.is_empty() && proves)
+    let covered = seeds < MIN_SEEDS_FOR_COVERAGE || (faults.is_empty() && waits.is_empty());
+    Ok(failed.is_empty() && covered)
 }
 
 fn print_counters(out: &mut io::Stdout, counters: &Counters) -> io::Result<()> {
@@ -204,7 +206,7 @@ fn find_planted(arguments: &Arguments) -> io::Result<bool> {
             bug: Some(*bug),
             ..*arguments
         };
-        each_seed(&arguments, |outcome| {
+        for_each_seed(&arguments, |outcome| {
             let Some(failure) = outcome.failure else {
                 return false;
             };
@@ -229,16 +231,16 @@ fn find_planted(arguments: &Arguments) -> io::Result<bool> {
 }
 
 fn measure_placements() -> io::Result<bool> {
-    let mut cluster = Placements::prepare(NODES).map_err(io::Error::other)?;
+    let mut cluster = PlacementBench::prepare(NODES).map_err(io::Error::other)?;
     let mut out = io::stdout();
     for sample in 0..SAMPLES {
-        let begun = Instant::now();
+        let started = Instant::now();
         let placed = cluster.place(&format!("sample-{sample}"), TASKS);
-        let time = begun.elapsed().as_secs_f64();
+        let time = started.elapsed().as_secs_f64();
         if placed != usize::try_from(TASKS).unwrap_or(0) {
-            let why = &cluster.refused;
+            let error = &cluster.last_error;
             return Err(io::Error::other(format!(
-                "{placed} of {TASKS} tasks were placed; refused: {why:?}"
+                "{placed} of {TASKS} tasks were placed; refused: {error:?}"
             )));
         }
         writeln!(out, "{:.0}", placed as f64 / time)?;
@@ -246,39 +248,39 @@ fn measure_placements() -> io::Result<bool> {
     Ok(true)
 }
 
-/// From a worker's report until each of 100 nodes has the diff.
+/// Measures the time from a worker's report until each of 100 nodes has the diff.
 fn measure_changes() -> io::Result<()> {
     let nodes = 100;
     let mut fleet = Fleet::prepare(nodes, ENDPOINTS).map_err(io::Error::other)?;
     fleet.connect(0..nodes);
-    // The sessions' first messages are no part of a change.
-    let begun = Instant::now();
+    // The sessions' initial messages are timed separately.
+    let started = Instant::now();
     fleet.catch_up().map_err(io::Error::other)?;
-    print_time("open", begun.elapsed())?;
+    print_time("open", started.elapsed())?;
     for node in 0..20 {
-        let begun = Instant::now();
+        let started = Instant::now();
         let ended = fleet.fail_task(node).map_err(io::Error::other)?;
         deliver_to_all(&mut fleet, &ended, nodes)?;
-        print_time("change", begun.elapsed())?;
+        print_time("change", started.elapsed())?;
     }
     Ok(())
 }
 
-/// 1,000 nodes come back, and have missed a change.
+/// Measures the reconnection of 1,000 nodes that have missed a change.
 fn measure_reconnects() -> io::Result<()> {
     let nodes = 1_000;
     let mut fleet = Fleet::prepare(nodes, ENDPOINTS).map_err(io::Error::other)?;
     for node in 0..SAMPLES {
         fleet.connect(node..node + 1);
         let ended = fleet.fail_task(node).map_err(io::Error::other)?;
-        let (begun, mut longest) = (Instant::now(), Duration::ZERO);
-        for first in (0..nodes).step_by(SESSIONS_TOGETHER) {
+        let (started, mut longest) = (Instant::now(), Duration::ZERO);
+        for first in (0..nodes).step_by(SESSION_BATCH) {
             let step = Instant::now();
-            fleet.connect(first..first + SESSIONS_TOGETHER);
+            fleet.connect(first..first + SESSION_BATCH);
             longest = longest.max(step.elapsed());
         }
         deliver_to_all(&mut fleet, &ended, nodes)?;
-        print_time("reconnect", begun.elapsed())?;
+        print_time("reconnect", started.elapsed())?;
         print_time("step", longest)?;
         fleet.disconnect(0..nodes);
     }
@@ -294,6 +296,6 @@ fn deliver_to_all(fleet: &mut Fleet, ended: &TaskId, nodes: usize) -> io::Result
     }
 }
 
-fn print_time(word: &str, time: Duration) -> io::Result<()> {
-    writeln!(io::stdout(), "{word} {:.3}", time.as_secs_f64() * 1000.0)
+fn print_time(label: &str, time: Duration) -> io::Result<()> {
+    writeln!(io::stdout(), "{label} {:.3}", time.as_secs_f64() * 1000.0)
 }

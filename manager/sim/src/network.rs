@@ -1,7 +1,7 @@
-//! The network: latency, loss, repetition, lateness, and links that are cut in one direction or both.
+//! The simulated network: latency, loss, duplication, delay, and links cut in one or both directions.
 //!
-//! Raft and peer messages may be lost, repeated and overtake each other. Sessions are streams: in order,
-//! and broken as a whole when something in them is lost.
+//! Raft and peer messages may be lost, duplicated and reordered. Sessions are ordered streams that break as a
+//! whole when a message is lost.
 
 use super::{
     counters::{Counters, Fault},
@@ -9,7 +9,7 @@ use super::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// An end of a link.
+/// One end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Endpoint {
     Member(usize),
@@ -20,11 +20,11 @@ pub(super) enum Endpoint {
 #[derive(Debug, Default)]
 pub(super) struct Network {
     cut: BTreeSet<(Endpoint, Endpoint)>,
-    /// Of a thousand messages.
+    /// Probabilities per thousand messages.
     pub(super) loss: u32,
-    pub(super) repeat: u32,
+    pub(super) duplicate: u32,
     pub(super) late: u32,
-    /// When the last message of a stream arrives: none overtakes it.
+    /// The arrival time of each stream's last message, which later messages must not overtake.
     streams: BTreeMap<(Endpoint, Endpoint), u64>,
 }
 
@@ -37,19 +37,19 @@ impl Network {
 
     pub(super) fn heal(&mut self) {
         self.cut.clear();
-        (self.loss, self.repeat, self.late) = (0, 0, 0);
+        (self.loss, self.duplicate, self.late) = (0, 0, 0);
     }
 
-    pub(super) fn mend(&mut self, from: Endpoint, to: Endpoint) {
+    pub(super) fn restore_link(&mut self, from: Endpoint, to: Endpoint) {
         self.cut.remove(&(from, to));
     }
 
-    /// Is no link cut, and nothing lost, repeated or late?
-    pub(super) fn is_whole(&self) -> bool {
-        self.cut.is_empty() && (self.loss, self.repeat, self.late) == (0, 0, 0)
+    /// Returns whether no link is cut and no messages are lost, duplicated or delayed.
+    pub(super) fn is_healthy(&self) -> bool {
+        self.cut.is_empty() && (self.loss, self.duplicate, self.late) == (0, 0, 0)
     }
 
-    /// When a message arrives: never, once, or more often.
+    /// Returns the arrival times of a message: none if it is lost, several if it is duplicated.
     pub(super) fn datagram(
         &mut self,
         rng: &mut Rng,
@@ -69,14 +69,14 @@ impl Network {
             counters.fault(Fault::MessageLate);
             times[0] += rng.between(20 * MS, 900 * MS);
         }
-        if rng.chance(self.repeat) {
+        if rng.chance(self.duplicate) {
             counters.fault(Fault::MessageRepeated);
             times.push(now + latency(rng) + rng.between(0, 300 * MS));
         }
         times
     }
 
-    /// When a message of a stream arrives; `None` breaks the stream.
+    /// Returns the arrival time of a stream message, or `None` if the stream breaks.
     pub(super) fn stream(&mut self, rng: &mut Rng, now: u64, link: (Endpoint, Endpoint)) -> Option<u64> {
         if self.cut.contains(&link) || rng.chance(self.loss / 8) {
             return None;

@@ -1,14 +1,15 @@
-//! How many tasks a second three machines place on thousands of nodes: no network, no disk, one thread.
+//! Benchmarks task placement by three state machines on thousands of nodes, on one thread without network or
+//! disk.
 //!
-//! The machines are the product's, with the product's planner; messages are handed over at once and a
-//! write counts as synced when it was asked for. Time is measured by the caller.
+//! It uses the production state machine and planner. Messages are delivered instantly and writes count as
+//! synced immediately. The caller measures the time.
 
 mod fleet;
 
 pub use fleet::Fleet;
 
 use super::{
-    client::{added, node},
+    client::{add_node_request, node},
     codec::PostcardCodec,
     network::MS,
 };
@@ -21,33 +22,34 @@ use shoal_core::{
     request::Request,
 };
 use shoal_machine::{
-    CorePlanning, Input, Machine, MachineConfig, Now, Output, ProposeError, RestoreError, Restored, Token,
+    CorePlanning, Input, MachineConfig, Now, Output, ProposeError, RestoreError, RestoredState, StateMachine,
+    Token,
 };
 use std::collections::VecDeque;
 
-/// Three machines that answer each other at once.
+/// Three state machines connected without latency.
 #[derive(Debug)]
-pub struct Placements {
-    machines: Vec<Machine>,
+pub struct PlacementBench {
+    machines: Vec<StateMachine>,
     inputs: VecDeque<(usize, Input)>,
     now: u64,
-    asked: u64,
+    last_token: u64,
     ids: IdGen,
     /// The leader's outputs for sessions and watchers, if the caller collects them.
     collected: Option<Vec<Output>>,
-    /// Why the last write that failed did.
-    pub refused: Option<ProposeError>,
+    /// The error of the last failed write.
+    pub last_error: Option<ProposeError>,
 }
 
-impl Placements {
-    /// A cluster of three members that lead, follow, and know so many ready nodes.
+impl PlacementBench {
+    /// Creates a three-member cluster with an established leader and `nodes` ready nodes.
     pub fn prepare(nodes: usize) -> Result<Self, RestoreError> {
         let machines = (1..=3)
             .map(|id| {
-                let mut restored = Restored::default();
+                let mut restored = RestoredState::default();
                 restored.conf_state.voters = vec![1, 2, 3];
                 let config = MachineConfig::new(id, id, IdGen::from_number(id));
-                Machine::new(
+                StateMachine::new(
                     config,
                     Box::new(PostcardCodec),
                     Box::new(CorePlanning::new()),
@@ -59,19 +61,19 @@ impl Placements {
             machines,
             inputs: VecDeque::new(),
             now: 0,
-            asked: 0,
+            last_token: 0,
             ids: IdGen::from_number(99),
-            refused: None,
+            last_error: None,
             collected: None,
         };
         while cluster.leader().is_none() {
             cluster.tick();
         }
-        cluster.found(nodes);
+        cluster.bootstrap(nodes);
         Ok(cluster)
     }
 
-    /// Creates a service of so many replicas; gives back how many of its tasks every member has placed.
+    /// Creates a service and returns the number of its tasks that are assigned on every member.
     pub fn place(&mut self, name: &str, replicas: u32) -> usize {
         self.place_with_ports(name, replicas, Vec::new())
     }
@@ -97,9 +99,9 @@ impl Placements {
             ports,
             ..ServiceSpec::default()
         };
-        self.ask(Request::CreateService { spec });
+        self.propose(Request::CreateService { spec });
         self.settle();
-        let placed = |machine: &Machine| {
+        let placed = |machine: &StateMachine| {
             let view = machine.view();
             let Some(service) = view.service_by_name(name) else {
                 return 0;
@@ -111,7 +113,7 @@ impl Placements {
         self.machines.iter().map(placed).min().unwrap_or(0)
     }
 
-    fn found(&mut self, nodes: usize) {
+    fn bootstrap(&mut self, nodes: usize) {
         let cluster = Cluster {
             id: ClusterId::mint(&mut self.ids),
             meta: Meta::default(),
@@ -119,13 +121,13 @@ impl Placements {
             status: ClusterStatus::default(),
         };
         let first = node(NodeId::mint(&mut self.ids), Role::Manager);
-        self.ask(Request::Bootstrap {
+        self.propose(Request::Bootstrap {
             cluster: Box::new(cluster),
             node: Box::new(first),
         });
         let workers: Vec<NodeId> = (0..nodes).map(|_| NodeId::mint(&mut self.ids)).collect();
         for id in &workers {
-            self.ask(added(Box::new(node(id.clone(), Role::Worker))));
+            self.propose(add_node_request(Box::new(node(id.clone(), Role::Worker))));
             self.settle();
         }
         let description = NodeDescription {
@@ -151,13 +153,13 @@ impl Placements {
     }
 
     fn leader(&self) -> Option<usize> {
-        self.machines.iter().position(Machine::is_established)
+        self.machines.iter().position(StateMachine::is_established)
     }
 
-    fn ask(&mut self, request: Request) {
-        self.asked += 1;
+    fn propose(&mut self, request: Request) {
+        self.last_token += 1;
         let input = Input::Propose {
-            token: Token(self.asked),
+            token: Token(self.last_token),
             request: Box::new(request),
             id: None,
         };
@@ -171,7 +173,7 @@ impl Placements {
         self.drain();
     }
 
-    /// Until nobody has anything left to do, and with a heartbeat everyone knows what is committed.
+    /// Runs until no work is left and a heartbeat has spread the commit index.
     fn settle(&mut self) {
         self.drain();
         while let Some(index) = self
@@ -218,7 +220,7 @@ impl Placements {
             })),
             Output::Reply {
                 result: Err(error), ..
-            } => self.refused = Some(error),
+            } => self.last_error = Some(error),
             other => {
                 if let Some(collected) = &mut self.collected
                     && self.machines[index].is_established()

@@ -1,6 +1,4 @@
-//! The one source of chance in a simulated world: the same seed gives the same draws.
-//!
-//! Used by everything in the world; nothing in it draws from anywhere else.
+//! The simulation's only source of randomness. The same seed yields the same sequence.
 
 use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 
@@ -12,12 +10,12 @@ impl Rng {
         Self(SmallRng::seed_from_u64(seed))
     }
 
-    /// True in so many of a thousand draws.
+    /// Returns true with a probability of `permille` in 1000.
     pub(super) fn chance(&mut self, permille: u32) -> bool {
         self.0.random_range(0..1000) < permille
     }
 
-    /// At least `low`, below `high`.
+    /// Returns a number in `low..high`.
     pub(super) fn between(&mut self, low: u64, high: u64) -> u64 {
         self.0.random_range(low..high)
     }

@@ -1,38 +1,39 @@
-//! The simulator's own promises.
+//! Tests of the simulator itself.
 
 use super::*;
 
 #[test]
-fn the_same_seed_runs_the_same_way() {
+fn same_seed_is_deterministic() {
     for seed in [1, 4] {
-        let first = run(Options::of_seed(seed));
-        let again = run(Options::of_seed(seed));
+        let first = run(Options::from_seed(seed));
+        let again = run(Options::from_seed(seed));
         assert_eq!(first, again);
     }
 }
 
-/// This one's trial could begin only just before the world healed: the disk that was nearly full had room again.
+/// With this seed the trial could start only just before faults end, when the nearly full disk gets space
+/// again.
 #[test]
-fn a_trial_that_would_be_cut_short_does_not_begin() {
-    assert_eq!(run(Options::of_seed(1814)).failure, None);
+fn skips_trial_that_would_be_cut_short() {
+    assert_eq!(run(Options::from_seed(1814)).failure, None);
 }
 
 #[test]
-fn nobody_is_elected_for_a_link_that_loses_one_direction() {
+fn one_way_link_causes_no_election() {
     let outcome = run(Options {
         trial: Some(Trial::OneWayLink),
-        ..Options::of_seed(30)
+        ..Options::from_seed(30)
     });
     assert_eq!(outcome.failure, None);
 }
 
-/// `cargo xtask sim` finds all of them.
+/// `cargo xtask sim` checks all planted bugs.
 #[cfg(feature = "planted-bugs")]
 #[test]
-fn a_planted_bug_is_found() {
+fn detects_planted_bug() {
     let outcome = run(Options {
         bug: Some(PlantedBug::AnsweredBeforeCommit),
-        ..Options::of_seed(1)
+        ..Options::from_seed(1)
     });
     let failure = outcome.failure.unwrap();
     assert!(failure.contains("before it was committed"), "{failure}");

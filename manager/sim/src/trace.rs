@@ -1,6 +1,6 @@
-//! A hash over everything that happened: two runs of one seed must have the same.
+//! A hash of all events in a run. Two runs with the same seed must produce the same hash.
 //!
-//! Fed by the world at each step; never influences what happens.
+//! The world updates it at each step. It never influences the run.
 
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
@@ -8,8 +8,8 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 pub(super) struct Trace(DefaultHasher);
 
 impl Trace {
-    pub(super) fn add(&mut self, what: impl Hash) {
-        what.hash(&mut self.0);
+    pub(super) fn add(&mut self, value: impl Hash) {
+        value.hash(&mut self.0);
     }
 
     pub(super) fn finish(&self) -> u64 {

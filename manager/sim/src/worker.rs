@@ -1,13 +1,13 @@
-//! A fake worker: takes assignments, walks tasks through their states, reports, beats.
+//! A fake worker that accepts assignments, advances tasks through their states, and sends reports and
+//! heartbeats.
 //!
-//! It is as careful as the real one has to be: it refuses an assignment older than what it holds, asks
-//! for everything when a diff does not fit, reports again what was not taken, and keeps its tasks and
-//! assignments through a restart of its process.
+//! Like the real worker, it rejects stale assignments, requests a resync when a diff does not apply, resends
+//! unacknowledged reports, and keeps its tasks and assignments across a restart.
 
-mod held;
+mod fake_task;
 
 use super::{counters::Counters, network::MS, rng::Rng};
-use held::Held;
+use fake_task::FakeTask;
 use ipnet::{IpNet, Ipv4Net};
 use shoal_core::{
     dispatcher::{Assignments, NetworkTables, Position, TablesDiff, TaskReport},
@@ -21,36 +21,35 @@ use std::{
     net::Ipv4Addr,
 };
 
-/// Between two heartbeats.
-const HEARTBEAT: u64 = 1000 * MS;
-/// What was not taken is reported again after this.
-const REPORT_AGAIN: u64 = 1500 * MS;
-/// A session in which nothing is taken for so long is given up.
-const SESSION_PATIENCE: u64 = 4000 * MS;
+const HEARTBEAT_INTERVAL: u64 = 1000 * MS;
+/// Unacknowledged reports are resent after this time.
+const REPORT_RETRY_INTERVAL: u64 = 1500 * MS;
+/// A session that makes no progress for this long is abandoned.
+const SESSION_TIMEOUT: u64 = 4000 * MS;
 
 #[derive(Debug)]
 pub(super) struct Worker {
     pub(super) node: NodeId,
     pub(super) description: NodeDescription,
     pub(super) session: Option<Session>,
-    /// Counts sessions, so that what belongs to an old one is known.
+    /// The session counter, used to recognize messages of old sessions.
     pub(super) sessions: u64,
     pub(super) running: bool,
     pub(super) incarnation: u64,
     pub(super) held: Option<Position>,
-    /// As of `held`.
+    /// The network tables as of `held`.
     pub(super) tables: NetworkTables,
-    pub(super) tasks: BTreeMap<TaskId, Held>,
-    /// Tasks that were taken back: a careful manager never assigns them again.
-    gone: BTreeSet<TaskId>,
+    pub(super) tasks: BTreeMap<TaskId, FakeTask>,
+    /// Tasks that were unassigned. A correct manager never assigns them again.
+    unassigned: BTreeSet<TaskId>,
     dirty: BTreeSet<TaskId>,
     sequence: u64,
     next_heartbeat: u64,
-    /// A planted bug: an older assignment is taken.
-    pub(super) takes_stale: bool,
-    /// A planted bug: the tables of an older assignment are.
-    pub(super) takes_stale_tables: bool,
-    /// Tasks fail by themselves.
+    /// A planted bug: stale assignments are accepted.
+    pub(super) accepts_stale: bool,
+    /// A planted bug: the network tables of stale assignments are accepted.
+    pub(super) accepts_stale_tables: bool,
+    /// Whether tasks fail at random.
     pub(super) fails_tasks: bool,
 }
 
@@ -58,16 +57,16 @@ pub(super) struct Worker {
 pub(super) struct Session {
     pub(super) id: u64,
     pub(super) member: usize,
-    /// Reports sent and not taken: their sequence and when they were sent first.
-    unanswered: Option<(u64, u64)>,
+    /// The sequence number and send time of the unacknowledged reports.
+    unacknowledged: Option<(u64, u64)>,
     pub(super) opened: bool,
 }
 
-/// From a worker to a manager.
+/// A message from a worker to a manager.
 #[derive(Clone, Debug)]
-pub(super) enum Up {
+pub(super) enum WorkerMessage {
     Open(Box<NodeDescription>),
-    /// With the position of its tables.
+    /// Carries the position of the worker's network tables.
     Heartbeat(Position),
     Reports {
         sequence: u64,
@@ -76,9 +75,9 @@ pub(super) enum Up {
     Resync,
 }
 
-/// From a manager to a worker.
+/// A message from a manager to a worker.
 #[derive(Clone, Debug)]
-pub(super) enum Down {
+pub(super) enum ManagerMessage {
     Assignments(Box<Assignments>),
     ReportsTaken(u64),
 }
@@ -107,9 +106,10 @@ impl Worker {
                     next_key: None,
                     userspace: false,
                 }),
-                // The second subnet of the default pool is this host's own. Another is in a VPN that takes everything and has
+                // Worker 0 has a route in the default pool's second subnet. Worker 1 is in a VPN whose routes
+                // cover everything, including the whole pool.
                 routes: match number {
-                    0 => vec![taken_range()],
+                    0 => vec![host_subnet()],
                     1 => ["0.0.0.0/1", "128.0.0.0/1", "10.128.0.0/9"]
                         .iter()
                         .filter_map(|route| route.parse().ok())
@@ -125,56 +125,64 @@ impl Worker {
             held: None,
             tables: NetworkTables::default(),
             tasks: BTreeMap::new(),
-            gone: BTreeSet::new(),
+            unassigned: BTreeSet::new(),
             dirty: BTreeSet::new(),
             sequence: 0,
             next_heartbeat: 0,
-            takes_stale: false,
-            takes_stale_tables: false,
+            accepts_stale: false,
+            accepts_stale_tables: false,
             fails_tasks: true,
         }
     }
 
-    /// Opens a new session on that member.
-    pub(super) fn connect(&mut self, member: usize) -> Vec<Up> {
+    /// Opens a new session on `member`.
+    pub(super) fn connect(&mut self, member: usize) -> Vec<WorkerMessage> {
         self.sessions += 1;
         self.session = Some(Session {
             id: self.sessions,
             member,
-            unanswered: None,
+            unacknowledged: None,
             opened: false,
         });
         self.dirty.extend(self.tasks.keys().cloned());
-        vec![Up::Open(Box::new(self.description.clone()))]
+        vec![WorkerMessage::Open(Box::new(self.description.clone()))]
     }
 
-    /// The process ends; containers and what was written of assignments stay.
+    /// Restarts the process. Containers and persisted assignments survive.
     pub(super) fn restart(&mut self) {
         self.session = None;
         self.incarnation += 1;
         self.dirty.extend(self.tasks.keys().cloned());
     }
 
-    /// What a manager said. Returns what to answer, or what is wrong with it.
-    pub(super) fn hear(&mut self, down: Down, now: u64) -> Result<Vec<Up>, String> {
-        match down {
-            Down::ReportsTaken(sequence) => {
+    /// Handles a message from a manager. Returns the responses, or the violated invariant.
+    pub(super) fn receive(
+        &mut self,
+        message: ManagerMessage,
+        now: u64,
+    ) -> Result<Vec<WorkerMessage>, String> {
+        match message {
+            ManagerMessage::ReportsTaken(sequence) => {
                 if let Some(session) = &mut self.session
-                    && session.unanswered.is_some_and(|(sent, _)| sent <= sequence)
+                    && session.unacknowledged.is_some_and(|(sent, _)| sent <= sequence)
                 {
-                    session.unanswered = None;
+                    session.unacknowledged = None;
                 }
                 Ok(Vec::new())
             }
-            Down::Assignments(assignments) => self.take(*assignments, now),
+            ManagerMessage::Assignments(assignments) => self.apply_assignments(*assignments, now),
         }
     }
 
-    fn take(&mut self, assignments: Assignments, now: u64) -> Result<Vec<Up>, String> {
+    fn apply_assignments(
+        &mut self,
+        assignments: Assignments,
+        now: u64,
+    ) -> Result<Vec<WorkerMessage>, String> {
         let stale = self.held.is_some_and(|held| assignments.position < held);
-        if stale && !self.takes_stale {
-            if self.takes_stale_tables {
-                self.take_tables(assignments.prev, &assignments.tables);
+        if stale && !self.accepts_stale {
+            if self.accepts_stale_tables {
+                self.apply_tables(assignments.prev, &assignments.tables);
             }
             return Ok(Vec::new());
         }
@@ -182,14 +190,14 @@ impl Worker {
             session.opened = true;
         }
         match assignments.prev {
-            Some(prev) if Some(prev) != self.held => return Ok(vec![Up::Resync]),
+            Some(prev) if Some(prev) != self.held => return Ok(vec![WorkerMessage::Resync]),
             Some(_) => {}
             None => {
-                let named: BTreeSet<&TaskId> = assignments.tasks.iter().map(|task| &task.task.id).collect();
+                let listed: BTreeSet<&TaskId> = assignments.tasks.iter().map(|task| &task.task.id).collect();
                 let missing = self
                     .tasks
                     .keys()
-                    .filter(|id| !named.contains(id))
+                    .filter(|id| !listed.contains(id))
                     .cloned()
                     .collect::<Vec<_>>();
                 for id in missing {
@@ -197,8 +205,8 @@ impl Worker {
                 }
             }
         }
-        // Before any task hears of it: what shall stop gets no new connections from here on.
-        self.take_tables(assignments.prev, &assignments.tables);
+        // Apply the tables first, so that a task gets no new connections once it is asked to stop.
+        self.apply_tables(assignments.prev, &assignments.tables);
         for assignment in &assignments.tasks {
             let task = &assignment.task;
             if task.node.as_ref() != Some(&self.node) {
@@ -218,14 +226,14 @@ impl Worker {
         Ok(Vec::new())
     }
 
-    fn take_tables(&mut self, prev: Option<Position>, tables: &TablesDiff) {
+    fn apply_tables(&mut self, prev: Option<Position>, tables: &TablesDiff) {
         if prev.is_none() {
             self.tables = NetworkTables::default();
         }
         self.tables.apply(tables);
     }
 
-    /// What was asked to stop is nobody's target any more.
+    /// Checks that stopping tasks receive no new connections.
     fn check_stopping(&self) -> Result<(), String> {
         let stopping = self
             .tasks
@@ -238,7 +246,7 @@ impl Worker {
                 .get(id)
                 .is_some_and(|endpoint| !endpoint.draining)
             {
-                return Err(format!("task {id} shall stop and still gets new connections"));
+                return Err(format!("task {id} is stopping but still gets new connections"));
             }
         }
         Ok(())
@@ -251,8 +259,8 @@ impl Worker {
         hold_until: u64,
         now: u64,
     ) -> Result<(), String> {
-        if self.gone.contains(id) {
-            return Err(format!("task {id} was assigned again after it was taken back"));
+        if self.unassigned.contains(id) {
+            return Err(format!("task {id} was assigned again after it was unassigned"));
         }
         if let Some(held) = self.tasks.get_mut(id) {
             if desired < held.desired && held.desired >= DesiredState::Shutdown {
@@ -264,71 +272,72 @@ impl Worker {
             held.hold_until = hold_until;
             return Ok(());
         }
-        self.tasks.insert(id.clone(), Held::new(desired, hold_until, now));
+        self.tasks
+            .insert(id.clone(), FakeTask::new(desired, hold_until, now));
         Ok(())
     }
 
     fn forget(&mut self, id: &TaskId) {
         if self.tasks.remove(id).is_some() {
             self.dirty.remove(id);
-            self.gone.insert(id.clone());
+            self.unassigned.insert(id.clone());
         }
     }
 
-    /// A little later: tasks move, and what there is to say is said.
-    pub(super) fn advance(&mut self, now: u64, rng: &mut Rng, counters: &mut Counters) -> Vec<Up> {
+    /// Advances the tasks and returns the messages that are due.
+    pub(super) fn advance(&mut self, now: u64, rng: &mut Rng, counters: &mut Counters) -> Vec<WorkerMessage> {
         let connected = self.session.as_ref().is_some_and(|session| session.opened);
         for (id, held) in &mut self.tasks {
             if held.next_move <= now && held.advance(now, connected, self.fails_tasks, (rng, counters)) {
                 self.dirty.insert(id.clone());
             }
         }
-        self.speak(now)
+        self.due_messages(now)
     }
 
-    fn speak(&mut self, now: u64) -> Vec<Up> {
-        let mut ups = Vec::new();
+    fn due_messages(&mut self, now: u64) -> Vec<WorkerMessage> {
+        let mut messages = Vec::new();
         let Some(session) = &mut self.session else {
-            return ups;
+            return messages;
         };
         if now >= self.next_heartbeat {
-            self.next_heartbeat = now + HEARTBEAT;
-            ups.push(Up::Heartbeat(self.held.unwrap_or_default()));
+            self.next_heartbeat = now + HEARTBEAT_INTERVAL;
+            messages.push(WorkerMessage::Heartbeat(self.held.unwrap_or_default()));
         }
         if session
-            .unanswered
-            .is_some_and(|(_, since)| now >= since + REPORT_AGAIN)
+            .unacknowledged
+            .is_some_and(|(_, since)| now >= since + REPORT_RETRY_INTERVAL)
         {
-            session.unanswered = None;
+            session.unacknowledged = None;
             self.dirty.extend(self.tasks.keys().cloned());
         }
-        if session.unanswered.is_none() && !self.dirty.is_empty() {
+        if session.unacknowledged.is_none() && !self.dirty.is_empty() {
             self.sequence += 1;
-            session.unanswered = Some((self.sequence, now));
+            session.unacknowledged = Some((self.sequence, now));
             let dirty = std::mem::take(&mut self.dirty);
             let reports = dirty
                 .iter()
                 .filter_map(|id| Some(self.tasks.get(id)?.report(id, now)))
                 .collect();
-            ups.push(Up::Reports {
+            messages.push(WorkerMessage::Reports {
                 sequence: self.sequence,
                 reports,
             });
         }
-        ups
+        messages
     }
 
-    /// Has the session proved useless?
-    pub(super) fn gives_up(&self, now: u64, opened_at: u64) -> bool {
+    /// Returns whether the session has timed out.
+    pub(super) fn session_timed_out(&self, now: u64, opened_at: u64) -> bool {
         self.session.as_ref().is_some_and(|session| {
             let silent = session
-                .unanswered
-                .is_some_and(|(_, since)| now >= since + SESSION_PATIENCE);
-            silent || (!session.opened && now >= opened_at + SESSION_PATIENCE)
+                .unacknowledged
+                .is_some_and(|(_, since)| now >= since + SESSION_TIMEOUT);
+            silent || (!session.opened && now >= opened_at + SESSION_TIMEOUT)
         })
     }
 }
 
-fn taken_range() -> IpNet {
+fn host_subnet() -> IpNet {
     IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(10, 128, 4, 0), 24))
 }

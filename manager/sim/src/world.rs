@@ -1,9 +1,9 @@
-//! The simulated world: members, workers and users around one queue of events in simulated time.
+//! The simulated world: members, workers and users driven by one event queue in simulated time.
 //!
-//! Everything that happens is an event at a time; the seed decides the times and what goes wrong. Checks
-//! run after every step of a member, and the first one that fails ends the run.
+//! The seed determines event times and faults. Invariants are checked after every step of a member, and the
+//! first failure ends the run.
 
-mod ending;
+mod convergence;
 mod faults;
 mod members;
 mod membership;
@@ -22,7 +22,7 @@ use super::{
     network::{MS, Network},
     rng::Rng,
     trace::Trace,
-    worker::{Down, Up, Worker},
+    worker::{ManagerMessage, Worker, WorkerMessage},
 };
 use faults::Undo;
 use members::SimMember;
@@ -39,8 +39,8 @@ use std::collections::BTreeMap;
 pub use trials::Trial;
 use trials::TrialState;
 
-/// Time that the cluster gets to come to rest once nothing goes wrong any more.
-const REST: u64 = 200_000 * MS;
+/// The time allowed for the cluster to converge after faults stop.
+const CONVERGENCE_TIMEOUT: u64 = 200_000 * MS;
 
 #[derive(Debug)]
 enum Event {
@@ -50,7 +50,7 @@ enum Event {
         to: usize,
         message: Box<Message>,
     },
-    SnapshotPiece(Box<SnapshotTransfer>),
+    SnapshotChunk(Box<SnapshotTransfer>),
     Peer {
         to: usize,
         from: u64,
@@ -70,12 +70,12 @@ enum Event {
         member: usize,
         worker: usize,
         session: u64,
-        up: Up,
+        up: WorkerMessage,
     },
     Down {
         worker: usize,
         session: u64,
-        down: Down,
+        down: ManagerMessage,
     },
     SessionGone {
         member: usize,
@@ -88,22 +88,22 @@ enum Event {
     },
     WorkerTurn(usize),
     UserTurn(usize),
-    Ask {
+    WriteRequest {
         user: usize,
         member: usize,
         operation: Box<Operation>,
     },
-    Answer {
+    WriteReply {
         user: usize,
         operation: Box<Operation>,
         result: Box<Result<Response, ProposeError>>,
     },
     Read {
         member: usize,
-        asked: u64,
+        issued_at: u64,
     },
-    ReadAnswer {
-        asked: u64,
+    ReadReply {
+        issued_at: u64,
         index: u64,
     },
     Fault,
@@ -118,8 +118,8 @@ enum Event {
     HostLost(usize),
     Trial,
     Undo(Undo),
-    /// Has the cluster come to rest?
-    Look,
+    /// Checks whether the cluster has converged.
+    CheckConvergence,
 }
 
 pub(super) struct World {
@@ -135,12 +135,12 @@ pub(super) struct World {
     users: Vec<Client>,
     network: Network,
     history: History,
-    /// What users read and wrote.
+    /// The history of user reads and writes.
     registers: Registers<&'static str, u64>,
     counters: Counters,
     trace: Trace,
     failure: Option<String>,
-    calm: bool,
+    faults_stopped: bool,
     done: bool,
     steps: u64,
     membership: Membership,
@@ -154,8 +154,8 @@ impl World {
         let workers: Vec<Worker> = (0..options.workers)
             .map(|number| {
                 let mut worker = Worker::new(NodeId::mint(&mut ids), &mut rng, number);
-                worker.takes_stale = options.bug == Some(PlantedBug::StaleAssignmentAccepted);
-                worker.takes_stale_tables = options.bug == Some(PlantedBug::StaleTablesAccepted);
+                worker.accepts_stale = options.bug == Some(PlantedBug::StaleAssignmentAccepted);
+                worker.accepts_stale_tables = options.bug == Some(PlantedBug::StaleTablesAccepted);
                 worker
             })
             .collect();
@@ -164,7 +164,7 @@ impl World {
             .map(|number| {
                 let ids = IdGen::from_number(options.seed.wrapping_mul(31).wrapping_add(number + 1_000_000));
                 if number == 0 {
-                    Client::founder(ids, &nodes)
+                    Client::bootstrapping(ids, &nodes)
                 } else {
                     Client::new(ids, number)
                 }
@@ -193,40 +193,40 @@ impl World {
             counters: Counters::default(),
             trace: Trace::default(),
             failure: None,
-            calm: false,
+            faults_stopped: false,
             done: false,
             steps: 0,
             membership: Membership::new(sizes),
             trial: None,
         };
-        world.begin();
+        world.schedule_initial_events();
         world
     }
 
-    fn begin(&mut self) {
+    fn schedule_initial_events(&mut self) {
         for member in 0..self.members.len() {
             self.start_member(member);
         }
         for worker in 0..self.workers.len() {
             let at = self.rng.between(0, 300 * MS);
-            self.at(at, Event::WorkerTurn(worker));
+            self.schedule_at(at, Event::WorkerTurn(worker));
         }
         for user in 0..self.users.len() {
             let at = self.rng.between(0, 100 * MS);
-            self.at(at, Event::UserTurn(user));
+            self.schedule_at(at, Event::UserTurn(user));
         }
         if self.options.faults {
-            self.at(1500 * MS, Event::Fault);
+            self.schedule_at(1500 * MS, Event::Fault);
         }
-        self.at(200 * MS, Event::Membership);
+        self.schedule_at(200 * MS, Event::Membership);
         if self.options.trial.is_some() {
             let at = self.rng.between(5000 * MS, 25_000 * MS);
-            self.at(at, Event::Trial);
+            self.schedule_at(at, Event::Trial);
         }
-        self.at(self.options.duration, Event::Look);
+        self.schedule_at(self.options.duration, Event::CheckConvergence);
     }
 
-    /// Runs until the cluster has come to rest, or a check failed.
+    /// Runs until the cluster has converged or a check fails.
     pub(super) fn run(mut self) -> Outcome {
         while self.failure.is_none() && !self.done {
             let Some(((at, _), event)) = self.queue.pop_first() else {
@@ -249,7 +249,7 @@ impl World {
             Event::Tick(member, incarnation) => self.tick(member, incarnation),
             Event::Wake(member, incarnation) => self.wake(member, incarnation),
             Event::Raft { to, message } => self.deliver_raft(to, message),
-            Event::SnapshotPiece(transfer) => self.send_piece(transfer),
+            Event::SnapshotChunk(transfer) => self.send_chunk(transfer),
             Event::Peer { to, from, message } => self.deliver_peer(to, from, message),
             Event::Synced {
                 member,
@@ -268,12 +268,12 @@ impl World {
                 worker,
                 session,
                 up,
-            } => self.deliver_up(member, worker, session, up),
+            } => self.deliver_to_manager(member, worker, session, up),
             Event::Down {
                 worker,
                 session,
                 down,
-            } => self.deliver_down(worker, session, down),
+            } => self.deliver_to_worker(worker, session, down),
             Event::SessionGone {
                 member,
                 worker,
@@ -282,44 +282,44 @@ impl World {
             Event::SessionBroken { worker, session } => self.session_broken(worker, session),
             Event::WorkerTurn(worker) => self.worker_turn(worker),
             Event::UserTurn(user) => self.user_turn(user),
-            Event::Ask {
+            Event::WriteRequest {
                 user,
                 member,
                 operation,
-            } => self.ask(user, member, *operation),
-            Event::Answer {
+            } => self.deliver_write(user, member, *operation),
+            Event::WriteReply {
                 user,
                 operation,
                 result,
-            } => self.answer(user, &operation, &result),
-            Event::Read { member, asked } => self.read(member, asked),
-            Event::ReadAnswer { asked, index } => self.take_read(asked, index),
-            Event::Fault => self.strike(),
+            } => self.handle_reply(user, &operation, &result),
+            Event::Read { member, issued_at } => self.read(member, issued_at),
+            Event::ReadReply { issued_at, index } => self.record_read(issued_at, index),
+            Event::Fault => self.inject_fault(),
             Event::PowerLoss(member, incarnation) => self.lose_power(member, incarnation),
             Event::Feed {
                 member,
                 incarnation,
                 input,
-            } => self.fed(member, incarnation, *input),
+            } => self.feed_input(member, incarnation, *input),
             Event::Membership => self.change_members(),
             Event::Retire(member) => self.retire(member),
-            Event::HostLost(member) => self.lose_a_voter(member),
-            Event::Trial => self.look_at_trial(),
+            Event::HostLost(member) => self.lose_voter(member),
+            Event::Trial => self.poll_trial(),
             Event::Undo(undo) => self.undo(undo),
-            Event::Look => self.look(),
+            Event::CheckConvergence => self.poll_convergence(),
         }
     }
 
-    fn at(&mut self, time: u64, event: Event) {
+    fn schedule_at(&mut self, time: u64, event: Event) {
         self.queued += 1;
         self.queue.insert((time.max(self.now), self.queued), event);
     }
 
-    fn after(&mut self, delay: u64, event: Event) {
-        self.at(self.now + delay, event);
+    fn schedule_after(&mut self, delay: u64, event: Event) {
+        self.schedule_at(self.now + delay, event);
     }
 
-    /// The outcome of a check.
+    /// Records the first failed check.
     fn check(&mut self, result: Result<(), String>) {
         if let Err(reason) = result
             && self.failure.is_none()

@@ -1,12 +1,13 @@
-//! The guard as a layer around all services: identifies, checks, tags and logs each call.
+//! The tower layer that applies the access guard to all services. It authenticates, authorizes, tags and logs
+//! each call.
 //!
-//! A refused call never reaches a handler. Errors leave with the request's id in their details.
+//! A rejected call never reaches a handler. Errors carry the request id in their details.
 
-use super::{Caller, Guard, ON_BEHALF_OF, Peer};
+use super::{AccessGuard, Caller, ON_BEHALF_OF, Peer};
 use crate::routing::{Router, RoutingLayer};
 use http::{HeaderValue, Request, Response};
 use rand::Rng;
-use shoal_api::convert::{Details, details_of, status};
+use shoal_api::convert::{Details, error_details, status};
 use std::{
     convert::Infallible,
     future::Future,
@@ -18,14 +19,14 @@ use tonic::{Status, service::Routes, transport::server::UdsConnectInfo};
 use tower::{Layer, Service};
 use tracing::Instrument;
 
-/// The request's id in metadata, both ways.
+/// The metadata key for the request id, in requests and responses.
 pub const REQUEST_ID: &str = "shoal-request-id";
 
-/// Longest id taken from a client: it is written to the log.
-const MAX_REQUEST_ID: usize = 64;
+/// Maximum length of a client-supplied id, which is written to the log.
+const MAX_REQUEST_ID_LEN: usize = 64;
 
-/// All services behind the guard; what passes it goes to the manager that answers it.
-pub(crate) fn guarded(routes: Routes, guard: Arc<Guard>, router: Router) -> Routes {
+/// Wraps all services in the access guard. Authorized calls are routed to the manager that handles them.
+pub(crate) fn guarded(routes: Routes, guard: Arc<AccessGuard>, router: Router) -> Routes {
     routes
         .into_axum_router()
         .layer(RoutingLayer(router))
@@ -34,7 +35,7 @@ pub(crate) fn guarded(routes: Routes, guard: Arc<Guard>, router: Router) -> Rout
 }
 
 #[derive(Clone, Debug)]
-pub struct AccessLayer(Arc<Guard>);
+pub struct AccessLayer(Arc<AccessGuard>);
 
 impl<S> Layer<S> for AccessLayer {
     type Service = Guarded<S>;
@@ -50,7 +51,7 @@ impl<S> Layer<S> for AccessLayer {
 #[derive(Clone, Debug)]
 pub struct Guarded<S> {
     inner: S,
-    guard: Arc<Guard>,
+    guard: Arc<AccessGuard>,
 }
 
 impl<S, In, Out> Service<Request<In>> for Guarded<S>
@@ -69,17 +70,18 @@ where
     }
 
     fn call(&mut self, request: Request<In>) -> Self::Future {
-        // The clone has not been asked whether it is ready; the one that was answers.
+        // Only the original has been polled for readiness, so it handles the call and the clone takes its
+        // place.
         let clone = self.inner.clone();
         let inner = std::mem::replace(&mut self.inner, clone);
-        Box::pin(answer(inner, Arc::clone(&self.guard), request))
+        Box::pin(handle_call(inner, Arc::clone(&self.guard), request))
     }
 }
 
-/// One call: checked, then carried out by `inner`, which is ready.
-pub(crate) async fn answer<S, In, Out>(
+/// Authorizes one call and passes it to `inner`, which must be ready.
+pub(crate) async fn handle_call<S, In, Out>(
     mut inner: S,
-    guard: Arc<Guard>,
+    guard: Arc<AccessGuard>,
     mut request: Request<In>,
 ) -> Result<Response<Out>, Infallible>
 where
@@ -89,9 +91,12 @@ where
     let request_id = request_id(&request);
     let on_behalf_of = request.headers_mut().remove(ON_BEHALF_OF);
     let path = request.uri().path().to_owned();
-    let _under_way = guard.begin(&path);
-    let (peer, via) = match guard.speaker(peer(&request), on_behalf_of.as_ref()).await {
-        Ok(speaker) => speaker,
+    let _in_progress = guard.track_call(&path);
+    let (peer, via) = match guard
+        .effective_caller(peer(&request), on_behalf_of.as_ref())
+        .await
+    {
+        Ok(caller) => caller,
         Err(details) => {
             return Ok(status(Details {
                 request_id,
@@ -100,11 +105,11 @@ where
             .into_http());
         }
     };
-    if let Some(refusal) = guard.refuse_older_epoch(&path, &peer, request.headers()) {
+    if let Some(refusal) = guard.reject_older_epoch(&path, &peer, request.headers()) {
         return Ok(refusal.into_http());
     }
     if let Err(mut details) = guard.admit(&path, &peer).await {
-        tracing::debug!(%path, ?peer, request_id, refusal = %details.message, "a call was refused");
+        tracing::debug!(%path, ?peer, request_id, refusal = %details.message, "call denied");
         details.request_id = request_id;
         return Ok(status(*details).into_http());
     }
@@ -114,27 +119,27 @@ where
         request_id: request_id.clone(),
         via,
     });
-    let answer = inner.call(request).instrument(span.clone()).await?;
-    Ok(span.in_scope(|| tagged(answer, &request_id, &path)))
+    let response = inner.call(request).instrument(span.clone()).await?;
+    Ok(span.in_scope(|| tag_response(response, &request_id, &path)))
 }
 
-/// Writes the request's id into an answer, and into the details of an error.
-fn tagged<Out: Default>(mut answer: Response<Out>, request_id: &str, path: &str) -> Response<Out> {
-    if let Some(error) = Status::from_header_map(answer.headers()).filter(|s| s.code() != tonic::Code::Ok) {
-        let mut details = details_of(&error);
+/// Adds the request id to a response's metadata and to its error details.
+fn tag_response<Out: Default>(mut response: Response<Out>, request_id: &str, path: &str) -> Response<Out> {
+    if let Some(error) = Status::from_header_map(response.headers()).filter(|s| s.code() != tonic::Code::Ok) {
+        let mut details = error_details(&error);
         if details.message.is_empty() && error.code() == tonic::Code::Unimplemented {
             details.message = format!("{path} is not served here");
         }
-        tracing::debug!(refusal = %details.message, "a call failed");
+        tracing::debug!(refusal = %details.message, "call failed");
         if details.request_id.is_empty() {
             request_id.clone_into(&mut details.request_id);
-            answer = status(details).into_http();
+            response = status(details).into_http();
         }
     }
     if let Ok(value) = HeaderValue::from_str(request_id) {
-        answer.headers_mut().insert(REQUEST_ID, value);
+        response.headers_mut().insert(REQUEST_ID, value);
     }
-    answer
+    response
 }
 
 fn peer<In>(request: &Request<In>) -> Peer {
@@ -145,7 +150,7 @@ fn peer<In>(request: &Request<In>) -> Peer {
         Some(socket) => Peer::Socket {
             uid: socket.peer_cred.map(|cred| cred.uid()),
         },
-        None => Peer::Nobody,
+        None => Peer::Anonymous,
     }
 }
 
@@ -155,7 +160,7 @@ fn request_id<In>(request: &Request<In>) -> String {
         .get(REQUEST_ID)
         .and_then(|value| value.to_str().ok());
     match given {
-        Some(id) if !id.is_empty() && id.len() <= MAX_REQUEST_ID => id.to_owned(),
+        Some(id) if !id.is_empty() && id.len() <= MAX_REQUEST_ID_LEN => id.to_owned(),
         Some(_) | None => format!("{:016x}", rand::rng().random::<u64>()),
     }
 }

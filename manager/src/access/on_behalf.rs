@@ -1,27 +1,27 @@
-//! Who a call is from that another manager passes on, as text in its metadata.
+//! The text encoding of a forwarded call's original caller, carried in the call's metadata.
 //!
-//! It is believed from managers only; the guard then checks that caller like any other.
+//! Only managers are trusted to set it. The guard then checks that caller like any other.
 
 use super::Peer;
-use shoal_api::identity::{Identity, Party};
+use shoal_api::identity::{Identity, Principal};
 use shoal_core::model::{ClusterId, Role, WallTime};
 
-/// The metadata that says so. A call that has it is not passed on again.
+/// The metadata key for the original caller. A call that has it is not forwarded again.
 pub(crate) const ON_BEHALF_OF: &str = "shoal-on-behalf-of";
 
 impl Peer {
-    /// As `parse` reads it.
+    /// Encodes the peer in the format that `parse` reads.
     pub(crate) fn to_text(&self) -> String {
         match self {
-            Self::Nobody => "nobody".to_owned(),
+            Self::Anonymous => "nobody".to_owned(),
             Self::Socket { uid: None } => "socket".to_owned(),
             Self::Socket { uid: Some(uid) } => format!("socket {uid}"),
             Self::Certified { identity, issued } => match &identity.party {
-                Party::Admin { name, credential } => match credential {
+                Principal::Admin { name, credential } => match credential {
                     Some(key) => format!("user {} {} {name}", issued.0, hex::encode(key)),
                     None => format!("admin {} {name}", issued.0),
                 },
-                Party::Node { id, role } => {
+                Principal::Node { id, role } => {
                     let role = match role {
                         Role::Worker => "worker",
                         Role::Manager => "manager",
@@ -37,7 +37,7 @@ impl Peer {
         let (kind, second, third) = (words.next()?, words.next(), words.next());
         let node = |role| Some(Identity::node(cluster.clone(), third?.parse().ok()?, role));
         let identity = match kind {
-            "nobody" => return Some(Self::Nobody),
+            "nobody" => return Some(Self::Anonymous),
             "socket" => {
                 let uid = second.map(str::parse).transpose().ok()?;
                 return Some(Self::Socket { uid });
@@ -63,7 +63,7 @@ mod tests {
     use shoal_core::model::{IdGen, NodeId};
 
     #[test]
-    fn every_peer_is_read_as_it_was_written() {
+    fn peer_text_round_trips() {
         let mut ids = IdGen::from_number(1);
         let cluster = ClusterId::mint(&mut ids);
         let issued = WallTime(-5);
@@ -72,7 +72,7 @@ mod tests {
             issued,
         };
         for peer in [
-            Peer::Nobody,
+            Peer::Anonymous,
             Peer::Socket { uid: None },
             Peer::Socket { uid: Some(1000) },
             node(&mut ids, Role::Worker),

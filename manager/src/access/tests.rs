@@ -1,15 +1,15 @@
-//! Every RPC of the protos, called by everyone: by each role, by nobody, and with certificates that are
-//! foreign, expired, of another cluster, of a demoted and of a removed node.
+//! Calls every RPC with every role, anonymously, and with certificates that are foreign, expired, from
+//! another cluster, or of a demoted or removed node.
 
-use super::{Guard, Peer};
-use crate::driver::{Handle, LeaderState};
-use crate::testing::{PATIENCE, TestManager, issue, now};
+use super::{AccessGuard, Peer};
+use crate::driver::{DriverHandle, LeaderState};
+use crate::testing::{TEST_TIMEOUT, TestManager, issue, now};
 use http::uri::PathAndQuery;
 use hyper_util::rt::TokioIo;
 use shoal_api::{
     access::{Access, TABLE},
-    convert::details_of,
-    identity::{Credentials, Identity, LEAF_LIFE, Party, Root, joining_config},
+    convert::error_details,
+    identity::{Credentials, Identity, LEAF_LIFETIME, Principal, Root, joining_config},
     v1::ErrorCode,
 };
 use shoal_core::{
@@ -29,11 +29,11 @@ use tonic::{
     transport::{Channel, Endpoint, Server, Uri},
 };
 
-/// Sends an empty message and reads none: enough to see whether a call is let through.
+/// A codec that sends an empty message and decodes nothing. Sufficient to test authorization.
 #[derive(Clone, Copy, Default)]
-struct Empty;
+struct EmptyCodec;
 
-impl Encoder for Empty {
+impl Encoder for EmptyCodec {
     type Item = ();
     type Error = Status;
 
@@ -42,7 +42,7 @@ impl Encoder for Empty {
     }
 }
 
-impl Decoder for Empty {
+impl Decoder for EmptyCodec {
     type Item = ();
     type Error = Status;
 
@@ -51,7 +51,7 @@ impl Decoder for Empty {
     }
 }
 
-impl Codec for Empty {
+impl Codec for EmptyCodec {
     type Encode = ();
     type Decode = ();
     type Encoder = Self;
@@ -73,15 +73,19 @@ async fn call(channel: &Channel, path: &'static str) -> Result<(), Status> {
         .await
         .map_err(|error| Status::unavailable(error.to_string()))?;
     let messages = tokio_stream::once(());
-    let answer = client.streaming(Request::new(messages), PathAndQuery::from_static(path), Empty);
-    timeout(PATIENCE, answer).await.expect(path)?;
+    let response = client.streaming(
+        Request::new(messages),
+        PathAndQuery::from_static(path),
+        EmptyCodec,
+    );
+    timeout(TEST_TIMEOUT, response).await.expect(path)?;
     Ok(())
 }
 
-/// Was it the guard that stopped the call?
-fn refused(result: Result<(), Status>) -> bool {
+/// Returns whether the access guard denied the call.
+fn is_denied(result: Result<(), Status>) -> bool {
     let Err(error) = result else { return false };
-    let details = details_of(&error);
+    let details = error_details(&error);
     assert!(
         !details.message.is_empty() && !details.request_id.is_empty(),
         "{error:?}"
@@ -89,12 +93,12 @@ fn refused(result: Result<(), Status>) -> bool {
     matches!(details.code(), ErrorCode::Forbidden | ErrorCode::Unauthenticated)
 }
 
-async fn check(who: &str, channel: &Channel, rights: &[Access]) {
+async fn check(caller: &str, channel: &Channel, rights: &[Access]) {
     assert!(TABLE.len() > 40, "the table holds every RPC");
     for (path, allow, _) in TABLE {
-        let expect = allow.contains(&Access::Anyone) || rights.iter().any(|right| allow.contains(right));
-        let found = !refused(call(channel, path).await);
-        assert_eq!(found, expect, "{who} calls {path}, which is for {allow:?}");
+        let expected = allow.contains(&Access::Anyone) || rights.iter().any(|right| allow.contains(right));
+        let actual = !is_denied(call(channel, path).await);
+        assert_eq!(actual, expected, "{caller} calls {path}, which is for {allow:?}");
     }
 }
 
@@ -102,7 +106,7 @@ fn node_id(seed: u64) -> NodeId {
     NodeId::mint(&mut IdGen::from_number(seed))
 }
 
-/// A worker in the store.
+/// Adds a worker to the store.
 async fn add_worker(manager: &TestManager, id: &NodeId) {
     let node = Node {
         id: id.clone(),
@@ -131,13 +135,13 @@ async fn add_worker(manager: &TestManager, id: &NodeId) {
 }
 
 async fn start(state: &Path) -> (TestManager, Root) {
-    let manager = TestManager::found(state).await;
+    let manager = TestManager::bootstrap(state).await;
     let root = manager.root(state);
     (manager, root)
 }
 
 #[tokio::test]
-async fn every_call_by_every_role() {
+async fn authorizes_every_rpc_by_role() {
     let state = tempfile::tempdir().unwrap();
     let (manager, root) = start(state.path()).await;
     let (worker, demoted) = (node_id(1), node_id(2));
@@ -151,10 +155,10 @@ async fn every_call_by_every_role() {
     };
     manager.manager.handle().propose(removal, None).await.unwrap();
     let cluster = || manager.cluster.clone();
-    let elsewhere = ClusterId::mint(&mut IdGen::from_number(3));
+    let other_cluster = ClusterId::mint(&mut IdGen::from_number(3));
     const WORKER: &[Access] = &[Access::Worker];
     const MANAGER: &[Access] = &[Access::Worker, Access::Manager];
-    for (who, identity, rights) in [
+    for (caller, identity, rights) in [
         (
             "a worker",
             Identity::node(cluster(), worker.clone(), Role::Worker),
@@ -170,7 +174,7 @@ async fn every_call_by_every_role() {
             Identity::admin(cluster(), "ann"),
             &[Access::Admin],
         ),
-        // The store's word is less than the certificate's, and the other way round.
+        // The store grants less than the certificate, and vice versa.
         (
             "a demoted manager",
             Identity::node(cluster(), demoted, Role::Manager),
@@ -188,58 +192,59 @@ async fn every_call_by_every_role() {
         ),
         (
             "another cluster's node",
-            Identity::node(elsewhere.clone(), worker, Role::Manager),
+            Identity::node(other_cluster.clone(), worker, Role::Manager),
             &[],
         ),
         (
             "another cluster's administrator",
-            Identity::admin(elsewhere, "eve"),
+            Identity::admin(other_cluster, "eve"),
             &[],
         ),
     ] {
-        // Made before anything was said of the node: a newer one of a manager could be of a promotion unheard of here.
+        // Issue it before the node's last change. A newer manager certificate could stem from a promotion
+        // that is not known here yet.
         let credentials = issue(&root, &identity, WallTime(now().0 - 60_000_000_000));
         let channel = manager.client(&credentials).await.unwrap();
-        check(who, &channel, rights).await;
+        check(caller, &channel, rights).await;
     }
     let (token, _) = manager.manager.tokens().unwrap();
     let (tls, name) = joining_config(token.root_digest()).unwrap();
-    let nobody = manager.connect(tls, name).await.unwrap();
-    check("nobody", &nobody, &[]).await;
+    let anonymous = manager.connect(tls, name).await.unwrap();
+    check("nobody", &anonymous, &[]).await;
     manager.stop().await;
 }
 
 #[tokio::test]
-async fn no_call_with_a_foreign_or_expired_certificate() {
+async fn rejects_foreign_and_expired_certificates() {
     let state = tempfile::tempdir().unwrap();
     let (manager, root) = start(state.path()).await;
     let identity = Identity::node(manager.cluster.clone(), manager.node.clone(), Role::Manager);
-    let long_ago = WallTime(now().0 - i64::try_from(2 * LEAF_LIFE.as_nanos()).unwrap());
+    let long_ago = WallTime(now().0 - i64::try_from(2 * LEAF_LIFETIME.as_nanos()).unwrap());
     let foreign = Root::generate(&manager.cluster, now()).unwrap();
     let foreign = Credentials {
         root_pem: root.certificate_pem().to_owned(),
         ..issue(&foreign, &identity, now())
     };
-    for (who, credentials) in [
+    for (caller, credentials) in [
         ("foreign", foreign),
         ("expired", issue(&root, &identity, long_ago)),
     ] {
         for (path, _, _) in TABLE {
-            // With TLS 1.3 a client may believe that it is connected until it reads the alert.
+            // With TLS 1.3 a client may consider itself connected until it reads the alert.
             let Ok(channel) = manager.client(&credentials).await else {
                 continue;
             };
             let error = call(&channel, path).await.unwrap_err();
             assert!(
                 error.details().is_empty(),
-                "{who} reached the guard of {path}: {error}"
+                "{caller} reached the guard of {path}: {error}"
             );
         }
     }
     manager.stop().await;
 }
 
-async fn by_socket(path: PathBuf) -> Channel {
+async fn connect_socket(path: PathBuf) -> Channel {
     let connector = tower::service_fn(move |_: Uri| {
         let path = path.clone();
         async move { Ok::<_, std::io::Error>(TokioIo::new(UnixStream::connect(path).await?)) }
@@ -249,7 +254,7 @@ async fn by_socket(path: PathBuf) -> Channel {
 }
 
 #[tokio::test]
-async fn the_local_socket_is_an_administrator() {
+async fn local_socket_has_admin_rights() {
     let state = tempfile::tempdir().unwrap();
     let (manager, _) = start(state.path()).await;
     let path = state.path().join("shoal.sock");
@@ -258,20 +263,20 @@ async fn the_local_socket_is_an_administrator() {
     let routes = manager.manager.local_routes();
     let serving = Server::builder().add_routes(routes).serve_with_incoming(incoming);
     let serving = tokio::spawn(serving);
-    let channel = by_socket(path).await;
+    let channel = connect_socket(path).await;
     check("the socket", &channel, &[Access::Socket, Access::Admin]).await;
     serving.abort();
     manager.stop().await;
 }
 
 #[tokio::test]
-async fn an_unknown_call_is_named() {
+async fn unknown_rpc_error_names_it() {
     let state = tempfile::tempdir().unwrap();
     let (manager, root) = start(state.path()).await;
     let identity = Identity::admin(manager.cluster.clone(), "ann");
     let channel = manager.client(&issue(&root, &identity, now())).await.unwrap();
     let error = call(&channel, "/shoal.v1.Control/NoSuch").await.unwrap_err();
-    let details = details_of(&error);
+    let details = error_details(&error);
     assert_eq!(details.code(), ErrorCode::Unsupported);
     assert!(
         details.message.contains("NoSuch") && details.hint.contains("version"),
@@ -283,7 +288,7 @@ async fn an_unknown_call_is_named() {
 fn node_peer(cluster: &ClusterId, id: NodeId, role: Role) -> Peer {
     let identity = Identity {
         cluster: cluster.clone(),
-        party: Party::Node { id, role },
+        party: Principal::Node { id, role },
     };
     Peer::Certified {
         identity,
@@ -291,64 +296,67 @@ fn node_peer(cluster: &ClusterId, id: NodeId, role: Role) -> Peer {
     }
 }
 
-/// As while a manager that has just started applies its log. A worker that is forbidden ends its tasks.
+/// This happens while a freshly started manager applies its log. A forbidden worker would stop its tasks.
 #[tokio::test]
-async fn a_node_that_becomes_known_during_its_call_is_never_forbidden() {
-    let folder = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(folder.path()).await;
+async fn node_added_during_its_call_is_never_forbidden() {
+    let dir = tempfile::tempdir().unwrap();
+    let manager = TestManager::bootstrap(dir.path()).await;
     let unknown = manager.manager.handle().view();
     add_worker(&manager, &node_id(1)).await;
     let known = manager.manager.handle().view();
-    let (handle, publish) = Handle::left_over(unknown.clone(), LeaderState::default());
-    let guard = Guard::new(manager.cluster.clone(), handle);
+    let (handle, publish) = DriverHandle::stopped(unknown.clone(), LeaderState::default());
+    let guard = AccessGuard::new(manager.cluster.clone(), handle);
     let worker = node_peer(&manager.cluster, node_id(1), Role::Worker);
     manager.stop().await;
 
-    let is_over = &AtomicBool::new(false);
-    let refusals: Vec<_> = std::thread::scope(|scope| {
+    let done = &AtomicBool::new(false);
+    let errors: Vec<_> = std::thread::scope(|scope| {
         scope.spawn(move || {
             let states = [unknown, known].into_iter().cycle();
             states
-                .take_while(|_| !is_over.load(Ordering::Relaxed))
+                .take_while(|_| !done.load(Ordering::Relaxed))
                 .for_each(publish);
         });
         let call = |_| {
             let admitted = tokio::task::unconstrained(guard.admit("/shoal.v1.Dispatcher/Session", &worker));
             Some(futures::FutureExt::now_or_never(admitted)?.err()?.code())
         };
-        let refusals = (0..5000).filter_map(call).collect();
-        is_over.store(true, Ordering::Relaxed);
-        refusals
+        let errors = (0..5000).filter_map(call).collect();
+        done.store(true, Ordering::Relaxed);
+        errors
     });
-    assert!(!refusals.contains(&ErrorCode::Forbidden));
+    assert!(!errors.contains(&ErrorCode::Forbidden));
 }
 
 #[tokio::test]
-async fn a_manager_that_is_not_known_yet_is_not_taken_to_call_for_itself() {
+async fn unknown_manager_is_not_treated_as_the_caller() {
     let cluster = ClusterId::mint(&mut IdGen::from_number(1));
     let empty = shoal_core::store::Store::new().snapshot();
-    let guard = Guard::new(
+    let guard = AccessGuard::new(
         cluster.clone(),
-        Handle::left_over(empty, LeaderState::default()).0,
+        DriverHandle::stopped(empty, LeaderState::default()).0,
     );
     let manager = node_peer(&cluster, node_id(2), Role::Manager);
     let on_behalf_of = http::HeaderValue::from_static("nobody");
-    let refusal = guard.speaker(manager, Some(&on_behalf_of)).await.unwrap_err();
-    assert_eq!(refusal.code(), ErrorCode::Unavailable);
+    let error = guard
+        .effective_caller(manager, Some(&on_behalf_of))
+        .await
+        .unwrap_err();
+    assert_eq!(error.code(), ErrorCode::Unavailable);
 }
 
-/// A new member learns who the managers are by these very calls.
+/// A new member learns who the managers are through these very calls.
 #[test]
-fn a_manager_that_is_not_known_yet_may_send_raft_messages_but_no_writes() {
+fn unknown_manager_may_send_raft_messages_but_not_writes() {
     let cluster = ClusterId::mint(&mut IdGen::from_number(1));
     let foreign = ClusterId::mint(&mut IdGen::from_number(2));
     let empty = shoal_core::store::Store::new().snapshot();
-    let guard = Guard::new(
+    let guard = AccessGuard::new(
         cluster.clone(),
-        Handle::left_over(empty, LeaderState::default()).0,
+        DriverHandle::stopped(empty, LeaderState::default()).0,
     );
     let (send, write) = ("/shoal.v1.Raft/Send", "/shoal.v1.Control/CreateService");
-    for (cluster, role, path, expect) in [
+    for (cluster, role, path, expected) in [
         (&cluster, Role::Manager, send, true),
         (&cluster, Role::Manager, write, false),
         (&cluster, Role::Worker, send, false),
@@ -356,6 +364,6 @@ fn a_manager_that_is_not_known_yet_may_send_raft_messages_but_no_writes() {
     ] {
         assert!(TABLE.iter().any(|(known, ..)| *known == path), "{path}");
         let checked = guard.check(path, &node_peer(cluster, node_id(3), role));
-        assert_eq!(checked.is_ok(), expect, "{role:?} calls {path}: {checked:?}");
+        assert_eq!(checked.is_ok(), expected, "{role:?} calls {path}: {checked:?}");
     }
 }

@@ -1,7 +1,8 @@
-//! The client of external CAs, which speak CFSSL's signing API (`doc/api/endpoint_sign.txt` in CFSSL's source).
+//! The client for external CAs that implement CFSSL's signing API (`doc/api/endpoint_sign.txt` in CFSSL's
+//! source).
 //!
-//! A request holds nothing secret and no answer is used before it is verified, so plain HTTP is allowed. Over HTTPS a
-//! manager shows its own certificate if the CA asks for one, as Swarm's do.
+//! Plain HTTP is allowed because requests contain no secrets and every response is verified. Over HTTPS a
+//! manager presents its own certificate if the CA requests one, as Swarm managers do.
 
 use crate::driver::wall_now;
 use reqwest::{Client, Url, header::CONTENT_TYPE, redirect};
@@ -17,22 +18,22 @@ use shoal_core::model::ExternalCa;
 use std::{error::Error, sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
 
-/// For all CAs together: a node waits 15 seconds for a renewal.
+/// The timeout for all CAs together. A node waits 15 seconds for a renewal.
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// For one CA. Signing takes milliseconds, or a second with a hardware key.
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for one CA. Signing takes milliseconds, or a second with a hardware key.
+const PER_CA_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An answer is one certificate of about a kilobyte.
-const MAX_ANSWER_BYTES: usize = 64 * 1024;
+/// Maximum response size. A response is one certificate of about a kilobyte.
+const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 
-/// Characters of one CA's failure that are passed on: the failures of all CAs must fit a gRPC header.
+/// Maximum length of one CA's error text. The errors of all CAs must fit in a gRPC header.
 const MAX_REASON_CHARS: usize = 400;
 
-/// Used where a URL has no path.
+/// The default path for a URL without one.
 const SIGN_PATH: &str = "/api/v1/cfssl/sign";
 
-/// Why no external CA gave a usable certificate.
+/// The reason why no external CA returned a usable certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum ExternalCaError {
     #[error("cannot set up a client for the external CA: {0}")]
@@ -42,9 +43,9 @@ pub enum ExternalCaError {
     NotSigned(Vec<String>),
 }
 
-/// Why one CA gave none.
+/// The reason why a single CA failed.
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+enum CaFailure {
     #[error("is not a valid URL: {0}")]
     Url(String),
     #[error("cannot be reached: {0}")]
@@ -61,8 +62,8 @@ enum Failure {
     Certificate(#[from] BadCertificate),
 }
 
-/// Asks the CAs in turn, and returns the first certificate that passes all checks. `credentials` are absent while the
-/// cluster is made.
+/// Tries the CAs in order and returns the first certificate that passes all checks. `credentials` is `None`
+/// during bootstrap.
 pub(crate) async fn sign(
     cas: &[ExternalCa],
     root_pem: &str,
@@ -71,30 +72,30 @@ pub(crate) async fn sign(
 ) -> Result<String, ExternalCaError> {
     let root = root_pem.to_owned();
     // Reads the system's root certificates from disk.
-    let client = tokio::task::spawn_blocking(move || client(&root, credentials)).await;
+    let client = tokio::task::spawn_blocking(move || build_client(&root, credentials)).await;
     let client = client.unwrap_or_else(|panic| Err(panic.into()));
-    let client = client.map_err(|error| ExternalCaError::Client(cause(error.as_ref())))?;
+    let client = client.map_err(|error| ExternalCaError::Client(root_cause(error.as_ref())))?;
     let deadline = Instant::now() + TOTAL_TIMEOUT;
     let mut failures = Vec::new();
     for (index, ca) in cas.iter().enumerate() {
-        // CAs that hang leave time for those after them.
+        // Split the remaining time so that a hanging CA leaves some for the others.
         let untried = u32::try_from(cas.len() - index).unwrap_or(u32::MAX);
-        let limit = TIMEOUT.min(deadline.saturating_duration_since(Instant::now()) / untried);
-        let signed = timeout(limit, ask(&client, &ca.url, root_pem, request)).await;
-        let failure = match signed.unwrap_or(Err(Failure::Timeout(limit))) {
+        let limit = PER_CA_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()) / untried);
+        let signed = timeout(limit, request_certificate(&client, &ca.url, root_pem, request)).await;
+        let failure = match signed.unwrap_or(Err(CaFailure::Timeout(limit))) {
             Ok(certificate) => return Ok(certificate),
             Err(failure) => failure.to_string(),
         };
         let printable = failure.chars().filter(|c| !c.is_control());
         let reason: String = printable.take(MAX_REASON_CHARS).collect();
-        tracing::warn!(url = %ca.url, %reason, "an external CA did not sign");
+        tracing::warn!(url = %ca.url, %reason, "external CA did not sign");
         failures.push(format!("{:.200} {reason}", ca.url));
     }
     Err(ExternalCaError::NotSigned(failures))
 }
 
-/// Trusts the cluster's root and the system's roots.
-fn client(
+/// Builds an HTTP client that trusts the cluster's root and the system's roots.
+fn build_client(
     root_pem: &str,
     credentials: Option<Arc<LiveCredentials>>,
 ) -> Result<Client, Box<dyn Error + Send + Sync>> {
@@ -117,46 +118,46 @@ fn client(
     Ok(builder.tls_backend_preconfigured(tls).build()?)
 }
 
-async fn ask(
+async fn request_certificate(
     client: &Client,
     url: &str,
     root_pem: &str,
     request: &ExternalRequest,
-) -> Result<String, Failure> {
-    let mut url = Url::parse(url).map_err(|error| Failure::Url(error.to_string()))?;
+) -> Result<String, CaFailure> {
+    let mut url = Url::parse(url).map_err(|error| CaFailure::Url(error.to_string()))?;
     if url.path() == "/" {
         url.set_path(SIGN_PATH);
     }
     let [role, issued] = &request.units;
-    // `hosts` is sent even when it is empty: without it CFSSL takes the names of the certificate request.
+    // Send `hosts` even if it is empty. Otherwise CFSSL uses the names in the CSR.
     let body = json!({
         "certificate_request": request.csr_pem,
         "hosts": request.dns_names,
         "subject": {"CN": request.common_name, "names": [{"O": request.organization, "OU": role}, {"OU": issued}]},
     });
-    let unreachable = |error: reqwest::Error| Failure::Unreachable(cause(&error));
+    let unreachable = |error: reqwest::Error| CaFailure::Unreachable(root_cause(&error));
     let post = client.post(url).header(CONTENT_TYPE, "application/json");
     let mut response = post.body(body.to_string()).send().await.map_err(unreachable)?;
-    let mut answer = Vec::new();
+    let mut reply = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(unreachable)? {
-        if answer.len() + chunk.len() > MAX_ANSWER_BYTES {
-            return Err(Failure::TooLarge);
+        if reply.len() + chunk.len() > MAX_RESPONSE_BYTES {
+            return Err(CaFailure::TooLarge);
         }
-        answer.extend_from_slice(&chunk);
+        reply.extend_from_slice(&chunk);
     }
-    let answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
-    if let Some(message) = answer["errors"][0]["message"].as_str() {
-        return Err(Failure::Refused(message.to_owned()));
+    let reply: Value = serde_json::from_slice(&reply).unwrap_or_default();
+    if let Some(message) = reply["errors"][0]["message"].as_str() {
+        return Err(CaFailure::Refused(message.to_owned()));
     }
-    let certificate = answer["result"]["certificate"].as_str();
-    let certificate = certificate.filter(|_| response.status().is_success() && answer["success"] == true);
-    let certificate = certificate.ok_or(Failure::NoCertificate(response.status().as_u16()))?;
+    let certificate = reply["result"]["certificate"].as_str();
+    let certificate = certificate.filter(|_| response.status().is_success() && reply["success"] == true);
+    let certificate = certificate.ok_or(CaFailure::NoCertificate(response.status().as_u16()))?;
     request.verify(certificate, root_pem, wall_now())?;
     Ok(certificate.to_owned())
 }
 
-/// The innermost error: the outer ones only name the layers of the HTTP client.
-fn cause(error: &(dyn Error + 'static)) -> String {
+/// Returns the innermost error's message. The outer errors only name layers of the HTTP client.
+fn root_cause(error: &(dyn Error + 'static)) -> String {
     let chain = std::iter::successors(Some(error), |error| (*error).source());
     chain.last().unwrap_or(error).to_string()
 }

@@ -1,10 +1,10 @@
-//! The thread that owns the log, and what the loop hears from it.
+//! The thread that owns the log, and the events it sends to the driver loop.
 //!
-//! Batches that have gathered while one was synced are written together, and those that need no sync with the next one that
-//! does. A full disk is said once and the same batches are tried again until there is room; any other failure ends the
-//! manager, since what is on the disk is no longer known.
+//! Batches that queue up during a sync are written together. Batches that need no sync are deferred until the
+//! next one that does. A full disk is reported once, and the same batches are retried until there is space.
+//! Any other failure stops the manager, since the disk's contents are then unknown.
 
-use super::measures::Measures;
+use super::metrics::ManagerMetrics;
 use crate::{
     crash,
     storage::{LogStore, Storage, StorageError},
@@ -21,18 +21,18 @@ use std::{
 };
 use tokio::{sync::mpsc, task::JoinHandle};
 
-/// Batches written in one transaction: the machine has at most this many entries in flight.
-const BATCHES_TOGETHER: usize = 256;
+/// Maximum number of batches per transaction. The state machine has at most this many entries in flight.
+const MAX_BATCHES_PER_TXN: usize = 256;
 
-/// Between two tries at a full disk: soon after room is made, and no load meanwhile.
-const FULL_PAUSE: Duration = Duration::from_millis(500);
+/// The retry interval on a full disk: short enough to recover quickly, long enough to cause no load.
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
-pub(super) struct Disk {
+pub(super) struct DiskWriter {
     jobs: blocking::Sender<Job>,
-    /// Unbounded, because the machine bounds what is in flight.
-    done: mpsc::UnboundedReceiver<Done>,
-    waits: Arc<AtomicBool>,
+    /// Unbounded, because the state machine bounds the writes in flight.
+    done: mpsc::UnboundedReceiver<DiskEvent>,
+    waiting_for_space: Arc<AtomicBool>,
     codec: fn() -> Box<dyn Codec>,
     writer: JoinHandle<()>,
 }
@@ -47,16 +47,17 @@ enum Job {
 }
 
 #[derive(Debug)]
-pub(super) enum Done {
-    /// This batch and all before it are durable.
+pub(super) enum DiskEvent {
+    /// This batch and all earlier ones are durable.
     Written {
         last: u64,
     },
-    /// So are all before this batch, which needs no sync: it is written with the next one, and lost if there is none.
-    Taken {
+    /// This batch needs no sync and was deferred. It is written with the next batch, and lost if there is
+    /// none. All earlier batches that need a sync are durable.
+    Deferred {
         last: u64,
     },
-    /// Said once for each wait.
+    /// Sent once each time the writer starts waiting for space.
     Full(StorageError),
     Failed(StorageError),
     SnapshotSaved {
@@ -69,38 +70,38 @@ pub(super) enum Done {
     },
 }
 
-impl Disk {
-    pub(super) fn start(storage: Storage, codec: fn() -> Box<dyn Codec>, measures: Measures) -> Self {
+impl DiskWriter {
+    pub(super) fn start(storage: Storage, codec: fn() -> Box<dyn Codec>, metrics: ManagerMetrics) -> Self {
         let (jobs, received) = blocking::channel();
         let (finished, done) = mpsc::unbounded_channel();
-        let waits = Arc::new(AtomicBool::new(false));
-        let writer = Writer {
+        let waiting_for_space = Arc::new(AtomicBool::new(false));
+        let writer = WriterThread {
             storage,
             jobs: received,
             done: finished,
-            waits: Arc::clone(&waits),
-            measures,
-            taken: Vec::new(),
+            waiting_for_space: Arc::clone(&waiting_for_space),
+            metrics,
+            deferred: Vec::new(),
         };
         Self {
             jobs,
             done,
-            waits,
+            waiting_for_space,
             codec,
             writer: tokio::task::spawn_blocking(move || writer.run()),
         }
     }
 
-    /// Returns when the log is closed and can be opened again.
+    /// Closes the log and returns once it can be reopened.
     pub(super) async fn close(self) {
         drop((self.jobs, self.done));
         if let Err(error) = self.writer.await {
-            tracing::error!(%error, "the log's writer ended badly");
+            tracing::error!(%error, "log writer thread failed");
         }
     }
 
-    /// Never ends: the writer lives as long as this.
-    pub(super) async fn next(&mut self) -> Done {
+    /// Returns the next event. Stays pending if the writer has exited.
+    pub(super) async fn next(&mut self) -> DiskEvent {
         match self.done.recv().await {
             Some(done) => done,
             None => std::future::pending().await,
@@ -111,7 +112,7 @@ impl Disk {
         self.send(Job::Write(batch));
     }
 
-    /// Encodes away from the loop, then writes in its turn.
+    /// Encodes the snapshot off the driver loop, then queues it for writing.
     pub(super) fn save_snapshot(&self, job: SnapshotJob) {
         let (jobs, codec) = (self.jobs.clone(), self.codec);
         tokio::task::spawn_blocking(move || {
@@ -132,37 +133,37 @@ impl Disk {
         });
     }
 
-    /// Is there a batch that found no room and is tried again?
-    pub(super) fn waits_for_room(&self) -> bool {
-        self.waits.load(Ordering::Acquire)
+    /// Returns whether a batch is being retried because the disk is full.
+    pub(super) fn is_waiting_for_space(&self) -> bool {
+        self.waiting_for_space.load(Ordering::Acquire)
     }
 
     fn send(&self, job: Job) {
-        // The writer ends only with this sender or after a failure that it has told.
+        // The writer exits only when this sender is dropped or after a failure that it has reported.
         if self.jobs.send(job).is_err() {
-            tracing::debug!("a write after the log was closed");
+            tracing::debug!("dropping write: the log is closed");
         }
     }
 }
 
-struct Writer {
+struct WriterThread {
     storage: Storage,
     jobs: blocking::Receiver<Job>,
-    done: mpsc::UnboundedSender<Done>,
-    waits: Arc<AtomicBool>,
-    measures: Measures,
-    /// Answered, and to be written before the next batch.
-    taken: Vec<PersistBatch>,
+    done: mpsc::UnboundedSender<DiskEvent>,
+    waiting_for_space: Arc<AtomicBool>,
+    metrics: ManagerMetrics,
+    /// Acknowledged batches to be written before the next one.
+    deferred: Vec<PersistBatch>,
 }
 
-impl Writer {
+impl WriterThread {
     fn run(mut self) {
-        let mut ahead = None;
-        while let Some(job) = ahead.take().or_else(|| self.jobs.recv().ok()) {
+        let mut next_job = None;
+        while let Some(job) = next_job.take().or_else(|| self.jobs.recv().ok()) {
             match job {
                 Job::Write(batch) => {
-                    ahead = self.gather(batch);
-                    if !self.write_or_take() {
+                    next_job = self.gather(batch);
+                    if !self.write_or_defer() {
                         return;
                     }
                 }
@@ -173,26 +174,26 @@ impl Writer {
                     self.storage.keep_old_snapshots(max_snapshots);
                     let (index, bytes) = (snapshot.index, snapshot.data.len());
                     let done = match self.storage.save_snapshot(&snapshot) {
-                        Ok(()) => Done::SnapshotSaved { index, bytes },
-                        Err(error) => Done::SnapshotNotSaved { index, error },
+                        Ok(()) => DiskEvent::SnapshotSaved { index, bytes },
+                        Err(error) => DiskEvent::SnapshotNotSaved { index, error },
                     };
                     drop(self.done.send(done));
                 }
             }
         }
-        if !self.taken.is_empty()
-            && let Err(error) = self.storage.write(&self.taken)
+        if !self.deferred.is_empty()
+            && let Err(error) = self.storage.write(&self.deferred)
         {
-            tracing::debug!(%error, "the log was closed without what needs no sync");
+            tracing::debug!(%error, "cannot write deferred batches while closing the log");
         }
     }
 
-    /// Everything that is there by now, up to the next job of another kind.
+    /// Collects all queued batches up to the next job of another kind, and returns that job.
     fn gather(&mut self, first: PersistBatch) -> Option<Job> {
-        self.taken.push(first);
-        while self.taken.len() < BATCHES_TOGETHER {
+        self.deferred.push(first);
+        while self.deferred.len() < MAX_BATCHES_PER_TXN {
             match self.jobs.try_recv() {
-                Ok(Job::Write(batch)) => self.taken.push(batch),
+                Ok(Job::Write(batch)) => self.deferred.push(batch),
                 Ok(other) => return Some(other),
                 Err(_) => break,
             }
@@ -200,44 +201,45 @@ impl Writer {
         None
     }
 
-    /// Writes what was gathered if any of it must be synced. How far the log is committed changes with every write, and a
-    /// transaction for it alone would cost as much as the write itself.
-    fn write_or_take(&mut self) -> bool {
-        let last = self.taken.last().map_or(0, |batch| batch.number);
-        if self.taken.len() < BATCHES_TOGETHER && !self.taken.iter().any(|batch| batch.sync) {
-            return self.done.send(Done::Taken { last }).is_ok();
+    /// Writes the collected batches if any needs a sync, and otherwise defers them. The commit index changes
+    /// with every write, and a separate transaction for it would cost as much as the write itself.
+    fn write_or_defer(&mut self) -> bool {
+        let last = self.deferred.last().map_or(0, |batch| batch.number);
+        if self.deferred.len() < MAX_BATCHES_PER_TXN && !self.deferred.iter().any(|batch| batch.sync) {
+            return self.done.send(DiskEvent::Deferred { last }).is_ok();
         }
-        let batches = std::mem::take(&mut self.taken);
+        let batches = std::mem::take(&mut self.deferred);
         self.write(&batches)
     }
 
-    /// False when there is no sense in going on.
+    /// Writes the batches, retrying while the disk is full. Returns false if the writer must exit.
     fn write(&mut self, batches: &[PersistBatch]) -> bool {
         loop {
             crash::reached("manager.write.2-on-its-way");
-            let begun = Instant::now();
+            let started = Instant::now();
             match self.storage.write(batches) {
                 Ok(()) => {
                     if batches.iter().any(|batch| batch.sync) {
-                        self.measures.disk_sync.observe(begun.elapsed().as_secs_f64());
+                        self.metrics.disk_sync.observe(started.elapsed().as_secs_f64());
                     }
                     crash::reached("manager.write.3-synced");
-                    self.waits.store(false, Ordering::Release);
+                    self.waiting_for_space.store(false, Ordering::Release);
                     let last = batches.last().map_or(0, |batch| batch.number);
-                    return self.done.send(Done::Written { last }).is_ok();
+                    return self.done.send(DiskEvent::Written { last }).is_ok();
                 }
                 Err(error) if error.is_disk_full() => {
-                    if !self.waits.swap(true, Ordering::AcqRel) && self.done.send(Done::Full(error)).is_err()
+                    if !self.waiting_for_space.swap(true, Ordering::AcqRel)
+                        && self.done.send(DiskEvent::Full(error)).is_err()
                     {
                         return false;
                     }
-                    thread::park_timeout(FULL_PAUSE);
+                    thread::park_timeout(DISK_FULL_RETRY_INTERVAL);
                     if self.done.is_closed() {
                         return false;
                     }
                 }
                 Err(error) => {
-                    drop(self.done.send(Done::Failed(error)));
+                    drop(self.done.send(DiskEvent::Failed(error)));
                     return false;
                 }
             }

@@ -1,10 +1,10 @@
-//! The applied state for readers, and the events that lead to it, from any recent point on.
+//! Publishes the applied state and a bounded log of the events that led to it.
 //!
-//! State and history are published together, so that a subscriber sees each event exactly once after
-//! the state it began with. A reader too far behind is told to begin anew; nobody is waited for.
+//! State and events are published together, so a subscriber sees each event exactly once after its initial
+//! state. A subscriber that falls too far behind must resync; the publisher never waits.
 
 use super::{
-    history::{History, Lost, Page},
+    history::{EventGap, EventHistory, EventPage},
     wall_now,
 };
 use postcard::ser_flavors::Size;
@@ -20,20 +20,21 @@ use std::{
 };
 use tokio::sync::{broadcast, watch};
 
-/// Events kept for those who come back: a client that was away for a moment at full speed.
-const EVENTS_KEPT: usize = 10_000;
+/// Maximum number of events retained for resuming clients. Covers a brief disconnect at full load.
+const MAX_EVENTS: usize = 10_000;
 
-/// What those may take in memory. An event keeps its object as it was, which nobody else keeps once it is changed again:
-/// a network with all that rests in it has 16 KiB.
-const BYTES_KEPT: usize = 4 << 20;
+/// Maximum memory used by retained events. An event may be the only owner of its version of an object, and a
+/// network with a full quarantine list takes 16 KiB.
+const MAX_EVENT_BYTES: usize = 4 << 20;
 
-/// What an event and its object take beside what the object has in it: the parts that are the same in each of a kind.
+/// The fixed memory cost of an event and its object, in addition to the object's contents.
 const EVENT_OVERHEAD: usize = 512;
 
-/// Batches on their way to one slow subscriber.
-const BATCHES_BEHIND: usize = 1024;
+/// Maximum number of batches queued for a slow subscriber.
+const MAX_SUBSCRIBER_LAG: usize = 1024;
 
-/// The reader asked for a point that is no longer known, or fell behind: read the state again.
+/// The requested position is no longer available, or the subscriber fell behind. It must read the state
+/// again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the events since then are no longer known: read the state again")]
 pub struct NeedsResync;
@@ -42,61 +43,61 @@ pub struct NeedsResync;
 pub(super) struct EventLog {
     inner: Mutex<Inner>,
     live: broadcast::Sender<Batch>,
-    /// The index of the published state, for those who read at their own pace.
+    /// The index of the published state, for readers that pull at their own pace.
     applied: watch::Sender<u64>,
 }
 
-/// Events of one step of the machine; `None` tells that the state was replaced.
+/// The events of one state machine step. `None` means that the state was replaced.
 type Batch = Option<Arc<Vec<Event>>>;
 
 #[derive(Debug)]
 struct Inner {
     view: StoreView,
-    /// The hash of the whole state, and when it was published.
+    /// The hash of the whole state. `published` is the time of its publication.
     digest: [u8; 32],
     published: Instant,
-    history: VecDeque<Kept>,
-    /// Of all in `history`.
+    history: VecDeque<RetainedEvent>,
+    /// The total size of `history`.
     bytes: usize,
-    /// Everything after this index is in `history`.
+    /// All events after this index are in `history`.
     floor: u64,
     /// The time of the last event that was dropped from `history`, if any.
     floor_wall: Option<WallTime>,
-    /// The same for people, reaching further back.
-    told: History,
+    /// User-facing events, which reach further back.
+    cluster_events: EventHistory,
 }
 
 #[derive(Debug)]
-struct Kept {
+struct RetainedEvent {
     event: Event,
     bytes: usize,
 }
 
-/// About what is kept for an event. Its object as it was before is the event's before it.
-fn weight(event: &Event) -> usize {
+/// Estimates the memory retained for an event. Its old object is shared with the preceding event.
+fn event_size(event: &Event) -> usize {
     let object = postcard::serialize_with_flavor(&event.object, Size::default());
     EVENT_OVERHEAD + object.unwrap_or_default()
 }
 
-/// What happened after the point asked for, and what happens from here on.
+/// The events since the requested position, and a stream of future events.
 #[derive(Debug)]
 pub struct Subscription {
     /// The state after `missed`.
     pub view: StoreView,
     pub missed: Vec<Event>,
-    pub live: Live,
+    pub live: LiveEvents,
 }
 
 #[derive(Debug)]
-pub struct Live(broadcast::Receiver<Batch>);
+pub struct LiveEvents(broadcast::Receiver<Batch>);
 
-impl Live {
-    /// The next events, together with nothing left out; `NeedsResync` once when that cannot be promised.
+impl LiveEvents {
+    /// Returns the next batch of events. Returns `NeedsResync` once if events may have been missed.
     pub async fn next(&mut self) -> Result<Arc<Vec<Event>>, NeedsResync> {
         match self.0.recv().await {
             Ok(Some(events)) => Ok(events),
             Ok(None) | Err(broadcast::error::RecvError::Lagged(_)) => Err(NeedsResync),
-            // The manager ends; whoever holds this ends with it.
+            // The manager is stopping, which also ends this receiver's owner.
             Err(broadcast::error::RecvError::Closed) => std::future::pending().await,
         }
     }
@@ -109,16 +110,16 @@ impl Inner {
         self.published = Instant::now();
     }
 
-    fn keep(&mut self, events: &[Event]) {
+    fn retain(&mut self, events: &[Event]) {
         for event in events {
-            let bytes = weight(event);
+            let bytes = event_size(event);
             self.bytes += bytes;
-            self.history.push_back(Kept {
+            self.history.push_back(RetainedEvent {
                 event: event.clone(),
                 bytes,
             });
         }
-        while self.history.len() > EVENTS_KEPT || self.bytes > BYTES_KEPT {
+        while self.history.len() > MAX_EVENTS || self.bytes > MAX_EVENT_BYTES {
             let Some(oldest) = self.history.pop_front() else {
                 break;
             };
@@ -132,11 +133,11 @@ impl Inner {
 impl EventLog {
     pub(super) fn new(view: StoreView, digest: [u8; 32]) -> Self {
         let floor = view.index();
-        let (live, _) = broadcast::channel(BATCHES_BEHIND);
+        let (live, _) = broadcast::channel(MAX_SUBSCRIBER_LAG);
         Self {
             applied: watch::Sender::new(floor),
             inner: Mutex::new(Inner {
-                told: History::new(&view, wall_now()),
+                cluster_events: EventHistory::new(&view, wall_now()),
                 view,
                 digest,
                 published: Instant::now(),
@@ -153,13 +154,14 @@ impl EventLog {
         self.lock().view.clone()
     }
 
-    /// Cluster time now: the last entry's stamp and what has passed since. Good enough to show ages.
+    /// Estimates the cluster time as the last entry's timestamp plus the time since. Accurate enough to
+    /// display ages.
     pub(super) fn now(&self) -> Timestamp {
         let inner = self.lock();
         inner.view.now().after(inner.published.elapsed())
     }
 
-    /// The state with its hash.
+    /// Returns the state and its hash.
     pub(super) fn digest(&self) -> (StoreView, [u8; 32]) {
         let inner = self.lock();
         (inner.view.clone(), inner.digest)
@@ -168,27 +170,27 @@ impl EventLog {
     pub(super) fn publish(&self, events: Vec<Event>, view: StoreView, digest: [u8; 32]) {
         let mut inner = self.lock();
         let before = inner.view.clone();
-        inner.told.record(&events, &before, &view);
+        inner.cluster_events.record(&events, &before, &view);
         self.applied.send_replace(view.index());
         inner.set(view, digest);
-        inner.keep(&events);
-        // An error means that nobody listens.
+        inner.retain(&events);
+        // An error means that there are no subscribers.
         drop(self.live.send(Some(Arc::new(events))));
     }
 
-    /// Entries without changes were passed.
+    /// Publishes a state that advanced only by entries without changes.
     pub(super) fn advance(&self, view: StoreView, digest: [u8; 32]) {
         let mut inner = self.lock();
         self.applied.send_replace(view.index());
         inner.set(view, digest);
     }
 
-    /// The state was replaced by one without a history.
-    pub(super) fn restart(&self, view: StoreView, digest: [u8; 32]) {
+    /// Publishes a replacement state that has no event history.
+    pub(super) fn reset(&self, view: StoreView, digest: [u8; 32]) {
         let mut inner = self.lock();
         inner.floor = view.index();
         inner.floor_wall = None;
-        inner.told = History::new(&view, wall_now());
+        inner.cluster_events = EventHistory::new(&view, wall_now());
         self.applied.send_replace(view.index());
         inner.history.clear();
         inner.bytes = 0;
@@ -196,7 +198,7 @@ impl EventLog {
         drop(self.live.send(None));
     }
 
-    /// From after this index on; from the present state if `None`.
+    /// Subscribes to events after the given index, or after the current state if it is `None`.
     pub(super) fn subscribe(&self, after: Option<u64>) -> Result<Subscription, NeedsResync> {
         let inner = self.lock();
         let after = after.unwrap_or_else(|| inner.view.index());
@@ -206,53 +208,57 @@ impl EventLog {
         let missed = inner
             .history
             .iter()
-            .filter(|kept| kept.event.index > after)
-            .map(|kept| kept.event.clone())
+            .filter(|retained| retained.event.index > after)
+            .map(|retained| retained.event.clone())
             .collect();
         Ok(Subscription {
             view: inner.view.clone(),
             missed,
-            live: Live(self.live.subscribe()),
+            live: LiveEvents(self.live.subscribe()),
         })
     }
 
-    /// Identifies the history up to `index` by the time of its last event: the leader's clock in nanoseconds, the same on every
-    /// manager. A manager that was restored from a backup reuses indexes, but not these times.
+    /// Identifies the history up to `index` by the time of its last event: the leader's clock in nanoseconds,
+    /// which is the same on every manager. A manager restored from a backup reuses indexes, but not these
+    /// times.
     pub(super) fn history_at(&self, index: u64) -> Option<u64> {
         let inner = self.lock();
         if index < inner.floor || index > inner.view.index() {
             return None;
         }
-        let count = inner.history.partition_point(|kept| kept.event.index <= index);
+        let count = inner
+            .history
+            .partition_point(|retained| retained.event.index <= index);
         let last = inner.history.range(..count).next_back();
-        let wall = last.map(|kept| kept.event.wall).or(inner.floor_wall)?;
+        let wall = last.map(|retained| retained.event.wall).or(inner.floor_wall)?;
         Some(wall.0.cast_unsigned())
     }
 
-    /// Where a reader of events since this time begins, and what of them is lost.
-    pub(super) fn position_of(&self, since: Option<WallTime>) -> (Position, Option<Lost>) {
+    /// Returns the position from which to read events since `since`, and the gap if some are no longer
+    /// retained.
+    pub(super) fn position_since(&self, since: Option<WallTime>) -> (Position, Option<EventGap>) {
         let inner = self.lock();
         let mut position = Position::of(&inner.view);
         let Some(since) = since else {
             return (position, None);
         };
-        let (after, lost) = inner.told.since(since, position.index);
+        let (after, lost) = inner.cluster_events.since(since, position.index);
         position.index = after;
         (position, lost)
     }
 
-    /// Events for people after this index, about `most` of them.
-    pub(super) fn told_after(&self, index: u64, most: usize) -> Result<Page, Lost> {
+    /// Returns about `limit` user-facing events after `index`.
+    pub(super) fn cluster_events_after(&self, index: u64, limit: usize) -> Result<EventPage, EventGap> {
         let inner = self.lock();
-        inner.told.after(index, most, inner.view.index())
+        inner.cluster_events.after(index, limit, inner.view.index())
     }
 
-    /// The index of the published state, whenever it grows.
+    /// Returns a receiver for the index of the published state.
     pub(super) fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
 
-    /// What is inside is whole whatever its last holder did: every change is one assignment or push.
+    /// Locks the state. Ignoring poisoning is safe: each update is a single assignment or push.
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -262,13 +268,13 @@ impl EventLog {
 mod tests {
     use super::*;
     use shoal_core::{
-        model::{IdGen, Meta, Network, NetworkId, NetworkSpec, NetworkStatus, Rest},
-        store::{Applied, Entry, Store},
+        model::{IdGen, Meta, Network, NetworkId, NetworkSpec, NetworkStatus, QuarantinedRange},
+        store::{ApplyOutcome, Entry, Store},
     };
 
-    /// A network of whose addresses as many rest as may, changed again and again.
+    /// Repeatedly changes a network with the maximum number of quarantined addresses.
     #[test]
-    fn what_is_kept_of_the_past_is_bounded_by_its_bytes() {
+    fn retained_events_are_bounded_by_size() {
         let mut store = Store::new();
         let log = EventLog::new(store.snapshot(), [0; 32]);
         let mut network = Network {
@@ -278,12 +284,12 @@ mod tests {
             stack: None,
             status: NetworkStatus::default(),
         };
-        let rest = |first| Rest {
+        let quarantined = |first| QuarantinedRange {
             first,
             last: first,
             until: Timestamp(u64::MAX),
         };
-        network.status.resting = (0..1024).map(|number| rest(2 * number + 1)).collect();
+        network.status.resting = (0..1024).map(|number| quarantined(2 * number + 1)).collect();
         for index in 1..=2000 {
             network.status.last += 1;
             let entry = Entry {
@@ -293,18 +299,18 @@ mod tests {
                 changes: vec![network.clone().into()],
                 ..Entry::default()
             };
-            let Applied::Took(events) = store.apply(index, 1, entry) else {
+            let ApplyOutcome::Applied(events) = store.apply(index, 1, entry) else {
                 panic!("dropped");
             };
             log.publish(events, store.snapshot(), [0; 32]);
         }
         let (floor, bytes) = {
             let inner = log.lock();
-            let all = inner.history.iter().map(|kept| weight(&kept.event));
+            let all = inner.history.iter().map(|retained| event_size(&retained.event));
             assert_eq!(all.sum::<usize>(), inner.bytes);
             (inner.floor, inner.bytes)
         };
-        assert!(bytes <= BYTES_KEPT, "{bytes}");
+        assert!(bytes <= MAX_EVENT_BYTES, "{bytes}");
         assert!((1500..1900).contains(&floor), "{floor}");
         assert_eq!(log.subscribe(Some(floor - 1)).unwrap_err(), NeedsResync);
         let missed = log.subscribe(Some(floor)).unwrap().missed;

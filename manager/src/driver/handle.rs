@@ -1,14 +1,14 @@
-//! What services hold of the driver: ways to write, to read, to follow and to speak for a session.
+//! The services' handle to the driver, for writes, reads, subscriptions and sessions.
 //!
-//! Cheap to clone. Every wait here is bounded by its caller's own deadline.
+//! Cheap to clone. Callers bound every wait with their own deadline.
 
 use super::{
     events::{EventLog, NeedsResync, Subscription},
-    history::{Lost, Page},
-    measures::Measures,
+    history::{EventGap, EventPage},
+    metrics::ManagerMetrics,
 };
 use shoal_core::{
-    dispatcher::{Assignments, Opening, Position, TaskReport},
+    dispatcher::{Assignments, Position, SessionStart, TaskReport},
     model::{NodeDescription, NodeId, RequestId, Timestamp, WallTime},
     request::{Request, Response},
     store::StoreView,
@@ -20,38 +20,38 @@ use std::sync::{
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// Messages on their way to one session: diffs are small and their reader does nothing but apply them.
-const MESSAGES: usize = 256;
+/// Capacity of a session's outgoing queue. Diffs are small, and the reader only applies them.
+const SESSION_QUEUE_LEN: usize = 256;
 
-/// Why a write was not done, or not known to be.
+/// The reason why a write failed or has an unknown outcome.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum WriteError {
     #[error(transparent)]
     Propose(ProposeError),
-    /// It may still take effect once there is room, if it was already on its way.
+    /// A write that was already in progress may still take effect once there is space.
     #[error("{0}")]
     DiskFull(String),
     #[error("the manager has stopped")]
     Stopped,
 }
 
-/// Who leads, as far as this manager knows.
+/// The leadership status known to this manager.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaderState {
     pub leader: Option<u64>,
     pub term: u64,
-    /// This manager leads and plans.
+    /// Whether this manager is the leader and is planning.
     pub established: bool,
-    /// And no other one has a vote.
-    pub alone: bool,
+    /// Whether this manager is also the only voter.
+    pub sole_voter: bool,
 }
 
-/// From the manager to a worker's session.
+/// A message from the manager to a worker's session.
 #[derive(Debug)]
 pub enum SessionMessage {
-    Opening(Box<Opening>),
+    Opening(Box<SessionStart>),
     Assignments(Box<Assignments>),
-    /// Reports up to this one are durable or known.
+    /// Reports up to this sequence number are durable or redundant.
     ReportsTaken {
         sequence: u64,
     },
@@ -62,7 +62,7 @@ pub(super) enum Command {
     Propose {
         request: Box<Request>,
         id: Option<RequestId>,
-        answer: oneshot::Sender<Result<Response, WriteError>>,
+        reply: oneshot::Sender<Result<Response, WriteError>>,
     },
     OpenSession {
         node: NodeId,
@@ -77,7 +77,7 @@ pub(super) enum Command {
     },
     Reports {
         node: NodeId,
-        /// The session's.
+        /// The session number.
         number: u64,
         sequence: u64,
         reports: Vec<TaskReport>,
@@ -85,48 +85,48 @@ pub(super) enum Command {
     ChangeMembers {
         change: MemberChange,
         force: bool,
-        answer: oneshot::Sender<Result<Response, WriteError>>,
+        reply: oneshot::Sender<Result<Response, WriteError>>,
     },
     TransferLeadership {
         to: Option<u64>,
-        answer: oneshot::Sender<Result<Response, WriteError>>,
+        reply: oneshot::Sender<Result<Response, WriteError>>,
     },
     Members {
-        answer: oneshot::Sender<Option<Vec<MemberProgress>>>,
+        reply: oneshot::Sender<Option<Vec<MemberProgress>>>,
     },
     Read {
-        answer: oneshot::Sender<Result<StoreView, ReadError>>,
+        reply: oneshot::Sender<Result<StoreView, ReadError>>,
     },
     Input(Box<Input>),
 }
 
 #[derive(Clone, Debug)]
-pub struct Handle {
+pub struct DriverHandle {
     commands: mpsc::Sender<Command>,
-    /// Other members' messages come before all commands.
+    /// Messages from other members take priority over all commands.
     members: mpsc::Sender<Input>,
     events: Arc<EventLog>,
     leader: watch::Receiver<LeaderState>,
     sessions: Arc<AtomicU64>,
-    measures: Measures,
+    metrics: ManagerMetrics,
 }
 
-/// An open session: what the manager says to it, and how it speaks.
+/// An open session. It receives the manager's messages and submits the worker's.
 #[derive(Debug)]
 pub struct SessionFeed {
-    handle: Handle,
+    handle: DriverHandle,
     node: NodeId,
     number: u64,
     messages: mpsc::Receiver<SessionMessage>,
 }
 
-impl Handle {
+impl DriverHandle {
     pub(super) fn new(
         commands: mpsc::Sender<Command>,
         members: mpsc::Sender<Input>,
         events: Arc<EventLog>,
         leader: watch::Receiver<LeaderState>,
-        measures: Measures,
+        metrics: ManagerMetrics,
     ) -> Self {
         Self {
             commands,
@@ -134,79 +134,76 @@ impl Handle {
             events,
             leader,
             sessions: Arc::new(AtomicU64::new(0)),
-            measures,
+            metrics,
         }
     }
 
-    /// A user's write; returns when it has taken effect, durably, or with the reason why not.
+    /// Proposes a user's write and returns once it is durably applied or has failed.
     pub async fn propose(&self, request: Request, id: Option<RequestId>) -> Result<Response, WriteError> {
-        let (answer, answered) = oneshot::channel();
+        let (reply, reply_rx) = oneshot::channel();
         self.command(Command::Propose {
             request: Box::new(request),
             id,
-            answer,
+            reply,
         })
         .await?;
-        answered.await.unwrap_or(Err(WriteError::Stopped))
+        reply_rx.await.unwrap_or(Err(WriteError::Stopped))
     }
 
-    /// A state that holds everything that any manager had acknowledged when this was called. Works on every manager; a
-    /// sole one answers at once, others ask the leader.
+    /// Returns a state that includes every write acknowledged by any manager before this call. A sole voter
+    /// returns immediately; other managers query the leader.
     pub async fn read_index(&self) -> Result<StoreView, ReadError> {
-        // Everything acknowledged by the only voter was published before; a second one cannot acknowledge anything before
-        // this manager has said that it is no longer alone.
-        if self.leader.borrow().alone {
+        // A sole voter publishes every write before acknowledging it, and a second voter cannot acknowledge
+        // anything before this manager has cleared the flag.
+        if self.leader.borrow().sole_voter {
             return Ok(self.view());
         }
-        let (answer, answered) = oneshot::channel();
-        let asked = self.command(Command::Read { answer }).await;
-        asked.or(Err(ReadError::Stopping))?;
-        answered.await.unwrap_or(Err(ReadError::Stopping))
+        let (reply, reply_rx) = oneshot::channel();
+        let sent = self.command(Command::Read { reply }).await;
+        sent.or(Err(ReadError::Stopping))?;
+        reply_rx.await.unwrap_or(Err(ReadError::Stopping))
     }
 
-    /// Changes one member; returns when the change is in force and on this manager's disk. `force`: even if the voters that
-    /// answer would not be a majority any more.
+    /// Applies one membership change and returns once it is in effect and on this manager's disk. With
+    /// `force`, the change is made even if the responsive voters would no longer form a quorum.
     pub async fn change_members(&self, change: MemberChange, force: bool) -> Result<(), WriteError> {
-        let (answer, answered) = oneshot::channel();
-        self.command(Command::ChangeMembers {
-            change,
-            force,
-            answer,
-        })
-        .await?;
-        answered.await.unwrap_or(Err(WriteError::Stopped)).map(|_| ())
+        let (reply, reply_rx) = oneshot::channel();
+        self.command(Command::ChangeMembers { change, force, reply })
+            .await?;
+        reply_rx.await.unwrap_or(Err(WriteError::Stopped)).map(|_| ())
     }
 
-    /// Hands leadership to this member, or to the one that is furthest along; returns when another one leads.
+    /// Transfers leadership to `to`, or to the most up-to-date voter, and returns once another member leads.
     pub async fn transfer_leadership(&self, to: Option<u64>) -> Result<(), WriteError> {
-        let (answer, answered) = oneshot::channel();
-        self.command(Command::TransferLeadership { to, answer }).await?;
-        answered.await.unwrap_or(Err(WriteError::Stopped)).map(|_| ())
+        let (reply, reply_rx) = oneshot::channel();
+        self.command(Command::TransferLeadership { to, reply }).await?;
+        reply_rx.await.unwrap_or(Err(WriteError::Stopped)).map(|_| ())
     }
 
-    /// What this manager knows of every member; `None` if it does not lead.
+    /// Returns the progress of every member, or `None` if this manager is not the leader.
     pub async fn members(&self) -> Result<Option<Vec<MemberProgress>>, WriteError> {
-        let (answer, answered) = oneshot::channel();
-        self.command(Command::Members { answer }).await?;
-        answered.await.or(Err(WriteError::Stopped))
+        let (reply, reply_rx) = oneshot::channel();
+        self.command(Command::Members { reply }).await?;
+        reply_rx.await.or(Err(WriteError::Stopped))
     }
 
-    /// The applied state.
+    /// Returns the applied state.
     pub fn view(&self) -> StoreView {
         self.events.view()
     }
 
-    /// The applied state with the hash of all of it.
+    /// Returns the applied state and its hash.
     pub fn digest(&self) -> (StoreView, [u8; 32]) {
         self.events.digest()
     }
 
-    /// Cluster time now, to show ages by. Decisions are made with the leader's own.
+    /// Returns an estimate of the cluster time, for displaying ages. Decisions use the leader's clock.
     pub fn now(&self) -> Timestamp {
         self.events.now()
     }
 
-    /// Events after this index, or from now on; with the state after those that were missed.
+    /// Subscribes to events after the given index, or from now on. The result includes the state after the
+    /// missed events.
     pub fn subscribe(&self, after: Option<u64>) -> Result<Subscription, NeedsResync> {
         self.events.subscribe(after)
     }
@@ -216,38 +213,38 @@ impl Handle {
         self.events.history_at(index)
     }
 
-    /// Where a reader of events for people begins: after the present state, or since a time.
-    pub fn position_of(&self, since: Option<WallTime>) -> (Position, Option<Lost>) {
-        self.events.position_of(since)
+    /// Returns the position from which to read user-facing events: after the current state, or since the
+    /// given time.
+    pub fn position_since(&self, since: Option<WallTime>) -> (Position, Option<EventGap>) {
+        self.events.position_since(since)
     }
 
-    /// About `most` events for people after this index, whole entries only.
-    pub fn told_after(&self, index: u64, most: usize) -> Result<Page, Lost> {
-        self.events.told_after(index, most)
+    /// Returns about `limit` user-facing events after `index`, never splitting an entry.
+    pub fn cluster_events_after(&self, index: u64, limit: usize) -> Result<EventPage, EventGap> {
+        self.events.cluster_events_after(index, limit)
     }
 
-    /// The index of the published state, whenever it grows.
+    /// Returns a receiver for the index of the published state.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.events.applied()
     }
 
-    /// For monitoring.
-    pub fn measures(&self) -> &Measures {
-        &self.measures
+    pub fn metrics(&self) -> &ManagerMetrics {
+        &self.metrics
     }
 
     pub fn leader(&self) -> watch::Receiver<LeaderState> {
         self.leader.clone()
     }
 
-    /// Takes the place of the node's earlier session, if there is one. Its first message is an `Opening`.
+    /// Opens a session, replacing the node's previous one. Its first message is an `Opening`.
     pub async fn open_session(
         &self,
         node: NodeId,
         description: NodeDescription,
     ) -> Result<SessionFeed, WriteError> {
         let number = self.sessions.fetch_add(1, Ordering::Relaxed);
-        let (messages, received) = mpsc::channel(MESSAGES);
+        let (messages, received) = mpsc::channel(SESSION_QUEUE_LEN);
         let description = Box::new(description);
         self.command(Command::OpenSession {
             node: node.clone(),
@@ -264,12 +261,12 @@ impl Handle {
         })
     }
 
-    /// Hands leadership over if there is someone to take it, then ends the driver.
+    /// Hands over leadership if another member can take it, then stops the driver.
     pub async fn stop(&self) {
         drop(self.input(Input::Stop).await);
     }
 
-    /// What another member sent, or what became of something sent to it.
+    /// Submits a message from another member, or the delivery result of a message to it.
     pub(crate) async fn member_input(&self, input: Input) -> Result<(), WriteError> {
         self.members.send(input).await.or(Err(WriteError::Stopped))
     }
@@ -284,26 +281,29 @@ impl Handle {
 }
 
 impl SessionFeed {
-    pub fn handle(&self) -> &Handle {
+    pub fn handle(&self) -> &DriverHandle {
         &self.handle
     }
 
-    /// `None` once the session was replaced or did not keep up: its stream must end.
+    /// Returns the next message, or `None` if the session was replaced or fell behind. Its stream must then
+    /// end.
     pub async fn next(&mut self) -> Option<SessionMessage> {
         self.messages.recv().await
     }
 
-    pub async fn heartbeat(&self, in_force: Option<Position>) -> Result<(), WriteError> {
+    pub async fn heartbeat(&self, applied_tables: Option<Position>) -> Result<(), WriteError> {
         let node = self.node.clone();
-        self.handle.input(Input::Heartbeat { node, in_force }).await
+        self.handle.input(Input::Heartbeat { node, applied_tables }).await
     }
 
-    pub async fn described(&self, description: NodeDescription) -> Result<(), WriteError> {
+    pub async fn update_description(&self, description: NodeDescription) -> Result<(), WriteError> {
         let (node, description) = (self.node.clone(), Box::new(description));
-        self.handle.input(Input::Described { node, description }).await
+        self.handle
+            .input(Input::DescriptionChanged { node, description })
+            .await
     }
 
-    /// The worker could not apply a diff.
+    /// Requests full assignments because the worker could not apply a diff.
     pub async fn resync(&self) -> Result<(), WriteError> {
         self.handle
             .input(Input::Resync {
@@ -312,7 +312,7 @@ impl SessionFeed {
             .await
     }
 
-    /// Answered by `ReportsTaken` with this sequence number, or a later one.
+    /// Submits task reports. They are acknowledged by `ReportsTaken` with this or a later sequence number.
     pub async fn reports(&self, sequence: u64, reports: Vec<TaskReport>) -> Result<(), WriteError> {
         self.handle
             .command(Command::Reports {
@@ -324,7 +324,7 @@ impl SessionFeed {
             .await
     }
 
-    /// `goodbye`: the node shuts down on purpose.
+    /// Closes the session. `goodbye` means that the node is shutting down gracefully.
     pub async fn close(self, goodbye: bool) {
         let (node, number) = (self.node.clone(), self.number);
         drop(
@@ -340,9 +340,10 @@ impl SessionFeed {
 }
 
 #[cfg(test)]
-impl Handle {
-    /// What is left of a driver that has ended with these last words, and a way to publish other states in it.
-    pub(crate) fn left_over(view: StoreView, leader: LeaderState) -> (Self, impl Fn(StoreView) + Send) {
+impl DriverHandle {
+    /// Returns the handle of a stopped driver with this final state, and a function that publishes other
+    /// states to it.
+    pub(crate) fn stopped(view: StoreView, leader: LeaderState) -> (Self, impl Fn(StoreView) + Send) {
         let events = Arc::new(EventLog::new(view, [0; 32]));
         let (commands, members) = (mpsc::channel(1).0, mpsc::channel(1).0);
         let leader = watch::channel(leader).1;
@@ -351,7 +352,7 @@ impl Handle {
             members,
             Arc::clone(&events),
             leader,
-            Measures::default(),
+            ManagerMetrics::default(),
         );
         (handle, move |view| events.advance(view, [0; 32]))
     }

@@ -1,53 +1,56 @@
-//! What happened lately, for `events`: bounded, and the same on every manager that was there.
+//! A bounded history of user-facing events for `events`, identical on every manager that applied the same
+//! entries.
 //!
-//! Kept under the lock of the published state. Beside the store's changes it is small, so that it reaches further back.
+//! It is guarded by the lock of the published state. Its events are smaller than store changes, so it reaches
+//! further back.
 
 use shoal_core::{
-    events::{ClusterEvent, RemovedOwners, of_changes},
+    events::{ClusterEvent, RemovedOwners, from_changes},
     model::WallTime,
     store::{Event, StoreView},
 };
 use std::{collections::VecDeque, sync::Arc};
 
-/// Some hours of a cluster with a deployment a minute. `docs/watching.md` names both bounds.
-const EVENTS_KEPT: usize = 20_000;
-const BYTES_KEPT: usize = 8 << 20;
+/// Covers several hours at one deployment per minute. `docs/watching.md` documents both limits.
+const MAX_EVENTS: usize = 20_000;
+const MAX_EVENT_BYTES: usize = 8 << 20;
 
 #[derive(Debug)]
-pub(super) struct History {
-    kept: VecDeque<Arc<ClusterEvent>>,
-    /// Of all in `kept`.
+pub(super) struct EventHistory {
+    retained: VecDeque<Arc<ClusterEvent>>,
+    /// The total size of `retained`.
     bytes: usize,
-    /// Everything after this index is in `kept`,
+    /// All events after this index are in `retained`.
     floor: u64,
-    /// and everything from this time on.
+    /// All events from this time onward are in `retained`.
     known_since: WallTime,
-    /// Nothing was seen since `floor`.
+    /// Whether no event has been recorded since `floor`.
     fresh: bool,
     removed: RemovedOwners,
 }
 
-/// Events that were asked for are not kept any more; from `index` and `known_since` on they are.
+/// A gap in the history: the requested events are no longer retained. Events are complete from `index` and
+/// `known_since` onward.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lost {
+pub struct EventGap {
     pub index: u64,
     pub known_since: WallTime,
 }
 
-/// Some of the events after an index.
+/// A page of events after an index.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Page {
+pub struct EventPage {
     pub events: Vec<Arc<ClusterEvent>>,
-    /// The entry up to which these are all; with `is_last` that is everything applied.
+    /// The index up to which the page is complete. If `is_last` is set, this covers everything applied.
     pub upto: u64,
     pub is_last: bool,
 }
 
-impl History {
-    /// Begins with what follows this state.
+impl EventHistory {
+    /// Creates a history that starts after `view`.
     pub(super) fn new(view: &StoreView, now: WallTime) -> Self {
         Self {
-            kept: VecDeque::new(),
+            retained: VecDeque::new(),
             bytes: 0,
             floor: view.index(),
             known_since: if view.index() == 0 {
@@ -62,59 +65,61 @@ impl History {
 
     pub(super) fn record(&mut self, changes: &[Event], before: &StoreView, after: &StoreView) {
         if let Some(first) = changes.first().filter(|_| self.fresh) {
-            // A log that is read again after a restart tells of times before that.
+            // A log replayed after a restart contains events from before the restart.
             self.known_since = self.known_since.min(first.wall);
             self.fresh = false;
         }
-        for event in of_changes(changes, before, after, &mut self.removed) {
-            self.bytes += event.weight();
-            self.kept.push_back(Arc::new(event));
+        for event in from_changes(changes, before, after, &mut self.removed) {
+            self.bytes += event.approximate_size();
+            self.retained.push_back(Arc::new(event));
         }
-        while self.kept.len() > EVENTS_KEPT || self.bytes > BYTES_KEPT {
-            let Some(oldest) = self.kept.pop_front() else {
+        while self.retained.len() > MAX_EVENTS || self.bytes > MAX_EVENT_BYTES {
+            let Some(oldest) = self.retained.pop_front() else {
                 break;
             };
-            self.bytes -= oldest.weight();
+            self.bytes -= oldest.approximate_size();
             self.floor = oldest.index;
             self.known_since = WallTime(oldest.wall.0.saturating_add(1));
         }
     }
 
-    /// The index after which the events since this time follow, if all of them are known. `applied` is that of the state.
-    pub(super) fn since(&self, time: WallTime, applied: u64) -> (u64, Option<Lost>) {
+    /// Returns the index after which the events since `time` start, and the gap if some are no longer
+    /// retained. `applied` is the state's index.
+    pub(super) fn since(&self, time: WallTime, applied: u64) -> (u64, Option<EventGap>) {
         let first = self
-            .kept
+            .retained
             .iter()
             .find(|event| event.wall >= time && event.index > self.floor);
         let after = first.map_or(applied, |event| event.index - 1);
-        let lost = Lost {
+        let lost = EventGap {
             index: self.floor,
             known_since: self.known_since,
         };
         (after, (time < self.known_since).then_some(lost))
     }
 
-    /// At least `most` events after this index, unless there are fewer; never a part of those of one entry.
-    pub(super) fn after(&self, index: u64, most: usize, applied: u64) -> Result<Page, Lost> {
+    /// Returns at least `limit` events after `index`, or all if there are fewer. It never splits the events
+    /// of one entry.
+    pub(super) fn after(&self, index: u64, limit: usize, applied: u64) -> Result<EventPage, EventGap> {
         if index < self.floor {
-            return Err(Lost {
+            return Err(EventGap {
                 index: self.floor,
                 known_since: self.known_since,
             });
         }
-        let begin = self.kept.partition_point(|event| event.index <= index);
-        let end = match self.kept.get(begin + most) {
-            Some(next) => self.kept.partition_point(|event| event.index <= next.index),
-            None => self.kept.len(),
+        let begin = self.retained.partition_point(|event| event.index <= index);
+        let end = match self.retained.get(begin + limit) {
+            Some(next) => self.retained.partition_point(|event| event.index <= next.index),
+            None => self.retained.len(),
         };
-        let events: Vec<_> = self.kept.range(begin..end).cloned().collect();
-        let is_last = end == self.kept.len();
+        let events: Vec<_> = self.retained.range(begin..end).cloned().collect();
+        let is_last = end == self.retained.len();
         let upto = match events.last() {
             Some(last) if !is_last => last.index,
-            // Another manager told of what this one has not applied yet.
+            // The reader's index may come from a manager that is ahead of this one.
             _ => applied.max(index),
         };
-        Ok(Page {
+        Ok(EventPage {
             events,
             upto,
             is_last,
@@ -127,11 +132,16 @@ mod tests {
     use super::*;
     use shoal_core::{
         model::{IdGen, Meta, Network, NetworkId, NetworkSpec, NetworkStatus},
-        store::{Applied, Change, Entry, Store},
+        store::{ApplyOutcome, Change, Entry, Store},
     };
 
-    /// Networks made in one entry each, at the time of its index, `each` a time.
-    fn record(history: &mut History, store: &mut Store, indexes: std::ops::RangeInclusive<u64>, each: usize) {
+    /// Creates `per_entry` networks in each entry, using the entry's index as its time.
+    fn record(
+        history: &mut EventHistory,
+        store: &mut Store,
+        indexes: std::ops::RangeInclusive<u64>,
+        per_entry: usize,
+    ) {
         let mut ids = IdGen::from_number(*indexes.start());
         for index in indexes {
             let before = store.snapshot();
@@ -145,7 +155,9 @@ mod tests {
                 stack: None,
                 status: NetworkStatus::default(),
             };
-            let changes = (0..each).map(|number| format!("n{index}-{number}")).map(network);
+            let changes = (0..per_entry)
+                .map(|number| format!("n{index}-{number}"))
+                .map(network);
             let entry = Entry {
                 min_version: 1,
                 term: 1,
@@ -154,7 +166,7 @@ mod tests {
                 changes: changes.map(Change::from).collect(),
                 ..Entry::default()
             };
-            let Applied::Took(changes) = store.apply(index, 1, entry) else {
+            let ApplyOutcome::Applied(changes) = store.apply(index, 1, entry) else {
                 panic!("dropped");
             };
             history.record(&changes, &before, store.view());
@@ -162,9 +174,9 @@ mod tests {
     }
 
     #[test]
-    fn pages_hold_whole_entries_and_lose_nothing() {
+    fn pages_contain_whole_entries_without_gaps() {
         let mut store = Store::new();
-        let mut history = History::new(store.view(), WallTime(0));
+        let mut history = EventHistory::new(store.view(), WallTime(0));
         record(&mut history, &mut store, 1..=10, 3);
         let (mut index, mut seen) = (0, 0);
         loop {
@@ -177,7 +189,7 @@ mod tests {
             }
         }
         assert_eq!((seen, index), (30, 12));
-        // A manager that lags says nothing and does not take its reader back.
+        // A lagging manager returns no events and does not move the reader backwards.
         let behind = history.after(20, 4, 12).unwrap();
         assert_eq!((behind.events.len(), behind.upto), (0, 20));
         assert_eq!(history.since(WallTime(4), 12), (3, None));
@@ -185,17 +197,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_forgotten_is_said() {
+    fn reports_gap_for_evicted_events() {
         let mut store = Store::new();
-        let mut history = History::new(store.view(), WallTime(0));
+        let mut history = EventHistory::new(store.view(), WallTime(0));
         record(&mut history, &mut store, 1..=30, 1000);
-        assert!(history.kept.len() <= EVENTS_KEPT && history.bytes <= BYTES_KEPT);
+        assert!(history.retained.len() <= MAX_EVENTS && history.bytes <= MAX_EVENT_BYTES);
         let lost = history.after(1, 10, 30).unwrap_err();
         assert!(lost.index > 1, "{lost:?}");
         assert_eq!(history.since(WallTime(1), 30), (lost.index, Some(lost)));
         assert!(history.after(lost.index, 10, 30).is_ok());
-        // One that begins with a state does not know what led to it, unless its log tells.
-        let mut later = History::new(store.view(), WallTime(100));
+        // A history that starts from a state lacks earlier events, unless the log replays them.
+        let mut later = EventHistory::new(store.view(), WallTime(100));
         assert!(later.since(WallTime(31), 30).1.is_some());
         record(&mut later, &mut store, 31..=31, 1);
         assert_eq!(later.since(WallTime(31), 31), (30, None));

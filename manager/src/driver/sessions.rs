@@ -1,8 +1,7 @@
-//! The way back to each open session.
+//! The outgoing channel of each open session.
 //!
-//! A node that opens a second session (its first connection is dead and nobody has noticed) takes the
-//! place of its first; the first one's end then closes nothing. A session that does not read is closed
-//! and reconnects.
+//! A node's second session replaces its first, whose connection may have died unnoticed. Closing the first
+//! then has no effect. A session that stops reading is closed, and the node reconnects.
 
 use super::handle::SessionMessage;
 use shoal_core::model::NodeId;
@@ -10,41 +9,41 @@ use std::collections::BTreeMap;
 use tokio::sync::mpsc;
 
 #[derive(Debug, Default)]
-pub(super) struct Sessions(BTreeMap<NodeId, Open>);
+pub(super) struct SessionSenders(BTreeMap<NodeId, SessionSender>);
 
 #[derive(Debug)]
-struct Open {
+struct SessionSender {
     number: u64,
     messages: mpsc::Sender<SessionMessage>,
 }
 
-impl Sessions {
+impl SessionSenders {
     pub(super) fn open(&mut self, node: NodeId, number: u64, messages: mpsc::Sender<SessionMessage>) {
-        self.0.insert(node, Open { number, messages });
+        self.0.insert(node, SessionSender { number, messages });
     }
 
-    /// Is it the node's present session?
-    pub(super) fn is_present(&self, node: &NodeId, number: u64) -> bool {
+    /// Returns whether this is the node's current session.
+    pub(super) fn is_current(&self, node: &NodeId, number: u64) -> bool {
         self.0.get(node).is_some_and(|open| open.number == number)
     }
 
-    /// Was it the node's present session?
+    /// Closes the session and returns true if it is the node's current one.
     pub(super) fn close(&mut self, node: &NodeId, number: u64) -> bool {
-        let present = self.is_present(node, number);
-        if present {
+        let current = self.is_current(node, number);
+        if current {
             self.0.remove(node);
         }
-        present
+        current
     }
 
-    /// A session whose queue is full is dropped, which ends its stream.
+    /// Sends a message. A session whose queue is full is dropped, which ends its stream.
     pub(super) fn send(&mut self, node: &NodeId, message: SessionMessage) {
         if self
             .0
             .get(node)
             .is_some_and(|open| open.messages.try_send(message).is_err())
         {
-            tracing::warn!(%node, "a session that does not keep up is closed");
+            tracing::warn!(%node, "closing slow session");
             self.0.remove(node);
         }
     }

@@ -1,8 +1,8 @@
-//! The driver with a real disk: writes are durable when they are answered, sessions and followers hear
-//! what they must.
+//! Tests of the driver with a real disk: acknowledged writes are durable, and sessions and subscribers
+//! receive their messages.
 
 use super::*;
-use crate::storage::{Owner, WrappingKey};
+use crate::storage::{StorageOwner, WrappingKey};
 use raft::eraftpb::HardState;
 use shoal_core::{
     dispatcher::TaskReport,
@@ -17,14 +17,14 @@ use shoal_machine::{CorePlanning, MemberChange, PersistBatch, ProtobufCodec};
 use std::{path::Path, time::Duration};
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-fn open(folder: &Path) -> (Handle, JoinHandle<Ended>) {
-    let owner = Owner {
+fn open(dir: &Path) -> (DriverHandle, JoinHandle<DriverExit>) {
+    let owner = StorageOwner {
         cluster: "c".repeat(25),
         member: 1,
     };
-    let storage = Storage::open(folder, owner, &WrappingKey::from_node_key(b"key")).unwrap();
+    let storage = Storage::open(dir, owner, &WrappingKey::from_node_key(b"key")).unwrap();
     start(DriverConfig {
         outbox: Outbox::default(),
         machine: MachineConfig::new(1, 7, IdGen::from_number(7)),
@@ -111,61 +111,61 @@ fn description() -> NodeDescription {
     }
 }
 
-async fn led(handle: &Handle) {
+async fn wait_until_leader(handle: &DriverHandle) {
     let mut leader = handle.leader();
-    timeout(PATIENCE, leader.wait_for(|state| state.established))
+    timeout(TIMEOUT, leader.wait_for(|state| state.established))
         .await
         .unwrap()
         .unwrap();
 }
 
-async fn stop(handle: Handle, task: JoinHandle<Ended>) {
+async fn stop(handle: DriverHandle, task: JoinHandle<DriverExit>) {
     handle.stop().await;
     assert!(matches!(
         task.await.unwrap(),
-        Ended::Stopped(StopReason::Requested)
+        DriverExit::Stopped(StopReason::Requested)
     ));
 }
 
 #[tokio::test]
-async fn what_was_answered_is_there_after_a_restart() {
-    let folder = tempfile::tempdir().unwrap();
-    let (handle, task) = open(folder.path());
-    led(&handle).await;
+async fn acknowledged_writes_survive_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let (handle, task) = open(dir.path());
+    wait_until_leader(&handle).await;
     handle.propose(bootstrap(), None).await.unwrap();
     handle.propose(service("web"), None).await.unwrap();
-    let refused = handle.propose(service("web"), None).await.unwrap_err();
+    let rejected = handle.propose(service("web"), None).await.unwrap_err();
     assert!(
-        matches!(refused, WriteError::Propose(ProposeError::Refused(_))),
-        "{refused}"
+        matches!(rejected, WriteError::Propose(ProposeError::Refused(_))),
+        "{rejected}"
     );
-    // No orderly end: the driver is dropped where it stands.
+    // Drop the driver without a clean shutdown.
     task.abort();
     drop((handle, task.await));
-    let (handle, task) = timeout(PATIENCE, reopen(folder.path())).await.unwrap();
-    led(&handle).await;
+    let (handle, task) = timeout(TIMEOUT, reopen(dir.path())).await.unwrap();
+    wait_until_leader(&handle).await;
     assert!(handle.view().service_by_name("web").is_some());
     stop(handle, task).await;
 }
 
-/// The writer's thread may hold the file a moment longer than the task lived.
-async fn reopen(folder: &Path) -> (Handle, JoinHandle<Ended>) {
-    let owner = || Owner {
+/// Reopens the log, retrying because the writer thread may hold the file slightly longer than the task lives.
+async fn reopen(dir: &Path) -> (DriverHandle, JoinHandle<DriverExit>) {
+    let owner = || StorageOwner {
         cluster: "c".repeat(25),
         member: 1,
     };
     loop {
-        if Storage::open(folder, owner(), &WrappingKey::from_node_key(b"key")).is_ok() {
-            return open(folder);
+        if Storage::open(dir, owner(), &WrappingKey::from_node_key(b"key")).is_ok() {
+            return open(dir);
         }
         tokio::task::yield_now().await;
     }
 }
 
-/// The tasks of the next assignments that have any.
-async fn assigned(feed: &mut SessionFeed) -> Vec<Arc<Task>> {
+/// Waits for the next assignments with tasks and returns the tasks.
+async fn wait_for_tasks(feed: &mut SessionFeed) -> Vec<Arc<Task>> {
     loop {
-        if let SessionMessage::Assignments(_) = timeout(PATIENCE, feed.next()).await.unwrap().unwrap() {
+        if let SessionMessage::Assignments(_) = timeout(TIMEOUT, feed.next()).await.unwrap().unwrap() {
             let view = feed.handle().view();
             let tasks: Vec<_> = view.tasks_on_node(&node_id()).cloned().collect();
             if !tasks.is_empty() {
@@ -176,14 +176,14 @@ async fn assigned(feed: &mut SessionFeed) -> Vec<Arc<Task>> {
 }
 
 #[tokio::test]
-async fn a_session_is_told_what_to_run_and_its_reports_are_taken() {
-    let folder = tempfile::tempdir().unwrap();
-    let (handle, task) = open(folder.path());
-    led(&handle).await;
+async fn session_receives_assignments_and_report_acks() {
+    let dir = tempfile::tempdir().unwrap();
+    let (handle, task) = open(dir.path());
+    wait_until_leader(&handle).await;
     handle.propose(bootstrap(), None).await.unwrap();
     let mut feed = handle.open_session(node_id(), description()).await.unwrap();
     handle.propose(service("web"), None).await.unwrap();
-    let tasks = assigned(&mut feed).await;
+    let tasks = wait_for_tasks(&mut feed).await;
     let status = TaskStatus {
         state: TaskState::Running,
         attempt: 0,
@@ -208,7 +208,7 @@ async fn a_session_is_told_what_to_run_and_its_reports_are_taken() {
     .await
     .unwrap();
     loop {
-        match timeout(PATIENCE, feed.next()).await.unwrap().unwrap() {
+        match timeout(TIMEOUT, feed.next()).await.unwrap().unwrap() {
             SessionMessage::ReportsTaken { sequence: 1 } => break,
             SessionMessage::ReportsTaken { .. }
             | SessionMessage::Assignments(_)
@@ -217,45 +217,45 @@ async fn a_session_is_told_what_to_run_and_its_reports_are_taken() {
     }
     let view = handle.view();
     assert_eq!(view.task(&tasks[0].id).unwrap().status.state, TaskState::Running);
-    let batch = timeout(PATIENCE, events.live.next()).await.unwrap().unwrap();
+    let batch = timeout(TIMEOUT, events.live.next()).await.unwrap().unwrap();
     assert!(batch.iter().all(|event| event.index > events.view.index()));
     stop(handle, task).await;
 }
 
 #[tokio::test]
-async fn a_second_session_of_a_node_ends_the_first_and_not_the_other_way_round() {
-    let folder = tempfile::tempdir().unwrap();
-    let (handle, task) = open(folder.path());
-    led(&handle).await;
+async fn second_session_replaces_the_first() {
+    let dir = tempfile::tempdir().unwrap();
+    let (handle, task) = open(dir.path());
+    wait_until_leader(&handle).await;
     handle.propose(bootstrap(), None).await.unwrap();
     let mut first = handle.open_session(node_id(), description()).await.unwrap();
     let mut second = handle.open_session(node_id(), description()).await.unwrap();
-    while timeout(PATIENCE, first.next()).await.unwrap().is_some() {}
+    while timeout(TIMEOUT, first.next()).await.unwrap().is_some() {}
     first.close(true).await;
     handle.propose(service("web"), None).await.unwrap();
-    assert_eq!(assigned(&mut second).await.len(), 1);
+    assert_eq!(wait_for_tasks(&mut second).await.len(), 1);
     stop(handle, task).await;
 }
 
 #[tokio::test]
-async fn a_sole_manager_reads_at_once_and_keeps_its_vote() {
-    let folder = tempfile::tempdir().unwrap();
-    let (handle, task) = open(folder.path());
-    led(&handle).await;
+async fn sole_manager_reads_immediately_and_stays_voter() {
+    let dir = tempfile::tempdir().unwrap();
+    let (handle, task) = open(dir.path());
+    wait_until_leader(&handle).await;
     handle.propose(bootstrap(), None).await.unwrap();
     handle.propose(service("web"), None).await.unwrap();
     let view = handle.read_index().await.unwrap();
     assert!(view.service_by_name("web").is_some());
     let members = handle.members().await.unwrap().unwrap();
-    assert!(members.len() == 1 && members[0].leads && members[0].answers);
-    let refused = [
+    assert!(members.len() == 1 && members[0].is_leader && members[0].is_responsive);
+    let rejected = [
         handle.change_members(MemberChange::AddLearner(1), true).await,
         handle.transfer_leadership(None).await,
     ];
-    for refused in refused {
+    for rejected in rejected {
         assert!(
-            matches!(refused, Err(WriteError::Propose(ProposeError::Members(_)))),
-            "{refused:?}"
+            matches!(rejected, Err(WriteError::Propose(ProposeError::Members(_)))),
+            "{rejected:?}"
         );
     }
     handle.propose(service("db"), None).await.unwrap();
@@ -263,33 +263,34 @@ async fn a_sole_manager_reads_at_once_and_keeps_its_vote() {
 }
 
 #[tokio::test]
-async fn a_follower_resumes_where_it_was() {
-    let folder = tempfile::tempdir().unwrap();
-    let (handle, task) = open(folder.path());
-    led(&handle).await;
+async fn subscriber_resumes_from_its_index() {
+    let dir = tempfile::tempdir().unwrap();
+    let (handle, task) = open(dir.path());
+    wait_until_leader(&handle).await;
     handle.propose(bootstrap(), None).await.unwrap();
-    let begun = handle.view().index();
+    let start_index = handle.view().index();
     for name in ["a", "b"] {
         handle.propose(service(name), None).await.unwrap();
     }
-    let resumed = handle.subscribe(Some(begun)).unwrap();
-    assert!(resumed.missed.iter().all(|event| event.index > begun) && resumed.missed.len() >= 2);
+    let resumed = handle.subscribe(Some(start_index)).unwrap();
+    assert!(resumed.missed.iter().all(|event| event.index > start_index) && resumed.missed.len() >= 2);
     let nothing = handle.subscribe(Some(resumed.view.index())).unwrap();
     assert!(nothing.missed.is_empty());
     assert!(handle.subscribe(Some(u64::MAX)).is_err());
     stop(handle, task).await;
 }
 
-/// The log is committed further with every write: that alone makes no transaction, and is not lost by a close in order.
+/// The commit index advances with every write. That alone causes no transaction, and a clean close still
+/// persists it.
 #[tokio::test]
-async fn what_needs_no_sync_is_written_with_the_next_batch_or_at_the_end() {
-    let folder = tempfile::tempdir().unwrap();
+async fn unsynced_batch_is_written_with_next_batch_or_on_close() {
+    let dir = tempfile::tempdir().unwrap();
     let storage = || {
-        let owner = Owner {
+        let owner = StorageOwner {
             cluster: "c".repeat(25),
             member: 1,
         };
-        Storage::open(folder.path(), owner, &WrappingKey::from_node_key(b"key")).unwrap()
+        Storage::open(dir.path(), owner, &WrappingKey::from_node_key(b"key")).unwrap()
     };
     let batch = |number, commit, sync| PersistBatch {
         number,
@@ -301,13 +302,13 @@ async fn what_needs_no_sync_is_written_with_the_next_batch_or_at_the_end() {
         sync,
         ..PersistBatch::default()
     };
-    let mut disk = Disk::start(storage(), || Box::new(ProtobufCodec), Measures::default());
+    let mut disk = DiskWriter::start(storage(), || Box::new(ProtobufCodec), ManagerMetrics::default());
     disk.write(batch(1, 5, false));
-    assert!(matches!(disk.next().await, Done::Taken { last: 1 }));
+    assert!(matches!(disk.next().await, DiskEvent::Deferred { last: 1 }));
     disk.write(batch(2, 6, true));
-    assert!(matches!(disk.next().await, Done::Written { last: 2 }));
+    assert!(matches!(disk.next().await, DiskEvent::Written { last: 2 }));
     disk.write(batch(3, 7, false));
-    assert!(matches!(disk.next().await, Done::Taken { last: 3 }));
+    assert!(matches!(disk.next().await, DiskEvent::Deferred { last: 3 }));
     disk.close().await;
     assert_eq!(storage().restore().unwrap().hard_state.commit, 7);
 }

@@ -1,14 +1,15 @@
-//! Finds images on the cluster's nodes: in the store where tasks run them, else by asking nodes, bounded in number.
+//! Finds images on the cluster's nodes: from the store if tasks run them, otherwise by querying a bounded
+//! number of nodes.
 //!
-//! On the leader it also gives the turn to fetch an image from its registry to one node at a time. Turns are kept in memory
-//! only: after a change of leader a registry may be asked twice, which costs a download and no correctness.
+//! On the leader it also lets only one node at a time pull an image from its registry. These pull leases are
+//! kept in memory only. After a leader change an image may be pulled twice, which is wasteful but correct.
 
-use super::{fetched_by, holders};
-use crate::{driver::Handle, routing::Nodes};
+use super::{holders, pulling_node};
+use crate::{driver::DriverHandle, routing::NodeRouter};
 use futures::{StreamExt as _, stream};
 use shoal_api::v1::{ImageResolveRequest, ImageResolveResponse};
 use shoal_core::{
-    model::{Content, NodeId, NodeState, Platform, Role, TaskId},
+    model::{NodeId, NodeState, PayloadContent, Platform, Role, TaskId},
     registry::login_for,
     store::StoreView,
 };
@@ -19,84 +20,87 @@ use std::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-/// Nodes asked for one image. In a larger cluster an image that no task runs is found if a manager or one of these has it.
-const MOST_ASKED: usize = 64;
+/// Maximum number of nodes queried for one image. In a larger cluster, an image that no task runs is found
+/// only if a manager or one of these nodes has it.
+const MAX_NODES_QUERIED: usize = 64;
 
-/// Nodes asked at a time: each costs a connection that the node has to open.
-const AT_A_TIME: usize = 16;
+/// Maximum number of concurrent queries. Each requires the node to open a connection.
+const QUERY_CONCURRENCY: usize = 16;
 
-/// A ready node answers from memory; one that does not is left out.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// The timeout for one node. A ready node responds from memory; slower ones are skipped.
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// For a manager that has never answered this leader, such as its predecessor after a power cut. It counts as ready for
-/// some more seconds, in which every write that names an image would wait for it.
-const ABSENT_PATIENCE: Duration = Duration::from_millis(250);
+/// The timeout for a manager that has never responded to this leader, such as the previous leader after a
+/// power loss. It stays ready for several more seconds, during which every write that references an image
+/// would wait for it.
+const ABSENT_MANAGER_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// For all nodes together: a user or a task waits.
-const ALL_PATIENCE: Duration = Duration::from_secs(5);
+/// The timeout for all nodes together, since a user or a task is waiting.
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long an answer of the nodes counts, so that a service on a hundred nodes does not ask each a hundred times.
-const REMEMBERED: Duration = Duration::from_secs(5);
+/// How long query results are cached, so that a service on a hundred nodes does not query each node a hundred
+/// times.
+const CACHE_TTL: Duration = Duration::from_secs(5);
 
-/// A node that fetches an image for longer is not waited for: its registry may be slow for it alone.
-const LONGEST_TURN: Duration = Duration::from_secs(600);
+/// Other nodes stop waiting for a pull after this long. The registry may be slow for that node only.
+const PULL_LEASE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Images remembered; the oldest are forgotten first.
-const MOST_IMAGES: usize = 1000;
+/// Maximum number of cached searches. The oldest are evicted first.
+const MAX_SEARCHES: usize = 1000;
 
-/// Where a node gets an image from.
+/// The source from which a node should get an image.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Whereabouts {
-    /// These nodes have it.
+pub(crate) enum ImageLocation {
+    /// These nodes have the image.
     Nodes(Vec<NodeId>),
-    /// This one fetches it from its registry.
-    FetchedBy(NodeId),
-    /// Nobody has it: the node that asks shall fetch it from its registry.
+    /// This node is pulling the image from its registry.
+    PulledBy(NodeId),
+    /// No node has the image, so the requester should pull it from its registry.
     Registry,
 }
 
-/// What a name stands for on other nodes.
+/// The image to which a reference resolves on other nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NamedImage {
     pub(crate) digest: String,
-    /// It came from a registry, which may have something newer under this name.
+    /// Whether the image was pulled from a registry, which may have a newer image under this name.
     pub(crate) pulled: bool,
-    /// What it was built for; none for what was pulled, which may have variants.
+    /// The image's platforms. Empty for a pulled image, which may have other variants.
     pub(crate) platforms: Vec<Platform>,
 }
 
-/// Cheap to clone.
+/// Locates images on the cluster's nodes. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct ImageFinder {
-    handle: Handle,
-    nodes: Nodes,
-    searches: Arc<Mutex<BTreeMap<String, Search>>>,
+    handle: DriverHandle,
+    nodes: NodeRouter,
+    searches: Arc<Mutex<BTreeMap<String, ImageSearch>>>,
 }
 
-/// The nodes that had an image, and when they said so.
-type Answers = (Instant, Vec<NodeId>);
+/// The time of a query and the nodes that had the image.
+type QueryResult = (Instant, Vec<NodeId>);
 
-/// What is known of an image beside the store.
+/// The in-memory state of the search for one image.
 #[derive(Clone, Debug)]
-struct Search {
-    begun: Instant,
-    /// The nodes that had it when they were asked. Locked while they are asked, so that it is done once.
-    asked: Arc<tokio::sync::Mutex<Option<Answers>>>,
-    /// The task whose node fetches it from the registry, and since when.
-    turn: Option<(TaskId, Instant)>,
+struct ImageSearch {
+    started: Instant,
+    /// The cached query result. Locked during a query, so that only one runs.
+    cached: Arc<tokio::sync::Mutex<Option<QueryResult>>>,
+    /// The task whose node is pulling the image, and the start time of the pull.
+    pull_lease: Option<(TaskId, Instant)>,
 }
 
-impl Search {
-    /// The node whose turn it is, if that is another one.
-    fn fetched_by(&self, view: &StoreView, asker: &NodeId) -> Option<NodeId> {
-        let (task, since) = self.turn.as_ref()?;
-        let node = fetched_by(view, task)?;
-        (since.elapsed() < LONGEST_TURN && node != asker).then(|| node.clone())
+impl ImageSearch {
+    /// Returns the node that holds the pull lease, unless it is the requester.
+    fn lease_holder(&self, view: &StoreView, requester: &NodeId) -> Option<NodeId> {
+        let (task, since) = self.pull_lease.as_ref()?;
+        let node = pulling_node(view, task)?;
+        (since.elapsed() < PULL_LEASE_TIMEOUT && node != requester).then(|| node.clone())
     }
 }
 
 impl ImageFinder {
-    pub(crate) fn new(handle: Handle, nodes: Nodes) -> Self {
+    pub(crate) fn new(handle: DriverHandle, nodes: NodeRouter) -> Self {
         Self {
             handle,
             nodes,
@@ -104,43 +108,47 @@ impl ImageFinder {
         }
     }
 
-    /// Where a node gets an image for this task of its own. `failed` nodes did not give it.
+    /// Returns the source of an image for one of the requester's tasks, excluding the `failed` nodes.
     pub(crate) async fn find(
         &self,
-        (asker, task): (&NodeId, TaskId),
+        (requester, task): (&NodeId, TaskId),
         image: &str,
         failed: &[NodeId],
-    ) -> Whereabouts {
-        let useful = |nodes: Vec<NodeId>| -> Vec<NodeId> {
+    ) -> ImageLocation {
+        let usable = |nodes: Vec<NodeId>| -> Vec<NodeId> {
             let mut nodes = nodes;
-            nodes.retain(|node| node != asker && !failed.contains(node));
+            nodes.retain(|node| node != requester && !failed.contains(node));
             nodes
         };
-        let known = useful(holders(&self.handle.view(), asker, image));
-        if !known.is_empty() {
-            return Whereabouts::Nodes(known);
+        let running_on = usable(holders(&self.handle.view(), requester, image));
+        if !running_on.is_empty() {
+            return ImageLocation::Nodes(running_on);
         }
-        if let Some(node) = self.fetching(asker, image) {
-            return Whereabouts::FetchedBy(node);
+        if let Some(node) = self.current_puller(requester, image) {
+            return ImageLocation::PulledBy(node);
         }
-        let asked = useful(self.asked(asker, image).await);
-        if !asked.is_empty() {
-            return Whereabouts::Nodes(asked);
+        let queried = usable(self.cached_holders(requester, image).await);
+        if !queried.is_empty() {
+            return ImageLocation::Nodes(queried);
         }
-        self.take_turn(asker, task, image)
+        self.acquire_pull_lease(requester, task, image)
     }
 
-    /// Returns the nodes that have an image now, for a manager that keeps a copy without running it.
-    pub(crate) async fn sources(&self, asker: &NodeId, image: &str, failed: &[NodeId]) -> Vec<NodeId> {
-        let found = self.ask(image, asker, super::MOST_HOLDERS).await;
+    /// Returns the nodes that currently have an image, for a manager that keeps a copy without running it.
+    pub(crate) async fn sources(&self, requester: &NodeId, image: &str, failed: &[NodeId]) -> Vec<NodeId> {
+        let found = self.query_nodes(image, requester, super::MAX_HOLDERS).await;
         let nodes = found.into_iter().map(|(node, _)| node);
         nodes.filter(|node| !failed.contains(node)).collect()
     }
 
-    /// What a reference stands for on other nodes than this manager's own: what most of them say, loaded images before pulled ones.
-    pub(crate) async fn named(&self, reference: &str) -> Option<NamedImage> {
+    /// Resolves a reference on the other nodes. Loaded images take precedence over pulled ones, then the most
+    /// common digest wins.
+    pub(crate) async fn resolve_on_nodes(&self, reference: &str) -> Option<NamedImage> {
         let mut votes: BTreeMap<(bool, String), (usize, Platform)> = BTreeMap::new();
-        for (_, found) in self.ask(reference, self.nodes.own(), MOST_ASKED).await {
+        for (_, found) in self
+            .query_nodes(reference, self.nodes.own(), MAX_NODES_QUERIED)
+            .await
+        {
             let platform = Platform {
                 os: found.os,
                 arch: found.arch,
@@ -162,67 +170,67 @@ impl ImageFinder {
         })
     }
 
-    /// Returns whether a node other than `asker` has built or loaded an image with this reference.
-    pub(crate) async fn is_loaded(&self, reference: &str, asker: &NodeId) -> bool {
-        let answers = self.ask(reference, asker, MOST_ASKED).await;
-        answers.iter().any(|(_, found)| !found.pulled)
+    /// Returns whether a node other than `requester` has built or loaded an image with this reference.
+    pub(crate) async fn is_loaded(&self, reference: &str, requester: &NodeId) -> bool {
+        let responses = self.query_nodes(reference, requester, MAX_NODES_QUERIED).await;
+        responses.iter().any(|(_, found)| !found.pulled)
     }
 
-    /// The login that the cluster keeps for the registry of an image.
-    pub(crate) fn login_for(&self, reference: &str) -> Option<Content> {
+    /// Returns the cluster's stored login for the image's registry.
+    pub(crate) fn login_for(&self, reference: &str) -> Option<PayloadContent> {
         login_for(&self.handle.view(), reference).cloned()
     }
 
-    /// The nodes that said a moment ago, or say now, that they have the image.
-    async fn asked(&self, asker: &NodeId, image: &str) -> Vec<NodeId> {
-        let asked = Arc::clone(&self.search(image).asked);
-        let mut asked = asked.lock().await;
-        if let Some((at, nodes)) = &*asked
-            && at.elapsed() < REMEMBERED
+    /// Returns the nodes that have the image, from the cache or a new query.
+    async fn cached_holders(&self, requester: &NodeId, image: &str) -> Vec<NodeId> {
+        let cached = Arc::clone(&self.search(image).cached);
+        let mut cached = cached.lock().await;
+        if let Some((at, nodes)) = &*cached
+            && at.elapsed() < CACHE_TTL
         {
             return nodes.clone();
         }
-        let found = self.ask(image, asker, super::MOST_HOLDERS).await;
+        let found = self.query_nodes(image, requester, super::MAX_HOLDERS).await;
         let nodes: Vec<NodeId> = found.into_iter().map(|(node, _)| node).collect();
-        *asked = Some((Instant::now(), nodes.clone()));
+        *cached = Some((Instant::now(), nodes.clone()));
         nodes
     }
 
-    /// Asks nodes but `asker` what a reference stands for there, until so many know it.
-    async fn ask(
+    /// Resolves a reference on nodes other than `requester` until `limit` of them have it.
+    async fn query_nodes(
         &self,
         reference: &str,
-        asker: &NodeId,
-        enough: usize,
+        requester: &NodeId,
+        limit: usize,
     ) -> Vec<(NodeId, ImageResolveResponse)> {
         let view = self.handle.view();
         let mut nodes: Vec<_> = view
             .nodes()
-            .filter(|node| node.status.state == NodeState::Ready && node.id != *asker)
+            .filter(|node| node.status.state == NodeState::Ready && node.id != *requester)
             .map(|node| (node.spec.role != Role::Manager, node.id.clone()))
             .collect();
-        // Users load images on managers, mostly.
+        // Managers come first, since users mostly load images there.
         nodes.sort();
         let absent = &self.absent_managers(&view).await;
-        stream::iter(nodes.into_iter().take(MOST_ASKED))
+        stream::iter(nodes.into_iter().take(MAX_NODES_QUERIED))
             .map(|(_, node)| async move {
                 let mut local = self.nodes.client(&node);
                 let request = ImageResolveRequest {
                     reference: reference.to_owned(),
                 };
-                let patience = if absent.contains(&node) {
-                    ABSENT_PATIENCE
+                let node_timeout = if absent.contains(&node) {
+                    ABSENT_MANAGER_TIMEOUT
                 } else {
-                    PATIENCE
+                    NODE_TIMEOUT
                 };
-                let answer = timeout(patience, local.image_resolve(request)).await;
-                let found = answer.ok()?.ok()?.into_inner();
+                let response = timeout(node_timeout, local.image_resolve(request)).await;
+                let found = response.ok()?.ok()?.into_inner();
                 (!found.digest.is_empty()).then_some((node, found))
             })
-            .buffer_unordered(AT_A_TIME)
+            .buffer_unordered(QUERY_CONCURRENCY)
             .filter_map(std::future::ready)
-            .take(enough)
-            .take_until(sleep(ALL_PATIENCE))
+            .take(limit)
+            .take_until(sleep(TOTAL_TIMEOUT))
             .collect()
             .await
     }
@@ -230,7 +238,7 @@ impl ImageFinder {
     /// Returns the nodes whose managers have acknowledged nothing to this leader.
     async fn absent_managers(&self, view: &StoreView) -> Vec<NodeId> {
         let mut members = self.handle.members().await.ok().flatten().unwrap_or_default();
-        members.retain(|member| !member.answers && member.acknowledged == 0);
+        members.retain(|member| !member.is_responsive && member.acknowledged == 0);
         let is_absent = |raft_id| members.iter().any(|member| member.raft_id == raft_id);
         view.nodes()
             .filter(|node| node.manager.as_ref().is_some_and(|it| is_absent(it.raft_id)))
@@ -238,42 +246,43 @@ impl ImageFinder {
             .collect()
     }
 
-    /// Another node that fetches the image from its registry.
-    fn fetching(&self, asker: &NodeId, image: &str) -> Option<NodeId> {
+    /// Returns another node that is pulling the image from its registry.
+    fn current_puller(&self, requester: &NodeId, image: &str) -> Option<NodeId> {
         let view = self.handle.view();
-        self.searches().get(image)?.fetched_by(&view, asker)
+        self.searches().get(image)?.lease_holder(&view, requester)
     }
 
-    /// Gives the turn to fetch the image from its registry to the node that asks, unless another one was quicker.
-    fn take_turn(&self, asker: &NodeId, task: TaskId, image: &str) -> Whereabouts {
+    /// Grants the pull lease to the requester, unless another node acquired it first.
+    fn acquire_pull_lease(&self, requester: &NodeId, task: TaskId, image: &str) -> ImageLocation {
         let view = self.handle.view();
         if let Some(search) = self.searches().get_mut(image) {
-            if let Some(node) = search.fetched_by(&view, asker) {
-                return Whereabouts::FetchedBy(node);
+            if let Some(node) = search.lease_holder(&view, requester) {
+                return ImageLocation::PulledBy(node);
             }
-            search.turn = Some((task, Instant::now()));
+            search.pull_lease = Some((task, Instant::now()));
         }
-        Whereabouts::Registry
+        ImageLocation::Registry
     }
 
-    fn search(&self, image: &str) -> Search {
+    fn search(&self, image: &str) -> ImageSearch {
         let mut searches = self.searches();
-        if searches.len() >= MOST_IMAGES && !searches.contains_key(image) {
-            let oldest = searches.iter().min_by_key(|(_, search)| search.begun);
+        if searches.len() >= MAX_SEARCHES && !searches.contains_key(image) {
+            let oldest = searches.iter().min_by_key(|(_, search)| search.started);
             if let Some(oldest) = oldest.map(|(image, _)| image.clone()) {
                 searches.remove(&oldest);
             }
         }
-        let search = searches.entry(image.to_owned()).or_insert_with(|| Search {
-            begun: Instant::now(),
-            asked: Arc::default(),
-            turn: None,
+        let search = searches.entry(image.to_owned()).or_insert_with(|| ImageSearch {
+            started: Instant::now(),
+            cached: Arc::default(),
+            pull_lease: None,
         });
         search.clone()
     }
 
-    /// Every change under the lock is one insertion, removal or assignment.
-    fn searches(&self) -> MutexGuard<'_, BTreeMap<String, Search>> {
+    /// Locks the searches. Ignoring poisoning is safe: each update is a single insertion, removal or
+    /// assignment.
+    fn searches(&self) -> MutexGuard<'_, BTreeMap<String, ImageSearch>> {
         self.searches.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

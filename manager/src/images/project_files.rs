@@ -1,35 +1,36 @@
 //! Keeps a copy of all shipped project files on this manager's node.
 //!
-//! Every manager runs this loop, so the files are available whenever the cluster is. The set includes the revisions that a
-//! rollback can return to.
+//! Every manager runs this loop, so the files are available whenever the cluster is. The set includes the
+//! files of revisions that a rollback can return to.
 
-use crate::{driver::Handle, routing::Nodes};
+use crate::{driver::DriverHandle, routing::NodeRouter};
 use shoal_api::v1::ProjectFilesRetainRequest;
 use shoal_core::{model::is_project_image, store::StoreView};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{sleep, timeout};
 
-/// Pause between two scans of the store. A deploy copies its files to the managers itself, so no user waits for this.
-const PAUSE: Duration = Duration::from_secs(2);
+/// The interval between scans of the store. A deploy copies its files to the managers itself, so no user
+/// waits for this.
+const SCAN_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Sends the set of referenced project images to the node's worker whenever it changes. Runs until it is dropped.
-pub(crate) async fn retain_project_files(handle: Handle, nodes: Nodes) {
+pub(crate) async fn retain_project_files(handle: DriverHandle, nodes: NodeRouter) {
     let mut applied = handle.applied();
     let mut sent = None;
     loop {
-        sleep(PAUSE).await;
+        sleep(SCAN_INTERVAL).await;
         applied.mark_unchanged();
-        if sent.as_ref() != Some(&referenced(&handle.view())) {
-            // A view that lags behind would release files that are still needed.
+        if sent.as_ref() != Some(&referenced_images(&handle.view())) {
+            // A stale view would release files that are still needed.
             let Ok(view) = handle.read_index().await else {
                 continue;
             };
-            let images = referenced(&view);
+            let images = referenced_images(&view);
             let request = ProjectFilesRetainRequest {
                 images: images.iter().cloned().collect(),
             };
             let mut local = nodes.client(nodes.own());
-            let Ok(Ok(_)) = timeout(PAUSE, local.project_files_retain(request)).await else {
+            let Ok(Ok(_)) = timeout(SCAN_INTERVAL, local.project_files_retain(request)).await else {
                 continue;
             };
             sent = Some(images);
@@ -41,15 +42,15 @@ pub(crate) async fn retain_project_files(handle: Handle, nodes: Nodes) {
 }
 
 /// Returns the project images of all revisions of services and stacks.
-pub(super) fn referenced(view: &StoreView) -> BTreeSet<String> {
-    let of_services = view.revisions().map(|revision| &revision.task);
-    let of_stacks = view
+pub(super) fn referenced_images(view: &StoreView) -> BTreeSet<String> {
+    let service_tasks = view.revisions().map(|revision| &revision.task);
+    let stack_tasks = view
         .stacks()
         .flat_map(|stack| stack.history.iter().map(|old| &old.spec).chain([&stack.spec]))
         .flat_map(|spec| spec.services.values())
         .map(|service| &service.task);
-    of_services
-        .chain(of_stacks)
+    service_tasks
+        .chain(stack_tasks)
         .flat_map(|task| task.container.images())
         .filter(|(image, _)| is_project_image(image))
         .map(|(image, _)| image.to_owned())

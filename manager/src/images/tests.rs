@@ -1,12 +1,12 @@
-//! What the store says of images: three nodes, and one service with a task on each.
+//! Tests of image lookups in the store, using one service with a task on each node.
 
 use super::*;
 use shoal_core::{
     model::{
-        Availability, IdGen, Labels, Meta, Node, NodeSpec, NodeStatus, Restarts, Revision, RevisionKey, Role,
-        ServiceId, Slot, TaskSpec, TaskStatus, Timestamp, WallTime,
+        Availability, IdGen, Labels, Meta, Node, NodeSpec, NodeStatus, RestartHistory, Revision, RevisionKey,
+        Role, ServiceId, Slot, TaskSpec, TaskStatus, Timestamp, WallTime,
     },
-    store::{Applied, Change, Entry, Store},
+    store::{ApplyOutcome, Change, Entry, Store},
 };
 
 const IMAGE: &str = "sha256:1";
@@ -66,13 +66,13 @@ fn task(number: u64, desired: DesiredState, state: TaskState) -> Task {
         not_before: None,
         network_container: None,
         sequence: 1,
-        restarts: Restarts::default(),
+        restarts: RestartHistory::default(),
         wait: None,
         stop: Default::default(),
     }
 }
 
-/// Nodes 1, 2, … with these states, each with a task of the image.
+/// Builds a state with nodes 1, 2, … in these states, each with a task that uses the image.
 fn state(tasks: &[(NodeState, DesiredState, TaskState)]) -> StoreView {
     let mut spec = TaskSpec::default();
     spec.container.image_digest = Some(IMAGE.to_owned());
@@ -99,12 +99,12 @@ fn state(tasks: &[(NodeState, DesiredState, TaskState)]) -> StoreView {
         ..Entry::default()
     };
     let mut store = Store::new();
-    assert!(matches!(store.apply(1, 1, entry), Applied::Took(_)));
+    assert!(matches!(store.apply(1, 1, entry), ApplyOutcome::Applied(_)));
     store.snapshot()
 }
 
 #[test]
-fn a_node_has_a_right_to_what_its_current_tasks_run() {
+fn node_may_read_images_of_its_current_tasks() {
     use DesiredState::{Ready, Running, Shutdown};
     for (desired, state_of_task, expect) in [
         (Ready, TaskState::Preparing, true),
@@ -114,15 +114,19 @@ fn a_node_has_a_right_to_what_its_current_tasks_run() {
         (Shutdown, TaskState::Running, false),
     ] {
         let view = state(&[(NodeState::Ready, desired, state_of_task)]);
-        let right = needed_by(&view, &node_id(1), IMAGE);
+        let right = task_needing(&view, &node_id(1), IMAGE);
         assert_eq!(right, expect.then(|| task_id(1)), "{desired:?} {state_of_task:?}");
-        assert_eq!(needed_by(&view, &node_id(1), "sha256:2"), None, "another image");
-        assert_eq!(needed_by(&view, &node_id(2), IMAGE), None, "another node");
+        assert_eq!(
+            task_needing(&view, &node_id(1), "sha256:2"),
+            None,
+            "another image"
+        );
+        assert_eq!(task_needing(&view, &node_id(2), IMAGE), None, "another node");
     }
 }
 
 #[test]
-fn nodes_that_run_an_image_give_it_and_one_that_fetches_it_is_waited_for() {
+fn finds_holders_and_pulling_node() {
     use NodeState::{Down, Ready};
     let running = |node| (node, DesiredState::Running, TaskState::Running);
     let preparing = |node| (node, DesiredState::Running, TaskState::Preparing);
@@ -133,18 +137,18 @@ fn nodes_that_run_an_image_give_it_and_one_that_fetches_it_is_waited_for() {
         preparing(Down),
         running(Ready),
     ]);
-    let sorted = |asker| {
-        let mut holders = holders(&view, &node_id(asker), IMAGE);
+    let sorted = |requester| {
+        let mut holders = holders(&view, &node_id(requester), IMAGE);
         holders.sort();
         holders
     };
     let mut both = vec![node_id(1), node_id(5)];
     both.sort();
     assert_eq!(sorted(3), both);
-    assert_eq!(sorted(1), [node_id(5)], "nobody asks itself");
+    assert_eq!(sorted(1), [node_id(5)], "the requester is excluded");
     assert!(holders(&view, &node_id(3), "sha256:2").is_empty());
     for (number, expect) in [(1, false), (3, true), (4, false), (9, false)] {
-        let waits = fetched_by(&view, &task_id(number));
-        assert_eq!(waits.is_some(), expect, "task {number}");
+        let puller = pulling_node(&view, &task_id(number));
+        assert_eq!(puller.is_some(), expect, "task {number}");
     }
 }

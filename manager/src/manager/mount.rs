@@ -1,17 +1,17 @@
-//! Every service of a manager, each with the bound of its messages.
+//! Assembles all services of a manager, each with its message size limit.
 //!
-//! They share the driver's handle and the broker of streams; who may call them is the guard's business.
+//! They share the driver handle and the stream broker. The access guard handles authorization.
 
-use super::Parts;
+use super::Components;
 use crate::{
-    access::{Guard, caller_node},
-    authority::Authority,
+    access::{AccessGuard, caller_node},
+    authority::CertificateAuthority,
     images::ImageFinder,
     resolver::ImageResolver,
     services::{
         ca::CaService,
         containers::ContainersService,
-        control::{ControlService, Facts, Resolver},
+        control::{ControlService, ManagerInfo, Resolver},
         dispatcher::{DispatcherService, Roster},
         host_paths::HostPathsService,
         images::ImagesService,
@@ -38,7 +38,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tonic::service::Routes;
 
-/// A token and a certificate request: two kilobytes.
+/// Maximum request size of the CA service. A token and a CSR take about two kilobytes.
 const MAX_CA_BYTES: usize = 64 << 10;
 
 macro_rules! bounded {
@@ -49,26 +49,26 @@ macro_rules! bounded {
     };
 }
 
-/// What only some services need.
-pub(super) struct Mounted {
-    pub(super) authority: Authority,
+/// Dependencies that only some services need.
+pub(super) struct ServiceDeps {
+    pub(super) authority: CertificateAuthority,
     pub(super) resolver: Arc<dyn ImageResolver>,
-    pub(super) facts: Facts,
+    pub(super) facts: ManagerInfo,
     pub(super) roster: watch::Receiver<Roster>,
 }
 
-pub(super) fn services(parts: &Parts, guard: &Guard, mounted: Mounted) -> Routes {
-    let handle = || parts.handle.clone();
-    let broker = parts.broker.clone();
-    let Mounted {
+pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps: ServiceDeps) -> Routes {
+    let handle = || components.handle.clone();
+    let broker = components.broker.clone();
+    let ServiceDeps {
         authority,
         resolver,
         facts,
         roster,
-    } = mounted;
-    let finder = ImageFinder::new(handle(), parts.nodes.clone());
-    let images = ImagesService::new(handle(), parts.nodes.clone(), finder.clone());
-    let host_paths = HostPathsService::new(handle(), parts.nodes.clone());
+    } = deps;
+    let finder = ImageFinder::new(handle(), components.nodes.clone());
+    let images = ImagesService::new(handle(), components.nodes.clone(), finder.clone());
+    let host_paths = HostPathsService::new(handle(), components.nodes.clone());
     let resolver = Arc::new(Resolver::new(resolver, finder));
     let containers = ContainersService::new(handle(), Arc::clone(&resolver), facts.node.clone());
     let ca = CaService::new(
@@ -77,18 +77,23 @@ pub(super) fn services(parts: &Parts, guard: &Guard, mounted: Mounted) -> Routes
         facts.node.clone(),
         IdGen::new(rand::random()),
     );
-    let control = ControlService::new(handle(), resolver, facts, parts.membership.clone());
-    let watch = WatchService::new(handle(), parts.streaming.clone());
-    let streaming = parts.streaming.clone();
+    let control = ControlService::new(handle(), resolver, facts, components.membership.clone());
+    let watch = WatchService::new(handle(), components.streams_shutdown.clone());
+    let streaming = components.streams_shutdown.clone();
     let dispatcher = DispatcherService::new(handle(), broker.clone(), caller_node, roster, streaming);
     let raft = RaftService {
-        cluster: parts.cluster.clone(),
+        cluster: components.cluster.clone(),
         handle: handle(),
         guard: guard.clone(),
-        addresses: parts.addresses.clone(),
-        shutdown: parts.members_gone.clone(),
+        addresses: components.addresses.clone(),
+        shutdown: components.peers_shutdown.clone(),
     };
-    let members = MembersService::new(handle(), broker.clone(), parts.raft_id, parts.addresses.clone());
+    let members = MembersService::new(
+        handle(),
+        broker.clone(),
+        components.raft_id,
+        components.addresses.clone(),
+    );
     Routes::new(bounded!(ControlServer::new(control)))
         .add_service(bounded!(ContainersServer::new(containers)))
         .add_service(bounded!(WatchServer::new(watch)))
@@ -97,7 +102,7 @@ pub(super) fn services(parts: &Parts, guard: &Guard, mounted: Mounted) -> Routes
         .add_service(bounded!(HostPathsServer::new(host_paths)))
         .add_service(bounded!(PayloadsServer::new(PayloadsService::new(handle()))))
         .add_service(bounded!(UsersServer::new(UsersService::new(handle()))))
-        // Anyone may ask it, without a certificate.
+        // Callable without a certificate, hence the lower limit.
         .add_service(
             CaServer::new(ca)
                 .max_decoding_message_size(MAX_CA_BYTES)

@@ -1,13 +1,13 @@
-//! Starting from every kind of bad folder, after a crash, and on a disk that fills up.
+//! Tests of starting from invalid data directories, after a crash, and on a disk that fills up.
 //!
-//! The last needs root, to mount a small disk of its own.
+//! The last needs root to mount a small tmpfs.
 
-mod several;
+mod multi_manager;
 
 use super::*;
-use crate::testing::{FakeImages, PATIENCE, TestManager, issue, now};
+use crate::testing::{FakeImages, TEST_TIMEOUT, TestManager, issue, now};
 use shoal_api::{
-    convert::details_of,
+    convert::error_details,
     identity::Identity,
     v1::{self, ErrorCode, control_client::ControlClient},
 };
@@ -17,7 +17,7 @@ use tonic::transport::Channel;
 
 async fn try_start(state: &Path, credentials: &Credentials) -> Result<Manager, StartError> {
     let config = ManagerConfig {
-        folder: state.join("raft"),
+        dir: state.join("raft"),
         live: LiveCredentials::new(credentials).unwrap(),
         credentials: credentials.clone(),
         address: String::new(),
@@ -35,8 +35,8 @@ async fn try_start(state: &Path, credentials: &Credentials) -> Result<Manager, S
     .await
 }
 
-/// The whole chain of an error, as the log shows it.
-fn told(error: &dyn std::error::Error) -> String {
+/// Formats an error with its whole source chain, as the log shows it.
+fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(error) = source {
@@ -106,10 +106,10 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[tokio::test]
-async fn a_second_manager_on_the_same_folder_is_refused_by_name() {
+async fn rejects_second_manager_on_same_dir() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
-    let error = told(&try_start(state.path(), &manager.credentials).await.unwrap_err());
+    let manager = TestManager::bootstrap(state.path()).await;
+    let error = error_chain(&try_start(state.path(), &manager.credentials).await.unwrap_err());
     assert!(
         error.contains("log.redb is in use") && error.contains("--state-dir"),
         "{error}"
@@ -118,23 +118,23 @@ async fn a_second_manager_on_the_same_folder_is_refused_by_name() {
 }
 
 #[tokio::test]
-async fn another_clusters_folder_is_refused_by_name() {
+async fn rejects_dir_of_another_cluster() {
     let (ours, theirs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let manager = TestManager::found(ours.path()).await;
-    let other = TestManager::found(theirs.path()).await;
+    let manager = TestManager::bootstrap(ours.path()).await;
+    let other = TestManager::bootstrap(theirs.path()).await;
     let (credentials, cluster) = (manager.credentials.clone(), manager.cluster.clone());
-    // A certificate of ours for a key that did not wrap the folder's.
+    // A certificate of this cluster for a key that did not wrap the directory's keys.
     let root = manager.root(ours.path());
     let identity = Identity::node(cluster, manager.node.clone(), shoal_core::model::Role::Manager);
     let other_key = issue(&root, &identity, now());
     manager.stop().await;
     other.stop().await;
-    let error = told(&try_start(theirs.path(), &credentials).await.unwrap_err());
+    let error = error_chain(&try_start(theirs.path(), &credentials).await.unwrap_err());
     assert!(
         error.contains("member.json") && error.contains("belongs to cluster"),
         "{error}"
     );
-    let error = told(&try_start(ours.path(), &other_key).await.unwrap_err());
+    let error = error_chain(&try_start(ours.path(), &other_key).await.unwrap_err());
     assert!(
         error.contains("cannot be unsealed") && error.contains("key"),
         "{error}"
@@ -142,27 +142,27 @@ async fn another_clusters_folder_is_refused_by_name() {
 }
 
 #[tokio::test]
-async fn a_damaged_log_is_named() {
+async fn reports_damaged_log() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let mut client = control(&manager, state.path()).await;
     client.create_service(create("web", 10_000)).await.unwrap();
     let credentials = manager.credentials.clone();
     manager.stop().await;
     let log = state.path().join("raft/log.redb");
-    let whole = fs::read(&log).unwrap();
-    for (what, bytes) in [
-        ("cut off", whole[..whole.len() / 3].to_vec()),
+    let original = fs::read(&log).unwrap();
+    for (case, bytes) in [
+        ("cut off", original[..original.len() / 3].to_vec()),
         ("empty", Vec::new()),
         ("foreign", b"not a database at all".repeat(1000)),
-        ("empty of sense", vec![0; whole.len()]),
+        ("empty of sense", vec![0; original.len()]),
         ("zeroed behind its head", {
-            let mut bytes = whole.clone();
+            let mut bytes = original.clone();
             bytes[8192..].fill(0);
             bytes
         }),
         ("full of noise behind its head", {
-            let mut bytes = whole.clone();
+            let mut bytes = original.clone();
             for (at, byte) in bytes.iter_mut().enumerate().skip(8192) {
                 *byte ^= u8::try_from(at * 31 % 251).unwrap();
             }
@@ -170,14 +170,14 @@ async fn a_damaged_log_is_named() {
         }),
     ] {
         fs::write(&log, bytes).unwrap();
-        let error = told(&try_start(state.path(), &credentials).await.expect_err(what));
-        assert!(error.contains("log.redb"), "{what}: {error}");
+        let error = error_chain(&try_start(state.path(), &credentials).await.expect_err(case));
+        assert!(error.contains("log.redb"), "{case}: {error}");
     }
     fs::remove_file(&log).unwrap();
-    let error = told(&try_start(state.path(), &credentials).await.expect_err("missing"));
+    let error = error_chain(&try_start(state.path(), &credentials).await.expect_err("missing"));
     assert!(error.contains("log.redb") && error.contains("missing"), "{error}");
-    assert!(!log.exists(), "a refused start began a new cluster");
-    fs::write(&log, whole).unwrap();
+    assert!(!log.exists(), "a failed start created a new log");
+    fs::write(&log, original).unwrap();
     let manager = TestManager::start(state.path(), credentials).await;
     let mut client = control(&manager, state.path()).await;
     assert_eq!(names(&mut client).await, ["web"]);
@@ -185,71 +185,71 @@ async fn a_damaged_log_is_named() {
 }
 
 #[tokio::test]
-async fn a_crash_loses_nothing_acknowledged_and_starts_quickly() {
+async fn restarts_quickly_after_crash_without_data_loss() {
     let (state, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let mut client = control(&manager, state.path()).await;
     let expect: Vec<String> = (0..50).map(|n| format!("web-{n:02}")).collect();
     for name in &expect {
         client.create_service(create(name, 1000)).await.unwrap();
     }
-    // What a kill leaves: the files of a manager that runs.
+    // Simulate a kill by copying the files of a running manager.
     copy(&state.path().join("raft"), &crashed.path().join("raft"));
     let credentials = manager.credentials.clone();
     manager.stop().await;
-    let begun = Instant::now();
+    let started = Instant::now();
     let manager = TestManager::start(crashed.path(), credentials).await;
-    let took = begun.elapsed();
+    let elapsed = started.elapsed();
     let mut client = control(&manager, crashed.path()).await;
     assert_eq!(names(&mut client).await, expect);
     // The goal is 150 ms for the whole daemon in a release build; this bound is for a debug build under load.
-    assert!(took < Duration::from_secs(5), "{took:?}");
-    println!("a crashed manager serves after {took:?}");
+    assert!(elapsed < Duration::from_secs(5), "{elapsed:?}");
+    println!("a crashed manager serves after {elapsed:?}");
     manager.stop().await;
 }
 
 #[tokio::test]
-async fn a_crash_between_founding_and_start_is_finished() {
+async fn recovers_from_crash_between_bootstrap_and_start() {
     let state = tempfile::tempdir().unwrap();
-    let config = FoundConfig {
-        folder: state.path().join("raft"),
+    let config = BootstrapConfig {
+        dir: state.path().join("raft"),
         spec: shoal_core::model::ClusterSpec {
             name: "test".to_owned(),
             ..Default::default()
         },
         address: String::new(),
         availability: shoal_core::model::Availability::Active,
-        pools: crate::PoolsAsked::default(),
+        pools: crate::RequestedPools::default(),
         routes: Vec::new(),
     };
-    // Given up before its identity was stored: the next try begins anew.
-    let lost = Manager::bootstrap(config.clone()).await.unwrap();
+    // The first attempt is abandoned before its identity is stored, so the second starts over.
+    let abandoned = Manager::bootstrap(config.clone()).await.unwrap();
     let kept = Manager::bootstrap(config.clone()).await.unwrap();
-    assert_ne!(lost.cluster, kept.cluster);
+    assert_ne!(abandoned.cluster, kept.cluster);
     let manager = TestManager::start(state.path(), kept.credentials).await;
     assert_eq!(manager.cluster, kept.cluster);
     manager.stop().await;
-    let error = told(&Manager::bootstrap(config).await.unwrap_err());
+    let error = error_chain(&Manager::bootstrap(config).await.unwrap_err());
     assert!(error.contains("already holds"), "{error}");
 }
 
-/// A small disk of its own, gone with this value.
+/// A small tmpfs that is unmounted on drop.
 struct SmallDisk(tempfile::TempDir);
 
 impl SmallDisk {
     fn new(mebibytes: u32) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let size = format!("size={mebibytes}m");
         let status = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &size, "tmpfs"])
-            .arg(folder.path())
+            .arg(dir.path())
             .status()
             .unwrap();
         assert!(
             status.success(),
             "this test mounts a small tmpfs, for which it needs root"
         );
-        Self(folder)
+        Self(dir)
     }
 }
 
@@ -260,43 +260,43 @@ impl Drop for SmallDisk {
 }
 
 #[tokio::test]
-async fn a_full_disk_refuses_writes_serves_reads_and_heals_by_itself() {
+async fn full_disk_rejects_writes_serves_reads_and_recovers() {
     let disk = SmallDisk::new(64);
     let state = disk.0.path().to_owned();
-    let manager = TestManager::found(&state).await;
+    let manager = TestManager::bootstrap(&state).await;
     let mut client = control(&manager, &state).await;
     client.create_service(create("before", 10)).await.unwrap();
-    let filling = state.join("filling");
+    let filler = state.join("filling");
     drop(
         Command::new("dd")
             .args(["if=/dev/zero", "bs=64k"])
-            .arg(format!("of={}", filling.display()))
+            .arg(format!("of={}", filler.display()))
             .output(),
     );
 
     let error = client.create_service(create("during", 10)).await.unwrap_err();
-    let details = details_of(&error);
+    let details = error_details(&error);
     assert_eq!(details.code(), ErrorCode::Disk, "{details:?}");
     assert!(details.message.contains(state.to_str().unwrap()), "{details:?}");
     assert_eq!(names(&mut client).await, ["before"], "reads are served");
 
-    fs::remove_file(&filling).unwrap();
+    fs::remove_file(&filler).unwrap();
     let healed = async {
         while let Err(error) = client.create_service(create("after", 10)).await {
-            assert_eq!(details_of(&error).code(), ErrorCode::Disk);
+            assert_eq!(error_details(&error).code(), ErrorCode::Disk);
             sleep(Duration::from_millis(50)).await;
         }
     };
-    timeout(PATIENCE, healed).await.unwrap();
+    timeout(TEST_TIMEOUT, healed).await.unwrap();
     assert_eq!(names(&mut client).await, ["after", "before"]);
     let credentials = manager.credentials.clone();
     manager.stop().await;
 
-    // It starts on a full disk too, and reads are served.
+    // The manager also starts on a full disk and serves reads.
     drop(
         Command::new("dd")
             .args(["if=/dev/zero", "bs=64k"])
-            .arg(format!("of={}", filling.display()))
+            .arg(format!("of={}", filler.display()))
             .output(),
     );
     let manager = TestManager::start(&state, credentials).await;

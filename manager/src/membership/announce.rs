@@ -1,8 +1,9 @@
-//! Tells the cluster that this node's manager runs, and where: at each start, and whenever the store says otherwise.
+//! Announces this node's manager and its address to the cluster, at startup and whenever the store disagrees.
 //!
-//! A new manager has no state and no leader yet; it becomes a member by this, through any manager that it knows.
+//! A new manager has no state and no leader yet. It becomes a member by announcing itself through any manager
+//! that it knows.
 
-use crate::{driver::Handle, node_events::NodeEvents, transport::Addresses};
+use crate::{driver::DriverHandle, node_events::NodeEvents, transport::ManagerAddresses};
 use shoal_api::{
     call::Managers,
     v1::{self, members_client::MembersClient},
@@ -18,42 +19,43 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Between tries: managers that start together find a leader within a second.
-const RETRY: Duration = Duration::from_millis(500);
+/// The retry interval. Managers that start together elect a leader within a second.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A manager that has moved may hear from no leader before it is announced. After this time it asks the others to pass that on.
-const LEADER_PATIENCE: Duration = Duration::from_secs(2);
+/// A manager whose address changed may not hear from a leader until it is announced. After this time it asks
+/// the other managers to forward its announcement.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) struct Announcer {
     pub(crate) node: NodeId,
     pub(crate) raft_id: u64,
     pub(crate) key_digest: [u8; 32],
-    pub(crate) handle: Handle,
+    pub(crate) handle: DriverHandle,
     pub(crate) managers: Managers,
-    pub(crate) addresses: Addresses,
-    /// Why the cluster does not take the announcement, if so.
+    pub(crate) addresses: ManagerAddresses,
+    /// The reason why the announcement fails, if it does.
     pub(crate) problem: watch::Sender<Option<String>>,
 }
 
 impl Announcer {
-    /// Announces for as long as it is polled.
+    /// Keeps the announcement up to date until dropped.
     pub(crate) async fn run(self) {
         let mut events = NodeEvents::new(self.handle.clone());
         loop {
-            let address = self.addresses.of(self.raft_id);
-            while let Some(manager) = self.news(&self.handle.view()) {
+            let address = self.addresses.get(self.raft_id);
+            while let Some(manager) = self.pending_announcement(&self.handle.view()) {
                 match self.announce(manager).await {
                     Ok(()) => drop(self.problem.send_replace(None)),
                     Err(reason) => {
-                        tracing::warn!(reason, "this manager could not announce itself to the cluster");
+                        tracing::warn!(reason, "cannot announce this manager to the cluster");
                         self.problem.send_replace(Some(reason));
                     }
                 }
-                // What was announced is here in a moment, or it is announced again.
-                sleep(RETRY).await;
+                // Wait for the announcement to replicate here; otherwise it is repeated.
+                sleep(RETRY_INTERVAL).await;
             }
-            // The store knows it by now, whoever brought it there.
+            // The store is up to date, whichever attempt succeeded.
             self.problem.send_if_modified(|problem| problem.take().is_some());
             tokio::select! {
                 _ = events.next() => {}
@@ -62,17 +64,17 @@ impl Announcer {
         }
     }
 
-    /// What the store does not know yet. A node that was demoted has nothing to say.
-    fn news(&self, view: &StoreView) -> Option<ManagerStatus> {
+    /// Returns the status to announce, or `None` if the store is up to date or the node was demoted.
+    fn pending_announcement(&self, view: &StoreView) -> Option<ManagerStatus> {
         let manager = ManagerStatus {
             raft_id: self.raft_id,
-            address: self.addresses.of(self.raft_id).unwrap_or_default(),
+            address: self.addresses.get(self.raft_id).unwrap_or_default(),
             entry_version: ENTRY_VERSION,
         };
         if let Some(node) = view.node(&self.node) {
-            let known = node.manager.as_ref();
+            let stored = node.manager.as_ref();
             if node.spec.role == Role::Worker
-                || (known == Some(&manager) && node.key_digest == Some(self.key_digest))
+                || (stored == Some(&manager) && node.key_digest == Some(self.key_digest))
             {
                 return None;
             }
@@ -80,27 +82,28 @@ impl Announcer {
         Some(manager)
     }
 
-    /// A manager that has a state, or knows no other one, will have a leader. One that joins has none before this.
+    /// Waits for a leader, unless this manager is joining: it cannot have a leader before it is announced.
     async fn await_leader(&self) {
-        let joins = self.handle.view().cluster().is_none() && !self.managers.subscribe().borrow().is_empty();
-        if !joins {
+        let is_joining =
+            self.handle.view().cluster().is_none() && !self.managers.subscribe().borrow().is_empty();
+        if !is_joining {
             let own = self.raft_id;
             let mut leader = self.handle.leader();
-            let known = leader.wait_for(|now| now.established || now.leader.is_some_and(|id| id != own));
-            // It fails when the driver has ended.
-            drop(known.await);
+            let has_leader = leader.wait_for(|now| now.established || now.leader.is_some_and(|id| id != own));
+            // An error means that the driver has exited.
+            drop(has_leader.await);
         }
     }
 
     fn has_moved(&self) -> bool {
         let view = self.handle.view();
         let stored = view.node(&self.node).and_then(|node| node.manager.as_ref());
-        stored.is_some_and(|stored| self.addresses.of(self.raft_id).as_ref() != Some(&stored.address))
+        stored.is_some_and(|stored| self.addresses.get(self.raft_id).as_ref() != Some(&stored.address))
     }
 
     async fn announce(&self, manager: ManagerStatus) -> Result<(), String> {
-        while timeout(LEADER_PATIENCE, self.await_leader()).await.is_err() && !self.has_moved() {}
-        // A sole manager need not be reachable from itself.
+        while timeout(LEADER_TIMEOUT, self.await_leader()).await.is_err() && !self.has_moved() {}
+        // Propose locally, since a sole manager may not be able to reach its own address.
         if self.handle.leader().borrow().established {
             let announce = Request::Announce {
                 node: self.node.clone(),
@@ -110,12 +113,16 @@ impl Announcer {
             let written = self.handle.propose(announce, None).await;
             return written.map(drop).map_err(|error| error.to_string());
         }
-        let mut known = self.addresses.all();
-        known.remove(&self.raft_id);
-        if !known.is_empty() {
-            self.managers.set(known.into_values().collect());
+        let mut others = self.addresses.all();
+        others.remove(&self.raft_id);
+        if !others.is_empty() {
+            self.managers.set(others.into_values().collect());
         }
-        let connection = self.managers.connect().await.map_err(|error| error.explained())?;
+        let connection = self
+            .managers
+            .connect()
+            .await
+            .map_err(|error| error.full_message())?;
         let request = v1::AnnounceRequest {
             manager: Some(v1::ManagerAddress {
                 node_id: self.node.to_string(),

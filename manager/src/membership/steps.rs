@@ -1,32 +1,33 @@
-//! From what the store asks for and what the members are to the next steps, in the order to try them.
+//! Computes the steps from the current to the desired membership, in the order in which to try them.
 //!
-//! Pure. A step that cannot be taken now is refused by the machine; the next one may still be possible.
+//! The code is pure. The state machine rejects a step that is not possible now; the next one may still
+//! succeed.
 
 use shoal_core::{
     model::{NodeId, Role},
-    refusal::{Refusal, RefusalCode},
+    rejection::{Rejection, RejectionCode},
     store::StoreView,
 };
 use shoal_machine::MemberProgress;
 use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Step {
-    /// A new member, without a vote.
+pub(super) enum MembershipStep {
+    /// Adds a learner.
     Add(u64),
     Promote(u64),
     Remove(u64),
-    /// The leader itself is no manager any more: another one removes it.
+    /// The leader itself is no longer a manager, so another leader must remove it.
     HandOver,
-    /// The node's manager is no member any more.
+    /// Records that the node's manager is no longer a member.
     Retire {
         node: NodeId,
         raft_id: u64,
     },
 }
 
-/// Who does not answer is removed first, so that a majority is left for the next step.
-pub(super) fn steps(view: &StoreView, members: &[MemberProgress]) -> Vec<Step> {
+/// Returns the next steps. Unresponsive members are removed first, so that the following steps keep a quorum.
+pub(super) fn plan_steps(view: &StoreView, members: &[MemberProgress]) -> Vec<MembershipStep> {
     let (mut desired, mut retired) = (BTreeSet::new(), Vec::new());
     for node in view.nodes() {
         let Some(manager) = &node.manager else { continue };
@@ -39,58 +40,58 @@ pub(super) fn steps(view: &StoreView, members: &[MemberProgress]) -> Vec<Step> {
         .iter()
         .filter(|member| !desired.contains(&member.raft_id))
         .collect();
-    surplus.sort_by_key(|member| (member.answers, member.raft_id));
-    let mut steps: Vec<Step> = surplus
+    surplus.sort_by_key(|member| (member.is_responsive, member.raft_id));
+    let mut steps: Vec<MembershipStep> = surplus
         .iter()
-        .filter(|member| !member.leads)
-        .map(|member| Step::Remove(member.raft_id))
+        .filter(|member| !member.is_leader)
+        .map(|member| MembershipStep::Remove(member.raft_id))
         .collect();
     let is_member = |raft_id: u64| members.iter().any(|member| member.raft_id == raft_id);
     for (node, raft_id) in retired {
         if !is_member(raft_id) {
-            steps.push(Step::Retire { node, raft_id });
+            steps.push(MembershipStep::Retire { node, raft_id });
         }
     }
     let learners = members
         .iter()
-        .filter(|member| !member.votes && desired.contains(&member.raft_id));
-    steps.extend(learners.map(|member| Step::Promote(member.raft_id)));
+        .filter(|member| !member.is_voter && desired.contains(&member.raft_id));
+    steps.extend(learners.map(|member| MembershipStep::Promote(member.raft_id)));
     steps.extend(
         desired
             .iter()
             .copied()
             .filter(|id| !is_member(*id))
-            .map(Step::Add),
+            .map(MembershipStep::Add),
     );
-    if surplus.iter().any(|member| member.leads) {
-        steps.push(Step::HandOver);
+    if surplus.iter().any(|member| member.is_leader) {
+        steps.push(MembershipStep::HandOver);
     }
     steps
 }
 
-/// Refuses to take a manager's vote if the other voters that answer now are no majority of those that are left.
-pub(crate) fn refuse_lost_majority(members: &[MemberProgress], raft_id: u64) -> Result<(), Refusal> {
+/// Checks that the remaining responsive voters would form a quorum without `raft_id`.
+pub(crate) fn check_quorum_after_removal(members: &[MemberProgress], raft_id: u64) -> Result<(), Rejection> {
     if !members
         .iter()
-        .any(|member| member.raft_id == raft_id && member.votes)
+        .any(|member| member.raft_id == raft_id && member.is_voter)
     {
         return Ok(());
     }
-    let left = members
+    let remaining = members
         .iter()
-        .filter(|member| member.votes && member.raft_id != raft_id);
-    let left: Vec<_> = left.collect();
-    let answering = left.iter().filter(|member| member.answers).count();
-    let needed = left.len() / 2 + 1;
-    // The last one is refused for that.
-    if answering >= needed || left.is_empty() {
+        .filter(|member| member.is_voter && member.raft_id != raft_id);
+    let remaining: Vec<_> = remaining.collect();
+    let reachable = remaining.iter().filter(|member| member.is_responsive).count();
+    let needed = remaining.len() / 2 + 1;
+    // Removing the last manager is rejected elsewhere, with its own error.
+    if reachable >= needed || remaining.is_empty() {
         return Ok(());
     }
     let message = format!(
-        "{} managers would be left, and {answering} of them answer now, fewer than the {needed} that a majority takes: \
-         the cluster could not be changed any more",
-        left.len()
+        "{} managers would be left, and {reachable} of them are reachable, fewer than the {needed} \
+         that a majority needs: the cluster could no longer be changed",
+        remaining.len()
     );
-    Err(Refusal::new(RefusalCode::InUse, message)
+    Err(Rejection::new(RejectionCode::InUse, message)
         .with_hint("bring the other managers back or demote them first, or use --force"))
 }

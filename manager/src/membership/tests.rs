@@ -1,17 +1,17 @@
-//! From states and members to steps.
+//! Tests of the membership reconciler's steps.
 
-use super::{steps::Step, *};
-use crate::{driver::LeaderState, testing::PATIENCE};
+use super::{steps::MembershipStep, *};
+use crate::{driver::LeaderState, testing::TEST_TIMEOUT};
 use shoal_core::{
     model::{
         Availability, IdGen, Labels, ManagerStatus, Meta, Node, NodeId, NodeSpec, NodeState, NodeStatus,
         Role, Timestamp, WallTime,
     },
-    store::{Applied, Entry, Store, StoreView},
+    store::{ApplyOutcome, Entry, Store, StoreView},
 };
 use shoal_machine::MemberProgress;
 
-/// Nodes by number: each has the Raft id of its number, if it announced itself.
+/// Builds a state from (number, role, announced). An announced node's Raft id is its number.
 fn state(nodes: &[(u64, Role, bool)]) -> StoreView {
     let node = |(number, role, announced): &(u64, Role, bool)| Node {
         id: id(*number),
@@ -42,7 +42,7 @@ fn state(nodes: &[(u64, Role, bool)]) -> StoreView {
         ..Entry::default()
     };
     let mut store = Store::new();
-    assert!(matches!(store.apply(1, 1, entry), Applied::Took(_)));
+    assert!(matches!(store.apply(1, 1, entry), ApplyOutcome::Applied(_)));
     store.snapshot()
 }
 
@@ -50,28 +50,28 @@ fn id(number: u64) -> NodeId {
     NodeId::mint(&mut IdGen::from_number(number))
 }
 
-/// Members as words: their number, then `l` if it leads, `v` if it votes, `-` if it is silent.
+/// Parses members: a number, followed by `l` for leader, `v` for voter and `-` for unresponsive.
 fn members(text: &str) -> Vec<MemberProgress> {
     let member = |word: &str| MemberProgress {
         raft_id: word[..1].parse().unwrap(),
-        votes: word.contains(['v', 'l']),
-        leads: word.contains('l'),
+        is_voter: word.contains(['v', 'l']),
+        is_leader: word.contains('l'),
         acknowledged: 1,
-        answers: !word.contains('-'),
+        is_responsive: !word.contains('-'),
         round_trip: None,
     };
     text.split(' ').map(member).collect()
 }
 
 #[test]
-fn the_members_become_those_that_the_store_asks_for() {
+fn plans_steps_towards_desired_membership() {
     use Role::{Manager, Worker};
-    let retire = |number| Step::Retire {
+    let retire = |number| MembershipStep::Retire {
         node: id(number),
         raft_id: number,
     };
     let (one, two) = ((1, Manager, true), (2, Manager, true));
-    for (nodes, now, expect, why) in [
+    for (nodes, current, expect, case) in [
         (vec![one, two], "1l 2v", vec![], "nothing to do"),
         (
             vec![one, (2, Manager, false)],
@@ -79,18 +79,23 @@ fn the_members_become_those_that_the_store_asks_for() {
             vec![],
             "it has not announced itself",
         ),
-        (vec![one, two], "1l", vec![Step::Add(2)], "announced"),
-        (vec![one, two], "1l 2", vec![Step::Promote(2)], "a learner"),
+        (vec![one, two], "1l", vec![MembershipStep::Add(2)], "announced"),
+        (
+            vec![one, two],
+            "1l 2",
+            vec![MembershipStep::Promote(2)],
+            "a learner",
+        ),
         (
             vec![one, two],
             "1l 2-",
-            vec![Step::Promote(2)],
+            vec![MembershipStep::Promote(2)],
             "tried until it answers",
         ),
         (
             vec![one, (2, Worker, true)],
             "1l 2v",
-            vec![Step::Remove(2)],
+            vec![MembershipStep::Remove(2)],
             "demoted",
         ),
         (
@@ -102,29 +107,29 @@ fn the_members_become_those_that_the_store_asks_for() {
         (
             vec![one],
             "1l 2v 3v-",
-            vec![Step::Remove(3), Step::Remove(2)],
+            vec![MembershipStep::Remove(3), MembershipStep::Remove(2)],
             "the silent one first",
         ),
         (
             vec![(1, Worker, true), two],
             "1l 2v",
-            vec![Step::HandOver],
+            vec![MembershipStep::HandOver],
             "the leader itself",
         ),
         (
             vec![(1, Worker, true), two, (3, Manager, true)],
             "1l 2v",
-            vec![Step::Add(3), Step::HandOver],
-            "what can be done before",
+            vec![MembershipStep::Add(3), MembershipStep::HandOver],
+            "other steps come before the handover",
         ),
     ] {
-        assert_eq!(steps(&state(&nodes), &members(now)), expect, "{why}");
+        assert_eq!(plan_steps(&state(&nodes), &members(current)), expect, "{case}");
     }
 }
 
 #[test]
-fn a_majority_of_those_left_must_answer() {
-    for (now, removed, allowed) in [
+fn removal_requires_remaining_quorum() {
+    for (current, removed, allowed) in [
         ("1l 2v 3v", 3, true),
         ("1l 2v 3v-", 3, true),
         ("1l 2v 3v-", 2, false),
@@ -134,18 +139,18 @@ fn a_majority_of_those_left_must_answer() {
         ("1l 2v 3v 4v- 5v-", 3, false),
         ("1l 2v 3v 4v- 5v-", 4, true),
     ] {
-        let refusal = refuse_lost_majority(&members(now), removed);
-        assert_eq!(refusal.is_ok(), allowed, "{now} without {removed}: {refusal:?}");
+        let result = check_quorum_after_removal(&members(current), removed);
+        assert_eq!(result.is_ok(), allowed, "{current} without {removed}: {result:?}");
     }
 }
 
 #[tokio::test]
-async fn the_loop_ends_with_a_driver_that_led_to_its_end() {
-    let leads = LeaderState {
+async fn loop_exits_when_driver_stops_as_leader() {
+    let leader_state = LeaderState {
         established: true,
         ..LeaderState::default()
     };
-    let (handle, _) = Handle::left_over(state(&[]), leads);
-    let ended = tokio::time::timeout(PATIENCE, Membership::new(handle).run());
-    ended.await.expect("it goes round for ever");
+    let (handle, _) = DriverHandle::stopped(state(&[]), leader_state);
+    let ended = tokio::time::timeout(TEST_TIMEOUT, MembershipReconciler::new(handle).run());
+    ended.await.expect("the loop did not exit");
 }

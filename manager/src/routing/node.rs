@@ -1,12 +1,13 @@
-//! Calls that only one node can answer: passed on to its worker, which serves them on a stream that it opens.
+//! Handles calls routed to a single node by forwarding them to its worker, over a stream that the worker
+//! dials back.
 //!
-//! The stream carries an HTTP/2 connection, so that every kind of call works as if the node had been asked directly. It is
-//! kept for a while, since calls to a node seldom come alone.
+//! The stream carries an HTTP/2 connection, so every kind of call works as if it were made to the node
+//! directly. The connection is cached for a while, since calls to a node tend to come in bursts.
 
 use crate::{
-    driver::Handle,
-    services::read_failed,
-    streams::{Broker, Pipe},
+    driver::DriverHandle,
+    services::read_error_status,
+    streams::{StreamBroker, WorkerPipe},
 };
 use http::{HeaderName, Request, Response, header::HOST};
 use hyper_util::rt::TokioIo;
@@ -41,19 +42,19 @@ use tonic::{
 };
 use tower::{Service, ServiceExt as _};
 
-/// The metadata that names the node: an id, a host name or a prefix of an id.
-const NODE: HeaderName = HeaderName::from_static("shoal-node");
+/// The metadata key that selects the node: an id, a host name or an id prefix.
+const NODE_HEADER: HeaderName = HeaderName::from_static("shoal-node");
 
-/// How long an unused connection to a node is kept.
-const KEPT: Duration = Duration::from_secs(30);
+/// How long an unused connection to a node is cached.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Cheap to clone; clones share the connections.
+/// Routes calls to nodes. Clones share the connections.
 #[derive(Clone, Debug)]
-pub(crate) struct Nodes {
-    /// Answers where no node is named.
+pub(crate) struct NodeRouter {
+    /// The default target if a call names no node.
     own: NodeId,
-    handle: Handle,
-    broker: Broker,
+    handle: DriverHandle,
+    broker: StreamBroker,
     connections: Arc<Connections>,
 }
 
@@ -63,13 +64,13 @@ struct Connections(Mutex<BTreeMap<NodeId, NodeConnection>>);
 #[derive(Clone, Debug)]
 struct NodeConnection {
     channel: Channel,
-    /// Why the node ended the stream, if it said so.
+    /// The error with which the node ended the stream, if any.
     failure: Arc<Mutex<Option<Details>>>,
-    used: Instant,
+    last_used: Instant,
 }
 
-impl Nodes {
-    pub(crate) fn new(own: NodeId, handle: Handle, broker: Broker) -> Self {
+impl NodeRouter {
+    pub(crate) fn new(own: NodeId, handle: DriverHandle, broker: StreamBroker) -> Self {
         Self {
             own,
             handle,
@@ -78,7 +79,7 @@ impl Nodes {
         }
     }
 
-    /// The node of this manager.
+    /// Returns this manager's node.
     pub(crate) fn own(&self) -> &NodeId {
         &self.own
     }
@@ -88,51 +89,51 @@ impl Nodes {
         self.connections.lock().clear();
     }
 
-    /// A client of one node's own services, for this manager's own questions.
-    pub(crate) fn client(&self, node: &NodeId) -> LocalClient<OneNode> {
-        LocalClient::new(OneNode {
+    /// Returns a client of a node's `Local` service, for this manager's own calls.
+    pub(crate) fn client(&self, node: &NodeId) -> LocalClient<NodeChannel> {
+        LocalClient::new(NodeChannel {
             nodes: self.clone(),
             node: node.clone(),
         })
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
-    pub(super) async fn ask(&self, mut request: Request<Body>) -> Response<Body> {
-        let named = request.headers_mut().remove(NODE);
+    pub(super) async fn route(&self, mut request: Request<Body>) -> Response<Body> {
+        let named = request.headers_mut().remove(NODE_HEADER);
         request.headers_mut().remove(HOST);
         let reference = named.as_ref().map(|name| name.to_str().unwrap_or_default());
-        match self.pass_on(reference, request).await {
-            Ok(answer) => answer,
-            Err(refusal) => refusal.into_http(),
+        match self.forward(reference, request).await {
+            Ok(response) => response,
+            Err(error) => error.into_http(),
         }
     }
 
-    /// Known nodes are reached without a leader; that there is none of a name, only the newest state can say.
-    async fn find(&self, reference: &str) -> Result<NodeId, Status> {
+    /// Resolves a node reference. A known node needs no leader, but "not found" requires the newest state.
+    async fn resolve_node(&self, reference: &str) -> Result<NodeId, Status> {
         if let Ok(node) = resolve::node(&self.handle.view(), reference) {
             return Ok(node.id.clone());
         }
         let view = self.handle.read_index().await;
-        let view = view.map_err(|error| read_failed(&error))?;
-        let found = resolve::node(&view, reference).map_err(|refusal| status(refusal_details(refusal)));
+        let view = view.map_err(|error| read_error_status(&error))?;
+        let found = resolve::node(&view, reference).map_err(|error| status(refusal_details(error)));
         Ok(found?.id.clone())
     }
 
-    async fn pass_on(
+    async fn forward(
         &self,
         reference: Option<&str>,
         request: Request<Body>,
     ) -> Result<Response<Body>, Status> {
         let node = match reference {
             None | Some("self") => self.own.clone(),
-            Some(reference) => self.find(reference).await?,
+            Some(reference) => self.resolve_node(reference).await?,
         };
         let mut connection = self.connection(&node).await?;
-        let answer = match connection.channel.ready().await {
+        let response = match connection.channel.ready().await {
             Ok(channel) => channel.call(request).await,
             Err(error) => Err(error),
         };
-        answer.map_err(|error| {
+        response.map_err(|error| {
             self.connections.lock().remove(&node);
             let failure = connection
                 .failure
@@ -141,41 +142,41 @@ impl Nodes {
                 .take();
             let lost = || {
                 let message = format!("the connection to node {node} broke: {error}");
-                Details::of(ErrorCode::Unavailable, message).with_hint(HINT_RETRY)
+                Details::new(ErrorCode::Unavailable, message).with_hint(HINT_RETRY)
             };
             status(failure.unwrap_or_else(lost))
         })
     }
 
     async fn connection(&self, node: &NodeId) -> Result<NodeConnection, Status> {
-        if let Some(kept) = self.connections.lock().get_mut(node) {
-            kept.used = Instant::now();
-            return Ok(kept.clone());
+        if let Some(cached) = self.connections.lock().get_mut(node) {
+            cached.last_used = Instant::now();
+            return Ok(cached.clone());
         }
         let local = stream_request::Request::Local(LocalStreamRequest {});
         let pipe = self.broker.open(node, local).await?;
         let failure = Arc::default();
-        let channel = over(pipe, Arc::clone(&failure)).await;
+        let channel = connect_over_pipe(pipe, Arc::clone(&failure)).await;
         let channel = channel.map_err(|error| Status::unavailable(error.to_string()))?;
         let connection = NodeConnection {
             channel,
             failure,
-            used: Instant::now(),
+            last_used: Instant::now(),
         };
         self.connections.lock().insert(node.clone(), connection.clone());
-        tokio::spawn(forget_unused(Arc::clone(&self.connections), node.clone()));
+        tokio::spawn(evict_when_idle(Arc::clone(&self.connections), node.clone()));
         Ok(connection)
     }
 }
 
-/// The way to one node.
+/// A tower service that sends every call to one node.
 #[derive(Clone, Debug)]
-pub(crate) struct OneNode {
-    nodes: Nodes,
+pub(crate) struct NodeChannel {
+    nodes: NodeRouter,
     node: NodeId,
 }
 
-impl Service<Request<Body>> for OneNode {
+impl Service<Request<Body>> for NodeChannel {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
@@ -187,38 +188,44 @@ impl Service<Request<Body>> for OneNode {
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let Self { nodes, node } = self.clone();
         Box::pin(async move {
-            let answer = nodes.pass_on(Some(node.as_str()), request).await;
-            Ok(answer.unwrap_or_else(Status::into_http))
+            let response = nodes.forward(Some(node.as_str()), request).await;
+            Ok(response.unwrap_or_else(Status::into_http))
         })
     }
 }
 
 impl Connections {
-    /// Every change under the lock is one insertion or removal.
+    /// Locks the map. Ignoring poisoning is safe: each update is a single insertion or removal.
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeConnection>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Calls under way keep the connection open; it is only not used for new ones any more.
-async fn forget_unused(connections: Arc<Connections>, node: NodeId) {
+/// Evicts the node's connection once it is idle. Calls in progress keep it open, but new calls do not use it.
+async fn evict_when_idle(connections: Arc<Connections>, node: NodeId) {
     loop {
-        let used = connections.lock().get(&node).map(|connection| connection.used);
-        let Some(used) = used else { return };
-        if used.elapsed() >= KEPT {
+        let last_used = connections
+            .lock()
+            .get(&node)
+            .map(|connection| connection.last_used);
+        let Some(last_used) = last_used else { return };
+        if last_used.elapsed() >= IDLE_TIMEOUT {
             connections.lock().remove(&node);
             return;
         }
-        sleep_until(used + KEPT).await;
+        sleep_until(last_used + IDLE_TIMEOUT).await;
     }
 }
 
-/// An HTTP/2 client on a stream to a worker.
-async fn over(pipe: Pipe, failure: Arc<Mutex<Option<Details>>>) -> Result<Channel, tonic::transport::Error> {
+/// Creates an HTTP/2 client on a stream to a worker.
+async fn connect_over_pipe(
+    pipe: WorkerPipe,
+    failure: Arc<Mutex<Option<Details>>>,
+) -> Result<Channel, tonic::transport::Error> {
     let (ours, theirs) = tokio::io::duplex(CHUNK_BYTES);
-    let (reading, writing) = tokio::io::split(theirs);
-    tokio::spawn(carry_up(pipe.up, writing, failure));
-    tokio::spawn(carry_down(reading, pipe.down));
+    let (reader, writer) = tokio::io::split(theirs);
+    tokio::spawn(copy_from_node(pipe.up, writer, failure));
+    tokio::spawn(copy_to_node(reader, pipe.down));
     let mut ours = Some(ours);
     let connector = tower::service_fn(move |_: Uri| {
         let stream = ours.take().map(TokioIo::new);
@@ -229,29 +236,29 @@ async fn over(pipe: Pipe, failure: Arc<Mutex<Option<Details>>>) -> Result<Channe
         .await
 }
 
-async fn carry_up(
+async fn copy_from_node(
     mut up: Streaming<StreamUp>,
-    mut writing: WriteHalf<DuplexStream>,
+    mut writer: WriteHalf<DuplexStream>,
     failure: Arc<Mutex<Option<Details>>>,
 ) {
     while let Ok(Some(message)) = up.message().await {
         match message.up {
-            Some(Up::Stdout(bytes)) if writing.write_all(&bytes).await.is_err() => return,
+            Some(Up::Stdout(bytes)) if writer.write_all(&bytes).await.is_err() => return,
             Some(Up::Failed(failed)) => {
-                let details = Details::of(ErrorCode::Unavailable, failed.message).with_hint(failed.hint);
+                let details = Details::new(ErrorCode::Unavailable, failed.message).with_hint(failed.hint);
                 *failure.lock().unwrap_or_else(PoisonError::into_inner) = Some(details);
                 break;
             }
             Some(_) | None => {}
         }
     }
-    // The client's end may have gone first.
-    drop(writing.shutdown().await);
+    // The client side may have closed first.
+    drop(writer.shutdown().await);
 }
 
-async fn carry_down(mut reading: ReadHalf<DuplexStream>, down: mpsc::Sender<Result<StreamDown, Status>>) {
+async fn copy_to_node(mut reader: ReadHalf<DuplexStream>, down: mpsc::Sender<Result<StreamDown, Status>>) {
     let mut chunk = vec![0; CHUNK_BYTES];
-    while let Ok(length @ 1..) = reading.read(&mut chunk).await {
+    while let Ok(length @ 1..) = reader.read(&mut chunk).await {
         let stdin = Down::Stdin(chunk[..length].to_vec());
         if down.send(Ok(StreamDown { down: Some(stdin) })).await.is_err() {
             return;

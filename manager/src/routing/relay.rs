@@ -1,39 +1,41 @@
-//! Writes on their way from the manager that was asked to the leader, many on one stream.
+//! Forwards writes from other managers to the leader, multiplexed on one stream.
 //!
-//! A call of its own costs both managers more than the write does. `Passage` is the end of the manager that was asked,
-//! `Taker` the leader's, where each call meets the same guard and services as one that came by itself.
+//! A separate call costs both managers more than the write itself. `RelaySender` is the forwarding manager's
+//! end. `RelayReceiver` is the leader's end, where each call passes through the same access guard and
+//! services as a direct one.
 
 mod headers;
-mod passage;
-mod taker;
+mod receiver;
+mod sender;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use passage::Passage;
-pub(crate) use taker::Taker;
+pub(crate) use receiver::RelayReceiver;
+pub(crate) use sender::RelaySender;
 
 use tokio::sync::mpsc;
 
-/// The path of the stream itself.
-pub(crate) const PATH: &str = "/shoal.v1.Relay/Pass";
+/// The RPC path of the relay stream.
+pub(crate) const RELAY_PATH: &str = "/shoal.v1.Relay/Pass";
 
-/// Calls or answers in one message, and about how many bytes of them.
-const TOGETHER: usize = 128;
-const TOGETHER_BYTES: usize = 256 << 10;
+/// The maximum number of calls or responses per message, and their approximate maximum size.
+const MAX_BATCH_LEN: usize = 128;
+const MAX_BATCH_BYTES: usize = 256 << 10;
 
-/// Larger calls are passed on by themselves, where they hold up nobody.
-pub(crate) const LARGEST: usize = 64 << 10;
+/// Larger calls are forwarded separately, so that they do not delay others.
+pub(crate) const MAX_RELAYED_BYTES: usize = 64 << 10;
 
-/// What waits by now, or the next thing that comes; `None` once there will be nothing more.
-async fn next_together<T>(queue: &mut mpsc::Receiver<T>, bytes: fn(&T) -> usize) -> Option<Vec<T>> {
-    let mut together = vec![queue.recv().await?];
-    let mut size = together.first().map_or(0, bytes);
-    while together.len() < TOGETHER
-        && size < TOGETHER_BYTES
+/// Waits for an item and returns it together with any others already queued. Returns `None` once the queue is
+/// closed.
+async fn next_batch<T>(queue: &mut mpsc::Receiver<T>, bytes: fn(&T) -> usize) -> Option<Vec<T>> {
+    let mut batch = vec![queue.recv().await?];
+    let mut size = batch.first().map_or(0, bytes);
+    while batch.len() < MAX_BATCH_LEN
+        && size < MAX_BATCH_BYTES
         && let Ok(next) = queue.try_recv()
     {
         size += bytes(&next);
-        together.push(next);
+        batch.push(next);
     }
-    Some(together)
+    Some(batch)
 }

@@ -1,9 +1,9 @@
-//! A call for one node: through a manager, and the stream that the node's worker opens.
+//! Tests calls routed to a node through a manager and the stream that the node's worker opens.
 
-use crate::testing::{PATIENCE, TestManager, issue, now};
+use crate::testing::{TEST_TIMEOUT, TestManager, issue, now};
 use http::{Request, Response};
 use shoal_api::{
-    convert::details_of,
+    convert::error_details,
     identity::Identity,
     limits::STREAM_CHUNKS,
     v1::{
@@ -30,7 +30,7 @@ use tonic::{
     transport::{Channel, Server},
 };
 
-/// The worker's own service: refuses every call with its path.
+/// A fake worker service that fails every call with its path as the message.
 #[derive(Clone)]
 struct Echo;
 
@@ -52,8 +52,8 @@ impl tower::Service<Request<Body>> for Echo {
     }
 }
 
-/// Waits in a session until it is asked for a stream, and serves `Echo` on it.
-async fn work(channel: Channel) {
+/// Opens a session and serves `Echo` on each requested stream.
+async fn run_worker(channel: Channel) {
     let (up, sent) = mpsc::channel(4);
     let hello = Up::Hello(v1::Hello {
         api_version: 1,
@@ -69,17 +69,17 @@ async fn work(channel: Channel) {
         .await;
     let mut session = session.unwrap().into_inner();
     while let Ok(Some(message)) = session.message().await {
-        if let Some(Down::Stream(asked)) = message.down {
-            tokio::spawn(serve(channel.clone(), asked.stream));
+        if let Some(Down::Stream(request)) = message.down {
+            tokio::spawn(serve(channel.clone(), request.stream));
         }
     }
 }
 
 async fn serve(channel: Channel, stream: String) {
     let (up, sent) = mpsc::channel(STREAM_CHUNKS);
-    let said = |up| v1::StreamUp { up: Some(up) };
+    let wrap = |up| v1::StreamUp { up: Some(up) };
     let attached = stream_up::Up::Attached(v1::Attached { stream });
-    up.send(said(attached)).await.unwrap();
+    up.send(wrap(attached)).await.unwrap();
     let down = StreamsClient::new(channel)
         .attach(ReceiverStream::new(sent))
         .await;
@@ -92,7 +92,7 @@ async fn serve(channel: Channel, stream: String) {
         let mut chunk = vec![0; 1 << 16];
         while let Ok(length @ 1..) = reading.read(&mut chunk).await {
             let bytes = stream_up::Up::Stdout(chunk[..length].to_vec());
-            if up.send(said(bytes)).await.is_err() {
+            if up.send(wrap(bytes)).await.is_err() {
                 return;
             }
         }
@@ -105,46 +105,46 @@ async fn serve(channel: Channel, stream: String) {
 }
 
 #[tokio::test]
-async fn a_call_for_a_node_is_answered_by_its_worker() {
+async fn routes_node_call_to_its_worker() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let worker = manager.client(&manager.credentials).await.unwrap();
     let admin = Identity::admin(manager.cluster.clone(), "ann");
     let credentials = issue(&manager.root(state.path()), &admin, now());
     let mut local = LocalClient::new(manager.client(&credentials).await.unwrap());
-    let mut ask = async |node: Option<&str>| {
+    let mut call = async |node: Option<&str>| {
         let mut request = tonic::Request::new(v1::ImageListRequest::default());
         if let Some(node) = node {
             request.metadata_mut().insert("shoal-node", node.parse().unwrap());
         }
-        timeout(PATIENCE, local.image_list(request))
+        timeout(TEST_TIMEOUT, local.image_list(request))
             .await
             .unwrap()
             .unwrap_err()
     };
-    let details = details_of(&ask(None).await);
+    let details = error_details(&call(None).await);
     assert_eq!(
         details.code(),
         ErrorCode::Unavailable,
         "its worker has no session: {details:?}"
     );
 
-    let working = tokio::spawn(work(worker));
-    crate::testing::until("the worker is in session", async || {
+    let worker_task = tokio::spawn(run_worker(worker));
+    crate::testing::wait_until("the worker is in session", async || {
         let view = manager.manager.handle().view();
         view.node(&manager.node).unwrap().description.is_some()
     })
     .await;
     for node in [None, Some("self"), Some("one"), Some(manager.node.as_str())] {
-        let answer = ask(node).await;
+        let response = call(node).await;
         assert_eq!(
-            answer.message(),
+            response.message(),
             "/shoal.v1.Local/ImageList",
-            "{node:?}: {answer:?}"
+            "{node:?}: {response:?}"
         );
     }
-    let details = details_of(&ask(Some("two")).await);
+    let details = error_details(&call(Some("two")).await);
     assert_eq!(details.code(), ErrorCode::NotFound, "{details:?}");
-    working.abort();
+    worker_task.abort();
     manager.stop().await;
 }

@@ -1,6 +1,6 @@
-//! Connections against a manager that runs: those that outlive their certificate, and those that show none.
+//! Tests of connections to a running manager: certificate expiry and anonymous access.
 
-use crate::testing::{PATIENCE, TestManager, now};
+use crate::testing::{TEST_TIMEOUT, TestManager, now};
 use shoal_api::{
     identity::{Credentials, Identity, NewKey, joining_config, root_digest},
     v1::{
@@ -12,20 +12,20 @@ use std::time::{Duration, Instant};
 use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Long enough to connect on a busy machine.
-const LEFT: Duration = Duration::from_secs(4);
+/// The certificate lifetime. Long enough to connect on a busy machine.
+const CERT_LIFETIME: Duration = Duration::from_secs(4);
 
 fn short_lived(manager: &TestManager, state: &std::path::Path, identity: &Identity) -> Credentials {
     let root = manager.root(state);
     let key = NewKey::generate().unwrap();
-    let certificate = root.issue(&key.csr_pem, identity, now(), LEFT).unwrap();
-    key.certified(certificate, root.certificate_pem().to_owned())
+    let certificate = root.issue(&key.csr_pem, identity, now(), CERT_LIFETIME).unwrap();
+    key.into_credentials(certificate, root.certificate_pem().to_owned())
 }
 
 #[tokio::test]
-async fn an_open_connection_ends_with_its_certificate() {
+async fn connection_closes_when_certificate_expires() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let admin = Identity::admin(manager.cluster.clone(), "ann");
     let channel = manager
         .client(&short_lived(&manager, state.path(), &admin))
@@ -36,23 +36,23 @@ async fn an_open_connection_ends_with_its_certificate() {
         .await
         .unwrap()
         .into_inner();
-    let began = Instant::now();
+    let started = Instant::now();
     let ended = async { while let Ok(Some(_)) = watch.message().await {} };
-    timeout(PATIENCE, ended)
+    timeout(TEST_TIMEOUT, ended)
         .await
-        .expect("an expired administrator goes on watching");
+        .expect("the watch outlived its certificate");
     assert!(
-        began.elapsed() < LEFT + Duration::from_secs(5),
+        started.elapsed() < CERT_LIFETIME + Duration::from_secs(5),
         "{:?}",
-        began.elapsed()
+        started.elapsed()
     );
     manager.stop().await;
 }
 
 #[tokio::test]
-async fn a_session_ends_with_its_certificate() {
+async fn session_closes_when_certificate_expires() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let own = manager.credentials.identity().unwrap();
     let channel = manager
         .client(&short_lived(&manager, state.path(), &own))
@@ -75,16 +75,16 @@ async fn a_session_ends_with_its_certificate() {
         .unwrap()
         .into_inner();
     let ended = async { while let Ok(Some(_)) = session.message().await {} };
-    timeout(PATIENCE, ended)
+    timeout(TEST_TIMEOUT, ended)
         .await
-        .expect("a node whose certificate expired keeps its session");
+        .expect("the session outlived its certificate");
     manager.stop().await;
 }
 
 #[tokio::test]
-async fn without_a_certificate_only_small_messages_are_read() {
+async fn anonymous_requests_have_small_size_limit() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let (tls, name) = joining_config(root_digest(&manager.credentials.root_pem).unwrap()).unwrap();
     let channel = manager.connect(tls, name).await.unwrap();
     let request = v1::JoinRequest {

@@ -1,18 +1,19 @@
-//! The CA service: the root certificate for anyone, certificates for who proves a right to one.
+//! The CA service. It serves the root certificate to anyone and issues certificates to authorized callers.
 //!
-//! The authority signs; this file decides nothing but who a certificate names, by token or by the store.
+//! `CertificateAuthority` signs. This module only determines a certificate's identity, from the join token or
+//! the store.
 
 mod claims;
 mod client;
 
-use super::{members::managers, read_failed, write_failed};
+use super::{members::manager_addresses, read_error_status, write_error_status};
 use crate::{
     access::caller_node,
-    authority::{Authority, AuthorityError},
-    driver::{Handle, wall_now},
-    found::pools::route_into,
+    authority::{AuthorityError, CertificateAuthority},
+    bootstrap::pools::conflicting_route,
+    driver::{DriverHandle, wall_now},
 };
-use claims::{Claim, Claims};
+use claims::{JoinClaim, JoinClaims};
 use ipnet::IpNet;
 use shoal_api::{
     convert::{Details, Malformed, status},
@@ -32,28 +33,33 @@ use tonic::{Request, Response, Status};
 
 #[derive(Debug)]
 pub struct CaService {
-    handle: Handle,
-    authority: Authority,
-    /// The node that this manager runs on.
-    own: NodeId,
-    /// Mints the ids of nodes that join.
+    handle: DriverHandle,
+    authority: CertificateAuthority,
+    /// The node on which this manager runs.
+    own_node: NodeId,
+    /// Generates the ids of joining nodes.
     ids: Mutex<IdGen>,
-    /// Locked until a join is in the store, so that the next one sees its claim.
-    claims: tokio::sync::Mutex<Claims>,
+    /// Held until a join is in the store, so that the next join sees its claim.
+    claims: tokio::sync::Mutex<JoinClaims>,
 }
 
 impl CaService {
-    pub fn new(handle: Handle, authority: Authority, own: NodeId, ids: IdGen) -> Self {
+    pub fn new(
+        handle: DriverHandle,
+        authority: CertificateAuthority,
+        local_view: NodeId,
+        ids: IdGen,
+    ) -> Self {
         Self {
             handle,
             authority,
-            own,
+            own_node: local_view,
             ids: Mutex::new(ids),
             claims: tokio::sync::Mutex::default(),
         }
     }
 
-    fn mint(&self) -> NodeId {
+    fn new_node_id(&self) -> NodeId {
         NodeId::mint(&mut self.ids.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -61,10 +67,15 @@ impl CaService {
         self.authority
             .issue(csr, identity, wall_now())
             .await
-            .map_err(failed)
+            .map_err(authority_error_status)
     }
 
-    async fn add(&self, node: Node, claim: Claim, request: Option<RequestId>) -> Result<NodeId, Status> {
+    async fn add_node(
+        &self,
+        node: Node,
+        claim: JoinClaim,
+        request: Option<RequestId>,
+    ) -> Result<NodeId, Status> {
         let mut claims = self.claims.lock().await;
         let view = self.handle.view();
         claims.check(&claim, |id| {
@@ -75,8 +86,13 @@ impl CaService {
             hostname: claim.hostname.clone(),
             address: claim.address.clone(),
         };
-        match self.handle.propose(write, request).await.map_err(write_failed)? {
-            // A retry gets the node that the first try made.
+        match self
+            .handle
+            .propose(write, request)
+            .await
+            .map_err(write_error_status)?
+        {
+            // A retry gets the node that the first attempt created.
             shoal_core::request::Response::Node { id } => {
                 claims.hold(id.clone(), claim);
                 Ok(id)
@@ -85,40 +101,46 @@ impl CaService {
         }
     }
 
-    /// A certificate for a node as the store has it, with what else the node must know. Its key is remembered.
-    /// `signed` is a certificate for the same request; it is used if it names the node as the store has it.
+    /// Issues a certificate for a node with its stored role, records its key, and adds the other data that
+    /// the node needs.
+    ///
+    /// `signed` is an existing certificate for the same CSR. It is reused if its identity still matches the
+    /// store.
     async fn certify(
         &self,
         id: &NodeId,
         csr: &str,
         signed: Option<(Identity, String)>,
     ) -> Result<v1::RenewResponse, Status> {
-        let (cluster, root_certificate) = self.authority.cluster().map_err(failed)?;
+        let (cluster, root_certificate) = self.authority.cluster().map_err(authority_error_status)?;
         let role = self.handle.view().node(id).map(|node| node.spec.role);
-        let role = role.ok_or_else(|| unknown(id.as_str()))?;
+        let role = role.ok_or_else(|| unknown_node(id.as_str()))?;
         let identity = Identity::node(cluster, id.clone(), role);
         let certificate = match signed {
             Some((holder, certificate)) if holder == identity => certificate,
             Some(_) | None => self.issue(csr, &identity).await?,
         };
-        // An external CA may take seconds, in which the node can be removed or given another role.
+        // An external CA may take seconds, during which the node can be removed or change its role.
         let view = self.handle.view();
-        let node = view.node(id).ok_or_else(|| unknown(id.as_str()))?;
+        let node = view.node(id).ok_or_else(|| unknown_node(id.as_str()))?;
         if node.spec.role != role {
             let message = format!("the role of node {id} changed while its certificate was signed");
-            return Err(status(Details::of(ErrorCode::Unavailable, message)));
+            return Err(status(Details::new(ErrorCode::Unavailable, message)));
         }
-        let digest = key_digest(csr).map_err(unreadable)?;
+        let digest = key_digest(csr).map_err(identity_error_status)?;
         if node.key_digest != Some(digest) {
             let node = id.clone();
             let record = Write::RecordKey { node, digest };
-            self.handle.propose(record, None).await.map_err(write_failed)?;
+            self.handle
+                .propose(record, None)
+                .await
+                .map_err(write_error_status)?;
         }
         Ok(v1::RenewResponse {
             certificate,
             root_certificate,
             role: v1::Role::from(role).into(),
-            managers: managers(&view),
+            managers: manager_addresses(&view),
             cluster_key: match role {
                 Role::Manager => self.authority.cluster_key(),
                 Role::Worker => Vec::new(),
@@ -131,23 +153,28 @@ impl CaService {
     }
 }
 
-fn unreadable(error: IdentityError) -> Status {
-    failed(error.into())
+fn identity_error_status(error: IdentityError) -> Status {
+    authority_error_status(error.into())
 }
 
-fn failed(error: AuthorityError) -> Status {
+fn authority_error_status(error: AuthorityError) -> Status {
     let details = match error {
-        AuthorityError::Identity(IdentityError::Unreadable { what, reason }) => {
-            Details::of(ErrorCode::Invalid, format!("the {what} cannot be read: {reason}")).with_field("csr")
-        }
-        AuthorityError::NoCluster => Details::of(ErrorCode::Unavailable, error.to_string()),
+        AuthorityError::Identity(IdentityError::Unreadable {
+            what: description,
+            reason,
+        }) => Details::new(
+            ErrorCode::Invalid,
+            format!("the {description} cannot be read: {reason}"),
+        )
+        .with_field("csr"),
+        AuthorityError::NoCluster => Details::new(ErrorCode::Unavailable, error.to_string()),
         // Not `Unavailable`: managers would repeat the call, and the caller would give up before it learns the cause.
-        AuthorityError::External(_) => Details::of(ErrorCode::Busy, error.to_string()).with_hint(
+        AuthorityError::External(_) => Details::new(ErrorCode::Busy, error.to_string()).with_hint(
             "repair the CA and try again, or name another one with `shoal cluster update --external-ca`",
         ),
         AuthorityError::Identity(_) | AuthorityError::Sealed(_) | AuthorityError::NotText => {
-            tracing::error!(%error, "a certificate could not be issued");
-            Details::of(ErrorCode::Internal, error.to_string())
+            tracing::error!(%error, "cannot issue certificate");
+            Details::new(ErrorCode::Internal, error.to_string())
         }
     };
     status(details)
@@ -156,14 +183,15 @@ fn failed(error: AuthorityError) -> Status {
 fn wrong_token() -> Status {
     let message = "the join token is not, or no longer, one of this cluster";
     status(
-        Details::of(ErrorCode::Forbidden, message)
+        Details::new(ErrorCode::Forbidden, message)
             .with_field("token")
-            .with_hint("`shoal cluster join-token` on a manager prints the one in force"),
+            .with_hint("`shoal cluster join-token` on a manager prints the current one"),
     )
 }
 
-/// A machine that can listen nowhere says its host alone, and can only be a worker.
-fn refuse_without_port(address: &str) -> Result<(), Status> {
+/// Rejects a manager's address that lacks a port. A machine that cannot listen sends only its host and can
+/// only be a worker.
+fn require_port(address: &str) -> Result<(), Status> {
     let port = address
         .rsplit_once(':')
         .filter(|_| address.parse::<IpAddr>().is_err());
@@ -172,30 +200,34 @@ fn refuse_without_port(address: &str) -> Result<(), Status> {
     }
     let message = format!("expected host:port at which the new manager will be reached, found {address:?}");
     Err(status(
-        Details::of(ErrorCode::Invalid, message).with_field("address"),
+        Details::new(ErrorCode::Invalid, message).with_field("address"),
     ))
 }
 
-/// A network that is in the way of a host's route, or the other way round, would cut the host or its containers off.
-/// The host's addresses are among the routes. The rest of a pool may overlap them: new networks avoid the routes of nodes.
-fn refuse_routes(view: &StoreView, routes: &[String]) -> Result<(), Status> {
+/// Rejects a machine whose routes overlap a cluster network, which would cut off the host or its containers.
+///
+/// The routes include the host's addresses. Unused parts of a pool may overlap them, since new networks avoid
+/// the routes of nodes.
+fn check_routes(view: &StoreView, routes: &[String]) -> Result<(), Status> {
     let routes: Result<Vec<IpNet>, _> = routes.iter().map(|route| route.parse()).collect();
     let routes = routes.map_err(|error| Malformed::new("routes", error))?;
-    let carried = view
+    let routed = view
         .networks()
-        .filter(|network| !network.spec.driver.is_on_wire());
-    let mut networks = carried.flat_map(|network| {
+        .filter(|network| !network.spec.driver.is_underlay());
+    let mut networks = routed.flat_map(|network| {
         let name = |subnet| (subnet, format!("network {} ({subnet})", network.spec.name));
         network.status.ranges().map(name)
     });
-    let found = networks.find_map(|(range, what)| Some((what, route_into(&range, &routes)?)));
-    let Some((what, route)) = found else {
+    let found =
+        networks.find_map(|(range, description)| Some((description, conflicting_route(&range, &routes)?)));
+    let Some((description, route)) = found else {
         return Ok(());
     };
-    let message =
-        format!("the cluster's {what} overlaps {route}, which is an address or a route of this machine");
+    let message = format!(
+        "the cluster's {description} overlaps {route}, which is an address or a route of this machine"
+    );
     Err(status(
-        Details::of(ErrorCode::Conflict, message)
+        Details::new(ErrorCode::Conflict, message)
             .with_field("routes")
             .with_hint(
                 "create that network again with another `--subnet` (`shoal network create --ingress` replaces ingress), or remove the route; a cluster's pools are chosen by `shoal cluster init --default-addr-pool`",
@@ -203,12 +235,12 @@ fn refuse_routes(view: &StoreView, routes: &[String]) -> Result<(), Status> {
     ))
 }
 
-fn unknown(node: &str) -> Status {
+fn unknown_node(node: &str) -> Status {
     let message = format!("node {node} does not belong to this cluster (any more)");
-    status(Details::of(ErrorCode::Forbidden, message).with_hint("join it again with a token"))
+    status(Details::new(ErrorCode::Forbidden, message).with_hint("join it again with a token"))
 }
 
-fn joining(id: NodeId, role: Role, availability: Availability, key_digest: [u8; 32]) -> Node {
+fn new_node(id: NodeId, role: Role, availability: Availability, key_digest: [u8; 32]) -> Node {
     Node {
         id,
         meta: Meta::default(),
@@ -235,7 +267,7 @@ impl Ca for CaService {
         &self,
         _request: Request<v1::GetRootCertificateRequest>,
     ) -> Result<Response<v1::GetRootCertificateResponse>, Status> {
-        let (_, root_certificate) = self.authority.cluster().map_err(failed)?;
+        let (_, root_certificate) = self.authority.cluster().map_err(authority_error_status)?;
         Ok(Response::new(v1::GetRootCertificateResponse {
             root_certificate,
             wall: wall_now().0,
@@ -244,43 +276,43 @@ impl Ca for CaService {
 
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         let message = request.into_inner();
-        // A malformed token is told from a wrong one: neither helps to guess a secret.
+        // Distinguishing a malformed token from a wrong one is safe: neither helps to guess a secret.
         let token: JoinToken = message.token.parse().map_err(|e| Malformed::new("token", e))?;
         let role = self
             .authority
-            .role_of(&token)
-            .map_err(failed)?
+            .token_role(&token)
+            .map_err(authority_error_status)?
             .ok_or_else(wrong_token)?;
         if role == Role::Manager {
-            refuse_without_port(&message.address)?;
+            require_port(&message.address)?;
         }
-        refuse_routes(&self.handle.view(), &message.routes)?;
+        check_routes(&self.handle.view(), &message.routes)?;
         let availability = match message.availability() {
             v1::Availability::Unspecified | v1::Availability::Active => Availability::Active,
             v1::Availability::Pause => Availability::Pause,
             v1::Availability::Drain => Availability::Drain,
         };
-        let (cluster, root_certificate) = self.authority.cluster().map_err(failed)?;
+        let (cluster, root_certificate) = self.authority.cluster().map_err(authority_error_status)?;
         let id = match message.request_id.as_str() {
             "" => None,
             text => Some(text.parse().map_err(|e| Malformed::new("request_id", e))?),
         };
-        let digest = key_digest(&message.csr).map_err(unreadable)?;
-        let node = joining(self.mint(), role, availability, digest);
-        // Signing first: a request that cannot be signed leaves no node behind.
+        let digest = key_digest(&message.csr).map_err(identity_error_status)?;
+        let node = new_node(self.new_node_id(), role, availability, digest);
+        // Sign first, so that a request that cannot be signed leaves no node behind.
         let identity = Identity::node(cluster.clone(), node.id.clone(), role);
         let certificate = self.issue(&message.csr, &identity).await?;
-        let claim = Claim {
+        let claim = JoinClaim {
             key: digest,
             hostname: message.hostname,
             address: message.address,
             at: Instant::now(),
         };
-        let node_id = self.add(node, claim, id).await?;
+        let node_id = self.add_node(node, claim, id).await?;
         let renewed = self
             .certify(&node_id, &message.csr, Some((identity, certificate)))
             .await?;
-        tracing::info!(node = %node_id, ?role, "a node joined");
+        tracing::info!(node = %node_id, ?role, "node joined");
         Ok(Response::new(v1::JoinResponse {
             node_id: node_id.to_string(),
             cluster_id: cluster.to_string(),
@@ -295,13 +327,13 @@ impl Ca for CaService {
 
     async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::RenewResponse>, Status> {
         let id = caller_node(request.extensions()).ok_or_else(|| {
-            status(Details::of(
+            status(Details::new(
                 ErrorCode::Forbidden,
-                "only a node renews its certificate",
+                "only a node can renew its certificate",
             ))
         })?;
         let renewed = self.certify(&id, &request.into_inner().csr, None).await?;
-        tracing::info!(node = %id, role = ?renewed.role(), "a certificate was renewed");
+        tracing::info!(node = %id, role = ?renewed.role(), "certificate renewed");
         Ok(Response::new(renewed))
     }
 
@@ -310,32 +342,38 @@ impl Ca for CaService {
         request: Request<v1::ReadmitRequest>,
     ) -> Result<Response<v1::RenewResponse>, Status> {
         let message = request.into_inner();
-        let shown = key_digest(&message.csr).map_err(unreadable)?;
+        let presented = key_digest(&message.csr).map_err(identity_error_status)?;
         let id: NodeId = message
             .node_id
             .parse()
             .map_err(|e| Malformed::new("node_id", e))?;
-        // Managers whose certificates have all expired find no leader before each has given itself a new one. That is safe with
-        // an old state too: a manager can have any certificate signed, and the others look a caller's node up in their own state.
-        // But an old state may be from before this node's promotion, and a node that is told that it is a worker ends its manager.
-        let own = self.handle.view();
-        let is_manager = own.node(&id).is_some_and(|node| node.spec.role == Role::Manager);
-        let view = if id == self.own && is_manager {
-            own
+        // If all managers' certificates have expired, there is no leader until each has issued itself a new
+        // one. That is safe even with stale state: a manager can get any certificate signed, and the others
+        // check a caller's node against their own state. However, stale state may predate this node's
+        // promotion, and a worker certificate would make the node stop its manager.
+        let local_view = self.handle.view();
+        let is_manager = local_view
+            .node(&id)
+            .is_some_and(|node| node.spec.role == Role::Manager);
+        let view = if id == self.own_node && is_manager {
+            local_view
         } else {
-            self.handle.read_index().await.map_err(|e| read_failed(&e))?
+            self.handle
+                .read_index()
+                .await
+                .map_err(|e| read_error_status(&e))?
         };
-        let node = view.node(&id).ok_or_else(|| unknown(&message.node_id))?;
-        if node.key_digest != Some(shown) {
-            let message = format!("node {id} has joined with another key than the one that was shown");
-            let details = Details::of(ErrorCode::Forbidden, message);
+        let node = view.node(&id).ok_or_else(|| unknown_node(&message.node_id))?;
+        if node.key_digest != Some(presented) {
+            let message = format!("node {id} joined with another key than the one presented");
+            let details = Details::new(ErrorCode::Forbidden, message);
             return Err(status(
                 details.with_field("csr").with_hint("join it again with a token"),
             ));
         }
         let renewed = self.certify(&id, &message.csr, None).await?;
-        tracing::info!(node = %id, "a node whose certificate had expired is back");
-        // A certificate request can be replayed, so it does not earn the unlock key.
+        tracing::info!(node = %id, "readmitted node with expired certificate");
+        // A CSR can be replayed, so it must not yield the unlock key.
         Ok(Response::new(v1::RenewResponse {
             unlock_key: String::new(),
             ..renewed
@@ -348,7 +386,7 @@ impl Ca for CaService {
     ) -> Result<Response<v1::IssueAdminResponse>, Status> {
         let issued_by = client::requester(request.extensions());
         let message = request.into_inner();
-        let (cluster, root_certificate) = self.authority.cluster().map_err(failed)?;
+        let (cluster, root_certificate) = self.authority.cluster().map_err(authority_error_status)?;
         let certificate = self.issue_client(&cluster, &message, issued_by).await?;
         Ok(Response::new(v1::IssueAdminResponse {
             certificate,

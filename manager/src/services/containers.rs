@@ -1,18 +1,18 @@
-//! `Containers`: containers that users make one by one, on the node that they name or asked.
+//! The `Containers` service, which manages standalone containers on the named node or the receiving node.
 //!
-//! A write becomes a request like every other; what people are told of a container is put together here, and waiting for it
-//! follows the applied state.
+//! Writes become ordinary requests. This module builds the user-facing view of a container; waiting follows
+//! the applied state.
 
 mod wait;
 
 use super::{
-    control::write::{request_id, spec, unexpected},
-    control::{Resolver, read::listed},
-    refused, write_failed,
+    control::write::{parse_request_id, parse_spec, unexpected_response},
+    control::{Resolver, read::stream_list},
+    refusal_status, write_error_status,
 };
 use crate::{
     access::{Caller, caller_node},
-    driver::Handle,
+    driver::DriverHandle,
 };
 use shoal_api::{
     convert::{Details, Malformed, status},
@@ -21,45 +21,46 @@ use shoal_api::{
 use shoal_core::{
     containers,
     dispatcher::Position,
-    model::{Mode, NodeId, OwnContainer, RestartPolicy, Service, ServiceSpec, container_id},
+    model::{Mode, NodeId, RestartPolicy, Service, ServiceSpec, StandaloneSpec, container_id},
     request::{ContainerChange, ContainerUpdate, Request as Write, Response as Written},
-    resolve::{self, ContainersOf},
+    resolve::{self, ContainerScope},
     store::StoreView,
 };
 use std::{pin::Pin, sync::Arc};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
-type Answer<T> = Result<Response<T>, Status>;
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type RpcResult<T> = Result<Response<T>, Status>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// Stands for every node in a list.
+/// The node reference that selects all nodes in a list request.
 const ALL_NODES: &str = "*";
 
 #[derive(Debug)]
 pub(crate) struct ContainersService {
-    handle: Handle,
+    handle: DriverHandle,
     images: Arc<Resolver>,
-    /// That of this manager.
+    /// This manager's node.
     node: NodeId,
 }
 
 impl ContainersService {
-    pub(crate) fn new(handle: Handle, images: Arc<Resolver>, node: NodeId) -> Self {
+    pub(crate) fn new(handle: DriverHandle, images: Arc<Resolver>, node: NodeId) -> Self {
         Self { handle, images, node }
     }
 
-    /// Whose containers a request means: those of the node that it names, or of the one that was asked and then of all.
-    fn of(&self, asked: Option<&Caller>, reference: &str) -> Result<ContainersOf, Status> {
-        let via = asked.and_then(|caller| caller.via.clone());
-        let asked = via.unwrap_or_else(|| self.node.clone());
+    /// Returns the scope of a container lookup: the named node, or else the receiving node first and then all
+    /// others.
+    fn lookup_scope(&self, receiving: Option<&Caller>, reference: &str) -> Result<ContainerScope, Status> {
+        let via = receiving.and_then(|caller| caller.via.clone());
+        let receiving = via.unwrap_or_else(|| self.node.clone());
         match reference {
-            "" => Ok(ContainersOf::NodeFirst(asked)),
-            "self" => Ok(ContainersOf::Node(asked)),
+            "" => Ok(ContainerScope::NodeFirst(receiving)),
+            "self" => Ok(ContainerScope::Node(receiving)),
             reference => {
                 let view = self.handle.view();
-                let node = resolve::node(&view, reference).map_err(refused)?;
-                Ok(ContainersOf::Node(node.id.clone()))
+                let node = resolve::node(&view, reference).map_err(refusal_status)?;
+                Ok(ContainerScope::Node(node.id.clone()))
             }
         }
     }
@@ -69,24 +70,24 @@ impl ContainersService {
         (caller, id): (Option<Caller>, String),
         container: Option<v1::ContainerReference>,
         change: ContainerChange,
-    ) -> Answer<v1::ContainerChanged> {
+    ) -> RpcResult<v1::ContainerChanged> {
         let container = container.ok_or_else(|| Malformed::new("container", "is missing"))?;
-        let of = self.of(caller.as_ref(), &container.node)?;
+        let scope = self.lookup_scope(caller.as_ref(), &container.node)?;
         let write = Write::ChangeContainer {
-            of: of.clone(),
+            of: scope.clone(),
             reference: container.container.clone(),
             change,
         };
-        let written = self.handle.propose(write, request_id(&id)?).await;
-        let (service, changed) = match written.map_err(write_failed)? {
+        let result = self.handle.propose(write, parse_request_id(&id)?).await;
+        let (service, changed) = match result.map_err(write_error_status)? {
             Written::Container { id, changed } => (Some(id), changed),
-            // A retry. What was removed has no id any more.
+            // A retry. A removed container has no id anymore.
             Written::Done => {
-                let found = resolve::container(&self.handle.view(), &of, &container.container)
+                let found = resolve::container(&self.handle.view(), &scope, &container.container)
                     .map(|service| service.id.clone());
                 (found.ok(), true)
             }
-            other => return Err(unexpected(&other)),
+            other => return Err(unexpected_response(&other)),
         };
         let view = self.handle.view();
         let found = service
@@ -101,19 +102,19 @@ impl ContainersService {
         }))
     }
 
-    /// At or after the entry of the write that was just answered.
+    /// Returns a position at or after the entry of the write that just completed.
     fn position(&self) -> Option<v1::Position> {
         Some(Position::of(&self.handle.view()).into())
     }
 
-    fn found(
+    fn resolve_container(
         &self,
         caller: Option<&Caller>,
         container: &v1::ContainerReference,
     ) -> Result<Arc<Service>, Status> {
-        let of = self.of(caller, &container.node)?;
+        let scope = self.lookup_scope(caller, &container.node)?;
         let view = self.handle.view();
-        let found = resolve::container(&view, &of, &container.container).map_err(refused)?;
+        let found = resolve::container(&view, &scope, &container.container).map_err(refusal_status)?;
         Ok(Arc::clone(found))
     }
 }
@@ -122,8 +123,8 @@ fn caller<T>(request: &Request<T>) -> Option<Caller> {
     request.extensions().get::<Caller>().cloned()
 }
 
-/// A container with the names that its users know things by.
-fn described(view: &StoreView, service: &Service) -> v1::OwnContainer {
+/// Builds the user-facing view of a container, including node and network names.
+fn container_view(view: &StoreView, service: &Service) -> v1::OwnContainer {
     let state = containers::state(view, service);
     let node = service.spec.own.as_ref().map(|own| &own.node);
     let description = node.and_then(|id| view.node(id)?.description.as_ref());
@@ -157,16 +158,16 @@ impl Containers for ContainersService {
     async fn create_container(
         &self,
         request: Request<v1::CreateContainerRequest>,
-    ) -> Answer<v1::CreateContainerResponse> {
+    ) -> RpcResult<v1::CreateContainerResponse> {
         let caller = caller(&request);
         let message = request.into_inner();
-        let mut spec: ServiceSpec = spec(message.spec)?;
-        let (node, elsewhere) = match self.of(caller.as_ref(), &message.node)? {
-            ContainersOf::NodeFirst(node) => (node, true),
-            ContainersOf::Node(node) => (node, false),
-            ContainersOf::Cluster => (self.node.clone(), true),
+        let mut spec: ServiceSpec = parse_spec(message.spec)?;
+        let (node, elsewhere) = match self.lookup_scope(caller.as_ref(), &message.node)? {
+            ContainerScope::NodeFirst(node) => (node, true),
+            ContainerScope::Node(node) => (node, false),
+            ContainerScope::Cluster => (self.node.clone(), true),
         };
-        spec.own = Some(OwnContainer {
+        spec.own = Some(StandaloneSpec {
             node,
             listed: message.listed,
             unless_stopped: message.unless_stopped,
@@ -177,10 +178,13 @@ impl Containers for ContainersService {
         if !message.no_resolve_image {
             self.images.pin(&mut spec, None).await?;
         }
-        let write = Write::CreateContainer { spec, elsewhere };
-        let written = self.handle.propose(write, request_id(&message.request_id)?).await;
-        match written.map_err(write_failed)? {
-            // The second is a retry's.
+        let write = Write::CreateContainer { spec, any_node };
+        let result = self
+            .handle
+            .propose(write, parse_request_id(&message.request_id)?)
+            .await;
+        match result.map_err(write_error_status)? {
+            // `Service` is the response to a retry.
             Written::Container { id, .. } | Written::Service { id, .. } => {
                 Ok(Response::new(v1::CreateContainerResponse {
                     id: container_id(&id),
@@ -188,14 +192,14 @@ impl Containers for ContainersService {
                     position: self.position(),
                 }))
             }
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
     async fn start_container(
         &self,
         request: Request<v1::StartContainerRequest>,
-    ) -> Answer<v1::ContainerChanged> {
+    ) -> RpcResult<v1::ContainerChanged> {
         let caller = caller(&request);
         let message = request.into_inner();
         let awaits_client = message.awaits_client;
@@ -207,7 +211,7 @@ impl Containers for ContainersService {
     async fn stop_container(
         &self,
         request: Request<v1::StopContainerRequest>,
-    ) -> Answer<v1::ContainerChanged> {
+    ) -> RpcResult<v1::ContainerChanged> {
         let caller = caller(&request);
         let message = request.into_inner();
         let change = ContainerChange::Stop(message.options.unwrap_or_default().into());
@@ -218,7 +222,7 @@ impl Containers for ContainersService {
     async fn restart_container(
         &self,
         request: Request<v1::StopContainerRequest>,
-    ) -> Answer<v1::ContainerChanged> {
+    ) -> RpcResult<v1::ContainerChanged> {
         let caller = caller(&request);
         let message = request.into_inner();
         let change = ContainerChange::Restart(message.options.unwrap_or_default().into());
@@ -229,7 +233,7 @@ impl Containers for ContainersService {
     async fn rename_container(
         &self,
         request: Request<v1::RenameContainerRequest>,
-    ) -> Answer<v1::ContainerChanged> {
+    ) -> RpcResult<v1::ContainerChanged> {
         let caller = caller(&request);
         let message = request.into_inner();
         let change = ContainerChange::Rename(message.name);
@@ -240,7 +244,7 @@ impl Containers for ContainersService {
     async fn remove_container(
         &self,
         request: Request<v1::RemoveContainerRequest>,
-    ) -> Answer<v1::ContainerChanged> {
+    ) -> RpcResult<v1::ContainerChanged> {
         let caller = caller(&request);
         let message = request.into_inner();
         let change = ContainerChange::Remove { force: message.force };
@@ -251,7 +255,7 @@ impl Containers for ContainersService {
     async fn update_container(
         &self,
         request: Request<v1::UpdateContainerRequest>,
-    ) -> Answer<v1::ContainerChanged> {
+    ) -> RpcResult<v1::ContainerChanged> {
         let caller = caller(&request);
         let message = request.into_inner();
         let restart: Option<RestartPolicy> = message.restart.map(TryInto::try_into).transpose()?;
@@ -270,10 +274,10 @@ impl Containers for ContainersService {
     async fn connect_container(
         &self,
         request: Request<v1::ConnectContainerRequest>,
-    ) -> Answer<v1::ContainerChanged> {
+    ) -> RpcResult<v1::ContainerChanged> {
         let caller = caller(&request);
         let message = request.into_inner();
-        let change = ContainerChange::Connect(Box::new(spec(message.network)?));
+        let change = ContainerChange::Connect(Box::new(parse_spec(message.network)?));
         self.change((caller, message.request_id), message.container, change)
             .await
     }
@@ -281,7 +285,7 @@ impl Containers for ContainersService {
     async fn disconnect_container(
         &self,
         request: Request<v1::DisconnectContainerRequest>,
-    ) -> Answer<v1::ContainerChanged> {
+    ) -> RpcResult<v1::ContainerChanged> {
         let caller = caller(&request);
         let message = request.into_inner();
         let change = ContainerChange::Disconnect(message.network);
@@ -292,11 +296,11 @@ impl Containers for ContainersService {
     async fn resume_containers(
         &self,
         request: Request<v1::ResumeContainersRequest>,
-    ) -> Answer<v1::ResumeContainersResponse> {
+    ) -> RpcResult<v1::ResumeContainersResponse> {
         let node = caller_node(request.extensions()).ok_or_else(|| {
-            status(Details::of(
+            status(Details::new(
                 ErrorCode::Forbidden,
-                "only a node says that it has started",
+                "only a node can resume its containers",
             ))
         })?;
         let view = self.handle.view();
@@ -304,60 +308,62 @@ impl Containers for ContainersService {
         let due = of_node.filter(|service| containers::starts_with_its_node(&view, service));
         for service in due {
             let write = Write::ChangeContainer {
-                of: ContainersOf::Node(node.clone()),
+                of: ContainerScope::Node(node.clone()),
                 reference: container_id(&service.id),
                 change: ContainerChange::Start { awaits_client: false },
             };
             if let Err(error) = self.handle.propose(write, None).await {
                 let name = &service.spec.name;
-                tracing::warn!(%node, name, %error, "a container does not start with its node");
+                tracing::warn!(%node, name, %error, "cannot resume container");
             }
         }
         Ok(Response::new(v1::ResumeContainersResponse {}))
     }
 
-    async fn get_container(&self, request: Request<v1::ContainerReference>) -> Answer<v1::OwnContainer> {
+    async fn get_container(&self, request: Request<v1::ContainerReference>) -> RpcResult<v1::OwnContainer> {
         let caller = caller(&request);
-        let found = self.found(caller.as_ref(), request.get_ref())?;
-        Ok(Response::new(described(&self.handle.view(), &found)))
+        let found = self.resolve_container(caller.as_ref(), request.get_ref())?;
+        Ok(Response::new(container_view(&self.handle.view(), &found)))
     }
 
-    type ListContainersStream = Answers<v1::ListContainersResponse>;
+    type ListContainersStream = ResponseStream<v1::ListContainersResponse>;
 
     async fn list_containers(
         &self,
         request: Request<v1::ListContainersRequest>,
-    ) -> Answer<Self::ListContainersStream> {
+    ) -> RpcResult<Self::ListContainersStream> {
         let caller = caller(&request);
         let reference = &request.get_ref().node;
         let view = self.handle.view();
         let of = match reference.as_str() {
-            ALL_NODES => ContainersOf::Cluster,
-            reference => self.of(caller.as_ref(), reference)?,
+            ALL_NODES => ContainerScope::Cluster,
+            reference => self.lookup_scope(caller.as_ref(), reference)?,
         };
         let found: Vec<_> = match of {
-            ContainersOf::Cluster => view.containers().cloned().collect(),
-            ContainersOf::Node(node) | ContainersOf::NodeFirst(node) => {
+            ContainerScope::Cluster => view.containers().cloned().collect(),
+            ContainerScope::Node(node) | ContainerScope::NodeFirst(node) => {
                 view.containers_of_node(&node).cloned().collect()
             }
         };
         let of = view.clone();
-        let items = found.into_iter().map(move |service| described(&of, &service));
-        let answer = |containers, position| v1::ListContainersResponse { containers, position };
-        Ok(Response::new(Box::pin(listed(&view, items, answer))))
+        let items = found
+            .into_iter()
+            .map(move |service| container_view(&of, &service));
+        let to_response = |containers, position| v1::ListContainersResponse { containers, position };
+        Ok(Response::new(Box::pin(stream_list(&view, items, to_response))))
     }
 
-    type WaitContainerStream = Answers<v1::OwnContainer>;
+    type WaitContainerStream = ResponseStream<v1::OwnContainer>;
 
     async fn wait_container(
         &self,
         request: Request<v1::WaitContainerRequest>,
-    ) -> Answer<Self::WaitContainerStream> {
+    ) -> RpcResult<Self::WaitContainerStream> {
         let caller = caller(&request);
         let message = request.into_inner();
         let container = message.container.clone().unwrap_or_default();
-        let found = self.found(caller.as_ref(), &container)?;
-        let waiting = wait::until(self.handle.clone(), found, message.condition())?;
+        let found = self.resolve_container(caller.as_ref(), &container)?;
+        let waiting = wait::wait_for(self.handle.clone(), found, message.condition())?;
         Ok(Response::new(Box::pin(waiting)))
     }
 }

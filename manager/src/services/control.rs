@@ -1,6 +1,6 @@
-//! The control service: one RPC per verb and noun. Reading is in `read`, writing in `write`.
+//! The control service, with one RPC per command and object type. Reads are in `read` and writes in `write`.
 //!
-//! Images are resolved in `images` before a write is proposed. Who may call was checked before.
+//! `images` resolves images before a write is proposed. Calls are authorized before they get here.
 
 mod history;
 mod images;
@@ -10,12 +10,12 @@ pub(super) mod read;
 mod unlock_key;
 pub(super) mod write;
 
-use super::{refused, write_failed};
-pub(crate) use images::Images as Resolver;
-use read::{listed, service_summary, stack_summary};
-use write::Tries;
+use super::{refusal_status, write_error_status};
+pub(crate) use images::ImagePinner as Resolver;
+use read::{service_summary, stack_summary, stream_list};
+use write::Attempt;
 
-use crate::{access::Caller, driver::Handle, membership::Membership};
+use crate::{access::Caller, driver::DriverHandle, membership::MembershipReconciler};
 use shoal_api::{
     limits::{API_VERSION, MIN_API_VERSION},
     v1::{self, control_server::Control},
@@ -29,49 +29,54 @@ use std::{pin::Pin, sync::Arc};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
-type Answer<T> = Result<Response<T>, Status>;
-type List<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type RpcResult<T> = Result<Response<T>, Status>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// What this manager says of itself.
+/// Static information about this manager.
 #[derive(Clone, Debug)]
-pub struct Facts {
+pub struct ManagerInfo {
     pub node: NodeId,
-    /// Of `shoald`.
+    /// The version of `shoald`.
     pub version: String,
-    /// Of the operating system's kernel, as `uname -r` has it.
+    /// The kernel release, as in `uname -r`.
     pub kernel: String,
 }
 
 #[derive(Debug)]
 pub struct ControlService {
-    handle: Handle,
+    handle: DriverHandle,
     images: Arc<Resolver>,
-    facts: Facts,
-    membership: Membership,
+    info: ManagerInfo,
+    membership: MembershipReconciler,
 }
 
 impl ControlService {
-    pub(crate) fn new(handle: Handle, images: Arc<Resolver>, facts: Facts, membership: Membership) -> Self {
+    pub(crate) fn new(
+        handle: DriverHandle,
+        images: Arc<Resolver>,
+        info: ManagerInfo,
+        membership: MembershipReconciler,
+    ) -> Self {
         Self {
             handle,
             images,
-            facts,
+            info,
             membership,
         }
     }
 
-    /// The manager that the client asked: the call may have been passed on to this one.
-    fn asked<T>(&self, request: &Request<T>) -> NodeId {
+    /// Returns the node of the manager that the client called, which may have forwarded the call to this one.
+    fn receiving_node<T>(&self, request: &Request<T>) -> NodeId {
         let caller = request.extensions().get::<Caller>();
         let via = caller.and_then(|caller| caller.via.clone());
-        via.unwrap_or_else(|| self.facts.node.clone())
+        via.unwrap_or_else(|| self.info.node.clone())
     }
 }
 
-/// `self` is the node that was asked.
-fn node_reference(reference: &str, asked: &NodeId) -> String {
+/// Resolves the reference `self` to the receiving node.
+fn node_reference(reference: &str, receiving: &NodeId) -> String {
     if reference == "self" {
-        asked.to_string()
+        receiving.to_string()
     } else {
         reference.to_owned()
     }
@@ -82,103 +87,116 @@ impl Control for ControlService {
     async fn create_service(
         &self,
         request: Request<v1::CreateServiceRequest>,
-    ) -> Answer<v1::CreateServiceResponse> {
+    ) -> RpcResult<v1::CreateServiceResponse> {
         self.create(request.into_inner()).await.map(Response::new)
     }
 
     async fn update_service(
         &self,
         request: Request<v1::UpdateServiceRequest>,
-    ) -> Answer<v1::UpdateServiceResponse> {
-        let tries = Tries::of(&request);
-        self.update(request.into_inner(), tries).await.map(Response::new)
+    ) -> RpcResult<v1::UpdateServiceResponse> {
+        let attempt = Attempt::from_request(&request);
+        self.update(request.into_inner(), attempt)
+            .await
+            .map(Response::new)
     }
 
-    async fn get_service(&self, request: Request<v1::GetServiceRequest>) -> Answer<v1::GetServiceResponse> {
+    async fn get_service(
+        &self,
+        request: Request<v1::GetServiceRequest>,
+    ) -> RpcResult<v1::GetServiceResponse> {
         let view = self.handle.view();
-        let service = resolve::service(&view, &request.into_inner().reference).map_err(refused)?;
+        let service = resolve::service(&view, &request.into_inner().reference).map_err(refusal_status)?;
         Ok(Response::new(v1::GetServiceResponse {
             service: Some(service_summary(&view, service)),
             position: Some(Position::of(&view).into()),
         }))
     }
 
-    type ListServicesStream = List<v1::ListServicesResponse>;
+    type ListServicesStream = ResponseStream<v1::ListServicesResponse>;
 
     async fn list_services(
         &self,
         request: Request<v1::ListServicesRequest>,
-    ) -> Answer<Self::ListServicesStream> {
+    ) -> RpcResult<Self::ListServicesStream> {
         let view = self.handle.view();
         let stack = request.into_inner().stack;
-        // Containers have a list of their own. What `shoal run` makes is in both, for scripts that look for it here.
+        // Standalone containers have their own list. Those created by `shoal run` appear in both, for scripts
+        // that expect them here.
         let is_listed = |service: &&Arc<Service>| service.spec.own.as_ref().is_none_or(|own| own.listed);
         let services: Vec<_> = if stack.is_empty() {
             view.services().filter(is_listed).cloned().collect()
         } else {
-            let stack = resolve::stack(&view, &stack).map_err(refused)?;
+            let stack = resolve::stack(&view, &stack).map_err(refusal_status)?;
             view.services_of_stack(&stack.id).cloned().collect()
         };
-        let of = view.clone();
+        let snapshot = view.clone();
         let items = services
             .into_iter()
-            .map(move |service| service_summary(&of, &service));
-        let answer = |services, position| v1::ListServicesResponse { services, position };
-        Ok(Response::new(Box::pin(listed(&view, items, answer))))
+            .map(move |service| service_summary(&snapshot, &service));
+        let to_response = |services, position| v1::ListServicesResponse { services, position };
+        Ok(Response::new(Box::pin(stream_list(&view, items, to_response))))
     }
 
     async fn remove_service(
         &self,
         request: Request<v1::RemoveServiceRequest>,
-    ) -> Answer<v1::RemoveServiceResponse> {
+    ) -> RpcResult<v1::RemoveServiceResponse> {
         self.remove(request.into_inner()).await.map(Response::new)
     }
 
     async fn scale_services(
         &self,
         request: Request<v1::ScaleServicesRequest>,
-    ) -> Answer<v1::ScaleServicesResponse> {
-        let tries = Tries::of(&request);
-        self.scale(request.into_inner(), tries).await.map(Response::new)
+    ) -> RpcResult<v1::ScaleServicesResponse> {
+        let attempt = Attempt::from_request(&request);
+        self.scale(request.into_inner(), attempt).await.map(Response::new)
     }
 
     async fn rollback_service(
         &self,
         request: Request<v1::RollbackServiceRequest>,
-    ) -> Answer<v1::RollbackServiceResponse> {
+    ) -> RpcResult<v1::RollbackServiceResponse> {
         self.roll_back(request.into_inner()).await.map(Response::new)
     }
 
     async fn service_history(
         &self,
         request: Request<v1::ServiceHistoryRequest>,
-    ) -> Answer<v1::ServiceHistoryResponse> {
-        self.history(&request.into_inner().reference).map(Response::new)
+    ) -> RpcResult<v1::ServiceHistoryResponse> {
+        self.service_revisions(&request.into_inner().reference)
+            .map(Response::new)
     }
 
     async fn pause_update(
         &self,
         request: Request<v1::PauseUpdateRequest>,
-    ) -> Answer<v1::PauseUpdateResponse> {
+    ) -> RpcResult<v1::PauseUpdateResponse> {
         self.pause(request.into_inner()).await.map(Response::new)
     }
 
-    async fn service_why(&self, request: Request<v1::ServiceWhyRequest>) -> Answer<v1::ServiceWhyResponse> {
-        self.why(&request.into_inner().reference).map(Response::new)
+    async fn service_why(
+        &self,
+        request: Request<v1::ServiceWhyRequest>,
+    ) -> RpcResult<v1::ServiceWhyResponse> {
+        self.explain_service(&request.into_inner().reference)
+            .map(Response::new)
     }
 
     async fn deploy_stack(
         &self,
         request: Request<v1::DeployStackRequest>,
-    ) -> Answer<v1::DeployStackResponse> {
-        let tries = Tries::of(&request);
-        self.deploy(request.into_inner(), tries).await.map(Response::new)
+    ) -> RpcResult<v1::DeployStackResponse> {
+        let attempt = Attempt::from_request(&request);
+        self.deploy(request.into_inner(), attempt)
+            .await
+            .map(Response::new)
     }
 
     async fn rollback_stack(
         &self,
         request: Request<v1::RollbackStackRequest>,
-    ) -> Answer<v1::DeployStackResponse> {
+    ) -> RpcResult<v1::DeployStackResponse> {
         self.roll_back_stack(request.into_inner())
             .await
             .map(Response::new)
@@ -187,14 +205,14 @@ impl Control for ControlService {
     async fn stack_history(
         &self,
         request: Request<v1::StackHistoryRequest>,
-    ) -> Answer<v1::StackHistoryResponse> {
-        self.history_of_stack(&request.into_inner().reference)
+    ) -> RpcResult<v1::StackHistoryResponse> {
+        self.stack_revisions(&request.into_inner().reference)
             .map(Response::new)
     }
 
-    async fn get_stack(&self, request: Request<v1::GetStackRequest>) -> Answer<v1::GetStackResponse> {
+    async fn get_stack(&self, request: Request<v1::GetStackRequest>) -> RpcResult<v1::GetStackResponse> {
         let view = self.handle.view();
-        let stack = resolve::stack(&view, &request.into_inner().reference).map_err(refused)?;
+        let stack = resolve::stack(&view, &request.into_inner().reference).map_err(refusal_status)?;
         let services = view.services_of_stack(&stack.id);
         Ok(Response::new(v1::GetStackResponse {
             services: services.map(|service| service_summary(&view, service)).collect(),
@@ -204,21 +222,26 @@ impl Control for ControlService {
         }))
     }
 
-    type ListStacksStream = List<v1::ListStacksResponse>;
+    type ListStacksStream = ResponseStream<v1::ListStacksResponse>;
 
-    async fn list_stacks(&self, _request: Request<v1::ListStacksRequest>) -> Answer<Self::ListStacksStream> {
+    async fn list_stacks(
+        &self,
+        _request: Request<v1::ListStacksRequest>,
+    ) -> RpcResult<Self::ListStacksStream> {
         let view = self.handle.view();
         let stacks: Vec<_> = view.stacks().cloned().collect();
-        let of = view.clone();
-        let items = stacks.into_iter().map(move |stack| stack_summary(&of, &stack));
-        let answer = |stacks, position| v1::ListStacksResponse { stacks, position };
-        Ok(Response::new(Box::pin(listed(&view, items, answer))))
+        let snapshot = view.clone();
+        let items = stacks
+            .into_iter()
+            .map(move |stack| stack_summary(&snapshot, &stack));
+        let to_response = |stacks, position| v1::ListStacksResponse { stacks, position };
+        Ok(Response::new(Box::pin(stream_list(&view, items, to_response))))
     }
 
     async fn remove_stack(
         &self,
         request: Request<v1::RemoveStackRequest>,
-    ) -> Answer<v1::RemoveStackResponse> {
+    ) -> RpcResult<v1::RemoveStackResponse> {
         self.remove_stack_named(request.into_inner())
             .await
             .map(Response::new)
@@ -227,36 +250,43 @@ impl Control for ControlService {
     async fn create_network(
         &self,
         request: Request<v1::CreateNetworkRequest>,
-    ) -> Answer<v1::CreateNetworkResponse> {
-        self.make_network(request.into_inner()).await.map(Response::new)
+    ) -> RpcResult<v1::CreateNetworkResponse> {
+        self.add_network(request.into_inner()).await.map(Response::new)
     }
 
-    async fn get_network(&self, request: Request<v1::GetNetworkRequest>) -> Answer<v1::GetNetworkResponse> {
+    async fn get_network(
+        &self,
+        request: Request<v1::GetNetworkRequest>,
+    ) -> RpcResult<v1::GetNetworkResponse> {
         self.network(&request.into_inner().reference).map(Response::new)
     }
 
-    type ListNetworksStream = List<v1::ListNetworksResponse>;
+    type ListNetworksStream = ResponseStream<v1::ListNetworksResponse>;
 
     async fn list_networks(
         &self,
         request: Request<v1::ListNetworksRequest>,
-    ) -> Answer<Self::ListNetworksStream> {
+    ) -> RpcResult<Self::ListNetworksStream> {
         let view = self.handle.view();
         let items = Self::networks(&view, &request.into_inner().stack)?;
-        let answer = |networks, position| v1::ListNetworksResponse { networks, position };
-        Ok(Response::new(Box::pin(listed(&view, items.into_iter(), answer))))
+        let to_response = |networks, position| v1::ListNetworksResponse { networks, position };
+        Ok(Response::new(Box::pin(stream_list(
+            &view,
+            items.into_iter(),
+            to_response,
+        ))))
     }
 
     async fn remove_network(
         &self,
         request: Request<v1::RemoveNetworkRequest>,
-    ) -> Answer<v1::RemoveNetworkResponse> {
-        self.drop_network(request.into_inner()).await.map(Response::new)
+    ) -> RpcResult<v1::RemoveNetworkResponse> {
+        self.delete_network(request.into_inner()).await.map(Response::new)
     }
 
-    async fn get_task(&self, request: Request<v1::GetTaskRequest>) -> Answer<v1::GetTaskResponse> {
+    async fn get_task(&self, request: Request<v1::GetTaskRequest>) -> RpcResult<v1::GetTaskResponse> {
         let view = self.handle.view();
-        let task = resolve::task(&view, &request.into_inner().reference).map_err(refused)?;
+        let task = resolve::task(&view, &request.into_inner().reference).map_err(refusal_status)?;
         let revision = view.revision(&task.revision_key());
         Ok(Response::new(v1::GetTaskResponse {
             task: Some(self.summaries().task(&view, task)),
@@ -265,53 +295,63 @@ impl Control for ControlService {
         }))
     }
 
-    type ListTasksStream = List<v1::ListTasksResponse>;
+    type ListTasksStream = ResponseStream<v1::ListTasksResponse>;
 
-    async fn list_tasks(&self, request: Request<v1::ListTasksRequest>) -> Answer<Self::ListTasksStream> {
-        let asked = self.asked(&request);
+    async fn list_tasks(&self, request: Request<v1::ListTasksRequest>) -> RpcResult<Self::ListTasksStream> {
+        let receiving = self.receiving_node(&request);
         let message = request.into_inner();
         let view = self.handle.view();
-        let tasks = Self::tasks_of(&view, &message, &node_reference(&message.node, &asked))?;
-        let (of, summaries) = (view.clone(), self.summaries());
-        let items = tasks.into_iter().map(move |task| summaries.task(&of, &task));
-        let answer = |tasks, position| v1::ListTasksResponse { tasks, position };
-        Ok(Response::new(Box::pin(listed(&view, items, answer))))
+        let tasks = Self::matching_tasks(&view, &message, &node_reference(&message.node, &receiving))?;
+        let (snapshot, summaries) = (view.clone(), self.summaries());
+        let items = tasks
+            .into_iter()
+            .map(move |task| summaries.task(&snapshot, &task));
+        let to_response = |tasks, position| v1::ListTasksResponse { tasks, position };
+        Ok(Response::new(Box::pin(stream_list(&view, items, to_response))))
     }
 
-    async fn get_node(&self, request: Request<v1::GetNodeRequest>) -> Answer<v1::GetNodeResponse> {
-        let asked = self.asked(&request);
-        let summaries = self.node_summaries(&asked).await;
+    async fn get_node(&self, request: Request<v1::GetNodeRequest>) -> RpcResult<v1::GetNodeResponse> {
+        let receiving = self.receiving_node(&request);
+        let summaries = self.node_summaries(&receiving).await;
         let view = self.handle.view();
-        let reference = node_reference(&request.into_inner().reference, &asked);
-        let node = resolve::node(&view, &reference).map_err(refused)?;
+        let reference = node_reference(&request.into_inner().reference, &receiving);
+        let node = resolve::node(&view, &reference).map_err(refusal_status)?;
         Ok(Response::new(v1::GetNodeResponse {
             node: Some(summaries.node(&view, node)),
             position: Some(Position::of(&view).into()),
         }))
     }
 
-    type ListNodesStream = List<v1::ListNodesResponse>;
+    type ListNodesStream = ResponseStream<v1::ListNodesResponse>;
 
-    async fn list_nodes(&self, request: Request<v1::ListNodesRequest>) -> Answer<Self::ListNodesStream> {
-        let summaries = self.node_summaries(&self.asked(&request)).await;
+    async fn list_nodes(&self, request: Request<v1::ListNodesRequest>) -> RpcResult<Self::ListNodesStream> {
+        let summaries = self.node_summaries(&self.receiving_node(&request)).await;
         let view = self.handle.view();
         let nodes: Vec<_> = view.nodes().cloned().collect();
-        let of = view.clone();
-        let items = nodes.into_iter().map(move |node| summaries.node(&of, &node));
-        let answer = |nodes, position| v1::ListNodesResponse { nodes, position };
-        Ok(Response::new(Box::pin(listed(&view, items, answer))))
+        let snapshot = view.clone();
+        let items = nodes
+            .into_iter()
+            .map(move |node| summaries.node(&snapshot, &node));
+        let to_response = |nodes, position| v1::ListNodesResponse { nodes, position };
+        Ok(Response::new(Box::pin(stream_list(&view, items, to_response))))
     }
 
-    async fn update_node(&self, request: Request<v1::UpdateNodeRequest>) -> Answer<v1::UpdateNodeResponse> {
-        let asked = self.asked(&request);
-        self.change_node(request.into_inner(), &asked)
+    async fn update_node(
+        &self,
+        request: Request<v1::UpdateNodeRequest>,
+    ) -> RpcResult<v1::UpdateNodeResponse> {
+        let receiving = self.receiving_node(&request);
+        self.change_node(request.into_inner(), &receiving)
             .await
             .map(Response::new)
     }
 
-    async fn remove_node(&self, request: Request<v1::RemoveNodeRequest>) -> Answer<v1::RemoveNodeResponse> {
-        let asked = self.asked(&request);
-        self.drop_node(request.into_inner(), &asked)
+    async fn remove_node(
+        &self,
+        request: Request<v1::RemoveNodeRequest>,
+    ) -> RpcResult<v1::RemoveNodeResponse> {
+        let receiving = self.receiving_node(&request);
+        self.delete_node(request.into_inner(), &receiving)
             .await
             .map(Response::new)
     }
@@ -319,18 +359,21 @@ impl Control for ControlService {
     async fn rotate_join_token(
         &self,
         request: Request<v1::RotateJoinTokenRequest>,
-    ) -> Answer<v1::RotateJoinTokenResponse> {
+    ) -> RpcResult<v1::RotateJoinTokenResponse> {
         self.rotate_token(request.into_inner()).await.map(Response::new)
     }
 
-    async fn get_unlock_key(&self, _: Request<v1::GetUnlockKeyRequest>) -> Answer<v1::GetUnlockKeyResponse> {
+    async fn get_unlock_key(
+        &self,
+        _: Request<v1::GetUnlockKeyRequest>,
+    ) -> RpcResult<v1::GetUnlockKeyResponse> {
         self.unlock_key().map(Response::new)
     }
 
     async fn rotate_unlock_key(
         &self,
         request: Request<v1::RotateUnlockKeyRequest>,
-    ) -> Answer<v1::RotateUnlockKeyResponse> {
+    ) -> RpcResult<v1::RotateUnlockKeyResponse> {
         self.replace_unlock_key(request.into_inner())
             .await
             .map(Response::new)
@@ -339,32 +382,35 @@ impl Control for ControlService {
     async fn update_cluster(
         &self,
         request: Request<v1::UpdateClusterRequest>,
-    ) -> Answer<v1::UpdateClusterResponse> {
-        write::refuse_lockout(&request)?;
+    ) -> RpcResult<v1::UpdateClusterResponse> {
+        write::check_lockout(&request)?;
         self.change_cluster(request.into_inner()).await.map(Response::new)
     }
 
-    async fn get_cluster(&self, _request: Request<v1::GetClusterRequest>) -> Answer<v1::GetClusterResponse> {
+    async fn get_cluster(
+        &self,
+        _request: Request<v1::GetClusterRequest>,
+    ) -> RpcResult<v1::GetClusterResponse> {
         self.cluster().map(Response::new)
     }
 
     async fn resolve_image(
         &self,
         request: Request<v1::ResolveImageRequest>,
-    ) -> Answer<v1::ResolveImageResponse> {
+    ) -> RpcResult<v1::ResolveImageResponse> {
         let digest = self.images.digest(&request.into_inner().reference).await?;
         Ok(Response::new(v1::ResolveImageResponse { digest }))
     }
 
-    async fn version(&self, _request: Request<v1::VersionRequest>) -> Answer<v1::VersionResponse> {
+    async fn version(&self, _request: Request<v1::VersionRequest>) -> RpcResult<v1::VersionResponse> {
         Ok(Response::new(v1::VersionResponse {
-            version: self.facts.version.clone(),
+            version: self.info.version.clone(),
             api_version: API_VERSION,
             min_api_version: MIN_API_VERSION,
             os: std::env::consts::OS.to_owned(),
             arch: std::env::consts::ARCH.to_owned(),
-            kernel: self.facts.kernel.clone(),
-            node_id: self.facts.node.to_string(),
+            kernel: self.info.kernel.clone(),
+            node_id: self.info.node.to_string(),
         }))
     }
 }

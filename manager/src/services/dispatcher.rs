@@ -1,23 +1,23 @@
-//! `Dispatcher.Session`: a worker's one connection to the control plane.
+//! `Dispatcher.Session`: a worker's single connection to the control plane.
 //!
-//! The worker speaks first; from then on each side says what it has. The machine decides what the node
-//! is assigned and what its reports change; this file passes both on and adds the streams that the
-//! broker wants dialled back.
+//! The worker sends the first message; after that both sides send independently. The state machine decides
+//! the node's assignments and the effect of its reports. This module relays both, and forwards the broker's
+//! requests to dial back streams.
 
 mod admission;
 mod openings;
 mod roster;
 
-pub(crate) use roster::{Roster, keep_roster};
+pub(crate) use roster::{Roster, sync_roster};
 
 use crate::{
-    driver::{Handle, LeaderState, SessionFeed, SessionMessage, WriteError},
-    streams::{Broker, CallerNode},
+    driver::{DriverHandle, LeaderState, SessionFeed, SessionMessage, WriteError},
+    streams::{CallerNode, StreamBroker},
 };
-use admission::{Admitted, admit, check_identity, checked};
-use openings::{Openings, PendingOpening, computed};
+use admission::{AdmittedSession, admit, check_identity, parse_description};
+use openings::{OpeningQueue, PendingOpening, next_opening};
 use shoal_api::{
-    convert::{Details, assignments_parts, reports_from_wire, status},
+    convert::{Details, reports_from_wire, split_assignments, status},
     limits::API_VERSION,
     v1::{
         self, ErrorCode, HeartbeatPeriod, Membership, ReportsTaken, SessionDown, SessionEnd, SessionUp,
@@ -39,32 +39,33 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Messages on their way to a worker: its own reading is the bound, this only evens it out.
-const MESSAGES: usize = 64;
+/// Capacity of the queue to a worker. It only smooths bursts; the worker's read rate is the real limit.
+const QUEUE_LEN: usize = 64;
 
-/// How often a silent session's node is looked up.
-const LOOK: Duration = Duration::from_secs(5);
+/// The interval at which a session checks that its node is still in the cluster.
+const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Without a leader for so long, another manager may be better off: an election takes a second.
-const LEADERLESS: Duration = Duration::from_secs(3);
+/// After this long without a leader, the worker is sent to another manager. An election takes about a second.
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a new node's welcome waits for its description to be stored, or for two of the three heartbeats that it may miss.
-const FIRST_DESCRIPTION: Duration = Duration::from_secs(2);
+/// How long a new node's welcome waits for its description to be stored. It is also capped at two of the
+/// three heartbeats that the node may miss.
+const DESCRIPTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug)]
 pub struct DispatcherService {
-    handle: Handle,
-    broker: Broker,
+    handle: DriverHandle,
+    broker: StreamBroker,
     caller: CallerNode,
     roster: watch::Receiver<Roster>,
-    openings: Openings,
+    openings: OpeningQueue,
     shutdown: CancellationToken,
 }
 
 impl DispatcherService {
     pub(crate) fn new(
-        handle: Handle,
-        broker: Broker,
+        handle: DriverHandle,
+        broker: StreamBroker,
         caller: CallerNode,
         roster: watch::Receiver<Roster>,
         shutdown: CancellationToken,
@@ -74,7 +75,7 @@ impl DispatcherService {
             broker,
             caller,
             roster,
-            openings: Openings::default(),
+            openings: OpeningQueue::default(),
             shutdown,
         }
     }
@@ -89,9 +90,9 @@ impl Dispatcher for DispatcherService {
         request: Request<Streaming<SessionUp>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let node = (self.caller)(request.extensions())
-            .ok_or_else(|| status(Details::of(ErrorCode::Forbidden, "only a node opens a session")))?;
+            .ok_or_else(|| status(Details::new(ErrorCode::Forbidden, "only a node opens a session")))?;
         let mut up = request.into_inner();
-        let Admitted {
+        let AdmittedSession {
             description,
             resume_from,
             history_changed,
@@ -102,8 +103,8 @@ impl Dispatcher for DispatcherService {
             .open_session(node.clone(), description)
             .await
             .map_err(unavailable)?;
-        let (down, received) = mpsc::channel(MESSAGES);
-        let period = period(&self.handle.view());
+        let (down, received) = mpsc::channel(QUEUE_LEN);
+        let period = heartbeat_period(&self.handle.view());
         let session = Session {
             requests: self.broker.requests_for(&node),
             handle: self.handle.clone(),
@@ -112,7 +113,7 @@ impl Dispatcher for DispatcherService {
             feed,
             down,
             roster: self.roster.clone(),
-            said: None,
+            last_membership: None,
             openings: self.openings.clone(),
             resume_from,
             history_changed,
@@ -126,11 +127,12 @@ impl Dispatcher for DispatcherService {
 }
 
 fn unavailable(error: WriteError) -> Status {
-    status(Details::of(ErrorCode::Unavailable, error.to_string()))
+    status(Details::new(ErrorCode::Unavailable, error.to_string()))
 }
 
-/// Returns once the store has the node's host name. `cluster join` ends with the welcome, and the next command may name the node.
-async fn described(handle: &Handle, node: &NodeId) {
+/// Waits until the store has the node's description. `cluster join` returns after the welcome, and the next
+/// command may refer to the node by host name.
+async fn wait_for_description(handle: &DriverHandle, node: &NodeId) {
     let mut applied = handle.applied();
     let is_new = || {
         handle
@@ -141,21 +143,24 @@ async fn described(handle: &Handle, node: &NodeId) {
     while is_new() && applied.changed().await.is_ok() {}
 }
 
-/// Returns once there has been no leader for too long.
-async fn leaderless(mut leader: watch::Receiver<LeaderState>) {
-    let known = |leader: &LeaderState| leader.leader.is_some();
+/// Resolves once there has been no leader for `LEADERLESS_TIMEOUT`.
+async fn wait_until_leaderless(mut leader: watch::Receiver<LeaderState>) {
+    let has_leader = |leader: &LeaderState| leader.leader.is_some();
     loop {
-        // It fails when the driver has ended, which ends the session otherwise.
-        if leader.wait_for(|leader| !known(leader)).await.is_err() {
+        // An error means that the driver has exited, which ends the session by other means.
+        if leader.wait_for(|leader| !has_leader(leader)).await.is_err() {
             return std::future::pending().await;
         }
-        if timeout(LEADERLESS, leader.wait_for(known)).await.is_err() {
+        if timeout(LEADERLESS_TIMEOUT, leader.wait_for(has_leader))
+            .await
+            .is_err()
+        {
             return;
         }
     }
 }
 
-fn period(view: &StoreView) -> Duration {
+fn heartbeat_period(view: &StoreView) -> Duration {
     let configured = view
         .cluster()
         .map_or(Duration::from_secs(1), |cluster| cluster.spec.heartbeat_period);
@@ -167,33 +172,33 @@ fn nanos(duration: Duration) -> u64 {
 }
 
 struct Session {
-    handle: Handle,
+    handle: DriverHandle,
     node: NodeId,
     period: Duration,
     feed: SessionFeed,
     requests: mpsc::Receiver<StreamRequest>,
     down: mpsc::Sender<Result<SessionDown, Status>>,
     roster: watch::Receiver<Roster>,
-    /// The node's role and the managers, as it was told last.
-    said: Option<Membership>,
-    openings: Openings,
-    /// Used once: a later opening answers a worker that asked for everything, or follows a snapshot.
+    /// The last role and manager list sent to the node.
+    last_membership: Option<Membership>,
+    openings: OpeningQueue,
+    /// Used only once. A later opening responds to a resync request or follows a snapshot.
     resume_from: Option<Position>,
     history_changed: bool,
     /// The host name and address that the node last claimed.
     hostname: String,
     address: String,
-    /// Diffs wait for it; heartbeats and reports do not.
+    /// Diffs wait for the pending opening; heartbeats and reports do not.
     opening: Option<PendingOpening>,
 }
 
-/// What ends a session.
-enum End {
-    /// The connection is gone, or the worker does not read.
+/// The reason why a session ends.
+enum SessionExit {
+    /// The connection is closed, or the worker is not reading.
     Lost,
     Goodbye,
-    /// Told to the worker first.
-    Said {
+    /// The manager ends the session and sends the reason to the worker first.
+    Closed {
         reason: String,
         reconnect: bool,
     },
@@ -202,12 +207,12 @@ enum End {
 impl Session {
     async fn run(mut self, mut up: Streaming<SessionUp>, shutdown: CancellationToken) {
         let end = match self.serve(&mut up, &shutdown).await {
-            Ok(()) => End::Lost,
+            Ok(()) => SessionExit::Lost,
             Err(end) => end,
         };
-        let goodbye = matches!(end, End::Goodbye);
-        if let End::Said { reason, reconnect } = end {
-            drop(self.say(Down::End(SessionEnd { reason, reconnect })).await);
+        let goodbye = matches!(end, SessionExit::Goodbye);
+        if let SessionExit::Closed { reason, reconnect } = end {
+            drop(self.send(Down::End(SessionEnd { reason, reconnect })).await);
         }
         self.feed.close(goodbye).await;
     }
@@ -216,11 +221,15 @@ impl Session {
         &mut self,
         up: &mut Streaming<SessionUp>,
         shutdown: &CancellationToken,
-    ) -> Result<(), End> {
-        let patience = FIRST_DESCRIPTION.min(self.period * 2);
-        let _late = timeout(patience, described(&self.handle, &self.node)).await;
+    ) -> Result<(), SessionExit> {
+        let description_timeout = DESCRIPTION_TIMEOUT.min(self.period * 2);
+        let _late = timeout(
+            description_timeout,
+            wait_for_description(&self.handle, &self.node),
+        )
+        .await;
         let view = self.handle.view();
-        self.say(Down::Welcome(Welcome {
+        self.send(Down::Welcome(Welcome {
             session: self.node.to_string(),
             heartbeat_period_ns: nanos(self.period),
             cluster_id: view
@@ -233,33 +242,33 @@ impl Session {
             history_changed: self.history_changed,
         }))
         .await?;
-        self.tell_membership().await?;
-        let leaderless = leaderless(self.handle.leader());
+        self.send_membership().await?;
+        let leaderless = wait_until_leaderless(self.handle.leader());
         tokio::pin!(leaderless);
-        let mut looks = interval(LOOK);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut membership_checks = interval(MEMBERSHIP_CHECK_INTERVAL);
+        membership_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => {
-                    return Err(End::Said { reason: "the manager stops".to_owned(), reconnect: true });
+                    return Err(SessionExit::Closed { reason: "the manager stops".to_owned(), reconnect: true });
                 }
                 () = &mut leaderless => {
-                    return Err(End::Said { reason: "this manager has no leader".to_owned(), reconnect: true });
+                    return Err(SessionExit::Closed { reason: "this manager has no leader".to_owned(), reconnect: true });
                 }
-                Ok(()) = self.roster.changed() => self.tell_membership().await?,
-                parts = computed(&mut self.opening) => self.assign(parts.or(Err(End::Lost))?).await?,
+                Ok(()) = self.roster.changed() => self.send_membership().await?,
+                parts = next_opening(&mut self.opening) => self.send_assignments(parts.or(Err(SessionExit::Lost))?).await?,
                 message = self.feed.next(), if self.opening.is_none() => match message {
-                    Some(message) => self.pass_down(message).await?,
-                    None => return Err(End::Said { reason: "another session took its place".to_owned(), reconnect: true }),
+                    Some(message) => self.handle_manager_message(message).await?,
+                    None => return Err(SessionExit::Closed { reason: "another session took its place".to_owned(), reconnect: true }),
                 },
                 Some(request) = self.requests.recv() => {
-                    self.still_a_member()?;
-                    self.say(Down::Stream(request)).await?;
+                    self.check_membership()?;
+                    self.send(Down::Stream(request)).await?;
                 }
-                // A node that was removed may have been told by nobody, and say nothing itself.
-                _ = looks.tick() => self.still_a_member()?,
+                // Catches a removed node that has not been notified and sends nothing.
+                _ = membership_checks.tick() => self.check_membership()?,
                 message = up.message() => match message {
-                    Ok(Some(SessionUp { up: Some(message) })) => self.pass_up(message).await?,
+                    Ok(Some(SessionUp { up: Some(message) })) => self.handle_worker_message(message).await?,
                     Ok(Some(SessionUp { up: None })) => {}
                     Ok(None) | Err(_) => return Ok(()),
                 },
@@ -267,83 +276,85 @@ impl Session {
         }
     }
 
-    /// If it is news.
-    async fn tell_membership(&mut self) -> Result<(), End> {
+    /// Sends the node's role and the manager list if they have changed.
+    async fn send_membership(&mut self) -> Result<(), SessionExit> {
         let Some(now) = self.roster.borrow_and_update().membership(&self.node) else {
             return Ok(());
         };
-        let same = |said: &Membership| (said.role, &said.managers) == (now.role, &now.managers);
-        if self.said.as_ref().is_some_and(same) {
+        let same = |last: &Membership| (last.role, &last.managers) == (now.role, &now.managers);
+        if self.last_membership.as_ref().is_some_and(same) {
             return Ok(());
         }
-        self.said = Some(now.clone());
-        self.say(Down::Membership(now)).await
+        self.last_membership = Some(now.clone());
+        self.send(Down::Membership(now)).await
     }
 
-    async fn pass_down(&mut self, message: SessionMessage) -> Result<(), End> {
+    async fn handle_manager_message(&mut self, message: SessionMessage) -> Result<(), SessionExit> {
         match message {
             SessionMessage::Opening(opening) => {
                 let held = self.resume_from.take();
                 self.opening = Some(self.openings.compute(&self.handle, opening, held));
                 Ok(())
             }
-            SessionMessage::Assignments(assignments) => self.assign(assignments_parts(*assignments)).await,
+            SessionMessage::Assignments(assignments) => {
+                self.send_assignments(split_assignments(*assignments)).await
+            }
             SessionMessage::ReportsTaken { sequence } => {
-                self.say(Down::ReportsTaken(ReportsTaken { sequence })).await
+                self.send(Down::ReportsTaken(ReportsTaken { sequence })).await
             }
         }
     }
 
-    async fn assign(&self, parts: Vec<v1::Assignments>) -> Result<(), End> {
-        self.still_a_member()?;
+    async fn send_assignments(&self, parts: Vec<v1::Assignments>) -> Result<(), SessionExit> {
+        self.check_membership()?;
         for mut part in parts {
             let history = part.position.and_then(|at| self.handle.history_at(at.index));
             part.history = history.unwrap_or_default();
-            self.say(Down::Assignments(part)).await?;
+            self.send(Down::Assignments(part)).await?;
         }
         Ok(())
     }
 
-    async fn pass_up(&mut self, message: Up) -> Result<(), End> {
-        self.still_a_member()?;
-        let passed = match message {
+    async fn handle_worker_message(&mut self, message: Up) -> Result<(), SessionExit> {
+        self.check_membership()?;
+        let submitted = match message {
             Up::Heartbeat(heartbeat) => {
                 let identity = check_identity(&self.handle.view(), &self.node, &self.hostname, &self.address);
-                identity.map_err(|reason| End::Said {
+                identity.map_err(|reason| SessionExit::Closed {
                     reason,
                     reconnect: true,
                 })?;
-                self.look_around().await?;
+                self.update_period().await?;
                 self.feed.heartbeat(heartbeat.in_force.map(Into::into)).await
             }
             Up::Reports(reports) => {
                 let parsed =
-                    reports_from_wire(reports.reports).map_err(|error| refuse(&error.to_string()))?;
-                let bounded = parsed.into_iter().map(TaskReport::bounded).collect();
+                    reports_from_wire(reports.reports).map_err(|error| protocol_error(&error.to_string()))?;
+                let bounded = parsed.into_iter().map(TaskReport::truncated).collect();
                 self.feed.reports(reports.sequence, bounded).await
             }
-            Up::Goodbye(_) => return Err(End::Goodbye),
+            Up::Goodbye(_) => return Err(SessionExit::Goodbye),
             Up::Resync(_) => self.feed.resync().await,
             Up::Description(description) => {
-                let description = checked(description).map_err(|reason| refuse(&reason))?;
+                let description = parse_description(description).map_err(|reason| protocol_error(&reason))?;
                 self.hostname.clone_from(&description.hostname);
                 self.address.clone_from(&description.address);
-                self.feed.described(description).await
+                self.feed.update_description(description).await
             }
-            Up::Hello(_) => return Err(refuse("hello was said already")),
+            Up::Hello(_) => return Err(protocol_error("unexpected second hello")),
         };
-        passed.or(Err(End::Said {
+        submitted.or(Err(SessionExit::Closed {
             reason: "the manager stops".to_owned(),
             reconnect: true,
         }))
     }
 
-    /// With each heartbeat: is the period still the same?
-    async fn look_around(&mut self) -> Result<(), End> {
-        let now = period(&self.handle.view());
+    /// Notifies the worker if the heartbeat period has changed. Called on each heartbeat.
+    async fn update_period(&mut self) -> Result<(), SessionExit> {
+        let now = heartbeat_period(&self.handle.view());
         if now != self.period {
             self.period = now;
-            self.say(Down::HeartbeatPeriod(HeartbeatPeriod {
+            self.send(Down::HeartbeatPeriod(HeartbeatPeriod {
                 period_ns: nanos(now),
             }))
             .await?;
@@ -351,29 +362,29 @@ impl Session {
         Ok(())
     }
 
-    /// A node that was removed is told nothing more.
-    fn still_a_member(&self) -> Result<(), End> {
+    /// Ends the session if the node was removed.
+    fn check_membership(&self) -> Result<(), SessionExit> {
         if self.handle.view().node(&self.node).is_some() {
             return Ok(());
         }
-        Err(End::Said {
+        Err(SessionExit::Closed {
             reason: "the node was removed from the cluster".to_owned(),
             reconnect: false,
         })
     }
 
-    async fn say(&self, down: Down) -> Result<(), End> {
+    async fn send(&self, down: Down) -> Result<(), SessionExit> {
         self.down
             .send(Ok(SessionDown { down: Some(down) }))
             .await
-            .or(Err(End::Lost))
+            .or(Err(SessionExit::Lost))
     }
 }
 
-/// The worker broke the protocol: it comes back, and the log says why.
-fn refuse(reason: &str) -> End {
-    tracing::warn!(reason, "a worker's message does not parse");
-    End::Said {
+/// Ends the session for a protocol violation and logs the reason. The worker reconnects.
+fn protocol_error(reason: &str) -> SessionExit {
+    tracing::warn!(reason, "invalid message from worker");
+    SessionExit::Closed {
         reason: reason.to_owned(),
         reconnect: true,
     }

@@ -1,9 +1,9 @@
-//! `HostPaths`: answers a worker that lacks the source of a bind mount.
+//! The `HostPaths` service, for a worker that lacks the source of a bind mount.
 //!
-//! The leader has the other nodes report the task's paths, waits until their descriptions are stored, and lets
-//! `shoal_core::host_paths` decide. The orchestrator moves the task by the same rule.
+//! The leader asks the other nodes to report the task's paths, waits until their descriptions are stored, and
+//! lets `shoal_core::host_paths` decide. The orchestrator moves the task by the same rule.
 
-use crate::{access::caller_node, driver::Handle, routing::Nodes};
+use crate::{access::caller_node, driver::DriverHandle, routing::NodeRouter};
 use futures::{StreamExt as _, stream};
 use shoal_api::{
     convert::{Details, HINT_RETRY, Malformed, status},
@@ -18,26 +18,26 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
-/// Nodes asked for one task. Those that have not reported its paths yet come first.
-const MAX_ASKED: usize = 64;
+/// Maximum number of nodes queried for one task. Nodes that have not reported its paths come first.
+const MAX_NODES_QUERIED: usize = 64;
 
-/// Nodes asked at a time: each costs a connection that the node has to open.
+/// Maximum number of concurrent queries. Each requires the node to open a connection.
 const CONCURRENCY: usize = 16;
 
-/// Time limit for one node's answer, and for the answers to reach the store.
+/// The timeout for one node's response, and for the reports to reach the store.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The entry format since which descriptions of nodes have bind sources.
-const HOST_PATHS: u32 = 12;
+/// The first entry format in which node descriptions include bind sources.
+const HOST_PATHS_VERSION: u32 = 12;
 
 #[derive(Debug)]
 pub(crate) struct HostPathsService {
-    handle: Handle,
-    nodes: Nodes,
+    handle: DriverHandle,
+    nodes: NodeRouter,
 }
 
-/// Whether each path exists on a node, in the order of the paths.
-type Answer = (NodeId, Vec<bool>);
+/// Whether each path exists on a node, in path order.
+type PathReport = (NodeId, Vec<bool>);
 
 #[tonic::async_trait]
 impl HostPaths for HostPathsService {
@@ -54,10 +54,10 @@ impl HostPaths for HostPathsService {
             .filter(|task| caller.is_some() && task.node == caller);
         let task = task.ok_or_else(|| {
             let message = format!("task {id} is not assigned to the calling node");
-            status(Details::of(ErrorCode::NotFound, message))
+            status(Details::new(ErrorCode::NotFound, message))
         })?;
-        if view.version() >= HOST_PATHS {
-            self.survey(&view, task).await?;
+        if view.version() >= HOST_PATHS_VERSION {
+            self.refresh_paths(&view, task).await?;
         }
         let view = self.handle.view();
         let elsewhere = view.task(&id).and_then(|task| host_paths::misplaced(&view, task));
@@ -68,62 +68,63 @@ impl HostPaths for HostPathsService {
 }
 
 impl HostPathsService {
-    pub(crate) fn new(handle: Handle, nodes: Nodes) -> Self {
+    pub(crate) fn new(handle: DriverHandle, nodes: NodeRouter) -> Self {
         Self { handle, nodes }
     }
 
-    /// Brings the states of the task's paths up to date in the store, for its own node and the alternatives.
-    async fn survey(&self, view: &StoreView, task: &Task) -> Result<(), Status> {
+    /// Refreshes the stored state of the task's paths on its own node and on the alternatives.
+    async fn refresh_paths(&self, view: &StoreView, task: &Task) -> Result<(), Status> {
         if view.node_count() == 1 {
             return Ok(());
         }
-        // Nodes that are down count with their last report.
+        // For nodes that are down, the last report is used.
         let mut nodes = host_paths::alternatives(view, task);
-        let mut paths = host_paths::of_task(view, task);
+        let mut paths = host_paths::task_paths(view, task);
         paths.retain(|path| path.len() <= MAX_HOST_PATH_BYTES);
         nodes.sort_by_key(|id| {
             let node = view.node(id);
             node.is_some_and(|node| paths.iter().all(|path| host_paths::state(node, path).is_some()))
         });
-        nodes.truncate(MAX_ASKED);
+        nodes.truncate(MAX_NODES_QUERIED);
         nodes.extend(task.node.clone());
-        let answers: Vec<Answer> = stream::iter(nodes)
-            .map(|node| self.ask(node, &paths))
+        let reports: Vec<PathReport> = stream::iter(nodes)
+            .map(|node| self.query_node(node, &paths))
             .buffer_unordered(CONCURRENCY)
             .filter_map(std::future::ready)
             .collect()
             .await;
         let mut applied = self.handle.applied();
         let stored = async {
-            while !are_stored(&self.handle.view(), &paths, &answers) && applied.changed().await.is_ok() {}
+            while !are_stored(&self.handle.view(), &paths, &reports) && applied.changed().await.is_ok() {}
         };
         timeout(TIMEOUT, stored).await.map_err(|_elapsed| {
             let message = "the nodes' reports of the bound paths are not stored yet";
-            status(Details::of(ErrorCode::Unavailable, message).with_hint(HINT_RETRY))
+            status(Details::new(ErrorCode::Unavailable, message).with_hint(HINT_RETRY))
         })
     }
 
-    /// Returns `None` for a node that is too slow or too old.
-    async fn ask(&self, node: NodeId, paths: &[String]) -> Option<Answer> {
+    /// Queries one node. Returns `None` if it is too slow or too old.
+    async fn query_node(&self, node: NodeId, paths: &[String]) -> Option<PathReport> {
         let request = v1::HostPathsInspectRequest {
             paths: paths.to_vec(),
             action: HostPathAction::Report.into(),
         };
         let mut local = self.nodes.client(&node);
-        let answer = timeout(TIMEOUT, local.host_paths_inspect(request)).await;
-        let found = answer.ok()?.ok()?.into_inner().paths;
+        let response = timeout(TIMEOUT, local.host_paths_inspect(request)).await;
+        let found = response.ok()?.ok()?.into_inner().paths;
         let exists = found.iter().map(|path| path.state() != v1::HostPath::Missing);
         Some((node, exists.collect()))
     }
 }
 
-/// A node whose list is full of held folders reports no further path.
-fn are_stored(view: &StoreView, paths: &[String], answers: &[Answer]) -> bool {
-    answers.iter().all(|(id, exist)| {
-        let Some(described) = view.node(id).and_then(|node| node.description.as_ref()) else {
+/// Returns whether the store reflects all reports. A node whose list is full of held directories reports no
+/// further paths.
+fn are_stored(view: &StoreView, paths: &[String], reports: &[PathReport]) -> bool {
+    reports.iter().all(|(id, exist)| {
+        let Some(description) = view.node(id).and_then(|node| node.description.as_ref()) else {
             return true;
         };
-        let reported = &described.host_paths;
+        let reported = &description.host_paths;
         paths
             .iter()
             .zip(exist)

@@ -1,15 +1,15 @@
-//! `Images`: gives a node the images that its tasks run, from other nodes.
+//! The `Images` service, which gives a node the images of its tasks from other nodes.
 //!
-//! The bytes go through a manager, since workers have no listener: they may stand behind a firewall or an address
-//! translation, and every node can reach a manager. Each chunk is passed on as it comes; a reader that is slow slows down
-//! its sender, and nothing is kept here. A node that shall ask the image's registry is given the login that is kept for it.
+//! The data passes through a manager because workers have no listener and may be behind a firewall or NAT,
+//! while every node can reach a manager. Chunks are forwarded with backpressure and never stored. A node that
+//! should pull from the registry gets the stored login.
 
-use super::{control::write::request_id, write_failed};
+use super::{control::write::parse_request_id, write_error_status};
 use crate::{
     access::caller_node,
-    driver::Handle,
-    images::{ImageFinder, Whereabouts, needed_by},
-    routing::Nodes,
+    driver::DriverHandle,
+    images::{ImageFinder, ImageLocation, task_needing},
+    routing::NodeRouter,
 };
 use shoal_api::{
     convert::{Details, Malformed, status},
@@ -18,19 +18,19 @@ use shoal_api::{
 use shoal_core::{
     dispatcher::Position,
     model::{NodeId, Role, TaskId},
-    registry::{keep_login, login_for, registry_of},
+    registry::{image_registry, login_for, store_login_request},
 };
 use tonic::{Request, Response, Status, Streaming};
 
 #[derive(Debug)]
 pub(crate) struct ImagesService {
-    handle: Handle,
-    nodes: Nodes,
+    handle: DriverHandle,
+    nodes: NodeRouter,
     finder: ImageFinder,
 }
 
 impl ImagesService {
-    pub(crate) fn new(handle: Handle, nodes: Nodes, finder: ImageFinder) -> Self {
+    pub(crate) fn new(handle: DriverHandle, nodes: NodeRouter, finder: ImageFinder) -> Self {
         Self {
             handle,
             nodes,
@@ -38,9 +38,10 @@ impl ImagesService {
         }
     }
 
-    /// Returns the calling node, and its task that needs the image. A manager needs none: it keeps all project files.
-    fn asker<T>(&self, request: &Request<T>, image: &str) -> Result<(NodeId, Option<TaskId>), Status> {
-        let refusal = |code, message: String, hint: &str| status(Details::of(code, message).with_hint(hint));
+    /// Authorizes the calling node and returns it with its task that needs the image. A manager needs no
+    /// task, since it keeps all project files.
+    fn authorize<T>(&self, request: &Request<T>, image: &str) -> Result<(NodeId, Option<TaskId>), Status> {
+        let refusal = |code, message: String, hint: &str| status(Details::new(code, message).with_hint(hint));
         let Some(node) = caller_node(request.extensions()) else {
             let message = "images are given to nodes only".to_owned();
             return Err(refusal(
@@ -50,7 +51,7 @@ impl ImagesService {
             ));
         };
         let view = self.handle.view();
-        let task = needed_by(&view, &node, image);
+        let task = task_needing(&view, &node, image);
         let is_manager = view
             .node(&node)
             .is_some_and(|node| node.spec.role == Role::Manager);
@@ -74,7 +75,7 @@ impl Images for ImagesService {
         &self,
         request: Request<v1::ImageFindRequest>,
     ) -> Result<Response<v1::ImageFindResponse>, Status> {
-        let (node, task) = self.asker(&request, &request.get_ref().image)?;
+        let (node, task) = self.authorize(&request, &request.get_ref().image)?;
         let message = request.into_inner();
         let failed: Result<Vec<NodeId>, _> = message.failed.iter().map(|id| id.parse()).collect();
         let failed = failed.map_err(|error| Malformed::new("failed", error))?;
@@ -89,16 +90,16 @@ impl Images for ImagesService {
             self.finder.find((&node, task.clone()), &message.image, &failed),
             async { !message.tag.is_empty() && !self.finder.is_loaded(&message.tag, &node).await },
         );
-        let mut answer = v1::ImageFindResponse {
+        let mut response = v1::ImageFindResponse {
             tag_is_from_registry,
             ..v1::ImageFindResponse::default()
         };
         match found {
-            Whereabouts::Nodes(nodes) => answer.nodes = nodes.iter().map(ToString::to_string).collect(),
-            Whereabouts::FetchedBy(node) => answer.fetched_by = self.name_of(&node),
-            Whereabouts::Registry => answer.login = self.login(&task, &message.image),
+            ImageLocation::Nodes(nodes) => response.nodes = nodes.iter().map(ToString::to_string).collect(),
+            ImageLocation::PulledBy(node) => response.fetched_by = self.node_name(&node),
+            ImageLocation::Registry => response.login = self.login(&task, &message.image),
         }
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 
     async fn keep_login(
@@ -109,9 +110,9 @@ impl Images for ImagesService {
         let login = message
             .login
             .ok_or_else(|| Malformed::new("login", "is missing"))?;
-        let id = request_id(&message.request_id)?;
-        let write = keep_login(&self.handle.view(), &login.registry, login.credential.into());
-        self.handle.propose(write, id).await.map_err(write_failed)?;
+        let id = parse_request_id(&message.request_id)?;
+        let write = store_login_request(&self.handle.view(), &login.registry, login.credential.into());
+        self.handle.propose(write, id).await.map_err(write_error_status)?;
         let position = Some(Position::of(&self.handle.view()).into());
         Ok(Response::new(v1::KeepLoginResponse { position }))
     }
@@ -122,7 +123,7 @@ impl Images for ImagesService {
     ) -> Result<Response<Self::ReadStream>, Status> {
         let blob = request.get_ref().blob.clone();
         let blob = blob.ok_or_else(|| Malformed::new("blob", "is missing"))?;
-        self.asker(&request, &blob.image)?;
+        self.authorize(&request, &blob.image)?;
         let holder = request.get_ref().node.parse();
         let holder: NodeId = holder.map_err(|error| Malformed::new("node", error))?;
         let blob = self.nodes.client(&holder).image_blob(blob).await?;
@@ -131,19 +132,19 @@ impl Images for ImagesService {
 }
 
 impl ImagesService {
-    /// What a node needs to fetch this image of a task from its registry.
+    /// Returns the login that a node needs to pull this image of a task from its registry.
     fn login(&self, task: &TaskId, digest: &str) -> Option<v1::RegistryLogin> {
         let view = self.handle.view();
         let revision = view.revision(&view.task(task)?.revision_key())?;
         let mut images = revision.task.container.images();
         let (image, _) = images.find(|(_, known)| *known == Some(digest))?;
         Some(v1::RegistryLogin {
-            registry: registry_of(image).to_owned(),
+            registry: image_registry(image).to_owned(),
             credential: login_for(&view, image)?.bytes().to_vec(),
         })
     }
 
-    fn name_of(&self, node: &NodeId) -> String {
+    fn node_name(&self, node: &NodeId) -> String {
         let view = self.handle.view();
         let description = view.node(node).and_then(|node| node.description.as_ref());
         description.map_or_else(|| node.to_string(), |found| found.hostname.clone())

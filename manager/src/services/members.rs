@@ -1,9 +1,10 @@
-//! `Members`: what managers ask each other beside Raft.
+//! The `Members` service: calls between managers other than Raft.
 //!
-//! A manager announces itself to the leader, which writes where it is; the membership loop does the rest.
+//! A manager announces itself to the leader, which records its address. The membership reconciler does the
+//! rest.
 
-use super::write_failed;
-use crate::{access::caller_node, driver::Handle, streams::Broker, transport::Addresses};
+use super::write_error_status;
+use crate::{access::caller_node, driver::DriverHandle, streams::StreamBroker, transport::ManagerAddresses};
 use shoal_api::{
     convert::{Details, Malformed, status},
     v1::{self, ErrorCode, members_server::Members},
@@ -13,14 +14,19 @@ use tonic::{Request, Response, Status};
 
 #[derive(Debug)]
 pub struct MembersService {
-    handle: Handle,
-    broker: Broker,
+    handle: DriverHandle,
+    broker: StreamBroker,
     raft_id: u64,
-    addresses: Addresses,
+    addresses: ManagerAddresses,
 }
 
 impl MembersService {
-    pub(crate) fn new(handle: Handle, broker: Broker, raft_id: u64, addresses: Addresses) -> Self {
+    pub(crate) fn new(
+        handle: DriverHandle,
+        broker: StreamBroker,
+        raft_id: u64,
+        addresses: ManagerAddresses,
+    ) -> Self {
         Self {
             handle,
             broker,
@@ -30,8 +36,8 @@ impl MembersService {
     }
 }
 
-/// Where the managers are that the store knows, by Raft id.
-pub(super) fn managers(view: &StoreView) -> Vec<v1::ManagerAddress> {
+/// Returns the addresses of the managers in the store, sorted by Raft id.
+pub(super) fn manager_addresses(view: &StoreView) -> Vec<v1::ManagerAddress> {
     let mut managers: Vec<_> = view
         .nodes()
         .filter_map(|node| {
@@ -54,8 +60,8 @@ impl Members for MembersService {
         request: Request<v1::AnnounceRequest>,
     ) -> Result<Response<v1::AnnounceResponse>, Status> {
         let node = caller_node(request.extensions()).ok_or_else(|| {
-            let message = "only a manager announces itself";
-            status(Details::of(ErrorCode::Forbidden, message))
+            let message = "only a manager can announce itself";
+            status(Details::new(ErrorCode::Forbidden, message))
         })?;
         let message = request.into_inner();
         let manager = message
@@ -78,8 +84,11 @@ impl Members for MembersService {
             manager,
             key_digest,
         };
-        self.handle.propose(announce, None).await.map_err(write_failed)?;
-        let managers = managers(&self.handle.view());
+        self.handle
+            .propose(announce, None)
+            .await
+            .map_err(write_error_status)?;
+        let managers = manager_addresses(&self.handle.view());
         Ok(Response::new(v1::AnnounceResponse { managers }))
     }
 
@@ -89,7 +98,7 @@ impl Members for MembersService {
     ) -> Result<Response<v1::IdentifyResponse>, Status> {
         Ok(Response::new(v1::IdentifyResponse {
             raft_id: self.raft_id,
-            address: self.addresses.of(self.raft_id).unwrap_or_default(),
+            address: self.addresses.get(self.raft_id).unwrap_or_default(),
         }))
     }
 
@@ -105,7 +114,7 @@ impl Members for MembersService {
         let stream = message
             .stream
             .ok_or_else(|| Malformed::new("stream", "is missing"))?;
-        let asked = self.broker.pass_on(&node, stream).is_ok();
+        let asked = self.broker.send_local(&node, stream).is_ok();
         Ok(Response::new(v1::OpenStreamResponse { asked }))
     }
 }

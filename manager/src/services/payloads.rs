@@ -1,20 +1,21 @@
-//! `Payloads`: secrets and configs for administrators, and their contents for the nodes whose tasks have them.
+//! The `Payloads` service: manages secrets and configs for administrators, and serves their contents to the
+//! nodes whose tasks use them.
 //!
-//! The content of a secret goes to nodes only. What is asked comes from a state as new as the question (`routing`), so that a
-//! manager that lags behind knows each task that a node was assigned.
+//! A secret's content is sent only to nodes. Reads use a read index (see `routing`), so even a lagging
+//! manager knows every task assigned to a node.
 
 use super::{
-    control::write::{request_id, spec, unexpected},
-    refused, write_failed,
+    control::write::{parse_request_id, parse_spec, unexpected_response},
+    refusal_status, write_error_status,
 };
-use crate::{access::caller_node, driver::Handle};
+use crate::{access::caller_node, driver::DriverHandle};
 use shoal_api::{
     batch::Batches,
     convert::{Details, Malformed, status},
     v1::{self, ErrorCode, payloads_server::Payloads},
 };
 use shoal_core::{
-    dispatcher::{Position, contents},
+    dispatcher::{Position, payload_contents},
     model::{Payload, PayloadKey, PayloadKind, Version},
     request::{Request as Write, Response as Written},
     resolve,
@@ -22,36 +23,36 @@ use shoal_core::{
 };
 use tonic::{Request, Response, Status};
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 #[derive(Debug)]
 pub(crate) struct PayloadsService {
-    handle: Handle,
+    handle: DriverHandle,
 }
 
 impl PayloadsService {
-    pub(crate) fn new(handle: Handle) -> Self {
+    pub(crate) fn new(handle: DriverHandle) -> Self {
         Self { handle }
     }
 
     async fn propose(&self, write: Write, id: &str) -> Result<Written, Status> {
-        let answer = self.handle.propose(write, request_id(id)?).await;
-        answer.map_err(write_failed)
+        let result = self.handle.propose(write, parse_request_id(id)?).await;
+        result.map_err(write_error_status)
     }
 
-    /// At or after the entry of the write that was just answered.
+    /// Returns a position at or after the entry of the write that just completed.
     fn position(&self) -> Option<v1::Position> {
         Some(Position::of(&self.handle.view()).into())
     }
 }
 
-fn kind(wire: i32) -> Result<PayloadKind, Status> {
+fn parse_kind(wire: i32) -> Result<PayloadKind, Status> {
     let kind = v1::PayloadKind::try_from(wire).unwrap_or_default();
     kind.try_into()
         .map_err(|_unspecified| Malformed::new("kind", "expected a secret or a config").into())
 }
 
-/// A payload with the names that users want beside it.
+/// Builds a payload's summary with the names of its services and stack.
 fn summary(view: &StoreView, payload: &Payload) -> v1::PayloadSummary {
     let uses = |key: &PayloadKey| key.payload == payload.id;
     let users = view
@@ -72,10 +73,10 @@ impl Payloads for PayloadsService {
     async fn create_payload(
         &self,
         request: Request<v1::CreatePayloadRequest>,
-    ) -> Answer<v1::CreatePayloadResponse> {
+    ) -> RpcResult<v1::CreatePayloadResponse> {
         let message = request.into_inner();
         let write = Write::CreatePayload {
-            spec: spec(message.spec)?,
+            spec: parse_spec(message.spec)?,
             content: message.content.into(),
         };
         match self.propose(write, &message.request_id).await? {
@@ -83,17 +84,17 @@ impl Payloads for PayloadsService {
                 id: id.to_string(),
                 position: self.position(),
             })),
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
     async fn update_payload(
         &self,
         request: Request<v1::UpdatePayloadRequest>,
-    ) -> Answer<v1::UpdatePayloadResponse> {
+    ) -> RpcResult<v1::UpdatePayloadResponse> {
         let message = request.into_inner();
         let write = Write::UpdatePayload {
-            kind: kind(message.kind)?,
+            kind: parse_kind(message.kind)?,
             reference: message.reference,
             version: Version(message.version),
             labels: message.labels,
@@ -103,7 +104,7 @@ impl Payloads for PayloadsService {
             Written::Payload { services, .. } => services,
             // A retry.
             Written::Done => Vec::new(),
-            other => return Err(unexpected(&other)),
+            other => return Err(unexpected_response(&other)),
         };
         Ok(Response::new(v1::UpdatePayloadResponse {
             position: self.position(),
@@ -111,11 +112,14 @@ impl Payloads for PayloadsService {
         }))
     }
 
-    async fn get_payload(&self, request: Request<v1::GetPayloadRequest>) -> Answer<v1::GetPayloadResponse> {
+    async fn get_payload(
+        &self,
+        request: Request<v1::GetPayloadRequest>,
+    ) -> RpcResult<v1::GetPayloadResponse> {
         let message = request.into_inner();
-        let kind = kind(message.kind)?;
+        let kind = parse_kind(message.kind)?;
         let view = self.handle.view();
-        let payload = resolve::payload(&view, kind, &message.reference).map_err(refused)?;
+        let payload = resolve::payload(&view, kind, &message.reference).map_err(refusal_status)?;
         let newest = PayloadKey {
             payload: payload.id.clone(),
             number: payload.version,
@@ -133,12 +137,12 @@ impl Payloads for PayloadsService {
     async fn list_payloads(
         &self,
         request: Request<v1::ListPayloadsRequest>,
-    ) -> Answer<v1::ListPayloadsResponse> {
-        let kind = kind(request.into_inner().kind)?;
+    ) -> RpcResult<v1::ListPayloadsResponse> {
+        let kind = parse_kind(request.into_inner().kind)?;
         let view = self.handle.view();
         let of_kind = view.payloads().filter(|payload| payload.spec.kind == kind);
         let mut payloads: Vec<_> = of_kind.map(|payload| summary(&view, payload)).collect();
-        payloads.sort_by(|one, other| name(one).cmp(name(other)));
+        payloads.sort_by(|one, other| payload_name(one).cmp(payload_name(other)));
         Ok(Response::new(v1::ListPayloadsResponse {
             payloads,
             position: Some(Position::of(&view).into()),
@@ -148,17 +152,17 @@ impl Payloads for PayloadsService {
     async fn remove_payload(
         &self,
         request: Request<v1::RemovePayloadRequest>,
-    ) -> Answer<v1::RemovePayloadResponse> {
+    ) -> RpcResult<v1::RemovePayloadResponse> {
         let message = request.into_inner();
         let write = Write::RemovePayload {
-            kind: kind(message.kind)?,
+            kind: parse_kind(message.kind)?,
             reference: message.reference,
         };
         let id = match self.propose(write, &message.request_id).await? {
             Written::Payload { id, .. } => id.to_string(),
             // A retry.
             Written::Done => String::new(),
-            other => return Err(unexpected(&other)),
+            other => return Err(unexpected_response(&other)),
         };
         Ok(Response::new(v1::RemovePayloadResponse {
             id,
@@ -169,15 +173,15 @@ impl Payloads for PayloadsService {
     async fn get_task_payloads(
         &self,
         request: Request<v1::GetTaskPayloadsRequest>,
-    ) -> Answer<v1::GetTaskPayloadsResponse> {
+    ) -> RpcResult<v1::GetTaskPayloadsResponse> {
         let node = caller_node(request.extensions()).ok_or_else(|| {
             let message = "the contents of secrets and configs are given to nodes only";
-            status(Details::of(ErrorCode::Forbidden, message))
+            status(Details::new(ErrorCode::Forbidden, message))
         })?;
         let message = request.into_inner();
         let task = message.task.parse();
         let task = task.map_err(|error| Malformed::new("task", error))?;
-        let contents = contents(&self.handle.view(), &node, &task).map_err(refused)?;
+        let contents = payload_contents(&self.handle.view(), &node, &task).map_err(refusal_status)?;
         let skip = usize::try_from(message.skip).unwrap_or(usize::MAX);
         let wire = contents.iter().skip(skip).map(|content| v1::TaskPayload {
             content: content.bytes().to_vec(),
@@ -187,7 +191,7 @@ impl Payloads for PayloadsService {
     }
 }
 
-fn name(summary: &v1::PayloadSummary) -> &str {
+fn payload_name(summary: &v1::PayloadSummary) -> &str {
     let spec = summary.payload.as_ref().and_then(|payload| payload.spec.as_ref());
     spec.map_or("", |spec| &spec.name)
 }

@@ -1,17 +1,17 @@
-//! The services over mutual TLS: from a service's creation to a worker's assignments, and back.
+//! Tests of the services over mutual TLS, from creating a service to a worker's assignments and reports.
 //!
-//! Every test has a manager of its own, on a free port.
+//! Each test starts its own manager on a free port.
 
-mod copies;
 mod deploys;
 mod events;
+mod image_distribution;
 mod images;
 mod networks;
 mod payloads;
 
-use crate::testing::{PATIENCE, TestManager, digest_of, issue, now};
+use crate::testing::{TEST_TIMEOUT, TestManager, digest_of, issue, now};
 use shoal_api::{
-    convert::details_of,
+    convert::error_details,
     identity::{Identity, JoinToken, NewKey, joining_config},
     v1::{
         self, ErrorCode, ca_client::CaClient, control_client::ControlClient,
@@ -92,10 +92,10 @@ impl Session {
             description: Some(description),
             ..v1::Hello::default()
         };
-        Self::greet(channel, hello).await
+        Self::open_with_hello(channel, hello).await
     }
 
-    async fn greet(channel: Channel, hello: v1::Hello) -> Result<Self, tonic::Status> {
+    async fn open_with_hello(channel: Channel, hello: v1::Hello) -> Result<Self, tonic::Status> {
         let (up, sent) = mpsc::channel(16);
         up.send(v1::SessionUp {
             up: Some(Up::Hello(hello)),
@@ -107,12 +107,12 @@ impl Session {
         Ok(Self { up, down })
     }
 
-    async fn say(&self, up: Up) -> bool {
+    async fn send(&self, up: Up) -> bool {
         self.up.send(v1::SessionUp { up: Some(up) }).await.is_ok()
     }
 
     async fn next(&mut self) -> Down {
-        let message = timeout(PATIENCE, self.down.message())
+        let message = timeout(TEST_TIMEOUT, self.down.message())
             .await
             .unwrap()
             .unwrap()
@@ -120,7 +120,7 @@ impl Session {
         message.down.unwrap()
     }
 
-    /// The next task that is assigned.
+    /// Waits for the next assigned task.
     async fn task(&mut self) -> v1::TaskAssignment {
         loop {
             if let Down::Assignments(mut assignments) = self.next().await
@@ -132,7 +132,7 @@ impl Session {
     }
 }
 
-/// The first task that the watch shows running.
+/// Returns the first task that the watch reports as running.
 async fn running_task(events: &mut tonic::Streaming<v1::WatchResponse>) -> String {
     while let Some(message) = events.next().await {
         let Some(Said::Events(batch)) = message.unwrap().response else {
@@ -151,11 +151,11 @@ async fn running_task(events: &mut tonic::Streaming<v1::WatchResponse>) -> Strin
 }
 
 #[tokio::test]
-async fn a_service_reaches_a_worker_and_its_report_the_user() {
+async fn service_is_assigned_and_report_reaches_watch() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let mut control = ControlClient::new(admin(&manager, state.path()).await);
-    // The manager's own node works too, over the same TLS as any other.
+    // The manager's own node acts as the worker, over TLS like any other.
     let own = manager.client(&manager.credentials).await.unwrap();
     let mut session = Session::open(own).await;
     assert!(matches!(session.next().await, Down::Welcome(_)));
@@ -202,7 +202,7 @@ async fn a_service_reaches_a_worker_and_its_report_the_user() {
         .await
         .unwrap();
     assert_eq!(
-        timeout(PATIENCE, running_task(&mut events)).await.unwrap(),
+        timeout(TEST_TIMEOUT, running_task(&mut events)).await.unwrap(),
         task.id
     );
     let found = control
@@ -217,9 +217,9 @@ async fn a_service_reaches_a_worker_and_its_report_the_user() {
 }
 
 #[tokio::test]
-async fn what_was_acknowledged_is_there_after_a_restart() {
+async fn acknowledged_writes_survive_restart() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let mut control = ControlClient::new(admin(&manager, state.path()).await);
     let id = control
         .create_service(create("web", "nginx:1"))
@@ -251,22 +251,22 @@ async fn what_was_acknowledged_is_there_after_a_restart() {
 }
 
 #[tokio::test]
-async fn refusals_carry_field_hint_and_request_id() {
+async fn errors_carry_field_hint_and_request_id() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let mut control = ControlClient::new(admin(&manager, state.path()).await);
     let mut request = tonic::Request::new(create("web", "missing:1"));
     request
         .metadata_mut()
         .insert("shoal-request-id", "abc".parse().unwrap());
-    let details = details_of(&control.create_service(request).await.unwrap_err());
+    let details = error_details(&control.create_service(request).await.unwrap_err());
     assert_eq!(details.code(), ErrorCode::Image);
     assert_eq!(details.field, "task.container.image");
     assert_eq!(
         (details.hint.as_str(), details.request_id.as_str()),
         ("load it", "abc")
     );
-    let details = details_of(
+    let details = error_details(
         &control
             .create_service(create("no spaces", "a"))
             .await
@@ -278,15 +278,15 @@ async fn refusals_carry_field_hint_and_request_id() {
     );
     assert!(!details.request_id.is_empty());
     control.create_service(create("web", "a")).await.unwrap();
-    let details = details_of(&control.create_service(create("web", "a")).await.unwrap_err());
+    let details = error_details(&control.create_service(create("web", "a")).await.unwrap_err());
     assert_eq!(details.code(), ErrorCode::Conflict);
     manager.stop().await;
 }
 
 #[tokio::test]
-async fn a_retry_with_the_same_id_writes_once() {
+async fn retry_with_same_id_writes_once() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let mut control = ControlClient::new(admin(&manager, state.path()).await);
     let request_id = RequestId::mint(&mut IdGen::from_number(9)).to_string();
     let request = v1::CreateServiceRequest {
@@ -304,9 +304,9 @@ async fn a_retry_with_the_same_id_writes_once() {
 }
 
 #[tokio::test]
-async fn a_machine_joins_with_a_token_and_renews() {
+async fn node_joins_with_token_and_renews() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let (worker, _) = manager.manager.tokens().unwrap();
     let (tls, name) = joining_config(worker.root_digest()).unwrap();
     let mut ca = CaClient::new(manager.connect(tls, name).await.unwrap());
@@ -322,7 +322,7 @@ async fn a_machine_joins_with_a_token_and_renews() {
         ("nonsense".to_owned(), ErrorCode::Invalid),
         (wrong, ErrorCode::Forbidden),
     ] {
-        let details = details_of(&ca.join(join(token)).await.unwrap_err());
+        let details = error_details(&ca.join(join(token)).await.unwrap_err());
         assert_eq!(
             (details.code(), details.field.as_str()),
             (code, "token"),
@@ -334,7 +334,7 @@ async fn a_machine_joins_with_a_token_and_renews() {
     let again = ca.join(join(worker.to_string())).await.unwrap().into_inner();
     assert_eq!(joined.node_id, again.node_id, "a retry adds no second node");
 
-    let credentials = key.certified(joined.certificate, joined.root_certificate);
+    let credentials = key.into_credentials(joined.certificate, joined.root_certificate);
     let channel = manager.client(&credentials).await.unwrap();
     let mut session = Session::open(channel.clone()).await;
     assert!(matches!(session.next().await, Down::Welcome(_)));
@@ -343,23 +343,23 @@ async fn a_machine_joins_with_a_token_and_renews() {
         csr: fresh.csr_pem.clone(),
     };
     let renewed = CaClient::new(channel).renew(request).await.unwrap().into_inner();
-    let renewed = fresh.certified(renewed.certificate, renewed.root_certificate);
+    let renewed = fresh.into_credentials(renewed.certificate, renewed.root_certificate);
     assert_eq!(renewed.identity().unwrap(), credentials.identity().unwrap());
     manager.client(&renewed).await.unwrap();
     manager.stop().await;
 }
 
 #[tokio::test]
-async fn a_follower_of_an_unknown_point_begins_anew_and_sees_no_secrets() {
+async fn watch_from_unknown_position_resyncs_without_secrets() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let channel = admin(&manager, state.path()).await;
     let created = ControlClient::new(channel.clone())
         .create_service(create("web", "a"))
         .await
         .unwrap();
     let known = created.into_inner().position.unwrap();
-    for (resume, anew) in [
+    for (resume, expect_resync) in [
         (known, false),
         (
             v1::Position {
@@ -380,21 +380,21 @@ async fn a_follower_of_an_unknown_point_begins_anew_and_sees_no_secrets() {
             resume: Some(resume),
             ..v1::WatchRequest::default()
         };
-        let mut said = WatchClient::new(channel.clone())
+        let mut stream = WatchClient::new(channel.clone())
             .watch(request)
             .await
             .unwrap()
             .into_inner();
-        if !anew {
-            // From a known point on there is nothing to say until something happens.
+        if !expect_resync {
+            // From a known position nothing is sent until something changes.
             assert!(
-                timeout(std::time::Duration::from_millis(200), first_snapshot(&mut said))
+                timeout(std::time::Duration::from_millis(200), first_snapshot(&mut stream))
                     .await
                     .is_err()
             );
             continue;
         }
-        let (resync, objects) = timeout(PATIENCE, first_snapshot(&mut said)).await.unwrap();
+        let (resync, objects) = timeout(TEST_TIMEOUT, first_snapshot(&mut stream)).await.unwrap();
         assert!(resync);
         let cluster = objects.into_iter().find_map(|object| match object.object {
             Some(v1::object::Object::Cluster(cluster)) => Some(cluster.status.unwrap()),
@@ -407,11 +407,11 @@ async fn a_follower_of_an_unknown_point_begins_anew_and_sees_no_secrets() {
     manager.stop().await;
 }
 
-/// Was a resync said, and the objects of the snapshot that followed.
-async fn first_snapshot(said: &mut tonic::Streaming<v1::WatchResponse>) -> (bool, Vec<v1::Object>) {
+/// Returns whether a resync was received, and the objects of the following snapshot.
+async fn first_snapshot(stream: &mut tonic::Streaming<v1::WatchResponse>) -> (bool, Vec<v1::Object>) {
     let (mut resync, mut objects) = (false, Vec::new());
     loop {
-        match said.message().await.unwrap().unwrap().response.unwrap() {
+        match stream.message().await.unwrap().unwrap().response.unwrap() {
             Said::Resync(_) => resync = true,
             Said::Snapshot(batch) => objects.extend(batch.objects),
             Said::SnapshotEnd(_) => return (resync, objects),
@@ -420,8 +420,8 @@ async fn first_snapshot(said: &mut tonic::Streaming<v1::WatchResponse>) -> (bool
     }
 }
 
-/// A machine that joined with the worker's token.
-async fn joined(manager: &TestManager, seed: u64) -> (String, Channel) {
+/// Joins a machine with the worker token and returns its node id and channel.
+async fn join_worker(manager: &TestManager, seed: u64) -> (String, Channel) {
     let (token, _) = manager.manager.tokens().unwrap();
     let (tls, name) = joining_config(token.root_digest()).unwrap();
     let mut ca = CaClient::new(manager.connect(tls, name).await.unwrap());
@@ -432,16 +432,16 @@ async fn joined(manager: &TestManager, seed: u64) -> (String, Channel) {
         request_id: RequestId::mint(&mut IdGen::from_number(seed)).to_string(),
         ..v1::JoinRequest::default()
     };
-    let answer = ca.join(request).await.unwrap().into_inner();
-    let credentials = key.certified(answer.certificate, answer.root_certificate);
-    (answer.node_id, manager.client(&credentials).await.unwrap())
+    let response = ca.join(request).await.unwrap().into_inner();
+    let credentials = key.into_credentials(response.certificate, response.root_certificate);
+    (response.node_id, manager.client(&credentials).await.unwrap())
 }
 
 #[tokio::test]
-async fn what_a_node_says_of_itself_is_bounded() {
+async fn rejects_oversized_node_description() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
-    let (_, channel) = joined(&manager, 1).await;
+    let manager = TestManager::bootstrap(state.path()).await;
+    let (_, channel) = join_worker(&manager, 1).await;
     let labels = v1::NodeDescription {
         engine_labels: [("a".to_owned(), "x".repeat(1 << 20))].into(),
         ..description("one")
@@ -461,12 +461,12 @@ async fn what_a_node_says_of_itself_is_bounded() {
             .await
             .err()
             .unwrap();
-        let details = details_of(&error);
+        let details = error_details(&error);
         assert_eq!(details.code(), ErrorCode::Invalid);
         assert!(details.message.starts_with(field), "{}", details.message);
-        // Nor later.
+        // The same description is also rejected in an open session.
         let mut session = Session::open(channel.clone()).await;
-        assert!(session.say(Up::Description(hostile)).await);
+        assert!(session.send(Up::Description(hostile)).await);
         let reason = loop {
             if let Down::End(end) = session.next().await {
                 break end.reason;
@@ -478,23 +478,23 @@ async fn what_a_node_says_of_itself_is_bounded() {
 }
 
 #[tokio::test]
-async fn a_removed_node_that_keeps_silent_loses_its_session() {
+async fn removed_silent_node_loses_its_session() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
-    // Enough that live on, or its eviction would be paused.
+    let manager = TestManager::bootstrap(state.path()).await;
+    // Keep enough nodes alive, or eviction would be paused.
     let mut others = tokio::task::JoinSet::new();
     for seed in 2..6 {
-        let (_, channel) = joined(&manager, seed).await;
+        let (_, channel) = join_worker(&manager, seed).await;
         let session = Session::try_open(channel, description(&format!("n{seed}")))
             .await
             .unwrap();
         others.spawn(async move {
-            while session.say(Up::Heartbeat(v1::Heartbeat::default())).await {
+            while session.send(Up::Heartbeat(v1::Heartbeat::default())).await {
                 tokio::time::sleep(std::time::Duration::from_millis(200)).await;
             }
         });
     }
-    let (silent, channel) = joined(&manager, 1).await;
+    let (silent, channel) = join_worker(&manager, 1).await;
     let mut session = Session::open(channel).await;
     let mut control = ControlClient::new(admin(&manager, state.path()).await);
     let removed = async {
@@ -502,20 +502,20 @@ async fn a_removed_node_that_keeps_silent_loses_its_session() {
             reference: silent.clone(),
             ..v1::RemoveNodeRequest::default()
         };
-        // Until the node is down, and may be removed.
+        // Retry until the node is down and can be removed.
         while control.remove_node(request.clone()).await.is_err() {
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
     };
-    timeout(PATIENCE, removed).await.unwrap();
-    let told = async {
+    timeout(TEST_TIMEOUT, removed).await.unwrap();
+    let wait_for_end = async {
         loop {
             if let Down::End(end) = session.next().await {
                 return end;
             }
         }
     };
-    let end = timeout(PATIENCE, told).await.unwrap();
+    let end = timeout(TEST_TIMEOUT, wait_for_end).await.unwrap();
     assert!(end.reason.contains("removed") && !end.reconnect, "{end:?}");
     others.abort_all();
     manager.stop().await;

@@ -1,9 +1,9 @@
-//! `Users`: lists and removes users, and revokes and checks their certificates.
+//! The `Users` service: lists and removes users, and revokes and checks their certificates.
 //!
-//! The CA service issues the certificates; the guard enforces a revocation.
+//! The CA service issues the certificates, and the access guard enforces revocation.
 
-use super::{control::write::request_id, write_failed};
-use crate::{access::check_admin, driver::Handle};
+use super::{control::write::parse_request_id, write_error_status};
+use crate::{access::check_admin, driver::DriverHandle};
 use shoal_api::{
     convert::Malformed,
     identity::Identity,
@@ -15,27 +15,29 @@ use shoal_core::{
 };
 use tonic::{Request, Response, Status};
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 #[derive(Debug)]
 pub(crate) struct UsersService {
-    handle: Handle,
+    handle: DriverHandle,
 }
 
 impl UsersService {
-    pub(crate) fn new(handle: Handle) -> Self {
+    pub(crate) fn new(handle: DriverHandle) -> Self {
         Self { handle }
     }
 
     async fn propose(&self, change: UserChange, id: &str) -> Result<(), Status> {
-        let written = self.handle.propose(Write::ChangeUser(change), request_id(id)?);
-        written.await.map(drop).map_err(write_failed)
+        let written = self
+            .handle
+            .propose(Write::ChangeUser(change), parse_request_id(id)?);
+        written.await.map(drop).map_err(write_error_status)
     }
 }
 
 #[tonic::async_trait]
 impl Users for UsersService {
-    async fn list_users(&self, _: Request<v1::ListUsersRequest>) -> Answer<v1::ListUsersResponse> {
+    async fn list_users(&self, _: Request<v1::ListUsersRequest>) -> RpcResult<v1::ListUsersResponse> {
         let view = self.handle.view();
         Ok(Response::new(v1::ListUsersResponse {
             users: view.users().map(|user| User::clone(user).into()).collect(),
@@ -43,7 +45,10 @@ impl Users for UsersService {
         }))
     }
 
-    async fn remove_user(&self, request: Request<v1::RemoveUserRequest>) -> Answer<v1::RemoveUserResponse> {
+    async fn remove_user(
+        &self,
+        request: Request<v1::RemoveUserRequest>,
+    ) -> RpcResult<v1::RemoveUserResponse> {
         let v1::RemoveUserRequest { name, request_id } = request.into_inner();
         self.propose(UserChange::Remove { name }, &request_id).await?;
         Ok(Response::new(v1::RemoveUserResponse {}))
@@ -52,7 +57,7 @@ impl Users for UsersService {
     async fn revoke_certificate(
         &self,
         request: Request<v1::RevokeCertificateRequest>,
-    ) -> Answer<v1::RevokeCertificateResponse> {
+    ) -> RpcResult<v1::RevokeCertificateResponse> {
         let v1::RevokeCertificateRequest {
             reference,
             request_id,
@@ -65,7 +70,7 @@ impl Users for UsersService {
     async fn check_certificate(
         &self,
         request: Request<v1::CheckCertificateRequest>,
-    ) -> Answer<v1::CheckCertificateResponse> {
+    ) -> RpcResult<v1::CheckCertificateResponse> {
         let identity = Identity::from_der(&request.get_ref().certificate);
         let identity = identity.map_err(|error| Malformed::new("certificate", error))?;
         let refusal = check_admin(&self.handle.view(), &identity).err();

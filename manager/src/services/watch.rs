@@ -1,10 +1,10 @@
-//! `Watch.Watch`: changes of chosen objects as they are applied, from a chosen point on.
+//! `Watch.Watch`: streams changes to selected objects as they are applied, from a given position.
 //!
-//! Progress displays, `--wait` and every other follower use it; nothing polls. A follower that asks for a
-//! point no longer known, or that falls behind, is told to forget what it has and gets a snapshot.
+//! Progress displays, `--wait` and all other watchers use it instead of polling. A watcher that requests an
+//! expired position or falls behind gets a resync followed by a snapshot.
 
 use super::events;
-use crate::driver::{Handle, Subscription};
+use crate::driver::{DriverHandle, Subscription};
 use shoal_api::{
     convert::{Details, snapshot_batches, status},
     v1::{
@@ -14,7 +14,7 @@ use shoal_api::{
 };
 use shoal_core::{
     dispatcher::Position,
-    store::{Event, Kind, Object, StoreView},
+    store::{Event, Object, ObjectKind, StoreView},
 };
 use std::collections::BTreeSet;
 use tokio::sync::mpsc;
@@ -22,20 +22,20 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
-/// Batches on their way to one follower.
-const BATCHES: usize = 16;
+/// Capacity of the queue of batches to one watcher.
+const QUEUE_LEN: usize = 16;
 
-/// Ids in one filter list: a progress display watches a handful.
-const MOST_IDS: usize = 1000;
+/// Maximum number of ids per filter list. A progress display watches only a few.
+const MAX_FILTER_IDS: usize = 1000;
 
 #[derive(Clone, Debug)]
 pub struct WatchService {
-    handle: Handle,
+    handle: DriverHandle,
     shutdown: CancellationToken,
 }
 
 impl WatchService {
-    pub fn new(handle: Handle, shutdown: CancellationToken) -> Self {
+    pub fn new(handle: DriverHandle, shutdown: CancellationToken) -> Self {
         Self { handle, shutdown }
     }
 }
@@ -46,17 +46,17 @@ impl Watch for WatchService {
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let request = request.into_inner();
-        let follower = Follower {
-            filter: Filter::new(&request)?,
+        let watcher = Watcher {
+            filter: WatchFilter::new(&request)?,
             handle: self.handle.clone(),
         };
-        let (output, received) = mpsc::channel(BATCHES);
+        let (output, received) = mpsc::channel(QUEUE_LEN);
         let shutdown = self.shutdown.clone();
         tokio::spawn(async move {
             tokio::select! {
                 () = shutdown.cancelled() => {}
                 () = output.closed() => {}
-                _ = follower.run(&request, &output) => {}
+                _ = watcher.run(&request, &output) => {}
             }
         });
         Ok(Response::new(ReceiverStream::new(received)))
@@ -65,8 +65,8 @@ impl Watch for WatchService {
     type EventsStream = ReceiverStream<Result<EventsResponse, Status>>;
 
     async fn events(&self, request: Request<EventsRequest>) -> Result<Response<Self::EventsStream>, Status> {
-        let reader = events::Reader::new(self.handle.clone(), request.into_inner())?;
-        let (output, received) = mpsc::channel(BATCHES);
+        let reader = events::EventReader::new(self.handle.clone(), request.into_inner())?;
+        let (output, received) = mpsc::channel(QUEUE_LEN);
         let shutdown = self.shutdown.clone();
         tokio::spawn(async move {
             tokio::select! {
@@ -79,9 +79,9 @@ impl Watch for WatchService {
     }
 }
 
-/// What passes. An empty list lets everything through.
-struct Filter {
-    kinds: BTreeSet<Kind>,
+/// Selects the objects to send. An empty list matches everything.
+struct WatchFilter {
+    kinds: BTreeSet<ObjectKind>,
     services: BTreeSet<String>,
     stacks: BTreeSet<String>,
     nodes: BTreeSet<String>,
@@ -89,25 +89,25 @@ struct Filter {
     networks: BTreeSet<String>,
 }
 
-impl Filter {
+impl WatchFilter {
     fn new(request: &WatchRequest) -> Result<Self, Status> {
         let mut kinds = BTreeSet::new();
         for number in &request.kinds {
             let kind = WireKind::try_from(*number)
                 .ok()
-                .and_then(|kind| Kind::try_from(kind).ok());
+                .and_then(|kind| ObjectKind::try_from(kind).ok());
             kinds.insert(kind.ok_or_else(|| {
                 status(
-                    Details::of(ErrorCode::Invalid, format!("kind {number} is not known"))
+                    Details::new(ErrorCode::Invalid, format!("kind {number} is not known"))
                         .with_field("kinds"),
                 )
             })?);
         }
         let ids = |field: &str, list: &[String]| -> Result<BTreeSet<String>, Status> {
-            if list.len() > MOST_IDS {
-                let message = format!("expected at most {MOST_IDS} ids, found {}", list.len());
+            if list.len() > MAX_FILTER_IDS {
+                let message = format!("expected at most {MAX_FILTER_IDS} ids, found {}", list.len());
                 return Err(status(
-                    Details::of(ErrorCode::TooLarge, message).with_field(field),
+                    Details::new(ErrorCode::TooLarge, message).with_field(field),
                 ));
             }
             Ok(list.iter().cloned().collect())
@@ -122,7 +122,7 @@ impl Filter {
         })
     }
 
-    fn passes(&self, object: &Object, view: &StoreView) -> bool {
+    fn matches(&self, object: &Object, view: &StoreView) -> bool {
         let within = |set: &BTreeSet<String>, id: Option<&str>| {
             set.is_empty() || id.is_some_and(|id| set.contains(id))
         };
@@ -152,18 +152,18 @@ impl Filter {
             Object::Cluster(_) | Object::Node(_) | Object::PayloadVersion(_) | Object::User(_) => None,
         };
         // Older clients cannot decode users, so users are sent only on request.
-        let is_default = self.kinds.is_empty() && object.kind() != Kind::User;
+        let is_default = self.kinds.is_empty() && object.kind() != ObjectKind::User;
         (is_default || self.kinds.contains(&object.kind()))
             && within(&self.services, service)
             && within(&self.nodes, node)
             && within(&self.tasks, task)
-            && (self.networks.is_empty() || self.is_of_networks(object))
+            && (self.networks.is_empty() || self.matches_networks(object))
             && (self.stacks.is_empty() || within(&self.stacks, stack().as_deref()))
     }
 }
 
-impl Filter {
-    fn is_of_networks(&self, object: &Object) -> bool {
+impl WatchFilter {
+    fn matches_networks(&self, object: &Object) -> bool {
         match object {
             Object::Network(network) => self.networks.contains(network.id.as_str()),
             Object::Task(task) => task
@@ -186,32 +186,32 @@ fn stack_of(view: &StoreView, service: &shoal_core::model::ServiceId) -> Option<
     view.service(service)?.stack.as_ref().map(ToString::to_string)
 }
 
-struct Follower {
-    filter: Filter,
-    handle: Handle,
+struct Watcher {
+    filter: WatchFilter,
+    handle: DriverHandle,
 }
 
-type Output = mpsc::Sender<Result<WatchResponse, Status>>;
+type WatchSender = mpsc::Sender<Result<WatchResponse, Status>>;
 
-/// The follower has gone, or was told to ask another manager.
-struct Gone;
+/// The watcher has disconnected or was asked to use another manager.
+struct ClientGone;
 
-impl Follower {
-    async fn run(&self, request: &WatchRequest, output: &Output) -> Result<(), Gone> {
-        let mut subscription = self.begin(request, output).await?;
+impl Watcher {
+    async fn run(&self, request: &WatchRequest, output: &WatchSender) -> Result<(), ClientGone> {
+        let mut subscription = self.start(request, output).await?;
         loop {
             match subscription.live.next().await {
-                Ok(events) => self.events(&events, &self.handle.view(), output).await?,
-                Err(behind) => subscription = self.anew(&behind.to_string(), output).await?,
+                Ok(events) => self.send_events(&events, &self.handle.view(), output).await?,
+                Err(behind) => subscription = self.resync(&behind.to_string(), output).await?,
             }
         }
     }
 
-    async fn begin(&self, request: &WatchRequest, output: &Output) -> Result<Subscription, Gone> {
+    async fn start(&self, request: &WatchRequest, output: &WatchSender) -> Result<Subscription, ClientGone> {
         let Some(resume) = request.resume else {
             let subscription = self.subscribe().await;
             if request.snapshot {
-                self.snapshot(&subscription.view, output).await?;
+                self.send_snapshot(&subscription.view, output).await?;
             }
             return Ok(subscription);
         };
@@ -219,29 +219,29 @@ impl Follower {
             epoch: resume.epoch,
             index: resume.index,
         };
-        // Another manager told the follower of it, and this one has not applied it yet. What it has now would take the
-        // follower back in time.
+        // The watcher got this position from another manager, and this one has not applied it yet. Serving
+        // the local state would move the watcher back in time.
         if seen > Position::of(&self.handle.view())
             && let Err(error) = self.handle.read_index().await
         {
-            drop(output.send(Err(super::read_failed(&error))).await);
-            return Err(Gone);
+            drop(output.send(Err(super::read_error_status(&error))).await);
+            return Err(ClientGone);
         }
         if resume.epoch != self.handle.view().epoch() {
-            return self.anew("the cluster was recovered since then", output).await;
+            return self.resync("the cluster was recovered since then", output).await;
         }
         match self.handle.subscribe(Some(resume.index)) {
             Ok(subscription) => {
-                self.events(&subscription.missed, &subscription.view, output)
+                self.send_events(&subscription.missed, &subscription.view, output)
                     .await?;
                 Ok(subscription)
             }
-            Err(behind) => self.anew(&behind.to_string(), output).await,
+            Err(behind) => self.resync(&behind.to_string(), output).await,
         }
     }
 
-    async fn anew(&self, reason: &str, output: &Output) -> Result<Subscription, Gone> {
-        say(
+    async fn resync(&self, reason: &str, output: &WatchSender) -> Result<Subscription, ClientGone> {
+        send(
             output,
             Say::Resync(Resync {
                 reason: reason.to_owned(),
@@ -249,11 +249,11 @@ impl Follower {
         )
         .await?;
         let subscription = self.subscribe().await;
-        self.snapshot(&subscription.view, output).await?;
+        self.send_snapshot(&subscription.view, output).await?;
         Ok(subscription)
     }
 
-    /// From the present state on; that is always known.
+    /// Subscribes from the current state, which cannot fail.
     async fn subscribe(&self) -> Subscription {
         match self.handle.subscribe(None) {
             Ok(subscription) => subscription,
@@ -261,43 +261,48 @@ impl Follower {
         }
     }
 
-    async fn snapshot(&self, view: &StoreView, output: &Output) -> Result<(), Gone> {
-        // Collected: an iterator over the store must not be held while waiting for a slow reader.
-        let chosen: Vec<Object> = view
+    async fn send_snapshot(&self, view: &StoreView, output: &WatchSender) -> Result<(), ClientGone> {
+        // Collect first: an iterator over the store must not be held while waiting for a slow reader.
+        let selected: Vec<Object> = view
             .objects()
-            .filter(|object| self.filter.passes(object, view))
-            .map(super::public)
+            .filter(|object| self.filter.matches(object, view))
+            .map(super::redact)
             .collect();
-        for batch in snapshot_batches(chosen.into_iter()) {
-            say(output, Say::Snapshot(batch)).await?;
+        for batch in snapshot_batches(selected.into_iter()) {
+            send(output, Say::Snapshot(batch)).await?;
         }
         let position = Some(v1::Position {
             epoch: view.epoch(),
             index: view.index(),
         });
         let now = self.handle.now().0;
-        say(output, Say::SnapshotEnd(SnapshotEnd { position, now })).await
+        send(output, Say::SnapshotEnd(SnapshotEnd { position, now })).await
     }
 
-    /// One message for each entry that changed something chosen.
-    async fn events(&self, events: &[Event], view: &StoreView, output: &Output) -> Result<(), Gone> {
+    /// Sends one message for each entry that changed a selected object.
+    async fn send_events(
+        &self,
+        events: &[Event],
+        view: &StoreView,
+        output: &WatchSender,
+    ) -> Result<(), ClientGone> {
         for entry in events.chunk_by(|a, b| a.index == b.index) {
-            let chosen: Vec<v1::Event> = entry
+            let selected: Vec<v1::Event> = entry
                 .iter()
-                .filter(|event| self.filter.passes(&event.object, view))
-                .map(|event| public_event(event.clone()).into())
+                .filter(|event| self.filter.matches(&event.object, view))
+                .map(|event| redact_event(event.clone()).into())
                 .collect();
-            if let (false, Some(first)) = (chosen.is_empty(), entry.first()) {
+            if let (false, Some(first)) = (selected.is_empty(), entry.first()) {
                 let position = Some(v1::Position {
                     epoch: view.epoch(),
                     index: first.index,
                 });
-                say(
+                send(
                     output,
                     Say::Events(EventBatch {
                         position,
                         wall: first.wall.0,
-                        events: chosen,
+                        events: selected,
                     }),
                 )
                 .await?;
@@ -307,21 +312,21 @@ impl Follower {
     }
 }
 
-fn public_event(event: Event) -> Event {
+fn redact_event(event: Event) -> Event {
     Event {
-        object: super::public(event.object),
-        old: event.old.map(super::public),
+        object: super::redact(event.object),
+        old: event.old.map(super::redact),
         ..event
     }
 }
 
-async fn say(output: &Output, response: Say) -> Result<(), Gone> {
+async fn send(output: &WatchSender, response: Say) -> Result<(), ClientGone> {
     output
         .send(Ok(WatchResponse {
             response: Some(response),
         }))
         .await
-        .or(Err(Gone))
+        .or(Err(ClientGone))
 }
 
 #[cfg(test)]
@@ -329,18 +334,19 @@ mod tests {
     use super::*;
     use crate::{
         driver::{self, DriverConfig},
-        storage::{Owner, Storage, WrappingKey},
+        storage::{Storage, StorageOwner, WrappingKey},
     };
     use shoal_core::model::IdGen;
     use shoal_machine::{CorePlanning, MachineConfig, ProtobufCodec};
     use std::time::Duration;
     use tokio_stream::StreamExt;
 
-    /// One of two members, and the other one is away: it cannot know what its follower saw elsewhere.
+    /// The manager is one of two members and the other is down, so it cannot catch up with the watcher's
+    /// position.
     #[tokio::test]
-    async fn a_manager_that_lags_does_not_take_its_follower_back() {
-        let folder = tempfile::tempdir().unwrap();
-        let owner = Owner {
+    async fn lagging_manager_does_not_rewind_watcher() {
+        let dir = tempfile::tempdir().unwrap();
+        let owner = StorageOwner {
             cluster: "c".repeat(25),
             member: 1,
         };
@@ -349,7 +355,7 @@ mod tests {
             first_voters: vec![1, 2],
             codec: || Box::new(ProtobufCodec),
             planning: Box::new(CorePlanning::new()),
-            storage: Storage::open(folder.path(), owner, &WrappingKey::from_node_key(b"key")).unwrap(),
+            storage: Storage::open(dir.path(), owner, &WrappingKey::from_node_key(b"key")).unwrap(),
             outbox: crate::transport::Outbox::default(),
         })
         .unwrap();
@@ -358,11 +364,11 @@ mod tests {
             ..WatchRequest::default()
         };
         let watch = WatchService::new(handle.clone(), CancellationToken::new());
-        let mut said = watch.watch(Request::new(request)).await.unwrap().into_inner();
-        let first = tokio::time::timeout(Duration::from_secs(20), said.next()).await;
+        let mut stream = watch.watch(Request::new(request)).await.unwrap().into_inner();
+        let first = tokio::time::timeout(Duration::from_secs(20), stream.next()).await;
         let status = first.unwrap().unwrap().unwrap_err();
         assert_eq!(status.code(), tonic::Code::Unavailable, "{status}");
-        assert!(said.next().await.is_none());
+        assert!(stream.next().await.is_none());
         handle.stop().await;
         driver.await.unwrap();
     }

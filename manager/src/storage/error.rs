@@ -1,6 +1,6 @@
-//! What can go wrong on a manager's disk, in words that name the file.
+//! Storage errors. Each names the affected file.
 //!
-//! A full disk is told apart from every other failure, because it heals by itself.
+//! A full disk is distinguished from all other failures because it is recoverable.
 
 use std::{
     io,
@@ -9,7 +9,8 @@ use std::{
 
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
-    #[error("the disk that holds {} is full ({free} bytes free, {needed} needed): make room on it; reads go on, writes are taken again by themselves", path.display())]
+    #[error("the disk that holds {} is full ({free} bytes free, {needed} needed): make room on it; reads \
+         continue, and writes resume automatically", path.display())]
     DiskFull { path: PathBuf, free: u64, needed: u64 },
     #[error("cannot {action} {}", path.display())]
     Io {
@@ -37,7 +38,7 @@ pub enum StorageError {
 impl StorageError {
     pub(super) fn io(action: &'static str, path: &Path, source: io::Error) -> Self {
         if is_full(&source) {
-            return super::room::full(path);
+            return super::disk_space::disk_full_error(path);
         }
         Self::Io {
             action,
@@ -63,13 +64,13 @@ impl StorageError {
         }
     }
 
-    /// Will trying again later do?
+    /// Returns whether the disk is full, in which case a later retry may succeed.
     pub fn is_disk_full(&self) -> bool {
         matches!(self, Self::DiskFull { .. })
     }
 }
 
-/// No space, or none left in the quota.
+/// Returns whether the error means no space or an exceeded quota.
 fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),

@@ -1,17 +1,16 @@
-//! The log as the driver sees it, whatever holds it.
+//! The driver's interface to the log, independent of the backend.
 //!
-//! `write` returns when the batches are durable: fdatasync, not a hint to the kernel. Batches go in
-//! whole and in order or not at all.
+//! `write` returns once the batches are durable (fdatasync). Batches are written atomically and in order.
 
 use super::StorageError;
-use shoal_machine::{PersistBatch, Restore};
+use shoal_machine::{DiskState, PersistBatch};
 use std::fmt;
 
 pub trait LogStore: fmt::Debug + Send {
-    /// Everything that a starting member needs, as it was written: `shoal_machine::restore` puts it together.
-    fn restore(&mut self) -> Result<Restore, StorageError>;
+    /// Reads the raw persisted state, which `shoal_machine::restore` turns into a starting state.
+    fn restore(&mut self) -> Result<DiskState, StorageError>;
 
-    /// Writes the batches in one transaction. After an error nothing of them counts, and the same batches
-    /// may be tried again.
+    /// Writes the batches in one transaction. After an error none of them has taken effect, and they may be
+    /// retried.
     fn write(&mut self, batches: &[PersistBatch]) -> Result<(), StorageError>;
 }

@@ -1,14 +1,14 @@
-//! The bytes of one record of the log: a version, then its fields.
+//! The encoding of log records: a format version followed by the fields.
 //!
-//! Raft's own envelopes are written field by field, so that the file does not depend on the Raft
-//! library's protobuf version; the entry's data is the replicated entry as `api` encoded it.
+//! Raft's types are written field by field, so the file does not depend on the Raft library's protobuf
+//! version. An entry's data is stored as `api` encoded it.
 
 use super::StorageError;
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState};
 use serde::{Deserialize, Serialize, Serializer, de::DeserializeOwned};
 use std::path::Path;
 
-/// The newest format this code writes and reads.
+/// The newest format that this code reads and writes.
 const FORMAT: u8 = 1;
 
 #[derive(Deserialize)]
@@ -20,27 +20,28 @@ struct EntryRecord {
     context: Vec<u8>,
 }
 
-/// What `EntryRecord` is read from.
+/// The borrowed counterpart of `EntryRecord`, for writing.
 #[derive(Serialize)]
-struct EntryToWrite<'a> {
+struct EntryRecordRef<'a> {
     kind: u8,
     term: u64,
     index: u64,
-    data: Raw<'a>,
-    context: Raw<'a>,
+    data: RawBytes<'a>,
+    context: RawBytes<'a>,
 }
 
-/// Bytes that are copied as they are. A list of numbers, which serde takes a slice for, looks the same and goes one by one.
-struct Raw<'a>(&'a [u8]);
+/// Serializes a slice as bytes in one copy. Serde's default for slices gives the same encoding, but writes
+/// each byte separately.
+struct RawBytes<'a>(&'a [u8]);
 
-impl Serialize for Raw<'_> {
+impl Serialize for RawBytes<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(self.0)
     }
 }
 
 #[derive(Serialize, Deserialize)]
-struct HardRecord {
+struct HardStateRecord {
     term: u64,
     vote: u64,
     commit: u64,
@@ -61,12 +62,12 @@ pub(super) fn encode_entry(entry: &Entry) -> Vec<u8> {
         EntryType::EntryConfChange => 1,
         EntryType::EntryConfChangeV2 => 2,
     };
-    encode(&EntryToWrite {
+    encode(&EntryRecordRef {
         kind,
         term: entry.term,
         index: entry.index,
-        data: Raw(&entry.data),
-        context: Raw(&entry.context),
+        data: RawBytes(&entry.data),
+        context: RawBytes(&entry.context),
     })
 }
 
@@ -90,7 +91,7 @@ pub(super) fn decode_entry(bytes: &[u8], path: &Path) -> Result<Entry, StorageEr
 }
 
 pub(super) fn encode_hard_state(state: &HardState) -> Vec<u8> {
-    encode(&HardRecord {
+    encode(&HardStateRecord {
         term: state.term,
         vote: state.vote,
         commit: state.commit,
@@ -98,7 +99,7 @@ pub(super) fn encode_hard_state(state: &HardState) -> Vec<u8> {
 }
 
 pub(super) fn decode_hard_state(bytes: &[u8], path: &Path) -> Result<HardState, StorageError> {
-    let record: HardRecord = decode(bytes, path)?;
+    let record: HardStateRecord = decode(bytes, path)?;
     Ok(HardState {
         term: record.term,
         vote: record.vote,
@@ -129,7 +130,7 @@ pub(super) fn decode_members(bytes: &[u8], path: &Path) -> Result<ConfState, Sto
 }
 
 fn encode<T: Serialize>(record: &T) -> Vec<u8> {
-    // Plain structs of numbers and bytes: postcard cannot fail on them in memory.
+    // Postcard cannot fail to serialize plain structs of numbers and bytes in memory.
     postcard::to_extend(record, vec![FORMAT]).unwrap_or_default()
 }
 

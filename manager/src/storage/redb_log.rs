@@ -1,15 +1,16 @@
-//! The Raft log in redb: a table of sealed entries by index, a table with the two states.
+//! The Raft log in redb: a table of encrypted entries by index, and a table with the hard state and the
+//! membership.
 //!
-//! redb syncs with fdatasync when a durable transaction commits. After an input or output error it refuses
-//! everything until it is opened again, so the file is closed then and the next write opens it anew.
+//! redb calls fdatasync when a durable transaction commits. After an I/O error it rejects all operations
+//! until it is reopened, so the file is closed and the next write reopens it.
 
 use super::{
     StorageError, records,
-    sealing::{DataKey, Sealed},
+    sealing::{BlobKind, DataKey},
 };
 use raft::eraftpb::ConfState;
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, Table, TableDefinition, WriteTransaction};
-use shoal_machine::{PersistBatch, Restore};
+use shoal_machine::{DiskState, PersistBatch};
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
@@ -22,19 +23,20 @@ const STATES: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("states");
 const HARD_STATE: &str = "hard-state";
 const MEMBERS: &str = "members";
 
-/// The log is compacted and mostly appended to: redb's own default of 1 GiB would be memory for nothing.
+/// The page cache size. The log is compacted and mostly appended to, so redb's default of 1 GiB would waste
+/// memory.
 const CACHE_BYTES: usize = 4 << 20;
 
-/// A process that is just being started by another thread holds a copy of the log's lock until its exec:
-/// a lock that was our own a moment ago is waited for. Another shoald's stays.
-const LOCK_PATIENCE: Duration = Duration::from_millis(500);
-const LOCK_PAUSE: Duration = Duration::from_millis(5);
+/// How long to wait for the file lock. A child process being spawned by another thread holds a copy of our
+/// previous lock until it execs. Another shoald's lock outlasts the wait.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Debug)]
 pub(super) struct RedbLog {
     path: PathBuf,
     key: DataKey,
-    /// Closed after a failed write.
+    /// `None` after a failed write.
     database: Option<Database>,
 }
 
@@ -45,7 +47,7 @@ impl RedbLog {
             key,
             database: None,
         };
-        // The tables are made at once, so that reading never finds them missing.
+        // Create the tables now, so that reads never find them missing.
         log.write(&[PersistBatch {
             sync: true,
             ..PersistBatch::default()
@@ -53,60 +55,63 @@ impl RedbLog {
         Ok(log)
     }
 
-    pub(super) fn read(&mut self) -> Result<Restore, StorageError> {
-        self.whole(Self::try_read)
+    pub(super) fn read(&mut self) -> Result<DiskState, StorageError> {
+        self.catch_corruption(Self::try_read)
     }
 
-    /// redb takes its own pages on trust once a file was closed in order, and panics over one that makes
-    /// no sense. That is a damaged file, to be named like any other.
-    fn whole<T>(
+    /// Runs `work` and converts a panic into a `Damaged` error. After a clean close redb trusts its pages and
+    /// panics on a corrupt one.
+    fn catch_corruption<T>(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
-        let done = catch_unwind(AssertUnwindSafe(|| work(self)));
-        done.unwrap_or_else(|_| {
+        let result = catch_unwind(AssertUnwindSafe(|| work(self)));
+        result.unwrap_or_else(|_| {
             let database = self.database.take();
-            // Closing may stumble over the same page; there is nothing left to save.
+            // Closing may panic on the same page, and there is nothing left to save.
             drop(catch_unwind(AssertUnwindSafe(|| drop(database))));
             Err(StorageError::Damaged {
                 path: self.path.clone(),
-                reason: "its pages do not hold together".to_owned(),
+                reason: "its pages are inconsistent".to_owned(),
             })
         })
     }
 
-    fn try_read(&mut self) -> Result<Restore, StorageError> {
-        let mut restore = Restore::default();
+    fn try_read(&mut self) -> Result<DiskState, StorageError> {
+        let mut restore = DiskState::default();
         let transaction = self
             .database()?
             .begin_read()
-            .map_err(|error| self.failed(error))?;
+            .map_err(|error| self.storage_error(error))?;
         let states = transaction
             .open_table(STATES)
-            .map_err(|error| self.failed(error))?;
-        if let Some(sealed) = states.get(HARD_STATE).map_err(|error| self.failed(error))? {
-            let plain = self.key.open(Sealed::HardState, sealed.value(), &self.path)?;
+            .map_err(|error| self.storage_error(error))?;
+        if let Some(sealed) = states
+            .get(HARD_STATE)
+            .map_err(|error| self.storage_error(error))?
+        {
+            let plain = self.key.open(BlobKind::HardState, sealed.value(), &self.path)?;
             restore.hard_state = records::decode_hard_state(&plain, &self.path)?;
         }
-        if let Some(sealed) = states.get(MEMBERS).map_err(|error| self.failed(error))? {
-            let plain = self.key.open(Sealed::Members, sealed.value(), &self.path)?;
+        if let Some(sealed) = states.get(MEMBERS).map_err(|error| self.storage_error(error))? {
+            let plain = self.key.open(BlobKind::Members, sealed.value(), &self.path)?;
             restore.conf_state = records::decode_members(&plain, &self.path)?;
         }
         let entries = transaction
             .open_table(ENTRIES)
-            .map_err(|error| self.failed(error))?;
-        for row in entries.iter().map_err(|error| self.failed(error))? {
-            let (index, sealed) = row.map_err(|error| self.failed(error))?;
+            .map_err(|error| self.storage_error(error))?;
+        for row in entries.iter().map_err(|error| self.storage_error(error))? {
+            let (index, sealed) = row.map_err(|error| self.storage_error(error))?;
             let plain = self
                 .key
-                .open(Sealed::Entry(index.value()), sealed.value(), &self.path)?;
+                .open(BlobKind::Entry(index.value()), sealed.value(), &self.path)?;
             restore.entries.push(records::decode_entry(&plain, &self.path)?);
         }
         Ok(restore)
     }
 
     pub(super) fn write(&mut self, batches: &[PersistBatch]) -> Result<(), StorageError> {
-        let written = self.whole(|log| log.try_write(batches));
+        let written = self.catch_corruption(|log| log.try_write(batches));
         if written.is_err() {
             self.database = None;
         }
@@ -118,7 +123,9 @@ impl RedbLog {
         let Some(database) = &self.database else {
             return Ok(());
         };
-        let mut transaction = database.begin_write().map_err(|error| self.failed(error))?;
+        let mut transaction = database
+            .begin_write()
+            .map_err(|error| self.storage_error(error))?;
         let durability = if batches.iter().any(|batch| batch.sync) {
             Durability::Immediate
         } else {
@@ -126,33 +133,39 @@ impl RedbLog {
         };
         transaction
             .set_durability(durability)
-            .map_err(|error| self.failed(error))?;
-        self.fill(&transaction, batches)
-            .map_err(|error| self.failed(error))?;
-        transaction.commit().map_err(|error| self.failed(error))
+            .map_err(|error| self.storage_error(error))?;
+        self.write_batches(&transaction, batches)
+            .map_err(|error| self.storage_error(error))?;
+        transaction.commit().map_err(|error| self.storage_error(error))
     }
 
-    fn fill(&self, transaction: &WriteTransaction, batches: &[PersistBatch]) -> Result<(), redb::Error> {
+    fn write_batches(
+        &self,
+        transaction: &WriteTransaction,
+        batches: &[PersistBatch],
+    ) -> Result<(), redb::Error> {
         let mut entries = transaction.open_table(ENTRIES)?;
         let mut states = transaction.open_table(STATES)?;
         for batch in batches {
-            self.fill_entries(&mut entries, batch)?;
+            self.write_entries(&mut entries, batch)?;
         }
-        // Each takes the place of the one before.
+        // Only the last value of each state needs to be written.
         if let Some(state) = batches.iter().rev().find_map(|batch| batch.hard_state.as_ref()) {
             let sealed = self
                 .key
-                .seal(Sealed::HardState, &records::encode_hard_state(state));
+                .seal(BlobKind::HardState, &records::encode_hard_state(state));
             states.insert(HARD_STATE, sealed.as_slice())?;
         }
-        if let Some(members) = batches.iter().rev().find_map(members) {
-            let sealed = self.key.seal(Sealed::Members, &records::encode_members(members));
+        if let Some(members) = batches.iter().rev().find_map(batch_members) {
+            let sealed = self
+                .key
+                .seal(BlobKind::Members, &records::encode_members(members));
             states.insert(MEMBERS, sealed.as_slice())?;
         }
         Ok(())
     }
 
-    fn fill_entries(
+    fn write_entries(
         &self,
         entries: &mut Table<'_, u64, &'static [u8]>,
         batch: &PersistBatch,
@@ -170,7 +183,7 @@ impl RedbLog {
         for entry in &batch.entries {
             let sealed = self
                 .key
-                .seal(Sealed::Entry(entry.index), &records::encode_entry(entry));
+                .seal(BlobKind::Entry(entry.index), &records::encode_entry(entry));
             entries.insert(entry.index, sealed.as_slice())?;
         }
         if let Some(last) = batch.compact_to {
@@ -190,27 +203,27 @@ impl RedbLog {
     }
 
     fn open_file(&self) -> Result<Database, StorageError> {
-        let give_up = Instant::now() + LOCK_PATIENCE;
+        let deadline = Instant::now() + LOCK_TIMEOUT;
         loop {
             let opened = Database::builder().set_cache_size(CACHE_BYTES).create(&self.path);
             let error = match opened {
                 Ok(database) => return Ok(database),
                 Err(error) => StorageError::log(&self.path, error),
             };
-            if !matches!(error, StorageError::InUse { .. }) || Instant::now() > give_up {
+            if !matches!(error, StorageError::InUse { .. }) || Instant::now() > deadline {
                 return Err(error);
             }
-            thread::park_timeout(LOCK_PAUSE);
+            thread::park_timeout(LOCK_RETRY_INTERVAL);
         }
     }
 
-    fn failed(&self, error: impl Into<redb::Error>) -> StorageError {
+    fn storage_error(&self, error: impl Into<redb::Error>) -> StorageError {
         StorageError::log(&self.path, error)
     }
 }
 
-/// The members that a batch brings.
-fn members(batch: &PersistBatch) -> Option<&ConfState> {
+/// Returns the membership that a batch sets, if any.
+fn batch_members(batch: &PersistBatch) -> Option<&ConfState> {
     let from_snapshot = batch.snapshot.as_ref();
     let from_snapshot = from_snapshot.map(|snapshot| snapshot.get_metadata().get_conf_state());
     batch.conf_state.as_ref().or(from_snapshot)

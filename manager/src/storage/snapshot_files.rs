@@ -1,12 +1,12 @@
-//! Snapshots of the state, one sealed file each: `<index, 20 digits>.snapshot`.
+//! Snapshot files, each encrypted and named `<index, 20 digits>.snapshot`.
 //!
-//! Written beside, synced and renamed. The newest is what counts; the one before it is kept until the next
-//! save, since a reader may still have it open, and older ones if the cluster's `max_snapshots` says so. A newest
-//! file that is damaged is an error, never passed over: the log behind it is gone.
+//! Files are written atomically. Only the newest is used. The previous one is kept until the next save
+//! because a reader may still have it open, and older ones according to the cluster's `max_snapshots`. A
+//! damaged newest file is an error and is never skipped, because the log before it has been compacted.
 
 use super::{
     StorageError, records,
-    sealing::{DataKey, Sealed, write_durably},
+    sealing::{BlobKind, DataKey, write_durably},
 };
 use shoal_machine::SavedSnapshot;
 use std::{
@@ -14,30 +14,30 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The newest and the one before.
-const MIN_KEPT: usize = 2;
+/// The newest snapshot and the previous one.
+const MIN_RETAINED: usize = 2;
 
-const ENDING: &str = "snapshot";
+const EXTENSION: &str = "snapshot";
 
-/// A snapshot's own head: term, then the length of the members' record.
-const HEAD_BYTES: usize = 16;
+/// The size of a snapshot's header: the term, then the length of the membership record.
+const HEADER_BYTES: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct SnapshotFiles {
-    folder: PathBuf,
+    dir: PathBuf,
     key: DataKey,
-    /// Files that remain after a save.
-    kept: usize,
+    /// Number of files to keep after a save.
+    retained: usize,
 }
 
 impl SnapshotFiles {
-    /// Opens the folder and sweeps what a crash left half written.
-    pub(super) fn open(folder: &Path, key: DataKey) -> Result<Self, StorageError> {
-        fs::create_dir_all(folder).map_err(|source| StorageError::io("make", folder, source))?;
+    /// Opens the directory and removes temporary files left by a crash.
+    pub(super) fn open(dir: &Path, key: DataKey) -> Result<Self, StorageError> {
+        fs::create_dir_all(dir).map_err(|source| StorageError::io("make", dir, source))?;
         let mut files = Self {
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             key,
-            kept: MIN_KEPT,
+            retained: MIN_RETAINED,
         };
         for path in files
             .paths()?
@@ -46,14 +46,15 @@ impl SnapshotFiles {
         {
             fs::remove_file(&path).map_err(|source| StorageError::io("remove", &path, source))?;
         }
-        // A snapshot from the leader may arrive before the cluster's setting is known here.
-        files.kept = files.indexes()?.len().max(MIN_KEPT);
+        // Keep all existing files for now: a snapshot from the leader may arrive before the cluster's setting
+        // is known.
+        files.retained = files.indexes()?.len().max(MIN_RETAINED);
         Ok(files)
     }
 
     pub(super) fn keep_old(&mut self, count: u32) {
         let count = usize::try_from(count).unwrap_or(usize::MAX);
-        self.kept = count.saturating_add(1).max(MIN_KEPT);
+        self.retained = count.saturating_add(1).max(MIN_RETAINED);
     }
 
     pub(super) fn save(&self, snapshot: &SavedSnapshot) -> Result<(), StorageError> {
@@ -64,9 +65,9 @@ impl SnapshotFiles {
             members.as_slice(),
             snapshot.data.as_slice(),
         ];
-        let sealed = self.key.seal_parts(Sealed::Snapshot(snapshot.index), &parts);
+        let sealed = self.key.seal_parts(BlobKind::Snapshot(snapshot.index), &parts);
         write_durably(&self.path(snapshot.index), &sealed)?;
-        self.drop_old()
+        self.remove_old()
     }
 
     pub(super) fn newest(&self) -> Result<Option<SavedSnapshot>, StorageError> {
@@ -75,16 +76,16 @@ impl SnapshotFiles {
         };
         let path = self.path(index);
         let sealed = fs::read(&path).map_err(|source| StorageError::io("read", &path, source))?;
-        let plain = self.key.open(Sealed::Snapshot(index), &sealed, &path)?;
-        let short = || StorageError::Damaged {
+        let plain = self.key.open(BlobKind::Snapshot(index), &sealed, &path)?;
+        let too_short = || StorageError::Damaged {
             path: path.clone(),
             reason: "it is too short".to_owned(),
         };
-        let (head, rest) = plain.split_at_checked(HEAD_BYTES).ok_or_else(short)?;
+        let (head, rest) = plain.split_at_checked(HEADER_BYTES).ok_or_else(too_short)?;
         let number = |bytes: &[u8]| bytes.try_into().map(u64::from_be_bytes).unwrap_or(0);
         let (term, length) = (number(&head[..8]), number(&head[8..]));
         let length = usize::try_from(length).unwrap_or(usize::MAX);
-        let (members, data) = rest.split_at_checked(length).ok_or_else(short)?;
+        let (members, data) = rest.split_at_checked(length).ok_or_else(too_short)?;
         let conf_state = records::decode_members(members, &path)?;
         Ok(Some(SavedSnapshot {
             index,
@@ -95,15 +96,15 @@ impl SnapshotFiles {
     }
 
     fn path(&self, index: u64) -> PathBuf {
-        self.folder.join(format!("{index:020}.{ENDING}"))
+        self.dir.join(format!("{index:020}.{EXTENSION}"))
     }
 
-    /// Ascending.
+    /// Returns the indexes of all snapshots in ascending order.
     fn indexes(&self) -> Result<Vec<u64>, StorageError> {
         let mut indexes: Vec<u64> = self
             .paths()?
             .iter()
-            .filter(|path| path.extension().is_some_and(|end| end == ENDING))
+            .filter(|path| path.extension().is_some_and(|end| end == EXTENSION))
             .filter_map(|path| path.file_stem()?.to_str()?.parse().ok())
             .collect();
         indexes.sort_unstable();
@@ -111,16 +112,16 @@ impl SnapshotFiles {
     }
 
     fn paths(&self) -> Result<Vec<PathBuf>, StorageError> {
-        let failed = |source| StorageError::io("list", &self.folder, source);
-        fs::read_dir(&self.folder)
-            .map_err(failed)?
-            .map(|entry| entry.map(|entry| entry.path()).map_err(failed))
+        let list_error = |source| StorageError::io("list", &self.dir, source);
+        fs::read_dir(&self.dir)
+            .map_err(list_error)?
+            .map(|entry| entry.map(|entry| entry.path()).map_err(list_error))
             .collect()
     }
 
-    fn drop_old(&self) -> Result<(), StorageError> {
+    fn remove_old(&self) -> Result<(), StorageError> {
         let indexes = self.indexes()?;
-        for index in &indexes[..indexes.len().saturating_sub(self.kept)] {
+        for index in &indexes[..indexes.len().saturating_sub(self.retained)] {
             let path = self.path(*index);
             fs::remove_file(&path).map_err(|source| StorageError::io("remove", &path, source))?;
         }

@@ -1,14 +1,13 @@
-//! The log and the snapshots on a real disk: what was written is what is found, and nothing else opens.
-//!
-//! Each test has a folder of its own.
+//! Tests of the log and snapshots on a real disk: data round-trips, and only the right owner and key can read
+//! it.
 
 use super::*;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use std::path::PathBuf;
 use tempfile::TempDir;
 
-fn owner(member: u64) -> Owner {
-    Owner {
+fn owner(member: u64) -> StorageOwner {
+    StorageOwner {
         cluster: "c".repeat(25),
         member,
     }
@@ -18,8 +17,8 @@ fn wrapping() -> WrappingKey {
     WrappingKey::from_node_key(b"a private key")
 }
 
-fn open(folder: &Path) -> Storage {
-    Storage::open(folder, owner(1), &wrapping()).unwrap()
+fn open(dir: &Path) -> Storage {
+    Storage::open(dir, owner(1), &wrapping()).unwrap()
 }
 
 fn entry(index: u64, term: u64) -> Entry {
@@ -56,7 +55,7 @@ fn saved(index: u64, term: u64) -> SavedSnapshot {
     }
 }
 
-fn positions(restore: &Restore) -> Vec<(u64, u64)> {
+fn positions(restore: &DiskState) -> Vec<(u64, u64)> {
     restore
         .entries
         .iter()
@@ -65,10 +64,10 @@ fn positions(restore: &Restore) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn what_was_written_is_found_again() {
-    let folder = TempDir::new().unwrap();
-    let mut storage = open(folder.path());
-    assert_eq!(storage.restore().unwrap(), Restore::default());
+fn restores_written_data() {
+    let dir = TempDir::new().unwrap();
+    let mut storage = open(dir.path());
+    assert_eq!(storage.restore().unwrap(), DiskState::default());
     let hard_state = HardState {
         term: 3,
         vote: 2,
@@ -79,12 +78,12 @@ fn what_was_written_is_found_again() {
         conf_state: Some(members()),
         ..batch(vec![entry(1, 1), entry(2, 1), entry(3, 2)])
     };
-    // The second replaces from 3 on, as a new leader's entries do.
+    // The second batch overwrites from index 3, as a new leader's entries do.
     storage
         .write(&[first, batch(vec![entry(3, 3), entry(4, 3)])])
         .unwrap();
     drop(storage);
-    let found = open(folder.path()).restore().unwrap();
+    let found = open(dir.path()).restore().unwrap();
     assert_eq!(
         (found.hard_state, found.conf_state.clone()),
         (hard_state, members())
@@ -96,9 +95,9 @@ fn what_was_written_is_found_again() {
 }
 
 #[test]
-fn a_snapshot_allows_the_log_before_it_to_go() {
-    let folder = TempDir::new().unwrap();
-    let mut storage = open(folder.path());
+fn compacts_log_after_snapshot() {
+    let dir = TempDir::new().unwrap();
+    let mut storage = open(dir.path());
     storage
         .write(&[batch((1..=9).map(|index| entry(index, 1)).collect())])
         .unwrap();
@@ -111,41 +110,41 @@ fn a_snapshot_allows_the_log_before_it_to_go() {
             ..batch(Vec::new())
         }])
         .unwrap();
-    let found = open_again(storage, folder.path());
+    let found = reopen(storage, dir.path());
     assert_eq!(positions(&found), [(6, 1), (7, 1), (8, 1), (9, 1)]);
     assert_eq!(found.snapshot, Some(saved(6, 1)));
-    assert_eq!(fs::read_dir(folder.path().join("snapshots")).unwrap().count(), 2);
+    assert_eq!(fs::read_dir(dir.path().join("snapshots")).unwrap().count(), 2);
 }
 
 #[test]
-fn old_snapshots_are_kept_as_set_and_across_a_restart() {
-    let folder = TempDir::new().unwrap();
+fn snapshot_retention_survives_restart() {
+    let dir = TempDir::new().unwrap();
     let save = |storage: &mut Storage, index| {
         storage.save_snapshot(&saved(index, 1)).unwrap();
-        fs::read_dir(folder.path().join("snapshots")).unwrap().count()
+        fs::read_dir(dir.path().join("snapshots")).unwrap().count()
     };
-    let mut storage = open(folder.path());
+    let mut storage = open(dir.path());
     storage.keep_old_snapshots(3);
     assert_eq!(
         [1, 2, 3, 4, 5].map(|index| save(&mut storage, index)),
         [1, 2, 3, 4, 4]
     );
     drop(storage);
-    let mut storage = open(folder.path());
+    let mut storage = open(dir.path());
     assert_eq!(save(&mut storage, 6), 4);
     storage.keep_old_snapshots(0);
     assert_eq!(save(&mut storage, 7), 2);
 }
 
-fn open_again(storage: Storage, folder: &Path) -> Restore {
+fn reopen(storage: Storage, dir: &Path) -> DiskState {
     drop(storage);
-    open(folder).restore().unwrap()
+    open(dir).restore().unwrap()
 }
 
 #[test]
-fn a_snapshot_from_another_member_replaces_the_log() {
-    let folder = TempDir::new().unwrap();
-    let mut storage = open(folder.path());
+fn received_snapshot_replaces_log() {
+    let dir = TempDir::new().unwrap();
+    let mut storage = open(dir.path());
     storage.write(&[batch(vec![entry(1, 1), entry(2, 1)])]).unwrap();
     let metadata = SnapshotMetadata {
         conf_state: Some(members()),
@@ -162,7 +161,7 @@ fn a_snapshot_from_another_member_replaces_the_log() {
             ..batch(vec![entry(9, 4)])
         }])
         .unwrap();
-    let found = open_again(storage, folder.path());
+    let found = reopen(storage, dir.path());
     assert_eq!(positions(&found), [(9, 4)]);
     assert_eq!(
         found.snapshot.map(|snapshot| (snapshot.index, snapshot.data)),
@@ -172,9 +171,9 @@ fn a_snapshot_from_another_member_replaces_the_log() {
 }
 
 #[test]
-fn nothing_readable_lies_on_the_disk() {
-    let folder = TempDir::new().unwrap();
-    let mut storage = open(folder.path());
+fn stores_no_plaintext() {
+    let dir = TempDir::new().unwrap();
+    let mut storage = open(dir.path());
     storage.write(&[batch(vec![entry(1, 1)])]).unwrap();
     storage
         .save_snapshot(&SavedSnapshot {
@@ -183,7 +182,7 @@ fn nothing_readable_lies_on_the_disk() {
         })
         .unwrap();
     drop(storage);
-    for path in files(folder.path()) {
+    for path in files(dir.path()) {
         let bytes = fs::read(&path).unwrap();
         assert!(
             !bytes.windows(6).any(|window| window == b"secret"),
@@ -193,20 +192,20 @@ fn nothing_readable_lies_on_the_disk() {
     }
 }
 
-fn files(folder: &Path) -> Vec<PathBuf> {
-    let (folders, mut found): (Vec<_>, Vec<_>) = fs::read_dir(folder)
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let (dirs, mut found): (Vec<_>, Vec<_>) = fs::read_dir(dir)
         .unwrap()
         .map(|entry| entry.unwrap().path())
         .partition(|path| path.is_dir());
-    found.extend(folders.iter().flat_map(|folder| files(folder)));
+    found.extend(dirs.iter().flat_map(|dir| files(dir)));
     found
 }
 
 #[test]
-fn another_cluster_member_or_key_is_refused_by_name() {
-    let folder = TempDir::new().unwrap();
-    drop(open(folder.path()));
-    let other_cluster = Owner {
+fn rejects_other_cluster_member_or_key() {
+    let dir = TempDir::new().unwrap();
+    drop(open(dir.path()));
+    let other_cluster = StorageOwner {
         cluster: "d".repeat(25),
         member: 1,
     };
@@ -215,48 +214,48 @@ fn another_cluster_member_or_key_is_refused_by_name() {
         (owner(2), wrapping()),
         (owner(1), WrappingKey::from_node_key(b"another private key")),
     ] {
-        let error = Storage::open(folder.path(), owner, &wrapping).unwrap_err();
+        let error = Storage::open(dir.path(), owner, &wrapping).unwrap_err();
         assert!(matches!(error, StorageError::Foreign { .. }), "{error}");
     }
     Storage::rewrap(
-        folder.path(),
+        dir.path(),
         owner(1),
         &wrapping(),
         &WrappingKey::from_node_key(b"new"),
     )
     .unwrap();
-    Storage::open(folder.path(), owner(1), &WrappingKey::from_node_key(b"new")).unwrap();
+    Storage::open(dir.path(), owner(1), &WrappingKey::from_node_key(b"new")).unwrap();
 }
 
 #[test]
-fn a_sealed_record_opens_only_in_its_own_place() {
-    let folder = TempDir::new().unwrap();
-    let key = DataKey::load_or_create(&folder.path().join("key"), owner(1), &wrapping()).unwrap();
-    let sealed = key.seal(sealing::Sealed::Entry(7), b"text");
-    let path = folder.path();
+fn sealed_record_is_bound_to_kind_and_index() {
+    let dir = TempDir::new().unwrap();
+    let key = DataKey::load_or_create(&dir.path().join("key"), owner(1), &wrapping()).unwrap();
+    let sealed = key.seal(sealing::BlobKind::Entry(7), b"text");
+    let path = dir.path();
     assert_eq!(
-        key.open(sealing::Sealed::Entry(7), &sealed, path).unwrap(),
+        key.open(sealing::BlobKind::Entry(7), &sealed, path).unwrap(),
         b"text"
     );
-    assert!(key.open(sealing::Sealed::Entry(8), &sealed, path).is_err());
-    assert!(key.open(sealing::Sealed::Snapshot(7), &sealed, path).is_err());
+    assert!(key.open(sealing::BlobKind::Entry(8), &sealed, path).is_err());
+    assert!(key.open(sealing::BlobKind::Snapshot(7), &sealed, path).is_err());
     for flipped in 0..sealed.len() {
         let mut damaged = sealed.clone();
         damaged[flipped] ^= 1;
         assert!(
-            key.open(sealing::Sealed::Entry(7), &damaged, path).is_err(),
+            key.open(sealing::BlobKind::Entry(7), &damaged, path).is_err(),
             "byte {flipped}"
         );
     }
 }
 
 #[test]
-fn a_damaged_snapshot_is_named_and_not_passed_over() {
-    let folder = TempDir::new().unwrap();
-    let mut storage = open(folder.path());
+fn reports_damaged_snapshot_instead_of_skipping() {
+    let dir = TempDir::new().unwrap();
+    let mut storage = open(dir.path());
     storage.save_snapshot(&saved(1, 1)).unwrap();
     storage.save_snapshot(&saved(2, 1)).unwrap();
-    let path = folder.path().join("snapshots/00000000000000000002.snapshot");
+    let path = dir.path().join("snapshots/00000000000000000002.snapshot");
     let mut bytes = fs::read(&path).unwrap();
     bytes.truncate(1000);
     fs::write(&path, bytes).unwrap();
@@ -268,11 +267,11 @@ fn a_damaged_snapshot_is_named_and_not_passed_over() {
 }
 
 #[test]
-fn what_a_crash_left_half_written_is_swept() {
-    let folder = TempDir::new().unwrap();
-    drop(open(folder.path()));
-    let half = folder.path().join("snapshots/00000000000000000009.tmp");
+fn removes_temp_files_on_open() {
+    let dir = TempDir::new().unwrap();
+    drop(open(dir.path()));
+    let half = dir.path().join("snapshots/00000000000000000009.tmp");
     fs::write(&half, b"half").unwrap();
-    assert_eq!(open(folder.path()).restore().unwrap().snapshot, None);
+    assert_eq!(open(dir.path()).restore().unwrap().snapshot, None);
     assert!(!half.exists());
 }

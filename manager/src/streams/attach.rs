@@ -1,9 +1,8 @@
 //! `Streams.Attach`: the worker's end of a stream.
 //!
-//! The first message names the stream; from then on the other side of the broker reads what comes up and
-//! writes what goes down.
+//! The first message identifies the stream. The broker then hands both directions to the waiting caller.
 
-use super::broker::Broker;
+use super::broker::StreamBroker;
 use shoal_api::{
     convert::{Details, status},
     v1::{ErrorCode, StreamDown, StreamUp, stream_up::Up, streams_server::Streams},
@@ -12,17 +11,17 @@ use shoal_core::model::NodeId;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
-/// Reads from a request which node's certificate it came with.
+/// Extracts the id of the node whose certificate authenticated a request.
 pub type CallerNode = fn(&Extensions) -> Option<NodeId>;
 
 #[derive(Clone, Debug)]
 pub struct StreamsService {
-    broker: Broker,
+    broker: StreamBroker,
     caller: CallerNode,
 }
 
 impl StreamsService {
-    pub fn new(broker: Broker, caller: CallerNode) -> Self {
+    pub fn new(broker: StreamBroker, caller: CallerNode) -> Self {
         Self { broker, caller }
     }
 }
@@ -35,8 +34,12 @@ impl Streams for StreamsService {
         &self,
         request: Request<Streaming<StreamUp>>,
     ) -> Result<Response<Self::AttachStream>, Status> {
-        let node = (self.caller)(request.extensions())
-            .ok_or_else(|| status(Details::of(ErrorCode::Forbidden, "only a node dials back")))?;
+        let node = (self.caller)(request.extensions()).ok_or_else(|| {
+            status(Details::new(
+                ErrorCode::Forbidden,
+                "only a node can attach a stream",
+            ))
+        })?;
         let mut up = request.into_inner();
         let Some(StreamUp {
             up: Some(Up::Attached(attached)),
@@ -44,12 +47,12 @@ impl Streams for StreamsService {
         else {
             let message = "expected the stream's id first";
             return Err(status(
-                Details::of(ErrorCode::Invalid, message).with_field("attached"),
+                Details::new(ErrorCode::Invalid, message).with_field("attached"),
             ));
         };
         let down = self.broker.attach(&node, &attached.stream, up).ok_or_else(|| {
-            let message = "nobody waits for this stream any more";
-            status(Details::of(ErrorCode::NotFound, message))
+            let message = "no caller is waiting for this stream";
+            status(Details::new(ErrorCode::NotFound, message))
         })?;
         Ok(Response::new(ReceiverStream::new(down)))
     }

@@ -1,9 +1,9 @@
-//! Brings the two ends of a stream together: who asked, and the worker that dialled back.
+//! Connects the two ends of a stream: the requesting caller and the worker that dials back.
 //!
-//! A stream's id is minted from an unguessable seed and counts once, for the node that was asked. A node
-//! that does not dial back in time is reported, never waited for longer.
+//! A stream id is unguessable, single-use and valid only for the requested node. If the node does not dial
+//! back in time, the caller gets an error.
 
-use super::others::Others;
+use super::peer_managers::PeerManagers;
 use shoal_api::{
     limits::STREAM_CHUNKS,
     v1::{StreamDown, StreamRequest, StreamUp, stream_request::Request},
@@ -21,105 +21,107 @@ use tokio::{
 };
 use tonic::{Status, Streaming};
 
-/// A worker has a session open: it dials back within a round trip or something is wrong with it.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// The dial-back timeout. A healthy worker with an open session responds within a round trip.
+const DIAL_BACK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Between looks for the session of a node that is reconnecting. Each look asks all other managers.
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
+/// The retry interval while looking for the session of a reconnecting node. Each attempt queries all other
+/// managers.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Requests on their way into one session; more are refused, since nobody reads that many logs at once.
-const REQUESTS: usize = 256;
+/// Maximum number of queued requests per session. More are rejected; no client reads that many logs at once.
+const MAX_QUEUED_REQUESTS: usize = 256;
 
-/// Why a stream could not be opened.
+/// The reason why a stream could not be opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum OpenError {
+pub enum OpenStreamError {
     #[error("node {node} has no session with any manager: it is down or cut off")]
     NotConnected { node: NodeId },
     #[error("node {node} has too many streams waiting")]
     Busy { node: NodeId },
-    #[error("node {node} did not dial back within {patience:?}")]
-    NoAnswer { node: NodeId, patience: Duration },
+    #[error("node {node} did not dial back within {dial_timeout:?}")]
+    Timeout { node: NodeId, dial_timeout: Duration },
 }
 
-/// Shared by the dispatcher and the stream services; cheap to clone.
+/// The stream broker, shared by the dispatcher and the stream services. Cheap to clone.
 #[derive(Clone)]
-pub struct Broker {
+pub struct StreamBroker {
     inner: Arc<Mutex<Inner>>,
-    patience: Duration,
-    others: Option<Arc<Others>>,
+    dial_timeout: Duration,
+    others: Option<Arc<PeerManagers>>,
 }
 
 struct Inner {
     ids: IdGen,
     nodes: BTreeMap<NodeId, mpsc::Sender<StreamRequest>>,
-    waiting: BTreeMap<String, Waiting>,
+    pending: BTreeMap<String, PendingStream>,
 }
 
-struct Waiting {
+struct PendingStream {
     node: NodeId,
-    pipe: oneshot::Sender<Pipe>,
-    /// The request, once it was put into a session of this manager.
+    pipe: oneshot::Sender<WorkerPipe>,
+    /// The request, once it has been sent to a session on this manager.
     sent: Option<StreamRequest>,
 }
 
 /// A stream to a worker.
-pub(crate) struct Pipe {
+pub(crate) struct WorkerPipe {
     pub(crate) up: Streaming<StreamUp>,
     pub(crate) down: mpsc::Sender<Result<StreamDown, Status>>,
 }
 
-/// A stream that is waited for; forgotten when whoever asked has it, has waited enough or has gone.
-struct Asked {
-    broker: Broker,
+/// Unregisters a pending stream when the caller receives it, times out or is cancelled.
+struct PendingGuard {
+    broker: StreamBroker,
     stream: String,
 }
 
-impl Drop for Asked {
+impl Drop for PendingGuard {
     fn drop(&mut self) {
-        self.broker.lock().waiting.remove(&self.stream);
+        self.broker.lock().pending.remove(&self.stream);
     }
 }
 
-impl fmt::Debug for Broker {
+impl fmt::Debug for StreamBroker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Broker({} nodes)", self.lock().nodes.len())
     }
 }
 
-impl Broker {
-    /// `ids` must be seeded from the operating system's random source.
+impl StreamBroker {
+    /// Creates a broker. `ids` must be seeded from the OS random source.
     pub fn new(ids: IdGen) -> Self {
-        Self::with_patience(ids, PATIENCE)
+        Self::with_timeout(ids, DIAL_BACK_TIMEOUT)
     }
 
-    pub(super) fn with_patience(ids: IdGen, patience: Duration) -> Self {
+    pub(super) fn with_timeout(ids: IdGen, dial_timeout: Duration) -> Self {
         let inner = Inner {
             ids,
             nodes: BTreeMap::new(),
-            waiting: BTreeMap::new(),
+            pending: BTreeMap::new(),
         };
         Self {
             inner: Arc::new(Mutex::new(inner)),
-            patience,
+            dial_timeout,
             others: None,
         }
     }
 
-    /// Nodes that have no session here are looked for on the other managers.
+    /// Enables looking for a node's session on the other managers.
     #[must_use]
-    pub(crate) fn with_others(self, others: Others) -> Self {
+    pub(crate) fn with_others(self, others: PeerManagers) -> Self {
         let others = Some(Arc::new(others));
         Self { others, ..self }
     }
 
-    /// What to ask of this node in its session; a later session takes the place of an earlier one.
+    /// Returns the stream requests for a node's session, replacing any earlier session.
     ///
-    /// Requests that the earlier one may have lost are repeated. That is safe, since a stream's id counts once.
+    /// Requests that the earlier session may have lost are resent. That is safe because a stream id is
+    /// single-use.
     pub fn requests_for(&self, node: &NodeId) -> mpsc::Receiver<StreamRequest> {
-        let (sender, requests) = mpsc::channel(REQUESTS);
+        let (sender, requests) = mpsc::channel(MAX_QUEUED_REQUESTS);
         let mut inner = self.lock();
-        let unanswered = inner.waiting.values().filter(|waiting| waiting.node == *node);
-        for request in unanswered.filter_map(|waiting| waiting.sent.clone()) {
+        let unanswered = inner.pending.values().filter(|pending| pending.node == *node);
+        for request in unanswered.filter_map(|pending| pending.sent.clone()) {
             if sender.try_send(request).is_err() {
                 break;
             }
@@ -128,55 +130,56 @@ impl Broker {
         requests
     }
 
-    /// Asks the node, through the manager that its session is with, and waits until it has dialled back.
-    pub(crate) async fn open(&self, node: &NodeId, request: Request) -> Result<Pipe, OpenError> {
-        let (asked, pipe) = self.expect(node);
+    /// Sends a request through the manager that has the node's session, and waits for the node to dial back.
+    pub(crate) async fn open(&self, node: &NodeId, request: Request) -> Result<WorkerPipe, OpenStreamError> {
+        let (guard, pipe) = self.register(node);
         let request = StreamRequest {
-            stream: asked.stream.clone(),
+            stream: guard.stream.clone(),
             request: Some(request),
             manager: String::new(),
         };
-        self.ask(node, &request).await?;
-        match timeout(self.patience, pipe).await {
+        self.send_request(node, &request).await?;
+        match timeout(self.dial_timeout, pipe).await {
             Ok(Ok(pipe)) => Ok(pipe),
-            Ok(Err(_)) | Err(_) => Err(OpenError::NoAnswer {
+            Ok(Err(_)) | Err(_) => Err(OpenStreamError::Timeout {
                 node: node.clone(),
-                patience: self.patience,
+                dial_timeout: self.dial_timeout,
             }),
         }
     }
 
-    /// Puts the request into the node's session on any manager. Waits for a ready node that is between two sessions.
-    async fn ask(&self, node: &NodeId, request: &StreamRequest) -> Result<(), OpenError> {
-        let give_up = Instant::now() + self.patience;
+    /// Sends the request to the node's session on any manager. Waits for a ready node that is between
+    /// sessions.
+    async fn send_request(&self, node: &NodeId, request: &StreamRequest) -> Result<(), OpenStreamError> {
+        let deadline = Instant::now() + self.dial_timeout;
         loop {
-            let passed = self.pass_on(node, request.clone());
-            let (Err(OpenError::NotConnected { .. }), Some(others)) = (&passed, &self.others) else {
-                return passed;
+            let result = self.send_local(node, request.clone());
+            let (Err(OpenStreamError::NotConnected { .. }), Some(others)) = (&result, &self.others) else {
+                return result;
             };
-            if others.ask(node, request.clone()).await {
+            if others.forward(node, request.clone()).await {
                 return Ok(());
             }
-            if !others.is_ready(node) || Instant::now() >= give_up {
-                return passed;
+            if !others.is_ready(node) || Instant::now() >= deadline {
+                return result;
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// Says to a node whose session is here which stream to open.
-    pub(crate) fn pass_on(&self, node: &NodeId, request: StreamRequest) -> Result<(), OpenError> {
+    /// Sends a stream request to a node whose session is on this manager.
+    pub(crate) fn send_local(&self, node: &NodeId, request: StreamRequest) -> Result<(), OpenStreamError> {
         let mut inner = self.lock();
-        let not_connected = || OpenError::NotConnected { node: node.clone() };
+        let not_connected = || OpenStreamError::NotConnected { node: node.clone() };
         let session = inner.nodes.get(node).ok_or_else(not_connected)?;
         match session.try_send(request.clone()) {
             Ok(()) => {
-                if let Some(waiting) = inner.waiting.get_mut(&request.stream) {
-                    waiting.sent = Some(request);
+                if let Some(pending) = inner.pending.get_mut(&request.stream) {
+                    pending.sent = Some(request);
                 }
                 Ok(())
             }
-            Err(mpsc::error::TrySendError::Full(_)) => Err(OpenError::Busy { node: node.clone() }),
+            Err(mpsc::error::TrySendError::Full(_)) => Err(OpenStreamError::Busy { node: node.clone() }),
             Err(mpsc::error::TrySendError::Closed(_)) => {
                 inner.nodes.remove(node);
                 Err(not_connected())
@@ -184,25 +187,26 @@ impl Broker {
         }
     }
 
-    /// Makes a place for a stream that the node will dial back for.
-    fn expect(&self, node: &NodeId) -> (Asked, oneshot::Receiver<Pipe>) {
+    /// Registers a pending stream for the node to dial back.
+    fn register(&self, node: &NodeId) -> (PendingGuard, oneshot::Receiver<WorkerPipe>) {
         let mut inner = self.lock();
         let stream = RequestId::mint(&mut inner.ids).to_string();
         let (pipe, opened) = oneshot::channel();
-        let waiting = Waiting {
+        let pending = PendingStream {
             node: node.clone(),
             pipe,
             sent: None,
         };
-        inner.waiting.insert(stream.clone(), waiting);
-        let asked = Asked {
+        inner.pending.insert(stream.clone(), pending);
+        let guard = PendingGuard {
             broker: self.clone(),
             stream,
         };
-        (asked, opened)
+        (guard, opened)
     }
 
-    /// The worker's end has arrived. `None` if nobody waits for this stream from this node.
+    /// Hands the worker's end to the caller. Returns `None` if no caller is waiting for this stream from this
+    /// node.
     pub(super) fn attach(
         &self,
         node: &NodeId,
@@ -210,26 +214,26 @@ impl Broker {
         up: Streaming<StreamUp>,
     ) -> Option<mpsc::Receiver<Result<StreamDown, Status>>> {
         let mut inner = self.lock();
-        // Another node's guess must not cost the rightful one its place.
+        // Another node that guesses the id must not evict the rightful one.
         if inner
-            .waiting
+            .pending
             .get(stream)
-            .is_none_or(|waiting| waiting.node != *node)
+            .is_none_or(|pending| pending.node != *node)
         {
             return None;
         }
-        let waiting = inner.waiting.remove(stream)?;
+        let pending = inner.pending.remove(stream)?;
         let (down, received) = mpsc::channel(STREAM_CHUNKS);
-        waiting.pipe.send(Pipe { up, down }).ok()?;
+        pending.pipe.send(WorkerPipe { up, down }).ok()?;
         Some(received)
     }
 
     #[cfg(test)]
-    pub(super) fn is_waited_for(&self, stream: &str) -> bool {
-        self.lock().waiting.contains_key(stream)
+    pub(super) fn is_pending(&self, stream: &str) -> bool {
+        self.lock().pending.contains_key(stream)
     }
 
-    /// Every change under the lock is one insertion or removal, whole whatever its holder did next.
+    /// Locks the state. Ignoring poisoning is safe: each update is a single insertion or removal.
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }

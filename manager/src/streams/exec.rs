@@ -1,14 +1,15 @@
-//! `Exec`: a program in a task's container or the task's own, with its input, output, size, signals and exit code.
+//! The `Exec` service: runs a process in a task's container or attaches to its main process, with stdio,
+//! terminal size, signals and exit code.
 //!
-//! Bytes are passed on as they come; each direction waits for its reader. When the client goes, the
-//! worker is told: it ends a program that was run, and lets the task's own go on.
+//! Data is forwarded with backpressure in both directions. When the client disconnects, the worker kills an
+//! exec process but leaves a main process running.
 
 use super::{
-    broker::{Broker, Pipe},
+    broker::{StreamBroker, WorkerPipe},
     next_start::NextStart,
-    refused,
+    refusal_status,
 };
-use crate::driver::Handle;
+use crate::driver::DriverHandle;
 use shoal_api::{
     convert::{Details, status},
     limits::STREAM_CHUNKS,
@@ -20,7 +21,7 @@ use shoal_api::{
 };
 use shoal_core::{
     model::{NodeId, Task, TaskState},
-    resolve::{self, ContainersOf},
+    resolve::{self, ContainerScope},
 };
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -29,32 +30,28 @@ use tonic::{Request, Response, Status, Streaming};
 
 #[derive(Clone, Debug)]
 pub struct ExecService {
-    handle: Handle,
-    broker: Broker,
+    handle: DriverHandle,
+    broker: StreamBroker,
 }
 
 impl ExecService {
-    pub fn new(handle: Handle, broker: Broker) -> Self {
+    pub fn new(handle: DriverHandle, broker: StreamBroker) -> Self {
         Self { handle, broker }
     }
 
-    /// The task meant, in a state from `least` to running, and the node it is on.
-    fn target(&self, reference: &str, least: TaskState) -> Result<(Arc<Task>, NodeId), Status> {
+    /// Resolves a task whose state is between `min_state` and running, and returns it with its node.
+    fn resolve_task(&self, reference: &str, min_state: TaskState) -> Result<(Arc<Task>, NodeId), Status> {
         let view = self.handle.view();
-        let task = resolve::task(&view, reference).map_err(refused)?;
+        let task = resolve::task(&view, reference).map_err(refusal_status)?;
         let state = task.status.state;
         match (&task.node, state) {
-            (Some(node), state) if (least..=TaskState::Running).contains(&state) => {
+            (Some(node), state) if (min_state..=TaskState::Running).contains(&state) => {
                 Ok((Arc::clone(task), node.clone()))
             }
             _ => Err(status(
-                Details::of(
+                Details::new(
                     ErrorCode::Unavailable,
-                    format!(
-                        "task {} is {}: there is no program of it that runs",
-                        task.id,
-                        state.name()
-                    ),
+                    format!("task {} is {}: it has no running process", task.id, state.name()),
                 )
                 .with_hint("`shoal service ps` shows the tasks that run"),
             )),
@@ -72,15 +69,15 @@ impl Exec for ExecService {
         request: Request<Streaming<ExecRequest>>,
     ) -> Result<Response<Self::RunStream>, Status> {
         let mut input = request.into_inner();
-        let ExecStart { task, options } = first(&mut input).await?;
-        let (task, node) = self.target(&task, TaskState::Starting)?;
+        let ExecStart { task, options } = read_exec_start(&mut input).await?;
+        let (task, node) = self.resolve_task(&task, TaskState::Starting)?;
         let exec = ExecStreamRequest {
             task: task.id.to_string(),
             options: Some(options.unwrap_or_default()),
         };
-        let asked = stream_request::Request::Exec(exec);
-        let pipe = self.broker.open(&node, asked).await?;
-        Ok(joined(pipe, input))
+        let kind = stream_request::Request::Exec(exec);
+        let pipe = self.broker.open(&node, kind).await?;
+        Ok(bridge(pipe, input))
     }
 
     async fn attach(
@@ -92,27 +89,28 @@ impl Exec for ExecService {
             task,
             options,
             container,
-        } = first_attach(&mut input).await?;
+        } = read_attach_start(&mut input).await?;
         if !container.is_empty() {
             let view = self.handle.view();
-            let found = resolve::container(&view, &ContainersOf::Cluster, &container).map_err(refused)?;
+            let found =
+                resolve::container(&view, &ContainerScope::Cluster, &container).map_err(refusal_status)?;
             let next = NextStart::new(self.handle.clone(), self.broker.clone(), found);
-            return Ok(later(next, options.unwrap_or_default(), input));
+            return Ok(bridge_after_start(next, options.unwrap_or_default(), input));
         }
-        // One that waits for its client has a container and is not started.
-        let (task, node) = self.target(&task, TaskState::Ready)?;
+        // A task that waits for its client has a container but is not started yet.
+        let (task, node) = self.resolve_task(&task, TaskState::Ready)?;
         let attach = AttachStreamRequest {
             task: task.id.to_string(),
             options: Some(options.unwrap_or_default()),
         };
-        let asked = stream_request::Request::Attach(attach);
-        let pipe = self.broker.open(&node, asked).await?;
-        Ok(joined(pipe, input))
+        let kind = stream_request::Request::Attach(attach);
+        let pipe = self.broker.open(&node, kind).await?;
+        Ok(bridge(pipe, input))
     }
 }
 
-fn joined(
-    pipe: Pipe,
+fn bridge(
+    pipe: WorkerPipe,
     input: Streaming<ExecRequest>,
 ) -> Response<ReceiverStream<Result<ExecResponse, Status>>> {
     let (output, received) = mpsc::channel(STREAM_CHUNKS);
@@ -120,8 +118,8 @@ fn joined(
     Response::new(ReceiverStream::new(received))
 }
 
-/// The same once there is a program; the client that leaves before is waited for no more.
-fn later(
+/// Like `bridge`, but first waits for the container to start. The wait ends if the client disconnects.
+fn bridge_after_start(
     next: NextStart,
     options: AttachOptions,
     input: Streaming<ExecRequest>,
@@ -129,7 +127,7 @@ fn later(
     let (output, received) = mpsc::channel(STREAM_CHUNKS);
     tokio::spawn(async move {
         let pipe = tokio::select! {
-            pipe = next.attached(options) => pipe,
+            pipe = next.attach(options) => pipe,
             () = output.closed() => return,
         };
         match pipe {
@@ -140,20 +138,20 @@ fn later(
     Response::new(ReceiverStream::new(received))
 }
 
-async fn first_attach(input: &mut Streaming<ExecRequest>) -> Result<AttachStart, Status> {
+async fn read_attach_start(input: &mut Streaming<ExecRequest>) -> Result<AttachStart, Status> {
     match input.message().await? {
         Some(ExecRequest {
             request: Some(exec_request::Request::Attach(start)),
         }) => Ok(start),
         _ => Err(status(
-            Details::of(ErrorCode::Invalid, "expected which task to attach to first").with_field("attach"),
+            Details::new(ErrorCode::Invalid, "expected which task to attach to first").with_field("attach"),
         )),
     }
 }
 
-async fn first(input: &mut Streaming<ExecRequest>) -> Result<ExecStart, Status> {
+async fn read_exec_start(input: &mut Streaming<ExecRequest>) -> Result<ExecStart, Status> {
     let invalid =
-        |field: &str, message: &str| status(Details::of(ErrorCode::Invalid, message).with_field(field));
+        |field: &str, message: &str| status(Details::new(ErrorCode::Invalid, message).with_field(field));
     let Some(ExecRequest {
         request: Some(exec_request::Request::Start(start)),
     }) = input.message().await?
@@ -176,27 +174,27 @@ async fn first(input: &mut Streaming<ExecRequest>) -> Result<ExecStart, Status> 
     Ok(start)
 }
 
-/// Passes both directions on until the program has ended or the client has gone.
+/// Forwards both directions until the process exits or the client disconnects.
 async fn serve(
-    pipe: Pipe,
+    pipe: WorkerPipe,
     input: Streaming<ExecRequest>,
     output: mpsc::Sender<Result<ExecResponse, Status>>,
 ) {
-    let Pipe { up, down } = pipe;
+    let WorkerPipe { up, down } = pipe;
     let cancel = down.clone();
     tokio::select! {
-        () = pass_output(up, &output) => {}
+        () = forward_output(up, &output) => {}
         () = output.closed() => {}
-        // The client's half may end long before the program does.
-        () = pass_input(input, down) => {}
+        // The client may close its half long before the process exits.
+        () = forward_input(input, down) => {}
     }
     drop(cancel.try_send(Ok(StreamDown {
         down: Some(Down::Cancel(StreamCancel {})),
     })));
 }
 
-/// Ends with the program; the last message is its exit.
-async fn pass_output(mut up: Streaming<StreamUp>, output: &mpsc::Sender<Result<ExecResponse, Status>>) {
+/// Forwards output until the process exits. The last message is the exit status.
+async fn forward_output(mut up: Streaming<StreamUp>, output: &mpsc::Sender<Result<ExecResponse, Status>>) {
     loop {
         let message = match up.message().await {
             Ok(Some(StreamUp { up: Some(message) })) => message,
@@ -216,7 +214,7 @@ async fn pass_output(mut up: Streaming<StreamUp>, output: &mpsc::Sender<Result<E
             Up::Stderr(bytes) => (exec_response::Response::Stderr(bytes), false),
             Up::ExecExit(exit) => (exec_response::Response::Exit(exit), true),
             Up::Failed(failed) => {
-                let details = Details::of(ErrorCode::Unavailable, failed.message).with_hint(failed.hint);
+                let details = Details::new(ErrorCode::Unavailable, failed.message).with_hint(failed.hint);
                 drop(output.send(Err(status(details))).await);
                 return;
             }
@@ -238,13 +236,14 @@ async fn pass_output(mut up: Streaming<StreamUp>, output: &mpsc::Sender<Result<E
 async fn fail(output: &mpsc::Sender<Result<ExecResponse, Status>>, message: &str) {
     drop(
         output
-            .send(Err(status(Details::of(ErrorCode::Unavailable, message))))
+            .send(Err(status(Details::new(ErrorCode::Unavailable, message))))
             .await,
     );
 }
 
-/// Ends only when the connection breaks: a client that has said all it wants still waits for the output.
-async fn pass_input(mut input: Streaming<ExecRequest>, down: mpsc::Sender<Result<StreamDown, Status>>) {
+/// Forwards input. Returns only if the connection breaks, since a client that has closed its input still
+/// waits for output.
+async fn forward_input(mut input: Streaming<ExecRequest>, down: mpsc::Sender<Result<StreamDown, Status>>) {
     loop {
         let message = match input.message().await {
             Ok(Some(ExecRequest {
@@ -262,7 +261,7 @@ async fn pass_input(mut input: Streaming<ExecRequest>, down: mpsc::Sender<Result
             exec_request::Request::Signal(signal) => Down::Signal(signal),
         };
         if down.send(Ok(StreamDown { down: Some(message) })).await.is_err() {
-            // The worker reads no more; what it still says counts.
+            // The worker has stopped reading, but its remaining output must still be forwarded.
             return std::future::pending().await;
         }
     }

@@ -1,17 +1,18 @@
-//! `Logs.Stream`: the lines of one task or of all tasks of a service, from wherever they run.
+//! `Logs.Stream`: streams the log lines of one task or of all tasks of a service, from the nodes where they
+//! run.
 //!
-//! A node that cannot be reached costs its own lines and a notice, never the answer. While following, new
-//! tasks of the service are taken in as they come, and a node that returns is read again.
+//! An unreachable node causes a notice instead of its lines and never fails the call. While following, new
+//! tasks of the service are added as they appear, and a node that returns is read again.
 
 mod cursor;
 mod task_log;
 
 use super::{
-    broker::Broker,
-    refused,
-    tail::{self, Target},
+    broker::StreamBroker,
+    log_target::{self, LogTarget},
+    refusal_status,
 };
-use crate::driver::{Handle, Live, wall_reached};
+use crate::driver::{DriverHandle, LiveEvents, sleep_until_wall};
 use shoal_api::{
     convert::{Details, status},
     limits::STREAM_CHUNKS,
@@ -37,20 +38,20 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-/// Streams to workers that one request opens at a time when it does not follow: enough to keep all nodes
-/// busy, few enough that a request for a large service leaves room for others.
-const AT_A_TIME: usize = 16;
+/// Maximum number of concurrent worker streams for a request that does not follow. Enough to keep all nodes
+/// busy, while leaving capacity for other requests.
+const MAX_CONCURRENT_STREAMS: usize = 16;
 
-type Output = mpsc::Sender<Result<LogsResponse, Status>>;
+type LogSender = mpsc::Sender<Result<LogsResponse, Status>>;
 
 #[derive(Clone, Debug)]
 pub struct LogsService {
-    handle: Handle,
-    broker: Broker,
+    handle: DriverHandle,
+    broker: StreamBroker,
 }
 
 impl LogsService {
-    pub fn new(handle: Handle, broker: Broker) -> Self {
+    pub fn new(handle: DriverHandle, broker: StreamBroker) -> Self {
         Self { handle, broker }
     }
 }
@@ -62,38 +63,38 @@ impl Logs for LogsService {
     async fn stream(&self, request: Request<LogsRequest>) -> Result<Response<Self::StreamStream>, Status> {
         let LogsRequest { of, options, cursors } = request.into_inner();
         let options = options.unwrap_or_default();
-        check(&options)?;
+        check_options(&options)?;
         let reference = match of {
             Some(logs_request::Of::Service(reference) | logs_request::Of::Task(reference)) => reference,
             None => String::new(),
         };
-        // State and events from one point on: no task is missed or taken twice.
+        // Take the state and events from the same position, so that no task is missed or added twice.
         let subscription = self
             .handle
             .subscribe(None)
             .map_err(|error| Status::unavailable(error.to_string()))?;
         let view = subscription.view;
-        let target = tail::target(&view, &reference).map_err(refused)?;
+        let target = log_target::resolve_target(&view, &reference).map_err(refusal_status)?;
         let (output, received) = mpsc::channel(STREAM_CHUNKS);
-        let mut reader = Reader {
+        let mut reader = LogReader {
             handle: self.handle.clone(),
             broker: self.broker.clone(),
             cursors: cursors.into_iter().collect(),
             options,
             output,
-            places: Arc::new(Semaphore::new(AT_A_TIME)),
-            taken: BTreeSet::new(),
+            permits: Arc::new(Semaphore::new(MAX_CONCURRENT_STREAMS)),
+            added: BTreeSet::new(),
             last: BTreeMap::new(),
             tasks: JoinSet::new(),
         };
         match target {
-            Target::Task(task) => {
-                reader.take(&view, task);
+            LogTarget::Task(task) => {
+                reader.add_task(&view, task);
                 tokio::spawn(async move { reader.drain().await });
             }
-            Target::Service(service) => {
-                for task in tail::speakers(&view, &service.id) {
-                    reader.take(&view, task);
+            LogTarget::Service(service) => {
+                for task in log_target::tasks_with_logs(&view, &service.id) {
+                    reader.add_task(&view, task);
                 }
                 let (handle, id) = (self.handle.clone(), service.id.clone());
                 tokio::spawn(async move {
@@ -101,7 +102,7 @@ impl Logs for LogsService {
                         let until = reader.options.until.map(WallTime);
                         tokio::select! {
                             () = reader.follow(&handle, &id, subscription.live) => {}
-                            () = wall_reached(until) => {}
+                            () = sleep_until_wall(until) => {}
                         }
                     }
                     reader.drain().await;
@@ -112,29 +113,29 @@ impl Logs for LogsService {
     }
 }
 
-struct Reader {
-    handle: Handle,
+struct LogReader {
+    handle: DriverHandle,
     /// Where an interrupted request stopped, by task id.
     cursors: BTreeMap<String, LogCursor>,
-    broker: Broker,
+    broker: StreamBroker,
     options: LogOptions,
-    output: Output,
-    places: Arc<Semaphore>,
-    taken: BTreeSet<TaskId>,
-    /// The last task of each slot, and the end of its reader.
+    output: LogSender,
+    permits: Arc<Semaphore>,
+    added: BTreeSet<TaskId>,
+    /// The last task of each slot, and a signal for when its reader finishes.
     last: BTreeMap<Slot, (TaskId, oneshot::Receiver<()>)>,
-    /// One per task; dropped together, which ends the streams behind them.
+    /// One reader per task. Dropping the set closes their streams.
     tasks: JoinSet<()>,
 }
 
-impl Reader {
-    fn take(&mut self, view: &StoreView, task: Arc<Task>) {
-        if !self.taken.insert(task.id.clone()) {
+impl LogReader {
+    fn add_task(&mut self, view: &StoreView, task: Arc<Task>) {
+        if !self.added.insert(task.id.clone()) {
             return;
         }
-        // A stream that is followed stays open: it must not hold the place of another.
-        let places = (!self.options.follow).then(|| Arc::clone(&self.places));
-        // The lines of a task that was restarted come before those of the one that took its place.
+        // A followed stream stays open, so it must not hold a permit.
+        let permits = (!self.options.follow).then(|| Arc::clone(&self.permits));
+        // The lines of a terminated task come before those of its replacement.
         let (end, ended) = oneshot::channel::<()>();
         let before = self.last.insert(task.slot.clone(), (task.id.clone(), ended));
         let has_ended = |id: &TaskId| view.task(id).is_none_or(|task| task.status.state.is_terminal());
@@ -142,7 +143,7 @@ impl Reader {
         let log = TaskLog {
             handle: self.handle.clone(),
             broker: self.broker.clone(),
-            head: head(view, &task, self.options.details),
+            head: batch_header(view, &task, self.options.details),
             cursor: self.cursors.remove(task.id.as_str()),
             task,
             options: self.options.clone(),
@@ -151,60 +152,60 @@ impl Reader {
         };
         self.tasks.spawn(async move {
             if let Some((_, ended)) = before {
-                // Nothing is ever sent: it ends with its reader.
+                // Nothing is ever sent; the channel closes when the previous reader finishes.
                 drop(ended.await);
             }
-            let _place = match places {
-                Some(places) => places.acquire_owned().await.ok(),
+            let _permit = match permits {
+                Some(permits) => permits.acquire_owned().await.ok(),
                 None => None,
             };
             log.forward().await;
         });
     }
 
-    /// Takes in tasks as they come to speak, until the client or the service has gone. A container of a node's own is followed
-    /// to its end.
-    async fn follow(&mut self, handle: &Handle, service: &ServiceId, mut live: Live) {
+    /// Adds tasks as they start, until the client disconnects or the service is removed. A standalone
+    /// container is followed until it exits.
+    async fn follow(&mut self, handle: &DriverHandle, service: &ServiceId, mut live: LiveEvents) {
         let output = self.output.clone();
         loop {
             let view = handle.view();
             if has_ended(&view, service) {
                 // The state may be ahead of the events.
-                for task in tail::speakers(&view, service) {
-                    self.take(&view, task);
+                for task in log_target::tasks_with_logs(&view, service) {
+                    self.add_task(&view, task);
                 }
                 return;
             }
             let events = tokio::select! {
                 () = output.closed() => return self.tasks.abort_all(),
-                // Finished readers are taken out as they end, so that the set stays as small as it can be.
+                // Reap finished readers to keep the set small.
                 Some(_) = self.tasks.join_next(), if !self.tasks.is_empty() => continue,
                 events = live.next() => events,
             };
             let Ok(events) = events else {
-                let anew = match handle.subscribe(None) {
-                    Ok(anew) => anew,
+                let resubscribed = match handle.subscribe(None) {
+                    Ok(resubscribed) => resubscribed,
                     Err(error) => {
                         // The client resumes with another manager, or with this one after its restart.
                         drop(output.send(Err(Status::unavailable(error.to_string()))).await);
                         return self.tasks.abort_all();
                     }
                 };
-                live = anew.live;
-                for task in tail::speakers(&anew.view, service) {
-                    self.take(&anew.view, task);
+                live = resubscribed.live;
+                for task in log_target::tasks_with_logs(&resubscribed.view, service) {
+                    self.add_task(&resubscribed.view, task);
                 }
                 continue;
             };
-            for task in events.iter().filter_map(|event| speaking(event, service)) {
-                // A task that has just begun to speak is read from its first line.
+            for task in events.iter().filter_map(|event| task_with_logs(event, service)) {
+                // A task that has just started is read from its first line.
                 self.options.tail = None;
-                self.take(&handle.view(), task);
+                self.add_task(&handle.view(), task);
             }
         }
     }
 
-    /// Waits for all readers, or for the client to go.
+    /// Waits until all readers finish or the client disconnects.
     async fn drain(mut self) {
         let output = self.output.clone();
         loop {
@@ -216,7 +217,7 @@ impl Reader {
     }
 }
 
-/// Will no task speak any more, unless somebody starts one?
+/// Returns whether no further task will produce logs unless a user starts one.
 fn has_ended(view: &StoreView, service: &ServiceId) -> bool {
     let Some(service) = view.service(service) else {
         return true;
@@ -224,11 +225,11 @@ fn has_ended(view: &StoreView, service: &ServiceId) -> bool {
     service.spec.own.is_some() && !containers::is_up(view, service)
 }
 
-/// The task of an event, if it is the service's and may have spoken.
-fn speaking(event: &Event, service: &ServiceId) -> Option<Arc<Task>> {
+/// Returns the event's task if it belongs to the service and may have logs.
+fn task_with_logs(event: &Event, service: &ServiceId) -> Option<Arc<Task>> {
     match (&event.object, event.kind) {
         (Object::Task(task), EventKind::Created | EventKind::Updated)
-            if task.service == *service && tail::may_have_spoken(task) =>
+            if task.service == *service && log_target::may_have_logs(task) =>
         {
             Some(Arc::clone(task))
         }
@@ -236,8 +237,8 @@ fn speaking(event: &Event, service: &ServiceId) -> Option<Arc<Task>> {
     }
 }
 
-/// What stands before every batch of the task's lines.
-fn head(view: &StoreView, task: &Task, with_details: bool) -> TaskLines {
+/// Returns the fields that accompany every batch of the task's lines.
+fn batch_header(view: &StoreView, task: &Task, with_details: bool) -> TaskLines {
     let revision = view.revision(&task.revision_key()).filter(|_| with_details);
     let node = task.node.as_ref().and_then(|id| view.node(id));
     TaskLines {
@@ -260,16 +261,16 @@ fn head(view: &StoreView, task: &Task, with_details: bool) -> TaskLines {
     }
 }
 
-/// Refuses what no node could carry out, before anything is opened.
-fn check(options: &LogOptions) -> Result<(), Status> {
-    let refuse =
-        |field: &str, message: String| status(Details::of(ErrorCode::Invalid, message).with_field(field));
+/// Validates the options before any stream is opened.
+fn check_options(options: &LogOptions) -> Result<(), Status> {
+    let invalid =
+        |field: &str, message: String| status(Details::new(ErrorCode::Invalid, message).with_field(field));
     if let Some(pattern) = &options.grep {
-        log_pattern(pattern).map_err(|error| refuse("grep", error.to_string()))?;
+        log_pattern(pattern).map_err(|error| invalid("grep", error.to_string()))?;
     }
     match (options.since, options.until) {
         (Some(since), Some(until)) if since > until => {
-            Err(refuse("until", "expected a time after that of since".to_owned()))
+            Err(invalid("until", "expected a time after that of since".to_owned()))
         }
         _ => Ok(()),
     }

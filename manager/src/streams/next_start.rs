@@ -1,9 +1,10 @@
-//! Attaching to a container that has not started: the client is there first, and hears everything.
+//! Attaches to a container before it starts, so that the client receives all its output.
 //!
-//! Whoever starts it then says that a client is awaited. The answer's headers are there at once, as Docker's clients expect.
+//! The start request must then set `awaits_client`. The response headers are sent immediately, as Docker's
+//! clients expect.
 
-use super::broker::{Broker, Pipe};
-use crate::driver::Handle;
+use super::broker::{StreamBroker, WorkerPipe};
+use crate::driver::DriverHandle;
 use shoal_api::{
     convert::{Details, status},
     v1::{AttachOptions, AttachStreamRequest, ErrorCode, stream_request},
@@ -15,17 +16,17 @@ use shoal_core::{
 use std::sync::Arc;
 use tonic::Status;
 
-/// The streams of a container's present run, or of its next one.
+/// A pending attach to a container's current run, or to its next one.
 pub(super) struct NextStart {
-    handle: Handle,
-    broker: Broker,
+    handle: DriverHandle,
+    broker: StreamBroker,
     container: ServiceId,
-    /// Tasks up to this number have ended.
+    /// Tasks up to this sequence number have terminated.
     ended: u64,
 }
 
 impl NextStart {
-    pub(super) fn new(handle: Handle, broker: Broker, container: &Service) -> Self {
+    pub(super) fn new(handle: DriverHandle, broker: StreamBroker, container: &Service) -> Self {
         let view = handle.view();
         let tasks = view.tasks_of_service(&container.id);
         let ended = tasks.filter(|task| task.status.state.is_terminal());
@@ -37,26 +38,29 @@ impl NextStart {
         }
     }
 
-    pub(super) async fn attached(self, options: AttachOptions) -> Result<Pipe, Status> {
-        let task = self.task().await?;
+    pub(super) async fn attach(self, options: AttachOptions) -> Result<WorkerPipe, Status> {
+        let task = self.wait_for_task().await?;
         let attach = AttachStreamRequest {
             task: task.id.to_string(),
             options: Some(options),
         };
-        let node = task.node.as_ref().ok_or_else(|| gone("its task has no node"))?;
-        let asked = stream_request::Request::Attach(attach);
-        Ok(self.broker.open(node, asked).await?)
+        let node = task
+            .node
+            .as_ref()
+            .ok_or_else(|| unavailable("its task has no node"))?;
+        let request = stream_request::Request::Attach(attach);
+        Ok(self.broker.open(node, request).await?)
     }
 
-    /// The next task that has a container.
-    async fn task(&self) -> Result<Arc<Task>, Status> {
+    /// Waits for the next task that has a container.
+    async fn wait_for_task(&self) -> Result<Arc<Task>, Status> {
         loop {
             let Ok(mut subscription) = self.handle.subscribe(None) else {
-                return Err(gone("the manager's state is not known"));
+                return Err(unavailable("the manager's state is not known"));
             };
             let mut view = subscription.view;
             loop {
-                if let Some(task) = self.found(&view)? {
+                if let Some(task) = self.attachable_task(&view)? {
                     return Ok(task);
                 }
                 if subscription.live.next().await.is_err() {
@@ -67,9 +71,9 @@ impl NextStart {
         }
     }
 
-    fn found(&self, view: &StoreView) -> Result<Option<Arc<Task>>, Status> {
+    fn attachable_task(&self, view: &StoreView) -> Result<Option<Arc<Task>>, Status> {
         if view.service(&self.container).is_none() {
-            return Err(gone("the container was removed before it was started"));
+            return Err(unavailable("the container was removed before it was started"));
         }
         let tasks = view.tasks_of_service(&self.container);
         let next = tasks
@@ -82,7 +86,7 @@ impl NextStart {
                     .error
                     .as_deref()
                     .unwrap_or("it ended before it could be attached to");
-                Err(gone(error))
+                Err(unavailable(error))
             }
             Some(task) if task.status.state >= TaskState::Ready => Ok(Some(Arc::clone(task))),
             Some(_) | None => Ok(None),
@@ -90,6 +94,6 @@ impl NextStart {
     }
 }
 
-fn gone(message: &str) -> Status {
-    status(Details::of(ErrorCode::Unavailable, message))
+fn unavailable(message: &str) -> Status {
+    status(Details::new(ErrorCode::Unavailable, message))
 }

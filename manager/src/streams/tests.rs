@@ -1,6 +1,4 @@
-//! The broker's rules, without a network.
-//!
-//! Both ends of each stream are played by the test.
+//! Tests of the broker without a network. The tests act as both ends of each stream.
 
 use super::*;
 use shoal_api::v1::{ExecStreamRequest, stream_request::Request};
@@ -12,31 +10,31 @@ fn exec() -> Request {
 }
 
 #[tokio::test]
-async fn a_node_without_a_session_is_named_at_once() {
-    let broker = Broker::new(IdGen::from_number(1));
+async fn node_without_session_fails_immediately() {
+    let broker = StreamBroker::new(IdGen::from_number(1));
     let node = NodeId::mint(&mut IdGen::from_number(2));
     let error = broker.open(&node, exec()).await.err();
-    assert_eq!(error, Some(OpenError::NotConnected { node: node.clone() }));
+    assert_eq!(error, Some(OpenStreamError::NotConnected { node: node.clone() }));
     drop(broker.requests_for(&node));
     let error = broker.open(&node, exec()).await.err();
-    assert_eq!(error, Some(OpenError::NotConnected { node }));
+    assert_eq!(error, Some(OpenStreamError::NotConnected { node }));
 }
 
 #[tokio::test]
-async fn a_node_that_does_not_dial_back_is_not_waited_for_forever() {
-    let patience = Duration::from_millis(10);
-    let broker = Broker::with_patience(IdGen::from_number(1), patience);
+async fn times_out_if_node_does_not_dial_back() {
+    let dial_timeout = Duration::from_millis(10);
+    let broker = StreamBroker::with_timeout(IdGen::from_number(1), dial_timeout);
     let node = NodeId::mint(&mut IdGen::from_number(2));
     let mut requests = broker.requests_for(&node);
     let error = broker.open(&node, exec()).await.err();
-    assert_eq!(error, Some(OpenError::NoAnswer { node, patience }));
-    let asked = requests.recv().await.unwrap();
-    assert_eq!(asked.stream.len(), 25);
+    assert_eq!(error, Some(OpenStreamError::Timeout { node, dial_timeout }));
+    let request = requests.recv().await.unwrap();
+    assert_eq!(request.stream.len(), 25);
 }
 
 #[tokio::test]
-async fn requests_beyond_the_bound_are_refused() {
-    let broker = Broker::new(IdGen::from_number(1));
+async fn rejects_requests_beyond_the_limit() {
+    let broker = StreamBroker::new(IdGen::from_number(1));
     let node = NodeId::mint(&mut IdGen::from_number(2));
     let _requests = broker.requests_for(&node);
     let mut waiting: Vec<_> = (0..256).map(|_| Box::pin(broker.open(&node, exec()))).collect();
@@ -44,12 +42,12 @@ async fn requests_beyond_the_bound_are_refused() {
         assert!(futures::poll!(open).is_pending());
     }
     let error = broker.open(&node, exec()).await.err();
-    assert_eq!(error, Some(OpenError::Busy { node: node.clone() }));
+    assert_eq!(error, Some(OpenStreamError::Busy { node: node.clone() }));
 }
 
 #[tokio::test]
-async fn a_request_that_a_lost_session_took_is_repeated_in_the_next() {
-    let broker = Broker::new(IdGen::from_number(1));
+async fn resends_request_to_next_session() {
+    let broker = StreamBroker::new(IdGen::from_number(1));
     let [node, other] = [2, 3].map(|seed| NodeId::mint(&mut IdGen::from_number(seed)));
     let mut lost = broker.requests_for(&node);
     let mut open = Box::pin(broker.open(&node, exec()));
@@ -62,14 +60,14 @@ async fn a_request_that_a_lost_session_took_is_repeated_in_the_next() {
 }
 
 #[tokio::test]
-async fn who_goes_away_while_waiting_leaves_nothing() {
-    let broker = Broker::new(IdGen::from_number(1));
+async fn cancelled_open_leaves_no_pending_stream() {
+    let broker = StreamBroker::new(IdGen::from_number(1));
     let node = NodeId::mint(&mut IdGen::from_number(2));
     let mut requests = broker.requests_for(&node);
     let mut open = Box::pin(broker.open(&node, exec()));
     assert!(futures::poll!(&mut open).is_pending());
     let stream = requests.recv().await.unwrap().stream;
-    assert!(broker.is_waited_for(&stream));
+    assert!(broker.is_pending(&stream));
     drop(open);
-    assert!(!broker.is_waited_for(&stream));
+    assert!(!broker.is_pending(&stream));
 }

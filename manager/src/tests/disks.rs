@@ -1,25 +1,25 @@
-//! Disks that hang, are full, or hold an old copy: the cluster goes on without them.
+//! Tests that the cluster survives disks that hang, are full or hold an outdated copy.
 
 use super::lab::{Lab, service};
 use shoal_machine::{Input, ProposeError, StopReason, Token};
 
-/// 3 s.
-const SOON: u32 = 60;
+/// The maximum handover time in ticks: 3 s.
+const MAX_HANDOVER_TICKS: u32 = 60;
 
 #[test]
-fn a_leader_whose_disk_hangs_is_replaced() {
-    let mut lab = Lab::grown(3);
+fn replaces_leader_with_hanging_disk() {
+    let mut lab = Lab::with_voters(3);
     lab.hung.insert(1);
-    let token = lab.put(1, |token| Input::TransferLeadership { token, to: Some(9) });
+    let token = lab.submit(1, |token| Input::TransferLeadership { token, to: Some(9) });
     assert!(lab.reply(token).is_some(), "it still answers");
-    let write = lab.put(1, |token| create(token, "hanging"));
+    let write = lab.submit(1, |token| create(token, "hanging"));
     let ticks = lab.until("another one leads", |lab| {
         lab.leader().is_some_and(|leader| leader != 1)
     });
-    assert!(ticks <= SOON, "{ticks} ticks");
+    assert!(ticks <= MAX_HANDOVER_TICKS, "{ticks} ticks");
     let leader = lab.leader().unwrap();
     lab.create(leader, "web").unwrap();
-    lab.mend_disk(1);
+    lab.repair_disk(1);
     lab.until("it follows", |lab| lab.has_service(1, "web"));
     assert_eq!(lab.reply(write), Some(&Err(ProposeError::OutcomeUnknown)));
     assert_eq!(lab.leader(), Some(leader));
@@ -34,14 +34,15 @@ fn create(token: Token, name: &str) -> Input {
 }
 
 #[test]
-fn a_leader_whose_disk_is_full_is_replaced_and_does_not_come_back() {
-    let mut lab = Lab::grown(3);
+fn replaces_leader_with_full_disk_permanently() {
+    let mut lab = Lab::with_voters(3);
     lab.input(1, Input::Disk { full: true });
     let ticks = lab.until("another one leads", |lab| {
         lab.leader().is_some_and(|leader| leader != 1)
     });
-    assert!(ticks <= SOON, "{ticks} ticks");
-    // Whoever leads goes, again and again: never does the full one take over for longer than it takes to hand over.
+    assert!(ticks <= MAX_HANDOVER_TICKS, "{ticks} ticks");
+    // Kill the leader repeatedly. The member with the full disk must never lead for longer than a handover
+    // takes.
     for _ in 0..5 {
         let leader = lab.leader().unwrap();
         lab.kill(leader);
@@ -59,16 +60,16 @@ fn a_leader_whose_disk_is_full_is_replaced_and_does_not_come_back() {
 }
 
 #[test]
-fn a_leader_hands_over_each_time_that_its_disk_fills_up() {
-    let mut lab = Lab::grown(3);
+fn leader_hands_over_each_time_its_disk_fills() {
+    let mut lab = Lab::with_voters(3);
     for time in 1..=3 {
         lab.input(1, Input::Disk { full: true });
         let ticks = lab.until("another one leads", |lab| matches!(lab.leader(), Some(2 | 3)));
-        assert!(ticks <= SOON, "time {time}: {ticks} ticks");
+        assert!(ticks <= MAX_HANDOVER_TICKS, "time {time}: {ticks} ticks");
         lab.input(1, Input::Disk { full: false });
         lab.tick(5);
         let leader = lab.leader().unwrap();
-        lab.ask(leader, |token| Input::TransferLeadership { token, to: Some(1) })
+        lab.request(leader, |token| Input::TransferLeadership { token, to: Some(1) })
             .unwrap();
         lab.until("it leads again", |lab| lab.leader() == Some(1));
         lab.tick(5);
@@ -76,21 +77,21 @@ fn a_leader_hands_over_each_time_that_its_disk_fills_up() {
 }
 
 #[test]
-fn a_member_elected_with_a_full_disk_hands_over() {
-    let mut lab = Lab::grown(3);
+fn member_elected_with_full_disk_hands_over() {
+    let mut lab = Lab::with_voters(3);
     lab.input(2, Input::Disk { full: true });
-    lab.ask(1, |token| Input::TransferLeadership { token, to: Some(2) })
+    lab.request(1, |token| Input::TransferLeadership { token, to: Some(2) })
         .unwrap();
     let ticks = lab.until("a member with room leads", |lab| {
         matches!(lab.leader(), Some(1 | 3))
     });
-    assert!(ticks <= SOON, "{ticks} ticks");
+    assert!(ticks <= MAX_HANDOVER_TICKS, "{ticks} ticks");
 }
 
 #[test]
-fn a_member_that_did_not_hear_that_it_shall_lead_is_asked_again() {
-    let mut lab = Lab::grown(3);
-    // Each of the others is cut off in the moment in which it is asked, and there again soon.
+fn retries_handover_after_lost_message() {
+    let mut lab = Lab::with_voters(3);
+    // Each of the others is cut off just when it is asked to take over, and returns soon after.
     lab.cut = [3].into();
     lab.input(1, Input::Disk { full: true });
     lab.tick(5);
@@ -101,12 +102,12 @@ fn a_member_that_did_not_hear_that_it_shall_lead_is_asked_again() {
     let ticks = lab.until("a member with room leads", |lab| {
         matches!(lab.leader(), Some(2 | 3))
     });
-    assert!(ticks <= SOON, "{ticks} ticks");
+    assert!(ticks <= MAX_HANDOVER_TICKS, "{ticks} ticks");
 }
 
 #[test]
-fn where_every_disk_is_full_one_member_leads_and_refuses_writes() {
-    let mut lab = Lab::grown(3);
+fn leader_stays_and_rejects_writes_if_all_disks_are_full() {
+    let mut lab = Lab::with_voters(3);
     for member in 1..=3 {
         lab.input(member, Input::Disk { full: true });
     }
@@ -118,8 +119,8 @@ fn where_every_disk_is_full_one_member_leads_and_refuses_writes() {
 }
 
 #[test]
-fn a_member_with_an_old_copy_of_its_files_says_what_to_do() {
-    let mut lab = Lab::grown(3);
+fn member_with_outdated_files_stops_with_advice() {
+    let mut lab = Lab::with_voters(3);
     let old = lab.copy_of(3);
     lab.fill(1, 20);
     lab.kill(3);
@@ -133,17 +134,17 @@ fn a_member_with_an_old_copy_of_its_files_says_what_to_do() {
 }
 
 #[test]
-fn an_old_copy_that_is_longer_is_noticed_by_its_terms() {
-    let mut lab = Lab::grown(3);
-    lab.ask(1, |token| Input::TransferLeadership { token, to: Some(3) })
+fn detects_longer_outdated_log_by_its_terms() {
+    let mut lab = Lab::with_voters(3);
+    lab.request(1, |token| Input::TransferLeadership { token, to: Some(3) })
         .unwrap();
     lab.until("member 3 leads", |lab| lab.leader() == Some(3));
     lab.kill(1);
     lab.kill(2);
-    // Nobody confirms these, and others take their places.
+    // These entries are never committed and are later overwritten.
     for number in 0..20 {
         let request = Box::new(service(&format!("alone-{number}")));
-        lab.put(3, |token| Input::Propose {
+        lab.submit(3, |token| Input::Propose {
             token,
             id: None,
             request,

@@ -1,19 +1,19 @@
-//! Members of different versions: the leader writes what the oldest one understands.
+//! Tests that the leader writes the entry format supported by the oldest member.
 
 use super::lab::Lab;
 use shoal_core::store::{ENTRY_VERSION, OLDEST_VERSION};
 use shoal_machine::MemberChange;
 
 #[test]
-fn a_sole_member_writes_the_newest_format() {
-    let lab = Lab::founded();
+fn sole_member_writes_newest_format() {
+    let lab = Lab::bootstrapped();
     assert_eq!(lab.machine(1).view().version(), ENTRY_VERSION);
 }
 
 #[test]
-fn the_oldest_members_format_is_written() {
+fn writes_format_of_oldest_member() {
     for (versions, expected) in [
-        // The third has not said anything.
+        // The third member has not announced its version.
         (vec![ENTRY_VERSION, ENTRY_VERSION], OLDEST_VERSION),
         (vec![ENTRY_VERSION, ENTRY_VERSION, OLDEST_VERSION], OLDEST_VERSION),
         (vec![ENTRY_VERSION, ENTRY_VERSION, ENTRY_VERSION], ENTRY_VERSION),
@@ -22,11 +22,11 @@ fn the_oldest_members_format_is_written() {
             ENTRY_VERSION,
         ),
     ] {
-        let mut lab = Lab::founded_by_three();
+        let mut lab = Lab::bootstrapped_with_three();
         let leader = lab.leader().unwrap();
-        for (place, version) in (0..).zip(&versions) {
-            // The leader first: it knows its own.
-            lab.announce(leader, 1 + (leader - 1 + place) % 3, *version);
+        for (offset, version) in (0..).zip(&versions) {
+            // Start with the leader, which always knows its own version.
+            lab.announce(leader, 1 + (leader - 1 + offset) % 3, *version);
         }
         lab.fill(leader, 1);
         assert_eq!(lab.machine(leader).view().version(), expected, "{versions:?}");
@@ -34,8 +34,8 @@ fn the_oldest_members_format_is_written() {
 }
 
 #[test]
-fn there_is_no_way_back_to_an_older_format() {
-    let mut lab = Lab::founded();
+fn never_downgrades_format() {
+    let mut lab = Lab::bootstrapped();
     lab.start(2);
     lab.change(1, MemberChange::AddLearner(2)).unwrap();
     lab.until("the learner has the state", |lab| {

@@ -1,8 +1,9 @@
-//! Members in lockstep: real machines, real log files, and a network and disks that do as a test says.
+//! A lockstep test cluster with real state machines and log files, and a network and disks controlled by the
+//! test.
 //!
-//! A tick is 50 ms. Each member is named by its Raft id; the first one founds the cluster.
+//! A tick is 50 ms. Members are identified by Raft id, and the first one bootstraps the cluster.
 
-use crate::storage::{LogStore, Owner, Storage, WrappingKey};
+use crate::storage::{LogStore, Storage, StorageOwner, WrappingKey};
 use raft::eraftpb::{Message, MessageType};
 use shoal_core::{
     model::{
@@ -14,8 +15,8 @@ use shoal_core::{
     store::StoreView,
 };
 use shoal_machine::{
-    Codec, CorePlanning, Input, Machine, MachineConfig, MemberChange, Now, Output, PersistBatch,
-    ProposeError, ProtobufCodec, ReadError, SavedSnapshot, StopReason, TICK, Token, restore,
+    Codec, CorePlanning, Input, MachineConfig, MemberChange, Now, Output, PersistBatch, ProposeError,
+    ProtobufCodec, ReadError, SavedSnapshot, StateMachine, StopReason, TICK, Token, restore,
 };
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -24,49 +25,49 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// Longer than anything takes that works.
-const PATIENCE: u32 = 400;
+/// The timeout of `until`, in ticks. Longer than any successful operation takes.
+const TIMEOUT_TICKS: u32 = 400;
 
 pub(super) struct Lab {
-    folder: TempDir,
+    dir: TempDir,
     copies: u32,
-    members: BTreeMap<u64, Member>,
+    members: BTreeMap<u64, LabMember>,
     inputs: VecDeque<(u64, Input)>,
     mono_ns: u64,
-    asked: u64,
+    last_token: u64,
     replies: BTreeMap<Token, Result<Response, ProposeError>>,
     reads: BTreeMap<Token, Result<StoreView, ReadError>>,
     ids: IdGen,
-    /// The first voters. Whoever joins later knows nobody.
-    founders: Vec<u64>,
-    /// Members that nobody reaches.
+    /// The initial voters. Members that join later start without a membership.
+    initial_voters: Vec<u64>,
+    /// Members that are cut off from the network.
     pub(super) cut: BTreeSet<u64>,
-    /// Members whose process is paused. What is sent to them is kept in `late`.
+    /// Members whose process is paused. Messages to them are collected in `late`.
     pub(super) paused: BTreeSet<u64>,
     pub(super) late: Vec<Message>,
-    /// Members whose disk takes writes and never says that they are done.
+    /// Members whose disk accepts writes but never completes them.
     pub(super) hung: BTreeSet<u64>,
     pub(super) stopped: BTreeMap<u64, StopReason>,
-    /// A snapshot is on its way for so many ticks.
+    /// The transfer time of a snapshot, in ticks.
     pub(super) snapshot_ticks: u32,
-    /// Those on their way, and when they arrive.
+    /// Snapshots in transit, with their arrival times.
     snapshots: Vec<(u64, Message)>,
-    /// Receiver and index of every snapshot sent.
+    /// The recipient and index of every snapshot sent.
     pub(super) sent_snapshots: Vec<(u64, u64)>,
 }
 
-struct Member {
+struct LabMember {
     path: PathBuf,
-    running: Option<(Machine, Storage)>,
+    running: Option<(StateMachine, Storage)>,
     withheld: Vec<PersistBatch>,
 }
 
-fn open(folder: &Path, member: u64) -> Storage {
-    let owner = Owner {
+fn open(dir: &Path, member: u64) -> Storage {
+    let owner = StorageOwner {
         cluster: "c".repeat(25),
         member,
     };
-    Storage::open(folder, owner, &WrappingKey::from_node_key(b"key")).unwrap()
+    Storage::open(dir, owner, &WrappingKey::from_node_key(b"key")).unwrap()
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -83,43 +84,43 @@ fn copy(from: &Path, to: &Path) {
 }
 
 impl Lab {
-    /// Member 1 alone, with a cluster founded.
-    pub(super) fn founded() -> Self {
+    /// Creates a bootstrapped cluster with member 1 only.
+    pub(super) fn bootstrapped() -> Self {
         let mut lab = Self::new(vec![1]);
         lab.start(1);
-        lab.found(1);
+        lab.bootstrap(1);
         lab
     }
 
-    /// Three members from the beginning, of which nobody has said yet what they understand.
-    pub(super) fn founded_by_three() -> Self {
+    /// Creates a cluster with three initial members, none of which has announced its entry version.
+    pub(super) fn bootstrapped_with_three() -> Self {
         let mut lab = Self::new(vec![1, 2, 3]);
         for member in 1..=3 {
             lab.start(member);
         }
         lab.until("one leads", |lab| lab.leader().is_some());
         let leader = lab.leader().unwrap();
-        lab.found(leader);
+        lab.bootstrap(leader);
         lab
     }
 
-    fn found(&mut self, at: u64) {
-        let founding = founding(&mut self.ids);
-        self.write(at, founding).unwrap();
+    fn bootstrap(&mut self, at: u64) {
+        let request = bootstrap_request(&mut self.ids);
+        self.write(at, request).unwrap();
     }
 
-    fn new(founders: Vec<u64>) -> Self {
+    fn new(initial_voters: Vec<u64>) -> Self {
         Self {
-            folder: tempfile::tempdir().unwrap(),
+            dir: tempfile::tempdir().unwrap(),
             copies: 0,
             members: BTreeMap::new(),
             inputs: VecDeque::new(),
             mono_ns: 0,
-            asked: 0,
+            last_token: 0,
             replies: BTreeMap::new(),
             reads: BTreeMap::new(),
             ids: IdGen::from_number(7),
-            founders,
+            initial_voters,
             cut: BTreeSet::new(),
             paused: BTreeSet::new(),
             late: Vec::new(),
@@ -131,9 +132,9 @@ impl Lab {
         }
     }
 
-    /// So many members with a vote; member 1 leads.
-    pub(super) fn grown(members: u64) -> Self {
-        let mut lab = Self::founded();
+    /// Creates a cluster with `members` voters, led by member 1.
+    pub(super) fn with_voters(members: u64) -> Self {
+        let mut lab = Self::bootstrapped();
         for member in 2..=members {
             lab.start(member);
             lab.change(1, MemberChange::AddLearner(member)).unwrap();
@@ -147,15 +148,15 @@ impl Lab {
     }
 
     pub(super) fn start(&mut self, id: u64) {
-        let path = self.folder.path().join(id.to_string());
-        let member = self.members.entry(id).or_insert(Member {
+        let path = self.dir.path().join(id.to_string());
+        let member = self.members.entry(id).or_insert(LabMember {
             path,
             running: None,
             withheld: Vec::new(),
         });
         let mut storage = open(&member.path, id);
-        let founds = self.founders.contains(&id);
-        let first_voters: &[u64] = if founds { &self.founders } else { &[] };
+        let is_initial = self.initial_voters.contains(&id);
+        let first_voters: &[u64] = if is_initial { &self.initial_voters } else { &[] };
         let restored = restore(storage.restore().unwrap(), first_voters, &ProtobufCodec).unwrap();
         let seed = id * 31 + self.mono_ns;
         let config = MachineConfig {
@@ -164,13 +165,13 @@ impl Lab {
             ..MachineConfig::new(id, seed, IdGen::from_number(seed))
         };
         let planning = Box::new(CorePlanning::new());
-        let machine = Machine::new(config, Box::new(ProtobufCodec), planning, restored).unwrap();
+        let machine = StateMachine::new(config, Box::new(ProtobufCodec), planning, restored).unwrap();
         member.running = Some((machine, storage));
         self.inputs.push_back((id, Input::Tick));
         self.drain();
     }
 
-    /// The process is killed: what it had not synced is lost.
+    /// Kills a member, losing its unsynced writes.
     pub(super) fn kill(&mut self, id: u64) {
         let path = self.copy_of(id);
         let member = self.members.get_mut(&id).unwrap();
@@ -180,10 +181,10 @@ impl Lab {
         self.inputs.retain(|(to, _)| *to != id);
     }
 
-    /// A copy of the member's files as they are now.
+    /// Copies the member's current files and returns the copy's path.
     pub(super) fn copy_of(&mut self, id: u64) -> PathBuf {
         self.copies += 1;
-        let path = self.folder.path().join(format!("{id}-copy-{}", self.copies));
+        let path = self.dir.path().join(format!("{id}-copy-{}", self.copies));
         copy(&self.members[&id].path, &path);
         path
     }
@@ -192,12 +193,12 @@ impl Lab {
         self.members.get_mut(&id).unwrap().path = path;
     }
 
-    pub(super) fn machine(&self, id: u64) -> &Machine {
+    pub(super) fn machine(&self, id: u64) -> &StateMachine {
         let running = self.members.get(&id).and_then(|member| member.running.as_ref());
         &running.expect("the member runs").0
     }
 
-    /// Entries in the member's log file.
+    /// Returns the number of entries in the member's log file.
     pub(super) fn log_length(&mut self, id: u64) -> usize {
         let (_, storage) = self.members.get_mut(&id).unwrap().running.as_mut().unwrap();
         storage.restore().unwrap().entries.len()
@@ -214,7 +215,7 @@ impl Lab {
         self.machine(id).applied()
     }
 
-    /// Who leads and has caught up; of two, the one with the newer term.
+    /// Returns the established leader with the highest term.
     pub(super) fn leader(&self) -> Option<u64> {
         let running = self.members.iter().filter_map(|(id, member)| {
             let (machine, _) = member.running.as_ref()?;
@@ -231,9 +232,9 @@ impl Lab {
         for _ in 0..ticks {
             self.mono_ns += u64::try_from(TICK.as_nanos()).unwrap();
             let now = self.mono_ns;
-            let arrived = self.snapshots.extract_if(.., |(at, _)| *at <= now);
-            let arrived: Vec<Message> = arrived.map(|(_, message)| message).collect();
-            for message in arrived {
+            let delivered = self.snapshots.extract_if(.., |(at, _)| *at <= now);
+            let delivered: Vec<Message> = delivered.map(|(_, message)| message).collect();
+            for message in delivered {
                 self.deliver(message);
             }
             let members = self.members.keys().copied();
@@ -244,24 +245,24 @@ impl Lab {
         }
     }
 
-    /// Returns how many ticks it took.
-    pub(super) fn until(&mut self, what: &str, mut done: impl FnMut(&Self) -> bool) -> u32 {
-        for ticks in 0..PATIENCE {
+    /// Ticks until `done` holds and returns the number of ticks.
+    pub(super) fn until(&mut self, description: &str, mut done: impl FnMut(&Self) -> bool) -> u32 {
+        for ticks in 0..TIMEOUT_TICKS {
             if done(self) {
                 return ticks;
             }
             self.tick(1);
         }
-        panic!("it never came to pass that {what}");
+        panic!("timed out waiting until {description}");
     }
 
     pub(super) fn write(&mut self, at: u64, request: Request) -> Result<Response, ProposeError> {
         let request = Box::new(request);
         let id = None;
-        self.ask(at, |token| Input::Propose { token, request, id })
+        self.request(at, |token| Input::Propose { token, request, id })
     }
 
-    /// A member says what it understands.
+    /// Records a member's supported entry version.
     pub(super) fn announce(&mut self, at: u64, member: u64, entry_version: u32) {
         let node = Box::new(manager(&mut self.ids, member, entry_version));
         let (hostname, address) = (String::new(), String::new());
@@ -277,34 +278,34 @@ impl Lab {
         self.write(at, service(name))
     }
 
-    /// So many services, of names that no other call gives.
+    /// Creates `count` services with unique names.
     pub(super) fn fill(&mut self, at: u64, count: u32) {
         for _ in 0..count {
-            let name = format!("filler-{}", self.asked);
+            let name = format!("filler-{}", self.last_token);
             self.create(at, &name).unwrap();
         }
     }
 
     pub(super) fn change(&mut self, at: u64, change: MemberChange) -> Result<Response, ProposeError> {
         let force = false;
-        self.ask(at, |token| Input::ChangeMembers { token, change, force })
+        self.request(at, |token| Input::ChangeMembers { token, change, force })
     }
 
-    /// Waits for the answer.
-    pub(super) fn ask(
+    /// Submits a request and waits for its reply.
+    pub(super) fn request(
         &mut self,
         at: u64,
         input: impl FnOnce(Token) -> Input,
     ) -> Result<Response, ProposeError> {
-        let token = self.put(at, input);
+        let token = self.submit(at, input);
         self.until("there is an answer", |lab| lab.replies.contains_key(&token));
         self.replies.remove(&token).unwrap()
     }
 
-    /// Does not wait.
-    pub(super) fn put(&mut self, at: u64, input: impl FnOnce(Token) -> Input) -> Token {
-        self.asked += 1;
-        let token = Token(self.asked);
+    /// Submits a request without waiting.
+    pub(super) fn submit(&mut self, at: u64, input: impl FnOnce(Token) -> Input) -> Token {
+        self.last_token += 1;
+        let token = Token(self.last_token);
         self.inputs.push_back((at, input(token)));
         self.drain();
         token
@@ -323,8 +324,8 @@ impl Lab {
         self.drain();
     }
 
-    /// The disk works again: what it held back is done.
-    pub(super) fn mend_disk(&mut self, id: u64) {
+    /// Repairs a hanging disk and completes its pending writes.
+    pub(super) fn repair_disk(&mut self, id: u64) {
         self.hung.remove(&id);
         let member = self.members.get_mut(&id).unwrap();
         for batch in std::mem::take(&mut member.withheld) {
@@ -333,7 +334,7 @@ impl Lab {
         self.drain();
     }
 
-    /// A member takes all of these before it hears what they lead to.
+    /// Feeds all inputs to a member before any of their effects are delivered.
     pub(super) fn input_together(&mut self, at: u64, inputs: impl IntoIterator<Item = Input>) {
         self.inputs.extend(inputs.into_iter().map(|input| (at, input)));
         self.drain();
@@ -415,8 +416,8 @@ impl Lab {
         if self.snapshot_ticks == 0 {
             self.deliver(message);
         } else {
-            let takes = u64::try_from(TICK.as_nanos()).unwrap() * u64::from(self.snapshot_ticks);
-            self.snapshots.push((self.mono_ns + takes, message));
+            let transfer_ns = u64::try_from(TICK.as_nanos()).unwrap() * u64::from(self.snapshot_ticks);
+            self.snapshots.push((self.mono_ns + transfer_ns, message));
         }
     }
 
@@ -426,22 +427,27 @@ impl Lab {
             self.late.push(message);
             return;
         }
-        let runs = self
+        let is_running = self
             .members
             .get(&to)
             .is_some_and(|member| member.running.is_some());
-        let arrived = runs && !self.cut.contains(&from) && !self.cut.contains(&to);
+        let delivered = is_running && !self.cut.contains(&from) && !self.cut.contains(&to);
         if message.get_msg_type() == MessageType::MsgSnapshot {
-            self.inputs
-                .push_back((from, Input::SnapshotSent { member: to, arrived }));
+            self.inputs.push_back((
+                from,
+                Input::SnapshotSent {
+                    member: to,
+                    delivered,
+                },
+            ));
         }
-        if arrived {
+        if delivered {
             self.inputs.push_back((to, Input::Raft(Box::new(message))));
         }
     }
 }
 
-fn founding(ids: &mut IdGen) -> Request {
+fn bootstrap_request(ids: &mut IdGen) -> Request {
     let cluster = Cluster {
         id: ClusterId::mint(ids),
         meta: Meta::default(),
@@ -454,7 +460,7 @@ fn founding(ids: &mut IdGen) -> Request {
     }
 }
 
-/// The node of a member, with the entry format that it understands.
+/// Returns a member's node with its supported entry version.
 fn manager(ids: &mut IdGen, raft_id: u64, entry_version: u32) -> Node {
     Node {
         id: NodeId::mint(ids),

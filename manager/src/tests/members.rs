@@ -1,25 +1,26 @@
-//! Members that restart, join and leave: nothing that was acknowledged is lost, and somebody can always lead.
+//! Tests of members that restart, join and leave: no acknowledged write is lost, and a leader can always be
+//! elected.
 
 use super::lab::Lab;
 use shoal_core::request::Response;
-use shoal_machine::{Input, MemberChange, MemberRefusal, ProposeError, StopReason};
+use shoal_machine::{Input, MemberChange, MemberChangeError, ProposeError, StopReason};
 
-fn refusal(result: Result<Response, ProposeError>) -> MemberRefusal {
+fn expect_rejection(result: Result<Response, ProposeError>) -> MemberChangeError {
     match result {
         Err(ProposeError::Members(refusal)) => refusal,
         other => panic!("it was not refused: {other:?}"),
     }
 }
 
-/// Member 1 founded the cluster alone; its log no longer begins there.
+/// Member 1 bootstrapped the cluster alone, and the start of its log has been compacted.
 #[test]
-fn a_founder_restarts_with_the_members_it_has_now() {
-    let mut lab = Lab::grown(3);
+fn first_member_restarts_with_current_membership() {
+    let mut lab = Lab::with_voters(3);
     lab.fill(1, 80);
     lab.kill(1);
     lab.cut.insert(1);
     lab.start(1);
-    let alone = lab.put(1, |token| Input::ChangeMembers {
+    let alone = lab.submit(1, |token| Input::ChangeMembers {
         token,
         change: MemberChange::AddLearner(4),
         force: false,
@@ -40,8 +41,8 @@ fn a_founder_restarts_with_the_members_it_has_now() {
 }
 
 #[test]
-fn a_member_killed_right_after_a_change_knows_of_it() {
-    let mut lab = Lab::grown(3);
+fn membership_change_survives_immediate_kill() {
+    let mut lab = Lab::with_voters(3);
     lab.kill(1);
     lab.cut.insert(1);
     lab.start(1);
@@ -53,8 +54,8 @@ fn a_member_killed_right_after_a_change_knows_of_it() {
 }
 
 #[test]
-fn the_last_of_two_members_leads_alone_after_the_other_was_removed() {
-    let mut lab = Lab::grown(2);
+fn last_member_leads_alone_after_removal() {
+    let mut lab = Lab::with_voters(2);
     lab.change(1, MemberChange::Remove(2)).unwrap();
     lab.kill(1);
     lab.kill(2);
@@ -64,8 +65,8 @@ fn the_last_of_two_members_leads_alone_after_the_other_was_removed() {
 }
 
 #[test]
-fn every_member_that_joins_gets_the_state() {
-    let mut lab = Lab::grown(4);
+fn joining_members_receive_the_state() {
+    let mut lab = Lab::with_voters(4);
     lab.create(1, "web").unwrap();
     for member in 2..=4 {
         lab.until("it is everywhere", |lab| lab.has_service(member, "web"));
@@ -75,29 +76,29 @@ fn every_member_that_joins_gets_the_state() {
 }
 
 #[test]
-fn a_member_gets_a_vote_only_while_it_answers() {
-    let mut lab = Lab::founded();
-    // Its address was wrong: it never starts.
+fn promotes_only_responsive_members() {
+    let mut lab = Lab::bootstrapped();
+    // Simulates a wrong address: the member never starts.
     lab.change(1, MemberChange::AddLearner(2)).unwrap();
-    let never = refusal(lab.change(1, MemberChange::Promote(2)));
+    let never = expect_rejection(lab.change(1, MemberChange::Promote(2)));
     assert_eq!(
         never,
-        MemberRefusal::Silent {
+        MemberChangeError::Unreachable {
             member: 2,
             silence: None
         }
     );
-    // It has caught up, and died.
+    // This member catches up and then dies.
     lab.start(3);
     lab.change(1, MemberChange::AddLearner(3)).unwrap();
     lab.until("it has caught up", |lab| lab.applied(3) == lab.applied(1));
     lab.kill(3);
     lab.tick(20);
-    let dead = refusal(lab.change(1, MemberChange::Promote(3)));
+    let dead = expect_rejection(lab.change(1, MemberChange::Promote(3)));
     assert!(
         matches!(
             dead,
-            MemberRefusal::Silent {
+            MemberChangeError::Unreachable {
                 member: 3,
                 silence: Some(_)
             }
@@ -108,10 +109,10 @@ fn a_member_gets_a_vote_only_while_it_answers() {
     lab.create(1, "web").unwrap();
 }
 
-/// A learner answers heartbeats while its disk acknowledges nothing.
+/// A learner responds to heartbeats before it has acknowledged any entries.
 #[test]
-fn a_member_gets_a_vote_only_with_everything_that_the_leader_has() {
-    let mut lab = Lab::founded();
+fn promotes_only_caught_up_members() {
+    let mut lab = Lab::bootstrapped();
     lab.start(2);
     lab.change(1, MemberChange::AddLearner(2)).unwrap();
     lab.until("it has caught up", |lab| lab.applied(2) == lab.applied(1));
@@ -121,27 +122,33 @@ fn a_member_gets_a_vote_only_with_everything_that_the_leader_has() {
     lab.until("a snapshot is on its way", |lab| {
         lab.sent_snapshots.iter().any(|(to, _)| *to == 3)
     });
-    let behind = refusal(lab.change(1, MemberChange::Promote(3)));
+    let behind = expect_rejection(lab.change(1, MemberChange::Promote(3)));
     assert!(
-        matches!(behind, MemberRefusal::Behind { member: 3, .. }),
+        matches!(behind, MemberChangeError::Behind { member: 3, .. }),
         "{behind}"
     );
     lab.change(1, MemberChange::Promote(2)).unwrap();
 }
 
 #[test]
-fn changes_that_make_no_sense_are_refused_and_repeated_ones_are_not() {
-    let mut lab = Lab::grown(2);
+fn rejects_invalid_changes_and_accepts_repeats() {
+    let mut lab = Lab::with_voters(2);
     let refused = [
-        (MemberChange::AddLearner(1), MemberRefusal::HasVote { member: 1 }),
-        (MemberChange::AddLearner(2), MemberRefusal::HasVote { member: 2 }),
-        (MemberChange::Demote(1), MemberRefusal::Leads { member: 1 }),
-        (MemberChange::Remove(1), MemberRefusal::Leads { member: 1 }),
-        (MemberChange::Promote(9), MemberRefusal::Unknown { member: 9 }),
-        (MemberChange::Demote(9), MemberRefusal::Unknown { member: 9 }),
+        (
+            MemberChange::AddLearner(1),
+            MemberChangeError::AlreadyVoter { member: 1 },
+        ),
+        (
+            MemberChange::AddLearner(2),
+            MemberChangeError::AlreadyVoter { member: 2 },
+        ),
+        (MemberChange::Demote(1), MemberChangeError::IsLeader { member: 1 }),
+        (MemberChange::Remove(1), MemberChangeError::IsLeader { member: 1 }),
+        (MemberChange::Promote(9), MemberChangeError::Unknown { member: 9 }),
+        (MemberChange::Demote(9), MemberChangeError::Unknown { member: 9 }),
     ];
     for (change, expected) in refused {
-        assert_eq!(refusal(lab.change(1, change)), expected);
+        assert_eq!(expect_rejection(lab.change(1, change)), expected);
     }
     lab.change(1, MemberChange::Promote(2)).unwrap();
     for _ in 0..2 {
@@ -152,32 +159,32 @@ fn changes_that_make_no_sense_are_refused_and_repeated_ones_are_not() {
         lab.change(1, MemberChange::Remove(2)).unwrap();
     }
     assert_eq!(lab.machine(1).members(), [1]);
-    let other = refusal(lab.change(1, MemberChange::Promote(2)));
-    assert_eq!(other, MemberRefusal::Unknown { member: 2 });
+    let other = expect_rejection(lab.change(1, MemberChange::Promote(2)));
+    assert_eq!(other, MemberChangeError::Unknown { member: 2 });
 }
 
 #[test]
-fn a_change_that_would_leave_no_majority_is_refused_unless_forced() {
-    let mut lab = Lab::grown(3);
+fn rejects_quorum_loss_unless_forced() {
+    let mut lab = Lab::with_voters(3);
     lab.kill(3);
     lab.tick(20);
-    let expected = MemberRefusal::NoMajority {
+    let expected = MemberChangeError::NoQuorum {
         voters: 2,
-        answering: 1,
+        reachable: 1,
         needed: 2,
     };
     for change in [MemberChange::Remove(2), MemberChange::Demote(2)] {
-        assert_eq!(refusal(lab.change(1, change)), expected);
+        assert_eq!(expect_rejection(lab.change(1, change)), expected);
     }
-    // A learner may join all the same, and the dead one may go.
+    // Adding a learner and removing the dead member are still allowed.
     lab.change(1, MemberChange::AddLearner(4)).unwrap();
     lab.change(1, MemberChange::Remove(3)).unwrap();
     lab.create(1, "web").unwrap();
 
-    let mut lab = Lab::grown(3);
+    let mut lab = Lab::with_voters(3);
     lab.kill(3);
     lab.tick(20);
-    let forced = lab.ask(1, |token| Input::ChangeMembers {
+    let forced = lab.request(1, |token| Input::ChangeMembers {
         token,
         change: MemberChange::Remove(2),
         force: true,
@@ -186,22 +193,22 @@ fn a_change_that_would_leave_no_majority_is_refused_unless_forced() {
 }
 
 #[test]
-fn leadership_goes_where_it_is_sent() {
-    let mut lab = Lab::grown(3);
+fn transfers_leadership_to_target() {
+    let mut lab = Lab::with_voters(3);
     lab.start(4);
     lab.change(1, MemberChange::AddLearner(4)).unwrap();
     lab.until("the learner answers", |lab| {
         let members = lab.machine(1).progress(lab.now()).unwrap();
-        members.iter().all(|member| member.answers)
+        members.iter().all(|member| member.is_responsive)
     });
-    let mut transfer = |at, to| lab.ask(at, |token| Input::TransferLeadership { token, to });
+    let mut transfer = |at, to| lab.request(at, |token| Input::TransferLeadership { token, to });
     assert_eq!(
-        refusal(transfer(1, Some(4))),
-        MemberRefusal::HasNoVote { member: 4 }
+        expect_rejection(transfer(1, Some(4))),
+        MemberChangeError::NotVoter { member: 4 }
     );
     assert_eq!(
-        refusal(transfer(1, Some(9))),
-        MemberRefusal::Unknown { member: 9 }
+        expect_rejection(transfer(1, Some(9))),
+        MemberChangeError::Unknown { member: 9 }
     );
     transfer(1, Some(3)).unwrap();
     lab.until("member 3 leads", |lab| lab.leader() == Some(3));
@@ -210,15 +217,22 @@ fn leadership_goes_where_it_is_sent() {
 }
 
 #[test]
-fn a_leader_knows_how_far_each_member_is() {
-    let mut lab = Lab::grown(3);
+fn leader_reports_member_progress() {
+    let mut lab = Lab::with_voters(3);
     lab.kill(2);
     lab.fill(1, 1);
     lab.tick(20);
     let members = lab.machine(1).progress(lab.now()).unwrap();
     let seen: Vec<_> = members
         .iter()
-        .map(|member| (member.raft_id, member.votes, member.leads, member.answers))
+        .map(|member| {
+            (
+                member.raft_id,
+                member.is_voter,
+                member.is_leader,
+                member.is_responsive,
+            )
+        })
         .collect();
     assert_eq!(
         seen,

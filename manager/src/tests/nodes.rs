@@ -1,4 +1,4 @@
-//! Nodes whose power is gone, and a leader that knows of them only what the other members say.
+//! Tests of nodes that lose power, where the leader learns of them only through other members.
 
 use super::lab::Lab;
 use shoal_core::{
@@ -7,13 +7,13 @@ use shoal_core::{
 };
 use shoal_machine::Input;
 
-/// Between two heartbeats of a node: 1 s.
-const PERIOD: u32 = 20;
+/// The node heartbeat period in ticks: 1 s.
+const HEARTBEAT_TICKS: u32 = 20;
 
-/// An election, and the six heartbeats that a node has to come back to a new leader.
-const NEW_LEADER: u32 = 8 * PERIOD;
+/// An election plus the six heartbeats that a node has to reach a new leader.
+const FAILOVER_TICKS: u32 = 8 * HEARTBEAT_TICKS;
 
-/// Nodes in session with a member each. Five, so that there are enough to do without two.
+/// Nodes, each with a session on one member. There are five, so that two can fail.
 struct Nodes(Vec<(u64, NodeId)>);
 
 impl Nodes {
@@ -31,14 +31,20 @@ impl Nodes {
         nodes
     }
 
-    /// Time passes, and these nodes are heard.
-    fn live(&self, lab: &mut Lab, alive: &[usize], periods: u32) {
+    /// Advances time while the `alive` nodes send heartbeats.
+    fn run_heartbeats(&self, lab: &mut Lab, alive: &[usize], periods: u32) {
         for _ in 0..periods {
             for index in alive {
                 let (member, node) = self.0[*index].clone();
-                lab.input(member, Input::Heartbeat { node, in_force: None });
+                lab.input(
+                    member,
+                    Input::Heartbeat {
+                        node,
+                        applied_tables: None,
+                    },
+                );
             }
-            lab.tick(PERIOD);
+            lab.tick(HEARTBEAT_TICKS);
         }
     }
 
@@ -49,29 +55,29 @@ impl Nodes {
 }
 
 #[test]
-fn a_node_that_was_down_is_not_up_again_for_the_next_leader() {
-    let mut lab = Lab::grown(3);
+fn down_node_stays_down_after_leader_change() {
+    let mut lab = Lab::with_voters(3);
     let nodes = Nodes::new(&mut lab, [2, 2, 2, 3, 3]);
-    nodes.live(&mut lab, &[0, 1, 2, 3, 4], 2);
+    nodes.run_heartbeats(&mut lab, &[0, 1, 2, 3, 4], 2);
     assert_eq!(nodes.state(&lab, 2, 0), NodeState::Ready);
-    // Its connection to member 2 stays open: nobody closed it.
-    nodes.live(&mut lab, &[1, 2, 3, 4], 5);
+    // Node 0 goes silent, but its connection to member 2 stays open.
+    nodes.run_heartbeats(&mut lab, &[1, 2, 3, 4], 5);
     assert_eq!(nodes.state(&lab, 2, 0), NodeState::Down);
     lab.kill(1);
     for _ in 0..8 {
-        nodes.live(&mut lab, &[1, 2, 3, 4], 1);
+        nodes.run_heartbeats(&mut lab, &[1, 2, 3, 4], 1);
         assert_eq!(nodes.state(&lab, 2, 0), NodeState::Down);
     }
     assert!(lab.leader().is_some());
 }
 
 #[test]
-fn a_node_that_dies_with_the_leader_is_down_soon() {
-    let mut lab = Lab::grown(3);
+fn node_that_dies_with_leader_is_marked_down() {
+    let mut lab = Lab::with_voters(3);
     let nodes = Nodes::new(&mut lab, [1, 1, 2, 3, 3]);
-    nodes.live(&mut lab, &[0, 1, 2, 3, 4], 2);
+    nodes.run_heartbeats(&mut lab, &[0, 1, 2, 3, 4], 2);
     lab.kill(1);
-    nodes.live(&mut lab, &[2, 3, 4], NEW_LEADER / PERIOD);
+    nodes.run_heartbeats(&mut lab, &[2, 3, 4], FAILOVER_TICKS / HEARTBEAT_TICKS);
     for (index, expect) in [NodeState::Down, NodeState::Down, NodeState::Ready]
         .into_iter()
         .enumerate()

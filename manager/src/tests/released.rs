@@ -1,31 +1,31 @@
-//! Folders that older versions wrote open whole, and go on.
+//! Tests that data directories written by older versions open completely and keep working.
 
 use crate::{
-    found::Member,
-    storage::{ClusterKey, LogStore, Owner, Storage, WrappingKey},
+    bootstrap::MemberInfo,
+    storage::{ClusterKey, LogStore, Storage, StorageOwner, WrappingKey},
 };
 use shoal_core::{
     dispatcher::tables_for,
     model::{ClusterSpec, IdGen, TaskState},
     store::{ENTRY_VERSION, StoreView},
 };
-use shoal_machine::{CorePlanning, Input, Machine, MachineConfig, Now, Output, ProtobufCodec, restore};
+use shoal_machine::{CorePlanning, Input, MachineConfig, Now, Output, ProtobufCodec, StateMachine, restore};
 use std::{fs, path::Path};
 use tempfile::TempDir;
 
-/// Runs the folder's only member until it has applied its log and written something of its own.
-fn run(folder: &Path) -> StoreView {
-    let member: Member = serde_json::from_slice(&fs::read(folder.join("member.json")).unwrap()).unwrap();
-    let wrapping = WrappingKey::from_node_key(&fs::read(folder.join("node-key.pem")).unwrap());
-    let owner = Owner {
+/// Runs the directory's only member until it has applied its log and written an entry of its own.
+fn run(dir: &Path) -> StoreView {
+    let member: MemberInfo = serde_json::from_slice(&fs::read(dir.join("member.json")).unwrap()).unwrap();
+    let wrapping = WrappingKey::from_node_key(&fs::read(dir.join("node-key.pem")).unwrap());
+    let owner = StorageOwner {
         cluster: member.cluster.to_string(),
         member: member.raft_id,
     };
-    let mut storage = Storage::open(folder, owner, &wrapping).unwrap();
+    let mut storage = Storage::open(dir, owner, &wrapping).unwrap();
     let restored = restore(storage.restore().unwrap(), &[member.raft_id], &ProtobufCodec).unwrap();
     let config = MachineConfig::new(member.raft_id, 1, IdGen::from_number(1));
     let planning = Box::new(CorePlanning::new());
-    let mut machine = Machine::new(config, Box::new(ProtobufCodec), planning, restored).unwrap();
+    let mut machine = StateMachine::new(config, Box::new(ProtobufCodec), planning, restored).unwrap();
     for tick in 0..400 {
         let now = Now {
             mono_ns: tick * 50_000_000,
@@ -49,11 +49,9 @@ fn run(folder: &Path) -> StoreView {
     machine.view()
 }
 
-fn copy_of(folder: &str) -> TempDir {
+fn copy_of(dir: &str) -> TempDir {
     let state = tempfile::tempdir().unwrap();
-    let written = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("src/tests")
-        .join(folder);
+    let written = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/tests").join(dir);
     for file in fs::read_dir(written).unwrap() {
         let file = file.unwrap();
         fs::copy(file.path(), state.path().join(file.file_name())).unwrap();
@@ -61,9 +59,9 @@ fn copy_of(folder: &str) -> TempDir {
     state
 }
 
-/// One node with a stack, networks, tasks of several states and a request that is remembered.
+/// The fixture has one node with a stack, networks, tasks in several states and a recorded request id.
 #[test]
-fn a_folder_of_entry_version_2_opens_whole() {
+fn opens_dir_of_entry_version_2() {
     let state = copy_of("version-2");
     let view = run(state.path());
     let cluster = view.cluster().unwrap();
@@ -82,7 +80,7 @@ fn a_folder_of_entry_version_2_opens_whole() {
     assert_eq!(tables.networks.len(), 3);
     assert!(
         tables.networks.values().all(|network| network.ipv6_names),
-        "names go on being answered with IPv6 addresses"
+        "DNS still returns IPv6 addresses"
     );
     let running = view
         .tasks()
@@ -92,7 +90,7 @@ fn a_folder_of_entry_version_2_opens_whole() {
     assert_eq!(
         view.version(),
         ENTRY_VERSION,
-        "what it writes itself is of this version"
+        "new entries use the current version"
     );
     let wrapping = WrappingKey::from_node_key(&fs::read(state.path().join("node-key.pem")).unwrap());
     let key = ClusterKey::load_or_create(state.path(), cluster.id.as_str(), &wrapping).unwrap();
@@ -100,9 +98,9 @@ fn a_folder_of_entry_version_2_opens_whole() {
     assert!(root.starts_with(b"-----BEGIN"));
 }
 
-/// One node with a stack, a secret and an encrypted network, written by the programs of commit 6672a1e.
+/// The fixture has one node with a stack, a secret and an encrypted network, written by commit 6672a1e.
 #[test]
-fn a_folder_of_entry_version_10_opens_whole_with_the_default_settings() {
+fn opens_dir_of_entry_version_10_with_default_settings() {
     let state = copy_of("version-10");
     let view = run(state.path());
     let cluster = view.cluster().unwrap();
@@ -132,9 +130,10 @@ fn a_folder_of_entry_version_10_opens_whole_with_the_default_settings() {
     assert!(root.starts_with(b"-----BEGIN"));
 }
 
-/// One node with a stack of two revisions and a stopped container, written by the release of commit 78e668e8.
+/// The fixture has one node with a stack of two revisions and a stopped container, written by the release of
+/// commit 78e668e8.
 #[test]
-fn a_folder_of_entry_version_11_opens_whole() {
+fn opens_dir_of_entry_version_11() {
     let state = copy_of("version-11");
     let view = run(state.path());
     let mut services: Vec<_> = view

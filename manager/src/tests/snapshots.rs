@@ -1,31 +1,31 @@
-//! Snapshots for followers: one is enough, however long it takes.
+//! Tests that a follower needs only one snapshot, however long the transfer takes.
 
 use super::lab::Lab;
 use shoal_machine::MemberChange;
 
 #[test]
-fn the_log_after_a_snapshot_is_kept_until_the_follower_has_it() {
-    let mut lab = Lab::founded();
+fn retains_log_until_follower_has_snapshot() {
+    let mut lab = Lab::bootstrapped();
     lab.snapshot_ticks = 100;
     lab.start(2);
     lab.change(1, MemberChange::AddLearner(2)).unwrap();
     lab.until("the snapshot leaves", |lab| !lab.sent_snapshots.is_empty());
-    // The leader makes several snapshots of its own meanwhile, and would forget what they hold.
+    // The leader takes several snapshots in the meantime, which would normally compact these entries.
     lab.fill(1, 300);
     assert!(lab.applied(2) == 0);
     lab.until("the follower has everything", |lab| {
         lab.applied(2) == lab.applied(1)
     });
     assert_eq!(lab.sent_snapshots.len(), 1, "{:?}", lab.sent_snapshots);
-    // Then the log is short again.
+    // Afterwards the log is compacted again.
     lab.fill(1, 200);
-    let kept = lab.log_length(1);
-    assert!(kept < 150, "{kept} entries");
+    let retained = lab.log_length(1);
+    assert!(retained < 150, "{retained} entries");
 }
 
 #[test]
-fn nothing_is_kept_for_a_follower_that_is_gone() {
-    let mut lab = Lab::founded();
+fn retains_nothing_for_dead_follower() {
+    let mut lab = Lab::bootstrapped();
     lab.snapshot_ticks = 100;
     lab.start(2);
     lab.change(1, MemberChange::AddLearner(2)).unwrap();
@@ -33,6 +33,6 @@ fn nothing_is_kept_for_a_follower_that_is_gone() {
     lab.kill(2);
     lab.tick(700);
     lab.fill(1, 200);
-    let kept = lab.log_length(1);
-    assert!(kept < 150, "{kept} entries");
+    let retained = lab.log_length(1);
+    assert!(retained < 150, "{retained} entries");
 }

@@ -1,39 +1,39 @@
-//! Where each member is reached: by the store, and by what the member itself said when it connected.
+//! The address of each member, from the store and from what the member advertised when it connected.
 //!
-//! A member that has moved says so with its next connection, which needs no leader; the store follows. Before a new member
-//! has a store, what it is told by those who connect is all it has.
+//! A member that has moved advertises its new address on its next connection, which needs no leader; the
+//! store is updated later. A new member without a store knows only the advertised addresses.
 
 use shoal_core::store::StoreView;
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::sync::watch;
 
-/// Shared by everyone who reaches other managers; cheap to clone.
+/// The shared address book of the managers. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Addresses(Arc<watch::Sender<Book>>);
+pub(crate) struct ManagerAddresses(Arc<watch::Sender<AddressBook>>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Book {
-    /// This member, by its own word.
+struct AddressBook {
+    /// This member's Raft id and configured address.
     own: Option<(u64, String)>,
-    /// By Raft id. The store of a member that starts, or is far behind, may say where another one was long ago.
+    /// Addresses by Raft id. They may be outdated on a member that is starting or far behind.
     stored: BTreeMap<u64, String>,
-    heard: BTreeMap<u64, String>,
+    advertised: BTreeMap<u64, String>,
 }
 
-impl Book {
+impl AddressBook {
     fn address(&self, member: u64) -> Option<&String> {
         let own = self.own.as_ref().filter(|(own, _)| *own == member);
-        let heard = own.map(|(_, address)| address).or(self.heard.get(&member));
-        heard.or(self.stored.get(&member))
+        let preferred = own.map(|(_, address)| address).or(self.advertised.get(&member));
+        preferred.or(self.stored.get(&member))
     }
 }
 
-impl Addresses {
-    pub(crate) fn of(&self, member: u64) -> Option<String> {
+impl ManagerAddresses {
+    pub(crate) fn get(&self, member: u64) -> Option<String> {
         self.0.borrow().address(member).cloned()
     }
 
-    /// Every member's that is known, by Raft id.
+    /// Returns all known addresses by Raft id.
     pub(crate) fn all(&self) -> BTreeMap<u64, String> {
         let book = self.0.borrow();
         let own = book.own.iter().map(|(member, _)| member);
@@ -43,12 +43,12 @@ impl Addresses {
             .collect()
     }
 
-    /// This member is there, whatever the store says.
-    pub(crate) fn own(&self, member: u64, address: String) {
+    /// Sets this member's address, overriding the store.
+    pub(crate) fn set_own(&self, member: u64, address: String) {
         self.change(|book| book.own = Some((member, address)));
     }
 
-    pub(crate) fn store_says(&self, view: &StoreView) {
+    pub(crate) fn update_from_store(&self, view: &StoreView) {
         let managers = view.nodes().filter_map(|node| node.manager.as_ref());
         let stored = managers
             .filter(|manager| !manager.address.is_empty())
@@ -57,30 +57,31 @@ impl Addresses {
         self.change(|book| book.stored = stored);
     }
 
-    pub(crate) fn heard(&self, member: u64, address: String) {
-        self.change(|book| drop(book.heard.insert(member, address)));
+    pub(crate) fn set_advertised(&self, member: u64, address: String) {
+        self.change(|book| drop(book.advertised.insert(member, address)));
     }
 
-    /// Nobody answers there: if the store says something else, that is tried next.
-    pub(super) fn failed(&self, member: u64, address: Option<&str>) {
+    /// Forgets an advertised address that is unreachable, so that the stored one is tried next.
+    pub(super) fn mark_unreachable(&self, member: u64, address: Option<&str>) {
         self.change(|book| {
-            if book.heard.get(&member).map(String::as_str) == address {
-                book.heard.remove(&member);
+            if book.advertised.get(&member).map(String::as_str) == address {
+                book.advertised.remove(&member);
             }
         });
     }
 
-    /// Waits until the member has another address than `address`, or this member moves. Either ends their connections.
+    /// Waits until the member's address differs from `address` or this member's own address changes. Either
+    /// invalidates their connections.
     pub(crate) async fn changed_from(&self, member: u64, address: Option<&str>) {
         let mut book = self.0.subscribe();
         let own = book.borrow().own.clone();
         let moved =
             book.wait_for(|book| book.address(member).map(String::as_str) != address || book.own != own);
-        // The sender is `self`: it does not end before this.
+        // This cannot fail, because `self` holds the sender.
         drop(moved.await);
     }
 
-    fn change(&self, change: impl FnOnce(&mut Book)) {
+    fn change(&self, change: impl FnOnce(&mut AddressBook)) {
         self.0.send_if_modified(|book| {
             let before = book.clone();
             change(book);
@@ -94,24 +95,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_members_own_word_counts_until_nobody_answers_there() {
-        let addresses = Addresses::default();
+    fn advertised_address_wins_until_unreachable() {
+        let addresses = ManagerAddresses::default();
         let stored = |address: &str| {
             let entry = (1, address.to_owned());
             addresses.change(|book| book.stored = [entry].into());
         };
-        let found = || addresses.of(1).unwrap_or_default();
+        let found = || addresses.get(1).unwrap_or_default();
         assert_eq!(found(), "");
-        addresses.heard(1, "b:1".to_owned());
+        addresses.set_advertised(1, "b:1".to_owned());
         stored("a:1");
         assert_eq!(found(), "b:1", "the store was read late");
-        addresses.failed(1, Some("a:1"));
+        addresses.mark_unreachable(1, Some("a:1"));
         assert_eq!(found(), "b:1");
         stored("c:1");
-        addresses.failed(1, Some("b:1"));
+        addresses.mark_unreachable(1, Some("b:1"));
         assert_eq!(found(), "c:1");
-        addresses.own(2, "d:1".to_owned());
-        addresses.heard(2, "e:1".to_owned());
+        addresses.set_own(2, "d:1".to_owned());
+        addresses.set_advertised(2, "e:1".to_owned());
         assert_eq!(
             addresses.all(),
             [(1, "c:1".to_owned()), (2, "d:1".to_owned())].into()

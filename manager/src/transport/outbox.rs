@@ -1,7 +1,7 @@
-//! What the machine sends to other members, on its way to their connections.
+//! Queues of outgoing messages from the state machine to other members.
 //!
-//! Putting a message in never waits: a queue that is full loses its oldest message, and its reader hears of that. Raft sends
-//! again what matters.
+//! Enqueuing never blocks. A full queue drops its oldest message and notifies its reader. Raft resends
+//! whatever is still needed.
 
 use raft::eraftpb::{Message, MessageType};
 use shoal_machine::PeerMessage;
@@ -11,22 +11,22 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// Heartbeats, votes and answers: more than a second of them is worth nothing.
-const MOST_URGENT: usize = 1024;
+/// The queue limit for heartbeats, votes and responses. They are useless after about a second.
+const MAX_URGENT: usize = 1024;
 
-/// Entries come in messages of up to 1 MiB, of which Raft has 64 on their way at most.
-const MOST_ENTRIES: usize = 64;
+/// The queue limit for appends. Each is up to 1 MiB, and Raft has at most 64 in flight.
+const MAX_APPENDS: usize = 64;
 
-/// Appends that wait are joined up to this size, which is also that of the largest that Raft makes of small entries.
-const JOINED_BYTES: usize = 1 << 20;
+/// Queued appends are merged up to this size, which is also Raft's limit for a batch of small entries.
+const MAX_MERGED_BYTES: usize = 1 << 20;
 
-/// Raft sends a member one snapshot at a time; an earlier leader's may still be waiting.
-const MOST_SNAPSHOTS: usize = 2;
+/// Raft sends a member one snapshot at a time, but one from an earlier term may still be queued.
+const MAX_SNAPSHOTS: usize = 2;
 
-/// Heartbeats and reports of workers: the bound on sessions' own queues makes more of them useless.
-const MOST_PEER: usize = 4096;
+/// The queue limit for worker heartbeats and reports. The sessions' own queue limits make more pointless.
+const MAX_PEER_MESSAGES: usize = 4096;
 
-/// Cheap to clone. Messages for a member wait in its mailbox.
+/// The outgoing mailboxes, one per member. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outbox(Arc<Inner>);
 
@@ -39,11 +39,11 @@ struct Inner {
 #[derive(Debug, Default)]
 struct Mailboxes {
     all: BTreeMap<u64, Arc<Mailbox>>,
-    /// Nobody empties these yet.
+    /// Mailboxes that have no sender task yet.
     new: Vec<Arc<Mailbox>>,
 }
 
-/// Messages for one member, by kind: none of them waits behind one of another.
+/// The messages for one member, in separate queues so that no kind delays another.
 #[derive(Debug)]
 pub(super) struct Mailbox {
     pub(super) member: u64,
@@ -57,10 +57,10 @@ impl Mailbox {
     fn new(member: u64) -> Self {
         Self {
             member,
-            urgent: Queue::new(MOST_URGENT),
-            entries: Queue::new(MOST_ENTRIES),
-            snapshots: Queue::new(MOST_SNAPSHOTS),
-            peer: Queue::new(MOST_PEER),
+            urgent: Queue::new(MAX_URGENT),
+            entries: Queue::new(MAX_APPENDS),
+            snapshots: Queue::new(MAX_SNAPSHOTS),
+            peer: Queue::new(MAX_PEER_MESSAGES),
         }
     }
 }
@@ -71,9 +71,10 @@ impl Outbox {
             let mailbox = self.mailbox(message.to);
             let queue = match message.get_msg_type() {
                 MessageType::MsgSnapshot => &mailbox.snapshots,
-                // Also without entries: one that came before those that it follows would be refused, and all be sent again.
+                // Empty appends go here too: one that overtook its predecessors would be rejected and cause a
+                // resend.
                 MessageType::MsgAppend => {
-                    mailbox.entries.push_or_join(message, join);
+                    mailbox.entries.push_or_merge(message, merge_appends);
                     continue;
                 }
                 _ => &mailbox.urgent,
@@ -82,11 +83,11 @@ impl Outbox {
         }
     }
 
-    pub(crate) fn tell(&self, to: u64, message: PeerMessage) {
+    pub(crate) fn send_peer(&self, to: u64, message: PeerMessage) {
         self.mailbox(to).peer.push(message);
     }
 
-    /// The next member that has a mailbox for the first time.
+    /// Waits for the next newly created mailbox.
     pub(super) async fn next_mailbox(&self) -> Arc<Mailbox> {
         loop {
             let new = self.lock().new.pop();
@@ -110,22 +111,22 @@ impl Outbox {
         mailbox
     }
 
-    /// Every change under the lock is an insertion, whole whatever its holder did next.
+    /// Locks the mailboxes. Ignoring poisoning is safe: each update is an insertion.
     fn lock(&self) -> MutexGuard<'_, Mailboxes> {
         self.0.mailboxes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Puts an append's entries and commit into the one before it, if it continues that: a member writes and answers both at once.
-/// Gives the append back if it does not.
-fn join(before: &mut Message, mut next: Message) -> Option<Message> {
+/// Merges `next` into `before` if it continues it, so that the follower writes and acknowledges both at once.
+/// Otherwise returns `next`.
+fn merge_appends(before: &mut Message, mut next: Message) -> Option<Message> {
     let end = match before.entries.last() {
         Some(entry) => (entry.index, entry.term),
         None => (before.index, before.log_term),
     };
     let size = |message: &Message| -> usize { message.entries.iter().map(|entry| entry.data.len()).sum() };
     let continues = before.term == next.term && end == (next.index, next.log_term);
-    if !continues || (!next.entries.is_empty() && size(before) + size(&next) > JOINED_BYTES) {
+    if !continues || (!next.entries.is_empty() && size(before) + size(&next) > MAX_MERGED_BYTES) {
         return Some(next);
     }
     before.entries.append(&mut next.entries);
@@ -137,36 +138,36 @@ fn join(before: &mut Message, mut next: Message) -> Option<Message> {
 #[derive(Debug)]
 pub(super) struct Queue<T> {
     items: Mutex<VecDeque<T>>,
-    most: usize,
+    capacity: usize,
     filled: Notify,
-    lost: Notify,
+    overflowed: Notify,
 }
 
 impl<T> Queue<T> {
-    fn new(most: usize) -> Self {
+    fn new(capacity: usize) -> Self {
         Self {
             items: Mutex::default(),
-            most,
+            capacity,
             filled: Notify::new(),
-            lost: Notify::new(),
+            overflowed: Notify::new(),
         }
     }
 
     fn push(&self, item: T) {
-        self.push_or_join(item, |_, item| Some(item));
+        self.push_or_merge(item, |_, item| Some(item));
     }
 
-    /// `join` puts an item into the last one that waits, or gives it back.
-    fn push_or_join(&self, item: T, join: fn(&mut T, T) -> Option<T>) {
+    /// Pushes an item, unless `merge` absorbs it into the last queued one.
+    fn push_or_merge(&self, item: T, merge: fn(&mut T, T) -> Option<T>) {
         let mut items = self.lock();
-        let left = match items.back_mut() {
-            Some(last) => join(last, item),
+        let unmerged = match items.back_mut() {
+            Some(last) => merge(last, item),
             None => Some(item),
         };
-        let Some(item) = left else { return };
-        if items.len() >= self.most {
+        let Some(item) = unmerged else { return };
+        if items.len() >= self.capacity {
             items.pop_front();
-            self.lost.notify_one();
+            self.overflowed.notify_one();
         }
         items.push_back(item);
         drop(items);
@@ -183,16 +184,16 @@ impl<T> Queue<T> {
         }
     }
 
-    /// Waits until there is something to take.
-    pub(super) async fn filled(&self) {
+    /// Waits until the queue is not empty.
+    pub(super) async fn wait_non_empty(&self) {
         while self.lock().is_empty() {
             self.filled.notified().await;
         }
     }
 
-    /// Waits until a message was lost because nobody took it in time.
-    pub(super) async fn lost(&self) {
-        self.lost.notified().await;
+    /// Waits until a message is dropped because the queue overflowed.
+    pub(super) async fn wait_overflow(&self) {
+        self.overflowed.notified().await;
     }
 
     pub(super) fn clear(&self) {
@@ -209,13 +210,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_full_queue_loses_its_oldest_and_says_so() {
+    async fn full_queue_drops_oldest_and_notifies() {
         let queue = Queue::new(2);
         for item in 1..=3 {
             queue.push(item);
         }
-        queue.lost().await;
-        queue.filled().await;
+        queue.wait_overflow().await;
+        queue.wait_non_empty().await;
         assert_eq!((queue.pop().await, queue.pop().await), (2, 3));
         queue.push(4);
         queue.clear();
@@ -253,7 +254,7 @@ mod tests {
         );
     }
 
-    /// An append of term 3 after the entry at `after`, of term 3 as well.
+    /// Returns an append of term 3 that follows the entry at `after`, also of term 3.
     fn append(after: u64, sizes: &[usize], commit: u64) -> Message {
         let entry = |(index, size): (u64, &usize)| raft::eraftpb::Entry {
             index,
@@ -275,17 +276,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn appends_that_continue_each_other_wait_as_one_and_keep_their_order() {
-        let large = JOINED_BYTES;
+    async fn merges_contiguous_appends_in_order() {
+        let large = MAX_MERGED_BYTES;
         let outbox = Outbox::default();
         outbox.send(vec![
             append(4, &[10], 2),
             append(5, &[10, 10], 3),
-            // Only the commit is new.
+            // Only the commit index is new.
             append(7, &[], 5),
-            // Sent again from an earlier entry on.
+            // A resend from an earlier entry.
             append(5, &[10], 5),
-            // Too large for one message.
+            // Too large to merge.
             append(6, &[large], 6),
             append(7, &[], 7),
         ]);

@@ -1,12 +1,12 @@
-//! `Raft`: what other members' machines send, handed to this one's.
+//! The `Raft` service: passes messages from other members to the local state machine.
 //!
-//! Each message names the Raft id of its sender, which must be that of the node that the certificate names, as far as this
-//! member's store knows. Whoever is removed meanwhile is cut off within a second.
+//! Each message carries its sender's Raft id, which must not belong to a different node than the
+//! certificate's, according to the local store. A removed node is cut off within a second.
 
-use super::{ADDRESS, Addresses, RAFT_ID, wire::from_wire};
+use super::{ADDRESS_HEADER, ManagerAddresses, RAFT_ID_HEADER, wire::from_wire};
 use crate::{
-    access::{Caller, Guard, caller_node},
-    driver::{Handle, WriteError},
+    access::{AccessGuard, Caller, caller_node},
+    driver::{DriverHandle, WriteError},
 };
 use raft::eraftpb::Message;
 use shoal_api::{
@@ -22,37 +22,37 @@ use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-/// How long a sender is believed without asking the store again.
-const CHECK_AGAIN: Duration = Duration::from_secs(1);
+/// How long a sender's authorization is cached.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The state of a cluster of a million tasks. More would not fit the memory of a manager.
+/// Maximum snapshot size: the state of about a million tasks. More would not fit in a manager's memory.
 const MAX_SNAPSHOT_BYTES: u64 = 2 << 30;
 
 #[derive(Debug)]
 pub(crate) struct RaftService {
     pub(crate) cluster: ClusterId,
-    pub(crate) handle: Handle,
-    pub(crate) guard: Guard,
-    pub(crate) addresses: Addresses,
-    /// Ends streams once the driver has ended: until then they carry what handing over leadership needs.
+    pub(crate) handle: DriverHandle,
+    pub(crate) guard: AccessGuard,
+    pub(crate) addresses: ManagerAddresses,
+    /// Ends the streams after the driver has exited. Until then they are needed for the leadership handover.
     pub(crate) shutdown: CancellationToken,
 }
 
-/// Who sends on one stream.
-struct Sender {
-    guard: Guard,
-    handle: Handle,
+/// The authenticated sender of one stream.
+struct RaftPeer {
+    guard: AccessGuard,
+    handle: DriverHandle,
     caller: Caller,
     node: NodeId,
     path: &'static str,
-    /// The Raft id that it was last seen to have.
+    /// The last verified Raft id and the time of that check.
     checked: Option<(u64, Instant)>,
 }
 
-impl Sender {
+impl RaftPeer {
     fn check(&mut self, raft_id: u64) -> Result<(), Status> {
-        let lately = |(id, at): (u64, Instant)| id == raft_id && at.elapsed() < CHECK_AGAIN;
-        if self.checked.is_some_and(lately) {
+        let is_recent = |(id, at): (u64, Instant)| id == raft_id && at.elapsed() < RECHECK_INTERVAL;
+        if self.checked.is_some_and(is_recent) {
             return Ok(());
         }
         self.guard
@@ -63,32 +63,33 @@ impl Sender {
                 "Raft id {raft_id} belongs to node {owner}, not to node {}",
                 self.node
             );
-            return Err(status(Details::of(ErrorCode::Forbidden, message)));
+            return Err(status(Details::new(ErrorCode::Forbidden, message)));
         }
         self.checked = Some((raft_id, Instant::now()));
         Ok(())
     }
 }
 
-/// The node that has this Raft id, if it is another one. A new member's is not known until it has caught up.
+/// Returns the node that owns this Raft id if it is not `node`. A new member does not know the owners until
+/// it has caught up.
 fn other_owner(view: &StoreView, node: &NodeId, raft_id: u64) -> Option<NodeId> {
-    let has_it = |manager: &shoal_core::model::ManagerStatus| manager.raft_id == raft_id;
+    let has_raft_id = |manager: &shoal_core::model::ManagerStatus| manager.raft_id == raft_id;
     let mut owners = view
         .nodes()
-        .filter(|other| other.manager.as_ref().is_some_and(has_it));
+        .filter(|other| other.manager.as_ref().is_some_and(has_raft_id));
     owners
         .find(|owner| owner.id != *node)
         .map(|owner| owner.id.clone())
 }
 
 impl RaftService {
-    fn sender<T>(&self, request: &Request<T>, path: &'static str) -> Result<Sender, Status> {
+    fn sender<T>(&self, request: &Request<T>, path: &'static str) -> Result<RaftPeer, Status> {
         let caller = request.extensions().get::<Caller>().cloned();
         let (Some(caller), Some(node)) = (caller, caller_node(request.extensions())) else {
-            let message = "only a manager sends Raft messages";
-            return Err(status(Details::of(ErrorCode::Forbidden, message)));
+            let message = "only a manager can send Raft messages";
+            return Err(status(Details::new(ErrorCode::Forbidden, message)));
         };
-        let mut sender = Sender {
+        let mut sender = RaftPeer {
             guard: self.guard.clone(),
             handle: self.handle.clone(),
             caller,
@@ -97,15 +98,17 @@ impl RaftService {
             checked: None,
         };
         let text = |key| request.metadata().get(key).and_then(|value| value.to_str().ok());
-        if let (Some(raft_id), Some(address)) = (text(RAFT_ID).and_then(|id| id.parse().ok()), text(ADDRESS))
-        {
+        if let (Some(raft_id), Some(address)) = (
+            text(RAFT_ID_HEADER).and_then(|id| id.parse().ok()),
+            text(ADDRESS_HEADER),
+        ) {
             sender.check(raft_id)?;
-            self.addresses.heard(raft_id, address.to_owned());
+            self.addresses.set_advertised(raft_id, address.to_owned());
         }
         Ok(sender)
     }
 
-    /// The next message; `None` at the end, and when this manager has stopped.
+    /// Returns the next message, or `None` if the stream has ended or this manager has stopped.
     async fn next<T>(&self, messages: &mut Streaming<T>) -> Result<Option<T>, Status> {
         tokio::select! {
             () = self.shutdown.cancelled() => Ok(None),
@@ -113,15 +116,15 @@ impl RaftService {
         }
     }
 
-    async fn hand_over(&self, input: Input) -> Result<(), Status> {
-        let handed = self.handle.member_input(input).await;
-        handed.map_err(|error: WriteError| Status::unavailable(error.to_string()))
+    async fn deliver(&self, input: Input) -> Result<(), Status> {
+        let result = self.handle.member_input(input).await;
+        result.map_err(|error: WriteError| Status::unavailable(error.to_string()))
     }
 
-    /// A message with its snapshot, put together again.
-    async fn snapshot(
+    /// Reassembles a snapshot message from its chunks.
+    async fn receive_snapshot(
         &self,
-        sender: &mut Sender,
+        sender: &mut RaftPeer,
         chunks: &mut Streaming<RaftSnapshotChunk>,
     ) -> Result<Message, Status> {
         let first = self.next(chunks).await?.unwrap_or_default();
@@ -132,10 +135,10 @@ impl RaftService {
         sender.check(message.from)?;
         if first.total > MAX_SNAPSHOT_BYTES {
             let message = format!(
-                "a state of {} bytes; at most {MAX_SNAPSHOT_BYTES} are taken",
+                "the snapshot has {} bytes; the limit is {MAX_SNAPSHOT_BYTES}",
                 first.total
             );
-            return Err(status(Details::of(ErrorCode::TooLarge, message)));
+            return Err(status(Details::new(ErrorCode::TooLarge, message)));
         }
         let total = usize::try_from(first.total).unwrap_or(usize::MAX);
         let mut data = first.data.to_vec();
@@ -163,7 +166,7 @@ impl Raft for RaftService {
         while let Some(envelope) = self.next(&mut messages).await? {
             let message = raft_message(&self.cluster, &envelope)?;
             sender.check(message.from)?;
-            self.hand_over(Input::Raft(Box::new(message))).await?;
+            self.deliver(Input::Raft(Box::new(message))).await?;
         }
         Ok(Response::new(RaftSendResponse {}))
     }
@@ -173,8 +176,10 @@ impl Raft for RaftService {
         request: Request<Streaming<RaftSnapshotChunk>>,
     ) -> Result<Response<RaftSendResponse>, Status> {
         let mut sender = self.sender(&request, "/shoal.v1.Raft/SendSnapshot")?;
-        let message = self.snapshot(&mut sender, &mut request.into_inner()).await?;
-        self.hand_over(Input::Raft(Box::new(message))).await?;
+        let message = self
+            .receive_snapshot(&mut sender, &mut request.into_inner())
+            .await?;
+        self.deliver(Input::Raft(Box::new(message))).await?;
         Ok(Response::new(RaftSendResponse {}))
     }
 
@@ -189,7 +194,7 @@ impl Raft for RaftService {
             sender.check(from)?;
             if let Some(message) = from_wire(envelope)? {
                 let message = Box::new(message);
-                self.hand_over(Input::Peer { from, message }).await?;
+                self.deliver(Input::Peer { from, message }).await?;
             }
         }
         Ok(Response::new(RaftSendResponse {}))

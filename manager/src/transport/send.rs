@@ -1,14 +1,14 @@
-//! One other member's connections: one for each kind of message, so that a large one delays no heartbeat.
+//! The connections to one other member: one per kind of message, so that a large message delays no heartbeat.
 //!
-//! A connection is opened when there is something to send, and again when it breaks or the member has moved. What could not be
-//! sent is thrown away: Raft hears that the member is unreachable, and sends anew what matters.
+//! A connection is opened on demand, and reopened when it breaks or the member moves. Unsent messages are
+//! discarded: Raft is notified that the member is unreachable and resends whatever is still needed.
 
 use super::{
-    ADDRESS, RAFT_ID, Transport,
+    ADDRESS_HEADER, RAFT_ID_HEADER, Transport,
     outbox::{Mailbox, Queue},
     wire::to_wire,
 };
-use crate::access::{EPOCH, epoch_of};
+use crate::access::{EPOCH_HEADER, parse_epoch};
 use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt as _};
 use raft::eraftpb::Message;
@@ -22,16 +22,17 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
 use tonic::{Request, metadata::MetadataValue, transport::Channel};
 
-/// Longer than three round trips across the world. A member that is back is found by the next try.
-const CONNECT: Duration = Duration::from_secs(2);
+/// The connect timeout. Longer than three intercontinental round trips. A member that comes back is reached
+/// by the next attempt.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Between tries to reach a member: a fraction of an election.
-const RETRY: Duration = Duration::from_millis(100);
+/// The delay between connection attempts: a fraction of an election timeout.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Large enough to fill a link, small enough to share it.
+/// Large enough to saturate a link, small enough to share it.
 const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
 
-/// A kind of message that has a connection of its own.
+/// A kind of message with its own connection.
 #[derive(Clone, Copy, Debug)]
 enum Lane {
     Urgent,
@@ -40,17 +41,17 @@ enum Lane {
 }
 
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct MemberLink {
     transport: Transport,
     mailbox: Arc<Mailbox>,
 }
 
-impl Link {
+impl MemberLink {
     pub(super) fn new(transport: Transport, mailbox: Arc<Mailbox>) -> Self {
         Self { transport, mailbox }
     }
 
-    pub(super) async fn keep_sending(self: Arc<Self>) {
+    pub(super) async fn run(self: Arc<Self>) {
         tokio::join!(
             self.serve(Lane::Urgent),
             self.serve(Lane::Entries),
@@ -62,31 +63,31 @@ impl Link {
     async fn serve(&self, lane: Lane) {
         let (member, addresses) = (self.mailbox.member, &self.transport.addresses);
         loop {
-            self.filled(lane).await;
-            let address = addresses.of(member);
+            self.wait_non_empty(lane).await;
+            let address = addresses.get(member);
             let reason = tokio::select! {
                 () = addresses.changed_from(member, address.as_deref()) => {
-                    tracing::debug!(member, ?address, "a manager has moved");
+                    tracing::debug!(member, ?address, "manager address changed");
                     continue;
                 }
                 reason = self.send(lane, address.as_deref()) => reason,
                 never = self.report_losses(lane) => match never {},
             };
-            tracing::debug!(member, ?lane, ?address, reason, "a manager cannot be reached");
-            addresses.failed(member, address.as_deref());
+            tracing::debug!(member, ?lane, ?address, reason, "manager is unreachable");
+            addresses.mark_unreachable(member, address.as_deref());
             self.clear(lane);
             self.report(Input::Unreachable { member }).await;
-            sleep(RETRY).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// Sends until it cannot; returns why.
+    /// Sends messages until the stream fails, and returns the reason.
     async fn send(&self, lane: Lane, address: Option<&str>) -> String {
         let mut client = match self.connect(address).await {
             Ok(client) => client,
             Err(reason) => return reason,
         };
-        let ended = match lane {
+        let result = match lane {
             Lane::Urgent => {
                 client
                     .send(self.request(self.envelopes(|mailbox| &mailbox.urgent)))
@@ -97,12 +98,12 @@ impl Link {
                     .send(self.request(self.envelopes(|mailbox| &mailbox.entries)))
                     .await
             }
-            Lane::Peer => client.tell(self.request(self.tellings())).await,
+            Lane::Peer => client.tell(self.request(self.peer_envelopes())).await,
         };
-        match ended {
-            Ok(_) => "it stops".to_owned(),
+        match result {
+            Ok(_) => "the manager is stopping".to_owned(),
             Err(status) => {
-                if let Some(epoch) = epoch_of(status.metadata().as_ref()) {
+                if let Some(epoch) = parse_epoch(status.metadata().as_ref()) {
                     self.report(Input::NewerEpoch { epoch }).await;
                 }
                 status.message().to_owned()
@@ -112,15 +113,15 @@ impl Link {
 
     async fn connect(&self, address: Option<&str>) -> Result<RaftClient<Channel>, String> {
         let address = address.ok_or("its address is not known yet")?;
-        let connecting = timeout(CONNECT, self.transport.managers.connect_to(address));
+        let connecting = timeout(CONNECT_TIMEOUT, self.transport.managers.connect_to(address));
         let connection = connecting
             .await
-            .map_err(|_elapsed| format!("no answer within {} s", CONNECT.as_secs()))?
-            .map_err(|error| error.explained())?;
+            .map_err(|_elapsed| format!("no answer within {} s", CONNECT_TIMEOUT.as_secs()))?
+            .map_err(|error| error.full_message())?;
         Ok(RaftClient::new(connection.channel).max_encoding_message_size(MAX_MESSAGE_BYTES))
     }
 
-    /// The messages of a queue, as they come.
+    /// Returns a stream of the messages in a queue.
     fn envelopes(
         &self,
         queue: fn(&Mailbox) -> &Queue<Message>,
@@ -132,7 +133,7 @@ impl Link {
         })
     }
 
-    fn tellings(&self) -> impl Stream<Item = shoal_api::v1::PeerEnvelope> + Send + 'static {
+    fn peer_envelopes(&self) -> impl Stream<Item = shoal_api::v1::PeerEnvelope> + Send + 'static {
         let from = self.transport.raft_id;
         stream::unfold(Arc::clone(&self.mailbox), move |mailbox| async move {
             let envelope = to_wire(from, mailbox.peer.pop().await);
@@ -140,19 +141,19 @@ impl Link {
         })
     }
 
-    /// Says who sends, of which epoch its state is, and where an answer reaches it.
+    /// Wraps a message in a request with this member's Raft id, epoch and address.
     fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         let raft_id = self.transport.raft_id;
         let metadata = request.metadata_mut();
-        metadata.insert(RAFT_ID, MetadataValue::from(raft_id));
+        metadata.insert(RAFT_ID_HEADER, MetadataValue::from(raft_id));
         let view = self.transport.handle.view();
         if view.cluster().is_some() {
-            metadata.insert(EPOCH, MetadataValue::from(view.epoch()));
+            metadata.insert(EPOCH_HEADER, MetadataValue::from(view.epoch()));
         }
-        let own = self.transport.addresses.of(raft_id);
+        let own = self.transport.addresses.get(raft_id);
         if let Some(address) = own.and_then(|address| address.parse().ok()) {
-            metadata.insert(ADDRESS, address);
+            metadata.insert(ADDRESS_HEADER, address);
         }
         request
     }
@@ -164,16 +165,16 @@ impl Link {
             let index = message.get_snapshot().get_metadata().index;
             let sent = self.send_snapshot(message).await;
             match &sent {
-                Ok(()) => tracing::info!(member, index, "a manager was sent the whole state"),
-                Err(reason) => tracing::warn!(member, index, reason, "a manager could not be sent the state"),
+                Ok(()) => tracing::info!(member, index, "sent snapshot to manager"),
+                Err(reason) => tracing::warn!(member, index, reason, "cannot send snapshot to manager"),
             }
-            let arrived = sent.is_ok();
-            self.report(Input::SnapshotSent { member, arrived }).await;
+            let delivered = sent.is_ok();
+            self.report(Input::SnapshotSent { member, delivered }).await;
         }
     }
 
     async fn send_snapshot(&self, mut message: Message) -> Result<(), String> {
-        let address = self.transport.addresses.of(self.mailbox.member);
+        let address = self.transport.addresses.get(self.mailbox.member);
         let mut client = self.connect(address.as_deref()).await?;
         let data = message
             .snapshot
@@ -193,15 +194,15 @@ impl Link {
             }
         });
         let chunks = stream::iter([first]).chain(stream::iter(parts));
-        let answer = client.send_snapshot(self.request(chunks)).await;
-        answer.map(drop).map_err(|status| status.message().to_owned())
+        let response = client.send_snapshot(self.request(chunks)).await;
+        response.map(drop).map_err(|status| status.message().to_owned())
     }
 
-    async fn filled(&self, lane: Lane) {
+    async fn wait_non_empty(&self, lane: Lane) {
         match lane {
-            Lane::Urgent => self.mailbox.urgent.filled().await,
-            Lane::Entries => self.mailbox.entries.filled().await,
-            Lane::Peer => self.mailbox.peer.filled().await,
+            Lane::Urgent => self.mailbox.urgent.wait_non_empty().await,
+            Lane::Entries => self.mailbox.entries.wait_non_empty().await,
+            Lane::Peer => self.mailbox.peer.wait_non_empty().await,
         }
     }
 
@@ -213,20 +214,20 @@ impl Link {
         }
     }
 
-    /// A connection that is too slow loses messages although it does not break.
+    /// Reports queue overflows as unreachability. A slow connection loses messages without breaking.
     async fn report_losses(&self, lane: Lane) -> Infallible {
         loop {
             match lane {
-                Lane::Urgent => self.mailbox.urgent.lost().await,
-                Lane::Entries => self.mailbox.entries.lost().await,
-                Lane::Peer => self.mailbox.peer.lost().await,
+                Lane::Urgent => self.mailbox.urgent.wait_overflow().await,
+                Lane::Entries => self.mailbox.entries.wait_overflow().await,
+                Lane::Peer => self.mailbox.peer.wait_overflow().await,
             }
             let member = self.mailbox.member;
             self.report(Input::Unreachable { member }).await;
         }
     }
 
-    /// A machine that has stopped needs no reports.
+    /// Reports to the state machine. An error means that it has stopped and is ignored.
     async fn report(&self, input: Input) {
         drop(self.transport.handle.member_input(input).await);
     }

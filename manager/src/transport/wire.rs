@@ -1,6 +1,6 @@
-//! Between the machine's messages to other managers and their form on the wire.
+//! Converts the state machine's peer messages to and from their wire format.
 //!
-//! Both directions; what a newer manager says and this one does not know is left out.
+//! Unknown message kinds from newer managers are ignored.
 
 use shoal_api::{
     convert::{Malformed, reports_from_wire},
@@ -10,7 +10,7 @@ use shoal_core::model::NodeId;
 use shoal_machine::PeerMessage;
 
 pub(super) fn to_wire(from: u64, message: PeerMessage) -> v1::PeerEnvelope {
-    let mut in_force = None;
+    let mut applied_tables = None;
     let message = match message {
         PeerMessage::SessionsOpen(sessions) => Wire::SessionsOpen(v1::SessionsOpen {
             sessions: sessions
@@ -23,7 +23,7 @@ pub(super) fn to_wire(from: u64, message: PeerMessage) -> v1::PeerEnvelope {
         }),
         PeerMessage::Goodbye(node) => Wire::Goodbye(node.to_string()),
         PeerMessage::Heartbeat(node, position) => {
-            in_force = position.map(Into::into);
+            applied_tables = position.map(Into::into);
             Wire::Heartbeat(node.to_string())
         }
         PeerMessage::Reports {
@@ -50,11 +50,11 @@ pub(super) fn to_wire(from: u64, message: PeerMessage) -> v1::PeerEnvelope {
     v1::PeerEnvelope {
         from,
         message: Some(message),
-        in_force,
+        in_force: applied_tables,
     }
 }
 
-/// `None` for a kind of message that a newer manager sends.
+/// Decodes a peer message. Returns `None` for an unknown kind from a newer manager.
 pub(super) fn from_wire(envelope: v1::PeerEnvelope) -> Result<Option<PeerMessage>, Malformed> {
     let Some(message) = envelope.message else {
         return Ok(None);
@@ -63,27 +63,27 @@ pub(super) fn from_wire(envelope: v1::PeerEnvelope) -> Result<Option<PeerMessage
         Wire::SessionsOpen(open) => {
             let sessions = open.sessions.into_iter().map(|session| {
                 let description = session.description.unwrap_or_default();
-                Ok((node(&session.node_id)?, description.try_into()?))
+                Ok((parse_node_id(&session.node_id)?, description.try_into()?))
             });
             PeerMessage::SessionsOpen(sessions.collect::<Result<_, Malformed>>()?)
         }
-        Wire::Goodbye(id) => PeerMessage::Goodbye(node(&id)?),
-        Wire::Heartbeat(id) => PeerMessage::Heartbeat(node(&id)?, envelope.in_force.map(Into::into)),
+        Wire::Goodbye(id) => PeerMessage::Goodbye(parse_node_id(&id)?),
+        Wire::Heartbeat(id) => PeerMessage::Heartbeat(parse_node_id(&id)?, envelope.in_force.map(Into::into)),
         Wire::Reports(reports) => PeerMessage::Reports {
-            node: node(&reports.node_id)?,
+            node: parse_node_id(&reports.node_id)?,
             session: reports.session,
             sequence: reports.sequence,
             reports: reports_from_wire(reports.reports)?,
         },
         Wire::ReportsTaken(taken) => PeerMessage::ReportsTaken {
-            node: node(&taken.node_id)?,
+            node: parse_node_id(&taken.node_id)?,
             session: taken.session,
             sequence: taken.sequence,
         },
     }))
 }
 
-fn node(id: &str) -> Result<NodeId, Malformed> {
+fn parse_node_id(id: &str) -> Result<NodeId, Malformed> {
     id.parse().map_err(|error| Malformed::new("node_id", error))
 }
 
@@ -96,7 +96,7 @@ mod tests {
     };
 
     #[test]
-    fn every_message_comes_out_as_it_went_in() {
+    fn peer_messages_round_trip() {
         let node = NodeId::mint(&mut IdGen::from_number(1));
         let description = NodeDescription {
             hostname: "one".to_owned(),

@@ -4,7 +4,7 @@
 
 use super::page::{Page, count, number};
 use shoal_core::model::{NodeState, TaskState};
-use shoal_manager::driver::Handle;
+use shoal_manager::driver::DriverHandle;
 use std::collections::BTreeMap;
 
 /// All task states, so that a state without tasks is reported as 0.
@@ -25,11 +25,11 @@ const TASK_STATES: [TaskState; 14] = [
     TaskState::Orphaned,
 ];
 
-pub(super) fn add(page: &mut Page, handle: &Handle) {
+pub(super) fn add(page: &mut Page, handle: &DriverHandle) {
     let leads = handle.leader().borrow().established;
     let help = "Whether this manager leads the cluster";
     page.gauge("shoal_manager_leader", help, f64::from(u8::from(leads)));
-    let measures = handle.measures();
+    let measures = handle.metrics();
     let help = "Index up to which the log is committed";
     page.gauge("shoal_raft_committed_index", help, number(measures.committed()));
     let view = handle.view();

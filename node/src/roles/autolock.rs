@@ -12,7 +12,7 @@ use crate::key_file::UnlockKey;
 use crate::router::ManagerRoute;
 use shoal_core::model::Role;
 use shoal_core::store::StoreView;
-use shoal_manager::driver::Handle;
+use shoal_manager::driver::DriverHandle;
 use std::time::Duration;
 use std::{fs, io};
 use tokio::time::{sleep, timeout};
@@ -121,7 +121,7 @@ impl KeyLock {
     }
 
     /// Waits until `apply` has work to do, and returns the desired key.
-    pub(super) async fn changed(&self, manager: Option<Handle>) -> Option<UnlockKey> {
+    pub(super) async fn changed(&self, manager: Option<DriverHandle>) -> Option<UnlockKey> {
         let key_change = async {
             match manager {
                 Some(handle) => wait_for_key_change(&handle, self.desired.as_ref()).await,
@@ -139,7 +139,7 @@ impl KeyLock {
 ///
 /// A manager that replays its log passes through old keys and periods without autolock, so a difference
 /// counts only after the leader has confirmed that the state is current.
-async fn wait_for_key_change(handle: &Handle, known: Option<&UnlockKey>) -> Option<UnlockKey> {
+async fn wait_for_key_change(handle: &DriverHandle, known: Option<&UnlockKey>) -> Option<UnlockKey> {
     let differing = |view: StoreView| {
         let key = UnlockKey::from_cluster(&view.cluster()?.status.unlock_key);
         (key.as_ref() != known).then_some(key)

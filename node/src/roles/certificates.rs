@@ -14,7 +14,7 @@ impl Roles {
         &self,
         request: v1::CheckCertificateRequest,
     ) -> Result<v1::CheckCertificateResponse, Status> {
-        let unavailable = |message: String| status(Details::of(ErrorCode::Unavailable, message));
+        let unavailable = |message: String| status(Details::new(ErrorCode::Unavailable, message));
         let identity = Identity::from_der(&request.certificate);
         let identity = identity.map_err(|error| Malformed::new("certificate", error))?;
         let managers = match self.running.lock().await.as_ref() {

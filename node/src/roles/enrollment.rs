@@ -11,7 +11,7 @@ use crate::interfaces::Interfaces;
 use crate::joining::{JoinSpec, request_identity};
 use crate::routes::host_routes;
 use shoal_core::model::{AddressPools, Role};
-use shoal_manager::{FoundConfig, Manager, PoolsAsked};
+use shoal_manager::{BootstrapConfig, Manager, RequestedPools};
 
 impl Roles {
     /// Creates a cluster on disk with this node as its first member.
@@ -24,13 +24,13 @@ impl Roles {
             .listen
             .or(address::ipv6_listener(self.config.listen, advertise.as_deref()));
         let bound = bind(listen.unwrap_or(self.config.listen)).await?;
-        let created = Manager::bootstrap(FoundConfig {
-            folder: self.config.state("raft"),
+        let created = Manager::bootstrap(BootstrapConfig {
+            dir: self.config.state("raft"),
             spec: spec.cluster,
             address: address::manager_address(advertise.as_deref(), bound.1, address::detect(&[])),
             availability: spec.availability,
             pools: Some(spec.pools)
-                .filter(|requested| *requested != PoolsAsked::default())
+                .filter(|requested| *requested != RequestedPools::default())
                 .unwrap_or_else(|| self.config.pools.clone()),
             routes: host_routes(),
         })

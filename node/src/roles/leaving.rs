@@ -143,7 +143,7 @@ impl Roles {
         let listener = self.manager_host().listen(&identity.membership).await?;
         *running = Some(self.start(identity, Some(listener)).await?);
         let recovered = recovered?;
-        tracing::warn!(epoch = recovered.epoch, demoted = ?recovered.demoted, old = %recovered.old_folder.display(), "recovered the cluster with this node as its only manager");
+        tracing::warn!(epoch = recovered.epoch, demoted = ?recovered.demoted, old = %recovered.old_dir.display(), "recovered the cluster with this node as its only manager");
         Ok(RecoveredCluster {
             cluster,
             epoch: recovered.epoch,

@@ -13,7 +13,7 @@ use crate::router::ManagerRoute;
 use shoal_agent_runtime::Runtime;
 use shoal_api::identity::{JoinToken, LiveCredentials};
 use shoal_manager::StopReason;
-use shoal_manager::driver::{Ended, Handle};
+use shoal_manager::driver::{DriverExit, DriverHandle};
 use shoal_manager::{Discovery, Manager, ManagerConfig, prepare_joining};
 use std::fs;
 use std::io;
@@ -78,7 +78,7 @@ pub(super) struct RunningManager {
     pub(super) failures: u32,
     started_at: Instant,
     shutdown: CancellationToken,
-    ended: JoinHandle<Ended>,
+    ended: JoinHandle<DriverExit>,
 }
 
 /// The reason why a manager stopped or failed to start.
@@ -128,11 +128,11 @@ impl ManagerExit {
 }
 
 impl ExitKind {
-    fn from_ended(ended: &Ended) -> Self {
+    fn from_ended(ended: &DriverExit) -> Self {
         match ended {
-            Ended::Stopped(StopReason::Removed) => Self::Demoted,
-            Ended::Stopped(StopReason::Superseded { .. }) => Self::Superseded,
-            Ended::Stopped(_) | Ended::Storage(_) => Self::Failure,
+            DriverExit::Stopped(StopReason::Removed) => Self::Demoted,
+            DriverExit::Stopped(StopReason::Superseded { .. }) => Self::Superseded,
+            DriverExit::Stopped(_) | DriverExit::Storage(_) => Self::Failure,
         }
     }
 }
@@ -142,13 +142,13 @@ impl ExitKind {
 pub(super) struct ManagerView {
     pub(super) listen: SocketAddr,
     pub(super) discovery: Discovery,
-    handle: Handle,
+    handle: DriverHandle,
     /// The reason why the cluster rejects this manager.
     problem: watch::Receiver<Option<String>>,
 }
 
 impl ManagerView {
-    pub(super) fn handle(&self) -> &Handle {
+    pub(super) fn handle(&self) -> &DriverHandle {
         &self.handle
     }
 
@@ -204,7 +204,7 @@ impl ManagerHost {
     ) -> Result<RunningManager, RolesError> {
         let others = identity.membership.manager_addresses().into_iter();
         let config = ManagerConfig {
-            folder: self.config.state("raft"),
+            dir: self.config.state("raft"),
             credentials: identity.credentials.clone(),
             live: Arc::clone(live),
             address: location.manager_address(listen),
@@ -218,8 +218,8 @@ impl ManagerHost {
         let shutdown = CancellationToken::new();
         let resolver = Arc::new(NodeResolver::new(self.runtime.images().clone()));
         let manager = Manager::start(config, listener, resolver, shutdown.clone()).await?;
-        if timeout(SERVING_TIMEOUT, manager.serving()).await == Ok(false) {
-            return Err(RolesError::Ended(manager.ended().await));
+        if timeout(SERVING_TIMEOUT, manager.wait_until_serving()).await == Ok(false) {
+            return Err(RolesError::Ended(manager.wait().await));
         }
         self.route
             .send_replace(ManagerRoute::Manager(manager.local_routes()));
@@ -237,7 +237,7 @@ impl ManagerHost {
             failures: 0,
             started_at: Instant::now(),
             shutdown,
-            ended: tokio::spawn(manager.ended()),
+            ended: tokio::spawn(manager.wait()),
         })
     }
 

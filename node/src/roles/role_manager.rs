@@ -294,7 +294,10 @@ impl RoleManager {
         let mut listen = None;
         if let ManagerState::Running(manager) = &self.manager {
             listen = Some(manager.view.listen);
-            manager.view.discovery.look_at(membership.manager_addresses());
+            manager
+                .view
+                .discovery
+                .set_candidates(membership.manager_addresses());
         }
         self.managers.set(addresses(membership, listen));
     }

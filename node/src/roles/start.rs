@@ -15,7 +15,7 @@ use shoal_api::call::Managers;
 use shoal_api::identity::LiveCredentials;
 use shoal_api::v1::Node;
 use shoal_core::model::Role;
-use shoal_manager::driver::Handle;
+use shoal_manager::driver::DriverHandle;
 use shoal_worker::dial::Dial;
 use shoal_worker::local::NodeFacts;
 use shoal_worker::network::NodeNetConfig;
@@ -179,7 +179,7 @@ impl RunningRoles {
         }
     }
 
-    pub(super) fn manager(&self) -> Option<Handle> {
+    pub(super) fn manager(&self) -> Option<DriverHandle> {
         match &self.member.borrow().manager {
             ManagerState::Running(manager) => Some(manager.handle().clone()),
             ManagerState::None | ManagerState::Failed(_) => None,

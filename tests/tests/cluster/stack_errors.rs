@@ -29,7 +29,7 @@ const MISTAKES: &[(&str, &str, &str)] = &[
         "  db: { image: 'busybox:1', depends_on: [web] }",
         "which waits for it",
     ),
-    ("hostname: '{{.Node.Color}}'", "", "no such placeholder"),
+    ("hostname: '{{.Node.Color}}'", "", "unknown template field"),
     (
         "configs: [a]",
         "configs: { a: { content: '{{secret \"absent\"}}', template_driver: golang } }",

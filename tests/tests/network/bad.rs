@@ -101,7 +101,7 @@ fn exhausted_network_reports_and_recovers() -> Result<()> {
     host.shoal(&["service", "scale", "-d", &format!("a={all}")])?;
     until("the quarantine to be reported", QUARANTINE_TIMEOUT, || {
         let why = host.shoal(&["service", "why", "a"])?;
-        ensure!(why.contains("is free again in"), "{why}");
+        ensure!(why.contains("becomes available in"), "{why}");
         Ok(())
     })?;
     wait_converged(&host, all, QUARANTINE_TIMEOUT)?;

@@ -7,7 +7,7 @@ use crate::history::{Action, History, Operation};
 use anyhow::{Context, Result, bail};
 use shoal_api::{
     call::Managers,
-    convert::details_of,
+    convert::error_details,
     identity::{Credentials, LiveCredentials},
     v1::{self, ErrorCode, control_client::ControlClient},
 };
@@ -246,7 +246,7 @@ fn value_in(service: Option<&v1::Service>) -> u64 {
 }
 
 fn code(status: &Status) -> ErrorCode {
-    details_of(status).code()
+    error_details(status).code()
 }
 
 fn wall_time() -> WallTime {

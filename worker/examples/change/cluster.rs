@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_core::dispatcher::{
-    NetworkTables, TableEndpoint, TableNetwork, TableService, TableUse, TablesDiff, TaskAssignment,
+    NetworkTables, TableEndpoint, TableNetwork, TableService, TableServiceNetwork, TablesDiff, TaskAssignment,
 };
 use shoal_core::model::{
-    Addresses, Attachment, DesiredState, IdGen, Labels, Meta, NetworkId, NodeId, Restarts, ServiceId, Slot,
-    Task, TaskId, TaskSpec, TaskState, TaskStatus, Timestamp, WallTime,
+    Addresses, Attachment, DesiredState, IdGen, Labels, Meta, NetworkId, NodeId, RestartHistory, ServiceId,
+    Slot, Task, TaskId, TaskSpec, TaskState, TaskStatus, Timestamp, WallTime,
 };
 
 use crate::Outcome;
@@ -45,7 +45,7 @@ pub(crate) fn tables() -> Outcome<NetworkTables> {
         ..NetworkTables::default()
     };
     for service in 0..SERVICES {
-        let network_use = TableUse {
+        let network_use = TableServiceNetwork {
             vip: Some(addresses(vip_number(service))?),
             aliases: Vec::new(),
         };
@@ -109,13 +109,13 @@ fn ended(number: u32) -> TaskAssignment {
             network_container: None,
             generic: Default::default(),
             sequence: 1,
-            restarts: Restarts::default(),
+            restarts: RestartHistory::default(),
             wait: None,
             stop: Default::default(),
         },
         service_name: "service-0".to_owned(),
         stack_name: String::new(),
-        own: false,
+        standalone: false,
         spec: TaskSpec::default(),
         ports: Vec::new(),
         networks: Vec::new(),

@@ -8,7 +8,7 @@ use std::io;
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use shoal_api::call::{CallError, Connection};
-use shoal_api::convert::assignments_parts;
+use shoal_api::convert::split_assignments;
 use shoal_api::limits::MAX_MESSAGE_BYTES;
 use shoal_api::v1::{self, session_down::Down, session_up::Up};
 use shoal_core::dispatcher::{Assignments, Position, TablesDiff, TaskAssignment};
@@ -178,7 +178,7 @@ impl Session {
             removed: Vec::new(),
             tables,
         };
-        for part in assignments_parts(assignments) {
+        for part in split_assignments(assignments) {
             self.send(Down::Assignments(part)).await?;
         }
         Ok(())

@@ -27,7 +27,7 @@ impl LocalService {
     ) -> Result<BuildProgress, Status> {
         let first = request.message().await?.and_then(|first| first.request);
         let Some(Request::Options(options)) = first else {
-            let details = Details::of(
+            let details = Details::new(
                 ErrorCode::Invalid,
                 "the first message of a build must be its options",
             );
@@ -140,7 +140,9 @@ impl LocalService {
                 "cannot name a built image {}: use NAME[:TAG], without a digest",
                 name.familiar()
             );
-            return Err(status(Details::of(ErrorCode::Invalid, message).with_field("tag")));
+            return Err(status(
+                Details::new(ErrorCode::Invalid, message).with_field("tag"),
+            ));
         }
         if !matches!(options.network.as_str(), "" | "default" | "host" | "none") {
             let message = format!(
@@ -149,7 +151,7 @@ impl LocalService {
                 options.network
             );
             return Err(status(
-                Details::of(ErrorCode::Unsupported, message).with_field("network"),
+                Details::new(ErrorCode::Unsupported, message).with_field("network"),
             ));
         }
         let logins = options.logins.into_iter();
@@ -193,7 +195,7 @@ impl LocalService {
                 None => {
                     let message = format!("invalid address {} for host {}", host.address, host.name);
                     Err(status(
-                        Details::of(ErrorCode::Invalid, message).with_field("add-host"),
+                        Details::new(ErrorCode::Invalid, message).with_field("add-host"),
                     ))
                 }
             })

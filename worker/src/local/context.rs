@@ -166,7 +166,7 @@ impl BuildContext {
 }
 
 fn truncated() -> Status {
-    status(Details::of(ErrorCode::Image, "the build context is truncated"))
+    status(Details::new(ErrorCode::Image, "the build context is truncated"))
 }
 
 impl ContextFiles for BuildContext {

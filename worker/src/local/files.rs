@@ -64,7 +64,7 @@ impl LocalService {
     ) -> Result<v1::ContainerPathWriteResponse, Status> {
         let first = request.message().await?.and_then(|first| first.request);
         let Some(Request::Options(options)) = first else {
-            let details = Details::of(
+            let details = Details::new(
                 ErrorCode::Invalid,
                 "the first message of a copy must be its options",
             );
@@ -277,7 +277,7 @@ fn to_status(error: &FilesError) -> Status {
         FilesError::Removed(_) => ErrorCode::InUse,
         FilesError::Disk(_) | FilesError::Snapshot(_) | FilesError::Stopped => ErrorCode::Internal,
     };
-    let mut details = Details::of(code, crate::task_runner::error_chain(error));
+    let mut details = Details::new(code, crate::task_runner::error_chain(error));
     if matches!(
         error,
         FilesError::Missing { .. } | FilesError::NotDirectory { .. } | FilesError::NulInPath

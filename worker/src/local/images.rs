@@ -36,7 +36,7 @@ impl LocalService {
     ) -> Result<Progress, Status> {
         let first = request.message().await?.and_then(|first| first.request);
         let Some(image_import_request::Request::Options(options)) = first else {
-            let details = Details::of(
+            let details = Details::new(
                 ErrorCode::Invalid,
                 "the first message of an import must be its options",
             );
@@ -47,7 +47,7 @@ impl LocalService {
         {
             let message = format!("images can only be imported for this node's platform, linux/{arch}");
             return Err(status(
-                Details::of(ErrorCode::Unsupported, message).with_field("platform"),
+                Details::new(ErrorCode::Unsupported, message).with_field("platform"),
             ));
         }
         let reference = match options.reference.as_str() {
@@ -77,7 +77,7 @@ impl LocalService {
         if !request.platform.is_empty() && request.platform != platform {
             let message = format!("images can only be pulled for this node's platform, {platform}");
             return Err(status(
-                Details::of(ErrorCode::Unsupported, message).with_field("platform"),
+                Details::new(ErrorCode::Unsupported, message).with_field("platform"),
             ));
         }
         let images = self.runtime.images().clone();
@@ -235,7 +235,7 @@ impl LocalService {
         let digest = |field: &str, text: &str| {
             let parsed: Result<Digest, _> = text.parse();
             parsed.map_err(|error| {
-                status(Details::of(ErrorCode::Invalid, error_chain(&error)).with_field(field))
+                status(Details::new(ErrorCode::Invalid, error_chain(&error)).with_field(field))
             })
         };
         let (image, blob) = (digest("image", &request.image)?, digest("blob", &request.blob)?);

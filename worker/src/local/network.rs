@@ -35,11 +35,11 @@ impl LocalService {
             .map(|worker| worker.network_admin.clone());
         admin.ok_or_else(|| {
             let message = "this node is not a member of a cluster, and has no network";
-            status(Details::of(ErrorCode::Unavailable, message.to_owned()))
+            status(Details::new(ErrorCode::Unavailable, message.to_owned()))
         })
     }
 }
 
 fn unavailable(reason: String) -> Status {
-    status(Details::of(ErrorCode::Unavailable, reason))
+    status(Details::new(ErrorCode::Unavailable, reason))
 }

@@ -21,7 +21,7 @@ impl LocalService {
         let signal = match request.signal.as_str() {
             "" => Signal::KILL,
             text => text.parse().map_err(|error: shoal_agent_runtime::SignalError| {
-                status(Details::of(ErrorCode::Invalid, error.to_string()).with_field("signal"))
+                status(Details::new(ErrorCode::Invalid, error.to_string()).with_field("signal"))
             })?,
         };
         let target = self.resolve_target(&request.container).await?;
@@ -113,7 +113,7 @@ impl LocalService {
 }
 
 pub(super) fn not_running(target: &Target) -> Status {
-    let details = Details::of(ErrorCode::InUse, format!("{} is not running", target.name));
+    let details = Details::new(ErrorCode::InUse, format!("{} is not running", target.name));
     status(details.with_hint("`shoal ps` lists the running containers"))
 }
 
@@ -124,5 +124,5 @@ fn pause_error_status(target: &Target, error: &PauseError) -> Status {
         PauseError::NotPaused(_) => format!("{} is not paused", target.name),
         PauseError::Freezer { .. } => return error_status(ErrorCode::Internal, error),
     };
-    status(Details::of(ErrorCode::InUse, message))
+    status(Details::new(ErrorCode::InUse, message))
 }

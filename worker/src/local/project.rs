@@ -18,7 +18,7 @@ impl LocalService {
     ) -> Result<v1::ProjectFilesFetchResponse, Status> {
         let files = self.storage()?.project_files;
         let fetched = files.fetch(image, &Progress::none()).await;
-        fetched.map_err(|message| status(Details::of(ErrorCode::Image, message)))?;
+        fetched.map_err(|message| status(Details::new(ErrorCode::Image, message)))?;
         Ok(v1::ProjectFilesFetchResponse {})
     }
 
@@ -37,7 +37,7 @@ impl LocalService {
         if request.paths.len() > MAX_HOST_PATHS || !request.paths.iter().all(|path| path.starts_with('/')) {
             let message = format!("expected at most {MAX_HOST_PATHS} absolute paths");
             return Err(status(
-                Details::of(ErrorCode::Invalid, message).with_field("paths"),
+                Details::new(ErrorCode::Invalid, message).with_field("paths"),
             ));
         }
         let action = match request.action() {
@@ -61,7 +61,7 @@ impl LocalService {
         let storage = self.worker.borrow().as_ref().map(|worker| worker.storage.clone());
         storage.ok_or_else(|| {
             let message = "this node runs no tasks: it is starting, locked or in no cluster";
-            status(Details::of(ErrorCode::Unavailable, message).with_hint(HINT_RETRY))
+            status(Details::new(ErrorCode::Unavailable, message).with_hint(HINT_RETRY))
         })
     }
 }

@@ -117,7 +117,7 @@ fn choose(mut targets: Vec<Target>, reference: &str) -> Result<Target, Status> {
             || target.full_name() == reference
     };
     if reference.is_empty() {
-        let details = Details::of(
+        let details = Details::new(
             ErrorCode::Invalid,
             "expected a container's name or id, found none",
         );
@@ -138,7 +138,7 @@ fn choose(mut targets: Vec<Target>, reference: &str) -> Result<Target, Status> {
         return Ok(only.clone());
     }
     let details = match targets.is_empty() {
-        true => Details::of(
+        true => Details::new(
             ErrorCode::NotFound,
             format!("there is no container {reference:?} on this node"),
         )
@@ -150,7 +150,7 @@ fn choose(mut targets: Vec<Target>, reference: &str) -> Result<Target, Status> {
             let names = targets.iter().take(MAX_LISTED).map(Target::full_name);
             let names = names.collect::<Vec<_>>().join(", ");
             let message = format!("{reference:?} matches more than one container: {names}");
-            Details::of(ErrorCode::Invalid, message).with_hint("use the full id")
+            Details::new(ErrorCode::Invalid, message).with_hint("use the full id")
         }
     };
     Err(status(details))

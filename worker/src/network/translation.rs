@@ -229,7 +229,10 @@ impl Translation {
     }
 
     /// Returns the macvlan or ipvlan configuration of a network on this host, if it has one.
-    pub(crate) fn wire(&self, network: &model::NetworkId) -> Result<Option<Subinterface>, model::WireError> {
+    pub(crate) fn wire(
+        &self,
+        network: &model::NetworkId,
+    ) -> Result<Option<Subinterface>, model::UnderlayError> {
         let described = self.source.networks.get(network);
         let described = described.and_then(|network| network.wire.as_ref());
         described.map_or(Ok(None), |described| wires::wire(&self.node, described))

@@ -10,7 +10,7 @@ use crate::convert;
 use crate::crash;
 use crate::membership::Membership;
 use crate::supervisor::{ApplyUpdateError, SupervisorMessage};
-use shoal_api::convert::{AssignmentsJoiner, details_of};
+use shoal_api::convert::{AssignmentsJoiner, error_details};
 use shoal_api::limits::{API_VERSION, MAX_MESSAGE_BYTES};
 use shoal_api::v1::{self, session_down::Down, session_up::Up};
 use shoal_core::model::TaskId;
@@ -399,7 +399,7 @@ async fn send(up: &mpsc::Sender<v1::SessionUp>, message: Up) -> Result<(), Sessi
 /// Converts a rejected session. Every member may open a session, so `Forbidden` means that this node was
 /// removed.
 fn outcome_from_status(status: &tonic::Status) -> SessionOutcome {
-    let details = details_of(status);
+    let details = error_details(status);
     match details.code() {
         v1::ErrorCode::Forbidden => SessionOutcome::Removed(details.message),
         _ => SessionOutcome::Broken(details.message),

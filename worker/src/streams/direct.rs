@@ -140,7 +140,7 @@ fn exec_response(up: Option<Up>) -> Result<Response, Status> {
         Some(Up::Stderr(bytes)) => Ok(Response::Stderr(bytes)),
         Some(Up::ExecExit(exit)) => Ok(Response::Exit(exit)),
         Some(Up::Failed(failed)) => Err(failure(failed)),
-        Some(Up::Attached(_) | Up::LogLines(_)) | None => Err(status(Details::of(
+        Some(Up::Attached(_) | Up::LogLines(_)) | None => Err(status(Details::new(
             ErrorCode::Internal,
             "unexpected message in a program's stream",
         ))),
@@ -148,11 +148,11 @@ fn exec_response(up: Option<Up>) -> Result<Response, Status> {
 }
 
 fn failure(failed: v1::StreamFailed) -> Status {
-    status(Details::of(ErrorCode::Unavailable, failed.message).with_hint(failed.hint))
+    status(Details::new(ErrorCode::Unavailable, failed.message).with_hint(failed.hint))
 }
 
 fn invalid(message: &str) -> Status {
-    status(Details::of(ErrorCode::Invalid, message))
+    status(Details::new(ErrorCode::Invalid, message))
 }
 
 fn log_end(served: Result<(), Disconnected>) {

@@ -6,7 +6,7 @@
 
 use super::io::Connectivity;
 use shoal_core::model::{RestartCondition, RestartPolicy};
-use shoal_core::restart::{DELAY_CAP, FIRST_DELAY};
+use shoal_core::restart::{INITIAL_BACKOFF, MAX_BACKOFF};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
@@ -146,9 +146,9 @@ impl InPlaceRestart {
 
     fn delay(&self) -> Duration {
         self.policy.delay.unwrap_or_else(|| {
-            FIRST_DELAY
+            INITIAL_BACKOFF
                 .saturating_mul(2_u32.saturating_pow(self.streak))
-                .min(DELAY_CAP)
+                .min(MAX_BACKOFF)
         })
     }
 }

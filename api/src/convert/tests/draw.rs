@@ -1,6 +1,6 @@
-//! Draws values of every noun from a seed: small sizes, every variant, extremes of every number.
+//! Generates values of every model type from a seed, with small sizes, every variant and extreme numbers.
 //!
-//! The same seed draws the same values, so that a failure is a seed. They need not make sense.
+//! The same seed yields the same values, so a failure is reproducible. The values need not pass validation.
 
 mod network;
 mod payload;
@@ -14,23 +14,23 @@ use shoal_core::{
         EndpointMode, FailureAction, GenericAmount, GpuChoice, GpuRequest, HealthCheck, HealthTest, Hook,
         HostPath, IdGen, IpcMode, JoinTokens, Limits, LogSpec, ManagerStatus, Meta, Mode, Mount, MountSource,
         NetworkMode, NetworkUse, Node, NodeDescription, NodeEncryption, NodeId, NodeProblem, NodeSpec,
-        NodeState, NodeStatus, OwnContainer, PathFault, Placement, Platform, PortMode, Preference,
-        Propagation, Protocol, PublishedPort, Removal, RequestId, Resources, RestartCondition, RestartPolicy,
-        Restarts, Revision, RevisionKey, Role, Service, ServiceEndpoint, ServiceId, ServiceSpec, Slot, Stack,
-        StackId, StackNetwork, StackSpec, StartCondition, StopOptions, Task, TaskId, TaskSpec, TaskState,
-        TaskStatus, Timestamp, Ulimit, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, Version,
-        VolumeDriver, VolumeNode, Wait, WaitCode, WallTime,
+        NodeState, NodeStatus, PathFault, Placement, Platform, PortMode, Preference, Propagation, Protocol,
+        PublishedPort, Removal, RequestId, Resources, RestartCondition, RestartHistory, RestartPolicy,
+        Revision, RevisionKey, Role, Service, ServiceEndpoint, ServiceId, ServiceSpec, Slot, Stack, StackId,
+        StackNetwork, StackSpec, StandaloneSpec, StartCondition, StopOptions, Task, TaskId, TaskSpec,
+        TaskState, TaskStatus, Timestamp, Ulimit, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus,
+        Version, VolumeDriver, VolumeNode, Wait, WaitCode, WallTime,
     },
-    store::{Change, DigestCheck, ENTRY_VERSION, Entry, Export, Object, RequestOutcome},
+    store::{Change, DigestCheck, ENTRY_VERSION, Entry, Object, RequestOutcome, StoreExport},
 };
 use std::{collections::BTreeMap, time::Duration};
 
-pub(super) struct Draw {
+pub(super) struct ValueGen {
     random: StdRng,
     ids: IdGen,
 }
 
-impl Draw {
+impl ValueGen {
     pub(super) fn new(seed: u64) -> Self {
         Self {
             random: StdRng::seed_from_u64(seed),
@@ -46,16 +46,16 @@ impl Draw {
         }
     }
 
-    fn small(&mut self) -> u32 {
+    fn number_u32(&mut self) -> u32 {
         u32::try_from(self.number() & 0xffff_ffff).unwrap()
     }
 
-    fn signed(&mut self) -> i64 {
+    fn number_i64(&mut self) -> i64 {
         self.number().cast_signed()
     }
 
-    fn int(&mut self) -> i32 {
-        self.small().cast_signed()
+    fn number_i32(&mut self) -> i32 {
+        self.number_u32().cast_signed()
     }
 
     pub(super) fn flag(&mut self) -> bool {
@@ -93,12 +93,12 @@ impl Draw {
         Duration::from_nanos(self.number())
     }
 
-    fn at(&mut self) -> Timestamp {
+    fn timestamp(&mut self) -> Timestamp {
         Timestamp(self.number())
     }
 
     fn wall(&mut self) -> WallTime {
-        WallTime(self.signed())
+        WallTime(self.number_i64())
     }
 
     fn meta(&mut self) -> Meta {
@@ -136,7 +136,7 @@ impl Draw {
             spec: ClusterSpec {
                 name: self.text(),
                 labels: self.labels(),
-                task_history_limit: self.small(),
+                task_history_limit: self.number_u32(),
                 heartbeat_period: self.duration(),
                 certificate_life: self.duration(),
                 pools: AddressPools {
@@ -147,7 +147,7 @@ impl Draw {
                 allow_privileged: self.flag(),
                 data_path_port: self.random.random(),
                 snapshot_interval: self.number(),
-                max_snapshots: self.small(),
+                max_snapshots: self.number_u32(),
                 autolock: self.flag(),
                 legacy_admins: self.flag(),
                 external_cas: self.list(|d| shoal_core::model::ExternalCa {
@@ -206,7 +206,7 @@ impl Draw {
                 generic: d.map(Self::generic_amount),
                 devices: d.list(Self::text),
                 engine_version: d.text(),
-                model_version: d.small(),
+                model_version: d.number_u32(),
                 host_paths: d.map(|d| {
                     d.pick(&[
                         HostPath::Missing,
@@ -240,12 +240,12 @@ impl Draw {
                 state: self.pick(&[NodeState::Unknown, NodeState::Ready, NodeState::Down]),
                 message: self.text(),
                 since: self.wall(),
-                at: self.at(),
+                at: self.timestamp(),
             },
             manager: self.maybe(|d| ManagerStatus {
                 raft_id: d.number(),
                 address: d.text(),
-                entry_version: d.small(),
+                entry_version: d.number_u32(),
             }),
             key_digest: self.maybe(|d| d.random.random()),
         }
@@ -257,7 +257,7 @@ impl Draw {
                 path: self.text(),
                 create: self.flag(),
                 propagation: self.pick(&[Propagation::Private, Propagation::Slave, Propagation::Shared]),
-                recursive: self.pick(&shoal_core::model::BindRecursive::WORDS).1,
+                recursive: self.pick(&shoal_core::model::BindRecursive::NAMES).1,
             },
             1 => MountSource::Volume {
                 name: self.maybe(Self::text),
@@ -271,7 +271,7 @@ impl Draw {
             },
             2 => MountSource::Tmpfs {
                 size: self.maybe(|d| Bytes(d.number())),
-                mode: self.maybe(Self::small),
+                mode: self.maybe(Self::number_u32),
             },
             _ => MountSource::Image {
                 image: self.text(),
@@ -307,7 +307,7 @@ impl Draw {
             timeout: self.maybe(Self::duration),
             start_period: self.maybe(Self::duration),
             start_interval: self.maybe(Self::duration),
-            retries: self.maybe(Self::small),
+            retries: self.maybe(Self::number_u32),
         }
     }
 
@@ -318,7 +318,7 @@ impl Draw {
                 vendor: d.text(),
                 choice: match d.random.random_range(0..3) {
                     0 => GpuChoice::All,
-                    1 => GpuChoice::Count(d.small()),
+                    1 => GpuChoice::Count(d.number_u32()),
                     _ => GpuChoice::Ids(d.list(Self::text)),
                 },
             }),
@@ -363,7 +363,7 @@ impl Draw {
             health: self.maybe(Self::health),
             dns: self.dns(),
             extra_hosts: self.list(|d| (d.text(), d.text())),
-            oom_score_adj: self.int(),
+            oom_score_adj: self.number_i32(),
             shm_size: self.maybe(|d| Bytes(d.number())),
             payloads: self.list(Self::payload_use),
             privileged: self.flag(),
@@ -382,7 +382,7 @@ impl Draw {
             cpu_shares: self.maybe(Self::number),
             cdi: self.cdi(),
             apparmor: self.maybe(Self::text),
-            memory_swap: self.maybe(|d| d.int().into()),
+            memory_swap: self.maybe(|d| d.number_i32().into()),
             memory_swappiness: self.maybe(|d| d.random.random()),
             oom_kill_disable: self.flag(),
             domainname: self.maybe(Self::text),
@@ -408,7 +408,7 @@ impl Draw {
     fn log(&mut self) -> LogSpec {
         LogSpec {
             max_size: self.maybe(|d| Bytes(d.number())),
-            max_files: self.maybe(Self::small),
+            max_files: self.maybe(Self::number_u32),
         }
     }
 
@@ -448,7 +448,7 @@ impl Draw {
             placement: Placement {
                 constraints: self.list(Self::text),
                 preferences: self.list(|d| Preference::Spread(d.text())),
-                max_replicas_per_node: self.small(),
+                max_replicas_per_node: self.number_u32(),
                 platforms: self.list(Self::platform),
             },
             restart: RestartPolicy {
@@ -458,7 +458,7 @@ impl Draw {
                     RestartCondition::Any,
                 ]),
                 delay: self.maybe(Self::duration),
-                max_attempts: self.maybe(Self::small),
+                max_attempts: self.maybe(Self::number_u32),
                 window: self.maybe(Self::duration),
             },
             force_update: self.number(),
@@ -478,7 +478,7 @@ impl Draw {
 
     fn update_config(&mut self) -> UpdateConfig {
         UpdateConfig {
-            parallelism: self.small(),
+            parallelism: self.number_u32(),
             delay: self.duration(),
             monitor: self.duration(),
             failure_action: self.pick(&[
@@ -486,13 +486,13 @@ impl Draw {
                 FailureAction::Continue,
                 FailureAction::Rollback,
             ]),
-            max_failure_ratio_permille: self.small(),
+            max_failure_ratio_permille: self.number_u32(),
             order: self.pick(&[UpdateOrder::StopFirst, UpdateOrder::StartFirst]),
         }
     }
 
     fn service_spec(&mut self) -> ServiceSpec {
-        let (replicas, concurrent) = (self.small(), self.small());
+        let (replicas, concurrent) = (self.number_u32(), self.number_u32());
         let job = Mode::ReplicatedJob {
             completions: replicas,
             concurrent,
@@ -515,7 +515,7 @@ impl Draw {
                     StartCondition::Completed,
                 ]),
             }),
-            own: self.maybe(|d| OwnContainer {
+            own: self.maybe(|d| StandaloneSpec {
                 node: d.node_id(),
                 listed: d.flag(),
                 unless_stopped: d.flag(),
@@ -550,10 +550,10 @@ impl Draw {
                 ]),
                 message: d.text(),
                 revision: d.number(),
-                since: d.at(),
+                since: d.timestamp(),
                 started_at: d.wall(),
                 finished_at: d.maybe(Self::wall),
-                monitor_until: d.maybe(Self::at),
+                monitor_until: d.maybe(Self::timestamp),
             }),
             payloads: self.list(Self::payload_key),
             awaits_dependencies: self.flag(),
@@ -564,13 +564,13 @@ impl Draw {
                         node: d.node_id(),
                         volumes: d.list(Self::text).into_iter().collect(),
                     };
-                    (d.small(), at)
+                    (d.number_u32(), at)
                 })
                 .into_iter()
                 .collect(),
             removal: self.maybe(|d| Removal {
                 after: d.list(Self::service_id).into_iter().collect(),
-                until: d.at(),
+                until: d.timestamp(),
             }),
         }
     }
@@ -616,7 +616,7 @@ impl Draw {
     fn wait(&mut self) -> Wait {
         Wait {
             code: self.pick(&WaitCode::ALL),
-            since: self.at(),
+            since: self.timestamp(),
             detail: self.text(),
         }
     }
@@ -624,21 +624,21 @@ impl Draw {
     fn status(&mut self) -> TaskStatus {
         TaskStatus {
             state: self.state(),
-            attempt: self.small(),
+            attempt: self.number_u32(),
             message: self.text(),
             error: self.maybe(Self::text),
-            exit_code: self.maybe(Self::int),
+            exit_code: self.maybe(Self::number_i32),
             container: self.maybe(Self::text),
-            pid: self.maybe(Self::small),
-            at: self.at(),
+            pid: self.maybe(Self::number_u32),
+            at: self.timestamp(),
             wall: self.wall(),
-            started: self.maybe(Self::at),
+            started: self.maybe(Self::timestamp),
         }
     }
 
     fn task(&mut self) -> Task {
         use DesiredState as D;
-        let replica = Slot::Replica(self.small());
+        let replica = Slot::Replica(self.number_u32());
         Task {
             id: self.task_id(),
             meta: self.meta(),
@@ -655,12 +655,12 @@ impl Draw {
             network_container: self.maybe(Self::text),
             desired: self.pick(&[D::Ready, D::Running, D::Shutdown, D::Remove]),
             status: self.status(),
-            not_before: self.maybe(Self::at),
+            not_before: self.maybe(Self::timestamp),
             sequence: self.number(),
-            restarts: Restarts {
-                count: self.small(),
-                streak: self.small(),
-                recent: self.list(Self::at),
+            restarts: RestartHistory {
+                count: self.number_u32(),
+                streak: self.number_u32(),
+                recent: self.list(Self::timestamp),
             },
             wait: self.maybe(Self::wait),
             stop: StopOptions {
@@ -692,7 +692,6 @@ impl Draw {
         }
     }
 
-    /// One of each kind.
     fn user(&mut self) -> shoal_core::model::User {
         shoal_core::model::User {
             name: self.text(),
@@ -733,7 +732,7 @@ impl Draw {
             payloads: self.list(Self::payload_key),
             service_labels: self.labels(),
             hold: self.duration(),
-            own: self.flag(),
+            standalone: self.flag(),
         }
     }
 
@@ -753,27 +752,27 @@ impl Draw {
             min_version: self.random.random_range(0..=1),
             term: self.number(),
             planned_after: self.number(),
-            at: self.at(),
+            at: self.timestamp(),
             wall: self.wall(),
             request: self.maybe(Self::request_id),
             check: self.maybe(|d| DigestCheck {
                 index: d.number(),
-                version: d.small(),
+                version: d.number_u32(),
                 digest: d.random.random(),
             }),
             changes,
         }
     }
 
-    pub(super) fn export(&mut self) -> Export {
+    pub(super) fn export(&mut self) -> StoreExport {
         let objects = self.objects();
-        Export {
+        StoreExport {
             epoch: self.number(),
             index: self.number(),
             last_effective: self.number(),
-            now: self.at(),
+            now: self.timestamp(),
             version: self.random.random_range(0..=ENTRY_VERSION),
-            digest_version: self.small(),
+            digest_version: self.number_u32(),
             digest: self.random.random(),
             requests: self.list(|d| {
                 let created = d.objects().first().map(Object::key);
@@ -781,7 +780,7 @@ impl Draw {
                     d.request_id(),
                     RequestOutcome {
                         index: d.number(),
-                        at: d.maybe(Self::at),
+                        at: d.maybe(Self::timestamp),
                         created: d.flag().then_some(created).flatten(),
                     },
                 )

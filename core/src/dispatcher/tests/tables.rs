@@ -1,12 +1,12 @@
-//! Who is told what of networks, and when. That diffs add up to the whole is asked after every step, here and in the
-//! histories of planning.
+//! Tests of which nodes receive which network table entries, and when. After every step the accumulated diffs
+//! are compared with the full tables, here and in the planning property tests.
 
 use super::status;
 use crate::{
     check,
     dispatcher::*,
     model::*,
-    store::{Applied, Change, Entry, Event, ObjectKey, Store},
+    store::{ApplyOutcome, Change, Entry, Event, ObjectKey, Store},
 };
 use std::collections::BTreeMap;
 
@@ -44,33 +44,33 @@ impl World {
             changes,
             ..Entry::default()
         };
-        let Applied::Took(events) = self.store.apply(self.index, 1, entry) else {
+        let ApplyOutcome::Applied(events) = self.store.apply(self.index, 1, entry) else {
             panic!("dropped");
         };
         events
     }
 
-    /// The diffs that the events lead to, in words: `+web`, `-web`, sorted, by node.
-    fn hear(&mut self, events: &[Event]) -> BTreeMap<NodeId, Vec<String>> {
+    /// Delivers the events and returns each node's diff as a sorted summary such as `+web`, `-web`.
+    fn dispatch_events(&mut self, events: &[Event]) -> BTreeMap<NodeId, Vec<String>> {
         let view = self.store.snapshot();
-        let mut said = BTreeMap::new();
+        let mut diffs = BTreeMap::new();
         for (node, assignments) in self.sessions.handle(&view, events) {
             let (position, tables) = self.held.get_mut(&node).unwrap();
             assert_eq!(assignments.prev, Some(*position));
             *position = assignments.position;
             let before = tables.clone();
             tables.apply(&assignments.tables);
-            said.insert(node, words(&before, &assignments.tables));
+            diffs.insert(node, summarize(&before, &assignments.tables));
         }
         for (node, (_, tables)) in &self.held {
             assert_eq!(check::tables(&view, node, tables), Vec::<String>::new());
         }
-        said
+        diffs
     }
 
     fn apply(&mut self, changes: Vec<Change>) -> BTreeMap<NodeId, Vec<String>> {
         let events = self.store(changes);
-        self.hear(&events)
+        self.dispatch_events(&events)
     }
 
     fn open(&mut self) -> NodeId {
@@ -107,7 +107,7 @@ impl World {
             endpoint: ServiceEndpoint {
                 networks: networks
                     .iter()
-                    .map(|network| ResolvedUse {
+                    .map(|network| ResolvedNetworkUse {
                         network: (*network).clone(),
                         aliases: Vec::new(),
                         addresses: Default::default(),
@@ -128,7 +128,7 @@ impl World {
         service
     }
 
-    /// A task of the service that was just assigned.
+    /// Creates a newly assigned task of the service.
     fn task(&mut self, service: &Service, node: &NodeId) -> Task {
         let networks = service.endpoint.networks.iter();
         let task = Task {
@@ -138,14 +138,14 @@ impl World {
             revision: 1,
             slot: Slot::Replica(1),
             node: Some(node.clone()),
-            attachments: networks.map(|used| self.place(&used.network)).collect(),
+            attachments: networks.map(|used| self.attachment(&used.network)).collect(),
             generic: Default::default(),
             desired: DesiredState::Running,
             status: status(TaskState::Assigned, 0),
             not_before: None,
             network_container: None,
             sequence: 1,
-            restarts: Restarts::default(),
+            restarts: RestartHistory::default(),
             wait: None,
             stop: Default::default(),
         };
@@ -153,7 +153,7 @@ impl World {
         task
     }
 
-    fn place(&self, network: &NetworkId) -> Attachment {
+    fn attachment(&self, network: &NetworkId) -> Attachment {
         let number = self.store.view().free_number(network, 1);
         let of = self.store.view().network(network).unwrap();
         Attachment {
@@ -163,7 +163,7 @@ impl World {
         }
     }
 
-    fn move_on(&mut self, task: &mut Task, state: TaskState) -> BTreeMap<NodeId, Vec<String>> {
+    fn set_state(&mut self, task: &mut Task, state: TaskState) -> BTreeMap<NodeId, Vec<String>> {
         task.status.state = state;
         self.apply(vec![task.clone().into()])
     }
@@ -211,7 +211,7 @@ fn port(published: u16) -> PublishedPort {
     }
 }
 
-fn words(before: &NetworkTables, diff: &TablesDiff) -> Vec<String> {
+fn summarize(before: &NetworkTables, diff: &TablesDiff) -> Vec<String> {
     let mut words = Vec::new();
     for (id, network) in &diff.networks {
         words.push(match network {
@@ -230,7 +230,7 @@ fn words(before: &NetworkTables, diff: &TablesDiff) -> Vec<String> {
             Some(endpoint) if endpoint.draining => "~endpoint".to_owned(),
             Some(_) => "+endpoint".to_owned(),
             None => {
-                assert!(before.endpoints.contains_key(id), "it was not there");
+                assert!(before.endpoints.contains_key(id), "removed an unknown endpoint");
                 "-endpoint".to_owned()
             }
         });
@@ -239,7 +239,7 @@ fn words(before: &NetworkTables, diff: &TablesDiff) -> Vec<String> {
     words
 }
 
-fn said(node: &NodeId, words: &[&str]) -> (NodeId, Vec<String>) {
+fn node_diff(node: &NodeId, words: &[&str]) -> (NodeId, Vec<String>) {
     (
         node.clone(),
         words.iter().map(|word| (*word).to_owned()).collect(),
@@ -247,43 +247,46 @@ fn said(node: &NodeId, words: &[&str]) -> (NodeId, Vec<String>) {
 }
 
 #[test]
-fn an_endpoint_is_known_while_it_runs_and_drains_before_it_ends() {
+fn endpoint_is_listed_while_running_and_drains_before_removal() {
     let mut world = World::new();
     let front = world.network("front", 1);
     let web = world.service("web", &[&front], None);
     let (here, there, elsewhere) = (world.open(), world.open(), world.open());
     let mut first = world.task(&web, &here);
-    world.move_on(&mut first, TaskState::Running);
+    world.set_state(&mut first, TaskState::Running);
     let mut second = world.task(&web, &there);
     for state in [TaskState::Preparing, TaskState::Ready, TaskState::Starting] {
-        assert_eq!(world.move_on(&mut second, state), BTreeMap::new(), "{state:?}");
+        assert_eq!(world.set_state(&mut second, state), BTreeMap::new(), "{state:?}");
     }
-    let both = |word: &str| BTreeMap::from([said(&here, &[word]), said(&there, &[word])]);
-    assert_eq!(world.move_on(&mut second, TaskState::Running), both("+endpoint"));
+    let both = |word: &str| BTreeMap::from([node_diff(&here, &[word]), node_diff(&there, &[word])]);
+    assert_eq!(
+        world.set_state(&mut second, TaskState::Running),
+        both("+endpoint")
+    );
     second.desired = DesiredState::Shutdown;
     assert_eq!(world.apply(vec![second.clone().into()]), both("~endpoint"));
-    let told = world.move_on(&mut second, TaskState::Shutdown);
-    assert_eq!(told[&here], ["-endpoint"]);
+    let diffs = world.set_state(&mut second, TaskState::Shutdown);
+    assert_eq!(diffs[&here], ["-endpoint"]);
     assert_eq!(
-        told[&there],
+        diffs[&there],
         ["-endpoint", "-endpoint", "-front", "-web"],
-        "it has no task in it"
+        "the node has no task left in the network"
     );
     assert_eq!(world.held[&elsewhere].1.endpoints, BTreeMap::new());
 }
 
 #[test]
-fn a_node_knows_a_network_from_its_first_task_to_its_last() {
+fn node_has_network_only_while_it_has_tasks_there() {
     let mut world = World::new();
     let (front, back) = (world.network("front", 1), world.network("back", 2));
     let web = world.service("web", &[&front], None);
     let db = world.service("db", &[&front, &back], None);
     let (here, there) = (world.open(), world.open());
     let mut task = world.task(&db, &here);
-    world.move_on(&mut task, TaskState::Running);
+    world.set_state(&mut task, TaskState::Running);
     assert_eq!(world.held[&there].1.services, BTreeMap::new());
     let events = world.store(vec![]);
-    assert_eq!(world.hear(&events), BTreeMap::new());
+    assert_eq!(world.dispatch_events(&events), BTreeMap::new());
     let mut other = world.task(&web, &there);
     let names = |world: &World, node: &NodeId| -> Vec<String> {
         let tables = &world.held[node].1;
@@ -296,15 +299,15 @@ fn a_node_knows_a_network_from_its_first_task_to_its_last() {
     assert_eq!(names(&world, &there), ["db", "front", "ingress", "web"]);
     assert_eq!(names(&world, &here), ["back", "db", "front", "ingress", "web"]);
     assert_eq!(world.held[&there].1.endpoints.len(), 1);
-    world.move_on(&mut other, TaskState::Failed);
+    world.set_state(&mut other, TaskState::Failed);
     assert_eq!(names(&world, &there), ["ingress"]);
     let deleted = Change::Delete(ObjectKey::Task(task.id.clone()));
-    let told = world.apply(vec![deleted]);
-    assert_eq!(told[&here], ["-back", "-db", "-endpoint", "-front", "-web"]);
+    let diffs = world.apply(vec![deleted]);
+    assert_eq!(diffs[&here], ["-back", "-db", "-endpoint", "-front", "-web"]);
 }
 
 #[test]
-fn what_is_published_is_known_everywhere() {
+fn published_services_reach_every_node() {
     let mut world = World::new();
     let front = world.network("front", 1);
     let (here, there) = (world.open(), world.open());
@@ -312,36 +315,39 @@ fn what_is_published_is_known_everywhere() {
     assert_eq!(world.held[&there].1.services.len(), 1);
     let mut task = world.task(&web, &here);
     assert_eq!(
-        world.move_on(&mut task, TaskState::Running)[&there],
+        world.set_state(&mut task, TaskState::Running)[&there],
         ["+endpoint"]
     );
     web.endpoint.ports.clear();
-    let told = world.apply(vec![web.clone().into()]);
+    let diffs = world.apply(vec![web.clone().into()]);
     assert_eq!(
-        told,
-        BTreeMap::from([said(&here, &["+web"]), said(&there, &["-endpoint", "-web"])])
+        diffs,
+        BTreeMap::from([
+            node_diff(&here, &["+web"]),
+            node_diff(&there, &["-endpoint", "-web"])
+        ])
     );
     web.endpoint.ports.push(port(8081));
-    let told = world.apply(vec![web.clone().into()]);
-    assert_eq!(told[&there], ["+endpoint", "+web"]);
-    let told = world.apply(vec![Change::Delete(ObjectKey::Service(web.id.clone()))]);
-    assert_eq!(told[&there], ["-endpoint", "-web"]);
+    let diffs = world.apply(vec![web.clone().into()]);
+    assert_eq!(diffs[&there], ["+endpoint", "+web"]);
+    let diffs = world.apply(vec![Change::Delete(ObjectKey::Service(web.id.clone()))]);
+    assert_eq!(diffs[&there], ["-endpoint", "-web"]);
     assert_eq!(
-        told[&here],
+        diffs[&here],
         ["-web"],
-        "its task runs there until it is told to stop"
+        "the service's task still runs on this node"
     );
 }
 
 #[test]
-fn an_older_task_says_which_ports_it_has_while_the_services_are_others() {
+fn old_task_lists_its_ports_when_service_ports_differ() {
     let mut world = World::new();
     let (front, back) = (world.network("front", 1), world.network("back", 2));
     let mut web = world.service("web", &[&front], Some(8080));
     let guest = world.service("guest", &[&front], None);
     let (here, there) = (world.open(), world.open());
     let mut old = world.task(&web, &here);
-    world.move_on(&mut old, TaskState::Running);
+    world.set_state(&mut old, TaskState::Running);
     world.task(&guest, &there);
     let own = |world: &World| [&here, &there].map(|node| world.held[node].1.endpoints[&old.id].ports.clone());
     assert_eq!(own(&world), [None, None]);
@@ -350,28 +356,28 @@ fn an_older_task_says_which_ports_it_has_while_the_services_are_others() {
         change(web);
         world.apply(vec![revision(web).into(), web.clone().into()])
     };
-    let both = |words: &[&str]| BTreeMap::from([said(&here, words), said(&there, words)]);
-    let told = update(&mut world, &mut web, &|web| web.endpoint.ports[0].target = 81);
-    assert_eq!(told, both(&["+endpoint", "+web"]));
+    let both = |words: &[&str]| BTreeMap::from([node_diff(&here, words), node_diff(&there, words)]);
+    let diffs = update(&mut world, &mut web, &|web| web.endpoint.ports[0].target = 81);
+    assert_eq!(diffs, both(&["+endpoint", "+web"]));
     let kept = Some(vec![port(8080)]);
     assert_eq!(own(&world), [kept.clone(), kept.clone()]);
-    // The nodes of a network that the service has left still reach the task in it.
+    // Nodes in a network that the service has left can still reach the old task there.
     update(&mut world, &mut web, &|web| {
         web.endpoint.networks[0].network = back.clone();
     });
-    let told = update(&mut world, &mut web, &|web| web.endpoint.ports.clear());
-    assert_eq!(told[&there], ["-web"]);
+    let diffs = update(&mut world, &mut web, &|web| web.endpoint.ports.clear());
+    assert_eq!(diffs[&there], ["-web"]);
     assert_eq!(own(&world), [kept.clone(), kept]);
-    let told = update(&mut world, &mut web, &|web| web.endpoint.ports.push(port(8080)));
-    assert_eq!(told, both(&["+endpoint", "+web"]));
+    let diffs = update(&mut world, &mut web, &|web| web.endpoint.ports.push(port(8080)));
+    assert_eq!(diffs, both(&["+endpoint", "+web"]));
     assert_eq!(own(&world), [None, None]);
     update(&mut world, &mut web, &|web| web.endpoint.ports[0].target = 81);
-    let told = world.apply(vec![Change::Delete(ObjectKey::Service(web.id.clone()))]);
-    assert_eq!(told, both(&["+endpoint", "-web"]));
+    let diffs = world.apply(vec![Change::Delete(ObjectKey::Service(web.id.clone()))]);
+    assert_eq!(diffs, both(&["+endpoint", "-web"]));
 }
 
 #[test]
-fn pools_that_the_cluster_gets_later_are_told() {
+fn sends_pools_added_later() {
     let mut world = World::new();
     let mut cluster = Cluster {
         id: ClusterId::mint(&mut world.ids),
@@ -382,8 +388,8 @@ fn pools_that_the_cluster_gets_later_are_told() {
     world.apply(vec![cluster.clone().into()]);
     let here = world.open();
     cluster.spec.pools.v6 = Some("fd12:3456:789a::/48".parse().unwrap());
-    let told = world.apply(vec![cluster.clone().into()]);
-    assert_eq!(told, BTreeMap::from([said(&here, &[])]));
+    let diffs = world.apply(vec![cluster.clone().into()]);
+    assert_eq!(diffs, BTreeMap::from([node_diff(&here, &[])]));
     assert_eq!(world.held[&here].1.pools.len(), 2);
     assert_eq!(world.held[&here].1.data_path_port, Some(2378));
     cluster.spec.name = "other".to_owned();
@@ -391,7 +397,7 @@ fn pools_that_the_cluster_gets_later_are_told() {
 }
 
 #[test]
-fn members_of_ingress_do_not_know_each_other() {
+fn ingress_members_do_not_see_each_other() {
     let mut world = World::new();
     let ingress = world.ingress.clone();
     let (here, there) = (world.open(), world.open());
@@ -401,10 +407,10 @@ fn members_of_ingress_do_not_know_each_other() {
     );
     let (mut first, mut second) = (world.task(&one, &here), world.task(&two, &there));
     assert_eq!(
-        world.move_on(&mut first, TaskState::Running),
-        BTreeMap::from([said(&here, &["+endpoint"])])
+        world.set_state(&mut first, TaskState::Running),
+        BTreeMap::from([node_diff(&here, &["+endpoint"])])
     );
-    world.move_on(&mut second, TaskState::Running);
+    world.set_state(&mut second, TaskState::Running);
     for node in [&here, &there] {
         let tables = &world.held[node].1;
         assert_eq!((tables.services.len(), tables.endpoints.len()), (1, 1));
@@ -412,17 +418,17 @@ fn members_of_ingress_do_not_know_each_other() {
 }
 
 #[test]
-fn a_change_of_a_services_own_address_is_sent_alone() {
+fn vip_change_sends_only_the_service() {
     let mut world = World::new();
     let front = world.network("front", 1);
     let mut web = world.service("web", &[&front], None);
     let here = world.open();
     let mut task = world.task(&web, &here);
-    world.move_on(&mut task, TaskState::Running);
-    web.endpoint.vips = vec![world.place(&front)];
-    let told = world.apply(vec![web.clone().into()]);
-    assert_eq!(told, BTreeMap::from([said(&here, &["+web"])]));
-    // What concerns nobody's tables is not sent.
+    world.set_state(&mut task, TaskState::Running);
+    web.endpoint.vips = vec![world.attachment(&front)];
+    let diffs = world.apply(vec![web.clone().into()]);
+    assert_eq!(diffs, BTreeMap::from([node_diff(&here, &["+web"])]));
+    // Changes that affect no table are not sent.
     web.spec.labels.insert("a".to_owned(), "b".to_owned());
     let mut network = Network::clone(world.store.view().network(&front).unwrap());
     network.status.last = 7;
@@ -430,20 +436,20 @@ fn a_change_of_a_services_own_address_is_sent_alone() {
 }
 
 #[test]
-fn a_network_answers_with_ipv6_unless_it_was_made_without() {
+fn ipv6_names_default_to_enabled() {
     let mut world = World::new();
     let front = world.network("front", 1);
     let web = world.service("web", &[&front], None);
     let here = world.open();
     world.task(&web, &here);
     let answers = |world: &World| world.held[&here].1.networks[&front].ipv6_names;
-    // As older versions stored it.
+    // Older versions stored no value.
     assert!(answers(&world));
     let mut network = Network::clone(world.store.view().network(&front).unwrap());
     for asked in [false, true] {
         network.spec.ipv6_names = Some(asked);
         let sent = world.apply(vec![network.clone().into()]);
-        assert_eq!(sent, BTreeMap::from([said(&here, &["+front"])]));
+        assert_eq!(sent, BTreeMap::from([node_diff(&here, &["+front"])]));
         assert_eq!(answers(&world), asked);
     }
 }
@@ -463,16 +469,16 @@ fn several_entries_are_one_diff() {
     }
     task.status.state = TaskState::Failed;
     events.extend(world.store(vec![task.clone().into()]));
-    let told = world.hear(&events);
+    let diffs = world.dispatch_events(&events);
     assert_eq!(
-        told[&there],
+        diffs[&there],
         ["+endpoint"],
-        "the one that ended at once was never there"
+        "a task that started and failed within one batch is never sent"
     );
-    assert_eq!(told[&here], ["-front", "-web"]);
+    assert_eq!(diffs[&here], ["-front", "-web"]);
 }
 
-/// A node as its managers know it.
+/// Creates a node object.
 fn node(id: &NodeId, address: &str, state: NodeState) -> Node {
     Node {
         id: id.clone(),
@@ -498,21 +504,21 @@ fn node(id: &NodeId, address: &str, state: NodeState) -> Node {
 }
 
 #[test]
-fn addresses_in_encrypted_networks_are_told_apart_and_so_are_keys() {
+fn sends_encrypted_addresses_separately_and_node_keys() {
     let mut world = World::new();
-    let (plain, sealed) = (world.network("front", 1), world.network("back", 2));
-    let mut back = Network::clone(world.store.view().network(&sealed).unwrap());
+    let (plain, encrypted) = (world.network("front", 1), world.network("back", 2));
+    let mut back = Network::clone(world.store.view().network(&encrypted).unwrap());
     back.spec.options.insert(ENCRYPTED.to_owned(), String::new());
     world.apply(vec![back.into()]);
-    let web = world.service("web", &[&plain, &sealed], None);
+    let web = world.service("web", &[&plain, &encrypted], None);
     let (here, there) = (world.open(), world.open());
     world.task(&web, &here);
     let task = world.task(&web, &there);
-    let known = &world.held[&here].1;
-    let place = &known.places[&task.id];
-    assert_eq!(place.addresses, [task.attachments[0].addresses]);
-    assert_eq!(place.encrypted, [task.attachments[1].addresses]);
-    assert!(known.networks[&sealed].encrypted && !known.networks[&plain].encrypted);
+    let tables = &world.held[&here].1;
+    let placement = &tables.places[&task.id];
+    assert_eq!(placement.addresses, [task.attachments[0].addresses]);
+    assert_eq!(placement.encrypted, [task.attachments[1].addresses]);
+    assert!(tables.networks[&encrypted].encrypted && !tables.networks[&plain].encrypted);
 
     let mut with_key = node(&there, "192.0.2.7", NodeState::Ready);
     let key = PublicKey([7; 32]);
@@ -524,12 +530,12 @@ fn addresses_in_encrypted_networks_are_told_apart_and_so_are_keys() {
     };
     with_key.description.as_mut().unwrap().encryption = Some(encryption);
     world.apply(vec![with_key.into()]);
-    let known = world.held[&here].1.nodes[&there];
-    assert_eq!((known.key, known.next_key), (Some(key), next_key));
+    let tables = world.held[&here].1.nodes[&there];
+    assert_eq!((tables.key, tables.next_key), (Some(key), next_key));
 }
 
 #[test]
-fn where_a_task_lives_is_known_to_others_from_its_assignment_until_it_has_ended() {
+fn placement_is_listed_from_assignment_until_exit() {
     let mut world = World::new();
     let front = world.network("front", 1);
     let web = world.service("web", &[&front], None);
@@ -550,9 +556,9 @@ fn where_a_task_lives_is_known_to_others_from_its_assignment_until_it_has_ended(
     let addresses = &world.held[&here].1.places[&task.id].addresses;
     assert_eq!(addresses, &[task.attachments[0].addresses]);
     let mut next = task.clone();
-    world.move_on(&mut next, TaskState::Running);
+    world.set_state(&mut next, TaskState::Running);
     assert_eq!(places(&world), [(true, true), (true, true), unknown]);
-    world.move_on(&mut next, TaskState::Failed);
+    world.set_state(&mut next, TaskState::Failed);
     assert_eq!(places(&world), [unknown; 3]);
 }
 
@@ -567,19 +573,23 @@ fn tasks_of_a_node_that_is_down_leave_the_tables_of_all_others() {
     }
     world.task(&web, &here);
     let mut task = world.task(&web, &there);
-    world.move_on(&mut task, TaskState::Running);
+    world.set_state(&mut task, TaskState::Running);
     let knows = |world: &World| {
         [&here, &there, &elsewhere].map(|node| world.held[node].1.endpoints.contains_key(&task.id))
     };
     assert_eq!(knows(&world), [true; 3]);
     world.apply(vec![node(&there, "192.0.2.2", NodeState::Down).into()]);
-    assert_eq!(knows(&world), [false, true, false], "it may only be cut off");
+    assert_eq!(
+        knows(&world),
+        [false, true, false],
+        "the down node may only be partitioned"
+    );
     assert!(!world.held[&here].1.places.contains_key(&task.id));
-    // What happens meanwhile is told to nobody else.
+    // While the node is down, changes to its tasks are sent to no other node.
     let mut next = task.clone();
     next.desired = DesiredState::Shutdown;
-    let told = world.apply(vec![next.into()]);
-    assert_eq!(told, BTreeMap::from([said(&there, &["~endpoint"])]));
+    let diffs = world.apply(vec![next.into()]);
+    assert_eq!(diffs, BTreeMap::from([node_diff(&there, &["~endpoint"])]));
     world.apply(vec![
         task.clone().into(),
         node(&there, "192.0.2.2", NodeState::Ready).into(),
@@ -588,11 +598,14 @@ fn tasks_of_a_node_that_is_down_leave_the_tables_of_all_others() {
 }
 
 #[test]
-fn every_node_knows_where_the_others_are_reached() {
+fn every_node_receives_node_addresses() {
     let mut world = World::new();
     let (here, there) = (world.open(), world.open());
-    let told = world.apply(vec![node(&there, "192.0.2.3", NodeState::Ready).into()]);
-    assert_eq!(told, BTreeMap::from([said(&here, &[]), said(&there, &[])]));
+    let diffs = world.apply(vec![node(&there, "192.0.2.3", NodeState::Ready).into()]);
+    assert_eq!(
+        diffs,
+        BTreeMap::from([node_diff(&here, &[]), node_diff(&there, &[])])
+    );
     let address = |world: &World| {
         world.held[&here]
             .1
@@ -601,19 +614,19 @@ fn every_node_knows_where_the_others_are_reached() {
             .map(|node| node.address.to_string())
     };
     assert_eq!(address(&world).as_deref(), Some("192.0.2.3"));
-    // A node that is silent or down is still a member, and is marked.
+    // An unknown or down node stays in the table and is marked as down.
     for state in [NodeState::Unknown, NodeState::Ready, NodeState::Down] {
         world.apply(vec![node(&there, "192.0.2.3", state).into()]);
         assert_eq!(address(&world).as_deref(), Some("192.0.2.3"));
         assert_eq!(world.held[&here].1.nodes[&there].down, state != NodeState::Ready);
     }
-    // One that listens locally only has none.
+    // A node that listens only locally has no entry.
     world.apply(vec![node(&there, "", NodeState::Ready).into()]);
     assert_eq!(address(&world), None);
 }
 
 #[test]
-fn the_names_of_a_task_are_sent_with_its_assignment_and_follow_their_placeholders() {
+fn task_names_are_sent_on_assignment_and_follow_templates() {
     let mut world = World::new();
     let front = world.network("front", 1);
     let mut web = world.service("web", &[&front], None);
@@ -633,7 +646,7 @@ fn the_names_of_a_task_are_sent_with_its_assignment_and_follow_their_placeholder
     world.task(&web, &here);
     let mut task = world.task(&web, &there);
     task.revision = 2;
-    world.move_on(&mut task, TaskState::Assigned);
+    world.set_state(&mut task, TaskState::Assigned);
     let id = task.id.clone();
     let names = |world: &World| {
         let [remote, local] = [&here, &there].map(|node| world.held[node].1.places[&id].names.clone());
@@ -646,7 +659,7 @@ fn the_names_of_a_task_are_sent_with_its_assignment_and_follow_their_placeholder
         let is_predicted = names(&world).short_id == container[..12];
         assert_eq!(is_predicted, format == ContainerIdFormat::Current);
         task.status.container = Some(container.clone());
-        world.move_on(&mut task, TaskState::Starting);
+        world.set_state(&mut task, TaskState::Starting);
         assert_eq!(names(&world).short_id, container[..12]);
     }
     rename(&mut world, "n3");

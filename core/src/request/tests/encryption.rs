@@ -1,4 +1,4 @@
-//! Which networks are encrypted: new ones unless the user says otherwise, and whatever there is stays what it is.
+//! Tests that new networks are encrypted by default, and that existing ones keep their setting.
 
 use super::*;
 
@@ -19,9 +19,9 @@ fn is_encrypted(world: &World, name: &str) -> bool {
 }
 
 #[test]
-fn new_networks_are_encrypted_unless_the_user_says_otherwise() {
+fn new_networks_are_encrypted_by_default() {
     let mut world = World::new();
-    world.carry_out(&first_entry());
+    world.execute(&bootstrap_request());
     assert!(is_encrypted(&world, INGRESS));
     for (choice, expect) in [
         (None, true),
@@ -32,20 +32,20 @@ fn new_networks_are_encrypted_unless_the_user_says_otherwise() {
         (Some("0"), false),
     ] {
         let spec = network("back", choice);
-        world.carry_out(&Request::CreateNetwork { spec });
+        world.execute(&Request::CreateNetwork { spec });
         assert_eq!(is_encrypted(&world, "back"), expect, "{choice:?}");
         let reference = "back".to_owned();
-        world.carry_out(&Request::RemoveNetwork { reference });
+        world.execute(&Request::RemoveNetwork { reference });
     }
     let spec = NetworkSpec {
         driver: NetworkDriver::Bridge,
         ..network("local", None)
     };
-    world.carry_out(&Request::CreateNetwork { spec });
+    world.execute(&Request::CreateNetwork { spec });
     assert!(is_encrypted(&world, "local"), "its published ports cross nodes");
 }
 
-/// A stack with one network.
+/// Returns a deploy request for a stack with one network.
 fn stack(choice: Option<&str>) -> Request {
     let mut service = web();
     service.task.networks = vec![NetworkUse {
@@ -62,10 +62,11 @@ fn stack(choice: Option<&str>) -> Request {
 }
 
 #[test]
-fn a_stack_that_is_deployed_again_changes_nothing_about_its_networks() {
+fn redeploy_keeps_encryption() {
     let older = ENCRYPTED_NETWORKS - 1;
-    // With what version and choice it was made, and what the file says at the next deploy.
-    for (version, made, next, stays) in [
+    // Columns: format and option at creation, option at the redeploy, and the expected encryption (`None` if
+    // rejected).
+    for (version, created, next, stays) in [
         (older, None, None, Some(false)),
         (older, None, Some("false"), Some(false)),
         (older, None, Some("true"), None),
@@ -75,12 +76,12 @@ fn a_stack_that_is_deployed_again_changes_nothing_about_its_networks() {
         (ENTRY_VERSION, Some("0"), None, Some(false)),
         (ENTRY_VERSION, Some("0"), Some("false"), Some(false)),
     ] {
-        let case = format!("made with {made:?} by version {version}, then {next:?}");
+        let case = format!("made with {created:?} by version {version}, then {next:?}");
         let mut world = World::new();
         world.version = version;
-        world.carry_out(&first_entry());
+        world.execute(&bootstrap_request());
         assert_eq!(is_encrypted(&world, INGRESS), version == ENTRY_VERSION, "{case}");
-        world.carry_out(&stack(made));
+        world.execute(&stack(created));
         world.version = ENTRY_VERSION;
         let before = world.store.view().network_by_name("app_in").unwrap().clone();
         match (world.plan(&stack(next)), stays) {
@@ -91,10 +92,12 @@ fn a_stack_that_is_deployed_again_changes_nothing_about_its_networks() {
                 assert_eq!(after.status, before.status, "{case}");
                 assert!(next.is_some() || after.spec == before.spec, "{case}");
             }
-            (Err(refusal), None) => {
+            (Err(rejection), None) => {
                 assert!(
-                    refusal.message.contains("fixed when it is made"),
-                    "{case}: {refusal:?}"
+                    rejection
+                        .message
+                        .contains("cannot be changed after it is created"),
+                    "{case}: {rejection:?}"
                 );
             }
             (other, _) => panic!("{case}: {other:?}"),

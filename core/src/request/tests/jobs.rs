@@ -1,4 +1,4 @@
-//! What runs a job again, and which managers do not know jobs.
+//! Tests of the changes that rerun a job, and of the entry format that jobs need.
 
 use super::*;
 
@@ -13,9 +13,9 @@ fn job(completions: u32) -> ServiceSpec {
 }
 
 #[test]
-fn every_change_of_a_job_is_another_run_of_it() {
+fn every_job_change_starts_new_run() {
     let mut world = World::new();
-    world.carry_out(&Request::CreateService { spec: job(2) });
+    world.execute(&Request::CreateService { spec: job(2) });
     let scale = |replicas| Request::ScaleServices {
         scales: vec![("web".to_owned(), replicas)],
     };
@@ -35,13 +35,13 @@ fn every_change_of_a_job_is_another_run_of_it() {
     for (change, force, run) in cases {
         let version = world.store.view().service_by_name("web").unwrap().meta.version.0;
         let update = world.update(version, change, force);
-        world.carry_out(&update);
+        world.execute(&update);
         let service = world.store.view().service_by_name("web").unwrap();
         assert_eq!(service.revision, run);
         assert_eq!((&service.update, service.previous_revision), (&None, None));
     }
     for (replicas, run) in [(2, 4), (3, 5)] {
-        world.carry_out(&scale(replicas));
+        world.execute(&scale(replicas));
         let service = world.store.view().service_by_name("web").unwrap();
         assert_eq!(service.revision, run);
         assert_eq!(service.spec.mode.replicas(), Some(replicas));
@@ -49,7 +49,7 @@ fn every_change_of_a_job_is_another_run_of_it() {
 }
 
 #[test]
-fn jobs_wait_until_every_manager_knows_them() {
+fn jobs_need_entry_format_5() {
     let world = World::new();
     let in_stack = StackSpec {
         name: "app".to_owned(),
@@ -68,13 +68,13 @@ fn jobs_wait_until_every_manager_knows_them() {
             let mut ctx = RequestContext {
                 ids: &mut IdGen::from_number(1),
                 now: Timestamp(1),
-                dropped: Dropped::default(),
+                table_progress: TableProgress::default(),
                 wall: WallTime(1),
                 version,
             };
             plan(world.store.view(), &request, &mut ctx)
         };
-        assert_eq!(at(4).unwrap_err().code, RefusalCode::Unsupported);
+        assert_eq!(at(4).unwrap_err().code, RejectionCode::Unsupported);
         assert!(at(5).is_ok());
     }
 }

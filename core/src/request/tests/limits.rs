@@ -46,12 +46,12 @@ fn port(target: u16, published: u16) -> PublishedPort {
     }
 }
 
-fn refusal(world: &mut World, request: &Request) -> String {
+fn rejection(world: &mut World, request: &Request) -> String {
     world.plan(request).unwrap_err().to_string()
 }
 
 #[test]
-fn a_list_beyond_its_limit_is_refused_before_its_items_are_checked() {
+fn list_limit_is_checked_before_items() {
     let ports = ServiceSpec {
         ports: vec![port(0, 80); 60_000],
         ..web()
@@ -75,13 +75,16 @@ fn a_list_beyond_its_limit_is_refused_before_its_items_are_checked() {
     ] {
         let container = Request::CreateContainer {
             spec: spec.clone(),
-            elsewhere: true,
+            any_node: true,
         };
         let in_stack = stack(1, |_, service| service.clone_from(&spec));
         let mut world = World::new();
-        assert_eq!(refusal(&mut world, &container), expected);
-        assert_eq!(refusal(&mut world, &in_stack), format!("services.s0.{expected}"));
-        assert_eq!(refusal(&mut world, &Request::CreateService { spec }), expected);
+        assert_eq!(rejection(&mut world, &container), expected);
+        assert_eq!(
+            rejection(&mut world, &in_stack),
+            format!("services.s0.{expected}")
+        );
+        assert_eq!(rejection(&mut world, &Request::CreateService { spec }), expected);
     }
 }
 
@@ -90,18 +93,18 @@ fn replicas_are_summed_over_a_stack_and_over_a_request() {
     let mut world = World::new();
     let replicas = |replicas| stack(2, move |_, spec| spec.mode = Mode::Replicated { replicas });
     assert_eq!(
-        refusal(&mut world, &replicas(60_000)),
+        rejection(&mut world, &replicas(60_000)),
         "services: expected at most 100000 replicas in a stack, found 120000"
     );
-    world.carry_out(&replicas(50_000));
+    world.execute(&replicas(50_000));
     assert_eq!(
-        refusal(&mut world, &scale(&[("app_s0", 50_001)])),
+        rejection(&mut world, &scale(&[("app_s0", 50_001)])),
         "expected at most 100000 replicas in a stack, found 100001"
     );
-    world.carry_out(&scale(&[("app_s0", 0), ("app_s1", 10)]));
-    world.carry_out(&Request::CreateService { spec: web() });
+    world.execute(&scale(&[("app_s0", 0), ("app_s1", 10)]));
+    world.execute(&Request::CreateService { spec: web() });
     assert_eq!(
-        refusal(&mut world, &scale(&[("app_s0", 90_000), ("web", 20_001)])),
+        rejection(&mut world, &scale(&[("app_s0", 90_000), ("web", 20_001)])),
         "expected at most 100000 replicas added by one request, found 110000"
     );
 }
@@ -109,12 +112,12 @@ fn replicas_are_summed_over_a_stack_and_over_a_request() {
 #[test]
 fn a_stored_service_above_the_limits_can_be_scaled_down() {
     let mut world = World::new();
-    world.carry_out(&Request::CreateService { spec: web() });
+    world.execute(&Request::CreateService { spec: web() });
     let mut stored = Service::clone(world.store.view().service_by_name("web").unwrap());
     stored.spec.mode = Mode::Replicated { replicas: 1_000_000 };
     stored.spec.task.container.groups = vec!["1".to_owned(); MAX_ITEMS + 1];
     world.apply(vec![Change::from(stored)]);
-    world.carry_out(&scale(&[("web", 3)]));
+    world.execute(&scale(&[("web", 3)]));
     let mode = world.store.view().service_by_name("web").unwrap().spec.mode;
     assert_eq!(mode, Mode::Replicated { replicas: 3 });
 }
@@ -136,8 +139,8 @@ fn a_long_chain_of_dependencies_is_deployed_restarted_and_removed() {
         })
     };
     let mut world = World::new();
-    world.carry_out(&chain("db:1"));
-    world.carry_out(&chain("db:2"));
+    world.execute(&chain("db:1"));
+    world.execute(&chain("db:2"));
     let view = world.store.snapshot();
     assert!(view.services().all(|service| service.revision == 2));
     let mut ports: Vec<_> = view
@@ -148,7 +151,7 @@ fn a_long_chain_of_dependencies_is_deployed_restarted_and_removed() {
     assert_eq!(ports, Vec::from_iter(30_000..31_000));
 
     let reference = "app".to_owned();
-    world.carry_out(&Request::RemoveStack { reference });
+    world.execute(&Request::RemoveStack { reference });
     let first = world
         .store
         .view()
@@ -168,10 +171,10 @@ fn a_long_chain_of_dependencies_is_deployed_restarted_and_removed() {
 }
 
 #[test]
-fn an_update_keeps_all_chosen_ports() {
+fn update_keeps_allocated_ports() {
     let mut world = World::new();
     let ports = (1..).take(MAX_PORTS).map(|target| port(target, 0)).collect();
-    world.carry_out(&Request::CreateService {
+    world.execute(&Request::CreateService {
         spec: ServiceSpec { ports, ..web() },
     });
     let published = |world: &World| {
@@ -187,6 +190,6 @@ fn an_update_keeps_all_chosen_ports() {
     let mut expected = published(&world);
     expected.reverse();
     let update = world.update(1, |spec| spec.ports.reverse(), false);
-    world.carry_out(&update);
+    world.execute(&update);
     assert_eq!(published(&world), expected);
 }

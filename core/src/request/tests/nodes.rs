@@ -1,6 +1,6 @@
-//! Nodes that join, change their role and go, and the managers among them.
+//! Tests of joining, changing roles and removing nodes, including managers.
 //!
-//! Each refusal is checked by the words that tell the user what to do.
+//! Each rejection is checked by the text that tells the user what to do.
 
 use super::*;
 
@@ -10,21 +10,21 @@ struct Nodes {
 }
 
 impl Nodes {
-    /// A cluster with its first manager.
+    /// Creates a cluster with its first manager.
     fn new() -> (Self, NodeId) {
         let mut world = World::new();
-        let first = first_entry();
-        world.carry_out(&first);
+        let first = bootstrap_request();
+        world.execute(&first);
         let Request::Bootstrap { node, .. } = first else {
-            panic!("no first entry");
+            panic!("expected a bootstrap request");
         };
         let ids = IdGen::from_number(99);
         (Self { world, ids }, node.id)
     }
 
     fn joining(&mut self, role: Role, hostname: &str, address: &str) -> (NodeId, Request) {
-        let Request::Bootstrap { mut node, .. } = first_entry() else {
-            panic!("no first entry");
+        let Request::Bootstrap { mut node, .. } = bootstrap_request() else {
+            panic!("expected a bootstrap request");
         };
         node.id = NodeId::mint(&mut self.ids);
         node.spec.role = role;
@@ -43,7 +43,7 @@ impl Nodes {
 
     fn join(&mut self, role: Role) -> NodeId {
         let (id, request) = self.joining(role, "", "");
-        self.world.carry_out(&request);
+        self.world.execute(&request);
         id
     }
 
@@ -66,14 +66,14 @@ impl Nodes {
         }
     }
 
-    fn refused(&mut self, request: &Request, expect: &str) {
-        let refusal = self.world.plan(request).unwrap_err();
-        let text = format!("{refusal} ({})", refusal.hint.clone().unwrap_or_default());
+    fn assert_rejected(&mut self, request: &Request, expect: &str) {
+        let rejection = self.world.plan(request).unwrap_err();
+        let text = format!("{rejection} ({})", rejection.hint.clone().unwrap_or_default());
         assert!(text.contains(expect), "expected {expect:?}, found {text:?}");
     }
 }
 
-fn announced(node: &NodeId, raft_id: u64, address: &str) -> Request {
+fn announce(node: &NodeId, raft_id: u64, address: &str) -> Request {
     let manager = ManagerStatus {
         raft_id,
         address: address.to_owned(),
@@ -86,7 +86,7 @@ fn announced(node: &NodeId, raft_id: u64, address: &str) -> Request {
     }
 }
 
-fn removed(node: &NodeId, force: bool) -> Request {
+fn remove(node: &NodeId, force: bool) -> Request {
     Request::RemoveNode {
         reference: node.to_string(),
         force,
@@ -94,7 +94,7 @@ fn removed(node: &NodeId, force: bool) -> Request {
 }
 
 #[test]
-fn a_host_name_belongs_to_one_node_that_is_not_down() {
+fn host_name_is_unique_among_live_nodes() {
     let (mut nodes, first) = Nodes::new();
     let (_, again) = nodes.joining(Role::Worker, "one", "");
     nodes.world.plan(&again).unwrap();
@@ -104,13 +104,13 @@ fn a_host_name_belongs_to_one_node_that_is_not_down() {
             ..NodeDescription::default()
         });
     });
-    nodes.refused(&again, &format!("shoal node rm --force {first}"));
+    nodes.assert_rejected(&again, &format!("shoal node rm --force {first}"));
     nodes.change(&first, |node| node.status.state = NodeState::Down);
-    nodes.world.carry_out(&again);
+    nodes.world.execute(&again);
 }
 
 #[test]
-fn an_address_belongs_to_one_node_that_is_not_down() {
+fn address_is_unique_among_live_nodes() {
     let (mut nodes, first) = Nodes::new();
     nodes.change(&first, |node| {
         node.description = Some(NodeDescription {
@@ -120,44 +120,44 @@ fn an_address_belongs_to_one_node_that_is_not_down() {
     });
     for (role, address) in [(Role::Worker, "192.0.2.1"), (Role::Manager, "192.0.2.1:99")] {
         let (_, joining) = nodes.joining(role, "", address);
-        nodes.refused(&joining, "--advertise-addr");
-        nodes.refused(&joining, &format!("shoal node rm --force {first}"));
+        nodes.assert_rejected(&joining, "--advertise-addr");
+        nodes.assert_rejected(&joining, &format!("shoal node rm --force {first}"));
     }
     let (_, other) = nodes.joining(Role::Worker, "", "192.0.2.11:2377");
-    nodes.world.carry_out(&other);
+    nodes.world.execute(&other);
     let (_, joining) = nodes.joining(Role::Worker, "", "192.0.2.1:2377");
     nodes.change(&first, |node| node.status.state = NodeState::Down);
-    nodes.world.carry_out(&joining);
+    nodes.world.execute(&joining);
 }
 
 #[test]
-fn a_role_changes_and_the_last_manager_stays() {
+fn last_manager_cannot_be_demoted() {
     let (mut nodes, first) = Nodes::new();
     let second = nodes.join(Role::Worker);
     let demotion = nodes.with_role(&first, Role::Worker);
-    nodes.refused(&demotion, "shoal node promote");
-    nodes.refused(&removed(&first, true), "the last manager");
+    nodes.assert_rejected(&demotion, "shoal node promote");
+    nodes.assert_rejected(&remove(&first, true), "the last manager");
     let promotion = nodes.with_role(&second, Role::Manager);
-    nodes.world.carry_out(&promotion);
-    nodes.world.carry_out(&demotion);
+    nodes.world.execute(&promotion);
+    nodes.world.execute(&demotion);
     assert_eq!(nodes.node(&first).spec.role, Role::Worker);
 }
 
 #[test]
-fn a_manager_has_its_address_and_raft_id_for_itself() {
+fn manager_address_and_raft_id_are_unique() {
     let (mut nodes, first) = Nodes::new();
-    nodes.world.carry_out(&announced(&first, 1, "a:1"));
+    nodes.world.execute(&announce(&first, 1, "a:1"));
     let second = nodes.join(Role::Worker);
-    nodes.refused(&announced(&second, 2, "b:1"), "shoal node promote");
+    nodes.assert_rejected(&announce(&second, 2, "b:1"), "shoal node promote");
     let promotion = nodes.with_role(&second, Role::Manager);
-    nodes.world.carry_out(&promotion);
-    nodes.refused(&announced(&second, 1, "b:1"), "Raft id 1");
-    nodes.refused(&announced(&second, 2, "a:1"), "has the address a:1 already");
+    nodes.world.execute(&promotion);
+    nodes.assert_rejected(&announce(&second, 1, "b:1"), "Raft id 1");
+    nodes.assert_rejected(&announce(&second, 2, "a:1"), "has the address a:1 already");
     let (_, third) = nodes.joining(Role::Manager, "", "a:1");
-    nodes.refused(&third, "advertise another address");
-    nodes.world.carry_out(&announced(&second, 2, "b:1"));
-    let (changes, _) = nodes.world.plan(&announced(&second, 2, "b:1")).unwrap();
-    assert_eq!(changes, [], "said again, nothing changes");
+    nodes.assert_rejected(&third, "advertise another address");
+    nodes.world.execute(&announce(&second, 2, "b:1"));
+    let (changes, _) = nodes.world.plan(&announce(&second, 2, "b:1")).unwrap();
+    assert_eq!(changes, [], "a repeated announcement changes nothing");
 
     let retired = |raft_id| Request::Retire {
         node: second.clone(),
@@ -168,31 +168,31 @@ fn a_manager_has_its_address_and_raft_id_for_itself() {
         [],
         "it has another Raft id now"
     );
-    nodes.world.carry_out(&retired(2));
+    nodes.world.execute(&retired(2));
     assert_eq!(nodes.node(&second).manager, None);
 }
 
 #[test]
-fn a_node_that_is_removed_is_refused_for_as_long_as_its_certificate_may_last() {
+fn removed_node_is_revoked_for_certificate_lifetime() {
     let (mut nodes, _) = Nodes::new();
     let (worker, manager) = (nodes.join(Role::Worker), nodes.join(Role::Manager));
-    nodes.refused(&removed(&manager, false), "shoal node demote");
-    nodes.refused(&removed(&worker, false), "is not down");
-    nodes.world.carry_out(&removed(&worker, true));
-    nodes.world.carry_out(&removed(&manager, true));
+    nodes.assert_rejected(&remove(&manager, false), "shoal node demote");
+    nodes.assert_rejected(&remove(&worker, false), "is not down");
+    nodes.world.execute(&remove(&worker, true));
+    nodes.world.execute(&remove(&manager, true));
     let view = nodes.world.store.view();
-    let refused = &view.cluster().unwrap().status.removed_nodes;
-    assert_eq!(refused.keys().collect::<Vec<_>>().len(), 2);
+    let revoked = &view.cluster().unwrap().status.removed_nodes;
+    assert_eq!(revoked.keys().collect::<Vec<_>>().len(), 2);
     let life = view.cluster().unwrap().spec.certificate_life;
     assert!(
-        refused
+        revoked
             .values()
             .all(|until| u128::try_from(until.0).unwrap() >= life.as_nanos())
     );
 }
 
 #[test]
-fn a_join_token_is_replaced_alone() {
+fn rotating_one_join_token_keeps_the_other() {
     let (mut nodes, _) = Nodes::new();
     let tokens = |nodes: &Nodes| {
         nodes
@@ -207,11 +207,11 @@ fn a_join_token_is_replaced_alone() {
     };
     nodes
         .world
-        .carry_out(&Request::RotateJoinToken { role: Role::Worker });
+        .execute(&Request::RotateJoinToken { role: Role::Worker });
     let before = tokens(&nodes);
     nodes
         .world
-        .carry_out(&Request::RotateJoinToken { role: Role::Manager });
+        .execute(&Request::RotateJoinToken { role: Role::Manager });
     let after = tokens(&nodes);
     assert_eq!(after.worker, before.worker);
     assert!(
@@ -223,22 +223,22 @@ fn a_join_token_is_replaced_alone() {
 #[test]
 fn a_key_is_recorded_once() {
     let (mut nodes, first) = Nodes::new();
-    let shown = Request::RecordKey {
+    let request = Request::RecordKey {
         node: first.clone(),
         digest: [7; 32],
     };
-    nodes.world.carry_out(&shown);
+    nodes.world.execute(&request);
     assert_eq!(nodes.node(&first).key_digest, Some([7; 32]));
-    assert_eq!(nodes.world.plan(&shown).unwrap().0, []);
+    assert_eq!(nodes.world.plan(&request).unwrap().0, []);
 }
 
 #[test]
 fn managers_may_swap_their_addresses() {
     let (mut nodes, first) = Nodes::new();
     let second = nodes.join(Role::Manager);
-    nodes.world.carry_out(&announced(&first, 1, "a:1"));
-    nodes.world.carry_out(&announced(&second, 2, "b:1"));
-    nodes.refused(&announced(&first, 1, "b:1"), "has the address b:1 already");
+    nodes.world.execute(&announce(&first, 1, "a:1"));
+    nodes.world.execute(&announce(&second, 2, "b:1"));
+    nodes.assert_rejected(&announce(&first, 1, "b:1"), "has the address b:1 already");
     for (id, address) in [(&first, "b"), (&second, "a")] {
         nodes.change(id, |node| {
             node.description = Some(NodeDescription {
@@ -247,6 +247,6 @@ fn managers_may_swap_their_addresses() {
             });
         });
     }
-    nodes.world.carry_out(&announced(&first, 1, "b:1"));
-    nodes.world.carry_out(&announced(&second, 2, "a:1"));
+    nodes.world.execute(&announce(&first, 1, "b:1"));
+    nodes.world.execute(&announce(&second, 2, "a:1"));
 }

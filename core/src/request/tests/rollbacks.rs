@@ -1,4 +1,4 @@
-//! What a rollback takes back, what it keeps, and what it is refused for.
+//! Tests of what a rollback restores, what it keeps, and when it is rejected.
 
 use super::*;
 
@@ -9,10 +9,10 @@ impl World {
 
     fn rewrite(&mut self, change: impl FnOnce(&mut ServiceSpec), force: bool) {
         let request = self.update(self.service().meta.version.0, change, force);
-        self.carry_out(&request);
+        self.execute(&request);
     }
 
-    fn back(&self, to: Option<u64>) -> Request {
+    fn rollback(&self, to: Option<u64>) -> Request {
         Request::RollbackService {
             reference: "web".to_owned(),
             version: self.service().meta.version,
@@ -23,12 +23,12 @@ impl World {
     fn content(&mut self, text: &str) {
         let config = self.store.view().payload_by_name(PayloadKind::Config, "conf");
         let version = config.unwrap().meta.version;
-        self.carry_out(&Request::UpdatePayload {
+        self.execute(&Request::UpdatePayload {
             kind: PayloadKind::Config,
             reference: "conf".to_owned(),
             version,
             labels: Labels::new(),
-            content: Some(Content::from(text.as_bytes().to_vec())),
+            content: Some(PayloadContent::from(text.as_bytes().to_vec())),
         });
     }
 }
@@ -41,25 +41,25 @@ fn joined(network: &str) -> NetworkUse {
     }
 }
 
-/// A service in the network `front`, with a port and a config.
+/// Creates a service in the network `front`, with a port and a config.
 fn world() -> World {
     let mut world = World::new();
-    world.carry_out(&first_entry());
+    world.execute(&bootstrap_request());
     for name in ["front", "back"] {
         let spec = NetworkSpec {
             name: name.to_owned(),
             ..NetworkSpec::default()
         };
-        world.carry_out(&Request::CreateNetwork { spec });
+        world.execute(&Request::CreateNetwork { spec });
     }
-    world.carry_out(&Request::CreatePayload {
+    world.execute(&Request::CreatePayload {
         spec: PayloadSpec {
             kind: PayloadKind::Config,
             name: "conf".to_owned(),
             labels: Labels::new(),
             template: false,
         },
-        content: Content::from(b"one".to_vec()),
+        content: PayloadContent::from(b"one".to_vec()),
     });
     let mut spec = web();
     spec.task.networks = vec![joined("front")];
@@ -79,12 +79,12 @@ fn world() -> World {
         mode: PortMode::Ingress,
         host_ip: None,
     }];
-    world.carry_out(&Request::CreateService { spec });
+    world.execute(&Request::CreateService { spec });
     world
 }
 
 #[test]
-fn what_tasks_are_made_from_goes_back_and_all_else_stays() {
+fn rollback_restores_only_the_revision() {
     let mut world = world();
     let first = world.service();
     world.content("two");
@@ -100,7 +100,7 @@ fn what_tasks_are_made_from_goes_back_and_all_else_stays() {
     );
     let second = world.service();
     assert_eq!((second.revision, second.previous_revision), (3, Some(2)));
-    world.carry_out(&world.back(Some(1)));
+    world.execute(&world.rollback(Some(1)));
     let now = world.service();
     assert_eq!((now.revision, now.previous_revision), (1, Some(3)));
     assert_eq!(now.spec.task, first.spec.task);
@@ -115,11 +115,11 @@ fn what_tasks_are_made_from_goes_back_and_all_else_stays() {
 }
 
 #[test]
-fn a_config_that_was_taken_back_comes_again_only_when_somebody_says_so() {
+fn rolled_back_config_returns_only_when_resent() {
     let mut world = world();
     let first = world.service().payloads;
     world.content("broken");
-    world.carry_out(&world.back(None));
+    world.execute(&world.rollback(None));
     assert_eq!(world.service().payloads, first);
     world.rewrite(|spec| spec.mode = Mode::Replicated { replicas: 2 }, false);
     assert_eq!(
@@ -145,35 +145,35 @@ fn a_config_that_was_taken_back_comes_again_only_when_somebody_says_so() {
 }
 
 #[test]
-fn there_must_be_something_to_go_back_to() {
+fn rollback_needs_usable_target() {
     let mut world = world();
-    let refused = |world: &mut World, to: Option<u64>| {
-        let request = world.back(to);
-        let refusal = world.plan(&request).unwrap_err();
-        (refusal.code, refusal.message)
+    let rejected = |world: &mut World, to: Option<u64>| {
+        let request = world.rollback(to);
+        let rejection = world.plan(&request).unwrap_err();
+        (rejection.code, rejection.message)
     };
-    let (code, message) = refused(&mut world, None);
-    assert_eq!(code, RefusalCode::NotFound);
+    let (code, message) = rejected(&mut world, None);
+    assert_eq!(code, RejectionCode::NotFound);
     assert!(message.contains("no revision before"), "{message}");
     world.rewrite(|spec| spec.task.networks = vec![joined("back")], false);
-    world.carry_out(&Request::RemoveNetwork {
+    world.execute(&Request::RemoveNetwork {
         reference: "front".to_owned(),
     });
-    let (code, message) = refused(&mut world, None);
-    assert_eq!(code, RefusalCode::NotFound);
+    let (code, message) = rejected(&mut world, None);
+    assert_eq!(code, RejectionCode::NotFound);
     assert!(message.contains("a network that was removed since"), "{message}");
     let stale = Request::RollbackService {
         reference: "web".to_owned(),
         version: Version(1),
         to: None,
     };
-    assert_eq!(world.plan(&stale).unwrap_err().code, RefusalCode::Stale);
+    assert_eq!(world.plan(&stale).unwrap_err().code, RejectionCode::Stale);
 }
 
 #[test]
-fn options_that_an_older_manager_would_not_carry_out_wait_for_its_upgrade() {
+fn newer_update_options_need_entry_format_4() {
     let mut world = World::new();
-    world.carry_out(&Request::CreateService { spec: web() });
+    world.execute(&Request::CreateService { spec: web() });
     for (expect, change) in [
         (
             true,
@@ -186,7 +186,7 @@ fn options_that_an_older_manager_would_not_carry_out_wait_for_its_upgrade() {
         let mut ctx = RequestContext {
             ids: &mut world.ids,
             now: Timestamp(1),
-            dropped: Dropped::default(),
+            table_progress: TableProgress::default(),
             wall: WallTime(1),
             version: 3,
         };

@@ -1,4 +1,4 @@
-//! What the words of a script stand for: options of services, networks and stacks.
+//! Parses the options of services, networks and stacks in scenario scripts.
 
 use super::super::world;
 use shoal_core::{model::*, request::Request};
@@ -63,7 +63,7 @@ pub(super) fn set_network(spec: &mut NetworkSpec, option: &str) {
     }
 }
 
-/// `[host:][PUBLISHED:]TARGET[/udp]`, with `@ADDRESS` behind it: on this address of the host.
+/// Parses `[host:][PUBLISHED:]TARGET[/udp][@HOST_ADDRESS]`.
 fn port(text: &str) -> PublishedPort {
     let (text, host_ip) = match text.split_once('@') {
         Some((text, address)) => (text, Some(address.parse().unwrap())),
@@ -89,7 +89,7 @@ fn port(text: &str) -> PublishedPort {
     }
 }
 
-/// `COMPLETIONS[/TASKS AT A TIME]`, or nothing for one on every node.
+/// Parses `COMPLETIONS[/CONCURRENCY]`. An empty string means a global job.
 fn set_job(spec: &mut ServiceSpec, text: &str) {
     spec.task.restart.condition = RestartCondition::OnFailure;
     spec.mode = if text.is_empty() {
@@ -170,7 +170,7 @@ pub(super) fn set(spec: &mut ServiceSpec, option: &str) {
     }
 }
 
-/// Options about the networks that a container is in.
+/// Applies a network or namespace option.
 fn join_networks(task: &mut TaskSpec, key: &str, value: &str) {
     match key {
         "network-mode" => {
@@ -206,7 +206,7 @@ fn join_networks(task: &mut TaskSpec, key: &str, value: &str) {
     }
 }
 
-/// Options about devices of the node.
+/// Applies a device or privilege option.
 fn set_devices(task: &mut TaskSpec, key: &str, value: &str) {
     match key {
         "generic" => {

@@ -1,4 +1,4 @@
-//! How a script shows networks: who has which address, and what nodes know of it.
+//! Formats networks, addresses and node tables for scenario output.
 
 use super::Script;
 use shoal_core::model::*;
@@ -9,9 +9,13 @@ impl Script {
         network.map_or("(gone)".to_owned(), |network| network.spec.name.clone())
     }
 
-    fn place(&self, place: &Attachment) -> String {
-        let addresses: Vec<String> = place.addresses.iter().map(|a| a.to_string()).collect();
-        format!("{} {}", self.network_name(&place.network), addresses.join(" "))
+    fn attachment(&self, attachment: &Attachment) -> String {
+        let addresses: Vec<String> = attachment.addresses.iter().map(|a| a.to_string()).collect();
+        format!(
+            "{} {}",
+            self.network_name(&attachment.network),
+            addresses.join(" ")
+        )
     }
 
     pub(super) fn networks(&self) -> String {
@@ -40,8 +44,8 @@ impl Script {
         lines.join("\n") + "\n"
     }
 
-    /// The generic resources of all tasks that have not stopped.
-    pub(super) fn given(&self) -> String {
+    /// Formats the generic resources of all unfinished tasks.
+    pub(super) fn generic_resources(&self) -> String {
         let view = self.world.view();
         let mut lines = Vec::new();
         for task in view.tasks().filter(|task| !task.status.state.is_terminal()) {
@@ -64,7 +68,7 @@ impl Script {
         lines.concat()
     }
 
-    /// What services are reached by.
+    /// Formats each service's networks, VIPs and ports.
     pub(super) fn endpoints(&self) -> String {
         let view = self.world.view();
         let mut lines: Vec<_> = view
@@ -77,7 +81,7 @@ impl Script {
                         .extend((!used.aliases.is_empty()).then(|| format!("as {}", used.aliases.join(" "))));
                 }
                 for vip in &service.endpoint.vips {
-                    words.push(format!("vip {}", self.place(vip)));
+                    words.push(format!("vip {}", self.attachment(vip)));
                 }
                 for port in &service.endpoint.ports {
                     let mode = format!("{:?}", port.mode).to_lowercase();
@@ -88,8 +92,8 @@ impl Script {
                     let tasks = view.tasks_of_service(&service.id);
                     let running = tasks.filter(|task| task.status.state == TaskState::Running);
                     words.extend(running.flat_map(|task| &task.attachments).map(|own| {
-                        let place = self.place(own);
-                        format!("task {place}")
+                        let attachment = self.attachment(own);
+                        format!("task {attachment}")
                     }));
                 }
                 words.join(", ")
@@ -99,7 +103,7 @@ impl Script {
         lines.join("\n") + "\n"
     }
 
-    /// What a node's worker holds.
+    /// Formats the network tables of a node's worker.
     pub(super) fn tables(&self, node: &str) -> String {
         let tables = &self.world.workers[&self.nodes[node]].tables;
         let mut lines = Vec::new();
@@ -149,10 +153,10 @@ impl Script {
                 Slot::Replica(number) => number.to_string(),
                 Slot::Node(node) => self.hostname(node),
             };
-            let places: Vec<String> = endpoint
+            let attachments: Vec<String> = endpoint
                 .attachments
                 .iter()
-                .map(|place| self.place(place))
+                .map(|attachment| self.attachment(attachment))
                 .collect();
             let draining = if endpoint.draining { " draining" } else { "" };
             let sequence = self.world.view().task(id).map_or(0, |task| task.sequence);
@@ -163,7 +167,7 @@ impl Script {
             lines.push(format!(
                 "endpoint {name}.{slot}#{sequence} on {} {}{draining}{own}",
                 self.hostname(&endpoint.node),
-                places.join(", ")
+                attachments.join(", ")
             ));
         }
         lines.sort();

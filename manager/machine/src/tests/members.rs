@@ -1,26 +1,26 @@
-//! Changes of members: a leader and the member that joins it.
+//! Tests of membership changes with a leader and a joining member.
 
 use super::*;
 use raft::eraftpb::{Message, MessageType};
 
-/// Member 7, which began the cluster, and member 8, which began with nothing.
+/// Member 7, which bootstrapped the cluster, and member 8, which starts empty.
 struct Pair {
-    leader: Bench,
-    joining: Bench,
+    leader: Harness,
+    joining: Harness,
 }
 
 impl Pair {
     fn new() -> Self {
-        let mut leader = Bench::new();
+        let mut leader = Harness::new();
         leader.bootstrap();
         let config = MachineConfig {
             raft_id: 8,
             ..config()
         };
-        let joining = Bench {
-            machine: machine_with(config, Restored::default()),
-            disk: Restored::default(),
-            ..Bench::new()
+        let joining = Harness {
+            machine: machine_with(config, RestoredState::default()),
+            disk: RestoredState::default(),
+            ..Harness::new()
         };
         Self { leader, joining }
     }
@@ -31,7 +31,7 @@ impl Pair {
         self.leader.sync();
     }
 
-    /// Member 8 follows and has everything.
+    /// Adds member 8 as a learner and lets it catch up.
     fn join(&mut self) {
         self.change(10, MemberChange::AddLearner(8));
         assert_eq!(self.leader.reply(10), Some(Ok(Response::Done)));
@@ -40,12 +40,12 @@ impl Pair {
         }
     }
 
-    /// Both go on until neither has anything to say.
+    /// Exchanges messages until neither member has any left.
     fn exchange(&mut self) {
         self.leader.settle();
         self.joining.settle();
         loop {
-            let (to_joining, to_leader) = (messages(&mut self.leader), messages(&mut self.joining));
+            let (to_joining, to_leader) = (take_messages(&mut self.leader), take_messages(&mut self.joining));
             if to_joining.is_empty() && to_leader.is_empty() {
                 return;
             }
@@ -54,8 +54,8 @@ impl Pair {
                 self.joining.step(Input::Raft(Box::new(message)));
                 self.joining.sync();
                 if is_snapshot {
-                    let (member, arrived) = (8, true);
-                    self.leader.step(Input::SnapshotSent { member, arrived });
+                    let (member, delivered) = (8, true);
+                    self.leader.step(Input::SnapshotSent { member, delivered });
                 }
             }
             for message in to_leader {
@@ -66,9 +66,9 @@ impl Pair {
     }
 }
 
-/// Takes what a member has sent.
-fn messages(bench: &mut Bench) -> Vec<Message> {
-    let sent = bench
+/// Removes and returns the messages that a member has sent.
+fn take_messages(harness: &mut Harness) -> Vec<Message> {
+    let sent = harness
         .outputs
         .extract_if(.., |output| matches!(output, Output::Send(_)));
     let messages = sent.map(|output| match output {
@@ -78,24 +78,28 @@ fn messages(bench: &mut Bench) -> Vec<Message> {
     messages.flatten().collect()
 }
 
-/// Otherwise the cluster is lost with the leader, although the members that are left would be enough: they do not know that
-/// they are.
+/// Otherwise losing the leader would lose the cluster: the remaining members would form a quorum without
+/// knowing it.
 #[test]
-fn a_change_of_members_is_answered_once_a_majority_knows_of_it() {
+fn replies_to_member_change_once_quorum_knows() {
     let mut pair = Pair::new();
     pair.join();
     pair.change(11, MemberChange::Promote(8));
     let now = pair.leader.now;
     let voters = pair.leader.machine.progress(now).unwrap();
-    assert!(voters.iter().all(|member| member.votes), "{voters:?}");
-    assert_eq!(pair.leader.reply(11), None, "member 8 has not heard of it");
+    assert!(voters.iter().all(|member| member.is_voter), "{voters:?}");
+    assert_eq!(
+        pair.leader.reply(11),
+        None,
+        "member 8 does not know of the change yet"
+    );
     pair.exchange();
     assert_eq!(pair.leader.reply(11), Some(Ok(Response::Done)));
 }
 
-/// A leader that was replaced, and does not know it yet, may not know a member that the cluster has.
+/// A deposed leader that has not noticed yet may be unaware of a current member.
 #[test]
-fn a_leader_that_nobody_answers_does_not_say_that_a_member_is_removed() {
+fn isolated_leader_does_not_confirm_removal() {
     let mut pair = Pair::new();
     pair.join();
     pair.change(11, MemberChange::Promote(8));

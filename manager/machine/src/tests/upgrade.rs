@@ -1,16 +1,16 @@
-//! A member whose disk was written before there were networks.
+//! Tests of upgrading a log that was written before networks were supported.
 //!
-//! Its leader adds what is missing, once; what it had goes on as it was.
+//! The leader adds the missing objects once and leaves existing ones unchanged.
 
 use super::*;
 use raft::eraftpb::Entry as RaftEntry;
 use shoal_core::store::{Change, Entry};
 
-/// The first index of a log: the one before stands for the first members.
-const FIRST: u64 = 2;
+/// The first log index. Index 1 represents the initial membership.
+const FIRST_INDEX: u64 = 2;
 
-/// A log of one entry, as the first version of the format had it: a cluster with a node and a service, no network.
-fn log_without_networks(ids: &mut IdGen) -> Restored {
+/// Returns a one-entry log in format version 1: a cluster with a node and a service, but no network.
+fn log_without_networks(ids: &mut IdGen) -> RestoredState {
     let cluster = Cluster {
         id: ClusterId::mint(ids),
         meta: Meta::default(),
@@ -58,12 +58,12 @@ fn log_without_networks(ids: &mut IdGen) -> Restored {
         ],
         ..Entry::default()
     };
-    let mut disk = Restored::default();
+    let mut disk = RestoredState::default();
     disk.conf_state.voters = vec![7];
     disk.hard_state.term = 1;
-    disk.hard_state.commit = FIRST;
+    disk.hard_state.commit = FIRST_INDEX;
     disk.entries = vec![RaftEntry {
-        index: FIRST,
+        index: FIRST_INDEX,
         term: 1,
         data: ProtobufCodec.encode_entry(&entry),
         ..RaftEntry::default()
@@ -72,45 +72,52 @@ fn log_without_networks(ids: &mut IdGen) -> Restored {
 }
 
 #[test]
-fn a_leader_adds_the_network_that_an_older_version_did_not_have() {
-    let mut bench = Bench::new();
-    bench.disk = log_without_networks(&mut bench.ids);
-    bench.machine = machine(bench.disk.clone());
-    assert!(bench.machine.view().networks().next().is_none());
-    bench.settle();
-    let view = bench.machine.view();
-    let ingress = view.network_by_name("ingress").expect("it was added").clone();
+fn leader_adds_missing_ingress_network() {
+    let mut harness = Harness::new();
+    harness.disk = log_without_networks(&mut harness.ids);
+    harness.machine = machine(harness.disk.clone());
+    assert!(harness.machine.view().networks().next().is_none());
+    harness.settle();
+    let view = harness.machine.view();
+    let ingress = view
+        .network_by_name("ingress")
+        .expect("the ingress network is added")
+        .clone();
     assert!(ingress.spec.ingress && ingress.status.v4.is_some());
     let old = view.service_by_name("old").unwrap();
     assert_eq!(view.tasks_of_service(&old.id).count(), 1, "planned as before");
     let tasks = view.tasks_of_service(&old.id);
     assert!(tasks.into_iter().all(|task| task.attachments.is_empty()));
 
-    bench.propose(5, create("new", 1), None);
-    bench.sync();
-    let view = bench.machine.view();
+    harness.propose(5, create("new", 1), None);
+    harness.sync();
+    let view = harness.machine.view();
     let new = view.service_by_name("new").unwrap();
     let mut tasks = view.tasks_of_service(&new.id);
     assert_eq!(tasks.next().unwrap().attachments[0].network, ingress.id);
 
-    let pools = bench.machine.view().cluster().unwrap().spec.pools.clone();
-    bench.machine = machine(bench.disk.clone());
-    bench.settle();
-    let view = bench.machine.view();
-    assert_eq!(view.networks().count(), 1, "it is added once");
-    assert_eq!(view.cluster().unwrap().spec.pools, pools, "and so are the pools");
+    let pools = harness.machine.view().cluster().unwrap().spec.pools.clone();
+    harness.machine = machine(harness.disk.clone());
+    harness.settle();
+    let view = harness.machine.view();
+    assert_eq!(view.networks().count(), 1, "the network is added only once");
+    assert_eq!(
+        view.cluster().unwrap().spec.pools,
+        pools,
+        "the pools are added only once"
+    );
 }
 
 #[test]
-fn a_leader_gives_an_older_cluster_a_range_for_ipv6() {
-    let mut bench = Bench::new();
-    bench.disk = log_without_networks(&mut bench.ids);
-    bench.machine = machine(bench.disk.clone());
-    bench.settle();
-    let view = bench.machine.view();
+fn leader_adds_missing_ipv6_pool() {
+    let mut harness = Harness::new();
+    harness.disk = log_without_networks(&mut harness.ids);
+    harness.machine = machine(harness.disk.clone());
+    harness.settle();
+    let view = harness.machine.view();
     let spec = &view.cluster().unwrap().spec;
     assert_eq!(shoal_core::validate::cluster(spec), []);
-    let pool = spec.pools.v6.expect("it was drawn");
+    let pool = spec.pools.v6.expect("an IPv6 pool is generated");
     let request = Request::CreateNetwork {
         spec: NetworkSpec {
             name: "front".to_owned(),
@@ -118,9 +125,9 @@ fn a_leader_gives_an_older_cluster_a_range_for_ipv6() {
             ..NetworkSpec::default()
         },
     };
-    bench.propose(5, request, None);
-    bench.sync();
-    let view = bench.machine.view();
+    harness.propose(5, request, None);
+    harness.sync();
+    let view = harness.machine.view();
     for name in [INGRESS, "front"] {
         let range = view.network_by_name(name).expect(name).status.v6;
         assert!(
@@ -131,13 +138,13 @@ fn a_leader_gives_an_older_cluster_a_range_for_ipv6() {
 }
 
 #[test]
-fn nothing_is_added_before_there_is_a_cluster_and_nothing_twice() {
-    let mut bench = Bench::new();
-    bench.settle();
-    assert_eq!(bench.machine.view().networks().count(), 0);
-    bench.bootstrap();
-    assert_eq!(bench.machine.view().networks().count(), 1);
-    bench.machine = machine(bench.disk.clone());
-    bench.settle();
-    assert_eq!(bench.machine.view().networks().count(), 1);
+fn upgrade_waits_for_bootstrap_and_runs_once() {
+    let mut harness = Harness::new();
+    harness.settle();
+    assert_eq!(harness.machine.view().networks().count(), 0);
+    harness.bootstrap();
+    assert_eq!(harness.machine.view().networks().count(), 1);
+    harness.machine = machine(harness.disk.clone());
+    harness.settle();
+    assert_eq!(harness.machine.view().networks().count(), 1);
 }

@@ -1,7 +1,7 @@
-//! Writes of networks, and services that use them: some large, some so small that they are soon full, some gone
-//! before the service that names them comes.
+//! Generates network requests and attaches services to networks.
 //!
-//! Called by the users when they invent a write.
+//! Some networks are large, some are small enough to fill up, and some are removed before a service that
+//! references them is created.
 
 use super::Rng;
 use ipnet::{IpNet, Ipv4Net};
@@ -15,23 +15,27 @@ use shoal_core::{
 };
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
-/// Of those that users make; one more fills no pool.
-const MOST_NETWORKS: usize = 6;
+/// Maximum number of user-created networks. Low enough that no pool is exhausted.
+const MAX_NETWORKS: usize = 6;
 
-/// Networks that somebody made and that can still be joined.
+/// Returns the user-created networks that can still be joined.
 fn joinable(view: &StoreView) -> Vec<&Arc<Network>> {
     view.networks()
         .filter(|network| !network.spec.ingress && !network.status.removed)
         .collect()
 }
 
-pub(super) fn creation(view: &StoreView, (user, made): (u64, u64), rng: &mut Rng) -> Option<Request> {
-    if joinable(view).len() >= MOST_NETWORKS {
+pub(super) fn create_request(
+    view: &StoreView,
+    (user, created): (u64, u64),
+    rng: &mut Rng,
+) -> Option<Request> {
+    if joinable(view).len() >= MAX_NETWORKS {
         return None;
     }
     let octet = |number: u64| u8::try_from(number % 250).unwrap_or(0);
-    // Six addresses: less than a large service needs.
-    let tiny = Ipv4Net::new_assert(Ipv4Addr::new(10, 99, octet(user), octet(made) & 0xf8), 29);
+    // Six addresses: fewer than a large service needs.
+    let tiny = Ipv4Net::new_assert(Ipv4Addr::new(10, 99, octet(user), octet(created) & 0xf8), 29);
     let subnets = if rng.chance(500) {
         vec![IpNet::V4(tiny)]
     } else {
@@ -39,7 +43,7 @@ pub(super) fn creation(view: &StoreView, (user, made): (u64, u64), rng: &mut Rng
     };
     Some(Request::CreateNetwork {
         spec: NetworkSpec {
-            name: format!("network-{user}-{made}"),
+            name: format!("network-{user}-{created}"),
             internal: rng.chance(200),
             subnets,
             ..NetworkSpec::default()
@@ -47,18 +51,18 @@ pub(super) fn creation(view: &StoreView, (user, made): (u64, u64), rng: &mut Rng
     })
 }
 
-pub(super) fn removal(view: &StoreView, rng: &mut Rng) -> Option<Request> {
+pub(super) fn remove_request(view: &StoreView, rng: &mut Rng) -> Option<Request> {
     let network = rng.pick(&joinable(view)).map(|network| network.id.to_string());
     network.map(|reference| Request::RemoveNetwork { reference })
 }
 
-/// Lets a service join some of the networks that there are, or none at all.
+/// Attaches a service to a random, possibly empty, subset of the networks.
 pub(super) fn join(spec: &mut ServiceSpec, view: &StoreView, rng: &mut Rng) {
-    let wanted = joinable(view).into_iter().filter(|_| rng.chance(400));
-    let wanted: Vec<String> = wanted.map(|network| network.spec.name.clone()).collect();
-    spec.task.networks = uses(&wanted);
-    let alone = wanted.is_empty() && spec.ports.is_empty() && rng.chance(200);
-    spec.task.container.network = if alone {
+    let chosen = joinable(view).into_iter().filter(|_| rng.chance(400));
+    let chosen: Vec<String> = chosen.map(|network| network.spec.name.clone()).collect();
+    spec.task.networks = uses(&chosen);
+    let use_host_network = chosen.is_empty() && spec.ports.is_empty() && rng.chance(200);
+    spec.task.container.network = if use_host_network {
         NetworkMode::Host
     } else {
         NetworkMode::Networks
@@ -74,8 +78,8 @@ pub(super) fn uses<'a>(names: impl IntoIterator<Item = &'a String>) -> Vec<Netwo
     names.into_iter().map(one).collect()
 }
 
-/// None, or one of the stack's own.
-pub(super) fn of_stack(stack: &str, rng: &mut Rng) -> BTreeMap<String, StackNetwork> {
+/// Returns zero or one stack-owned networks.
+pub(super) fn stack_networks(stack: &str, rng: &mut Rng) -> BTreeMap<String, StackNetwork> {
     let own = |name: &str| NetworkSpec {
         name: format!("{stack}_{name}"),
         ..NetworkSpec::default()
@@ -84,7 +88,7 @@ pub(super) fn of_stack(stack: &str, rng: &mut Rng) -> BTreeMap<String, StackNetw
     rng.chance(500).then(back).into_iter().collect()
 }
 
-/// Few numbers, so that services meet.
+/// Picks from a small set of port numbers so that services conflict.
 pub(super) fn ports(rng: &mut Rng) -> Vec<PublishedPort> {
     if rng.chance(600) {
         return Vec::new();

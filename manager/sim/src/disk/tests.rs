@@ -1,26 +1,27 @@
-//! The simulated disk against the real storage: after any writes and any end of the process, both give the same.
+//! Checks that the simulated disk and the real storage agree after any sequence of writes, shutdowns and
+//! kills.
 
 use super::{Rng, *};
 use proptest::prelude::*;
 use raft::eraftpb::{ConfState, HardState, Snapshot, SnapshotMetadata};
-use shoal_manager::storage::{LogStore as _, Owner, Storage, WrappingKey};
+use shoal_manager::storage::{LogStore as _, Storage, StorageOwner, WrappingKey};
 use std::{fs, path::Path};
 use tempfile::TempDir;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Entries from so far behind the end, and whether they are synced.
+    /// Appends entries, starting `back` entries before the end of the log.
     Append {
         back: u64,
         count: u64,
         sync: bool,
     },
-    /// Only the commit index moves on, which asks for no sync.
+    /// Advances only the commit index, which needs no sync.
     Commit,
     Compact,
-    /// The state is saved at an index that is committed.
+    /// Saves a snapshot at a committed index.
     Save,
-    /// A leader's snapshot from beyond the end takes the place of everything.
+    /// Installs a leader's snapshot from beyond the end of the log.
     Install {
         ahead: u64,
     },
@@ -41,9 +42,9 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A member that writes the same to both disks.
+/// Writes the same data to a real and a simulated disk.
 struct Pair {
-    folder: TempDir,
+    dir: TempDir,
     copies: u64,
     real: Option<Storage>,
     simulated: Disk,
@@ -56,10 +57,10 @@ struct Pair {
 
 impl Pair {
     fn new() -> Self {
-        let folder = TempDir::new().unwrap();
-        let real = Some(open(&folder.path().join("0")));
+        let dir = TempDir::new().unwrap();
+        let real = Some(open(&dir.path().join("0")));
         Self {
-            folder,
+            dir,
             copies: 0,
             real,
             simulated: Disk::default(),
@@ -78,7 +79,7 @@ impl Pair {
         let real = self.real.as_mut().unwrap();
         real.write(std::slice::from_ref(&batch)).unwrap();
         self.simulated.write(batch);
-        self.simulated.written(number);
+        self.simulated.complete_writes(number);
     }
 
     fn hard_state(&self) -> Option<HardState> {
@@ -90,7 +91,7 @@ impl Pair {
         })
     }
 
-    fn take(&mut self, step: &Step) {
+    fn apply(&mut self, step: &Step) {
         match *step {
             Step::Append { back, count, sync } => {
                 let first = self.last.saturating_sub(back).max(self.commit) + 1;
@@ -126,7 +127,7 @@ impl Pair {
             Step::Close => {
                 self.real = None;
                 self.simulated.close();
-                self.open_again();
+                self.reopen();
             }
             Step::Kill => self.kill(),
         }
@@ -168,18 +169,18 @@ impl Pair {
         });
     }
 
-    /// What a killed process leaves is what its files hold while it still has them open.
+    /// Simulates a kill by copying the files while they are still open.
     fn kill(&mut self) {
-        let from = self.folder.path().join(self.copies.to_string());
+        let from = self.dir.path().join(self.copies.to_string());
         self.copies += 1;
-        copy(&from, &self.folder.path().join(self.copies.to_string()));
+        copy(&from, &self.dir.path().join(self.copies.to_string()));
         self.simulated.crash(&mut Rng::new(0), &mut Counters::default());
-        self.open_again();
+        self.reopen();
     }
 
-    fn open_again(&mut self) {
-        let folder = self.folder.path().join(self.copies.to_string());
-        self.real = Some(open(&folder));
+    fn reopen(&mut self) {
+        let dir = self.dir.path().join(self.copies.to_string());
+        self.real = Some(open(&dir));
         let restore = self.simulated.restore();
         self.last = restore.entries.last().map_or(0, |entry| entry.index);
         self.last = self
@@ -189,12 +190,12 @@ impl Pair {
     }
 }
 
-fn open(folder: &Path) -> Storage {
-    let owner = Owner {
+fn open(dir: &Path) -> Storage {
+    let owner = StorageOwner {
         cluster: "c".repeat(25),
         member: 1,
     };
-    Storage::open(folder, owner, &WrappingKey::from_node_key(b"a private key")).unwrap()
+    Storage::open(dir, owner, &WrappingKey::from_node_key(b"a private key")).unwrap()
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -219,7 +220,7 @@ fn entry(index: u64, term: u64) -> Entry {
     }
 }
 
-/// Different ones at each index, so that a wrong choice shows.
+/// Returns a different membership for each index, so that picking the wrong one is detected.
 fn members(index: u64) -> ConfState {
     ConfState {
         voters: vec![1, index + 1],
@@ -235,7 +236,7 @@ proptest! {
     fn both_disks_give_the_same(steps in prop::collection::vec(step(), 1..25)) {
         let mut pair = Pair::new();
         for step in steps.iter().chain([&Step::Kill]) {
-            pair.take(step);
+            pair.apply(step);
             let found = pair.real.as_mut().unwrap().restore().unwrap();
             if matches!(step, Step::Close | Step::Kill) {
                 prop_assert_eq!(found, pair.simulated.restore());

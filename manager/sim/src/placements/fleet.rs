@@ -1,10 +1,10 @@
-//! Many nodes that run a published service, so that each of them must know every endpoint.
+//! A fleet of nodes that run a published service, so that each node must know every endpoint.
 //!
-//! Used to measure what one change and what mass reconnection cost the managers. Messages for nodes are converted to
-//! their wire types and back. There is no network and no disk, and the caller measures time.
+//! Used to measure the managers' cost of a single change and of mass reconnection. Messages to nodes are
+//! converted to their wire types and back. There is no network or disk, and the caller measures the time.
 
-use super::Placements;
-use shoal_api::convert::{AssignmentsJoiner, assignments_parts};
+use super::PlacementBench;
+use shoal_api::convert::{AssignmentsJoiner, split_assignments};
 use shoal_core::{
     dispatcher::{Assignments, Position, TaskReport},
     model::{NodeDescription, NodeId, PortMode, Protocol, PublishedPort, Task, TaskId, TaskState},
@@ -13,22 +13,22 @@ use shoal_core::{
 use shoal_machine::{Input, Output};
 use std::{collections::BTreeSet, error::Error, net::Ipv4Addr, ops::Range};
 
-type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
+type FleetResult<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
 #[derive(Debug)]
 pub struct Fleet {
-    cluster: Placements,
+    cluster: PlacementBench,
     leader: usize,
     nodes: Vec<(NodeId, NodeDescription)>,
-    /// Where the nodes were when they lost their sessions, and the events since.
+    /// The nodes' position when they lost their sessions, and the events since.
     held: Position,
     missed: Vec<Event>,
 }
 
 impl Fleet {
-    /// All tasks run, and all nodes have just lost their sessions.
-    pub fn prepare(nodes: usize, tasks: u32) -> Outcome<Self> {
-        let cluster = Placements::prepare(nodes)?;
+    /// Creates a fleet in which all tasks are running and all nodes have just lost their sessions.
+    pub fn prepare(nodes: usize, tasks: u32) -> FleetResult<Self> {
+        let cluster = PlacementBench::prepare(nodes)?;
         let leader = cluster.leader().ok_or("no leader")?;
         let view = cluster.machines[leader].view();
         let described = view.nodes().zip(1..).filter_map(|(node, number)| {
@@ -58,7 +58,11 @@ impl Fleet {
             host_ip: None,
         };
         if fleet.cluster.place_with_ports("web", tasks, vec![port]) != usize::try_from(tasks)? {
-            return Err(format!("not all tasks were placed; refused: {:?}", fleet.cluster.refused).into());
+            return Err(format!(
+                "not all tasks were placed; refused: {:?}",
+                fleet.cluster.last_error
+            )
+            .into());
         }
         let view = fleet.view();
         for number in 0..nodes {
@@ -74,7 +78,7 @@ impl Fleet {
         Ok(fleet)
     }
 
-    /// The nodes with these numbers open sessions on the leader. All of this is work of the managers' loops.
+    /// Opens sessions on the leader for the given nodes. All of this work runs in the managers' loops.
     pub fn connect(&mut self, numbers: Range<usize>) {
         for (node, description) in &self.nodes[numbers] {
             let (node, description) = (node.clone(), Box::new(description.clone()));
@@ -96,8 +100,8 @@ impl Fleet {
         self.cluster.drain();
     }
 
-    /// A connected node reports that one of its tasks has failed.
-    pub fn fail_task(&mut self, number: usize) -> Outcome<TaskId> {
+    /// Makes a connected node report that one of its tasks has failed.
+    pub fn fail_task(&mut self, number: usize) -> FleetResult<TaskId> {
         let view = self.view();
         let task = view
             .tasks_on_node(&self.nodes[number].0)
@@ -107,17 +111,17 @@ impl Fleet {
         Ok(task.id.clone())
     }
 
-    /// Delivers all that waits, such as the first messages of new sessions, and counts the messages.
-    pub fn catch_up(&mut self) -> Outcome<usize> {
+    /// Delivers all pending messages, such as the first ones of new sessions, and returns their count.
+    pub fn catch_up(&mut self) -> FleetResult<usize> {
         let mut messages = 0;
-        self.send_waiting(|_, _| messages += 1)?;
+        self.send_pending(|_, _| messages += 1)?;
         Ok(messages)
     }
 
-    /// Delivers all that waits, and counts the nodes that learn of this endpoint's end.
-    pub fn deliver(&mut self, ended: &TaskId) -> Outcome<usize> {
+    /// Delivers all pending messages and returns the number of nodes that learn of the endpoint's removal.
+    pub fn deliver(&mut self, ended: &TaskId) -> FleetResult<usize> {
         let mut informed = BTreeSet::new();
-        self.send_waiting(|node, received| {
+        self.send_pending(|node, received| {
             if received.tables.endpoints.get(ended) == Some(&None) {
                 informed.insert(node);
             }
@@ -125,8 +129,8 @@ impl Fleet {
         Ok(informed.len())
     }
 
-    /// Does what sessions do outside the manager's loop.
-    fn send_waiting(&mut self, mut receive: impl FnMut(NodeId, Assignments)) -> Outcome<()> {
+    /// Performs the session work that runs outside the manager's loop.
+    fn send_pending(&mut self, mut receive: impl FnMut(NodeId, Assignments)) -> FleetResult<()> {
         for output in self.cluster.collected.replace(Vec::new()).unwrap_or_default() {
             let (node, sent) = match output {
                 Output::Opening { node, opening } => (node, opening.since(self.held, &self.missed)),
@@ -137,7 +141,7 @@ impl Fleet {
                 }
                 _ => continue,
             };
-            receive(node, over_the_wire(sent)?);
+            receive(node, wire_round_trip(sent)?);
         }
         Ok(())
     }
@@ -170,9 +174,9 @@ fn report(task: &Task, state: TaskState) -> TaskReport {
     }
 }
 
-fn over_the_wire(sent: Assignments) -> Outcome<Assignments> {
+fn wire_round_trip(sent: Assignments) -> FleetResult<Assignments> {
     let (mut joiner, mut received) = (AssignmentsJoiner::default(), None);
-    for part in assignments_parts(sent) {
+    for part in split_assignments(sent) {
         received = joiner.take(part)?;
     }
     Ok(received.ok_or("the last part is missing")?)
@@ -183,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_learn_of_a_change_when_it_happens_or_when_they_reconnect() {
+    fn nodes_receive_change_immediately_or_on_reconnect() {
         let mut fleet = Fleet::prepare(10, 30).unwrap();
         fleet.connect(0..4);
         assert_eq!(fleet.catch_up().unwrap(), 4, "one message for each session");

@@ -1,6 +1,6 @@
-//! What goes wrong: one fault at a time or several on top of each other, each for a while.
+//! Fault injection. Each fault lasts for a while, and several may overlap.
 //!
-//! Called by the world between steps; never touches a machine from inside.
+//! Faults are injected between steps and never modify a state machine's internals.
 
 use super::{Event, World};
 use crate::{
@@ -9,92 +9,92 @@ use crate::{
 };
 use shoal_machine::Input;
 
-/// The end of a fault.
+/// An action that ends a fault.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Undo {
-    Mend(Endpoint, Endpoint),
+    RestoreLink(Endpoint, Endpoint),
     Restart(usize),
     RestartWorker(usize),
     Network,
-    DiskRoom(usize),
+    DiskSpace(usize),
     DiskSpeed(usize),
     Speed(usize),
 }
 
 impl World {
-    /// Something goes wrong, and soon something else will.
-    pub(super) fn strike(&mut self) {
-        if self.calm {
+    /// Injects a random fault and schedules the next one.
+    pub(super) fn inject_fault(&mut self) {
+        if self.faults_stopped {
             return;
         }
         let next = self.rng.between(150 * MS, 2500 * MS);
-        self.after(next, Event::Fault);
-        if self.is_on_trial() {
+        self.schedule_after(next, Event::Fault);
+        if self.is_trial_active() {
             return;
         }
         let member = self.any_member();
         let leader = self.established_leader();
         if self.options.contested && self.rng.chance(700) {
             self.crash(leader.unwrap_or(member));
-            self.trouble_election();
+            self.disrupt_election();
             return;
         }
         match self.rng.between(0, 100) {
             0..4 => self.crash(member),
-            4..12 => self.members[member].doomed = true,
+            4..12 => self.members[member].crash_on_write = true,
             12..18 => {
                 if let Some(leader) = leader {
                     self.counters.fault(Fault::LeaderCrashed);
                     self.crash(leader);
                     if self.rng.chance(600) {
-                        self.trouble_election();
+                        self.disrupt_election();
                     }
                 }
             }
             18..24 => self.partition(),
             24..29 => self.cut_one_way(),
-            29..31 => self.deafen(leader.unwrap_or(member)),
+            29..31 => self.half_connect(leader.unwrap_or(member)),
             31..37 => self.isolate(leader.unwrap_or(member)),
-            37..47 => self.trouble_network(),
+            37..47 => self.degrade_network(),
             47..53 => self.fill_disk(member),
             53..59 => self.stall_disk(member),
             59..64 => self.jump_clock(leader.unwrap_or(member)),
             64..69 => self.pause(leader.unwrap_or(member)),
             69..74 => self.slow_down(member),
-            74..79 => self.stop_for_a_while(member),
+            74..79 => self.stop_gracefully(member),
             79..85 => self.restart_worker(),
             85..91 => self.cut_worker(),
-            91..94 => self.lose_a_voter(member),
+            91..94 => self.lose_voter(member),
             94..96 => {
                 if let Some(leader) = leader {
-                    self.ask_for_nonsense(leader);
+                    self.request_invalid_change(leader);
                 }
             }
             _ => self.inject_stale(),
         }
     }
 
-    /// The end of a fault; in a calm world all have ended.
+    /// Ends a fault.
     pub(super) fn undo(&mut self, undo: Undo) {
         match undo {
-            Undo::Mend(from, to) => self.network.mend(from, to),
+            Undo::RestoreLink(from, to) => self.network.restore_link(from, to),
             Undo::Restart(member) => self.start_member(member),
             Undo::RestartWorker(worker) => self.workers[worker].running = true,
-            Undo::Network => (self.network.loss, self.network.repeat, self.network.late) = (0, 0, 0),
-            Undo::DiskRoom(member) => self.make_room(member),
+            Undo::Network => (self.network.loss, self.network.duplicate, self.network.late) = (0, 0, 0),
+            Undo::DiskSpace(member) => self.repair_disk(member),
             Undo::DiskSpeed(member) => self.members[member].disk.stall = 0,
             Undo::Speed(member) => self.members[member].slow_by = 0,
         }
     }
 
-    /// Nothing goes wrong from now on.
+    /// Ends all faults and stops injecting new ones.
     pub(super) fn heal(&mut self) {
-        self.calm = true;
+        self.faults_stopped = true;
         self.network.heal();
         for member in 0..self.members.len() {
             self.members[member].disk.stall = 0;
             self.members[member].slow_by = 0;
-            self.make_room(member);
+            self.repair_disk(member);
             self.start_member(member);
         }
         for worker in &mut self.workers {
@@ -110,32 +110,32 @@ impl World {
         self.counters.fault(Fault::MemberCrashed);
         self.stop_member(member);
         self.members[member].disk.crash(&mut self.rng, &mut self.counters);
-        // In a contested election everyone is back in time to vote again.
+        // In a contested election every member restarts in time to vote again.
         let down = if self.options.contested || self.rng.chance(500) {
             self.rng.between(MS, 300 * MS)
         } else {
             self.rng.between(300 * MS, 6000 * MS)
         };
-        self.after(down, Event::Undo(Undo::Restart(member)));
+        self.schedule_after(down, Event::Undo(Undo::Restart(member)));
     }
 
-    /// Votes arrive late, and voters lose power as they cast them.
-    fn trouble_election(&mut self) {
+    /// Delays votes and makes voters lose power while they persist them.
+    fn disrupt_election(&mut self) {
         self.network.late = 400;
-        self.after(3000 * MS, Event::Undo(Undo::Network));
+        self.schedule_after(3000 * MS, Event::Undo(Undo::Network));
         for member in &mut self.members {
-            member.doomed = true;
+            member.crash_on_write = true;
         }
     }
 
-    /// The power goes while this member writes.
+    /// Cuts the member's power during a write.
     pub(super) fn lose_power(&mut self, member: usize, incarnation: u64) {
-        if self.members[member].incarnation == incarnation && !self.calm {
+        if self.members[member].incarnation == incarnation && !self.faults_stopped {
             self.crash(member);
         }
     }
 
-    fn stop_for_a_while(&mut self, member: usize) {
+    fn stop_gracefully(&mut self, member: usize) {
         if self.is_up(member) && !self.members[member].disk.full {
             self.counters.fault(Fault::MemberStopped);
             self.step(member, Input::Stop);
@@ -144,7 +144,7 @@ impl World {
 
     pub(super) fn cut_for(&mut self, from: Endpoint, to: Endpoint, time: u64) {
         self.network.cut(from, to);
-        self.after(time, Event::Undo(Undo::Mend(from, to)));
+        self.schedule_after(time, Event::Undo(Undo::RestoreLink(from, to)));
     }
 
     fn partition(&mut self) {
@@ -168,13 +168,17 @@ impl World {
         self.cut_for(Endpoint::Member(a), Endpoint::Member(b), time);
     }
 
-    /// Messages go only one way between a member and all others.
-    fn deafen(&mut self, member: usize) {
-        self.counters.fault(Fault::MemberHeardOrHearing);
+    /// Cuts one direction of all links between a member and the others.
+    fn half_connect(&mut self, member: usize) {
+        self.counters.fault(Fault::MemberHalfConnected);
         let time = self.rng.between(500 * MS, 8000 * MS);
-        let hears = self.rng.chance(500);
+        let can_receive = self.rng.chance(500);
         for other in (0..self.members.len()).filter(|other| *other != member) {
-            let (from, to) = if hears { (member, other) } else { (other, member) };
+            let (from, to) = if can_receive {
+                (member, other)
+            } else {
+                (other, member)
+            };
             self.cut_for(Endpoint::Member(from), Endpoint::Member(to), time);
         }
     }
@@ -188,12 +192,12 @@ impl World {
         }
     }
 
-    fn trouble_network(&mut self) {
+    fn degrade_network(&mut self) {
         self.network.loss = u32::try_from(self.rng.between(0, 250)).unwrap_or(0);
-        self.network.repeat = u32::try_from(self.rng.between(0, 200)).unwrap_or(0);
+        self.network.duplicate = u32::try_from(self.rng.between(0, 200)).unwrap_or(0);
         self.network.late = u32::try_from(self.rng.between(0, 200)).unwrap_or(0);
         let time = self.rng.between(300 * MS, 4000 * MS);
-        self.after(time, Event::Undo(Undo::Network));
+        self.schedule_after(time, Event::Undo(Undo::Network));
     }
 
     fn fill_disk(&mut self, member: usize) {
@@ -202,11 +206,11 @@ impl World {
             self.members[member].disk.full = true;
             self.step(member, Input::Disk { full: true });
             let time = self.rng.between(200 * MS, 5000 * MS);
-            self.after(time, Event::Undo(Undo::DiskRoom(member)));
+            self.schedule_after(time, Event::Undo(Undo::DiskSpace(member)));
         }
     }
 
-    fn make_room(&mut self, index: usize) {
+    fn repair_disk(&mut self, index: usize) {
         let member = &mut self.members[index];
         let hung = std::mem::take(&mut member.disk.hung);
         let full = std::mem::take(&mut member.disk.full) | std::mem::take(&mut member.nearly_full);
@@ -215,7 +219,7 @@ impl World {
         }
         let incarnation = member.incarnation;
         if let Some(number) = member.disk.newest_pending() {
-            self.after(
+            self.schedule_after(
                 MS,
                 Event::Synced {
                     member: index,
@@ -233,21 +237,21 @@ impl World {
         self.counters.fault(Fault::DiskStalled);
         self.members[member].disk.stall = self.rng.between(20 * MS, 1500 * MS);
         let time = self.rng.between(200 * MS, 4000 * MS);
-        self.after(time, Event::Undo(Undo::DiskSpeed(member)));
+        self.schedule_after(time, Event::Undo(Undo::DiskSpeed(member)));
     }
 
     fn jump_clock(&mut self, member: usize) {
         if self.rng.chance(500) {
             self.counters.fault(Fault::ClockJumped);
-            self.members[member].ahead += self.rng.between(1500 * MS, 60_000 * MS);
+            self.members[member].mono_offset += self.rng.between(1500 * MS, 60_000 * MS);
         } else {
             self.counters.fault(Fault::WallClockJumped);
             let by = i64::try_from(self.rng.between(0, 7_200_000 * MS)).unwrap_or(0);
-            self.members[member].wall_ahead = by - 3_600_000_000_000;
+            self.members[member].wall_offset = by - 3_600_000_000_000;
         }
     }
 
-    /// The process does not run: a suspended laptop, a stopped virtual machine.
+    /// Suspends the process, as with a sleeping laptop or a stopped virtual machine.
     fn pause(&mut self, member: usize) {
         if self.is_paused(member) {
             return;
@@ -261,7 +265,7 @@ impl World {
         self.counters.fault(Fault::MemberSlow);
         self.members[member].slow_by = self.rng.between(10 * MS, 400 * MS);
         let time = self.rng.between(300 * MS, 5000 * MS);
-        self.after(time, Event::Undo(Undo::Speed(member)));
+        self.schedule_after(time, Event::Undo(Undo::Speed(member)));
     }
 
     fn restart_worker(&mut self) {
@@ -271,7 +275,7 @@ impl World {
         self.workers[worker].restart();
         self.workers[worker].running = false;
         let time = self.rng.between(50 * MS, 9000 * MS);
-        self.after(time, Event::Undo(Undo::RestartWorker(worker)));
+        self.schedule_after(time, Event::Undo(Undo::RestartWorker(worker)));
     }
 
     fn cut_worker(&mut self) {
@@ -284,7 +288,7 @@ impl World {
         }
     }
 
-    /// An entry from the past is proposed once more, as a broken leader might.
+    /// Proposes an old entry again, as a faulty leader might.
     fn inject_stale(&mut self) {
         let Some(leader) = self
             .established_leader()

@@ -1,17 +1,17 @@
-//! Members in the world: their clocks and disks, and carrying out what their machines ask for.
+//! Simulated members: their clocks and disks, and the checks run after each step.
 //!
-//! Called by the world; never lets a member see what it did not write or receive.
+//! A member sees only what it has written or received.
 
 use super::{Event, World};
 use crate::{
     Options, PostcardCodec,
-    bugs::{PlantedBug, Saboteur},
+    bugs::{BuggyPlanner, PlantedBug},
     client::Operation,
     counters::Fault,
     disk::Disk,
     network::MS,
     rng::Rng,
-    worker::Up,
+    worker::WorkerMessage,
 };
 use raft::eraftpb::Message;
 use shoal_core::{
@@ -19,76 +19,77 @@ use shoal_core::{
     store::{Event as StoreEvent, Object},
 };
 use shoal_machine::{
-    CorePlanning, Input, Machine, MachineConfig, Now, Output, PeerMessage, Planted, Token, restore,
+    BugSelection, CorePlanning, Input, MachineConfig, Now, Output, PeerMessage, StateMachine, Token, restore,
 };
 use std::{
     collections::{BTreeMap, VecDeque},
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
-/// More than a verdict can be late.
-const HEARD_KEPT: usize = 16;
+/// Number of heartbeat times retained per node. Enough to cover the longest delay of a node-down decision.
+const MAX_HEARTBEAT_TIMES: usize = 16;
 
 pub(super) struct SimMember {
     pub(super) id: u64,
-    /// Belongs to the cluster, or is about to: not removed.
+    /// Whether the member is in the cluster or joining it.
     pub(super) active: bool,
-    /// Has a vote, as far as the operator was told.
-    pub(super) votes: bool,
-    /// Since then it is gone for good, with its disk.
+    /// Whether the operator has been told that the member is a voter.
+    pub(super) is_voter: bool,
+    /// The time at which the member and its disk were permanently lost.
     pub(super) lost_at: Option<u64>,
-    pub(super) machine: Option<Machine>,
+    pub(super) machine: Option<StateMachine>,
     pub(super) incarnation: u64,
     pub(super) disk: Disk,
     pub(super) disk_free_at: u64,
-    /// Little room is left: it is told so, and what it writes still fits.
+    /// The disk is reported as full, but writes still succeed.
     pub(super) nearly_full: bool,
-    /// What a backup took of the disk.
+    /// A backup of the disk.
     pub(super) old_copy: Option<Disk>,
-    /// That is what it was started from.
+    /// Whether the member was started from that backup.
     pub(super) has_old_copy: bool,
-    /// Members of a cluster that begins; whoever joins one knows nobody.
+    /// The initial voters of a new cluster. Empty for a member that joins.
     first_voters: Vec<u64>,
-    /// The monotonic clock is ahead of the world's by this.
-    pub(super) ahead: u64,
-    pub(super) wall_ahead: i64,
+    /// The offset of the member's monotonic clock from the world's.
+    pub(super) mono_offset: u64,
+    pub(super) wall_offset: i64,
     pub(super) paused_until: u64,
-    /// Everything that reaches this member takes so much longer.
+    /// Extra latency of all messages to this member.
     pub(super) slow_by: u64,
     wake_at: Option<u64>,
-    /// The power goes while the next entries are written.
-    pub(super) doomed: bool,
-    /// Sessions of workers, by worker.
+    /// Whether the member loses power during its next write of entries or a vote.
+    pub(super) crash_on_write: bool,
+    /// Session ids, by worker.
     pub(super) sessions: BTreeMap<usize, u64>,
-    pub(super) questions: BTreeMap<Token, (usize, Operation)>,
-    /// Reads that wait for their answer, and when users asked for them.
+    pub(super) pending_writes: BTreeMap<Token, (usize, Operation)>,
+    /// Pending reads and the times at which users issued them.
     pub(super) reads: BTreeMap<Token, u64>,
-    /// When the last read that was answered was asked for.
+    /// The issue time of the latest successful read.
     pub(super) read_at: Option<u64>,
-    asked: u64,
-    /// When this leader heard of each node lately, in cluster time.
-    heard: BTreeMap<NodeId, VecDeque<Timestamp>>,
-    /// When it began to lead and was forgiven gaps, in cluster time, and the index it began at.
-    leads_since: Option<(Vec<Timestamp>, u64)>,
+    last_token: u64,
+    /// The cluster times at which this leader recently received messages from each node.
+    seen_at: BTreeMap<NodeId, VecDeque<Timestamp>>,
+    /// The cluster times at which leadership began and liveness was restarted after a stall, and the index at
+    /// which leadership began.
+    leader_since: Option<(Vec<Timestamp>, u64)>,
     last_step: u64,
-    /// The index of the state that was checked last.
+    /// The index of the last checked state.
     checked_at: Option<u64>,
     bug: Option<PlantedBug>,
     seed: u64,
-    /// In some worlds turns are so short that plans are made in many pieces.
+    /// Some runs use very short turns, so that plans are split into many pieces.
     turn_steps: usize,
 }
 
 impl SimMember {
     pub(super) fn new(index: usize, options: &Options, rng: &mut Rng) -> Self {
-        let founds = index == 0;
-        let first_voters = if founds { vec![1] } else { Vec::new() };
+        let bootstraps = index == 0;
+        let first_voters = if bootstraps { vec![1] } else { Vec::new() };
         let mut disk = Disk::default();
         disk.accepts_torn = options.bug == Some(PlantedBug::TornWriteAccepted);
         Self {
             id: index as u64 + 1,
             active: true,
-            votes: founds,
+            is_voter: bootstraps,
             lost_at: None,
             machine: None,
             incarnation: 0,
@@ -98,19 +99,19 @@ impl SimMember {
             old_copy: None,
             has_old_copy: false,
             first_voters,
-            ahead: rng.between(0, 1_000_000 * MS),
-            wall_ahead: 0,
+            mono_offset: rng.between(0, 1_000_000 * MS),
+            wall_offset: 0,
             paused_until: 0,
             slow_by: 0,
             wake_at: None,
-            doomed: false,
+            crash_on_write: false,
             sessions: BTreeMap::new(),
-            questions: BTreeMap::new(),
+            pending_writes: BTreeMap::new(),
             reads: BTreeMap::new(),
             read_at: None,
-            asked: 0,
-            heard: BTreeMap::new(),
-            leads_since: None,
+            last_token: 0,
+            seen_at: BTreeMap::new(),
+            leader_since: None,
             last_step: 0,
             checked_at: None,
             bug: options.bug,
@@ -120,28 +121,28 @@ impl SimMember {
     }
 
     pub(super) fn next_token(&mut self) -> Token {
-        self.asked += 1;
-        Token(self.asked)
+        self.last_token += 1;
+        Token(self.last_token)
     }
 
     fn clock(&self, now: u64) -> Now {
-        let wall = i64::try_from(now).unwrap_or(0) + self.wall_ahead + 1_700_000_000_000_000_000;
+        let wall = i64::try_from(now).unwrap_or(0) + self.wall_offset + 1_700_000_000_000_000_000;
         Now {
-            mono_ns: now + self.ahead,
+            mono_ns: now + self.mono_offset,
             wall: WallTime(wall),
         }
     }
 
-    /// As the driver starts a manager from its storage.
-    fn restore(&self) -> Result<Machine, String> {
+    /// Restores the state machine from disk, as the driver does.
+    fn restore(&self) -> Result<StateMachine, String> {
         let mut restored = restore(self.disk.restore(), &self.first_voters, &PostcardCodec)
             .map_err(|error| error.to_string())?;
         if self.bug == Some(PlantedBug::MembersForgotten) && !self.first_voters.is_empty() {
             restored.conf_state.voters.clone_from(&self.first_voters);
         }
         let ids = IdGen::from_number(self.seed ^ 0xbad);
-        let planning = Box::new(Saboteur::new(CorePlanning::new(), self.bug, ids));
-        Machine::new(self.config(), Box::new(PostcardCodec), planning, restored)
+        let planning = Box::new(BuggyPlanner::new(CorePlanning::new(), self.bug, ids));
+        StateMachine::new(self.config(), Box::new(PostcardCodec), planning, restored)
             .map_err(|error| error.to_string())
     }
 
@@ -152,15 +153,15 @@ impl SimMember {
             snapshot_pause: std::time::Duration::ZERO,
             digest_every: 8,
             turn_steps: self.turn_steps,
-            bugs: planted(self.bug),
+            bugs: bug_selection(self.bug),
             ..MachineConfig::new(self.id, seed, IdGen::from_number(seed))
         }
     }
 }
 
-fn planted(bug: Option<PlantedBug>) -> Planted {
-    bug.and_then(PlantedBug::in_machine)
-        .map_or_else(Planted::none, Planted::one)
+fn bug_selection(bug: Option<PlantedBug>) -> BugSelection {
+    bug.and_then(PlantedBug::machine_bug)
+        .map_or_else(BugSelection::none, BugSelection::one)
 }
 
 impl World {
@@ -175,33 +176,33 @@ impl World {
             Ok(machine) => {
                 member.machine = Some(machine);
                 member.wake_at = None;
-                member.leads_since = None;
+                member.leader_since = None;
                 member.last_step = self.now;
                 member.checked_at = None;
-                self.after(0, Event::Tick(index, incarnation));
+                self.schedule_after(0, Event::Tick(index, incarnation));
             }
-            Err(_) if member.has_old_copy => self.lose_for_good(index),
+            Err(_) if member.has_old_copy => self.lose_permanently(index),
             Err(reason) => self.check(Err(format!("member {} cannot start: {reason}", index + 1))),
         }
     }
 
-    /// The machine is gone, with everything it had not written.
+    /// Drops the state machine and all its unpersisted state.
     pub(super) fn stop_member(&mut self, index: usize) {
         let member = &mut self.members[index];
         member.machine = None;
         member.incarnation += 1;
-        member.questions.clear();
+        member.pending_writes.clear();
         member.reads.clear();
-        member.heard.clear();
+        member.seen_at.clear();
         member.disk_free_at = 0;
         let sessions = std::mem::take(&mut member.sessions);
         for (worker, session) in sessions {
             let delay = self.rng.between(MS, 500 * MS);
-            self.after(delay, Event::SessionBroken { worker, session });
+            self.schedule_after(delay, Event::SessionBroken { worker, session });
         }
     }
 
-    /// Who has a vote as far as this leader knows, by id.
+    /// Returns the ids of the voters known to this leader.
     pub(super) fn voters_of(&self, leader: usize) -> Vec<u64> {
         let member = &self.members[leader];
         let clock = member.clock(self.now);
@@ -209,7 +210,7 @@ impl World {
             .machine
             .as_ref()
             .and_then(|machine| machine.progress(clock));
-        let voters = progress.into_iter().flatten().filter(|member| member.votes);
+        let voters = progress.into_iter().flatten().filter(|member| member.is_voter);
         voters.map(|member| member.raft_id).collect()
     }
 
@@ -217,28 +218,28 @@ impl World {
         self.members[index].machine.is_some()
     }
 
-    /// The member that plans, if one does.
+    /// Returns the established leader with the highest term, if any.
     pub(super) fn established_leader(&self) -> Option<usize> {
-        let leads = |member: &SimMember| member.machine.as_ref().is_some_and(Machine::is_established);
-        let newest = |member: &SimMember| member.machine.as_ref().map_or(0, Machine::term);
+        let leads = |member: &SimMember| member.machine.as_ref().is_some_and(StateMachine::is_established);
+        let term = |member: &SimMember| member.machine.as_ref().map_or(0, StateMachine::term);
         (0..self.members.len())
             .filter(|index| leads(&self.members[*index]))
-            .max_by_key(|index| newest(&self.members[*index]))
+            .max_by_key(|index| term(&self.members[*index]))
     }
 
     pub(super) fn tick(&mut self, index: usize, incarnation: u64) {
         if self.members[index].incarnation == incarnation {
             if self.is_paused(index) {
                 let until = self.members[index].paused_until;
-                self.at(until, Event::Tick(index, incarnation));
+                self.schedule_at(until, Event::Tick(index, incarnation));
             } else {
                 self.step(index, Input::Tick);
-                self.after(50 * MS, Event::Tick(index, incarnation));
+                self.schedule_after(50 * MS, Event::Tick(index, incarnation));
             }
         }
     }
 
-    pub(super) fn fed(&mut self, index: usize, incarnation: u64, input: Input) {
+    pub(super) fn feed_input(&mut self, index: usize, incarnation: u64, input: Input) {
         if self.members[index].incarnation == incarnation {
             self.step(index, input);
         }
@@ -255,7 +256,7 @@ impl World {
     pub(super) fn deliver_raft(&mut self, to: usize, message: Box<Message>) {
         if self.is_paused(to) {
             let until = self.members[to].paused_until;
-            self.at(until, Event::Raft { to, message });
+            self.schedule_at(until, Event::Raft { to, message });
         } else {
             self.step(to, Input::Raft(message));
         }
@@ -264,14 +265,14 @@ impl World {
     pub(super) fn deliver_peer(&mut self, to: usize, from: u64, message: Box<PeerMessage>) {
         if self.is_paused(to) {
             let until = self.members[to].paused_until;
-            self.at(until, Event::Peer { to, from, message });
+            self.schedule_at(until, Event::Peer { to, from, message });
             return;
         }
         match message.as_ref() {
-            PeerMessage::Heartbeat(node, _) => self.heard_of(to, node),
+            PeerMessage::Heartbeat(node, _) => self.record_seen(to, node),
             PeerMessage::SessionsOpen(sessions) => {
                 for (node, _) in sessions {
-                    self.heard_of(to, node);
+                    self.record_seen(to, node);
                 }
             }
             PeerMessage::Goodbye(_) | PeerMessage::Reports { .. } | PeerMessage::ReportsTaken { .. } => {}
@@ -279,7 +280,7 @@ impl World {
         self.step(to, Input::Peer { from, message });
     }
 
-    pub(super) fn heard_of(&mut self, index: usize, node: &NodeId) {
+    pub(super) fn record_seen(&mut self, index: usize, node: &NodeId) {
         let member = &mut self.members[index];
         let clock = member.clock(self.now);
         if let Some(at) = member
@@ -287,10 +288,10 @@ impl World {
             .as_ref()
             .and_then(|machine| machine.cluster_time(clock))
         {
-            let heard = member.heard.entry(node.clone()).or_default();
-            heard.push_back(at);
-            if heard.len() > HEARD_KEPT {
-                heard.pop_front();
+            let seen_at = member.seen_at.entry(node.clone()).or_default();
+            seen_at.push_back(at);
+            if seen_at.len() > MAX_HEARTBEAT_TIMES {
+                seen_at.pop_front();
             }
         }
     }
@@ -299,14 +300,14 @@ impl World {
         self.members[index].paused_until > self.now
     }
 
-    /// One input, everything that comes of it, and all the checks.
+    /// Feeds one input to a member, runs all checks and executes the outputs.
     pub(super) fn step(&mut self, index: usize, input: Input) {
         if self.is_paused(index) {
-            // The process does not run: whatever reaches it waits.
+            // The process is suspended, so its input is delayed.
             let incarnation = self.members[index].incarnation;
             let input = Box::new(input);
             let until = self.members[index].paused_until;
-            self.at(
+            self.schedule_at(
                 until,
                 Event::Feed {
                     member: index,
@@ -344,7 +345,7 @@ impl World {
         let (applied, term) = (machine.applied(), machine.term());
         self.trace.add((self.now, index, applied, term, outputs.len()));
         if machine.is_leader() {
-            let result = self.history.leads(term, index as u64 + 1);
+            let result = self.history.record_leader(term, index as u64 + 1);
             self.check(result);
         }
         if self.members[index].checked_at.replace(applied) != Some(applied) {
@@ -353,7 +354,7 @@ impl World {
         self.note_leadership(index, applied);
     }
 
-    /// Checks a state that is new to this member, and what it says of the way there.
+    /// Checks a member's new state and the events that led to it.
     fn inspect_state(&mut self, index: usize, outputs: &[Output]) {
         let Some(machine) = &self.members[index].machine else {
             return;
@@ -362,12 +363,12 @@ impl World {
         self.trace.add(digest);
         for output in outputs {
             if let Output::Events(events) = output {
-                let result = self.history.events(events, &view, &mut self.counters);
+                let result = self.history.check_events(events, &view, &mut self.counters);
                 self.check(result);
-                self.check_verdicts(index, events);
+                self.check_node_down_events(index, events);
             }
         }
-        let result = self.history.stand(view, digest);
+        let result = self.history.record_state(view, digest);
         self.check(result);
     }
 
@@ -378,30 +379,30 @@ impl World {
             .machine
             .as_ref()
             .and_then(|machine| machine.cluster_time(clock));
-        let stood_still = clock.mono_ns.saturating_sub(member.last_step) >= 1000 * MS;
+        let stalled = clock.mono_ns.saturating_sub(member.last_step) >= 1000 * MS;
         member.last_step = clock.mono_ns;
-        match (&mut member.leads_since, at) {
+        match (&mut member.leader_since, at) {
             (None, Some(at)) => {
-                member.leads_since = Some((vec![at], at_index));
-                member.heard.clear();
+                member.leader_since = Some((vec![at], at_index));
+                member.seen_at.clear();
             }
             (Some(_), None) => {
-                member.leads_since = None;
+                member.leader_since = None;
                 self.counters.fault(Fault::LeadershipLost);
             }
-            // Nobody could be heard meanwhile.
-            (Some((since, _)), Some(at)) if stood_still => since.push(at),
+            // No heartbeats could be received during the stall.
+            (Some((since, _)), Some(at)) if stalled => since.push(at),
             (Some(_), Some(_)) | (None, None) => {}
         }
     }
 
-    /// A node is called down only by a leader that had the time to hear of it and did not.
-    fn check_verdicts(&mut self, index: usize, events: &[StoreEvent]) {
+    /// Checks that a leader marks a node as down only after the full heartbeat timeout.
+    fn check_node_down_events(&mut self, index: usize, events: &[StoreEvent]) {
         let member = &self.members[index];
-        let (Some((since, from)), Some(machine)) = (&member.leads_since, &member.machine) else {
+        let (Some((since, from)), Some(machine)) = (&member.leader_since, &member.machine) else {
             return;
         };
-        let patience = machine.heartbeat_period() * 3;
+        let timeout = machine.heartbeat_period() * 3;
         let wrong = events
             .iter()
             .filter(|event| event.index > *from)
@@ -409,29 +410,32 @@ impl World {
                 let (Object::Node(new), Some(Object::Node(old))) = (&event.object, &event.old) else {
                     return None;
                 };
-                let judged = new.status.at;
-                let turned = new.status.state != NodeState::Ready && old.status.state == NodeState::Ready;
-                // What a member finds waiting when it runs again it hears all at one moment: after the verdict, too.
-                let heard = member.heard.get(&new.id).into_iter().flatten();
-                let heard = heard.filter(|at| **at < judged);
-                let heard = heard.chain(since.iter().filter(|at| **at <= judged)).max()?;
-                (turned && judged.since(*heard) < patience)
-                    .then(|| (new.id.clone(), new.status.state, judged.since(*heard)))
+                let decided_at = new.status.at;
+                let left_ready = new.status.state != NodeState::Ready && old.status.state == NodeState::Ready;
+                // A resumed member receives all delayed messages at the same instant, possibly after its
+                // decision.
+                let seen_at = member.seen_at.get(&new.id).into_iter().flatten();
+                let seen_at = seen_at.filter(|at| **at < decided_at);
+                let seen_at = seen_at
+                    .chain(since.iter().filter(|at| **at <= decided_at))
+                    .max()?;
+                (left_ready && decided_at.since(*seen_at) < timeout)
+                    .then(|| (new.id.clone(), new.status.state, decided_at.since(*seen_at)))
             });
         if let Some((node, state, silent)) = wrong {
             self.check(Err(format!(
-                "node {node} was called {state:?} after {silent:?} of silence"
+                "node {node} was marked {state:?} after {silent:?} of silence"
             )));
         }
     }
 
     fn schedule_wake(&mut self, index: usize) {
         let member = &mut self.members[index];
-        let Some(deadline) = member.machine.as_ref().and_then(Machine::next_deadline) else {
+        let Some(deadline) = member.machine.as_ref().and_then(StateMachine::next_deadline) else {
             return;
         };
         let at = deadline
-            .saturating_sub(member.ahead)
+            .saturating_sub(member.mono_offset)
             .max(self.now + MS / 10)
             .max(member.paused_until);
         if member
@@ -440,12 +444,12 @@ impl World {
         {
             member.wake_at = Some(at);
             let incarnation = member.incarnation;
-            self.at(at, Event::Wake(index, incarnation));
+            self.schedule_at(at, Event::Wake(index, incarnation));
         }
     }
 
-    /// A user's write reaches a member.
-    pub(super) fn question(&mut self, index: usize, user: usize, operation: Operation) {
+    /// Delivers a user's write to a member.
+    pub(super) fn submit_write(&mut self, index: usize, user: usize, operation: Operation) {
         let member = &mut self.members[index];
         if member.machine.is_none() {
             return;
@@ -456,30 +460,30 @@ impl World {
             request: Box::new(operation.request.clone()),
             id: Some(operation.id.clone()),
         };
-        member.questions.insert(token, (user, operation));
+        member.pending_writes.insert(token, (user, operation));
         self.step(index, input);
     }
 
-    pub(super) fn up_input(&mut self, index: usize, worker: usize, up: Up) {
+    pub(super) fn deliver_worker_input(&mut self, index: usize, worker: usize, up: WorkerMessage) {
         let node = self.workers[worker].node.clone();
         let input = match up {
-            Up::Open(description) => {
-                self.heard_of(index, &node);
+            WorkerMessage::Open(description) => {
+                self.record_seen(index, &node);
                 Input::SessionOpened { node, description }
             }
-            Up::Heartbeat(position) => {
-                self.heard_of(index, &node);
+            WorkerMessage::Heartbeat(position) => {
+                self.record_seen(index, &node);
                 Input::Heartbeat {
                     node,
-                    in_force: Some(position),
+                    applied_tables: Some(position),
                 }
             }
-            Up::Reports { sequence, reports } => Input::Reports {
+            WorkerMessage::Reports { sequence, reports } => Input::Reports {
                 node,
                 sequence,
                 reports,
             },
-            Up::Resync => Input::Resync { node },
+            WorkerMessage::Resync => Input::Resync { node },
         };
         self.step(index, input);
     }

@@ -1,33 +1,31 @@
-//! Carrying out what machines ask for: their disks, their messages, their answers.
-//!
-//! Called by the world after each step, in the order in which the machine gave them.
+//! Executes state machine outputs in order: disk writes, messages and replies.
 
-use super::{Event, Undo, World, membership::MEMBERSHIP};
+use super::{Event, Undo, World, membership::FIRST_MEMBERSHIP_TOKEN};
 use crate::{
     counters::Fault,
     network::{Endpoint, MS},
-    worker::Down,
+    worker::ManagerMessage,
 };
 use raft::eraftpb::{Message, MessageType};
 use shoal_machine::{Input, Output, PeerMessage, PersistBatch, SnapshotJob, StopReason};
 
-/// Bytes of a snapshot that travel together: few, so that a small state takes several pieces.
-const PIECE_BYTES: usize = 4096;
+/// The snapshot chunk size. Small, so that even a small state needs several chunks.
+const CHUNK_BYTES: usize = 4096;
 
-/// The connection breaks at so many of a thousand pieces.
-const BREAKS: u32 = 15;
+/// The probability per thousand chunks that the connection breaks.
+const BREAK_PERMILLE: u32 = 15;
 
-/// A snapshot on its way.
+/// A snapshot in transit.
 #[derive(Debug)]
 pub(super) struct SnapshotTransfer {
     from: usize,
     incarnation: u64,
-    /// Still to be sent.
-    pieces: usize,
+    /// Number of chunks left to send.
+    chunks: usize,
     message: Message,
 }
 
-fn member_of(raft_id: u64) -> usize {
+fn member_index(raft_id: u64) -> usize {
     usize::try_from(raft_id).unwrap_or(1) - 1
 }
 
@@ -42,30 +40,34 @@ impl World {
                 }
             }
             Output::Peer { to, message } => self.send_peer(index, to, message),
-            Output::Reply { token, result } if token >= MEMBERSHIP => {
-                self.membership_answered(index, token, &result);
+            Output::Reply { token, result } if token >= FIRST_MEMBERSHIP_TOKEN => {
+                self.handle_membership_reply(index, token, &result);
             }
             Output::Reply { token, result } => {
-                if let Some((user, operation)) = self.members[index].questions.remove(&token) {
-                    self.send_answer(index, user, operation, result);
+                if let Some((user, operation)) = self.members[index].pending_writes.remove(&token) {
+                    self.send_reply(index, user, operation, result);
                 }
             }
-            Output::Read { token, result } => self.read_answered(index, token, &result),
+            Output::Read { token, result } => self.handle_read_result(index, token, &result),
             Output::Resync => self.counters.fault(Fault::SnapshotInstalled),
             Output::Opening { node, opening } => {
-                self.send_down(index, &node, Down::Assignments(Box::new(opening.full())));
+                self.send_to_worker(
+                    index,
+                    &node,
+                    ManagerMessage::Assignments(Box::new(opening.full())),
+                );
             }
             Output::Assignments { node, assignments } => {
-                self.send_down(index, &node, Down::Assignments(assignments));
+                self.send_to_worker(index, &node, ManagerMessage::Assignments(assignments));
             }
             Output::ReportsTaken { node, sequence } => {
-                self.send_down(index, &node, Down::ReportsTaken(sequence));
+                self.send_to_worker(index, &node, ManagerMessage::ReportsTaken(sequence));
             }
             Output::Dropped { index: at, reason: _ } => {
-                let result = self.history.dropped(at);
+                let result = self.history.check_dropped(at);
                 self.check(result);
             }
-            Output::Stopped(reason) => self.stopped(index, &reason),
+            Output::Stopped(reason) => self.handle_stop(index, &reason),
             Output::Events(_) | Output::Leader { .. } => {}
         }
     }
@@ -78,22 +80,22 @@ impl World {
         };
         let member = &mut self.members[index];
         let number = batch.number;
-        let votes = batch
+        let has_vote = batch
             .hard_state
             .as_ref()
             .is_some_and(|hard_state| hard_state.vote != 0);
-        if (votes || !batch.entries.is_empty()) && std::mem::take(&mut member.doomed) {
+        if (has_vote || !batch.entries.is_empty()) && std::mem::take(&mut member.crash_on_write) {
             let incarnation = member.incarnation;
             let delay = self.rng.between(0, 2 * delay + 2 * MS);
-            self.after(delay, Event::PowerLoss(index, incarnation));
+            self.schedule_after(delay, Event::PowerLoss(index, incarnation));
         }
         let member = &mut self.members[index];
         let at = member.disk_free_at.max(self.now + delay + member.disk.stall);
         member.disk_free_at = at;
         member.disk.write(batch);
-        if member.disk.takes_writes() {
+        if member.disk.accepts_writes() {
             let incarnation = member.incarnation;
-            self.at(
+            self.schedule_at(
                 at,
                 Event::Synced {
                     member: index,
@@ -106,12 +108,12 @@ impl World {
 
     pub(super) fn synced(&mut self, index: usize, incarnation: u64, number: u64) {
         let member = &mut self.members[index];
-        if member.incarnation != incarnation || !member.disk.takes_writes() {
+        if member.incarnation != incarnation || !member.disk.accepts_writes() {
             return;
         }
         if self.is_paused(index) {
             let until = self.members[index].paused_until;
-            self.at(
+            self.schedule_at(
                 until,
                 Event::Synced {
                     member: index,
@@ -121,14 +123,14 @@ impl World {
             );
             return;
         }
-        self.members[index].disk.written(number);
+        self.members[index].disk.complete_writes(number);
         self.step(index, Input::Persisted { number });
     }
 
     fn save_snapshot(&mut self, index: usize, job: Box<SnapshotJob>) {
         let delay = self.rng.between(MS, 80 * MS);
         let incarnation = self.members[index].incarnation;
-        self.after(
+        self.schedule_after(
             delay,
             Event::SnapshotWritten {
                 member: index,
@@ -162,13 +164,13 @@ impl World {
             let transfer = SnapshotTransfer {
                 from: index,
                 incarnation: self.members[index].incarnation,
-                pieces: message.get_snapshot().data.len() / PIECE_BYTES + 1,
+                chunks: message.get_snapshot().data.len() / CHUNK_BYTES + 1,
                 message,
             };
-            self.send_piece(Box::new(transfer));
+            self.send_chunk(Box::new(transfer));
             return;
         }
-        let to = member_of(message.to);
+        let to = member_index(message.to);
         let link = (Endpoint::Member(index), Endpoint::Member(to));
         let times = self
             .network
@@ -177,34 +179,34 @@ impl World {
         let member = message.to;
         for at in times {
             let message = Box::new(message.clone());
-            self.at(at + slow, Event::Raft { to, message });
+            self.schedule_at(at + slow, Event::Raft { to, message });
         }
         if !self.is_up(to) && self.rng.chance(200) {
             self.feed(index, Input::Unreachable { member });
         }
     }
 
-    /// A snapshot's next piece; the sender learns whether all of them went through.
-    pub(super) fn send_piece(&mut self, mut transfer: Box<SnapshotTransfer>) {
-        let (from, to) = (transfer.from, member_of(transfer.message.to));
+    /// Sends a snapshot's next chunk. The sender is notified of the transfer's result.
+    pub(super) fn send_chunk(&mut self, mut transfer: Box<SnapshotTransfer>) {
+        let (from, to) = (transfer.from, member_index(transfer.message.to));
         if self.members[from].incarnation != transfer.incarnation {
             return;
         }
         let link = (Endpoint::Member(from), Endpoint::Member(to));
         let next = self.network.stream(&mut self.rng, self.now, link);
         let member = transfer.message.to;
-        let breaks = !self.calm && self.rng.chance(BREAKS);
+        let breaks = !self.faults_stopped && self.rng.chance(BREAK_PERMILLE);
         match next.filter(|_| self.is_up(to) && !breaks) {
-            Some(at) if transfer.pieces > 0 => {
-                transfer.pieces -= 1;
-                self.at(at + self.members[to].slow_by, Event::SnapshotPiece(transfer));
+            Some(at) if transfer.chunks > 0 => {
+                transfer.chunks -= 1;
+                self.schedule_at(at + self.members[to].slow_by, Event::SnapshotChunk(transfer));
             }
             Some(_) => {
                 self.feed(
                     from,
                     Input::SnapshotSent {
                         member,
-                        arrived: true,
+                        delivered: true,
                     },
                 );
                 let message = Box::new(transfer.message);
@@ -216,17 +218,17 @@ impl World {
                     from,
                     Input::SnapshotSent {
                         member,
-                        arrived: false,
+                        delivered: false,
                     },
                 );
             }
         }
     }
 
-    /// An input that follows from an output: after everything else that came with that.
+    /// Queues an input caused by an output, to be delivered after the remaining outputs of the same step.
     fn feed(&mut self, member: usize, input: Input) {
         let incarnation = self.members[member].incarnation;
-        self.after(
+        self.schedule_after(
             0,
             Event::Feed {
                 member,
@@ -237,7 +239,7 @@ impl World {
     }
 
     fn send_peer(&mut self, index: usize, to: u64, message: Box<PeerMessage>) {
-        let to = member_of(to);
+        let to = member_index(to);
         let link = (Endpoint::Member(index), Endpoint::Member(to));
         let from = index as u64 + 1;
         let slow = self.members[to].slow_by;
@@ -245,7 +247,7 @@ impl World {
             .network
             .datagram(&mut self.rng, self.now, link, &mut self.counters)
         {
-            self.at(
+            self.schedule_at(
                 at + slow,
                 Event::Peer {
                     to,
@@ -256,9 +258,9 @@ impl World {
         }
     }
 
-    /// A stop in order closes the log, if the disk lets it.
+    /// Ends the process gracefully, closing the log if the disk accepts writes.
     fn end_process(&mut self, index: usize) {
-        if self.members[index].disk.takes_writes() {
+        if self.members[index].disk.accepts_writes() {
             self.members[index].disk.close();
         } else {
             self.members[index].disk.crash(&mut self.rng, &mut self.counters);
@@ -266,16 +268,16 @@ impl World {
         self.stop_member(index);
     }
 
-    fn stopped(&mut self, index: usize, reason: &StopReason) {
+    fn handle_stop(&mut self, index: usize, reason: &StopReason) {
         if *reason == StopReason::Removed {
             self.retire(index);
         } else if self.members[index].has_old_copy && matches!(reason, StopReason::OldCopy { .. }) {
-            // It has said why; an operator removes it.
-            self.lose_for_good(index);
+            // The member has reported the reason, and an operator removes it.
+            self.lose_permanently(index);
         } else if *reason == StopReason::Requested {
             self.end_process(index);
             let down = self.rng.between(MS, 3000 * MS);
-            self.after(down, Event::Undo(Undo::Restart(index)));
+            self.schedule_after(down, Event::Undo(Undo::Restart(index)));
         } else {
             self.check(Err(format!("member {} stopped: {reason}", index + 1)));
         }

@@ -1,100 +1,103 @@
-//! Trials: all is well, one thing goes wrong, and the cluster must be over it in time.
+//! Trials: a single fault is injected into a healthy cluster, which must recover within a deadline.
 //!
-//! Called by the world. Other faults wait meanwhile, so that what is late is the cluster's own fault.
+//! Other faults are suspended during a trial, so a missed deadline is the cluster's fault.
 
 use super::{Event, Undo, World};
 use crate::{
     counters::Fault,
     network::{Endpoint, MS},
 };
-use shoal_machine::{Input, Machine};
+use shoal_machine::{Input, StateMachine};
 
-/// Another member leads, and takes writes, after so long at most.
-const RECOVERY: u64 = 3000 * MS;
+/// The deadline for another member to become leader and accept writes.
+const RECOVERY_TIMEOUT: u64 = 3000 * MS;
 
-/// A link loses what goes one way for so long: ten elections and more.
-const ONE_WAY: u64 = 10_000 * MS;
+/// The duration of a one-way link failure. At least ten election timeouts.
+const ONE_WAY_DURATION: u64 = 10_000 * MS;
 
-/// Between two looks.
-const PAUSE: u64 = 100 * MS;
+const POLL_INTERVAL: u64 = 100 * MS;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trial {
-    /// The leader's writes do not end any more.
+    /// The leader's writes never complete.
     DiskHangs,
-    /// A member with little room left comes to lead.
+    /// A member with a nearly full disk becomes leader.
     DiskNearlyFull,
-    /// A member starts with a copy of its disk from some time ago.
+    /// A member starts from an outdated copy of its disk.
     OldCopy,
-    /// Of two members only one hears the other. Both still reach the rest: nobody may be elected for that.
+    /// The link between two members works in only one direction. Both still reach the rest, so no election
+    /// may occur.
     OneWayLink,
 }
 
 impl Trial {
-    /// Those that seeds have; the others are run by tests.
+    /// The trials that seeds select from. The others are run by tests.
     pub const ALL: &'static [Self] = &[Self::DiskHangs, Self::DiskNearlyFull, Self::OldCopy];
 
-    /// How long it takes from its begin to the verdict.
-    fn time(self) -> u64 {
+    /// Returns the time from the trial's start to its check.
+    fn duration(self) -> u64 {
         match self {
-            Self::DiskHangs | Self::DiskNearlyFull | Self::OldCopy => RECOVERY,
-            Self::OneWayLink => ONE_WAY,
+            Self::DiskHangs | Self::DiskNearlyFull | Self::OldCopy => RECOVERY_TIMEOUT,
+            Self::OneWayLink => ONE_WAY_DURATION,
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TrialState {
-    /// Begins at this time at the earliest, once all is well.
-    Awaited(Trial, u64),
-    Running(Running),
+    /// Starts once the cluster is healthy, and no earlier than this time.
+    Pending(Trial, u64),
+    Running(RunningTrial),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Running {
+pub(super) struct RunningTrial {
     trial: Trial,
-    /// Who has the trouble.
+    /// The affected member.
     member: usize,
-    /// Who led when it began, and its term.
-    led: (usize, u64),
-    /// The cluster must be over it.
-    until: u64,
+    /// The leader and its term at the start.
+    initial_leader: (usize, u64),
+    /// The recovery deadline.
+    deadline: u64,
 }
 
 impl World {
-    pub(super) fn is_on_trial(&self) -> bool {
+    pub(super) fn is_trial_active(&self) -> bool {
         self.trial.is_some()
     }
 
-    pub(super) fn look_at_trial(&mut self) {
+    pub(super) fn poll_trial(&mut self) {
         match self.trial {
-            // The verdict must come before the world heals, which mends what is on trial too.
-            Some(TrialState::Awaited(trial, _)) if self.now + trial.time() >= self.options.duration => {
+            // The check must come before faults stop, which also ends the trial's fault.
+            Some(TrialState::Pending(trial, _)) if self.now + trial.duration() >= self.options.duration => {
                 self.trial = None;
             }
-            Some(TrialState::Awaited(trial, earliest)) => {
-                if self.now >= earliest && self.is_all_well() {
+            Some(TrialState::Pending(trial, earliest)) => {
+                if self.now >= earliest && self.is_cluster_healthy() {
                     self.begin_trial(trial);
                 }
-                self.after(PAUSE, Event::Trial);
+                self.schedule_after(POLL_INTERVAL, Event::Trial);
             }
-            Some(TrialState::Running(running)) if self.now >= running.until => {
+            Some(TrialState::Running(running)) if self.now >= running.deadline => {
                 self.trial = None;
-                let result = self.judge_trial(running);
+                let result = self.check_trial(running);
                 self.check(result);
                 let delay = self.rng.between(0, 5000 * MS);
-                self.after(delay, Event::Undo(Undo::DiskRoom(running.member)));
+                self.schedule_after(delay, Event::Undo(Undo::DiskSpace(running.member)));
             }
-            Some(TrialState::Running(..)) => self.after(PAUSE, Event::Trial),
+            Some(TrialState::Running(..)) => self.schedule_after(POLL_INTERVAL, Event::Trial),
             None => self.prepare_trial(),
         }
     }
 
     fn prepare_trial(&mut self) {
-        // A copy of the only voter's disk would lead at once, as a cluster of its own: nobody could tell it of the others.
-        let voters = self.active_members().filter(|member| self.members[*member].votes);
-        if voters.count() < 2 && !self.calm {
-            return self.after(PAUSE, Event::Trial);
+        // A copy of the sole voter's disk would immediately lead a cluster of its own and never learn of the
+        // other members.
+        let voters = self
+            .active_members()
+            .filter(|member| self.members[*member].is_voter);
+        if voters.count() < 2 && !self.faults_stopped {
+            return self.schedule_after(POLL_INTERVAL, Event::Trial);
         }
         let Some(trial) = self.options.trial.take() else {
             return;
@@ -103,8 +106,8 @@ impl World {
             member.old_copy = Some(member.disk.copy());
         }
         let earliest = self.now + self.rng.between(500 * MS, 5000 * MS);
-        self.trial = Some(TrialState::Awaited(trial, earliest));
-        self.after(PAUSE, Event::Trial);
+        self.trial = Some(TrialState::Pending(trial, earliest));
+        self.schedule_after(POLL_INTERVAL, Event::Trial);
     }
 
     fn begin_trial(&mut self, trial: Trial) {
@@ -115,9 +118,9 @@ impl World {
         let Some(other) = self.rng.pick(&others).copied() else {
             return;
         };
-        let led = (leader, self.term_of(leader));
+        let initial_leader = (leader, self.term_of(leader));
         for member in &mut self.members {
-            member.doomed = false;
+            member.crash_on_write = false;
         }
         let member = match trial {
             Trial::DiskHangs => {
@@ -146,74 +149,86 @@ impl World {
             }
             Trial::OneWayLink => {
                 self.counters.fault(Fault::OneWayPartition);
-                let hearing = self.active_members().filter(|member| *member != other);
-                let hearing: Vec<usize> = hearing.collect();
-                let hearing = self.rng.pick(&hearing).copied().unwrap_or(leader);
+                let peer = self.active_members().filter(|member| *member != other);
+                let peer: Vec<usize> = peer.collect();
+                let peer = self.rng.pick(&peer).copied().unwrap_or(leader);
                 let (from, to) = if self.rng.chance(500) {
-                    (hearing, other)
+                    (peer, other)
                 } else {
-                    (other, hearing)
+                    (other, peer)
                 };
-                self.cut_for(Endpoint::Member(from), Endpoint::Member(to), ONE_WAY);
+                self.cut_for(Endpoint::Member(from), Endpoint::Member(to), ONE_WAY_DURATION);
                 other
             }
         };
-        self.trial = Some(TrialState::Running(Running {
+        self.trial = Some(TrialState::Running(RunningTrial {
             trial,
             member,
-            led,
-            until: self.now + trial.time(),
+            initial_leader,
+            deadline: self.now + trial.duration(),
         }));
     }
 
     fn term_of(&self, member: usize) -> u64 {
-        self.members[member].machine.as_ref().map_or(0, Machine::term)
+        self.members[member]
+            .machine
+            .as_ref()
+            .map_or(0, StateMachine::term)
     }
 
-    fn judge_trial(&self, running: Running) -> Result<(), String> {
-        let Running {
-            trial, member, led, ..
+    fn check_trial(&self, running: RunningTrial) -> Result<(), String> {
+        let RunningTrial {
+            trial,
+            member,
+            initial_leader,
+            ..
         } = running;
         let leader = self.established_leader();
-        let leads = |leader: Option<usize>| leader.map(|leader| self.members[leader].id);
+        let leader_id = |leader: Option<usize>| leader.map(|leader| self.members[leader].id);
         let id = self.members[member].id;
         match trial {
             Trial::DiskHangs if leader.is_none_or(|leader| leader == member) => Err(format!(
                 "the disk of leader {id} hangs, and {:?} leads after 3 s",
-                leads(leader)
+                leader_id(leader)
             )),
             Trial::DiskNearlyFull if leader.is_none_or(|leader| leader == member) => Err(format!(
                 "the disk of member {id} is nearly full, and {:?} leads after 3 s",
-                leads(leader)
+                leader_id(leader)
             )),
-            Trial::OneWayLink if leader.map(|leader| (leader, self.term_of(leader))) != Some(led) => {
+            Trial::OneWayLink
+                if leader.map(|leader| (leader, self.term_of(leader))) != Some(initial_leader) =>
+            {
                 Err(format!(
                     "a link of member {id} lost one direction; {:?} leads after {:?}, and terms {:?} after {}",
-                    leads(leader),
-                    leads(Some(led.0)),
+                    leader_id(leader),
+                    leader_id(Some(initial_leader.0)),
                     leader.map(|leader| self.term_of(leader)),
-                    led.1
+                    initial_leader.1
                 ))
             }
             Trial::DiskHangs | Trial::DiskNearlyFull | Trial::OldCopy | Trial::OneWayLink => Ok(()),
         }
     }
 
-    /// Nothing is wrong with any member or link, and there are enough of them to lose one.
-    fn is_all_well(&self) -> bool {
+    /// Returns whether all members and links are healthy and the cluster can tolerate losing a member.
+    fn is_cluster_healthy(&self) -> bool {
         let newest = self.history.view.index();
-        let is_well = |index: usize| {
+        let is_healthy = |index: usize| {
             let member = &self.members[index];
             let follows = member
                 .machine
                 .as_ref()
                 .is_some_and(|machine| machine.view().index() + 5 >= newest);
-            follows && member.votes && member.slow_by == 0 && member.disk.is_well() && !self.is_paused(index)
+            follows
+                && member.is_voter
+                && member.slow_by == 0
+                && member.disk.is_healthy()
+                && !self.is_paused(index)
         };
-        self.network.is_whole()
+        self.network.is_healthy()
             && self.established_leader().is_some()
             && self.active_members().count() >= 3
             && self.membership.is_settled()
-            && self.active_members().all(is_well)
+            && self.active_members().all(is_healthy)
     }
 }

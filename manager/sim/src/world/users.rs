@@ -1,5 +1,5 @@
-//! Users in the world: they ask any member, again after a while without an answer, and elsewhere when
-//! told to.
+//! Delivers user requests and replies. A user contacts any member, and retries after a timeout or a retryable
+//! error.
 
 use super::{Event, World};
 use crate::{
@@ -9,31 +9,31 @@ use crate::{
 use shoal_core::request::Response;
 use shoal_machine::ProposeError;
 
-/// Without an answer a user asks again after this.
-const PATIENCE: u64 = 1500 * MS;
+/// A user retries after this long without a reply.
+const REQUEST_TIMEOUT: u64 = 1500 * MS;
 
-/// In so many of a thousand turns a user reads, too.
-const READS: u32 = 400;
+/// The probability per thousand turns that a user also reads.
+const READ_PERMILLE: u32 = 400;
 
 impl World {
     pub(super) fn user_turn(&mut self, index: usize) {
         let delay = self.rng.between(50 * MS, 700 * MS);
-        self.after(delay, Event::UserTurn(index));
-        if self.rng.chance(READS) {
+        self.schedule_after(delay, Event::UserTurn(index));
+        if self.rng.chance(READ_PERMILLE) {
             let member = self.any_member();
             self.send_read(member);
         }
         let user = &mut self.users[index];
         if let Some(pending) = &mut user.pending {
-            if self.now < pending.tried_at + PATIENCE {
+            if self.now < pending.tried_at + REQUEST_TIMEOUT {
                 return;
             }
             pending.tried_at = self.now;
             let operation = pending.clone();
-            self.send_question(index, operation);
+            self.send_write(index, operation);
             return;
         }
-        // Users look at any member, which may be behind.
+        // Users read from any member, which may be behind.
         let member = self.any_member();
         let Some(view) = self.members[member]
             .machine
@@ -43,21 +43,24 @@ impl World {
             return;
         };
         let ready = index == 0 || view.cluster().is_some();
-        if ready && let Some(operation) = self.users[index].next(&view, &mut self.rng, self.now, self.calm) {
-            self.send_question(index, operation);
+        if ready
+            && let Some(operation) =
+                self.users[index].next(&view, &mut self.rng, self.now, self.faults_stopped)
+        {
+            self.send_write(index, operation);
         }
     }
 
-    fn send_question(&mut self, user: usize, operation: Operation) {
+    fn send_write(&mut self, user: usize, operation: Operation) {
         let random = self.any_member();
-        // Most clients remember who led last.
+        // Most clients remember the last leader.
         let member = if self.rng.chance(700) {
             self.established_leader().unwrap_or(random)
         } else {
             random
         };
-        // They think about what they have seen before they write; meanwhile it may change.
-        let thought = if self.rng.chance(300) {
+        // Think time between reading and writing, during which the state may change.
+        let think_time = if self.rng.chance(300) {
             self.rng.between(0, 1200 * MS)
         } else {
             0
@@ -67,10 +70,10 @@ impl World {
             .network
             .datagram(&mut self.rng, self.now, link, &mut self.counters)
         {
-            let at = at + thought + self.members[member].slow_by;
-            self.at(
+            let at = at + think_time + self.members[member].slow_by;
+            self.schedule_at(
                 at,
-                Event::Ask {
+                Event::WriteRequest {
                     user,
                     member,
                     operation: Box::new(operation.clone()),
@@ -79,23 +82,23 @@ impl World {
         }
     }
 
-    pub(super) fn ask(&mut self, user: usize, member: usize, operation: Operation) {
+    pub(super) fn deliver_write(&mut self, user: usize, member: usize, operation: Operation) {
         if self.is_paused(member) {
             let until = self.members[member].paused_until;
-            self.at(
+            self.schedule_at(
                 until,
-                Event::Ask {
+                Event::WriteRequest {
                     user,
                     member,
                     operation: Box::new(operation),
                 },
             );
         } else {
-            self.question(member, user, operation);
+            self.submit_write(member, user, operation);
         }
     }
 
-    pub(super) fn send_answer(
+    pub(super) fn send_reply(
         &mut self,
         member: usize,
         user: usize,
@@ -112,9 +115,9 @@ impl World {
             .datagram(&mut self.rng, self.now, link, &mut self.counters)
         {
             let (operation, result) = (Box::new(operation.clone()), Box::new(result.clone()));
-            self.at(
+            self.schedule_at(
                 at,
-                Event::Answer {
+                Event::WriteReply {
                     user,
                     operation,
                     result,
@@ -123,40 +126,40 @@ impl World {
         }
     }
 
-    pub(super) fn answer(
+    pub(super) fn handle_reply(
         &mut self,
         user: usize,
         operation: &Operation,
         result: &Result<Response, ProposeError>,
     ) {
-        let verdict = match self.users[user].judge(operation, result) {
+        let verdict = match self.users[user].classify(operation, result) {
             Ok(verdict) => verdict,
             Err(reason) => return self.check(Err(reason)),
         };
         if *result == Err(ProposeError::OutcomeUnknown) {
             self.counters.outcome_unknown += 1;
         }
-        let waits = self.users[user]
+        let is_pending = self.users[user]
             .pending
             .as_ref()
             .is_some_and(|pending| pending.id == operation.id);
-        if !waits {
+        if !is_pending {
             return;
         }
         match verdict {
             Verdict::Done => {
                 self.counters.acknowledged += 1;
-                self.take_write(&operation.id, operation.asked_at);
+                self.record_write(&operation.id, operation.issued_at);
                 self.users[user].pending = None;
             }
             Verdict::Refused => {
                 self.counters.refused += 1;
-                self.users[user].refused(operation);
+                self.users[user].handle_rejection(operation);
             }
             Verdict::TryAgain => {
                 if let Some(pending) = &mut self.users[user].pending {
-                    // At the next turn.
-                    pending.tried_at = self.now.saturating_sub(PATIENCE - 50 * MS);
+                    // Retry on the next turn.
+                    pending.tried_at = self.now.saturating_sub(REQUEST_TIMEOUT - 50 * MS);
                 }
             }
         }

@@ -1,13 +1,13 @@
-//! Workers in the world: their sessions with members, over streams that may break.
+//! Workers' sessions with members, over streams that may break.
 //!
-//! Called by the world; never passes on what a broken stream has lost.
+//! Messages lost on a broken stream are never delivered.
 
 use super::{Event, World};
 use crate::{
-    addresses::tables_agree,
+    addresses::check_tables,
     counters::Fault,
     network::{Endpoint, MS},
-    worker::{Down, Up, Worker},
+    worker::{ManagerMessage, Worker, WorkerMessage},
 };
 use shoal_core::model::NodeId;
 use shoal_machine::Input;
@@ -15,25 +15,25 @@ use shoal_machine::Input;
 impl World {
     pub(super) fn worker_turn(&mut self, index: usize) {
         let delay = self.rng.between(60 * MS, 140 * MS);
-        self.after(delay, Event::WorkerTurn(index));
+        self.schedule_after(delay, Event::WorkerTurn(index));
         if !self.workers[index].running {
             return;
         }
-        if self.workers[index].gives_up(self.now, self.opened_at[index]) {
+        if self.workers[index].session_timed_out(self.now, self.opened_at[index]) {
             self.break_session(index);
         }
         if self.workers[index].session.is_none() {
             let member = self.any_member();
-            let ups = self.workers[index].connect(member);
+            let messages = self.workers[index].connect(member);
             self.opened_at[index] = self.now;
-            self.send_ups(index, ups);
+            self.send_to_manager(index, messages);
         }
-        let ups = self.workers[index].advance(self.now, &mut self.rng, &mut self.counters);
-        self.send_ups(index, ups);
+        let messages = self.workers[index].advance(self.now, &mut self.rng, &mut self.counters);
+        self.send_to_manager(index, messages);
     }
 
-    fn send_ups(&mut self, index: usize, ups: Vec<Up>) {
-        for up in ups {
+    fn send_to_manager(&mut self, index: usize, messages: Vec<WorkerMessage>) {
+        for up in messages {
             let Some(session) = &self.workers[index].session else {
                 return;
             };
@@ -42,7 +42,7 @@ impl World {
             match self.network.stream(&mut self.rng, self.now, link) {
                 Some(at) => {
                     let at = at + self.members[member].slow_by;
-                    self.at(
+                    self.schedule_at(
                         at,
                         Event::Up {
                             member,
@@ -57,14 +57,20 @@ impl World {
         }
     }
 
-    pub(super) fn deliver_up(&mut self, member: usize, worker: usize, session: u64, up: Up) {
+    pub(super) fn deliver_to_manager(
+        &mut self,
+        member: usize,
+        worker: usize,
+        session: u64,
+        up: WorkerMessage,
+    ) {
         if !self.is_up(member) {
             self.lose_session(worker, session);
             return;
         }
         if self.is_paused(member) {
             let until = self.members[member].paused_until;
-            self.at(
+            self.schedule_at(
                 until,
                 Event::Up {
                     member,
@@ -75,15 +81,15 @@ impl World {
             );
             return;
         }
-        if matches!(up, Up::Open(_)) {
+        if matches!(up, WorkerMessage::Open(_)) {
             self.members[member].sessions.insert(worker, session);
         }
         if self.members[member].sessions.get(&worker) == Some(&session) {
-            self.up_input(member, worker, up);
+            self.deliver_worker_input(member, worker, up);
         }
     }
 
-    pub(super) fn send_down(&mut self, member: usize, node: &NodeId, down: Down) {
+    pub(super) fn send_to_worker(&mut self, member: usize, node: &NodeId, down: ManagerMessage) {
         let Some(worker) = self.worker_of.get(node).copied() else {
             return;
         };
@@ -92,7 +98,7 @@ impl World {
         };
         let link = (Endpoint::Member(member), Endpoint::Worker(worker));
         match self.network.stream(&mut self.rng, self.now, link) {
-            Some(at) => self.at(
+            Some(at) => self.schedule_at(
                 at,
                 Event::Down {
                     worker,
@@ -103,7 +109,7 @@ impl World {
             None => {
                 self.lose_session(worker, session);
                 let delay = self.rng.between(100 * MS, 3000 * MS);
-                self.after(
+                self.schedule_after(
                     delay,
                     Event::SessionGone {
                         member,
@@ -115,25 +121,25 @@ impl World {
         }
     }
 
-    pub(super) fn deliver_down(&mut self, worker: usize, session: u64, down: Down) {
+    pub(super) fn deliver_to_worker(&mut self, worker: usize, session: u64, down: ManagerMessage) {
         let target = &mut self.workers[worker];
         let current = target.session.as_ref().is_some_and(|open| open.id == session);
         if !current || !target.running {
             return;
         }
-        let assigns = matches!(down, Down::Assignments(_));
-        match target.hear(down, self.now) {
-            Ok(ups) => {
+        let assigns = matches!(down, ManagerMessage::Assignments(_));
+        match target.receive(down, self.now) {
+            Ok(messages) => {
                 if assigns {
                     self.check_tables(worker);
                 }
-                self.send_ups(worker, ups);
+                self.send_to_manager(worker, messages);
             }
             Err(reason) => self.check(Err(format!("worker {worker}: {reason}"))),
         }
     }
 
-    /// What the worker holds is what the state says that it holds the position of.
+    /// Checks that the worker's tables match the state at the position it holds.
     fn check_tables(&mut self, worker: usize) {
         let Worker {
             node, held, tables, ..
@@ -141,15 +147,15 @@ impl World {
         let Some(view) = held.and_then(|held| self.history.at(held)) else {
             return;
         };
-        let result = tables_agree(view, node, tables);
+        let result = check_tables(view, node, tables);
         self.counters.tables += 1;
         self.check(result.map_err(|reason| format!("worker {worker}: {reason}")));
     }
 
-    /// Something in the stream was lost: its end will notice after a while.
+    /// Simulates a lost stream message. The worker notices the broken session after a delay.
     fn lose_session(&mut self, worker: usize, session: u64) {
         let delay = self.rng.between(50 * MS, 2000 * MS);
-        self.after(delay, Event::SessionBroken { worker, session });
+        self.schedule_after(delay, Event::SessionBroken { worker, session });
     }
 
     pub(super) fn session_broken(&mut self, worker: usize, session: u64) {
@@ -166,7 +172,7 @@ impl World {
         self.counters.fault(Fault::SessionBroken);
         let (member, session) = (session.member, session.id);
         let delay = self.rng.between(MS, 1000 * MS);
-        self.after(
+        self.schedule_after(
             delay,
             Event::SessionGone {
                 member,
@@ -176,11 +182,11 @@ impl World {
         );
     }
 
-    /// A member notices that a session is no more.
+    /// Notifies a member that a session has ended.
     pub(super) fn session_gone(&mut self, member: usize, worker: usize, session: u64) {
         if self.is_paused(member) {
             let until = self.members[member].paused_until;
-            self.at(
+            self.schedule_at(
                 until,
                 Event::SessionGone {
                     member,

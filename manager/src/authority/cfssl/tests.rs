@@ -1,4 +1,4 @@
-//! The client against CAs on the loopback device that answer wrongly in every way that is checked.
+//! Tests the client against loopback CAs that return every kind of invalid response that it checks for.
 
 use super::*;
 use rcgen::{
@@ -30,14 +30,18 @@ fn request(role: Role) -> (ExternalRequest, Identity) {
     )
 }
 
-/// CFSSL's answer to the request, with a change to the certificate.
-fn answer(root: &Root, request: &ExternalRequest, change: impl FnOnce(&mut CertificateParams)) -> String {
+/// Returns CFSSL's response to the request, with `change` applied to the certificate.
+fn ca_response(
+    root: &Root,
+    request: &ExternalRequest,
+    change: impl FnOnce(&mut CertificateParams),
+) -> String {
     let mut params = CertificateParams::new(request.dns_names.clone()).unwrap();
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, &request.common_name);
     name.push(DnType::OrganizationName, &request.organization);
     name.push(DnType::OrganizationalUnitName, &request.units[0]);
-    // rcgen keeps one value for each type, so the second unit is given by its number.
+    // rcgen keeps one value per type, so the second unit is specified by OID.
     name.push(DnType::CustomDnType(vec![2, 5, 4, 11]), &request.units[1]);
     params.distinguished_name = name;
     params.extended_key_usages = vec![
@@ -50,7 +54,7 @@ fn answer(root: &Root, request: &ExternalRequest, change: impl FnOnce(&mut Certi
     json!({"success": true, "result": {"certificate": certificate}, "errors": []}).to_string()
 }
 
-/// A CA that answers one request with this body.
+/// Starts a CA that responds to one request with `body`.
 async fn serve(body: String) -> ExternalCa {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -72,10 +76,10 @@ async fn serve(body: String) -> ExternalCa {
 }
 
 #[tokio::test]
-async fn wrong_answers_of_an_external_ca_are_named() {
+async fn reports_invalid_ca_responses() {
     let (root, other_root) = (root(), root());
-    let ((asked, _), (other_key, _)) = (request(Role::Manager), request(Role::Manager));
-    let changed = |change: fn(&mut CertificateParams)| answer(&root, &asked, change);
+    let ((sign_request, _), (other_key, _)) = (request(Role::Manager), request(Role::Manager));
+    let changed = |change: fn(&mut CertificateParams)| ca_response(&root, &sign_request, change);
     let uri = |params: &mut CertificateParams| {
         let uri = SanType::URI("shoal:role:admin".try_into().unwrap());
         params.subject_alt_names.push(uri);
@@ -88,10 +92,10 @@ async fn wrong_answers_of_an_external_ca_are_named() {
         json!({"success": false, "errors": [{"code": 400, "message": "authentication\n required"}]});
     for (body, expected) in [
         (
-            answer(&other_root, &asked, |_| {}),
+            ca_response(&other_root, &sign_request, |_| {}),
             "not signed by the cluster's root",
         ),
-        (answer(&root, &other_key, |_| {}), "not for the key"),
+        (ca_response(&root, &other_key, |_| {}), "not for the key"),
         (changed(uri), "expected the names"),
         (changed(role), "expected the names"),
         (changed(|p| p.subject_alt_names.clear()), "expected the names"),
@@ -114,10 +118,10 @@ async fn wrong_answers_of_an_external_ca_are_named() {
         ),
         (refusal.to_string(), "refused: authentication required"),
         ("<html>".to_owned(), "status 200 and no certificate"),
-        (" ".repeat(MAX_ANSWER_BYTES + 1), "more than 64 KiB"),
+        (" ".repeat(MAX_RESPONSE_BYTES + 1), "more than 64 KiB"),
     ] {
         let cas = [serve(body).await];
-        let error = sign(&cas, &root.pem(), None, &asked)
+        let error = sign(&cas, &root.pem(), None, &sign_request)
             .await
             .unwrap_err()
             .to_string();
@@ -126,22 +130,22 @@ async fn wrong_answers_of_an_external_ca_are_named() {
 }
 
 #[tokio::test]
-async fn the_next_external_ca_signs_when_one_fails() {
+async fn falls_back_to_next_ca() {
     let root = root();
-    let (asked, identity) = request(Role::Worker);
+    let (sign_request, identity) = request(Role::Worker);
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut cas = vec![ExternalCa {
         url: format!("http://{}", silent.local_addr().unwrap()),
         certificate: String::new(),
     }];
     cas.push(serve("{}".to_owned()).await);
-    cas.push(serve(answer(&root, &asked, |_| {})).await);
-    let certificate = sign(&cas, &root.pem(), None, &asked).await.unwrap();
+    cas.push(serve(ca_response(&root, &sign_request, |_| {})).await);
+    let certificate = sign(&cas, &root.pem(), None, &sign_request).await.unwrap();
     assert_eq!(Identity::from_pem(&certificate).unwrap(), identity);
     // The CA backdated it by decades; renewal counts from the request.
     let issued = Validity::from_pem(&certificate).unwrap().issued();
     assert_eq!(
         format!("shoal-issued-{}", issued.0 / 1_000_000_000),
-        asked.units[1]
+        sign_request.units[1]
     );
 }

@@ -1,6 +1,6 @@
-//! Between the headers of a call and their form in a message.
+//! Converts a call's headers to and from their relay message form.
 //!
-//! All of them are passed on, so that a call is the same one at the leader.
+//! All headers are forwarded, so the leader sees an identical call.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use shoal_api::{convert::Malformed, v1::PassedHeader};

@@ -1,6 +1,6 @@
-//! A stream of writes that ends while some are under way.
+//! Tests a relay stream that ends while writes are in flight.
 
-use super::passage::Passage;
+use super::sender::RelaySender;
 use bytes::Bytes;
 use futures::stream::{self, Stream};
 use http::Request;
@@ -16,13 +16,13 @@ use tonic::{
     transport::{Endpoint, Server},
 };
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A leader that answers one write and ends the stream.
-struct Leaving;
+/// A leader that responds to one write and then ends the stream.
+struct OneShotLeader;
 
 #[tonic::async_trait]
-impl Relay for Leaving {
+impl Relay for OneShotLeader {
     type PassStream = Pin<Box<dyn Stream<Item = Result<PassedAnswers, Status>> + Send>>;
 
     async fn pass(
@@ -46,20 +46,20 @@ impl Relay for Leaving {
 }
 
 #[tokio::test]
-async fn who_waits_on_a_stream_that_ends_is_told_and_nobody_uses_it_again() {
+async fn closed_stream_fails_pending_and_new_calls() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
-    let server = Server::builder().add_service(RelayServer::new(Leaving));
+    let server = Server::builder().add_service(RelayServer::new(OneShotLeader));
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
     let channel = Endpoint::try_from(address).unwrap().connect().await.unwrap();
-    let passage = Passage::open(channel).await.unwrap();
-    assert!(!passage.has_ended());
+    let relay = RelaySender::open(channel).await.unwrap();
+    assert!(!relay.is_closed());
     let (head, ()) = Request::new(()).into_parts();
-    let ask = || timeout(PATIENCE, passage.ask(&head, Bytes::from_static(b"a write")));
-    let (one, other) = tokio::join!(ask(), ask());
+    let send = || timeout(TIMEOUT, relay.call(&head, Bytes::from_static(b"a write")));
+    let (one, other) = tokio::join!(send(), send());
     let answered = [one.unwrap(), other.unwrap()].map(|answer| answer.is_some());
     assert_eq!(answered, [true, false]);
-    timeout(PATIENCE, passage.ended()).await.unwrap();
-    assert!(passage.has_ended());
-    assert!(ask().await.unwrap().is_none());
+    timeout(TIMEOUT, relay.closed()).await.unwrap();
+    assert!(relay.is_closed());
+    assert!(send().await.unwrap().is_none());
 }

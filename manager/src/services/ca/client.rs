@@ -1,25 +1,25 @@
-//! Client certificates: signed, then recorded as a credential of their user.
+//! Issues client certificates and records them as credentials of their user.
 //!
-//! A certificate that was not recorded is never returned, except while the managers are being upgraded.
+//! A certificate is never returned without being recorded, except while the managers are being upgraded.
 
-use super::{CaService, unreadable, write_failed};
+use super::{CaService, identity_error_status, write_error_status};
 use crate::{
     access::{Caller, Peer},
     driver::WriteError,
 };
 use shoal_api::{
-    identity::{Identity, Party, Validity, client_name, key_digest},
+    identity::{Identity, Principal, Validity, client_name, key_digest},
     v1,
 };
 use shoal_core::{
     model::{ClusterId, Credential},
-    refusal::RefusalCode,
+    rejection::RejectionCode,
     request::{Request as Write, UserChange},
 };
 use shoal_machine::ProposeError;
 use tonic::Status;
 
-/// The user of a certificate that was requested without a usable name.
+/// The user name for a certificate requested without a usable name.
 const DEFAULT_USER: &str = "admin";
 
 impl CaService {
@@ -31,10 +31,10 @@ impl CaService {
     ) -> Result<String, Status> {
         let name = Some(client_name(&request.name)).filter(|name| !name.is_empty());
         let name = name.unwrap_or_else(|| DEFAULT_USER.to_owned());
-        let key_digest = key_digest(&request.csr).map_err(unreadable)?;
+        let key_digest = key_digest(&request.csr).map_err(identity_error_status)?;
         let identity = Identity::client(cluster.clone(), &name, Some(key_digest));
         let certificate = self.issue(&request.csr, &identity).await?;
-        let validity = Validity::from_pem(&certificate).map_err(unreadable)?;
+        let validity = Validity::from_pem(&certificate).map_err(identity_error_status)?;
         let change = UserChange::AddCredential {
             name: name.clone(),
             credential: Credential {
@@ -48,14 +48,14 @@ impl CaService {
             Ok(_) => certificate,
             // A manager of an older release cannot store users, and accepts legacy certificates.
             Err(WriteError::Propose(ProposeError::Refused(refusal)))
-                if refusal.code == RefusalCode::Unsupported =>
+                if refusal.code == RejectionCode::Unsupported =>
             {
                 self.issue(&request.csr, &Identity::admin(cluster.clone(), &name))
                     .await?
             }
-            Err(error) => return Err(write_failed(error)),
+            Err(error) => return Err(write_error_status(error)),
         };
-        tracing::info!(user = name, issued_by, "a client certificate was issued");
+        tracing::info!(user = name, issued_by, "client certificate issued");
         Ok(certificate)
     }
 }
@@ -63,7 +63,7 @@ impl CaService {
 /// Returns the name in the caller's client certificate; empty for the local socket.
 pub(super) fn requester(extensions: &tonic::Extensions) -> String {
     if let Some(Peer::Certified { identity, .. }) = extensions.get::<Caller>().map(|caller| &caller.peer)
-        && let Party::Admin { name, .. } = &identity.party
+        && let Principal::Admin { name, .. } = &identity.party
     {
         return name.clone();
     }

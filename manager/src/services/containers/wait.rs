@@ -1,9 +1,9 @@
-//! Waiting for what becomes of a container: its start, its end, its removal.
+//! Waits for a container to start, exit or be removed.
 //!
-//! Follows the applied state of this manager, which is as new as the question when it begins.
+//! It follows this manager's applied state, which is at least as new as the request when the wait begins.
 
-use super::described;
-use crate::driver::{Handle, Subscription};
+use super::container_view;
+use crate::driver::{DriverHandle, Subscription};
 use shoal_api::{
     convert::Malformed,
     v1::{self, ContainerCondition as Condition},
@@ -17,18 +17,19 @@ use std::sync::Arc;
 use tokio_stream::Stream;
 use tonic::Status;
 
-/// The last that was seen of a container.
-struct Seen {
+/// The last observed state of a container.
+struct ObservedContainer {
     id: ServiceId,
-    /// As users are told of it.
-    told: v1::OwnContainer,
-    /// The task whose end is the next one, and those after it.
+    /// The user-facing view.
+    container: v1::OwnContainer,
+    /// The sequence number of the first task whose exit counts as the next exit.
     from_task: u64,
 }
 
-/// One answer, once the condition holds. The headers of the stream are there at once.
-pub(super) fn until(
-    handle: Handle,
+/// Returns a stream that yields one response once the condition holds. The stream's headers are sent
+/// immediately.
+pub(super) fn wait_for(
+    handle: DriverHandle,
     service: Arc<Service>,
     condition: Condition,
 ) -> Result<impl Stream<Item = Result<v1::OwnContainer, Status>> + Send, Status> {
@@ -37,43 +38,46 @@ pub(super) fn until(
     }
     let view = handle.view();
     let last = state(&view, &service);
-    let is_over = |task: &shoal_core::model::Task| task.status.state.is_terminal();
+    let is_terminal = |task: &shoal_core::model::Task| task.status.state.is_terminal();
     let from_task = last
         .task
         .as_ref()
-        .map_or(0, |task| task.sequence + u64::from(is_over(task)));
-    let seen = Seen {
+        .map_or(0, |task| task.sequence + u64::from(is_terminal(task)));
+    let observed = ObservedContainer {
         id: service.id.clone(),
-        told: described(&view, &service),
+        container: container_view(&view, &service),
         from_task,
     };
-    // At once: what happens from here on is not missed, however late the client reads.
-    let begun = handle
+    // Subscribe now, so that no event is missed however late the client reads.
+    let initial = handle
         .subscribe(None)
         .map_err(|behind| Status::unavailable(behind.to_string()))?;
-    Ok(futures::stream::once(follow(handle, begun, seen, condition)))
+    Ok(futures::stream::once(follow(
+        handle, initial, observed, condition,
+    )))
 }
 
 async fn follow(
-    handle: Handle,
-    begun: Subscription,
-    mut seen: Seen,
+    handle: DriverHandle,
+    initial: Subscription,
+    mut observed: ObservedContainer,
     condition: Condition,
 ) -> Result<v1::OwnContainer, Status> {
-    let mut subscription = begun;
+    let mut subscription = initial;
     loop {
         let Subscription { view, mut live, .. } = subscription;
-        if view.service(&seen.id).is_none() {
-            seen.told.removed = true;
-            return Ok(seen.told);
+        if view.service(&observed.id).is_none() {
+            observed.container.removed = true;
+            return Ok(observed.container);
         }
-        if seen.look(&view, condition) {
-            return Ok(seen.told);
+        if observed.check(&view, condition) {
+            return Ok(observed.container);
         }
         while let Ok(events) = live.next().await {
-            // The state may be ahead of the events: a container that is gone there has ended in one that is still to come.
-            if seen.note(&events) || seen.look(&handle.view(), condition) {
-                return Ok(seen.told);
+            // The state may be ahead of the events. If the container is already gone there, its exit is in an
+            // event still to come.
+            if observed.record_events(&events) || observed.check(&handle.view(), condition) {
+                return Ok(observed.container);
             }
         }
         subscription = handle
@@ -82,13 +86,13 @@ async fn follow(
     }
 }
 
-impl Seen {
-    /// Does the condition hold?
-    fn look(&mut self, view: &StoreView, condition: Condition) -> bool {
+impl ObservedContainer {
+    /// Updates the view and returns whether the condition holds.
+    fn check(&mut self, view: &StoreView, condition: Condition) -> bool {
         let Some(service) = view.service(&self.id) else {
             return false;
         };
-        self.told = described(view, service);
+        self.container = container_view(view, service);
         let state = state(view, service);
         let task = state.task.as_ref();
         let ended = task.is_some_and(|task| task.status.state.is_terminal());
@@ -111,23 +115,24 @@ impl Seen {
         }
     }
 
-    /// Takes note of how its last task ended, which the state does not say any more once it is removed. Was it?
-    fn note(&mut self, events: &[Event]) -> bool {
+    /// Records how the last task ended, which the state loses on removal. Returns whether the container was
+    /// removed.
+    fn record_events(&mut self, events: &[Event]) -> bool {
         for event in events {
             match &event.object {
                 Object::Task(task) if task.service == self.id && task.status.state.is_terminal() => {
-                    self.told.exit_code = task.status.exit_code;
-                    self.told.error = task.status.error.clone().unwrap_or_default();
-                    self.told.finished_at = task.status.wall.0;
-                    self.told.phase = v1::ContainerPhase::Exited.into();
-                    self.told.task = Some(task.as_ref().clone().into());
+                    self.container.exit_code = task.status.exit_code;
+                    self.container.error = task.status.error.clone().unwrap_or_default();
+                    self.container.finished_at = task.status.wall.0;
+                    self.container.phase = v1::ContainerPhase::Exited.into();
+                    self.container.task = Some(task.as_ref().clone().into());
                 }
                 Object::Service(service) if service.id == self.id && event.kind == EventKind::Removed => {
-                    self.told.removed = true;
+                    self.container.removed = true;
                 }
                 _ => {}
             }
         }
-        self.told.removed
+        self.container.removed
     }
 }

@@ -1,8 +1,8 @@
-//! The revisions of services and stacks: listing them, going back to one, and pausing the way to one.
+//! Revisions of services and stacks: history, rollback, and pausing an update.
 //!
-//! A rollback asks no registry: a revision has the digest that its tasks ran.
+//! A rollback queries no registry, because a revision records the digest that its tasks ran.
 
-use super::{ControlService, refused, write::unexpected};
+use super::{ControlService, refusal_status, write::unexpected_response};
 use shoal_api::v1;
 use shoal_core::{
     differences,
@@ -28,7 +28,7 @@ impl ControlService {
             Response::Service { id, warnings } => (id.to_string(), warnings),
             // A retry.
             Response::Done => (String::new(), Vec::new()),
-            other => return Err(unexpected(&other)),
+            other => return Err(unexpected_response(&other)),
         };
         Ok(v1::RollbackServiceResponse {
             position: self.position(),
@@ -37,12 +37,14 @@ impl ControlService {
         })
     }
 
-    pub(super) fn history(&self, reference: &str) -> Result<v1::ServiceHistoryResponse, Status> {
+    pub(super) fn service_revisions(&self, reference: &str) -> Result<v1::ServiceHistoryResponse, Status> {
         let view = self.handle.view();
-        let service = resolve::service(&view, reference).map_err(refused)?;
+        let service = resolve::service(&view, reference).map_err(refusal_status)?;
         let revisions: Vec<_> = view.revisions_of_service(&service.id).collect();
         let before = std::iter::once(None).chain(revisions.iter().copied().map(Some));
-        let summaries = before.zip(&revisions).map(|(before, it)| summary(before, it));
+        let summaries = before
+            .zip(&revisions)
+            .map(|(before, it)| revision_summary(before, it));
         Ok(v1::ServiceHistoryResponse {
             id: service.id.to_string(),
             name: service.spec.name.clone(),
@@ -63,16 +65,18 @@ impl ControlService {
             prune: message.prune,
         };
         let response = if message.plan {
-            self.plan(&self.handle.view(), &request).map_err(refused)?.1
+            self.plan(&self.handle.view(), &request)
+                .map_err(refusal_status)?
+                .1
         } else {
             self.propose(request, &message.request_id).await?
         };
-        self.deployed(response, &message.reference, message.plan)
+        self.deploy_response(response, &message.reference, message.plan)
     }
 
-    pub(super) fn history_of_stack(&self, reference: &str) -> Result<v1::StackHistoryResponse, Status> {
+    pub(super) fn stack_revisions(&self, reference: &str) -> Result<v1::StackHistoryResponse, Status> {
         let view = self.handle.view();
-        let stack = resolve::stack(&view, reference).map_err(refused)?;
+        let stack = resolve::stack(&view, reference).map_err(refusal_status)?;
         let revisions = stack_history::revisions(&view, stack);
         let before = std::iter::once(None).chain(revisions.iter().map(Some));
         let summaries = before
@@ -81,7 +85,7 @@ impl ControlService {
                 number: it.number,
                 deployed_at: it.deployed_at.0,
                 failed: it.failed,
-                changes: before.map_or_else(Vec::new, |before| differences::of_stacks(before, it)),
+                changes: before.map_or_else(Vec::new, |before| differences::between_stacks(before, it)),
             });
         Ok(v1::StackHistoryResponse {
             revisions: summaries.collect(),
@@ -104,7 +108,7 @@ impl ControlService {
         };
         self.propose(request, &message.request_id).await?;
         let view = self.handle.view();
-        let services = target.services(&view).map_err(refused)?;
+        let services = target.services(&view).map_err(refusal_status)?;
         Ok(v1::PauseUpdateResponse {
             position: self.position(),
             service_ids: services.iter().map(|service| service.id.to_string()).collect(),
@@ -112,13 +116,15 @@ impl ControlService {
     }
 }
 
-fn summary(before: Option<&Arc<Revision>>, revision: &Revision) -> v1::RevisionSummary {
+fn revision_summary(before: Option<&Arc<Revision>>, revision: &Revision) -> v1::RevisionSummary {
     let container = &revision.task.container;
     v1::RevisionSummary {
         number: revision.key.number,
         meta: Some(revision.meta.into()),
         image: container.image.clone(),
         image_digest: container.image_digest.clone(),
-        changes: before.map_or_else(Vec::new, |before| differences::of_revisions(before, revision)),
+        changes: before.map_or_else(Vec::new, |before| {
+            differences::between_revisions(before, revision)
+        }),
     }
 }

@@ -1,7 +1,7 @@
-//! Pins image digests into specs before they become a request.
+//! Pins image digests in specs before they are proposed.
 //!
-//! A spec that comes with the digest that its service has keeps it, so that changing anything else never moves the
-//! image. One that comes without is asked for anew: its tag may stand for another image by now.
+//! A spec that carries its service's current digest keeps it, so changing other fields never changes the
+//! image. A spec without a digest is resolved again, since its tag may now point to another image.
 
 use crate::{
     images::{ImageFinder, NamedImage},
@@ -14,42 +14,42 @@ use shoal_api::{
 };
 use shoal_core::{
     limits,
-    model::{Content, ServiceSpec, StackSpec, TaskSpec, project_digest},
-    refusal::{FieldFault, Refusal},
+    model::{PayloadContent, ServiceSpec, StackSpec, TaskSpec, project_digest},
+    rejection::{FieldError, Rejection},
     store::StoreView,
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::timeout;
 use tonic::Status;
 
-/// Registries asked at a time for one stack.
-const AT_A_TIME: usize = 8;
+/// Maximum number of concurrent image lookups for one stack.
+const RESOLVE_CONCURRENCY: usize = 8;
 
-/// A registry that has not answered by then will not be waited for by a user either.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// The registry timeout. A user would not wait longer.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The field of the images that a container mounts.
-const MOUNTS: &str = "task.container.mounts";
+/// The field path of the images that a container mounts.
+const MOUNTS_FIELD: &str = "task.container.mounts";
 
-/// Finds the image of a reference: on this node, on others, at its registry.
-pub(crate) struct Images {
-    own: Arc<dyn ImageResolver>,
+/// Resolves image references on this node, then on other nodes, then in the registry.
+pub(crate) struct ImagePinner {
+    local: Arc<dyn ImageResolver>,
     others: ImageFinder,
 }
 
-impl std::fmt::Debug for Images {
+impl std::fmt::Debug for ImagePinner {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Images")
     }
 }
 
-/// What a reference was found to stand for.
-struct Found {
+/// The digest and platforms to which a reference resolved.
+struct PinnedImage {
     digest: String,
     platforms: Vec<shoal_core::model::Platform>,
 }
 
-impl From<NamedImage> for Found {
+impl From<NamedImage> for PinnedImage {
     fn from(image: NamedImage) -> Self {
         Self {
             digest: image.digest,
@@ -58,35 +58,35 @@ impl From<NamedImage> for Found {
     }
 }
 
-impl Images {
-    pub(crate) fn new(own: Arc<dyn ImageResolver>, others: ImageFinder) -> Self {
-        Self { own, others }
+impl ImagePinner {
+    pub(crate) fn new(local: Arc<dyn ImageResolver>, others: ImageFinder) -> Self {
+        Self { local, others }
     }
 
     pub(super) async fn digest(&self, reference: &str) -> Result<String, Status> {
         Ok(self.find(reference, "reference").await?.digest)
     }
 
-    /// Pins the images of one service. `old` is what it was made from, if it exists.
+    /// Pins the images of one service. `old` is the service's current spec, if it exists.
     pub(in crate::services) async fn pin(
         &self,
         spec: &mut ServiceSpec,
         old: Option<&ServiceSpec>,
     ) -> Result<(), Status> {
-        within_limits(limits::service(spec))?;
-        self.pin_own(&mut spec.task, old).await?;
+        check_limits(limits::service(spec))?;
+        self.pin_main_image(&mut spec.task, old).await?;
         let container = &mut spec.task.container;
         for (image, digest) in container.mounted_images_mut() {
             let mut known = old.into_iter().flat_map(|old| old.task.container.images());
-            let is_kept = digest.is_some() && known.any(|known| known == (image, digest.as_deref()));
-            if !is_kept && !image.is_empty() {
-                *digest = Some(self.find(image, MOUNTS).await?.digest);
+            let is_unchanged = digest.is_some() && known.any(|known| known == (image, digest.as_deref()));
+            if !is_unchanged && !image.is_empty() {
+                *digest = Some(self.find(image, MOUNTS_FIELD).await?.digest);
             }
         }
         Ok(())
     }
 
-    async fn pin_own(&self, new: &mut TaskSpec, old: Option<&ServiceSpec>) -> Result<(), Status> {
+    async fn pin_main_image(&self, new: &mut TaskSpec, old: Option<&ServiceSpec>) -> Result<(), Status> {
         if let Some(old) = old.map(|old| &old.task)
             && old.container.image == new.container.image
             && old.container.image_digest == new.container.image_digest
@@ -95,88 +95,90 @@ impl Images {
             new.placement.platforms.clone_from(&old.placement.platforms);
             return Ok(());
         }
-        // An empty reference is a fault that validation names with everything else that is wrong.
+        // Validation reports an empty reference together with all other errors.
         if !new.container.image.is_empty() {
             let found = self.find(&new.container.image, "task.container.image").await?;
-            set(new, &found);
+            apply_pin(new, &found);
         }
         Ok(())
     }
 
-    /// Pins the images of a stack, or those that have no digest yet, each reference asked for once.
+    /// Pins all images of a stack, or only those without a digest. Each reference is resolved once.
     pub(super) async fn pin_stack(&self, stack: &mut StackSpec, all: bool) -> Result<(), Status> {
-        let is_open = |digest: Option<&String>| all || digest.is_none();
-        let mut wanted = BTreeMap::new();
+        let needs_pin = |digest: Option<&String>| all || digest.is_none();
+        let mut references = BTreeMap::new();
         for (name, service) in &mut stack.services {
             let container = &mut service.task.container;
-            let own = (container.image.clone(), "task.container.image");
-            let own = is_open(container.image_digest.as_ref()).then_some(own);
+            let main = (container.image.clone(), "task.container.image");
+            let main = needs_pin(container.image_digest.as_ref()).then_some(main);
             let mounted = container.mounted_images_mut();
-            let mounted = mounted.filter(|(_, digest)| is_open(digest.as_ref()));
-            let mounted = mounted.map(|(image, _)| (image.to_owned(), MOUNTS));
-            for (image, field) in own.into_iter().chain(mounted) {
+            let mounted = mounted.filter(|(_, digest)| needs_pin(digest.as_ref()));
+            let mounted = mounted.map(|(image, _)| (image.to_owned(), MOUNTS_FIELD));
+            for (image, field) in main.into_iter().chain(mounted) {
                 if !image.is_empty() {
                     let field = || format!("services.{name}.{field}");
-                    wanted.entry(image).or_insert_with(field);
+                    references.entry(image).or_insert_with(field);
                 }
             }
         }
-        let found: BTreeMap<String, Found> = stream::iter(wanted)
+        let found: BTreeMap<String, PinnedImage> = stream::iter(references)
             .map(|(image, field)| async move {
                 Ok::<_, Status>((image.clone(), self.find(&image, &field).await?))
             })
-            .buffer_unordered(AT_A_TIME)
+            .buffer_unordered(RESOLVE_CONCURRENCY)
             .try_collect()
             .await?;
         for service in stack.services.values_mut() {
             let container = &mut service.task.container;
             for (image, digest) in container.mounted_images_mut() {
-                if let Some(found) = found.get(image).filter(|_| is_open(digest.as_ref())) {
+                if let Some(found) = found.get(image).filter(|_| needs_pin(digest.as_ref())) {
                     *digest = Some(found.digest.clone());
                 }
             }
-            let own = found.get(&container.image);
-            if let Some(found) = own.filter(|_| is_open(container.image_digest.as_ref())) {
-                set(&mut service.task, found);
+            let main = found.get(&container.image);
+            if let Some(found) = main.filter(|_| needs_pin(container.image_digest.as_ref())) {
+                apply_pin(&mut service.task, found);
             }
         }
         Ok(())
     }
 
-    async fn find(&self, reference: &str, field: &str) -> Result<Found, Status> {
+    async fn find(&self, reference: &str, field: &str) -> Result<PinnedImage, Status> {
         if let Some(digest) = project_digest(reference) {
-            return Ok(Found {
+            return Ok(PinnedImage {
                 digest: digest.to_owned(),
                 platforms: Vec::new(),
             });
         }
         let failed = |message: String, hint: String| {
             status(
-                Details::of(ErrorCode::Image, message)
+                Details::new(ErrorCode::Image, message)
                     .with_field(field)
                     .with_hint(hint),
             )
         };
-        let elsewhere = match self.own.is_here(reference).await {
+        let elsewhere = match self.local.is_local(reference).await {
             true => None,
-            false => self.others.named(reference).await,
+            false => self.others.resolve_on_nodes(reference).await,
         };
-        // An image that somebody loaded is meant, whatever a registry has under that name.
+        // An image loaded by a user takes precedence over the registry's image of the same name.
         if let Some(loaded) = elsewhere.as_ref().filter(|found| !found.pulled) {
             return Ok(loaded.clone().into());
         }
         let login = self.others.login_for(reference);
-        let asked = self.own.resolve(reference, login.as_ref().map(Content::bytes));
-        let resolved = timeout(PATIENCE, asked).await;
+        let lookup = self
+            .local
+            .resolve(reference, login.as_ref().map(PayloadContent::bytes));
+        let resolved = timeout(REGISTRY_TIMEOUT, lookup).await;
         if let (Some(pulled), Err(_) | Ok(Err(_))) = (elsewhere, &resolved) {
             tracing::info!(
                 reference,
-                "a tag is taken for the image on another node: its registry does not say"
+                "registry lookup failed; using the image on another node"
             );
             return Ok(pulled.into());
         }
         match resolved {
-            Ok(Ok(image)) => Ok(Found {
+            Ok(Ok(image)) => Ok(PinnedImage {
                 digest: image.digest,
                 platforms: image.platforms,
             }),
@@ -184,7 +186,7 @@ impl Images {
             Err(_elapsed) => Err(failed(
                 format!(
                     "image {reference:?}: its registry did not answer within {} s",
-                    PATIENCE.as_secs()
+                    REGISTRY_TIMEOUT.as_secs()
                 ),
                 "try again, or load the image with `shoal image load`".to_owned(),
             )),
@@ -192,12 +194,12 @@ impl Images {
     }
 }
 
-/// Refuses a spec that exceeds a limit, before any registry is asked about its images.
-pub(super) fn within_limits(exceeded: Vec<FieldFault>) -> Result<(), Status> {
-    Refusal::of_faults(exceeded).map_or(Ok(()), |refusal| Err(super::refused(refusal)))
+/// Rejects a spec that exceeds a limit, before any registry is queried.
+pub(super) fn check_limits(exceeded: Vec<FieldError>) -> Result<(), Status> {
+    Rejection::from_field_errors(exceeded).map_or(Ok(()), |refusal| Err(super::refusal_status(refusal)))
 }
 
-/// Gives the services of a stack that have the same image already the digest that they have.
+/// Copies the stored digests to the stack's services whose image is unchanged.
 pub(super) fn keep_digests(stack: &mut StackSpec, view: &StoreView) {
     for (name, service) in &mut stack.services {
         let Some(stored) = view.service_by_name(&format!("{}_{name}", stack.name)) else {
@@ -218,7 +220,7 @@ pub(super) fn keep_digests(stack: &mut StackSpec, view: &StoreView) {
     }
 }
 
-fn set(task: &mut TaskSpec, found: &Found) {
+fn apply_pin(task: &mut TaskSpec, found: &PinnedImage) {
     task.container.image_digest = Some(found.digest.clone());
     task.placement.platforms.clone_from(&found.platforms);
 }

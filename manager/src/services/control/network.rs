@@ -1,10 +1,10 @@
-//! Networks: made, shown and removed; who uses them stands beside them in every answer.
+//! Creates, inspects and removes networks. Responses include each network's usage.
 //!
-//! Tasks of a network come as a list of tasks: there may be more of them than one answer holds.
+//! A network's tasks come from `ListTasks`, since they may not fit in one response.
 
 use super::{
-    ControlService, refused,
-    write::{spec, unexpected},
+    ControlService, refusal_status,
+    write::{parse_spec, unexpected_response},
 };
 use shoal_api::v1;
 use shoal_core::{
@@ -18,18 +18,21 @@ use shoal_core::{
 use std::{collections::BTreeMap, sync::Arc};
 use tonic::Status;
 
-/// The networks that a stack owns.
-pub(super) fn networks_of<'a>(
+/// Returns the networks that a stack owns.
+pub(super) fn stack_networks<'a>(
     view: &'a StoreView,
     stack: &'a StackId,
 ) -> impl Iterator<Item = &'a Arc<Network>> {
     let owned = move |network: &&Arc<Network>| network.stack.as_ref() == Some(stack);
-    view.networks().filter(is_there).filter(owned)
+    view.networks().filter(is_active).filter(owned)
 }
 
-/// Not one whose name is free again, and whose numbers only rest.
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "the form that a filter has")]
-fn is_there(network: &&Arc<Network>) -> bool {
+/// Returns false for a removed network, which remains only for its quarantined addresses.
+#[expect(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "signature required by `Iterator::filter`"
+)]
+fn is_active(network: &&Arc<Network>) -> bool {
     !network.status.removed
 }
 
@@ -37,12 +40,12 @@ pub(super) fn has_address(task: &Task, network: &NetworkId) -> bool {
     task.attachments.iter().any(|held| held.network == *network)
 }
 
-/// Services and tasks of each network, counted in one pass.
+/// The number of services and tasks in each network, counted in one pass.
 #[derive(Debug, Default)]
-struct Counts(BTreeMap<NetworkId, (u32, u32)>);
+struct NetworkUsage(BTreeMap<NetworkId, (u32, u32)>);
 
-impl Counts {
-    fn of(view: &StoreView) -> Self {
+impl NetworkUsage {
+    fn count(view: &StoreView) -> Self {
         let mut counts = Self::default();
         for joined in view.services().flat_map(|service| &service.endpoint.networks) {
             counts.0.entry(joined.network.clone()).or_default().0 += 1;
@@ -85,14 +88,14 @@ fn network_service(view: &StoreView, service: &Service, network: &NetworkId) -> 
 impl ControlService {
     pub(super) fn network(&self, reference: &str) -> Result<v1::GetNetworkResponse, Status> {
         let view = self.handle.view();
-        let network = resolve::network(&view, reference).map_err(refused)?;
+        let network = resolve::network(&view, reference).map_err(refusal_status)?;
         let mut services: Vec<_> = view
             .services_of_network(&network.id)
             .map(|service| network_service(&view, service, &network.id))
             .collect();
         services.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(v1::GetNetworkResponse {
-            network: Some(Counts::of(&view).summary(&view, network)),
+            network: Some(NetworkUsage::count(&view).summary(&view, network)),
             services,
             position: Some(Position::of(&view).into()),
         })
@@ -100,27 +103,27 @@ impl ControlService {
 
     pub(super) fn networks(view: &StoreView, stack: &str) -> Result<Vec<v1::NetworkSummary>, Status> {
         if !stack.is_empty() {
-            let stack = resolve::stack(view, stack).map_err(refused)?;
+            let stack = resolve::stack(view, stack).map_err(refusal_status)?;
             return Ok(Self::networks_of_stack(view, &stack.id));
         }
-        let counts = Counts::of(view);
-        let there = view.networks().filter(is_there);
-        Ok(there.map(|network| counts.summary(view, network)).collect())
+        let counts = NetworkUsage::count(view);
+        let active = view.networks().filter(is_active);
+        Ok(active.map(|network| counts.summary(view, network)).collect())
     }
 
     pub(super) fn networks_of_stack(view: &StoreView, stack: &StackId) -> Vec<v1::NetworkSummary> {
-        let counts = Counts::of(view);
-        networks_of(view, stack)
+        let counts = NetworkUsage::count(view);
+        stack_networks(view, stack)
             .map(|network| counts.summary(view, network))
             .collect()
     }
 
-    pub(super) async fn make_network(
+    pub(super) async fn add_network(
         &self,
         message: v1::CreateNetworkRequest,
     ) -> Result<v1::CreateNetworkResponse, Status> {
         let request = Request::CreateNetwork {
-            spec: spec(message.spec)?,
+            spec: parse_spec(message.spec)?,
         };
         match self.propose(request, &message.request_id).await? {
             Response::Network { id, warnings } => Ok(v1::CreateNetworkResponse {
@@ -128,11 +131,11 @@ impl ControlService {
                 position: self.position(),
                 warnings,
             }),
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
-    pub(super) async fn drop_network(
+    pub(super) async fn delete_network(
         &self,
         message: v1::RemoveNetworkRequest,
     ) -> Result<v1::RemoveNetworkResponse, Status> {
@@ -142,7 +145,7 @@ impl ControlService {
         let id = match self.propose(request, &message.request_id).await? {
             Response::Network { id, .. } => id.to_string(),
             Response::Done => String::new(),
-            other => return Err(unexpected(&other)),
+            other => return Err(unexpected_response(&other)),
         };
         Ok(v1::RemoveNetworkResponse {
             position: self.position(),

@@ -1,12 +1,13 @@
-//! Changing and removing nodes, and join tokens.
+//! Updates and removes nodes, and rotates join tokens.
 //!
-//! Taking a manager's vote may cost the cluster its majority: that is checked here, on the leader, which knows who answers.
+//! Demoting a manager may cost the cluster its quorum. That is checked here on the leader, which knows which
+//! members are responsive.
 
 use super::{
-    ControlService, node_reference, refused,
-    write::{spec, unexpected},
+    ControlService, node_reference, refusal_status,
+    write::{parse_spec, unexpected_response},
 };
-use crate::{driver::WriteError, membership::refuse_lost_majority, services::write_failed};
+use crate::{driver::WriteError, membership::check_quorum_after_removal, services::write_error_status};
 use shoal_api::{convert::Malformed, identity::JoinToken, v1};
 use shoal_core::{
     model::{NodeId, NodeSpec, Role, Version},
@@ -20,16 +21,16 @@ impl ControlService {
     pub(super) async fn change_node(
         &self,
         message: v1::UpdateNodeRequest,
-        asked: &NodeId,
+        receiving: &NodeId,
     ) -> Result<v1::UpdateNodeResponse, Status> {
-        let spec: NodeSpec = spec(message.spec)?;
-        let reference = node_reference(&message.reference, asked);
+        let spec: NodeSpec = parse_spec(message.spec)?;
+        let reference = node_reference(&message.reference, receiving);
         let demoted = match spec.role {
-            Role::Worker => self.member(&reference)?,
+            Role::Worker => self.manager_raft_id(&reference)?,
             Role::Manager => None,
         };
         if let Some(raft_id) = demoted.filter(|_| !message.force) {
-            self.keep_majority(raft_id).await?;
+            self.check_quorum(raft_id).await?;
         }
         let request = Request::UpdateNode {
             reference,
@@ -45,14 +46,14 @@ impl ControlService {
         })
     }
 
-    pub(super) async fn drop_node(
+    pub(super) async fn delete_node(
         &self,
         message: v1::RemoveNodeRequest,
-        asked: &NodeId,
+        receiving: &NodeId,
     ) -> Result<v1::RemoveNodeResponse, Status> {
-        let reference = node_reference(&message.reference, asked);
-        // A retry finds no node any more.
-        let removed = self.member(&reference).unwrap_or_default();
+        let reference = node_reference(&message.reference, receiving);
+        // On a retry the node no longer exists.
+        let removed = self.manager_raft_id(&reference).unwrap_or_default();
         let force = message.force;
         if let Some(raft_id) = removed.filter(|_| force) {
             self.remove_member(raft_id).await?;
@@ -61,7 +62,7 @@ impl ControlService {
         let id = match self.propose(request, &message.request_id).await? {
             Response::Node { id } => id.to_string(),
             Response::Done => String::new(),
-            other => return Err(unexpected(&other)),
+            other => return Err(unexpected_response(&other)),
         };
         Ok(v1::RemoveNodeResponse {
             position: self.position(),
@@ -69,50 +70,51 @@ impl ControlService {
         })
     }
 
-    /// Before its node is gone: a member that runs may be needed to agree, and is not listened to after that.
+    /// Removes the Raft member before its node is deleted. Its vote may be needed, and its messages are
+    /// rejected afterwards.
     async fn remove_member(&self, raft_id: u64) -> Result<(), Status> {
         let members = self
             .handle
             .members()
             .await
-            .map_err(write_failed)?
+            .map_err(write_error_status)?
             .unwrap_or_default();
-        let leads = members
+        let is_leader = members
             .iter()
-            .any(|member| member.raft_id == raft_id && member.leads);
-        if !leads {
+            .any(|member| member.raft_id == raft_id && member.is_leader);
+        if !is_leader {
             let removed = self
                 .handle
                 .change_members(MemberChange::Remove(raft_id), true)
                 .await;
-            return removed.map_err(write_failed);
+            return removed.map_err(write_error_status);
         }
-        if members.iter().filter(|member| member.votes).count() == 1 {
-            // The write is refused: it is the last manager.
+        if members.iter().filter(|member| member.is_voter).count() == 1 {
+            // The write is rejected later because this is the last manager.
             return Ok(());
         }
         self.handle
             .transfer_leadership(None)
             .await
-            .map_err(write_failed)?;
-        // The call goes to the next leader, which removes this one.
-        Err(write_failed(WriteError::Propose(ProposeError::NotLeader {
+            .map_err(write_error_status)?;
+        // The call is retried on the next leader, which removes this member.
+        Err(write_error_status(WriteError::Propose(ProposeError::NotLeader {
             leader: None,
         })))
     }
 
-    /// The Raft id of a node that shall be a manager, and is one.
-    fn member(&self, reference: &str) -> Result<Option<u64>, Status> {
+    /// Returns the Raft id of a node that has the manager role and has announced its manager.
+    fn manager_raft_id(&self, reference: &str) -> Result<Option<u64>, Status> {
         let view = self.handle.view();
-        let node = resolve::node(&view, reference).map_err(refused)?;
+        let node = resolve::node(&view, reference).map_err(refusal_status)?;
         let manager = node.manager.as_ref().filter(|_| node.spec.role == Role::Manager);
         Ok(manager.map(|manager| manager.raft_id))
     }
 
-    async fn keep_majority(&self, raft_id: u64) -> Result<(), Status> {
-        // Without them the write itself is refused: this manager does not lead.
-        let members = self.handle.members().await.map_err(write_failed)?;
-        refuse_lost_majority(&members.unwrap_or_default(), raft_id).map_err(refused)
+    async fn check_quorum(&self, raft_id: u64) -> Result<(), Status> {
+        // No progress means that this manager is not the leader, so the write itself is rejected.
+        let members = self.handle.members().await.map_err(write_error_status)?;
+        check_quorum_after_removal(&members.unwrap_or_default(), raft_id).map_err(refusal_status)
     }
 
     pub(super) async fn rotate_token(

@@ -1,10 +1,10 @@
-//! The reading half of the control service: objects with the names and counts that users want beside.
+//! The read side of the control service: objects with related names and counts.
 //!
-//! Every answer comes from one view of the store; lists go out in batches that are made as they are sent.
+//! Every response comes from one view of the store. Lists are sent in batches that are built on demand.
 
-use super::network::{has_address, networks_of};
-use super::{ControlService, refused};
-use crate::services::public_cluster;
+use super::network::{has_address, stack_networks};
+use super::{ControlService, refusal_status};
+use crate::services::redact_cluster;
 use shoal_api::{
     batch::{BatchItem, Batches},
     identity::JoinToken,
@@ -41,7 +41,7 @@ pub(super) fn stack_summary(view: &StoreView, stack: &Stack) -> v1::StackSummary
         services: u32::try_from(view.services_of_stack(&stack.id).count()).unwrap_or(u32::MAX),
         meta: Some(stack.meta.into()),
         revision: stack.revision,
-        networks: u32::try_from(networks_of(view, &stack.id).count()).unwrap_or(u32::MAX),
+        networks: u32::try_from(stack_networks(view, &stack.id).count()).unwrap_or(u32::MAX),
     }
 }
 
@@ -49,17 +49,17 @@ fn is_current(task: &Task) -> bool {
     task.desired <= DesiredState::Running || !task.status.state.is_terminal()
 }
 
-/// What summaries of tasks and nodes need beside the view.
-pub(super) struct Summaries {
+/// The context, besides the view, for building task and node summaries.
+pub(super) struct SummaryContext {
     now: Timestamp,
     leader: Option<u64>,
-    /// The node that was asked.
-    asked: NodeId,
-    /// What the leader knows of the managers; `None` where that was not looked for, or cannot be known.
+    /// The node that received the call.
+    receiving: NodeId,
+    /// The leader's view of the managers; `None` if it was not requested or is unavailable.
     members: Option<Vec<MemberProgress>>,
 }
 
-impl Summaries {
+impl SummaryContext {
     pub(super) fn task(&self, view: &StoreView, task: &Task) -> v1::TaskSummary {
         let revision = view.revision(&task.revision_key());
         let service = view.service(&task.service);
@@ -103,11 +103,11 @@ impl Summaries {
                 .manager
                 .as_ref()
                 .is_some_and(|m| Some(m.raft_id) == self.leader),
-            self_: node.id == self.asked,
+            self_: node.id == self.receiving,
             running_tasks,
             reserved: Some(reserved.into()),
             reachability: self.reachability(node).into(),
-            voter: self.member(node).is_some_and(|member| member.votes),
+            voter: self.member(node).is_some_and(|member| member.is_voter),
         }
     }
 
@@ -124,35 +124,37 @@ impl Summaries {
         match (&node.manager, &self.members) {
             (None, _) => R::Unspecified,
             (Some(_), None) => R::Unknown,
-            (Some(_), Some(_)) if self.member(node).is_some_and(|member| member.answers) => R::Reachable,
+            (Some(_), Some(_)) if self.member(node).is_some_and(|member| member.is_responsive) => {
+                R::Reachable
+            }
             (Some(_), Some(_)) => R::Unreachable,
         }
     }
 }
 
 impl ControlService {
-    pub(super) fn summaries(&self) -> Summaries {
-        Summaries {
+    pub(super) fn summaries(&self) -> SummaryContext {
+        SummaryContext {
             now: self.handle.now(),
             leader: self.handle.leader().borrow().leader,
-            asked: self.facts.node.clone(),
+            receiving: self.info.node.clone(),
             members: None,
         }
     }
 
-    pub(super) async fn node_summaries(&self, asked: &NodeId) -> Summaries {
-        Summaries {
-            asked: asked.clone(),
+    pub(super) async fn node_summaries(&self, receiving: &NodeId) -> SummaryContext {
+        SummaryContext {
+            receiving: receiving.clone(),
             members: self.handle.members().await.ok().flatten(),
             ..self.summaries()
         }
     }
 
-    pub(super) fn why(&self, reference: &str) -> Result<v1::ServiceWhyResponse, Status> {
+    pub(super) fn explain_service(&self, reference: &str) -> Result<v1::ServiceWhyResponse, Status> {
         let view = self.handle.view();
-        let service = resolve::service(&view, reference).map_err(refused)?;
-        let why = explain::service(&view, service, self.handle.now());
-        let reason = |reason: explain::Reason| v1::Reason {
+        let service = resolve::service(&view, reference).map_err(refusal_status)?;
+        let explanation = explain::service(&view, service, self.handle.now());
+        let reason = |reason: explain::WaitReason| v1::Reason {
             task: reason.task.map(|id| id.to_string()),
             slot: reason.slot.map(Into::into),
             node: reason.node.map(|id| id.to_string()),
@@ -167,68 +169,68 @@ impl ControlService {
         Ok(v1::ServiceWhyResponse {
             id: service.id.to_string(),
             name: service.spec.name.clone(),
-            running: why.running,
-            desired: why.desired,
-            summary: why.summary,
-            reasons: why.reasons.into_iter().map(reason).collect(),
+            running: explanation.running,
+            desired: explanation.desired,
+            summary: explanation.summary,
+            reasons: explanation.reasons.into_iter().map(reason).collect(),
         })
     }
 
-    /// The tasks asked for, by id: the summaries are made batch by batch.
-    pub(super) fn tasks_of(
+    /// Returns the tasks that match a list request. Their summaries are built later, batch by batch.
+    pub(super) fn matching_tasks(
         view: &StoreView,
         message: &v1::ListTasksRequest,
         node: &str,
     ) -> Result<Vec<Arc<Task>>, Status> {
-        let none = String::is_empty;
-        let service = Some(&message.service).filter(|it| !none(it));
+        let is_empty = String::is_empty;
+        let service = Some(&message.service).filter(|it| !is_empty(it));
         let service = service
             .map(|it| resolve::service(view, it))
             .transpose()
-            .map_err(refused)?;
-        let stack = Some(&message.stack).filter(|it| !none(it));
+            .map_err(refusal_status)?;
+        let stack = Some(&message.stack).filter(|it| !is_empty(it));
         let stack = stack
             .map(|it| resolve::stack(view, it))
             .transpose()
-            .map_err(refused)?;
-        let network = Some(&message.network).filter(|it| !none(it));
+            .map_err(refusal_status)?;
+        let network = Some(&message.network).filter(|it| !is_empty(it));
         let network = network
             .map(|it| resolve::network(view, it))
             .transpose()
-            .map_err(refused)?;
+            .map_err(refusal_status)?;
         let node = Some(node).filter(|it| !it.is_empty());
         let node = node
             .map(|it| resolve::node(view, it))
             .transpose()
-            .map_err(refused)?;
-        let of_stack = |task: &Task| {
+            .map_err(refusal_status)?;
+        let in_stack = |task: &Task| {
             let owner = view
                 .service(&task.service)
                 .and_then(|service| service.stack.as_ref());
             stack.is_none_or(|stack| owner == Some(&stack.id))
         };
-        let wanted = |task: &&Arc<Task>| {
+        let is_match = |task: &&Arc<Task>| {
             service.is_none_or(|service| task.service == service.id)
                 && node.is_none_or(|node| task.node.as_ref() == Some(&node.id))
-                && of_stack(task)
+                && in_stack(task)
                 && network.is_none_or(|network| has_address(task, &network.id))
                 && (!message.current_only || is_current(task))
         };
         Ok(match (service, node) {
             (Some(service), _) => view
                 .tasks_of_service(&service.id)
-                .filter(wanted)
+                .filter(is_match)
                 .cloned()
                 .collect(),
-            (None, Some(node)) => view.tasks_on_node(&node.id).filter(wanted).cloned().collect(),
-            (None, None) => view.tasks().filter(wanted).cloned().collect(),
+            (None, Some(node)) => view.tasks_on_node(&node.id).filter(is_match).cloned().collect(),
+            (None, None) => view.tasks().filter(is_match).cloned().collect(),
         })
     }
 
     pub(super) fn cluster(&self) -> Result<v1::GetClusterResponse, Status> {
         let (view, digest) = self.handle.digest();
         let Some(cluster) = view.cluster() else {
-            return Err(Status::unavailable("the cluster is still being made"));
+            return Err(Status::unavailable("the cluster is still being initialized"));
         };
         let status = &cluster.status;
         let token = |secret: &str| {
@@ -241,7 +243,7 @@ impl ControlService {
         );
         let managers = view.nodes().filter(|node| node.manager.is_some()).count();
         Ok(v1::GetClusterResponse {
-            cluster: Some(public_cluster(cluster).into()),
+            cluster: Some(redact_cluster(cluster).into()),
             position: Some(Position::of(&view).into()),
             worker_join_token: worker,
             manager_join_token: manager,
@@ -257,11 +259,11 @@ fn node_name(view: &StoreView, id: &NodeId) -> String {
     description.map(|it| it.hostname.clone()).unwrap_or_default()
 }
 
-/// A list as a stream of answers, each with the position of the view. An empty one still gets an answer.
-pub(in crate::services) fn listed<Item, Answer>(
+/// Streams a list in batches, each with the view's position. An empty list still yields one response.
+pub(in crate::services) fn stream_list<Item, Answer>(
     view: &StoreView,
     items: impl Iterator<Item = Item> + Send + 'static,
-    answer: impl Fn(Vec<Item>, Option<v1::Position>) -> Answer + Send + 'static,
+    to_response: impl Fn(Vec<Item>, Option<v1::Position>) -> Answer + Send + 'static,
 ) -> impl Stream<Item = Result<Answer, Status>> + Send + 'static
 where
     Item: BatchItem + Send + 'static,
@@ -274,6 +276,6 @@ where
         empty
             .into_iter()
             .chain(batches)
-            .map(move |batch| Ok(answer(batch, position))),
+            .map(move |batch| Ok(to_response(batch, position))),
     )
 }

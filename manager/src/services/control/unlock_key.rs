@@ -1,6 +1,6 @@
-//! Reading and rotating the key that unlocks managers.
+//! Reads and rotates the key that unlocks managers.
 //!
-//! The only answer to a client that contains the key; `public_cluster` removes it from all others.
+//! This is the only client response that contains the key; `redact_cluster` removes it from all others.
 
 use super::ControlService;
 use shoal_api::v1;
@@ -11,7 +11,7 @@ impl ControlService {
     pub(super) fn unlock_key(&self) -> Result<v1::GetUnlockKeyResponse, Status> {
         let view = self.handle.view();
         let Some(cluster) = view.cluster() else {
-            return Err(Status::unavailable("the cluster is still being made"));
+            return Err(Status::unavailable("the cluster is still being initialized"));
         };
         Ok(v1::GetUnlockKeyResponse {
             unlock_key: cluster.status.unlock_key.clone(),

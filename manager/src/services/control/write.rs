@@ -1,24 +1,24 @@
-//! The writing half of the control service: from a message to a request to its outcome.
+//! The write side of the control service: converts messages to requests and their outcomes to responses.
 //!
-//! A retry of a write that took effect is answered with what is remembered of it: what it created, or
-//! `Done`. The rest of such an answer comes from the state.
+//! A retry of a write that took effect gets the recorded outcome: the created object, or `Done`. The rest of
+//! such a response comes from the current state.
 
-use super::{ControlService, images, refused, write_failed};
+use super::{ControlService, images, refusal_status, write_error_status};
 use crate::access::{Caller, Peer};
 use shoal_api::{access::FIRST_TRY, convert::Malformed, v1};
 use shoal_core::{
-    allocator::Dropped,
+    allocator::TableProgress,
     dispatcher::Position,
     model::{ClusterSpec, IdGen, RequestId, Service, ServiceSpec, StackSpec, Version},
-    refusal::{Refusal, RefusalCode},
+    rejection::{Rejection, RejectionCode},
     request::{self, Request, RequestContext, Response},
     resolve,
     store::{Change, ENTRY_VERSION, StoreView},
 };
 use tonic::Status;
 
-/// The spec of a write, which must be there.
-pub(in crate::services) fn spec<Wire, Core>(wire: Option<Wire>) -> Result<Core, Status>
+/// Converts the required spec of a write.
+pub(in crate::services) fn parse_spec<Wire, Core>(wire: Option<Wire>) -> Result<Core, Status>
 where
     Core: TryFrom<Wire, Error = Malformed>,
 {
@@ -26,7 +26,7 @@ where
     Ok(Core::try_from(wire)?)
 }
 
-pub(in crate::services) fn request_id(text: &str) -> Result<Option<RequestId>, Status> {
+pub(in crate::services) fn parse_request_id(text: &str) -> Result<Option<RequestId>, Status> {
     if text.is_empty() {
         return Ok(None);
     }
@@ -36,16 +36,16 @@ pub(in crate::services) fn request_id(text: &str) -> Result<Option<RequestId>, S
     }
 }
 
-/// Whether a write may have been asked for before.
+/// Whether a write may have been attempted before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Tries {
+pub(super) enum Attempt {
     First,
-    /// An earlier try may still arrive.
+    /// An earlier attempt may still arrive.
     Unknown,
 }
 
-impl Tries {
-    pub(super) fn of<T>(request: &tonic::Request<T>) -> Self {
+impl Attempt {
+    pub(super) fn from_request<T>(request: &tonic::Request<T>) -> Self {
         match request.metadata().contains_key(FIRST_TRY) {
             true => Self::First,
             false => Self::Unknown,
@@ -53,8 +53,8 @@ impl Tries {
     }
 }
 
-/// Refuses to turn legacy certificates off for a caller who uses one.
-pub(super) fn refuse_lockout(request: &tonic::Request<v1::UpdateClusterRequest>) -> Result<(), Status> {
+/// Rejects disabling legacy certificates if the caller is using one.
+pub(super) fn check_lockout(request: &tonic::Request<v1::UpdateClusterRequest>) -> Result<(), Status> {
     let spec = request.get_ref().spec.as_ref();
     let peer = request.extensions().get::<Caller>().map(|caller| &caller.peer);
     let is_legacy = matches!(peer, Some(Peer::Certified { identity, .. }) if identity.credential().is_none());
@@ -63,18 +63,20 @@ pub(super) fn refuse_lockout(request: &tonic::Request<v1::UpdateClusterRequest>)
     }
     let message = "this would revoke the legacy certificate that the request was made with";
     let hint = "get a new one with `shoal cluster client-cert --name NAME`, and repeat the command with it";
-    let refusal = Refusal::new(RefusalCode::InUse, message).with_field("legacy_admins");
-    Err(refused(refusal.with_hint(hint)))
+    let refusal = Rejection::new(RejectionCode::InUse, message).with_field("legacy_admins");
+    Err(refusal_status(refusal.with_hint(hint)))
 }
 
-/// An answer that does not fit its request: the machine never gives one.
-pub(in crate::services) fn unexpected(response: &Response) -> Status {
+/// Returns the error for a response that does not match its request. The state machine never produces one.
+pub(in crate::services) fn unexpected_response(response: &Response) -> Status {
     Status::internal(format!("unexpected response {response:?}"))
 }
 
-/// A registry may take seconds to answer, in which an update that goes on notes more than once how far it is. That is no
-/// change of what the caller read: what was made from the version before it is made from the one after it.
-fn carried(version: Version, old: &Service, new: &Service) -> Version {
+/// Advances `version` past status-only changes made during image resolution.
+///
+/// A registry may take seconds to respond, during which a rolling update records its progress. That does not
+/// change the spec that the caller read, so the caller's update is still current.
+fn rebase_version(version: Version, old: &Service, new: &Service) -> Version {
     if version == old.meta.version && old.spec == new.spec {
         new.meta.version
     } else {
@@ -85,17 +87,22 @@ fn carried(version: Version, old: &Service, new: &Service) -> Version {
 impl ControlService {
     pub(super) async fn propose(&self, request: Request, id: &str) -> Result<Response, Status> {
         self.handle
-            .propose(request, request_id(id)?)
+            .propose(request, parse_request_id(id)?)
             .await
-            .map_err(write_failed)
+            .map_err(write_error_status)
     }
 
-    /// The same for a write that often changes nothing: then it is answered like a read, without an entry in the log.
+    /// Like `propose`, but a write that changes nothing is served like a read, without a log entry.
     ///
-    /// Not if an earlier try may still arrive. The entry holds the request's id, without which that try would take effect
-    /// after this answer, and undo what others changed meanwhile.
-    async fn propose_changes(&self, request: Request, id: &str, tries: Tries) -> Result<Response, Status> {
-        if tries == Tries::First
+    /// This applies only to a first attempt. Otherwise the entry is needed to record the request id; without
+    /// it, an earlier attempt could take effect after this response and undo the changes of others.
+    async fn propose_if_changed(
+        &self,
+        request: Request,
+        id: &str,
+        attempt: Attempt,
+    ) -> Result<Response, Status> {
+        if attempt == Attempt::First
             && let Ok(view) = self.handle.read_index().await
             && let Ok((changes, response)) = self.plan(&view, &request)
             && changes.is_empty()
@@ -105,7 +112,7 @@ impl ControlService {
         self.propose(request, id).await
     }
 
-    /// At or after the entry of the write that was just answered.
+    /// Returns a position at or after the entry of the write that just completed.
     pub(super) fn position(&self) -> Option<v1::Position> {
         Some(Position::of(&self.handle.view()).into())
     }
@@ -114,7 +121,7 @@ impl ControlService {
         &self,
         message: v1::CreateServiceRequest,
     ) -> Result<v1::CreateServiceResponse, Status> {
-        let mut spec: ServiceSpec = spec(message.spec)?;
+        let mut spec: ServiceSpec = parse_spec(message.spec)?;
         if !message.no_resolve_image {
             self.images.pin(&mut spec, None).await?;
         }
@@ -127,23 +134,23 @@ impl ControlService {
                 position: self.position(),
                 warnings,
             }),
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
     pub(super) async fn update(
         &self,
         message: v1::UpdateServiceRequest,
-        tries: Tries,
+        attempt: Attempt,
     ) -> Result<v1::UpdateServiceResponse, Status> {
-        let mut spec: ServiceSpec = spec(message.spec)?;
+        let mut spec: ServiceSpec = parse_spec(message.spec)?;
         let mut version = Version(message.version);
         if !message.no_resolve_image {
             let view = self.handle.view();
-            let old = resolve::service(&view, &message.reference).map_err(refused)?;
+            let old = resolve::service(&view, &message.reference).map_err(refusal_status)?;
             self.images.pin(&mut spec, Some(&old.spec)).await?;
             if let Some(new) = self.handle.view().service(&old.id) {
-                version = carried(version, old, new);
+                version = rebase_version(version, old, new);
             }
         }
         let request = Request::UpdateService {
@@ -152,11 +159,11 @@ impl ControlService {
             spec,
             force: message.force,
         };
-        let proposed = self.propose_changes(request, &message.request_id, tries);
+        let proposed = self.propose_if_changed(request, &message.request_id, attempt);
         let warnings = match proposed.await? {
             Response::Service { warnings, .. } => warnings,
             Response::Done => Vec::new(),
-            other => return Err(unexpected(&other)),
+            other => return Err(unexpected_response(&other)),
         };
         Ok(v1::UpdateServiceResponse {
             position: self.position(),
@@ -174,7 +181,7 @@ impl ControlService {
         let id = match self.propose(request, &message.request_id).await? {
             Response::Service { id, .. } => id.to_string(),
             Response::Done => String::new(),
-            other => return Err(unexpected(&other)),
+            other => return Err(unexpected_response(&other)),
         };
         Ok(v1::RemoveServiceResponse {
             position: self.position(),
@@ -185,7 +192,7 @@ impl ControlService {
     pub(super) async fn scale(
         &self,
         message: v1::ScaleServicesRequest,
-        tries: Tries,
+        attempt: Attempt,
     ) -> Result<v1::ScaleServicesResponse, Status> {
         let scales: Vec<(String, u32)> = message
             .scales
@@ -195,7 +202,7 @@ impl ControlService {
         let request = Request::ScaleServices {
             scales: scales.clone(),
         };
-        let proposed = self.propose_changes(request, &message.request_id, tries);
+        let proposed = self.propose_if_changed(request, &message.request_id, attempt);
         let ids = match proposed.await? {
             Response::Scaled { ids } => ids,
             Response::Done => {
@@ -206,7 +213,7 @@ impl ControlService {
                     .filter_map(|(reference, _)| id(reference).ok())
                     .collect()
             }
-            other => return Err(unexpected(&other)),
+            other => return Err(unexpected_response(&other)),
         };
         Ok(v1::ScaleServicesResponse {
             position: self.position(),
@@ -217,10 +224,10 @@ impl ControlService {
     pub(super) async fn deploy(
         &self,
         message: v1::DeployStackRequest,
-        tries: Tries,
+        attempt: Attempt,
     ) -> Result<v1::DeployStackResponse, Status> {
-        let mut spec: StackSpec = spec(message.spec)?;
-        images::within_limits(shoal_core::limits::stack(&spec))?;
+        let mut spec: StackSpec = parse_spec(message.spec)?;
+        images::check_limits(shoal_core::limits::stack(&spec))?;
         if message.no_resolve_image || message.resolve_changed_images {
             images::keep_digests(&mut spec, &self.handle.view());
         }
@@ -234,15 +241,18 @@ impl ControlService {
             prune: message.prune,
         };
         let response = if message.plan {
-            self.plan(&self.handle.view(), &request).map_err(refused)?.1
+            self.plan(&self.handle.view(), &request)
+                .map_err(refusal_status)?
+                .1
         } else {
-            self.propose_changes(request, &message.request_id, tries).await?
+            self.propose_if_changed(request, &message.request_id, attempt)
+                .await?
         };
-        self.deployed(response, &name, message.plan)
+        self.deploy_response(response, &name, message.plan)
     }
 
-    /// The answer to a deploy or rollback of a stack.
-    pub(super) fn deployed(
+    /// Builds the response to a stack deploy or rollback.
+    pub(super) fn deploy_response(
         &self,
         response: Response,
         name: &str,
@@ -255,7 +265,7 @@ impl ControlService {
                 changes,
                 warnings,
             } => Ok(v1::DeployStackResponse {
-                // A stack that would be created has no id yet.
+                // In a dry run, a new stack has no id yet.
                 id: if plan { String::new() } else { id.to_string() },
                 position: self.position(),
                 changes: changes.into_iter().map(Into::into).collect(),
@@ -276,22 +286,22 @@ impl ControlService {
                 position: self.position(),
                 ..v1::DeployStackResponse::default()
             }),
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
-    /// What a request would do now, with nothing proposed. The ids it mints are thrown away.
+    /// Plans a request without proposing it. Any generated ids are discarded.
     pub(super) fn plan(
         &self,
         view: &StoreView,
         request: &Request,
-    ) -> Result<(Vec<Change>, Response), Refusal> {
+    ) -> Result<(Vec<Change>, Response), Rejection> {
         let mut ids = IdGen::new(rand::random());
         let mut ctx = RequestContext {
             ids: &mut ids,
             now: self.handle.now(),
-            // Only the leader knows better.
-            dropped: Dropped::default(),
+            // Only the leader's planner knows which addresses were dropped.
+            table_progress: TableProgress::default(),
             wall: crate::driver::wall_now(),
             version: ENTRY_VERSION,
         };
@@ -321,7 +331,7 @@ impl ControlService {
                 position: self.position(),
                 ..v1::RemoveStackResponse::default()
             }),
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
@@ -330,7 +340,7 @@ impl ControlService {
         message: v1::UpdateClusterRequest,
     ) -> Result<v1::UpdateClusterResponse, Status> {
         let mut given = message.spec;
-        // A client that does not know a setting leaves it as it is.
+        // Keep the current value of settings that an older client does not send.
         if let (Some(given), Some(cluster)) = (&mut given, self.handle.view().cluster()) {
             let current = v1::ClusterSpec::from(cluster.spec.clone());
             given.pools = given.pools.take().or(current.pools);
@@ -342,7 +352,7 @@ impl ControlService {
             given.legacy_admins = given.legacy_admins.or(current.legacy_admins);
             given.external_cas = given.external_cas.take().or(current.external_cas);
         }
-        let spec: ClusterSpec = spec(given)?;
+        let spec: ClusterSpec = parse_spec(given)?;
         let request = Request::UpdateCluster {
             version: Version(message.version),
             spec,
@@ -388,14 +398,14 @@ mod tests {
     }
 
     #[test]
-    fn only_what_the_system_noted_meanwhile_is_passed_over() {
-        for (made_from, replicas, expect, why) in [
-            (7, 3, 9, "a status was noted"),
-            (7, 4, 7, "somebody scaled it: stale"),
+    fn rebases_only_over_status_changes() {
+        for (base_version, replicas, expect, case) in [
+            (7, 3, 9, "only the status changed"),
+            (7, 4, 7, "scaled in the meantime: stale"),
             (6, 3, 6, "it was stale before"),
         ] {
-            let found = carried(Version(made_from), &service(7, 3), &service(9, replicas));
-            assert_eq!(found, Version(expect), "{why}");
+            let found = rebase_version(Version(base_version), &service(7, 3), &service(9, replicas));
+            assert_eq!(found, Version(expect), "{case}");
         }
     }
 }

@@ -1,8 +1,9 @@
-//! Which nodes are managers, and where: what each session tells its node.
+//! The roles of nodes and the addresses of managers, which each session sends to its node.
 //!
-//! Made once for all sessions whenever a node changes; a session compares it with what it said last.
+//! It is computed once for all sessions whenever a node changes. Each session compares it with what it last
+//! sent.
 
-use crate::{driver::Handle, node_events::NodeEvents, services::members::managers};
+use crate::{driver::DriverHandle, node_events::NodeEvents, services::members::manager_addresses};
 use shoal_api::v1;
 use shoal_core::{
     dispatcher::Position,
@@ -14,17 +15,17 @@ use tokio::sync::watch;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Roster {
-    /// Of the state that it was made from.
+    /// The position of the state from which it was computed.
     position: Position,
     managers: Vec<v1::ManagerAddress>,
     roles: BTreeMap<NodeId, Role>,
 }
 
 impl Roster {
-    fn of(view: &StoreView) -> Self {
+    fn from_view(view: &StoreView) -> Self {
         Self {
             position: Position::of(view),
-            managers: managers(view),
+            managers: manager_addresses(view),
             roles: view
                 .nodes()
                 .map(|node| (node.id.clone(), node.spec.role))
@@ -32,8 +33,8 @@ impl Roster {
         }
     }
 
-    /// What a node is told; `None` if it is not known here yet. Each is given another manager first, so that not all
-    /// sessions are with one.
+    /// Returns a node's membership message, or `None` if the node is not known here yet. The manager list is
+    /// rotated per node to spread the sessions.
     pub(super) fn membership(&self, node: &NodeId) -> Option<v1::Membership> {
         let role = *self.roles.get(node)?;
         let mut managers = self.managers.clone();
@@ -49,11 +50,11 @@ impl Roster {
     }
 }
 
-/// Keeps the roster as the store has it, for as long as it is polled.
-pub(crate) async fn keep_roster(handle: Handle, roster: watch::Sender<Roster>) {
+/// Keeps the roster in sync with the store until dropped.
+pub(crate) async fn sync_roster(handle: DriverHandle, roster: watch::Sender<Roster>) {
     let mut events = NodeEvents::new(handle);
     loop {
-        let now = Roster::of(&events.next().await);
+        let now = Roster::from_view(&events.next().await);
         roster.send_if_modified(|before| {
             let changed = before.managers != now.managers || before.roles != now.roles;
             *before = now;

@@ -10,12 +10,12 @@ use shoal_core::model::{IdGen, RequestId};
 use tonic::Request;
 
 #[tokio::test]
-async fn a_write_that_changes_nothing_is_noted_only_if_it_was_tried_before() {
+async fn noop_write_is_logged_only_on_retry() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let mut control = ControlClient::new(admin(&manager, state.path()).await);
     let mut ids = IdGen::from_number(1);
-    for (image, is_first, action, is_noted) in [
+    for (image, is_first, action, is_logged) in [
         ("a", true, StackAction::Create, true),
         ("a", true, StackAction::Keep, false),
         ("a", false, StackAction::Keep, true),
@@ -40,8 +40,8 @@ async fn a_write_that_changes_nothing_is_noted_only_if_it_was_tried_before() {
         assert_eq!(done.changes[0].action(), action, "{case}");
         let view = manager.manager.handle().view();
         assert_eq!(done.id, view.stack_by_name("shop").unwrap().id.to_string());
-        // The id is in the entry of the log, if there is one.
-        assert_eq!(view.request_outcome(&id).is_some(), is_noted, "{case}");
+        // The id is recorded only if the write produced a log entry.
+        assert_eq!(view.request_outcome(&id).is_some(), is_logged, "{case}");
     }
     manager.stop().await;
 }

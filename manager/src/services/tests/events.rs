@@ -1,9 +1,9 @@
-//! Events for people: since a time, from a position on, until a time, and what is refused.
+//! Tests of user-facing events: time ranges, resuming and invalid filters.
 
 use super::*;
 use shoal_api::v1::events_response::Response as Told;
 
-/// All events of a stream that ends, as `TYPE NAME ACTION`, and the last position.
+/// Reads a finite stream and returns its events as `TYPE NAME ACTION`, with the last position.
 async fn read(
     watch: &mut WatchClient<Channel>,
     request: v1::EventsRequest,
@@ -11,7 +11,7 @@ async fn read(
     let mut stream = watch.events(request).await.unwrap().into_inner();
     let (mut events, mut position) = (Vec::new(), None);
     loop {
-        let response = timeout(PATIENCE, stream.message()).await.unwrap().unwrap();
+        let response = timeout(TEST_TIMEOUT, stream.message()).await.unwrap().unwrap();
         match response.unwrap().response.unwrap() {
             Told::Events(batch) => {
                 let line = |event: &v1::ClusterEvent| {
@@ -30,7 +30,7 @@ async fn read(
 #[tokio::test]
 async fn events_since_a_time_and_from_a_position_on() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let channel = admin(&manager, state.path()).await;
     let mut control = ControlClient::new(channel.clone());
     let mut watch = WatchClient::new(channel);
@@ -46,7 +46,7 @@ async fn events_since_a_time_and_from_a_position_on() {
             .into(),
     };
     control.create_service(create("web", "a")).await.unwrap();
-    // Its task comes with the entry after it.
+    // The service's task is created by the next entry.
     let mut live = watch
         .events(v1::EventsRequest {
             until: None,
@@ -57,7 +57,7 @@ async fn events_since_a_time_and_from_a_position_on() {
         .into_inner();
     let mut seen = Vec::new();
     while seen.len() < 2 {
-        let response = timeout(PATIENCE, live.message()).await.unwrap().unwrap();
+        let response = timeout(TEST_TIMEOUT, live.message()).await.unwrap().unwrap();
         if let Some(Told::Events(batch)) = response.unwrap().response {
             seen.extend(batch.events.into_iter().map(|event| event.action));
         }
@@ -79,7 +79,7 @@ async fn events_since_a_time_and_from_a_position_on() {
         }],
         ..v1::EventsRequest::default()
     };
-    let details = details_of(&watch.events(misspelt).await.unwrap_err());
+    let details = error_details(&watch.events(misspelt).await.unwrap_err());
     assert_eq!(
         (details.code(), details.field.as_str()),
         (ErrorCode::Invalid, "filter")

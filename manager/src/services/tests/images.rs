@@ -1,4 +1,4 @@
-//! Which digest a service gets when its image's tag has moved.
+//! Tests of the digest that a service gets when its image tag has moved.
 
 use super::*;
 
@@ -16,16 +16,16 @@ fn digest(spec: &mut v1::ServiceSpec) -> &mut Option<String> {
 }
 
 #[tokio::test]
-async fn a_tag_is_asked_for_again_when_its_digest_is_left_out() {
+async fn resolves_tag_again_when_digest_is_omitted() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let mut control = ControlClient::new(admin(&manager, state.path()).await);
     control.create_service(create("web", MOVING)).await.unwrap();
     let mut last = digest(service(&mut control, "web").await.spec.as_mut().unwrap()).clone();
-    for (anew, force) in [(false, false), (false, true), (true, false), (true, true)] {
+    for (re_resolve, force) in [(false, false), (false, true), (true, false), (true, true)] {
         let found = service(&mut control, "web").await;
         let mut spec = found.spec.unwrap();
-        if anew {
+        if re_resolve {
             *digest(&mut spec) = None;
         }
         let request = v1::UpdateServiceRequest {
@@ -38,7 +38,7 @@ async fn a_tag_is_asked_for_again_when_its_digest_is_left_out() {
         control.update_service(request).await.unwrap();
         let now = digest(service(&mut control, "web").await.spec.as_mut().unwrap()).clone();
         assert!(now.is_some());
-        assert_eq!(now != last, anew, "anew: {anew}, force: {force}");
+        assert_eq!(now != last, re_resolve, "anew: {re_resolve}, force: {force}");
         last = now;
     }
     manager.stop().await;
@@ -66,9 +66,9 @@ fn mounted_digest(spec: &v1::ServiceSpec) -> Option<String> {
 }
 
 #[tokio::test]
-async fn a_mounted_image_is_pinned_and_stays_until_it_is_named_anew() {
+async fn mounted_image_stays_pinned_until_digest_is_omitted() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let mut control = ControlClient::new(admin(&manager, state.path()).await);
     let mut request = create("web", "app:1");
     request.spec = request.spec.map(|spec| mounting(spec, MOVING));
@@ -76,13 +76,13 @@ async fn a_mounted_image_is_pinned_and_stays_until_it_is_named_anew() {
     let found = service(&mut control, "web").await;
     let first = mounted_digest(found.spec.as_ref().unwrap());
     assert!(first.is_some());
-    for anew in [false, true] {
+    for re_resolve in [false, true] {
         let found = service(&mut control, "web").await;
         let mut spec = found.spec.unwrap();
-        if anew {
+        if re_resolve {
             spec = mounting(spec, MOVING);
         }
-        spec.labels.insert("changed".to_owned(), anew.to_string());
+        spec.labels.insert("changed".to_owned(), re_resolve.to_string());
         let request = v1::UpdateServiceRequest {
             reference: "web".to_owned(),
             version: found.meta.unwrap().version,
@@ -92,15 +92,15 @@ async fn a_mounted_image_is_pinned_and_stays_until_it_is_named_anew() {
         control.update_service(request).await.unwrap();
         let now = mounted_digest(service(&mut control, "web").await.spec.as_ref().unwrap());
         assert!(now.is_some());
-        assert_eq!(now != first, anew);
+        assert_eq!(now != first, re_resolve);
     }
     manager.stop().await;
 }
 
 #[tokio::test]
-async fn a_stacks_images_are_asked_for_as_often_as_the_user_wants() {
+async fn stack_deploy_honors_image_resolution_mode() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let mut control = ControlClient::new(admin(&manager, state.path()).await);
     let mut last = None;
     for (never, changed, image, moves) in [

@@ -1,6 +1,7 @@
-//! Networks over mutual TLS: made, listed with who uses them, watched, removed; and the tables that a worker is sent.
+//! Tests of networks over mutual TLS: create, list, watch and remove, and the network tables sent to a
+//! worker.
 //!
-//! The manager's own node is the worker.
+//! The manager's own node acts as the worker.
 
 use super::*;
 use shoal_core::dispatcher::{NetworkTables, TablesDiff};
@@ -16,8 +17,8 @@ fn network(name: &str) -> v1::CreateNetworkRequest {
     }
 }
 
-/// A service of one task in these networks.
-fn joining(name: &str, networks: &[&str]) -> v1::CreateServiceRequest {
+/// Builds a request for a single-task service in these networks.
+fn service_in_networks(name: &str, networks: &[&str]) -> v1::CreateServiceRequest {
     let mut request = create(name, "nginx:1");
     let task = request.spec.as_mut().and_then(|spec| spec.task.as_mut()).unwrap();
     let one = |name: &&str| v1::NetworkUse {
@@ -29,18 +30,18 @@ fn joining(name: &str, networks: &[&str]) -> v1::CreateServiceRequest {
     request
 }
 
-async fn listed(control: &mut ControlClient<Channel>, stack: &str) -> Vec<v1::NetworkSummary> {
+async fn list_networks(control: &mut ControlClient<Channel>, stack: &str) -> Vec<v1::NetworkSummary> {
     let stack = stack.to_owned();
     let request = v1::ListNetworksRequest { stack };
-    let mut answers = control.list_networks(request).await.unwrap().into_inner();
+    let mut responses = control.list_networks(request).await.unwrap().into_inner();
     let mut networks = Vec::new();
-    while let Some(answer) = answers.message().await.unwrap() {
-        networks.extend(answer.networks);
+    while let Some(response) = responses.message().await.unwrap() {
+        networks.extend(response.networks);
     }
     networks
 }
 
-fn name_of(summary: &v1::NetworkSummary) -> &str {
+fn network_name(summary: &v1::NetworkSummary) -> &str {
     &summary.network.as_ref().unwrap().spec.as_ref().unwrap().name
 }
 
@@ -52,21 +53,27 @@ fn remove(reference: &str) -> v1::RemoveNetworkRequest {
 }
 
 #[tokio::test]
-async fn a_network_is_made_used_shown_and_removed() {
+async fn creates_uses_inspects_and_removes_network() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let mut control = ControlClient::new(admin(&manager, state.path()).await);
-    let made = control
+    let created = control
         .create_network(network("back"))
         .await
         .unwrap()
         .into_inner();
-    let details = details_of(&control.create_network(network("back")).await.unwrap_err());
+    let details = error_details(&control.create_network(network("back")).await.unwrap_err());
     assert_eq!(details.code(), ErrorCode::Conflict);
 
-    let service = control.create_service(joining("web", &["back"])).await.unwrap();
-    let networks = listed(&mut control, "").await;
-    let found: Vec<_> = networks.iter().map(|it| (name_of(it), it.services)).collect();
+    let service = control
+        .create_service(service_in_networks("web", &["back"]))
+        .await
+        .unwrap();
+    let networks = list_networks(&mut control, "").await;
+    let found: Vec<_> = networks
+        .iter()
+        .map(|it| (network_name(it), it.services))
+        .collect();
     assert!(
         found.contains(&("back", 1)) && found.contains(&("ingress", 0)),
         "{found:?}"
@@ -78,7 +85,7 @@ async fn a_network_is_made_used_shown_and_removed() {
         .await
         .unwrap();
     let shown = shown.into_inner();
-    assert_eq!(shown.network.unwrap().network.unwrap().id, made.id);
+    assert_eq!(shown.network.unwrap().network.unwrap().id, created.id);
     let [web] = shown.services.as_slice() else {
         panic!("{:?}", shown.services);
     };
@@ -89,7 +96,7 @@ async fn a_network_is_made_used_shown_and_removed() {
     assert_eq!(web.aliases, ["front"]);
     assert!(web.vip.as_ref().is_some_and(|vip| vip.v4.is_some()));
 
-    let details = details_of(&control.remove_network(remove("back")).await.unwrap_err());
+    let details = error_details(&control.remove_network(remove("back")).await.unwrap_err());
     assert_eq!(details.code(), ErrorCode::InUse);
     assert!(details.message.contains("\"web\""), "{}", details.message);
     let request = v1::RemoveServiceRequest {
@@ -98,20 +105,20 @@ async fn a_network_is_made_used_shown_and_removed() {
     };
     control.remove_service(request).await.unwrap();
     let removed = control.remove_network(remove("back")).await.unwrap().into_inner();
-    assert_eq!(removed.id, made.id);
-    let networks = listed(&mut control, "").await;
-    assert!(!networks.iter().any(|it| name_of(it) == "back"));
-    let details = details_of(&control.remove_network(remove("ingress")).await.unwrap_err());
+    assert_eq!(removed.id, created.id);
+    let networks = list_networks(&mut control, "").await;
+    assert!(!networks.iter().any(|it| network_name(it) == "back"));
+    let details = error_details(&control.remove_network(remove("ingress")).await.unwrap_err());
     assert_eq!(details.code(), ErrorCode::InUse);
     manager.stop().await;
 }
 
 #[tokio::test]
-async fn a_stacks_answer_says_what_becomes_of_its_networks() {
+async fn stack_response_lists_network_changes() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let mut control = ControlClient::new(admin(&manager, state.path()).await);
-    let mut service = joining("app_web", &["back"]).spec.unwrap();
+    let mut service = service_in_networks("app_web", &["back"]).spec.unwrap();
     service.name = "app_web".to_owned();
     let own = v1::NetworkSpec {
         name: "app_back".to_owned(),
@@ -139,10 +146,10 @@ async fn a_stacks_answer_says_what_becomes_of_its_networks() {
             .collect();
         assert_eq!(found, [("app_back", action)]);
     }
-    let networks = listed(&mut control, "app").await;
+    let networks = list_networks(&mut control, "app").await;
     let found: Vec<_> = networks
         .iter()
-        .map(|it| (name_of(it), it.stack_name.as_str()))
+        .map(|it| (network_name(it), it.stack_name.as_str()))
         .collect();
     assert_eq!(found, [("app_back", "app")]);
     let reference = "app".to_owned();
@@ -164,7 +171,7 @@ async fn a_stacks_answer_says_what_becomes_of_its_networks() {
 #[tokio::test]
 async fn pools_are_shown_and_cannot_be_changed() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let mut control = ControlClient::new(admin(&manager, state.path()).await);
     let info = control
         .get_cluster(v1::GetClusterRequest {})
@@ -194,15 +201,17 @@ async fn pools_are_shown_and_cannot_be_changed() {
         v4: vec!["10.0.0.0/16".to_owned()],
         ..pools.clone()
     };
-    let refused = control.update_cluster(change(Some(other), 5)).await.unwrap_err();
-    let details = details_of(&refused);
+    let error = control.update_cluster(change(Some(other), 5)).await.unwrap_err();
+    let details = error_details(&error);
     assert_eq!(details.field, "pools");
     assert!(
-        details.message.contains("fixed when the cluster is made"),
+        details
+            .message
+            .contains("cannot be changed after the cluster is created"),
         "{}",
         details.message
     );
-    // A client from before there were pools says nothing of them.
+    // A client that predates pools omits them.
     control.update_cluster(change(None, 7)).await.unwrap();
     let info = control
         .get_cluster(v1::GetClusterRequest {})
@@ -214,16 +223,16 @@ async fn pools_are_shown_and_cannot_be_changed() {
     manager.stop().await;
 }
 
-/// The worker's side: what it was sent so far.
+/// The assignments that the worker has received so far.
 #[derive(Default)]
-struct Told {
+struct WorkerView {
     tables: NetworkTables,
     tasks: Vec<v1::TaskAssignment>,
 }
 
-impl Told {
-    /// Takes the next message with assignments in.
-    async fn hear(&mut self, session: &mut Session) {
+impl WorkerView {
+    /// Receives and applies the next assignments message.
+    async fn receive(&mut self, session: &mut Session) {
         loop {
             if let Down::Assignments(part) = session.next().await {
                 if part.full {
@@ -237,9 +246,9 @@ impl Told {
         }
     }
 
-    async fn hear_until(&mut self, session: &mut Session, reached: impl Fn(&Self) -> bool) {
+    async fn receive_until(&mut self, session: &mut Session, reached: impl Fn(&Self) -> bool) {
         while !reached(self) {
-            self.hear(session).await;
+            self.receive(session).await;
         }
     }
 }
@@ -257,7 +266,7 @@ async fn report(session: &Session, task: &str, state: v1::TaskState, sequence: u
         sequence,
         reports: vec![report],
     };
-    assert!(session.say(Up::Reports(reports)).await);
+    assert!(session.send(Up::Reports(reports)).await);
 }
 
 async fn tasks_in(control: &mut ControlClient<Channel>, network: &str) -> Vec<String> {
@@ -265,55 +274,64 @@ async fn tasks_in(control: &mut ControlClient<Channel>, network: &str) -> Vec<St
         network: network.to_owned(),
         ..v1::ListTasksRequest::default()
     };
-    let mut answers = control.list_tasks(request).await.unwrap().into_inner();
-    let answer = answers.message().await.unwrap().unwrap();
+    let mut responses = control.list_tasks(request).await.unwrap().into_inner();
+    let response = responses.message().await.unwrap().unwrap();
     let id = |summary: v1::TaskSummary| summary.task.unwrap().id;
-    answer.tasks.into_iter().map(id).collect()
+    response.tasks.into_iter().map(id).collect()
 }
 
 #[tokio::test]
-async fn a_worker_is_sent_its_tables_with_its_tasks() {
+async fn worker_receives_tables_with_its_tasks() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let mut control = ControlClient::new(admin(&manager, state.path()).await);
     let own = manager.client(&manager.credentials).await.unwrap();
     let mut session = Session::open(own).await;
-    let mut told = Told::default();
-    told.hear(&mut session).await;
+    let mut worker = WorkerView::default();
+    worker.receive(&mut session).await;
 
-    let made = control
+    let created = control
         .create_network(network("back"))
         .await
         .unwrap()
         .into_inner();
     let mut watch = WatchClient::new(admin(&manager, state.path()).await);
     let request = v1::WatchRequest {
-        networks: vec![made.id.clone()],
-        resume: made.position,
+        networks: vec![created.id.clone()],
+        resume: created.position,
         ..v1::WatchRequest::default()
     };
     let mut events = watch.watch(request).await.unwrap().into_inner();
-    control.create_service(joining("web", &["back"])).await.unwrap();
-    told.hear_until(&mut session, |told| !told.tasks.is_empty()).await;
-    let assigned = told.tasks.pop().unwrap();
+    control
+        .create_service(service_in_networks("web", &["back"]))
+        .await
+        .unwrap();
+    worker
+        .receive_until(&mut session, |worker| !worker.tasks.is_empty())
+        .await;
+    let assigned = worker.tasks.pop().unwrap();
     let task = assigned.task.unwrap();
     assert_eq!(
         (assigned.networks[0].network.as_str(), task.attachments.len()),
-        (made.id.as_str(), 1)
+        (created.id.as_str(), 1)
     );
     let id = task.id.parse().unwrap();
-    let back = made.id.parse().unwrap();
-    assert_eq!(told.tables.networks[&back].name, "back");
-    assert!(!told.tables.endpoints.contains_key(&id), "it does not run yet");
+    let back = created.id.parse().unwrap();
+    assert_eq!(worker.tables.networks[&back].name, "back");
+    assert!(
+        !worker.tables.endpoints.contains_key(&id),
+        "the task is not running yet"
+    );
 
     report(&session, &task.id, v1::TaskState::Running, 1).await;
     assert_eq!(
-        timeout(PATIENCE, running_task(&mut events)).await.unwrap(),
+        timeout(TEST_TIMEOUT, running_task(&mut events)).await.unwrap(),
         task.id
     );
-    told.hear_until(&mut session, |told| told.tables.endpoints.contains_key(&id))
+    worker
+        .receive_until(&mut session, |worker| worker.tables.endpoints.contains_key(&id))
         .await;
-    let endpoint = &told.tables.endpoints[&id];
+    let endpoint = &worker.tables.endpoints[&id];
     assert!(!endpoint.draining && endpoint.attachments[0].addresses.v4.is_some());
     assert_eq!(tasks_in(&mut control, "back").await, [task.id.as_str()]);
     assert!(tasks_in(&mut control, "ingress").await.is_empty());
@@ -326,14 +344,17 @@ async fn a_worker_is_sent_its_tables_with_its_tasks() {
         ..v1::ScaleServicesRequest::default()
     };
     control.scale_services(request).await.unwrap();
-    told.hear_until(&mut session, |told| !told.tasks.is_empty()).await;
-    let endpoint = told.tables.endpoints.get(&id);
+    worker
+        .receive_until(&mut session, |worker| !worker.tasks.is_empty())
+        .await;
+    let endpoint = worker.tables.endpoints.get(&id);
     assert!(
         endpoint.is_none_or(|endpoint| endpoint.draining),
-        "asked to stop, and a target still"
+        "a stopping task still receives connections"
     );
     report(&session, &task.id, v1::TaskState::Shutdown, 2).await;
-    told.hear_until(&mut session, |told| !told.tables.endpoints.contains_key(&id))
+    worker
+        .receive_until(&mut session, |worker| !worker.tables.endpoints.contains_key(&id))
         .await;
     manager.stop().await;
 }
@@ -347,20 +368,26 @@ async fn first_assignments(mut session: Session) -> v1::Assignments {
 }
 
 #[tokio::test]
-async fn a_worker_that_reconnects_is_sent_only_what_it_missed() {
+async fn reconnecting_worker_receives_only_missed_changes() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let mut control = ControlClient::new(admin(&manager, state.path()).await);
     let own = manager.client(&manager.credentials).await.unwrap();
     let mut session = Session::open(own.clone()).await;
-    control.create_service(joining("early", &[])).await.unwrap();
+    control
+        .create_service(service_in_networks("early", &[]))
+        .await
+        .unwrap();
     session.task().await;
     let first = first_assignments(Session::open(own.clone()).await).await;
     let (held, history) = (first.position, first.history);
     let mut session = Session::open(own.clone()).await;
-    control.create_service(joining("late", &[])).await.unwrap();
-    Told::default()
-        .hear_until(&mut session, |told| told.tables.services.len() == 2)
+    control
+        .create_service(service_in_networks("late", &[]))
+        .await
+        .unwrap();
+    WorkerView::default()
+        .receive_until(&mut session, |worker| worker.tables.services.len() == 2)
         .await;
 
     let ours = shoal_core::store::ENTRY_VERSION;
@@ -379,7 +406,7 @@ async fn a_worker_that_reconnects_is_sent_only_what_it_missed() {
             history,
             membership: None,
         };
-        let sent = first_assignments(Session::greet(own.clone(), hello).await.unwrap()).await;
+        let sent = first_assignments(Session::open_with_hello(own.clone(), hello).await.unwrap()).await;
         assert_eq!((sent.prev, sent.full), (prev, prev.is_none()));
         assert_eq!(
             (sent.tasks.len(), sent.tables.unwrap().services.len()),
@@ -390,9 +417,9 @@ async fn a_worker_that_reconnects_is_sent_only_what_it_missed() {
 }
 
 #[tokio::test]
-async fn a_worker_that_is_ahead_of_the_cluster_starts_over_unless_its_epoch_is_newer() {
+async fn worker_ahead_of_cluster_resyncs_unless_its_epoch_is_newer() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let own = manager.client(&manager.credentials).await.unwrap();
     let hello = |epoch, model_version| v1::Hello {
         api_version: 1,
@@ -403,12 +430,15 @@ async fn a_worker_that_is_ahead_of_the_cluster_starts_over_unless_its_epoch_is_n
         held: Some(v1::Position { epoch, index: 999 }),
         ..v1::Hello::default()
     };
-    let mut session = Session::greet(own.clone(), hello(0, 12)).await.unwrap();
+    let mut session = Session::open_with_hello(own.clone(), hello(0, 12)).await.unwrap();
     assert!(matches!(session.next().await, Down::Welcome(welcome) if welcome.history_changed));
     assert!(first_assignments(session).await.full);
-    for refused in [hello(1, 12), hello(0, 11)] {
-        let refusal = Session::greet(own.clone(), refused).await.err().unwrap();
-        assert!(details_of(&refusal).hint.contains("cluster recover"), "{refusal}");
+    for rejected in [hello(1, 12), hello(0, 11)] {
+        let error = Session::open_with_hello(own.clone(), rejected)
+            .await
+            .err()
+            .unwrap();
+        assert!(error_details(&error).hint.contains("cluster recover"), "{error}");
     }
     manager.stop().await;
 }

@@ -1,10 +1,10 @@
-//! Secrets and configs: what administrators see of them, and which node gets their contents.
+//! Tests of secrets and configs: what administrators can read, and which node receives the contents.
 
 use super::*;
 use shoal_api::v1::{PayloadKind as Kind, payloads_client::PayloadsClient};
 use shoal_core::model::{PayloadKind, PayloadSpec, PayloadUse};
 
-fn new(kind: PayloadKind, name: &str, content: &[u8]) -> v1::CreatePayloadRequest {
+fn create_request(kind: PayloadKind, name: &str, content: &[u8]) -> v1::CreatePayloadRequest {
     let seed = name.bytes().map(u64::from).sum();
     let spec = PayloadSpec {
         kind,
@@ -19,7 +19,7 @@ fn new(kind: PayloadKind, name: &str, content: &[u8]) -> v1::CreatePayloadReques
     }
 }
 
-fn used(kind: PayloadKind, name: &str) -> PayloadUse {
+fn payload_use(kind: PayloadKind, name: &str) -> PayloadUse {
     PayloadUse {
         kind,
         source: name.to_owned(),
@@ -58,7 +58,7 @@ fn get(kind: Kind, reference: &str) -> v1::GetPayloadRequest {
     }
 }
 
-/// What a node is given for a task, asked for until it has all.
+/// Fetches all payloads of a task, page by page.
 async fn fetch(node: &mut PayloadsClient<Channel>, task: &str) -> Result<Vec<Vec<u8>>, ErrorCode> {
     let mut found = Vec::new();
     loop {
@@ -66,8 +66,10 @@ async fn fetch(node: &mut PayloadsClient<Channel>, task: &str) -> Result<Vec<Vec
             task: task.to_owned(),
             skip: u32::try_from(found.len()).unwrap(),
         };
-        let answer = node.get_task_payloads(request).await;
-        let part = answer.map_err(|status| details_of(&status).code())?.into_inner();
+        let response = node.get_task_payloads(request).await;
+        let part = response
+            .map_err(|status| error_details(&status).code())?
+            .into_inner();
         if part.payloads.is_empty() {
             return Ok(found);
         }
@@ -76,37 +78,37 @@ async fn fetch(node: &mut PayloadsClient<Channel>, task: &str) -> Result<Vec<Vec
 }
 
 #[tokio::test]
-async fn contents_reach_the_node_of_the_task_and_nobody_else() {
+async fn only_the_tasks_node_receives_contents() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let channel = admin(&manager, state.path()).await;
     let mut payloads = PayloadsClient::new(channel.clone());
     let (secret, config) = (vec![1; 500 << 10], vec![2; 1000 << 10]);
-    let wanted = new(PayloadKind::Secret, "key", &secret);
+    let request = create_request(PayloadKind::Secret, "key", &secret);
     let created = payloads
-        .create_payload(wanted.clone())
+        .create_payload(request.clone())
         .await
         .unwrap()
         .into_inner();
-    let again = payloads.create_payload(wanted).await.unwrap().into_inner();
+    let again = payloads.create_payload(request).await.unwrap().into_inner();
     assert_eq!(created.id, again.id, "a retry creates nothing");
     payloads
-        .create_payload(new(PayloadKind::Config, "conf", &config))
+        .create_payload(create_request(PayloadKind::Config, "conf", &config))
         .await
         .unwrap();
 
     let own = manager.client(&manager.credentials).await.unwrap();
     let mut session = Session::open(own.clone()).await;
     let uses = vec![
-        used(PayloadKind::Config, "conf"),
-        used(PayloadKind::Secret, "key"),
+        payload_use(PayloadKind::Config, "conf"),
+        payload_use(PayloadKind::Secret, "key"),
     ];
     let mut control = ControlClient::new(channel);
     control.create_service(service(uses)).await.unwrap();
     let task = session.task().await.task.unwrap().id;
     let mut node = PayloadsClient::new(own);
     assert_eq!(fetch(&mut node, &task).await, Ok(vec![config.clone(), secret]));
-    let (_, other) = joined(&manager, 1).await;
+    let (_, other) = join_worker(&manager, 1).await;
     let found = fetch(&mut PayloadsClient::new(other), &task).await;
     assert_eq!(found, Err(ErrorCode::NotFound));
     assert_eq!(fetch(&mut payloads, &task).await, Err(ErrorCode::Forbidden));
@@ -132,7 +134,7 @@ async fn contents_reach_the_node_of_the_task_and_nobody_else() {
         reference: "key".to_owned(),
         request_id: String::new(),
     };
-    let details = details_of(&payloads.remove_payload(removal).await.unwrap_err());
+    let details = error_details(&payloads.remove_payload(removal).await.unwrap_err());
     assert_eq!(details.code(), ErrorCode::InUse);
 
     let update = v1::UpdatePayloadRequest {
@@ -144,15 +146,15 @@ async fn contents_reach_the_node_of_the_task_and_nobody_else() {
     };
     let updated = payloads.update_payload(update).await.unwrap().into_inner();
     assert_eq!(updated.services, ["web"]);
-    let until_refused = async { while fetch(&mut node, &task).await.is_ok() {} };
-    timeout(PATIENCE, until_refused).await.unwrap();
+    let until_denied = async { while fetch(&mut node, &task).await.is_ok() {} };
+    timeout(TEST_TIMEOUT, until_denied).await.unwrap();
     manager.stop().await;
 }
 
 #[tokio::test]
-async fn sizes_are_refused_with_their_bound() {
+async fn size_errors_state_the_limit() {
     let state = tempfile::tempdir().unwrap();
-    let manager = TestManager::found(state.path()).await;
+    let manager = TestManager::bootstrap(state.path()).await;
     let mut payloads = PayloadsClient::new(admin(&manager, state.path()).await);
     for (kind, size, expect) in [
         (
@@ -168,10 +170,10 @@ async fn sizes_are_refused_with_their_bound() {
         (PayloadKind::Secret, 0, "a secret cannot be empty"),
     ] {
         let error = payloads
-            .create_payload(new(kind, "a", &vec![0; size]))
+            .create_payload(create_request(kind, "a", &vec![0; size]))
             .await
             .unwrap_err();
-        let details = details_of(&error);
+        let details = error_details(&error);
         assert_eq!(
             (details.message.as_str(), details.field.as_str()),
             (expect, "content")
@@ -180,7 +182,7 @@ async fn sizes_are_refused_with_their_bound() {
     let list = |kind: Kind| v1::ListPayloadsRequest { kind: kind.into() };
     for name in ["b", "a"] {
         payloads
-            .create_payload(new(PayloadKind::Config, name, name.as_bytes()))
+            .create_payload(create_request(PayloadKind::Config, name, name.as_bytes()))
             .await
             .unwrap();
     }
@@ -201,6 +203,6 @@ async fn sizes_are_refused_with_their_bound() {
         .into_inner();
     assert!(found.payloads.is_empty());
     let error = payloads.list_payloads(list(Kind::Unspecified)).await.unwrap_err();
-    assert_eq!(details_of(&error).field, "kind");
+    assert_eq!(error_details(&error).field, "kind");
     manager.stop().await;
 }

@@ -1,25 +1,27 @@
 //! Tracks the position in a task's log across several streams from its node.
 //!
-//! Nodes select lines by time, and lines that were written together have the same time. A cursor therefore also counts the
-//! lines of its time that were delivered.
+//! Nodes select lines by timestamp, and lines written together share one. A cursor therefore also counts the
+//! delivered lines with its timestamp.
 
 use shoal_api::v1::{LogCursor, LogLine};
 
-/// The count of a cursor that lies after all lines of its time.
-pub(super) const ALL: u64 = u64::MAX;
+/// The count of a cursor that is past all lines with its timestamp.
+pub(super) const ALL_LINES: u64 = u64::MAX;
 
 /// Advances a cursor over one stream.
 #[derive(Debug)]
 pub(super) struct CursorTracker {
     cursor: Option<LogCursor>,
-    /// Lines of the cursor's time that this stream will repeat.
+    /// Number of already delivered lines that this stream will repeat.
     repeated: u64,
-    /// The stream starts a number of lines before the end, possibly among lines of the same time.
+    /// Whether the stream starts a number of lines before the end, possibly among lines with the same
+    /// timestamp.
     is_tail: bool,
 }
 
 impl CursorTracker {
-    /// Tracks a stream that starts at the time of `cursor` or, without one, where the user asked.
+    /// Creates a tracker for a stream that starts at the timestamp of `cursor` or, without one, at the user's
+    /// requested position.
     pub(super) fn new(cursor: Option<LogCursor>, is_tail: bool) -> Self {
         Self {
             cursor,
@@ -41,7 +43,11 @@ impl CursorTracker {
             }
             Some(cursor) if cursor.wall == line.wall => cursor.count = cursor.count.saturating_add(1),
             cursor => {
-                let count = if cursor.is_none() && self.is_tail { ALL } else { 1 };
+                let count = if cursor.is_none() && self.is_tail {
+                    ALL_LINES
+                } else {
+                    1
+                };
                 *cursor = Some(LogCursor {
                     wall: line.wall,
                     count,
@@ -74,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_resumes_after_any_line() {
+    fn resumes_after_any_line() {
         for end in 0..=TIMES.len() {
             let mut tracker = CursorTracker::new(None, false);
             let mut lines = read(&mut tracker, 0..end);
@@ -84,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_before_the_tail_stay_hidden() {
+    fn resume_skips_lines_before_the_tail() {
         let mut tracker = CursorTracker::new(None, true);
         assert_eq!(read(&mut tracker, 1..3), [1, 2]);
         assert_eq!(resume(tracker.cursor()), [3, 4, 5, 6]);

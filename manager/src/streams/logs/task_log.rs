@@ -3,12 +3,12 @@
 //! While following, a stream that breaks is reopened at its cursor once the node is back. Failures become notices.
 
 use super::{
-    Output,
-    cursor::{ALL, CursorTracker},
+    LogSender,
+    cursor::{ALL_LINES, CursorTracker},
 };
 use crate::{
-    driver::{Handle, wall_now},
-    streams::broker::{Broker, Pipe},
+    driver::{DriverHandle, wall_now},
+    streams::broker::{StreamBroker, WorkerPipe},
 };
 use shoal_api::v1::{
     LogCursor, LogLine, LogNotice, LogOptions, LogStreamRequest, LogsResponse, TaskLines,
@@ -18,24 +18,25 @@ use shoal_core::model::{NodeId, NodeState, Task};
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::oneshot, time::sleep};
 
-/// The first pause before a retry is about the time in which a node reports the end of a task. It doubles up to the maximum.
-const FIRST_PAUSE: Duration = Duration::from_millis(25);
-const MAX_PAUSE: Duration = Duration::from_secs(1);
+/// The initial retry delay, about the time a node takes to report a task's exit. It doubles up to the
+/// maximum.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(25);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 pub(super) struct TaskLog {
-    pub(super) handle: Handle,
-    pub(super) broker: Broker,
+    pub(super) handle: DriverHandle,
+    pub(super) broker: StreamBroker,
     pub(super) task: Arc<Task>,
     /// The fields that precede every batch of lines.
     pub(super) head: TaskLines,
     pub(super) options: LogOptions,
     pub(super) cursor: Option<LogCursor>,
-    pub(super) output: Output,
-    /// Dropping it lets the log of the slot's next task begin.
+    pub(super) output: LogSender,
+    /// Dropping this lets the log of the slot's next task start.
     pub(super) end: Option<oneshot::Sender<()>>,
 }
 
-/// Why a stream from a node ended before the log did.
+/// The reason why a stream from a node ended before the log did.
 enum StreamError {
     /// The node could not be reached, or the connection broke.
     Interrupted(String),
@@ -49,12 +50,12 @@ impl TaskLog {
         let Some(node) = self.task.node.clone() else {
             return;
         };
-        let (mut pause, mut is_reported) = (FIRST_PAUSE, false);
+        let (mut backoff, mut is_reported) = (INITIAL_BACKOFF, false);
         loop {
             let before = self.cursor;
             let result = self.read(&node).await;
             if self.cursor != before {
-                (pause, is_reported) = (FIRST_PAUSE, false);
+                (backoff, is_reported) = (INITIAL_BACKOFF, false);
             }
             let is_complete = result.is_ok();
             match result {
@@ -68,7 +69,7 @@ impl TaskLog {
                     }
                 }
             }
-            if !self.await_retry(&node, is_complete, &mut pause).await {
+            if !self.await_retry(&node, is_complete, &mut backoff).await {
                 return;
             }
         }
@@ -77,7 +78,7 @@ impl TaskLog {
     /// Waits until the log should be read again. Returns false if no more lines can come.
     ///
     /// A stream also ends normally when the node's daemon stops, so only the task's state shows that a log is complete.
-    async fn await_retry(&self, node: &NodeId, is_complete: bool, pause: &mut Duration) -> bool {
+    async fn await_retry(&self, node: &NodeId, is_complete: bool, backoff: &mut Duration) -> bool {
         let mut has_paused = false;
         while self.options.follow && self.options.until.is_none_or(|until| wall_now().0 < until) {
             let view = self.handle.view();
@@ -93,8 +94,8 @@ impl TaskLog {
                 return true;
             }
             drop(view);
-            sleep(*pause).await;
-            *pause = MAX_PAUSE.min(*pause * 2);
+            sleep(*backoff).await;
+            *backoff = MAX_BACKOFF.min(*backoff * 2);
             has_paused = true;
         }
         false
@@ -112,7 +113,7 @@ impl TaskLog {
         }
         let mut tracker = CursorTracker::new(self.cursor, options.tail.is_some());
         let mut pipe = self.open(node, options).await?;
-        // If this stream has no lines, the log is empty and everything that a later one finds is new.
+        // If this stream has no lines, the log is empty and all lines in a later stream are new.
         self.options.tail = None;
         while let Some(mut lines) = next_lines(&mut pipe).await? {
             if self.options.follow {
@@ -141,10 +142,13 @@ impl TaskLog {
         while let Some(lines) = next_lines(&mut pipe).await? {
             wall = lines.last().map_or(wall, |line| line.wall);
         }
-        Ok(LogCursor { wall, count: ALL })
+        Ok(LogCursor {
+            wall,
+            count: ALL_LINES,
+        })
     }
 
-    async fn open(&self, node: &NodeId, options: LogOptions) -> Result<Pipe, StreamError> {
+    async fn open(&self, node: &NodeId, options: LogOptions) -> Result<WorkerPipe, StreamError> {
         let request = LogStreamRequest {
             task: self.task.id.to_string(),
             options: Some(options),
@@ -164,7 +168,7 @@ impl TaskLog {
             node: self.head.node_name.clone(),
             message,
         };
-        // If the client has gone, this reader is about to be aborted.
+        // If the client has disconnected, this reader is about to be aborted.
         drop(self.send(Response::Notice(notice)).await);
     }
 
@@ -179,7 +183,7 @@ impl TaskLog {
     }
 }
 
-async fn next_lines(pipe: &mut Pipe) -> Result<Option<Vec<LogLine>>, StreamError> {
+async fn next_lines(pipe: &mut WorkerPipe) -> Result<Option<Vec<LogLine>>, StreamError> {
     loop {
         let message = pipe.up.message().await.map_err(|error| {
             StreamError::Interrupted(format!("the connection to the node broke: {}", error.message()))

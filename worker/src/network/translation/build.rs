@@ -4,7 +4,7 @@
 //! whole network, and in a scope that the stack's own containers search first.
 
 use super::hosts::{self, NamedTask, Phase};
-use shoal_core::dispatcher::{TableEndpoint, TableNetwork, TableService, TableUse};
+use shoal_core::dispatcher::{TableEndpoint, TableNetwork, TableService, TableServiceNetwork};
 use shoal_core::model::{self, PortMode, PublishedPort, ServiceId, Slot, StackId};
 use shoal_overlay_net::address::Addresses;
 use shoal_overlay_net::desired::{Group, GroupId, Name, NetworkId, PortKey, Protocol, Published};
@@ -112,7 +112,7 @@ fn names_only(scope: Option<NetworkId>, records: &BTreeMap<Name, Vec<IpAddr>>) -
 fn group<'a>(
     (overlay_id, network): (NetworkId, &model::NetworkId),
     mut names: Names,
-    use_: &TableUse,
+    use_: &TableServiceNetwork,
     members: impl Iterator<Item = Member<'a>>,
     tasks: &[NamedTask<'_>],
 ) -> Group {
@@ -165,7 +165,7 @@ struct Names {
 }
 
 impl Names {
-    fn new(service: &TableService, use_: &TableUse, network: &str) -> Self {
+    fn new(service: &TableService, use_: &TableServiceNetwork, network: &str) -> Self {
         let names = std::iter::once(&service.name).chain(&use_.aliases);
         let names = names.map(|name| name.to_ascii_lowercase()).collect();
         let mut all = Self {

@@ -4,7 +4,7 @@
 //! rebuilds all of them.
 
 use ipnet::IpNet;
-use shoal_core::dispatcher::{NetworkTables, TablePlace, TablesDiff};
+use shoal_core::dispatcher::{NetworkTables, TablePlacement, TablesDiff};
 use shoal_core::model::{Addresses, NodeId};
 use shoal_overlay_net::desired::{Mesh, OtherNodes, Tunnel};
 use shoal_overlay_net::wireguard::PublicKey;
@@ -89,7 +89,7 @@ pub(super) fn add_changed(
         .for_each(|placement| add_placement(others, held, placement));
 }
 
-fn add_placement(others: &mut OtherNodes, held: &NetworkTables, placement: &TablePlace) {
+fn add_placement(others: &mut OtherNodes, held: &NetworkTables, placement: &TablePlacement) {
     let Some(node) = held.nodes.get(&placement.node) else {
         return;
     };
@@ -122,7 +122,7 @@ mod tests {
     use super::MESH_PORT;
     use crate::network::NodeNetConfig;
     use crate::testing::network::{NET, TablesBuilder, at, attachment, node, task};
-    use shoal_core::dispatcher::{NetworkTables, TableNode, TablePlace};
+    use shoal_core::dispatcher::{NetworkTables, TableNode, TablePlacement};
     use shoal_core::model::PublicKey;
     use std::collections::BTreeSet;
     use std::net::IpAddr;
@@ -149,7 +149,7 @@ mod tests {
             );
         }
         for (number, on) in places {
-            let placement = TablePlace {
+            let placement = TablePlacement {
                 node: node(*on),
                 names: None,
                 addresses: vec![attachment(NET, *number).addresses],

@@ -3,16 +3,16 @@
 //! Pure. The managers send the user's options, and this node's options override the general ones.
 
 use crate::network::node_side::to_prefix;
-use shoal_core::dispatcher::TableWire;
-use shoal_core::model::{self, NodeId, WireError};
+use shoal_core::dispatcher::TableUnderlay;
+use shoal_core::model::{self, NodeId, UnderlayError};
 use shoal_overlay_net::desired::{IpvlanFlag, IpvlanMode, MacvlanMode, Subinterface, SubinterfaceKind};
 
-pub(super) fn wire(node: &NodeId, described: &TableWire) -> Result<Option<Subinterface>, WireError> {
+pub(super) fn wire(node: &NodeId, described: &TableUnderlay) -> Result<Option<Subinterface>, UnderlayError> {
     let mut options = described.options.clone();
     if let Some(overrides) = described.node_options.get(node.as_str()) {
         options.extend(overrides.clone());
     }
-    let wire = model::Wire::of(described.driver, &options)?;
+    let wire = model::UnderlayConfig::from_options(described.driver, &options)?;
     Ok(wire.map(|wire| Subinterface {
         parent: wire.parent,
         kind: kind(wire.kind),
@@ -21,15 +21,15 @@ pub(super) fn wire(node: &NodeId, described: &TableWire) -> Result<Option<Subint
     }))
 }
 
-fn kind(kind: model::WireKind) -> SubinterfaceKind {
+fn kind(kind: model::UnderlayKind) -> SubinterfaceKind {
     match kind {
-        model::WireKind::Macvlan(mode) => SubinterfaceKind::Macvlan(match mode {
+        model::UnderlayKind::Macvlan(mode) => SubinterfaceKind::Macvlan(match mode {
             model::MacvlanMode::Bridge => MacvlanMode::Bridge,
             model::MacvlanMode::Private => MacvlanMode::Private,
             model::MacvlanMode::Vepa => MacvlanMode::Vepa,
             model::MacvlanMode::Passthru => MacvlanMode::Passthru,
         }),
-        model::WireKind::Ipvlan(mode, flag) => {
+        model::UnderlayKind::Ipvlan(mode, flag) => {
             let mode = match mode {
                 model::IpvlanMode::L2 => IpvlanMode::L2,
                 model::IpvlanMode::L3 => IpvlanMode::L3,
@@ -54,7 +54,7 @@ mod tests {
     #[test]
     fn node_options_override_network_options() {
         let parent = |name: &str| [("parent".to_owned(), name.to_owned())].into();
-        let described = TableWire {
+        let described = TableUnderlay {
             driver: NetworkDriver::Macvlan,
             subnets: vec!["192.168.7.0/24".parse().unwrap()],
             gateways: vec!["192.168.7.1".parse().unwrap()],

@@ -2,7 +2,7 @@
 //! hosts.
 //!
 //! The two alternate, since they share this machine's cores, so only ratios within one run are meaningful.
-//! `SHOAL_BENCH_WIREGUARD_GO` selects a build other than the one on `PATH`.
+//! `SHOAL_BENCH_WIREGUARD_GO` selects a build other than the one on `RELAY_PATH`.
 
 use super::{
     Cluster,

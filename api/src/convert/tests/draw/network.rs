@@ -1,37 +1,35 @@
-//! Draws networks, addresses and network tables.
-//!
-//! Beside the other nouns, with the same seed.
+//! Generates networks, addresses and network tables.
 
-use super::Draw;
+use super::ValueGen;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use rand::Rng;
 use shoal_core::{
     dispatcher::{
-        TableEndpoint, TableNames, TableNetwork, TableNode, TablePlace, TableService, TableUse, TableWire,
-        TablesDiff,
+        TableEndpoint, TableNames, TableNetwork, TableNode, TablePlacement, TableService,
+        TableServiceNetwork, TableUnderlay, TablesDiff,
     },
     model::{
         Addresses, Attachment, MacAddress, Network, NetworkDriver, NetworkId, NetworkSpec, NetworkStatus,
-        PublicKey, ResolvedUse, Rest, Slot,
+        PublicKey, QuarantinedRange, ResolvedNetworkUse, Slot,
     },
 };
 use std::{collections::BTreeMap, net::IpAddr};
 
-impl Draw {
+impl ValueGen {
     pub(super) fn network_id(&mut self) -> NetworkId {
         NetworkId::mint(&mut self.ids)
     }
 
     pub(super) fn address(&mut self) -> IpAddr {
         if self.flag() {
-            IpAddr::V4(self.small().into())
+            IpAddr::V4(self.number_u32().into())
         } else {
             IpAddr::V6(self.random.random::<u128>().into())
         }
     }
 
     pub(super) fn range_v4(&mut self) -> Ipv4Net {
-        Ipv4Net::new(self.small().into(), self.random.random_range(0..=32)).unwrap()
+        Ipv4Net::new(self.number_u32().into(), self.random.random_range(0..=32)).unwrap()
     }
 
     pub(super) fn range_v6(&mut self) -> Ipv6Net {
@@ -49,13 +47,13 @@ impl Draw {
 
     pub(super) fn addresses(&mut self) -> Addresses {
         Addresses {
-            v4: self.maybe(|d| d.small().into()),
+            v4: self.maybe(|d| d.number_u32().into()),
             v6: self.maybe(|d| d.random.random::<u128>().into()),
         }
     }
 
     pub(super) fn mac_address(&mut self) -> MacAddress {
-        let [a, b, c, d] = self.small().to_be_bytes();
+        let [a, b, c, d] = self.number_u32().to_be_bytes();
         let text = format!("02:01:{a:02x}:{b:02x}:{c:02x}:{d:02x}");
         text.parse().unwrap()
     }
@@ -63,13 +61,13 @@ impl Draw {
     pub(super) fn attachment(&mut self) -> Attachment {
         Attachment {
             network: self.network_id(),
-            number: self.small(),
+            number: self.number_u32(),
             addresses: self.addresses(),
         }
     }
 
-    pub(super) fn resolved_use(&mut self) -> ResolvedUse {
-        ResolvedUse {
+    pub(super) fn resolved_use(&mut self) -> ResolvedNetworkUse {
+        ResolvedNetworkUse {
             network: self.network_id(),
             aliases: self.list(Self::text),
             addresses: self.addresses(),
@@ -122,11 +120,11 @@ impl Draw {
                 v4: self.maybe(Self::range_v4),
                 v6: self.maybe(Self::range_v6),
                 more: self.list(Self::range),
-                last: self.small(),
-                resting: self.list(|d| Rest {
-                    first: d.small(),
-                    last: d.small(),
-                    until: d.at(),
+                last: self.number_u32(),
+                resting: self.list(|d| QuarantinedRange {
+                    first: d.number_u32(),
+                    last: d.number_u32(),
+                    until: d.timestamp(),
                 }),
                 removed: self.flag(),
             },
@@ -144,7 +142,7 @@ impl Draw {
             ingress: self.flag(),
             ipv6_names: self.flag(),
             encrypted: self.flag(),
-            wire: self.maybe(|d| TableWire {
+            wire: self.maybe(|d| TableUnderlay {
                 driver: d.network_driver(),
                 subnets: d.list(Self::range),
                 gateways: d.list(Self::address),
@@ -155,7 +153,7 @@ impl Draw {
     }
 
     fn table_service(&mut self) -> TableService {
-        let network = |d: &mut Self| TableUse {
+        let network = |d: &mut Self| TableServiceNetwork {
             vip: d.maybe(Self::addresses),
             aliases: d.list(Self::text),
         };
@@ -170,7 +168,7 @@ impl Draw {
     fn table_endpoint(&mut self) -> TableEndpoint {
         TableEndpoint {
             service: self.service_id(),
-            slot: Slot::Replica(self.small()),
+            slot: Slot::Replica(self.number_u32()),
             node: self.node_id(),
             attachments: self.list(Self::attachment),
             on_wire: self.list(Self::attachment),
@@ -192,14 +190,14 @@ impl Draw {
         }
     }
 
-    fn table_place(&mut self) -> TablePlace {
-        TablePlace {
+    fn table_place(&mut self) -> TablePlacement {
+        TablePlacement {
             node: self.node_id(),
             addresses: self.list(Self::addresses),
             encrypted: self.list(Self::addresses),
             names: self.maybe(|d| TableNames {
                 service: d.service_id(),
-                slot: Slot::Replica(d.small()),
+                slot: Slot::Replica(d.number_u32()),
                 attachments: d.list(Self::attachment),
                 short_id: d.text(),
                 hostnames: d.list(Self::text),
@@ -236,7 +234,7 @@ impl Draw {
         }
     }
 
-    /// Tables of a cluster of 20,000 tasks: more than one message holds.
+    /// Generates the tables of a cluster with 20,000 tasks, which exceed one message.
     pub(in super::super) fn large_tables(&mut self) -> TablesDiff {
         let endpoints: BTreeMap<_, _> = (0..20_000)
             .map(|_| (self.task_id(), Some(self.table_endpoint())))

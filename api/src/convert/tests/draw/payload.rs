@@ -1,14 +1,12 @@
-//! Draws secrets, configs and what containers do with them.
-//!
-//! Beside the other nouns, with the same seed.
+//! Generates secrets, configs and their uses by containers.
 
-use super::Draw;
+use super::ValueGen;
 use shoal_core::model::{
-    Content, Payload, PayloadId, PayloadKey, PayloadKind, PayloadSpec, PayloadUse, PayloadVersion,
+    Payload, PayloadContent, PayloadId, PayloadKey, PayloadKind, PayloadSpec, PayloadUse, PayloadVersion,
     StackPayload, StackRevision, StackSpec,
 };
 
-impl Draw {
+impl ValueGen {
     fn payload_id(&mut self) -> PayloadId {
         PayloadId::mint(&mut self.ids)
     }
@@ -17,7 +15,7 @@ impl Draw {
         self.pick(&[PayloadKind::Secret, PayloadKind::Config])
     }
 
-    fn content(&mut self) -> Content {
+    fn content(&mut self) -> PayloadContent {
         self.text().into_bytes().into()
     }
 
@@ -74,9 +72,9 @@ impl Draw {
             kind: self.kind(),
             source: self.text(),
             target: self.text(),
-            uid: self.small(),
-            gid: self.small(),
-            mode: self.small(),
+            uid: self.number_u32(),
+            gid: self.number_u32(),
+            mode: self.number_u32(),
         }
     }
 

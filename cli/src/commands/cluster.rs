@@ -1,0 +1,165 @@
+//! `shoal cluster …`: manages the cluster as a whole.
+//!
+//! `init`, `join`, `leave`, `recover` and `unlock` need the node's local socket; the other commands work with
+//! any manager.
+
+mod client_cert;
+mod info;
+mod init;
+mod join;
+mod join_token;
+mod leave;
+mod recover;
+mod rotate_keys;
+mod settings;
+mod unlock;
+mod unlock_key;
+mod update;
+
+pub(crate) use join_token::RoleArg;
+
+use super::Client;
+use anyhow::Result;
+use ipnet::{Ipv4Net, Ipv6Net};
+use shoal_api::v1;
+use shoal_core::model::AddressPools;
+
+#[derive(Clone, Debug, clap::Subcommand)]
+#[command(defer = true)]
+pub(crate) enum ClusterCommand {
+    /// Initialize a cluster with this node as its first manager
+    Init(Box<init::InitArgs>),
+    /// Join a cluster, or update a member with its managers' new addresses
+    Join(join::JoinArgs),
+    /// Show or rotate the token for joining the cluster
+    JoinToken(join_token::JoinTokenArgs),
+    /// Leave the cluster
+    Leave(leave::LeaveArgs),
+    /// Make this manager the only one, after a permanent loss of quorum
+    Recover(recover::RecoverArgs),
+    /// Rotate the nodes' keys for encrypted networks without dropping connections
+    RotateKeys(rotate_keys::RotateKeysArgs),
+    /// Unlock this manager after a restart; reads the unlock key from standard input
+    Unlock,
+    /// Show or rotate the key that unlocks managers
+    UnlockKey(unlock_key::UnlockKeyArgs),
+    /// Update the cluster's settings
+    Update(update::UpdateArgs),
+    /// Issue an administrator certificate for remote access
+    ClientCert(client_cert::ClientCertArgs),
+    /// Display information about the cluster
+    Info(info::InfoArgs),
+}
+
+pub(crate) async fn run(client: &Client, command: ClusterCommand) -> Result<()> {
+    match command {
+        ClusterCommand::Init(args) => init::run(client, *args).await,
+        ClusterCommand::Join(args) => join::run(client, args).await,
+        ClusterCommand::JoinToken(args) => join_token::run(client, args).await,
+        ClusterCommand::Leave(args) => leave::run(client, args).await,
+        ClusterCommand::Recover(args) => recover::run(client, args).await,
+        ClusterCommand::RotateKeys(args) => rotate_keys::run(client, args).await,
+        ClusterCommand::Unlock => unlock::run(client).await,
+        ClusterCommand::UnlockKey(args) => unlock_key::run(client, args).await,
+        ClusterCommand::Update(args) => update::run(client, args).await,
+        ClusterCommand::ClientCert(args) => client_cert::run(client, args).await,
+        ClusterCommand::Info(args) => info::run(client, args).await,
+    }
+}
+
+// The address pools for network subnets. They cannot be changed after the cluster is created.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(crate) struct PoolArgs {
+    /// IPv4 address pool for network subnets; may be repeated
+    #[arg(long, value_name = "CIDR")]
+    default_addr_pool: Vec<Ipv4Net>,
+    /// Prefix length of each network's IPv4 subnet (default 22)
+    #[arg(long, value_name = "LENGTH", value_parser = clap::value_parser!(u32).range(8..=29))]
+    default_addr_pool_mask_length: Option<u32>,
+    /// IPv6 /48 address pool for network subnets (default: random)
+    #[arg(long, value_name = "CIDR")]
+    default_addr_pool_ipv6: Option<Ipv6Net>,
+}
+
+impl PoolArgs {
+    fn v4(&self) -> Vec<String> {
+        self.default_addr_pool.iter().map(ToString::to_string).collect()
+    }
+
+    fn v6(&self) -> String {
+        self.default_addr_pool_ipv6
+            .map(|pool| pool.to_string())
+            .unwrap_or_default()
+    }
+
+    /// Returns the equivalent flags for the daemon.
+    pub(super) fn flags(&self) -> Vec<String> {
+        let v4 = self.default_addr_pool.iter();
+        let v4 = v4.map(|pool| format!("--default-addr-pool={pool}"));
+        let length = self.default_addr_pool_mask_length.into_iter();
+        let length = length.map(|length| format!("--default-addr-pool-mask-length={length}"));
+        let v6 = self.default_addr_pool_ipv6.into_iter();
+        let v6 = v6.map(|pool| format!("--default-addr-pool-ipv6={pool}"));
+        v4.chain(length).chain(v6).collect()
+    }
+
+    /// Returns whether `pools` matches the flags that were given.
+    pub(super) fn matches(&self, pools: &AddressPools) -> bool {
+        let length = u32::from(pools.v4_subnet_length);
+        (self.default_addr_pool.is_empty() || self.default_addr_pool == pools.v4)
+            && self
+                .default_addr_pool_mask_length
+                .is_none_or(|requested| requested == length)
+            && self
+                .default_addr_pool_ipv6
+                .is_none_or(|requested| Some(requested) == pools.v6)
+    }
+}
+
+pub(super) fn format_pools(pools: &AddressPools) -> String {
+    let v4 = pools.v4.iter();
+    let mut texts: Vec<_> = v4
+        .map(|pool| format!("{pool} in subnets of /{}", pools.v4_subnet_length))
+        .collect();
+    texts.extend(pools.v6.map(|pool| format!("{pool} in subnets of /64")));
+    texts.join(", ")
+}
+
+/// Returns the cluster's address pools.
+pub(super) fn address_pools(spec: &v1::ClusterSpec) -> Result<AddressPools> {
+    match spec.pools.clone() {
+        Some(pools) => Ok(pools.try_into()?),
+        None => Ok(AddressPools::default()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pool_flags_are_forwarded_and_matched() {
+        let pools = |v4: &str, length: u8| AddressPools {
+            v4: vec![v4.parse().unwrap()],
+            v4_subnet_length: length,
+            v6: None,
+        };
+        let requested = PoolArgs {
+            default_addr_pool: vec!["10.9.0.0/16".parse().unwrap()],
+            default_addr_pool_mask_length: Some(24),
+            default_addr_pool_ipv6: None,
+        };
+        assert_eq!(
+            requested.flags(),
+            [
+                "--default-addr-pool=10.9.0.0/16",
+                "--default-addr-pool-mask-length=24"
+            ]
+        );
+        assert!(requested.matches(&pools("10.9.0.0/16", 24)));
+        assert!(!requested.matches(&pools("10.8.0.0/16", 24)));
+        assert!(!requested.matches(&pools("10.9.0.0/16", 22)));
+        assert!(PoolArgs::default().matches(&pools("10.8.0.0/16", 22)));
+        assert!(PoolArgs::default().flags().is_empty());
+    }
+}

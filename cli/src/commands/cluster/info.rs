@@ -1,0 +1,178 @@
+//! `shoal cluster info`: displays the cluster and the state of the connected node.
+//!
+//! Join tokens are secret, so only `--format` shows them.
+
+use super::{Client, address_pools, format_pools};
+use crate::{
+    commands::now,
+    output::{Template, fields, print, render_inspect},
+    response::{is_unsupported, rpc_error},
+    units::{ago, human_duration, rfc3339},
+};
+use anyhow::{Context, Result};
+use serde_json::{Value, json};
+use shoal_api::v1;
+use shoal_core::model::{ClusterSpec, WallTime};
+use std::time::Duration;
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct InfoArgs {
+    /// Output format: `json`, or a template such as '{{.ID}}'
+    #[arg(short, long, value_name = "FORMAT")]
+    format: Option<String>,
+}
+
+pub(crate) async fn run(client: &Client, args: InfoArgs) -> Result<()> {
+    let connection = client.connect().await?;
+    // The node's status is only available on its local socket.
+    let status = match connection.bootstrap().status(v1::StatusRequest {}).await {
+        Err(status) if is_unsupported(&status) => None,
+        response => Some(response.map_err(rpc_error)?.into_inner()),
+    };
+    if status.as_ref().is_some_and(|status| status.cluster_id.is_empty()) {
+        return Err(crate::failure::hinted(
+            "this node is in no cluster",
+            "Create one with `shoal cluster init`, or join one with `shoal cluster join`.",
+        ));
+    }
+    // Only a manager with a leader can describe the cluster; the node itself is always shown.
+    let can_describe_cluster = |status: &v1::StatusResponse| {
+        // Older daemons report only `ready`, which also requires the worker.
+        status.manager_serves || (status.ready && status.role() == v1::Role::Manager)
+    };
+    let cluster = if status.as_ref().is_none_or(can_describe_cluster) {
+        let response = connection.control().get_cluster(v1::GetClusterRequest {}).await;
+        Some(response.map_err(rpc_error)?.into_inner())
+    } else {
+        None
+    };
+    let json = || json(cluster.as_ref(), status.as_ref());
+    match args.format.as_deref() {
+        None => print(&pretty(cluster.as_ref(), status.as_ref())?),
+        Some("json") => print(&format!("{}\n", json()?)),
+        Some(template) => {
+            let template: Template = template.parse().map_err(crate::failure::usage)?;
+            print(&render_inspect(&[json()?], Some(&template))?)
+        }
+    }
+}
+
+fn json(response: Option<&v1::GetClusterResponse>, status: Option<&v1::StatusResponse>) -> Result<Value> {
+    let mut value = response.map_or_else(|| Ok(json!({})), cluster_json)?;
+    if let Some(status) = status {
+        value["ID"] = json!(status.cluster_id);
+        value["Node"] = json!({
+            "ID": status.node_id, "Role": role(status), "StateDirectory": status.state_directory,
+            "ListenAddress": status.listen_address, "Manager": status.manager,
+            "Ready": status.ready, "Problems": status.problems,
+        });
+    }
+    Ok(value)
+}
+
+fn cluster_json(response: &v1::GetClusterResponse) -> Result<Value> {
+    let cluster = response.cluster.as_ref().context("the manager sent no cluster")?;
+    let spec = cluster.spec.clone().unwrap_or_default();
+    let pools = address_pools(&spec)?;
+    let v4: Vec<_> = pools.v4.iter().map(ToString::to_string).collect();
+    let meta = cluster.meta.unwrap_or_default();
+    let settings = settings(&spec)?;
+    let cas = settings.external_cas.iter();
+    let cas: Vec<_> = cas
+        .map(|ca| json!({"Protocol": "cfssl", "URL": ca.url}))
+        .collect();
+    let position = response.position.unwrap_or_default();
+    Ok(json!({
+        "ID": cluster.id,
+        "CreatedAt": rfc3339(WallTime(meta.created_at)),
+        "Spec": {
+            "Name": spec.name, "Labels": spec.labels,
+            "TaskHistoryRetentionLimit": spec.task_history_limit,
+            "HeartbeatPeriod": spec.heartbeat_period_ns,
+            "NodeCertExpiry": spec.certificate_life_ns,
+            "AllowPrivileged": spec.allow_privileged.unwrap_or(true),
+            "SnapshotInterval": settings.snapshot_interval,
+            "KeepOldSnapshots": settings.max_snapshots,
+            "AutoLockManagers": settings.autolock,
+            "LegacyAdmins": settings.legacy_admins,
+            "ExternalCAs": cas,
+        },
+        "DataPathPort": settings.data_path_port,
+        "DefaultAddrPool": v4,
+        "SubnetSize": pools.v4_subnet_length,
+        "DefaultAddrPoolIPv6": pools.v6.map(|pool| pool.to_string()),
+        "Nodes": response.nodes, "Managers": response.managers,
+        "JoinTokens": {"Worker": response.worker_join_token, "Manager": response.manager_join_token},
+        "Epoch": position.epoch, "Index": position.index, "Digest": response.digest,
+    }))
+}
+
+/// Converts the spec, using defaults for settings that an older manager does not send.
+fn settings(spec: &v1::ClusterSpec) -> Result<ClusterSpec> {
+    ClusterSpec::try_from(spec.clone()).context("the manager sent malformed settings")
+}
+
+fn role(status: &v1::StatusResponse) -> &'static str {
+    match status.role() {
+        v1::Role::Manager => "manager",
+        v1::Role::Worker | v1::Role::Unspecified => "worker",
+    }
+}
+
+/// Returns the human-readable form, without the join tokens.
+fn pretty(response: Option<&v1::GetClusterResponse>, status: Option<&v1::StatusResponse>) -> Result<String> {
+    let mut rows = response.map_or_else(|| Ok(Vec::new()), cluster_rows)?;
+    if let Some(status) = status {
+        if rows.is_empty() {
+            rows.push(("ID", status.cluster_id.clone()));
+        }
+        rows.extend([
+            ("This node", format!("{} ({})", status.node_id, role(status))),
+            ("State", status.state_directory.clone()),
+            ("Listens on", status.listen_address.clone()),
+            ("Session with", status.manager.clone()),
+        ]);
+        rows.extend(status.problems.iter().map(|problem| ("Problem", problem.clone())));
+    }
+    Ok(fields(rows))
+}
+
+fn cluster_rows(response: &v1::GetClusterResponse) -> Result<Vec<(&'static str, String)>> {
+    let cluster = response.cluster.as_ref().context("the manager sent no cluster")?;
+    let spec = cluster.spec.clone().unwrap_or_default();
+    let created = cluster.meta.unwrap_or_default().created_at;
+    let position = response.position.unwrap_or_default();
+    let life = human_duration(Duration::from_nanos(spec.certificate_life_ns));
+    let pools = format_pools(&address_pools(&spec)?);
+    let privileged = match spec.allow_privileged {
+        Some(false) => "forbidden",
+        Some(true) | None => "",
+    };
+    let settings = settings(&spec)?;
+    let urls: Vec<_> = settings.external_cas.iter().map(|ca| ca.url.as_str()).collect();
+    let certificates = match urls.is_empty() {
+        true => format!("live {life}"),
+        false => format!("signed by {}", urls.join(", ")),
+    };
+    let (interval, kept) = (settings.snapshot_interval, settings.max_snapshots.max(1));
+    let autolock = if settings.autolock { "on" } else { "" };
+    let legacy = if settings.legacy_admins { "accepted" } else { "" };
+    Ok(vec![
+        ("ID", cluster.id.clone()),
+        ("Name", spec.name),
+        ("Created", ago(WallTime(created), now())),
+        ("Nodes", response.nodes.to_string()),
+        ("Managers", response.managers.to_string()),
+        ("Index", format!("{} (epoch {})", position.index, position.epoch)),
+        ("Certificates", certificates),
+        ("Address pools", pools),
+        ("Data path", format!("UDP port {}", settings.data_path_port)),
+        (
+            "Snapshots",
+            format!("every {interval} log entries; the newest and {kept} more are kept"),
+        ),
+        ("Autolock", autolock.to_owned()),
+        ("Legacy admins", legacy.to_owned()),
+        ("Privileged", privileged.to_owned()),
+    ])
+}

@@ -1,0 +1,87 @@
+//! `shoal cluster update`: changes cluster-wide settings.
+//!
+//! The spec is read, modified and written back; settings without a flag are unchanged.
+
+use super::{
+    Client,
+    settings::SettingArgs,
+    unlock_key::{print_instructions, warn_about_new_key},
+};
+use crate::{
+    commands::{conflict::retry_on_conflict, request_id},
+    connect::Connection,
+    failure::hinted,
+    output::print,
+    response::rpc_error,
+};
+use anyhow::{Context, Result};
+use shoal_api::v1;
+
+#[derive(Clone, Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(["allow_privileged", "legacy_admins", "task_history_limit", "cert_expiry", "dispatcher_heartbeat", "snapshot_interval", "max_snapshots", "autolock", "external_ca"]))]
+pub(crate) struct UpdateArgs {
+    /// Allow privileged services and equivalent access to nodes: host devices, the host's PID or IPC
+    /// namespace, no seccomp or AppArmor profile, added capabilities. Running tasks are not affected
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    allow_privileged: Option<bool>,
+    /// Accept client certificates from older releases, which belong to no user (see `shoal user ls`)
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    legacy_admins: Option<bool>,
+    #[command(flatten)]
+    settings: SettingArgs,
+}
+
+pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
+    let connection = client.connect().await?;
+    let creates_key = args.settings.autolock == Some(true);
+    warn_about_new_key(creates_key, update(&connection, &args).await)
+}
+
+pub(super) async fn fetch_cluster(connection: &Connection) -> Result<v1::Cluster> {
+    let response = connection.control().get_cluster(v1::GetClusterRequest {}).await;
+    let cluster = response.map_err(rpc_error)?.into_inner().cluster;
+    cluster.context("the manager sent no cluster")
+}
+
+async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
+    retry_on_conflict(async || {
+        let cluster = fetch_cluster(connection).await?;
+        let mut spec = cluster.spec.unwrap_or_default();
+        spec.allow_privileged = args.allow_privileged.or(spec.allow_privileged);
+        spec.legacy_admins = args.legacy_admins.or(spec.legacy_admins);
+        args.settings.apply(&mut spec);
+        let request = v1::UpdateClusterRequest {
+            version: cluster.meta.unwrap_or_default().version,
+            spec: Some(spec),
+            request_id: request_id(),
+        };
+        Ok(connection.control().update_cluster(request).await)
+    })
+    .await?;
+    let stored = fetch_cluster(connection).await?.spec.unwrap_or_default();
+    let accepts_legacy = stored.legacy_admins.unwrap_or(true);
+    let legacy = args
+        .legacy_admins
+        .filter(|requested| *requested != accepts_legacy);
+    if let Some(flag) = args
+        .settings
+        .ignored_flag(&stored)
+        .or(legacy.map(|_| "--legacy-admins"))
+    {
+        return Err(hinted(
+            format!("the leader has ignored {flag}"),
+            "It may run a release without that setting: upgrade all managers, then run the command again.",
+        ));
+    }
+    print("Cluster updated.\n")?;
+    match args.settings.autolock {
+        Some(true) => {
+            print("\n")?;
+            print_instructions(connection).await
+        }
+        Some(false) => {
+            print("Keep the unlock key, if there was one, until every manager has run without it.\n")
+        }
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,34 @@
+//! `shoal context …`: manages named cluster connections.
+//!
+//! Contexts are local files; no daemon is contacted.
+
+mod import;
+mod ls;
+mod rm;
+mod select;
+
+use anyhow::Result;
+
+#[derive(Clone, Debug, clap::Subcommand)]
+#[command(defer = true)]
+pub(crate) enum ContextCommand {
+    /// Import a context created by `shoal cluster client-cert`
+    Import(import::ImportArgs),
+    /// List contexts
+    #[command(visible_alias = "list")]
+    Ls(ls::LsArgs),
+    /// Set the current context
+    Use(select::UseArgs),
+    /// Remove one or more contexts
+    #[command(visible_alias = "remove")]
+    Rm(rm::RmArgs),
+}
+
+pub(crate) fn run(client: &super::Client, command: ContextCommand) -> Result<()> {
+    match command {
+        ContextCommand::Import(args) => import::run(&args),
+        ContextCommand::Ls(args) => ls::run(client, &args),
+        ContextCommand::Use(args) => select::run(&args),
+        ContextCommand::Rm(args) => rm::run(&args),
+    }
+}

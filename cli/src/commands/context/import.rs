@@ -1,0 +1,31 @@
+//! `shoal context import NAME FILE|-`.
+//!
+//! Validates the input and never overwrites an existing context.
+
+use crate::{
+    context::Context,
+    input::{read_commented, read_commented_from},
+    output::print,
+};
+use anyhow::{Context as _, Result};
+use shoal_core::syntax::CommentStyle;
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct ImportArgs {
+    /// Name for the context
+    name: String,
+    /// Context file, or - for standard input
+    #[arg(value_name = "FILE|-")]
+    file: String,
+}
+
+pub(crate) fn run(args: &ImportArgs) -> Result<()> {
+    let text = match args.file.as_str() {
+        "-" => read_commented_from(std::io::stdin().lock(), CommentStyle::Trailing),
+        path => read_commented(path, CommentStyle::Trailing),
+    };
+    let text = text.with_context(|| format!("cannot read {}", args.file))?;
+    let context = Context::parse(&text).with_context(|| format!("{} is not a context", args.file))?;
+    context.save(&args.name)?;
+    print(&format!("{}\n", args.name))
+}

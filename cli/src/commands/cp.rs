@@ -1,0 +1,104 @@
+//! `shoal cp`: copies files between a container and the local filesystem, or a tar archive on standard input
+//! or output.
+//!
+//! Destinations are resolved as by `docker cp`, which follows `cp -a`; see `destination`.
+
+mod destination;
+mod download;
+mod upload;
+
+use super::{Client, NodeArg, resolve::ContainerResolver};
+use crate::failure::usage;
+use anyhow::Result;
+use std::path::Path;
+
+pub(crate) const LONG_ABOUT: &str = "Copy files between a container and the local filesystem\n\nUse '-' as the source to read a tar \
+     archive from standard input and extract it to a directory in a container. Use '-' as the destination \
+     to write a tar archive of a container's file or directory to standard output.\n\nDirectories are \
+     copied recursively. If the destination is an existing directory, the source is copied into it; a \
+     source that ends in '/.' copies only its contents.";
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct CpArgs {
+    /// Preserve file ownership (default: owned by root in a container, by you locally)
+    #[arg(short, long)]
+    archive: bool,
+    /// Follow a symlink at the end of the source path
+    #[arg(short = 'L', long)]
+    follow_link: bool,
+    /// Suppress the summary of copied bytes
+    #[arg(short, long)]
+    quiet: bool,
+    #[command(flatten)]
+    node: NodeArg,
+    /// CONTAINER:PATH, a local path, or -
+    #[arg(value_name = "SOURCE")]
+    source: String,
+    /// CONTAINER:PATH, a local path, or -
+    #[arg(value_name = "DESTINATION")]
+    destination: String,
+}
+
+/// The source or destination of a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Location<'a> {
+    Local(&'a str),
+    Container(&'a str, &'a str),
+}
+
+pub(crate) async fn run(client: &Client, args: CpArgs) -> Result<()> {
+    match (parse_location(&args.source), parse_location(&args.destination)) {
+        (Location::Container(container, path), Location::Local(to)) => {
+            let target = ContainerResolver::new(client, args.node.clone())
+                .await?
+                .resolve(container)
+                .await?;
+            download::run(&target, (path, to), &args).await
+        }
+        (Location::Local(from), Location::Container(container, path)) => {
+            let target = ContainerResolver::new(client, args.node.clone())
+                .await?
+                .resolve(container)
+                .await?;
+            upload::run(&target, (from, path), &args).await
+        }
+        (Location::Local(_), Location::Local(_)) => Err(usage(
+            "neither path is in a container: expected CONTAINER:PATH as the source or the destination",
+        )),
+        (Location::Container(..), Location::Container(..)) => Err(usage(
+            "copying between containers is not supported: copy the files to the local filesystem first",
+        )),
+    }
+}
+
+/// Parses a copy argument. A colon ends the container name, unless the path is clearly local.
+fn parse_location(text: &str) -> Location<'_> {
+    match text.split_once(':') {
+        Some((container, path))
+            if !container.is_empty() && !container.starts_with('.') && !Path::new(text).is_absolute() =>
+        {
+            Location::Container(container, path)
+        }
+        _ => Location::Local(text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn colon_marks_container_path() {
+        for (text, expect) in [
+            ("web.1:/etc", Location::Container("web.1", "/etc")),
+            ("web.1:", Location::Container("web.1", "")),
+            ("web.1:a:b", Location::Container("web.1", "a:b")),
+            ("/a:b", Location::Local("/a:b")),
+            ("./a:b", Location::Local("./a:b")),
+            (":a", Location::Local(":a")),
+            ("-", Location::Local("-")),
+        ] {
+            assert_eq!(parse_location(text), expect);
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! `shoal dev …`: a single-node cluster on this machine that needs no installation.
+//!
+//! `up` starts the `shoald` next to this program. `down` stops it and, unlike a crash, all its containers.
+
+mod daemon;
+mod down;
+mod up;
+
+use super::Client;
+use anyhow::Result;
+use std::{
+    env,
+    path::{Path, PathBuf},
+};
+
+#[derive(Clone, Debug, clap::Subcommand)]
+#[command(defer = true)]
+pub(crate) enum DevCommand {
+    /// Start the cluster, or resume it with its existing data
+    Up(up::UpArgs),
+    /// Stop the cluster and all its containers
+    Down(down::DownArgs),
+    /// Run the daemon in a new session
+    #[command(hide = true)]
+    Detached(daemon::DetachedArgs),
+}
+
+pub(crate) async fn run(client: &Client, command: DevCommand) -> Result<()> {
+    match command {
+        DevCommand::Up(args) => up::run(client, args).await,
+        DevCommand::Down(args) => down::run(args).await,
+        DevCommand::Detached(args) => daemon::run_detached(&args),
+    }
+}
+
+// The directories of the `dev` cluster.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct DevDirs {
+    /// Directory for persistent data
+    #[arg(
+        long,
+        env = "SHOAL_STATE_DIR",
+        default_value = "/var/lib/shoal-dev",
+        value_name = "FOLDER"
+    )]
+    state_dir: PathBuf,
+    /// Directory for sockets
+    #[arg(
+        long,
+        env = "SHOAL_RUN_DIR",
+        default_value = "/run/shoal-dev",
+        value_name = "FOLDER"
+    )]
+    run_dir: PathBuf,
+}
+
+impl DevDirs {
+    /// Makes the paths absolute, since the daemon may have a different working directory.
+    fn absolute(mut self) -> Result<Self> {
+        self.state_dir = std::path::absolute(&self.state_dir)?;
+        self.run_dir = std::path::absolute(&self.run_dir)?;
+        Ok(self)
+    }
+
+    fn socket(&self) -> PathBuf {
+        self.run_dir.join("shoal.sock")
+    }
+
+    fn log(&self) -> PathBuf {
+        self.state_dir.join("shoald.log")
+    }
+}
+
+/// Finds `shoald` next to this program, or else on PATH.
+fn find_shoald() -> Result<PathBuf> {
+    let sibling = env::current_exe()
+        .ok()
+        .and_then(|exe| Some(exe.parent()?.join("shoald")));
+    if let Some(found) = sibling.filter(|path| path.is_file()) {
+        return Ok(found);
+    }
+    let path = env::var_os("PATH").unwrap_or_default();
+    env::split_paths(&path)
+        .map(|dir| dir.join("shoald"))
+        .find(|candidate| candidate.is_file())
+        .ok_or_else(|| {
+            crate::failure::hinted(
+                "cannot find shoald next to shoal or on PATH",
+                "Install both (`make install`), or add the directory of shoald to PATH.",
+            )
+        })
+}
+
+/// Fails unless run as root, which containers require. Called before anything is started.
+#[cfg(unix)]
+fn demand_root(what: &str) -> Result<()> {
+    if rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
+    Err(crate::failure::hinted(
+        format!("{what} needs root: the daemon creates namespaces, mounts and cgroups"),
+        "Run it with sudo. Rootless mode is not supported yet.",
+    ))
+}
+
+#[cfg(not(unix))]
+fn demand_root(what: &str) -> Result<()> {
+    Err(crate::failure::hinted(
+        format!("{what}: the daemon runs on Linux only"),
+        "Connect to a remote daemon with --host tcp://HOST:2377.",
+    ))
+}
+
+/// Returns the last lines that the daemon logged after byte offset `from`, to explain a failed start.
+fn log_tail(path: &Path, from: u64) -> String {
+    const MAX_LINES: usize = 20;
+    // The log may be large, so read only its end.
+    const MAX_BYTES: u64 = 16 << 10;
+    use std::io::{Read, Seek, SeekFrom};
+    let mut bytes = Vec::new();
+    let read = std::fs::File::open(path).and_then(|mut file| {
+        let length = file.metadata()?.len();
+        file.seek(SeekFrom::Start(from.max(length.saturating_sub(MAX_BYTES))))?;
+        file.take(MAX_BYTES).read_to_end(&mut bytes)
+    });
+    if let Err(error) = read {
+        return format!("(no log: {error})");
+    }
+    let text = String::from_utf8_lossy(&bytes);
+    // Omit the backtrace, which does not help users; it remains in the log.
+    let lines: Vec<_> = text
+        .lines()
+        .take_while(|line| *line != "Stack backtrace:")
+        .collect();
+    lines[lines.len().saturating_sub(MAX_LINES)..].join("\n")
+}

@@ -1,0 +1,86 @@
+//! `shoal dev down`: stops the daemon, then all containers of its cluster.
+//!
+//! A stopped daemon leaves its containers running, as needed for upgrades. Cleanup is therefore a second
+//! step, `shoald down`, which also works after a crash.
+
+use super::{DevDirs, daemon, demand_root, find_shoald};
+use crate::{failure::hinted, output::note};
+use anyhow::{Context, Result};
+use std::process::{Command, Stdio};
+
+/// The environment variable that sets the daemon's log level.
+const LOG_VAR: &str = "SHOAL_LOG";
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct DownArgs {
+    /// Also remove all data of the cluster, including images, volumes and logs
+    #[arg(long)]
+    purge: bool,
+    #[command(flatten)]
+    folders: DevDirs,
+}
+
+pub(crate) async fn run(args: DownArgs) -> Result<()> {
+    demand_root("shoal dev down")?;
+    let dirs = args.folders.absolute()?;
+    tear_down(&dirs, args.purge, ProcessGroup::Terminal).await
+}
+
+/// The process group of the cleanup, which decides whether terminal signals reach it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ProcessGroup {
+    /// The terminal's foreground group: Ctrl-C interrupts the cleanup.
+    Terminal,
+    /// A new group, for a cleanup that reacts to Ctrl-C or a hangup and must survive it.
+    Separate,
+}
+
+pub(super) async fn tear_down(dirs: &DevDirs, purge: bool, group: ProcessGroup) -> Result<()> {
+    if !dirs.state_dir.exists() && !dirs.run_dir.exists() {
+        note("There is no cluster to stop.");
+        return Ok(());
+    }
+    if let Some(pid) = daemon::running_pid(dirs) {
+        daemon::end(pid).await?;
+    }
+    let mut command = Command::new(find_shoald()?);
+    // Pass `--dev`, as at startup, so that the settings of an installed daemon are ignored.
+    command
+        .args(["--dev", "down"])
+        .arg("--state-dir")
+        .arg(&dirs.state_dir)
+        .arg("--run-dir")
+        .arg(&dirs.run_dir)
+        .stdin(Stdio::null());
+    if purge {
+        command.arg("--purge");
+    }
+    if group == ProcessGroup::Separate {
+        apart(&mut command);
+    }
+    // Show only problems, not each step.
+    if std::env::var_os(LOG_VAR).is_none() {
+        command.env(LOG_VAR, "warn");
+    }
+    let status = command.status().context("cannot run shoald down")?;
+    if !status.success() {
+        return Err(hinted(
+            format!("the cleanup is incomplete ({status})"),
+            "The output above lists what remains. Run `shoal dev down` again.",
+        ));
+    }
+    note(if purge {
+        "The cluster and its data are removed."
+    } else {
+        "The cluster is down. Its data is kept; --purge removes it."
+    });
+    Ok(())
+}
+
+#[cfg(unix)]
+fn apart(command: &mut Command) {
+    std::os::unix::process::CommandExt::process_group(command, 0);
+}
+
+#[cfg(not(unix))]
+fn apart(_command: &mut Command) {}

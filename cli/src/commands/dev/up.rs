@@ -1,0 +1,261 @@
+//! `shoal dev up`: starts the daemon and waits until it is ready.
+//!
+//! If a daemon is already running, the command waits for that one. If startup fails, it prints the end of the
+//! log.
+
+use super::{Client, DevDirs, daemon, demand_root, down::ProcessGroup, log_tail};
+use crate::{
+    commands::cluster::{PoolArgs, address_pools, format_pools},
+    connect::{Connection, Host},
+    failure::{Exit, hinted},
+    output::note,
+    response::rpc_error,
+    signals::Endings,
+};
+use anyhow::{Context, Result};
+use shoal_api::v1;
+use std::{
+    process::Child,
+    time::{Duration, Instant},
+};
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct UpArgs {
+    /// Run the daemon in the background
+    #[arg(short, long)]
+    detach: bool,
+    #[command(flatten)]
+    folders: DevDirs,
+    #[command(flatten)]
+    pools: PoolArgs,
+    /// Host port that containers may reach through host-gateway; may be repeated
+    #[arg(long, value_name = "PORT[/tcp|/udp]", value_delimiter = ',')]
+    open_host_port: Vec<String>,
+}
+
+impl UpArgs {
+    /// Returns the flags to pass to the daemon.
+    fn flags(&self) -> Vec<String> {
+        let ports = self.open_host_port.iter();
+        let ports = ports.map(|port| format!("--open-host-port={port}"));
+        self.pools.flags().into_iter().chain(ports).collect()
+    }
+}
+
+/// How long to wait for a running daemon to become ready. It first replays its log, and the machine may be
+/// busy. An exit is detected immediately.
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
+
+pub(crate) async fn run(client: &Client, args: UpArgs) -> Result<()> {
+    demand_root("shoal dev up")?;
+    let dirs = args.folders.clone().absolute()?;
+    // A daemon that was just killed may still be exiting; in that case start a new one.
+    while let Some(pid) = daemon::running_pid(&dirs) {
+        if wait_for_existing(&dirs, pid).await? {
+            note(&format!("The cluster runs already (shoald, process {pid})."));
+            print_host_hint(client, &dirs);
+            if !args.open_host_port.is_empty() {
+                note(
+                    "--open-host-port only applies when the daemon starts: run `shoal dev down`, then \
+                     `dev up` with the flag.",
+                );
+            }
+            warn_if_pools_differ(&dirs, &args.pools).await?;
+            return Ok(());
+        }
+    }
+    let up = Launcher {
+        client,
+        folders: &dirs,
+        args: &args,
+    };
+    if args.detach {
+        up.in_background().await
+    } else {
+        up.in_foreground().await
+    }
+}
+
+/// The settings for starting a daemon.
+struct Launcher<'a> {
+    client: &'a Client,
+    folders: &'a DevDirs,
+    args: &'a UpArgs,
+}
+
+impl Launcher<'_> {
+    async fn in_background(&self) -> Result<()> {
+        let log = self.folders.log();
+        let log_offset = std::fs::metadata(&log).map_or(0, |metadata| metadata.len());
+        let mut child = daemon::start(self.folders, self.args.flags(), true)?;
+        if let Err(error) = wait_until_ready(self.folders, Some(&mut child)).await {
+            let tail = log_tail(&log, log_offset);
+            return Err(hinted(
+                error.to_string(),
+                format!("{tail}\nThe full log is in {}.", log.display()),
+            ));
+        }
+        self.announce().await;
+        Ok(())
+    }
+
+    /// Runs until a signal arrives, then stops the cluster as `dev down` does. Handlers are installed before
+    /// the daemon starts, since nothing else would stop it.
+    async fn in_foreground(&self) -> Result<()> {
+        let mut signals = Endings::listen()?;
+        let mut child = daemon::start(self.folders, self.args.flags(), false)?;
+        let serves = async {
+            wait_until_ready(self.folders, Some(&mut child)).await?;
+            self.announce().await;
+            anyhow::Ok(())
+        };
+        let interrupted = tokio::select! {
+            served = serves => {
+                served?;
+                None
+            }
+            exit = signals.next() => Some(exit),
+        };
+        if let Some(exit) = interrupted {
+            note("Interrupted before the cluster was up.");
+            shut_down(self.folders, child).await?;
+            return Err(exit.into());
+        }
+        supervise(self.folders, child, signals).await
+    }
+
+    async fn announce(&self) {
+        note("The cluster is up: one node, manager and worker, on this machine only.");
+        print_host_hint(self.client, self.folders);
+        // Only warn: the daemon is running, and returning an error would leave it unsupervised.
+        if let Err(error) = warn_if_pools_differ(self.folders, &self.args.pools).await {
+            note(&format!("shoal: {error}"));
+        }
+    }
+}
+
+/// Prints how to reach this daemon, unless other commands would find it by default.
+fn print_host_hint(client: &Client, dirs: &DevDirs) {
+    let socket = dirs.socket();
+    if client.host.resolve().ok() != Some(Host::Socket(socket.clone())) {
+        note(&format!(
+            "Other commands reach it with: export SHOAL_HOST=unix://{}",
+            socket.display()
+        ));
+    }
+}
+
+/// Warns if the requested pools differ from those of the existing cluster, which cannot change.
+async fn warn_if_pools_differ(dirs: &DevDirs, requested: &PoolArgs) -> Result<()> {
+    if requested.flags().is_empty() {
+        return Ok(());
+    }
+    let connection = Connection::open(&Host::Socket(dirs.socket())).await?;
+    let response = connection.control().get_cluster(v1::GetClusterRequest {}).await;
+    let cluster = response.map_err(rpc_error)?.into_inner().cluster;
+    let pools = address_pools(&cluster.and_then(|cluster| cluster.spec).unwrap_or_default())?;
+    if !requested.matches(&pools) {
+        note(&format!(
+            "Its networks get their addresses from {} as before: pools are fixed when a cluster is \
+             created. To change them, remove the cluster and all its data with `shoal dev down \
+             --purge`.",
+            format_pools(&pools)
+        ));
+    }
+    Ok(())
+}
+
+async fn wait_until_ready(dirs: &DevDirs, mut child: Option<&mut Child>) -> Result<()> {
+    let start = Instant::now();
+    let host = Host::Socket(dirs.socket());
+    loop {
+        if let Some(status) = child
+            .as_mut()
+            .map(|child| child.try_wait())
+            .transpose()?
+            .flatten()
+        {
+            return Err(hinted(
+                format!("the daemon exited before it was ready ({status})"),
+                "",
+            ));
+        }
+        let problems = match status(&host).await {
+            Ok(status) if status.ready => return Ok(()),
+            Ok(status) => status.problems.join("; "),
+            Err(error) => error.to_string(),
+        };
+        if start.elapsed() > READY_TIMEOUT {
+            return Err(hinted(
+                format!("the daemon was not ready within {READY_TIMEOUT:?}: {problems}"),
+                format!("Its log is {}; `shoal dev down` stops it.", dirs.log().display()),
+            ));
+        }
+        daemon::poll_delay(start).await;
+    }
+}
+
+/// Waits for a daemon that another process started. Returns `false` if it exits instead.
+async fn wait_for_existing(dirs: &DevDirs, pid: u32) -> Result<bool> {
+    let start = Instant::now();
+    let gone = async {
+        while daemon::running_pid(dirs) == Some(pid) {
+            daemon::poll_delay(start).await;
+        }
+    };
+    tokio::select! {
+        () = gone => Ok(false),
+        ready = wait_until_ready(dirs, None) => ready.map(|()| true),
+    }
+}
+
+async fn status(host: &Host) -> Result<v1::StatusResponse> {
+    let connection = Connection::open(host).await?;
+    let response = connection
+        .bootstrap()
+        .status(v1::StatusRequest {})
+        .await
+        .map_err(rpc_error)?;
+    Ok(response.into_inner())
+}
+
+async fn supervise(dirs: &DevDirs, mut child: Child, mut signals: Endings) -> Result<()> {
+    note("Press Ctrl-C to stop the cluster and its containers.");
+    let ended = async {
+        loop {
+            match child.try_wait() {
+                Ok(None) => tokio::time::sleep(Duration::from_millis(200)).await,
+                done => return done,
+            }
+        }
+    };
+    let status = tokio::select! {
+        ended = ended => Some(ended),
+        _ = signals.next() => None,
+    };
+    match status {
+        Some(ended) => {
+            let status = ended.context("cannot wait for the daemon")?;
+            note(&format!(
+                "shoal: the daemon exited ({}). Its containers are still running; `shoal dev up` \
+                 adopts them.",
+                status.map(|s| s.to_string()).unwrap_or_default()
+            ));
+            Err(Exit(1).into())
+        }
+        None => shut_down(dirs, child).await,
+    }
+}
+
+/// Stops the daemon by its child PID, since it may not have written its PID file yet, then cleans up.
+async fn shut_down(dirs: &DevDirs, mut child: Child) -> Result<()> {
+    if child
+        .try_wait()
+        .context("cannot check the daemon's status")?
+        .is_none()
+    {
+        daemon::end(child.id()).await?;
+        child.wait().context("cannot wait for the daemon")?;
+    }
+    super::down::tear_down(dirs, false, ProcessGroup::Separate).await
+}

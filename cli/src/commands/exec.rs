@@ -1,0 +1,88 @@
+//! `shoal exec`: runs a command in a task's container and forwards its streams, terminal and exit code.
+//!
+//! The command is terminated when the client exits, unless it was started with `--detach`.
+
+use super::{
+    Client,
+    session::{self, SessionEnd, SessionOptions},
+};
+use crate::{
+    complete::{Names, names},
+    failure::usage,
+    spec::Pair,
+    terminal,
+};
+use anyhow::Result;
+use shoal_api::v1::{self, exec_request::Request};
+use std::collections::HashMap;
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct ExecArgs {
+    /// Run the command in the background and discard its output
+    #[arg(short, long, conflicts_with = "interactive")]
+    detach: bool,
+    /// Attach standard input
+    #[arg(short, long)]
+    interactive: bool,
+    /// Allocate a pseudo-TTY
+    #[arg(short, long)]
+    tty: bool,
+    /// Set an environment variable; NAME alone takes the value from the local environment
+    #[arg(short, long, value_name = "NAME=VALUE", value_parser = crate::spec::parse_pair)]
+    env: Vec<Pair>,
+    /// Username or UID (format: <name|uid>[:<group|gid>])
+    #[arg(short, long)]
+    user: Option<String>,
+    /// Working directory inside the container
+    #[arg(short, long, value_name = "DIRECTORY")]
+    workdir: Option<String>,
+    /// Task: SERVICE.SLOT, an ID or an ID prefix
+    #[arg(add = names(Names::Tasks))]
+    task: String,
+    /// Command to run, with its arguments
+    #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
+    command: Vec<String>,
+}
+
+pub(crate) async fn run(client: &Client, args: ExecArgs) -> Result<()> {
+    if args.tty && args.interactive && !terminal::stdin_is_terminal() {
+        return Err(usage("the input is not a terminal: omit -t"));
+    }
+    let connection = client.connect().await?;
+    let local_env = |name: &str| std::env::var(name).ok();
+    let env: HashMap<String, String> = args
+        .env
+        .iter()
+        .filter_map(|pair| {
+            Some((
+                pair.key.clone(),
+                pair.value.clone().or_else(|| local_env(&pair.key))?,
+            ))
+        })
+        .collect();
+    let start = v1::ExecStart {
+        task: args.task.clone(),
+        options: Some(v1::ExecOptions {
+            command: args.command.clone(),
+            env: env.into_iter().collect(),
+            user: args.user.clone(),
+            workdir: args.workdir.clone(),
+            tty: args.tty,
+            stdin: args.interactive,
+            size: args.tty.then(session::size),
+            detach: args.detach,
+        }),
+    };
+    let (sender, outgoing) = session::open(Request::Start(start)).await?;
+    let incoming = session::await_response(connection.exec().run(outgoing)).await?;
+    let options = SessionOptions {
+        interactive: args.interactive,
+        tty: args.tty,
+        detach: None,
+    };
+    match sender.run(incoming, options).await? {
+        SessionEnd::Exited(exit) => session::exit_result(&exit),
+        SessionEnd::Detached => Ok(()),
+        SessionEnd::Interrupted(exit) => Err(exit.into()),
+    }
+}

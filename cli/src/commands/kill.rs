@@ -1,0 +1,42 @@
+//! `shoal kill`: sends a signal to the main process of containers.
+//!
+//! If a service's task exits as a result, the restart policy decides whether it is replaced.
+
+use super::{Client, NodeArg, multi::for_each_name, resolve::ContainerResolver};
+use crate::{
+    complete::{Names, names},
+    response::rpc_error,
+};
+use anyhow::Result;
+use shoal_api::v1;
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct KillArgs {
+    /// Signal to send, by name or number
+    #[arg(short, long, value_name = "SIGNAL", default_value = "KILL")]
+    signal: String,
+    #[command(flatten)]
+    node: NodeArg,
+    /// Containers or tasks: SERVICE.SLOT, an ID or an ID prefix
+    #[arg(required = true, value_name = "CONTAINER", add = names(Names::Tasks))]
+    containers: Vec<String>,
+}
+
+pub(crate) async fn run(client: &Client, args: KillArgs) -> Result<()> {
+    let resolver = ContainerResolver::new(client, args.node).await?;
+    for_each_name(&args.containers, async |name| {
+        kill(&resolver, name, &args.signal).await
+    })
+    .await
+}
+
+async fn kill(resolver: &ContainerResolver, name: &str, signal: &str) -> Result<()> {
+    let target = resolver.resolve(name).await?;
+    let request = v1::ContainerKillRequest {
+        container: target.container,
+        signal: signal.to_owned(),
+    };
+    let killed = target.connection.local().container_kill(request).await;
+    killed.map_err(rpc_error)?;
+    Ok(())
+}

@@ -1,0 +1,347 @@
+//! `shoal logs TASK`, and the options and line formatting that it shares with `service logs`.
+//!
+//! A container's standard error goes to standard error, in order with its standard output.
+
+use super::{Client, now};
+use crate::{
+    complete::{Names, names},
+    failure::usage,
+    output::{note_line, one_line, print_bytes},
+    response::rpc_error,
+    units::{parse_time, rfc3339},
+    view::format_labels,
+};
+use anyhow::{Context, Result};
+use shoal_api::logs::LogReader;
+use shoal_api::v1::{self, logs_request::Of, logs_response::Response, slot::Slot};
+use shoal_core::model::WallTime;
+use std::io::Write;
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct LogsArgs {
+    /// Task ID or ID prefix
+    #[arg(add = names(Names::Tasks))]
+    task: String,
+    #[command(flatten)]
+    options: LogOptions,
+}
+
+// The flags shared by `logs` and `service logs`.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct LogOptions {
+    /// Follow log output
+    #[arg(short, long)]
+    follow: bool,
+    /// Number of lines to show from the end of each task's log, or all
+    #[arg(short = 'n', long, default_value = "all", value_parser = parse_tail)]
+    tail: Tail,
+    /// Show logs since a timestamp (2026-01-02T13:23:37Z) or relative time (42m)
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, now()))]
+    since: Option<WallTime>,
+    /// Show logs until a timestamp or relative time
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, now()))]
+    until: Option<WallTime>,
+    /// Only show lines that match a regular expression; --tail counts matching lines
+    #[arg(long, value_name = "REGEX", value_parser = parse_pattern)]
+    grep: Option<String>,
+    /// Show the container's labels before each line
+    #[arg(long)]
+    details: bool,
+    /// Show timestamps
+    #[arg(short, long)]
+    timestamps: bool,
+    /// Only show standard error
+    #[arg(long)]
+    stderr: bool,
+    /// Only show standard output
+    #[arg(long, conflicts_with = "stderr")]
+    stdout: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Tail(Option<u64>);
+
+fn parse_tail(text: &str) -> Result<Tail, String> {
+    match text {
+        "all" => Ok(Tail(None)),
+        _ => text
+            .parse()
+            .map(|lines| Tail(Some(lines)))
+            .map_err(|_error| format!("expected a number of lines or all, found {text:?}")),
+    }
+}
+
+/// Validates the pattern locally, so that an invalid one is a usage error.
+fn parse_pattern(text: &str) -> Result<String, String> {
+    match shoal_core::log_pattern(text) {
+        Ok(_) => Ok(text.to_owned()),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// Options for the prefix that identifies a line's task.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PrefixOptions {
+    pub(crate) raw: bool,
+    pub(crate) no_task_ids: bool,
+    pub(crate) no_trunc: bool,
+    pub(crate) no_resolve: bool,
+}
+
+pub(crate) async fn run(client: &Client, args: LogsArgs) -> Result<()> {
+    let prefix = PrefixOptions {
+        raw: true,
+        ..PrefixOptions::default()
+    };
+    show(client, Of::Task(args.task), &args.options, prefix).await
+}
+
+impl LogOptions {
+    /// Rejects an empty time range. Called before connecting.
+    pub(crate) fn check(&self) -> Result<()> {
+        match (self.since, self.until) {
+            (Some(since), Some(until)) if since > until => {
+                Err(usage("--until: expected a time after that of --since"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+pub(crate) async fn show(
+    client: &Client,
+    source: Of,
+    options: &LogOptions,
+    prefix: PrefixOptions,
+) -> Result<()> {
+    options.check()?;
+    let connection = client.connect().await?;
+    let request = v1::LogsRequest {
+        of: Some(source),
+        cursors: Default::default(),
+        options: Some(v1::LogOptions {
+            follow: options.follow,
+            tail: options.tail.0,
+            since: options.since.map(|time| time.0),
+            until: options.until.map(|time| time.0),
+            stdout: options.stdout,
+            stderr: options.stderr,
+            grep: options.grep.clone(),
+            details: options.details,
+        }),
+    };
+    let open = |request| {
+        let mut logs = connection.logs();
+        async move { logs.stream(request).await }
+    };
+    let mut reader = LogReader::open(request, open).await.map_err(rpc_error)?;
+    let mut writer = Writer {
+        prefix,
+        timestamps: options.timestamps,
+        width: 0,
+        partial: None,
+    };
+    while let Some(response) = reader.next().await.map_err(rpc_error)? {
+        match response.response {
+            Some(Response::Lines(lines)) => writer.lines(&lines)?,
+            Some(Response::Notice(notice)) => note_line(&format!("shoal: {}", notice.message)),
+            None => {}
+        }
+    }
+    Ok(())
+}
+
+/// Writes log lines with their prefix. A line that arrives in parts is prefixed once.
+struct Writer {
+    prefix: PrefixOptions,
+    timestamps: bool,
+    /// The widest prefix so far, to align the separators.
+    width: usize,
+    /// The task and stream of the last line, if it is incomplete.
+    partial: Option<(String, v1::Stdio)>,
+}
+
+/// Consecutive bytes for one stream.
+#[derive(Debug, PartialEq)]
+struct Segment {
+    stdio: v1::Stdio,
+    bytes: Vec<u8>,
+}
+
+impl Writer {
+    fn lines(&mut self, lines: &v1::TaskLines) -> Result<()> {
+        for segment in self.segments(lines) {
+            if segment.stdio == v1::Stdio::Stderr {
+                let written = std::io::stderr().write_all(&segment.bytes);
+                written.context("cannot write to standard error")?;
+            } else {
+                print_bytes(&segment.bytes)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn segments(&mut self, lines: &v1::TaskLines) -> Vec<Segment> {
+        let mut segments = Vec::new();
+        for line in &lines.lines {
+            self.line(lines, line, &mut segments);
+        }
+        segments
+    }
+
+    fn line(&mut self, lines: &v1::TaskLines, line: &v1::LogLine, segments: &mut Vec<Segment>) {
+        let current = (lines.task.clone(), line.stdio());
+        if self.partial.as_ref() != Some(&current) {
+            if let Some((_, stdio)) = self.partial.take() {
+                buffer_for(segments, stdio).push(b'\n');
+            }
+            let target = buffer_for(segments, line.stdio());
+            if self.timestamps {
+                target.extend(rfc3339(WallTime(line.wall)).as_bytes());
+                target.push(b' ');
+            }
+            if !self.prefix.raw {
+                let name = self.name(lines);
+                self.width = self.width.max(name.chars().count());
+                let width = self.width;
+                target.extend(format!("{name:<width$}    | ").as_bytes());
+            }
+            if !lines.details.is_empty() {
+                // Labels are untrusted text.
+                let details = format_labels(&lines.details);
+                target.extend(format!("{} ", one_line(&details)).as_bytes());
+            }
+        }
+        buffer_for(segments, line.stdio()).extend(&line.data);
+        self.partial = (!line.data.ends_with(b"\n")).then_some(current);
+    }
+
+    /// Returns a prefix such as `web.1.0123456789ab@host`.
+    fn name(&self, lines: &v1::TaskLines) -> String {
+        let slot = match lines.slot.as_ref().and_then(|slot| slot.slot.as_ref()) {
+            Some(Slot::Replica(number)) => number.to_string(),
+            Some(Slot::Node(node)) => crate::view::short_id(node, self.prefix.no_trunc),
+            None => "?".to_owned(),
+        };
+        let task = match self.prefix.no_task_ids {
+            true => String::new(),
+            false => format!(".{}", crate::view::short_id(&lines.task, self.prefix.no_trunc)),
+        };
+        let node = if self.prefix.no_resolve || lines.node_name.is_empty() {
+            &lines.node
+        } else {
+            &lines.node_name
+        };
+        // The host name is untrusted text.
+        one_line(&format!("{}.{slot}{task}@{node}", lines.service_name))
+    }
+}
+
+/// Returns the buffer for the next bytes of `stdio`.
+fn buffer_for(segments: &mut Vec<Segment>, stdio: v1::Stdio) -> &mut Vec<u8> {
+    if segments.last().is_none_or(|segment| segment.stdio != stdio) {
+        let bytes = Vec::new();
+        segments.push(Segment { stdio, bytes });
+    }
+    let last = segments.len() - 1;
+    &mut segments[last].bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use v1::Stdio::{Stderr, Stdout};
+
+    #[test]
+    fn prefixes_each_line_once() {
+        let mut writer = Writer {
+            prefix: PrefixOptions::default(),
+            timestamps: true,
+            width: 0,
+            partial: None,
+        };
+        let lines = |task: &str| v1::TaskLines {
+            task: task.to_owned(),
+            service_name: "web".to_owned(),
+            slot: Some(v1::Slot {
+                slot: Some(Slot::Replica(1)),
+            }),
+            node: "n".to_owned(),
+            node_name: "host".to_owned(),
+            ..v1::TaskLines::default()
+        };
+        let hostile = v1::TaskLines {
+            node_name: "\u{1b}[2J".to_owned(),
+            ..lines("x")
+        };
+        assert_eq!(writer.name(&hostile), "web.1.x@\\u001b[2J");
+        let mut out = Vec::new();
+        for (task, text) in [
+            ("0123456789abcdef", "one\n"),
+            ("x", "par"),
+            ("x", "ted\n"),
+            ("x", "open"),
+            ("y", "two\n"),
+        ] {
+            writer.line(&lines(task), &line(Stdout, text), &mut out);
+        }
+        assert_eq!(
+            to_strings(out),
+            [(
+                Stdout,
+                "1970-01-01T00:00:01Z web.1.0123456789ab@host    | one\n\
+                 1970-01-01T00:00:01Z web.1.x@host               | parted\n\
+                 1970-01-01T00:00:01Z web.1.x@host               | open\n\
+                 1970-01-01T00:00:01Z web.1.y@host               | two\n"
+                    .to_owned()
+            )]
+        );
+    }
+
+    fn line(stdio: v1::Stdio, text: &str) -> v1::LogLine {
+        v1::LogLine {
+            wall: 1_000_000_000,
+            stdio: stdio.into(),
+            data: text.as_bytes().to_vec(),
+        }
+    }
+
+    fn to_strings(segments: Vec<Segment>) -> Vec<(v1::Stdio, String)> {
+        let segments = segments.into_iter();
+        segments
+            .map(|segment| (segment.stdio, String::from_utf8(segment.bytes).unwrap()))
+            .collect()
+    }
+
+    #[test]
+    fn interleaves_stdout_and_stderr_in_order() {
+        let mut writer = Writer {
+            prefix: PrefixOptions {
+                raw: true,
+                ..PrefixOptions::default()
+            },
+            timestamps: false,
+            width: 0,
+            partial: None,
+        };
+        let lines = v1::TaskLines {
+            task: "x".to_owned(),
+            lines: vec![
+                line(Stdout, "asked\n"),
+                line(Stderr, "failed\n"),
+                line(Stderr, "twice\n"),
+                line(Stdout, "so it"),
+                line(Stderr, "ends\n"),
+            ],
+            ..v1::TaskLines::default()
+        };
+        let expect = [
+            (Stdout, "asked\n".to_owned()),
+            (Stderr, "failed\ntwice\n".to_owned()),
+            // The added line feed goes to the stream of the incomplete line.
+            (Stdout, "so it\n".to_owned()),
+            (Stderr, "ends\n".to_owned()),
+        ];
+        assert_eq!(to_strings(writer.segments(&lines)), expect);
+    }
+}

@@ -1,0 +1,87 @@
+//! `shoal network verify`: checks that every node's networking matches the store and that packets get
+//! through.
+//!
+//! Each node compares its kernel state with its network tables and probes the other nodes. This command
+//! compares the containers' addresses with the store.
+
+use super::Client;
+use crate::{
+    commands::{node::list_nodes, service::list_tasks},
+    connect::Connection,
+    failure::Exit,
+    output::print,
+    response::rpc_error,
+    view::{
+        network::verify::{Fault, NodeReport, duplicate_address, missing_addresses, report},
+        node::Summary,
+    },
+};
+use anyhow::Result;
+use futures::{StreamExt, stream};
+use shoal_api::v1;
+use shoal_core::model::NodeState;
+use std::time::Duration;
+
+/// Maximum number of nodes queried concurrently.
+const MAX_CONCURRENT: usize = 32;
+/// Timeout per node. A node with unreachable peers needs two seconds.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(15);
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct VerifyArgs {}
+
+pub(crate) async fn run(client: &Client, _: VerifyArgs) -> Result<()> {
+    let connection = client.connect().await?;
+    let nodes = list_nodes(&connection).await?;
+    let tasks = async || {
+        let request = v1::ListTasksRequest {
+            current_only: true,
+            ..v1::ListTasksRequest::default()
+        };
+        list_tasks(&connection, request).await
+    };
+    let before = tasks().await?;
+    let client_connection = &connection;
+    let responses =
+        stream::iter(&nodes).map(|node| async move { (node, verify_node(client_connection, node).await) });
+    let responses: Vec<_> = responses.buffered(MAX_CONCURRENT).collect().await;
+    // Tasks that started or stopped meanwhile are not faults.
+    let after = tasks().await?;
+    let checked = responses.into_iter().map(|(node, response)| {
+        let mut faults = match response {
+            Ok(response) => {
+                let mut faults = missing_addresses(&node.node.id, [&before, &after], &response.addresses);
+                faults.extend(Fault::from_response(response));
+                faults
+            }
+            Err(reason) => vec![Fault::new(reason, "")],
+        };
+        faults.extend(duplicate_address(node, &nodes));
+        NodeReport {
+            node: node.hostname().to_owned(),
+            faults,
+        }
+    });
+    let checked: Vec<_> = checked.collect();
+    print(&report(&checked))?;
+    match checked.iter().all(|node| node.faults.is_empty()) {
+        true => Ok(()),
+        false => Err(Exit(1).into()),
+    }
+}
+
+async fn verify_node(connection: &Connection, node: &Summary) -> Result<v1::NetworkVerifyResponse, String> {
+    match node.node.status.state {
+        NodeState::Ready => {}
+        NodeState::Down => return Err("the node is down".to_owned()),
+        NodeState::Unknown => return Err("the node is not ready".to_owned()),
+    }
+    let node_connection = connection.clone().for_node(node.node.id.as_str());
+    let mut local = node_connection.map_err(|error| error.to_string())?.local();
+    let response = local.network_verify(v1::NetworkVerifyRequest {});
+    match tokio::time::timeout(VERIFY_TIMEOUT, response).await {
+        Ok(Ok(response)) => Ok(response.into_inner()),
+        Ok(Err(status)) => Err(format!("the request failed: {}", rpc_error(status))),
+        Err(_elapsed) => Err(format!("the node did not respond within {VERIFY_TIMEOUT:?}")),
+    }
+}

@@ -1,0 +1,101 @@
+//! Resolves the node of a container: the one given with `--node`, else its task's node, else the connected
+//! node.
+//!
+//! Used by commands that a node executes itself. They work without a manager for containers on the connected
+//! node.
+
+use super::{Client, NodeArg};
+use crate::{connect::Connection, failure::hinted, response::rpc_error};
+use anyhow::{Context, Result};
+use shoal_api::{
+    convert::error_details,
+    v1::{self, ErrorCode},
+};
+
+/// Resolves container references for one command.
+#[derive(Debug)]
+pub(crate) struct ContainerResolver {
+    connection: Connection,
+    /// The ID of the connected node, or `None` if the user gave `--node`.
+    local_node: Option<String>,
+}
+
+/// A container and a connection to its node.
+#[derive(Clone, Debug)]
+pub(crate) struct ContainerTarget {
+    /// A connection whose `local()` calls go to the container's node.
+    pub(crate) connection: Connection,
+    /// The node's ID, or empty for the default node.
+    pub(crate) node: String,
+    /// The reference under which the node knows the container.
+    pub(crate) container: String,
+}
+
+impl ContainerResolver {
+    pub(crate) async fn new(client: &Client, node: NodeArg) -> Result<Self> {
+        let is_named = node.node.is_some();
+        let connection = node.apply_to(client).connect().await?;
+        let local_node = match is_named {
+            true => None,
+            false => {
+                let info = connection.local().info(v1::InfoRequest {}).await;
+                Some(info.map_err(rpc_error)?.into_inner().node_id)
+            }
+        };
+        Ok(Self {
+            connection,
+            local_node,
+        })
+    }
+
+    /// Returns the connection to the default node.
+    pub(crate) fn default_connection(&self) -> &Connection {
+        &self.connection
+    }
+
+    pub(crate) async fn resolve(&self, reference: &str) -> Result<ContainerTarget> {
+        let default_target = ContainerTarget {
+            connection: self.connection.clone(),
+            node: String::new(),
+            container: reference.to_owned(),
+        };
+        let Some(local_node) = &self.local_node else {
+            return Ok(default_target);
+        };
+        let request = v1::GetTaskRequest {
+            reference: reference.to_owned(),
+        };
+        let response = match self.connection.control().get_task(request).await {
+            Ok(response) => response.into_inner(),
+            // No such task, or no manager is available: the node may still have the container.
+            Err(status)
+                if matches!(
+                    error_details(&status).code(),
+                    ErrorCode::NotFound | ErrorCode::Unavailable
+                ) =>
+            {
+                return Ok(default_target);
+            }
+            Err(status) => return Err(rpc_error(status)),
+        };
+        let task = response.task.and_then(|summary| summary.task);
+        let task = task.context("the manager sent no task")?;
+        let Some(node) = task.node else {
+            return Err(hinted(
+                format!("task {} has no container yet: it waits for a node", task.id),
+                "`shoal service why` shows what it is waiting for.",
+            ));
+        };
+        if node == *local_node {
+            return Ok(ContainerTarget {
+                container: task.id,
+                ..default_target
+            });
+        }
+        Ok(ContainerTarget {
+            connection: self.connection.clone().for_node(&node)?,
+            node,
+            container: task.id,
+        })
+    }
+}

@@ -1,0 +1,113 @@
+//! `shoal service …`.
+//!
+//! A service is identified by name, ID or ID prefix.
+
+mod create;
+mod history;
+mod inspect;
+mod logs;
+mod ls;
+mod pause;
+mod ps;
+mod rm;
+mod rollback;
+mod scale;
+mod update;
+mod why;
+
+#[cfg(test)]
+pub(crate) use create::tests::parse_spec;
+pub(crate) use ls::{FILTERS, list_services, matches};
+pub(crate) use pause::pause_or_resume;
+pub(crate) use ps::{TaskListArgs, list_tasks};
+pub(crate) use update::get_service;
+
+use super::Client;
+use anyhow::Result;
+
+#[derive(Clone, Debug, clap::Subcommand)]
+#[command(defer = true)]
+pub(crate) enum ServiceCommand {
+    /// Create a service
+    Create(Box<create::CreateArgs>),
+    /// List services
+    #[command(visible_alias = "list")]
+    Ls(ls::LsArgs),
+    /// List the tasks of one or more services
+    Ps(ps::PsArgs),
+    /// Display detailed information on one or more services
+    Inspect(inspect::InspectArgs),
+    /// Update a service
+    Update(Box<update::UpdateArgs>),
+    /// Revert a service to its last working revision, or to a given one
+    Rollback(rollback::RollbackArgs),
+    /// List the revisions of a service
+    History(history::HistoryArgs),
+    /// Pause the rolling update of a service
+    Pause(pause::PauseArgs),
+    /// Resume the paused rolling update of a service
+    Resume(pause::ResumeArgs),
+    /// Scale one or more replicated services
+    Scale(scale::ScaleArgs),
+    /// Fetch the logs of a service or task
+    Logs(logs::LogsArgs),
+    /// Remove one or more services
+    #[command(visible_alias = "remove")]
+    Rm(rm::RmArgs),
+    /// Show what a service is waiting for, and who needs to act
+    Why(why::WhyArgs),
+}
+
+pub(crate) async fn run(client: &Client, command: ServiceCommand) -> Result<()> {
+    match command {
+        ServiceCommand::Create(args) => create::run(client, *args).await,
+        ServiceCommand::Ls(args) => ls::run(client, args).await,
+        ServiceCommand::Ps(args) => ps::run(client, args).await,
+        ServiceCommand::Inspect(args) => inspect::run(client, args).await,
+        ServiceCommand::Update(args) => Box::pin(update::run(client, *args)).await,
+        ServiceCommand::Rollback(args) => rollback::run(client, args).await,
+        ServiceCommand::History(args) => history::run(client, args).await,
+        ServiceCommand::Scale(args) => scale::run(client, args).await,
+        ServiceCommand::Logs(args) => logs::run(client, args).await,
+        ServiceCommand::Pause(args) => pause::pause(client, args).await,
+        ServiceCommand::Resume(args) => pause::resume(client, args).await,
+        ServiceCommand::Rm(args) => rm::run(client, args).await,
+        ServiceCommand::Why(args) => why::run(client, args).await,
+    }
+}
+
+// The flags of commands that start a rollout.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct WaitArgs {
+    /// Exit immediately instead of waiting for the service to converge
+    #[arg(short, long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true", hide_default_value = true, action = clap::ArgAction::Set)]
+    pub(crate) detach: bool,
+    /// Suppress progress output
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
+}
+
+impl WaitArgs {
+    /// Waits for the services with these IDs to converge, unless `--detach` was given.
+    pub(crate) async fn wait(
+        self,
+        connection: &crate::connect::Connection,
+        services: Vec<String>,
+    ) -> Result<()> {
+        if self.detach || services.is_empty() {
+            return Ok(());
+        }
+        let follow = crate::progress::FollowOptions {
+            services,
+            quiet: self.quiet,
+        };
+        crate::progress::follow(connection, follow).await
+    }
+}
+
+/// Prints the warnings in a manager's response.
+pub(crate) fn print_warnings(warnings: &[String]) {
+    for warning in warnings {
+        crate::output::note_line(&format!("shoal: warning: {warning}"));
+    }
+}

@@ -1,0 +1,63 @@
+//! `shoal stack …`.
+//!
+//! Only `deploy` and `config` read Compose files; the other commands identify stacks by name.
+
+mod build;
+mod config;
+mod deploy;
+mod history;
+mod ls;
+mod pause;
+mod project;
+mod ps;
+mod rm;
+mod rollback;
+mod services;
+
+pub(crate) use ls::list_stacks;
+
+use super::Client;
+use anyhow::Result;
+
+#[derive(Clone, Debug, clap::Subcommand)]
+#[command(defer = true)]
+pub(crate) enum StackCommand {
+    /// Deploy a new stack or update an existing one from a Compose file
+    #[command(visible_alias = "up")]
+    Deploy(deploy::DeployArgs),
+    /// List stacks
+    #[command(visible_alias = "list")]
+    Ls(ls::LsArgs),
+    /// List the services of a stack
+    Services(services::ServicesArgs),
+    /// List the tasks of a stack
+    Ps(ps::PsArgs),
+    /// Print the final Compose file, after merging and interpolation
+    Config(config::ConfigArgs),
+    /// List the revisions of a stack
+    History(history::HistoryArgs),
+    /// Revert a stack to the revision before the last deploy, or to a given one
+    Rollback(rollback::RollbackArgs),
+    /// Pause the rolling updates of a stack
+    Pause(pause::PauseArgs),
+    /// Resume the paused rolling updates of a stack
+    Resume(pause::ResumeArgs),
+    /// Remove one or more stacks
+    #[command(visible_aliases = ["remove", "down"])]
+    Rm(rm::RmArgs),
+}
+
+pub(crate) async fn run(client: &Client, command: StackCommand) -> Result<()> {
+    match command {
+        StackCommand::Deploy(args) => deploy::run(client, args).await,
+        StackCommand::Ls(args) => ls::run(client, args).await,
+        StackCommand::Services(args) => services::run(client, args).await,
+        StackCommand::Ps(args) => ps::run(client, args).await,
+        StackCommand::Config(args) => config::run(&args),
+        StackCommand::History(args) => history::run(client, args).await,
+        StackCommand::Rollback(args) => rollback::run(client, args).await,
+        StackCommand::Pause(args) => pause::pause(client, args).await,
+        StackCommand::Resume(args) => pause::resume(client, args).await,
+        StackCommand::Rm(args) => rm::run(client, args).await,
+    }
+}

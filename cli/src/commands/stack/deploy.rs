@@ -1,0 +1,189 @@
+//! `shoal stack deploy`: creates or updates a stack from Compose files in one transaction.
+//!
+//! The manager computes the changes; `--plan` prints them without applying them. Existing networks are never
+//! modified.
+
+use super::{
+    Client,
+    project::{self, Policy},
+};
+use crate::{
+    commands::{
+        request_id,
+        service::{WaitArgs, print_warnings},
+    },
+    complete::{Names, names},
+    compose_files::{ComposeArgs, StackName},
+    connect::Connection,
+    output::print,
+    registry_login,
+    response::rpc_error,
+};
+use anyhow::{Context, Result};
+use shoal_api::v1::{self, StackAction};
+use shoal_core::model::is_project_image;
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct DeployArgs {
+    #[command(flatten)]
+    compose: ComposeArgs,
+    /// Remove services that are not in the Compose file any more
+    #[arg(long)]
+    prune: bool,
+    /// Build the images of all services with `build:`, even if the node or a registry has them
+    #[arg(long)]
+    build: bool,
+    /// Show the changes without applying them
+    #[arg(long)]
+    plan: bool,
+    /// Query the registry to resolve image digests: always, only for changed images, or never
+    #[arg(long, default_value = "always", value_parser = ["always", "changed", "never"])]
+    resolve_image: String,
+    /// Send registry credentials to the cluster, so that nodes can pull the images
+    #[arg(long)]
+    with_registry_auth: bool,
+    /// Treat relative bind mounts as paths on the nodes, and upload no project files
+    #[arg(long)]
+    host_paths: bool,
+    /// Also upload files and read-only directories that the running stack mounts as host paths or data
+    #[arg(long, conflicts_with = "host_paths")]
+    ship_files: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
+    /// Stack name (default: the Compose file's `name`)
+    #[arg(add = names(Names::Stacks))]
+    stack: Option<String>,
+}
+
+pub(crate) async fn run(client: &Client, args: DeployArgs) -> Result<()> {
+    let name = StackName {
+        explicit: args.stack.as_deref(),
+        fallback: None,
+    };
+    let loaded = args.compose.load(name, false)?;
+    let mut spec = loaded.stack.context("the compose file gave no stack")?;
+    let connection = client.connect().await?;
+    // Build for a plan too: whether a service changes depends on its image.
+    super::build::build_images(&connection, loaded.builds, &loaded.never_pulled, args.build).await?;
+    super::build::pin_never_pulled(&connection, &mut spec, &loaded.never_pulled).await?;
+    let binds = project::BindOptions {
+        dir: &loaded.project_dir,
+        relative: &loaded.project_binds,
+        policy: match (args.host_paths, args.ship_files) {
+            (true, _) => Policy::Host,
+            (_, true) => Policy::Ship,
+            _ => Policy::Auto,
+        },
+        plan: args.plan,
+    };
+    let binds = project::prepare(&connection, &mut spec, binds).await?;
+    // A plan changes nothing, including the credentials stored in the cluster.
+    if args.with_registry_auth && !args.plan {
+        let services = spec.services.values();
+        let images = services.flat_map(|service| service.task.container.images());
+        let images = images
+            .map(|(image, _)| image)
+            .filter(|image| !is_project_image(image));
+        registry_login::send_to_cluster(&connection, images).await?;
+    }
+    let request = v1::DeployStackRequest {
+        spec: Some(spec.into()),
+        prune: args.prune,
+        plan: args.plan,
+        request_id: request_id(),
+        no_resolve_image: args.resolve_image == "never",
+        resolve_changed_images: args.resolve_image == "changed",
+    };
+    let response = connection
+        .control()
+        .deploy_stack(request)
+        .await
+        .map_err(rpc_error)?
+        .into_inner();
+    print(&binds)?;
+    report(&connection, response, args.plan, args.wait).await
+}
+
+/// Prints the changes of a deploy and, unless it is a plan, waits for its services.
+pub(super) async fn report(
+    connection: &Connection,
+    response: v1::DeployStackResponse,
+    plan: bool,
+    wait: WaitArgs,
+) -> Result<()> {
+    print_warnings(&response.warnings);
+    print(&describe(&response, plan))?;
+    let remaining = response
+        .changes
+        .into_iter()
+        .filter(|change| change.action() != StackAction::Remove);
+    let ids: Vec<_> = remaining.filter_map(|change| change.service_id).collect();
+    if plan {
+        Ok(())
+    } else {
+        wait.wait(connection, ids).await
+    }
+}
+
+/// Formats one line per network and service, each followed by its differences.
+fn describe(response: &v1::DeployStackResponse, plan: bool) -> String {
+    let mut text = String::new();
+    for change in &response.networks {
+        let subject = format!("network {}", change.network);
+        describe_one(&mut text, change.action(), plan, (&subject, &change.details));
+    }
+    for change in &response.changes {
+        let subject = format!("service {}", change.service);
+        describe_one(&mut text, change.action(), plan, (&subject, &change.details));
+    }
+    text
+}
+
+fn describe_one(text: &mut String, action: StackAction, plan: bool, (subject, details): (&str, &[String])) {
+    let verb = match (action, plan) {
+        (StackAction::Create, false) => "Creating",
+        (StackAction::Update, false) => "Updating",
+        (StackAction::Remove, false) => "Removing",
+        (StackAction::Keep | StackAction::Unspecified, false) => "Keeping",
+        (StackAction::Create, true) => "Would create",
+        (StackAction::Update, true) => "Would update",
+        (StackAction::Remove, true) => "Would remove",
+        (StackAction::Keep | StackAction::Unspecified, true) => "Would keep",
+    };
+    text.push_str(&format!("{verb} {subject}\n"));
+    for detail in details {
+        text.push_str(&format!("    {}\n", crate::output::one_line(detail)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn describes_changes() {
+        let change = |service: &str, action: StackAction, details: &[&str]| v1::StackChange {
+            service: service.to_owned(),
+            action: action.into(),
+            details: details.iter().map(|detail| (*detail).to_owned()).collect(),
+            ..v1::StackChange::default()
+        };
+        let response = v1::DeployStackResponse {
+            changes: vec![
+                change("app_web", StackAction::Update, &["image: a -> b"]),
+                change("app_db", StackAction::Keep, &[]),
+            ],
+            networks: vec![v1::StackNetworkChange {
+                network: "app_default".to_owned(),
+                action: StackAction::Create.into(),
+                ..v1::StackNetworkChange::default()
+            }],
+            ..v1::DeployStackResponse::default()
+        };
+        assert_eq!(
+            describe(&response, false),
+            "Creating network app_default\nUpdating service app_web\n    image: a -> b\nKeeping service app_db\n"
+        );
+        assert!(describe(&response, true).contains("\nWould update service app_web\n"));
+    }
+}

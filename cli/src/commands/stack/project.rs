@@ -1,0 +1,275 @@
+//! Makes a Compose project's files and data directories available on a cluster whose nodes lack them.
+//!
+//! `binds` decides how each relative bind is handled, `mounts` rewrites the stack's spec accordingly, and
+//! this module uploads the files and marks the data directories on their nodes.
+
+mod binds;
+mod mounts;
+mod report;
+mod ship;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+pub(super) use binds::Policy;
+
+use crate::{
+    commands::{node::list_nodes, service::list_tasks},
+    connect::Connection,
+    output::note,
+    response::{rpc_error, service_summary},
+};
+use anyhow::{Context, Result};
+use binds::{BindPlan, Cluster, PathKind, Project, Source};
+use ship::Shipper;
+use shoal_api::{
+    convert::error_details,
+    v1::{self, ErrorCode, HostPathAction},
+};
+use shoal_core::{
+    host_paths,
+    model::{ContainerSpec, HostPath, MAX_HOST_PATHS, NodeId, NodeState, StackSpec},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+use tokio::time::{sleep, timeout};
+
+/// The first log entry version in which managers store project files and track the nodes' host paths.
+const PROJECT_FILES_VERSION: u32 = 12;
+
+/// Timeout and poll interval for a node's report of a directory to reach the store.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+const REPORT_POLL: Duration = Duration::from_millis(20);
+
+/// The inputs of a deploy that affect its binds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BindOptions<'a> {
+    /// The project directory.
+    pub(super) dir: &'a str,
+    /// The absolute sources of the binds that were written as relative paths.
+    pub(super) relative: &'a BTreeSet<String>,
+    pub(super) policy: Policy,
+    /// Whether this is a dry run that uploads and changes nothing.
+    pub(super) plan: bool,
+}
+
+/// Rewrites the binds of `stack`. Returns one line per bind that describes the result.
+pub(super) async fn prepare(
+    connection: &Connection,
+    stack: &mut StackSpec,
+    request: BindOptions<'_>,
+) -> Result<String> {
+    let mut project = Project {
+        dir: request.dir.to_owned(),
+        sources: sources(stack, request.relative),
+    };
+    if project.sources.is_empty() {
+        return Ok(report::absolute_binds(stack, &project));
+    }
+    let cluster = fetch_cluster(connection, &stack.name).await?;
+    let is_supported = cluster.nodes.iter().all(|node| {
+        let manager = node.manager.as_ref();
+        manager.is_none_or(|manager| manager.entry_version >= PROJECT_FILES_VERSION)
+    });
+    let policy = if is_supported {
+        request.policy
+    } else {
+        Policy::OldCluster
+    };
+    if !cluster.is_one_machine() && matches!(policy, Policy::Auto | Policy::Ship) {
+        find_network_paths(connection, &mut project).await?;
+    }
+    let plans = binds::decide(stack, &project, &cluster, policy);
+    let images = Shipper::new(connection, &cluster, request.plan)
+        .send(stack, &project, &plans)
+        .await?;
+    if is_supported && !request.plan && cluster.nodes.len() > 1 {
+        hold_data_dirs(connection, stack, &cluster, &plans).await?;
+    }
+    let lines = report::project_binds(stack, &project, (&plans, &images), &cluster);
+    let lines = lines + &report::absolute_binds(stack, &project);
+    mounts::rewrite(stack, &project, &plans, &images);
+    Ok(lines)
+}
+
+/// Returns the project paths that the stack binds, with their local file types.
+fn sources(stack: &StackSpec, relative: &BTreeSet<String>) -> BTreeMap<String, Source> {
+    let containers = stack.services.values().map(|service| &service.task.container);
+    let bound: BTreeSet<&String> = containers
+        .flat_map(host_paths::binds)
+        .map(|(path, _)| path)
+        .collect();
+    let source = |path: &String| Source {
+        kind: PathKind::detect(path),
+        on_network: false,
+    };
+    let paths = relative.iter().filter(|path| bound.contains(path));
+    paths.map(|path| (path.clone(), source(path))).collect()
+}
+
+async fn fetch_cluster(connection: &Connection, stack: &str) -> Result<Cluster> {
+    let nodes = list_nodes(connection).await?;
+    Ok(Cluster {
+        is_remote: connection.is_remote(),
+        local_node: nodes
+            .iter()
+            .find(|summary| summary.is_self)
+            .map(|summary| summary.node.id.clone()),
+        nodes: nodes.into_iter().map(|summary| summary.node).collect(),
+        running: running_containers(connection, stack).await?,
+    })
+}
+
+/// Returns the container specs of the stack's deployed services, by their names in the Compose file.
+async fn running_containers(connection: &Connection, stack: &str) -> Result<BTreeMap<String, ContainerSpec>> {
+    let request = v1::GetStackRequest {
+        reference: stack.to_owned(),
+    };
+    let services = match connection.control().get_stack(request).await {
+        Ok(response) => response.into_inner().services,
+        Err(status) if error_details(&status).code() == ErrorCode::NotFound => Vec::new(),
+        Err(status) => return Err(rpc_error(status)),
+    };
+    let mut containers = BTreeMap::new();
+    for summary in services {
+        let spec = service_summary(summary)?.service.spec;
+        if let Some(name) = spec.name.strip_prefix(&format!("{stack}_")) {
+            containers.insert(name.to_owned(), spec.task.container);
+        }
+    }
+    Ok(containers)
+}
+
+/// Marks the sources that the manager sees on a network file system. A missing source counts if the project
+/// directory exists there.
+async fn find_network_paths(connection: &Connection, project: &mut Project) -> Result<()> {
+    let paths = [&project.dir]
+        .into_iter()
+        .chain(project.sources.keys())
+        .cloned()
+        .collect();
+    let statuses = inspect_host_paths(connection, paths, HostPathAction::Unspecified).await?;
+    let is_shared =
+        |status: &v1::HostPathStatus| status.on_network && status.state() != v1::HostPath::Missing;
+    let has_project = statuses.first().is_some_and(is_shared);
+    for (source, status) in project.sources.values_mut().zip(statuses.iter().skip(1)) {
+        source.on_network = is_shared(status) || (has_project && status.on_network);
+    }
+    Ok(())
+}
+
+async fn inspect_host_paths(
+    connection: &Connection,
+    paths: Vec<String>,
+    action: HostPathAction,
+) -> Result<Vec<v1::HostPathStatus>> {
+    let mut statuses = Vec::new();
+    for paths in paths.chunks(MAX_HOST_PATHS) {
+        let request = v1::HostPathsInspectRequest {
+            paths: paths.to_vec(),
+            action: action.into(),
+        };
+        let response = connection.local().host_paths_inspect(request).await;
+        statuses.extend(response.map_err(rpc_error)?.into_inner().paths);
+    }
+    Ok(statuses)
+}
+
+/// Marks data directories on their nodes: new ones on this node, and those of a running stack on the nodes of
+/// its tasks.
+async fn hold_data_dirs(
+    connection: &Connection,
+    stack: &StackSpec,
+    cluster: &Cluster,
+    plans: &BTreeMap<String, BindPlan>,
+) -> Result<()> {
+    let mut held = Vec::new();
+    let mut mark = async |node: &NodeId, paths: Vec<String>, action| -> Result<()> {
+        let connection = connection.clone().for_node(node.as_str())?;
+        let statuses = inspect_host_paths(&connection, paths.clone(), action).await?;
+        let marked = paths
+            .into_iter()
+            .zip(statuses)
+            .filter(|(_, status)| status.state() >= v1::HostPath::Held);
+        held.extend(marked.map(|(path, _)| (node.clone(), path)));
+        Ok(())
+    };
+    let claimed = plans
+        .iter()
+        .filter(|(_, bind_plan)| **bind_plan == BindPlan::LocalData);
+    let claimed: Vec<String> = claimed.map(|(path, _)| path.clone()).collect();
+    if let Some(local_node) = &cluster.local_node {
+        let marked = mark(local_node, claimed, HostPathAction::Claim).await;
+        marked.context("cannot prepare the project's data directories")?;
+    }
+    for (node, paths) in unheld_data_dirs(connection, stack, cluster, plans).await? {
+        if let Err(error) = mark(&node, paths.into_iter().collect(), HostPathAction::Hold).await {
+            note(&format!(
+                "warning: cannot mark the data directories on node {}: {error:#}",
+                cluster.node_name(&node)
+            ));
+        }
+    }
+    let Ok(reported) = timeout(REPORT_TIMEOUT, await_reports(connection, &held)).await else {
+        note("warning: the cluster has not recorded the nodes of the data directories yet");
+        return Ok(());
+    };
+    reported
+}
+
+/// Returns, by node, the running stack's data directories that are not marked as held yet.
+async fn unheld_data_dirs(
+    connection: &Connection,
+    stack: &StackSpec,
+    cluster: &Cluster,
+    plans: &BTreeMap<String, BindPlan>,
+) -> Result<BTreeMap<NodeId, BTreeSet<String>>> {
+    let data_paths = plans.values().filter_map(|bind_plan| match bind_plan {
+        BindPlan::Existing { path, is_data: true } => Some(path),
+        _ => None,
+    });
+    let data_paths: BTreeSet<&String> = data_paths.collect();
+    let mut dirs: BTreeMap<NodeId, BTreeSet<String>> = BTreeMap::new();
+    if data_paths.is_empty() {
+        return Ok(dirs);
+    }
+    let request = v1::ListTasksRequest {
+        stack: stack.name.clone(),
+        current_only: true,
+        ..v1::ListTasksRequest::default()
+    };
+    let nodes: BTreeMap<_, _> = cluster.nodes.iter().map(|node| (&node.id, node)).collect();
+    for summary in list_tasks(connection, request).await? {
+        let name = summary.service_name.strip_prefix(&format!("{}_", stack.name));
+        let container = name.and_then(|name| cluster.running.get(name));
+        let node = summary.task.node.as_ref().and_then(|id| nodes.get(id));
+        let (Some(container), Some(node)) = (
+            container,
+            node.filter(|node| node.status.state == NodeState::Ready),
+        ) else {
+            continue;
+        };
+        for (path, _) in host_paths::binds(container) {
+            if data_paths.contains(path) && host_paths::state(node, path) < Some(HostPath::Held) {
+                dirs.entry(node.id.clone()).or_default().insert(path.clone());
+            }
+        }
+    }
+    Ok(dirs)
+}
+
+/// Waits until the scheduler can see that each directory is held on its node.
+async fn await_reports(connection: &Connection, held: &[(NodeId, String)]) -> Result<()> {
+    let mut pending = held.to_vec();
+    while !pending.is_empty() {
+        for summary in list_nodes(connection).await? {
+            let node = &summary.node;
+            pending
+                .retain(|(id, path)| *id != node.id || host_paths::state(node, path) < Some(HostPath::Held));
+        }
+        sleep(REPORT_POLL).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,394 @@
+//! Decides how each relative bind of a project is handled.
+//!
+//! A deploy never moves data: a directory that the cluster already has, as a host path or as a volume, keeps
+//! that form.
+
+use sha2::{Digest as _, Sha256};
+use shoal_core::{
+    constraint, host_paths,
+    model::{
+        Availability, ContainerSpec, HostPath, Mount, MountSource, Node, NodeId, Propagation, ServiceSpec,
+        StackSpec,
+    },
+};
+use std::{collections::BTreeMap, fs, io, path::Path};
+
+/// Maximum number of characters of a directory's path used in its volume's name.
+const MAX_NAME_CHARS: usize = 64;
+
+/// How project binds are treated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Policy {
+    Auto,
+    /// `--host-paths`.
+    Host,
+    /// `--ship-files`: also ships the files and read-only directories that a running stack has as host paths
+    /// or data.
+    Ship,
+    /// At least one manager does not support project files yet.
+    OldCluster,
+}
+
+/// The file type of a local path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PathKind {
+    File,
+    Dir,
+    Missing,
+    /// A socket, pipe or device.
+    Special,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Source {
+    pub(super) kind: PathKind,
+    /// Whether the manager sees the path on a network file system.
+    pub(super) on_network: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Project {
+    pub(super) dir: String,
+    /// The bind sources, by absolute path.
+    pub(super) sources: BTreeMap<String, Source>,
+}
+
+#[derive(Debug)]
+pub(super) struct Cluster {
+    pub(super) is_remote: bool,
+    /// The connected node.
+    pub(super) local_node: Option<NodeId>,
+    pub(super) nodes: Vec<Node>,
+    /// The deployed services of the stack, by their names in the Compose file.
+    pub(super) running: BTreeMap<String, ContainerSpec>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum BindPlan {
+    /// Remains a host path on the nodes, for the given reason.
+    Host(String),
+    /// Keeps the host path that the running stack uses.
+    Existing {
+        path: String,
+        is_data: bool,
+    },
+    /// Remains on this machine, which is a node, and pins its tasks there.
+    LocalData,
+    /// Becomes the volume for the directory `root`, or a subpath of it.
+    Volume {
+        root: String,
+    },
+    Shipped,
+}
+
+/// The mounts of each path, with the names of their services.
+type Uses<'a> = BTreeMap<&'a str, Vec<(&'a String, &'a ServiceSpec, &'a Mount)>>;
+
+/// Returns the plan for each source of the project.
+pub(super) fn decide(
+    stack: &StackSpec,
+    project: &Project,
+    cluster: &Cluster,
+    policy: Policy,
+) -> BTreeMap<String, BindPlan> {
+    let mut uses = Uses::new();
+    for (name, service) in &stack.services {
+        for mount in &service.task.container.mounts {
+            if let MountSource::Bind { path, .. } = &mount.source {
+                uses.entry(path).or_default().push((name, service, mount));
+            }
+        }
+    }
+    let mut decider = Decider {
+        stack: &stack.name,
+        project,
+        cluster,
+        policy,
+        uses,
+        plans: BTreeMap::new(),
+    };
+    // A directory sorts before its contents, so parents are decided first.
+    for (path, source) in &project.sources {
+        let plan = decider.plan_for(path, *source);
+        decider.plans.insert(path.clone(), plan);
+    }
+    decider.plans
+}
+
+/// Returns the entries of `map` whose paths are strictly below `dir`.
+pub(super) fn descendants<'a, T>(
+    map: &'a BTreeMap<String, T>,
+    dir: &str,
+) -> impl Iterator<Item = (&'a String, &'a T)> + use<'a, T> {
+    let prefix = format!("{}/", dir.trim_end_matches('/'));
+    let rest = map.range(prefix.clone()..);
+    rest.take_while(move |(path, _)| path.starts_with(&prefix))
+}
+
+impl PathKind {
+    pub(super) fn detect(path: &str) -> Self {
+        match fs::metadata(path) {
+            Ok(metadata) if metadata.is_file() => Self::File,
+            Ok(metadata) if !metadata.is_dir() => Self::Special,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Self::Missing,
+            // Any other error is reported later, if the path has to be read.
+            Ok(_) | Err(_) => Self::Dir,
+        }
+    }
+}
+
+impl Project {
+    /// Returns the path as written in a Compose file: `./data`, `../shared` or `.`.
+    pub(super) fn relative(&self, path: &str) -> String {
+        let mut dirs = Path::new(&self.dir).ancestors().enumerate();
+        let found = dirs.find_map(|(up, dir)| Some((up, Path::new(path).strip_prefix(dir).ok()?)));
+        let Some((up, rest)) = found else {
+            return path.to_owned();
+        };
+        let start = if up == 0 {
+            "./".to_owned()
+        } else {
+            "../".repeat(up)
+        };
+        format!("{start}{}", rest.display())
+            .trim_end_matches('/')
+            .to_owned()
+    }
+
+    /// Returns the volume name for a data directory. It does not depend on where the project is checked out.
+    pub(super) fn volume_name(&self, stack: &str, dir: &str) -> String {
+        let relative = self.relative(dir);
+        let plain = relative.strip_prefix("./").unwrap_or(&relative);
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '-';
+        let readable: String = plain
+            .chars()
+            .map(|c| if is_plain(c) { c } else { '_' })
+            .take(MAX_NAME_CHARS)
+            .collect();
+        if plain.len() <= MAX_NAME_CHARS && plain.chars().all(is_plain) {
+            return format!("{stack}_project_{readable}");
+        }
+        let hash = format!("{:x}", Sha256::digest(&relative));
+        format!("{stack}_project_{readable}.{hash:.8}")
+    }
+}
+
+impl Cluster {
+    /// Returns whether the client runs on the cluster's only node.
+    pub(super) fn is_one_machine(&self) -> bool {
+        !self.is_remote && self.nodes.len() == 1
+    }
+
+    pub(super) fn node_name(&self, id: &NodeId) -> String {
+        let node = self.nodes.iter().find(|node| node.id == *id);
+        let described = node.and_then(|node| node.description.as_ref());
+        described.map_or_else(|| id.to_string(), |described| described.hostname.clone())
+    }
+
+    /// Returns a node that has the volume.
+    pub(super) fn node_with_volume(&self, name: &str) -> Option<&Node> {
+        let has = |node: &&Node| {
+            node.description
+                .as_ref()
+                .is_some_and(|it| it.volumes.contains(name))
+        };
+        self.nodes.iter().find(has)
+    }
+
+    /// Returns a mount of the volume in the running stack.
+    pub(super) fn mount_of_volume(&self, volume: &str) -> Option<&MountSource> {
+        let mut sources = self
+            .running
+            .values()
+            .flat_map(|it| &it.mounts)
+            .map(|mount| &mount.source);
+        sources
+            .find(|source| matches!(source, MountSource::Volume { name: Some(name), .. } if name == volume))
+    }
+}
+
+struct Decider<'a> {
+    stack: &'a str,
+    project: &'a Project,
+    cluster: &'a Cluster,
+    policy: Policy,
+    uses: Uses<'a>,
+    plans: BTreeMap<String, BindPlan>,
+}
+
+impl Decider<'_> {
+    fn plan_for(&self, path: &str, source: Source) -> BindPlan {
+        let host = |reason: &str| BindPlan::Host(reason.to_owned());
+        match self.policy {
+            Policy::Host => {
+                let volume = self
+                    .existing_volume(path)
+                    .map(|root| self.project.volume_name(self.stack, root));
+                return match volume.filter(|_| source.kind != PathKind::File) {
+                    Some(name) => host(&format!(
+                        "--host-paths; warning: its data is in volume {name}, which is not mounted"
+                    )),
+                    None => host("--host-paths"),
+                };
+            }
+            Policy::OldCluster => return host("project files are shipped once all managers are upgraded"),
+            Policy::Auto | Policy::Ship => {}
+        }
+        let may_be_dir = matches!(source.kind, PathKind::Dir | PathKind::Missing);
+        let parent = self.data_above(path).filter(|_| may_be_dir);
+        let is_data = parent.is_some() || self.is_written(path, source.kind);
+        let existing = self.running_path(path, is_data);
+        if let Some(existing) = existing.filter(|_| is_data || self.policy == Policy::Auto)
+            && !(self.cluster.is_one_machine() && existing == path)
+        {
+            let path = existing.to_owned();
+            return BindPlan::Existing { path, is_data };
+        }
+        // Data remains data after its last writer is removed, unless the user passes `--ship-files`.
+        let was_data = may_be_dir && self.policy == Policy::Auto && !self.runs_shipped(path);
+        if let Some(root) = self
+            .existing_volume(path)
+            .filter(|_| (is_data || was_data) && existing.is_none())
+        {
+            return BindPlan::Volume {
+                root: root.to_owned(),
+            };
+        }
+        if let Some(BindPlan::Volume { root }) = parent {
+            return BindPlan::Volume { root: root.clone() };
+        }
+        match source.kind {
+            _ if self.cluster.is_one_machine() => host("the cluster is this machine"),
+            _ if source.on_network => host("on a network file system"),
+            _ if self.propagates(path) => host("it has a mount propagation"),
+            PathKind::Special => host("neither a file nor a folder"),
+            _ if parent == Some(&BindPlan::LocalData) => BindPlan::LocalData,
+            _ if parent.is_some() => host("in a data folder of the nodes"),
+            _ if is_data => self.new_data(path),
+            PathKind::File | PathKind::Dir => BindPlan::Shipped,
+            PathKind::Missing => host("it does not exist on this machine"),
+        }
+    }
+
+    /// Plans a data directory that the running stack does not use.
+    fn new_data(&self, path: &str) -> BindPlan {
+        let cluster = self.cluster;
+        let is_local = |node: &&Node| !cluster.is_remote && cluster.local_node.as_ref() == Some(&node.id);
+        let has_path = |node: &&Node| host_paths::state(node, path) > Some(HostPath::Missing);
+        let local_node = cluster
+            .nodes
+            .iter()
+            .find(is_local)
+            .filter(|node| self.can_run_users(node, path));
+        let holder = cluster
+            .nodes
+            .iter()
+            .filter(has_path)
+            .find(|node| local_node.is_none_or(|local_node| local_node.id != node.id));
+        match (holder, local_node) {
+            (Some(holder), _) => BindPlan::Host(format!(
+                "node {} has it from an earlier deploy",
+                cluster.node_name(&holder.id)
+            )),
+            (None, Some(_)) => BindPlan::LocalData,
+            (None, None) => BindPlan::Volume {
+                root: path.to_owned(),
+            },
+        }
+    }
+
+    /// Returns whether every service that binds the directory, or a subdirectory, can run entirely on this
+    /// node.
+    fn can_run_users(&self, node: &Node, path: &str) -> bool {
+        let inner =
+            descendants(&self.project.sources, path).filter(|(_, source)| source.kind != PathKind::File);
+        let paths = inner.map(|(path, _)| path.as_str()).chain([path]);
+        node.spec.availability != Availability::Drain
+            && paths.flat_map(|path| self.uses_of(path)).all(|(_, service, _)| {
+                let constraints = constraint::parse_all(&service.task.placement.constraints);
+                !service.mode.is_global() && constraints.iter().all(|constraint| constraint.matches(node))
+            })
+    }
+
+    fn is_written(&self, path: &str, kind: PathKind) -> bool {
+        let mut writers = self.uses_of(path).iter().filter(|(_, _, mount)| !mount.read_only);
+        match kind {
+            PathKind::Dir => writers.next().is_some(),
+            PathKind::Missing => {
+                writers.any(|(_, _, mount)| matches!(mount.source, MountSource::Bind { create: true, .. }))
+            }
+            PathKind::File | PathKind::Special => false,
+        }
+    }
+
+    fn propagates(&self, path: &str) -> bool {
+        self.uses_of(path).iter().any(|(_, _, mount)| {
+            matches!(mount.source, MountSource::Bind { propagation, .. } if propagation != Propagation::Private)
+        })
+    }
+
+    /// Returns the plan of the nearest data directory that contains the path.
+    fn data_above(&self, path: &str) -> Option<&BindPlan> {
+        let dirs = Path::new(path).ancestors().skip(1).filter_map(Path::to_str);
+        dirs.filter_map(|dir| self.plans.get(dir))
+            .find(|plan| plan.is_data())
+    }
+
+    /// Returns the nearest directory, from `path` upwards, for which the cluster has a volume.
+    fn existing_volume<'p>(&self, path: &'p str) -> Option<&'p str> {
+        Path::new(path).ancestors().filter_map(Path::to_str).find(|dir| {
+            let name = self.project.volume_name(self.stack, dir);
+            self.cluster.mount_of_volume(&name).is_some() || self.cluster.node_with_volume(&name).is_some()
+        })
+    }
+
+    /// Returns the host path that the running stack uses for this bind.
+    ///
+    /// Data is also recognized if the stack was deployed from another checkout: the same service mounts a
+    /// path with the same suffix at the same target.
+    fn running_path(&self, path: &str, is_data: bool) -> Option<&str> {
+        let mut running = self.cluster.running.values().flat_map(host_paths::binds);
+        if let Some((same, _)) = running.find(|(other, _)| *other == path) {
+            return Some(same);
+        }
+        let relative = self.project.relative(path);
+        let suffix = relative.trim_start_matches("../").trim_start_matches("./");
+        let mut uses = self.uses_of(path).iter().filter(|_| is_data);
+        uses.find_map(|(service, _, mount)| {
+            let mounts = &self.cluster.running.get(*service)?.mounts;
+            match &mounts.iter().find(|old| old.target == mount.target)?.source {
+                // A different path within this checkout means that the Compose file was edited.
+                MountSource::Bind { path: old, .. } if !Path::new(old).starts_with(&self.project.dir) => {
+                    (suffix == "." || Path::new(old).ends_with(suffix)).then_some(old.as_str())
+                }
+                _ => None,
+            }
+        })
+    }
+
+    /// Returns whether the running stack mounts shipped files at this bind's target.
+    fn runs_shipped(&self, path: &str) -> bool {
+        self.uses_of(path).iter().any(|(service, _, mount)| {
+            let mut running = self
+                .cluster
+                .running
+                .get(*service)
+                .into_iter()
+                .flat_map(|it| &it.mounts);
+            running.any(|old| old.target == mount.target && matches!(old.source, MountSource::Image { .. }))
+        })
+    }
+
+    fn uses_of(&self, path: &str) -> &[(&String, &ServiceSpec, &Mount)] {
+        self.uses.get(path).map_or(&[], Vec::as_slice)
+    }
+}
+
+impl BindPlan {
+    pub(super) fn is_data(&self) -> bool {
+        matches!(
+            self,
+            Self::Existing { is_data: true, .. } | Self::LocalData | Self::Volume { .. }
+        )
+    }
+}

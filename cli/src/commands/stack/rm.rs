@@ -1,0 +1,69 @@
+//! `shoal stack rm`: removes each stack with its services and networks in one transaction.
+//!
+//! By default it returns before the containers have stopped. Volumes are kept.
+
+use super::Client;
+use crate::{
+    commands::request_id,
+    complete::{Names, names},
+    connect::Connection,
+    failure::Failures,
+    output::print,
+    progress::{RemovalArgs, wait_for_removal},
+    response::rpc_error,
+};
+use anyhow::Result;
+use shoal_api::v1;
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct RmArgs {
+    /// Stack names or IDs
+    #[arg(required = true, value_name = "STACK", add = names(Names::Stacks))]
+    stacks: Vec<String>,
+    #[command(flatten)]
+    gone: RemovalArgs,
+}
+
+pub(crate) async fn run(client: &Client, args: RmArgs) -> Result<()> {
+    let connection = client.connect().await?;
+    let mut failures = Failures::default();
+    let mut removed = Vec::new();
+    for reference in args.stacks {
+        // Look up the IDs first: after the removal, the names do not resolve.
+        let ids = if args.gone.detach {
+            Vec::new()
+        } else {
+            service_ids(&connection, &reference).await
+        };
+        let request = v1::RemoveStackRequest {
+            reference,
+            request_id: request_id(),
+        };
+        let result = connection.control().remove_stack(request).await;
+        let Some(response) = failures.record(result.map_err(rpc_error)) else {
+            continue;
+        };
+        let response = response.into_inner();
+        removed.extend(ids);
+        let services = response.services.iter().map(|name| ("service", name));
+        let networks = response.networks.iter().map(|name| ("network", name));
+        let lines = services.chain(networks);
+        let lines = lines.map(|(kind, name)| format!("Removing {kind} {name}\n"));
+        print(&lines.collect::<String>())?;
+    }
+    failures.record(wait_for_removal(&connection, removed).await);
+    failures.finish()
+}
+
+/// Returns the IDs of the stack's services. Errors are ignored, because the removal reports them.
+async fn service_ids(connection: &Connection, reference: &str) -> Vec<String> {
+    let request = v1::GetStackRequest {
+        reference: reference.to_owned(),
+    };
+    let result = connection.control().get_stack(request).await;
+    let services = result
+        .map(|result| result.into_inner().services)
+        .unwrap_or_default();
+    let ids = services.into_iter().filter_map(|summary| summary.service);
+    ids.map(|service| service.id).collect()
+}

@@ -1,0 +1,44 @@
+//! `shoal stack rollback`: redeploys an earlier revision of a stack in one transaction.
+//!
+//! It needs neither the Compose file nor a registry: the revision records the image digests.
+
+use super::{Client, deploy};
+use crate::{
+    commands::{request_id, service::WaitArgs},
+    complete::{Names, names},
+    response::rpc_error,
+};
+use anyhow::Result;
+use shoal_api::v1;
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct RollbackArgs {
+    /// Revision number from `stack history` (default: the one before the last deploy)
+    #[arg(long, value_name = "REVISION")]
+    to: Option<u64>,
+    /// Remove services that are not in that revision
+    #[arg(long)]
+    prune: bool,
+    /// Show the changes without applying them
+    #[arg(long)]
+    plan: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
+    /// Stack name or ID
+    #[arg(add = names(Names::Stacks))]
+    stack: String,
+}
+
+pub(crate) async fn run(client: &Client, args: RollbackArgs) -> Result<()> {
+    let connection = client.connect().await?;
+    let request = v1::RollbackStackRequest {
+        reference: args.stack,
+        to: args.to,
+        prune: args.prune,
+        plan: args.plan,
+        request_id: request_id(),
+    };
+    let result = connection.control().rollback_stack(request).await;
+    let response = result.map_err(rpc_error)?.into_inner();
+    deploy::report(&connection, response, args.plan, args.wait).await
+}

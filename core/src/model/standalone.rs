@@ -1,0 +1,68 @@
+//! Standalone containers, as created by `docker run`.
+//!
+//! A standalone container is a service with at most one task, pinned to one node. Its mode says whether it
+//! should run. Its writable layer stays on that node between runs.
+
+use super::{ContainerSpec, Limits, NodeId};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// The part of a service spec that makes it a standalone container.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StandaloneSpec {
+    /// The node that the container runs on. Container names are unique per node.
+    pub node: NodeId,
+    /// Whether service commands also list the container. Set by `shoal run` for backward compatibility.
+    pub listed: bool,
+    /// Whether the restart policy is `unless-stopped` rather than `always`. Neither restarts a container that
+    /// a user stopped.
+    pub unless_stopped: bool,
+    /// Tasks up to this sequence number belong to earlier starts.
+    pub earlier_tasks: u64,
+    /// Whether the first task of this start waits for a client to attach before it runs its process.
+    pub awaits_client: bool,
+    /// The original create request in the client API's format. Opaque to everything but that API.
+    pub created_with: String,
+}
+
+/// The limits that can be changed while a container runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LiveLimits {
+    pub limits: Limits,
+    pub memory_swap: Option<i64>,
+    pub cpu_shares: Option<u64>,
+    pub cpuset: Option<String>,
+}
+
+impl LiveLimits {
+    pub fn of(container: &ContainerSpec) -> Self {
+        Self {
+            limits: container.limits,
+            memory_swap: container.memory_swap,
+            cpu_shares: container.cpu_shares,
+            cpuset: container.cpuset.clone(),
+        }
+    }
+
+    pub fn apply_to(self, container: &mut ContainerSpec) {
+        container.limits = self.limits;
+        container.memory_swap = self.memory_swap;
+        container.cpu_shares = self.cpu_shares;
+        container.cpuset = self.cpuset;
+    }
+}
+
+/// Options for a single stop request.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StopOptions {
+    /// Time before the process is killed.
+    pub grace: Option<Duration>,
+    /// The stop signal's name or number.
+    pub signal: Option<String>,
+}
+
+/// Returns the name of an anonymous volume, given its container and its index among the container's mounts.
+/// Volumes declared by the image come last.
+pub fn anonymous_volume(container: &str, index: usize) -> String {
+    format!("{container}-{index}")
+}

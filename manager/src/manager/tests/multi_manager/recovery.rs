@@ -1,0 +1,27 @@
+//! Tests of managers that return after their cluster was recovered without them.
+
+use super::*;
+use crate::{driver::DriverExit, recover::recover, testing::TEST_TIMEOUT};
+use shoal_machine::StopReason;
+
+#[tokio::test]
+async fn superseded_managers_stop() {
+    let mut cluster = TestCluster::start(3).await;
+    let survivor = cluster.managers.remove(0);
+    let (credentials, address) = (survivor.credentials.clone(), survivor.address);
+    survivor.stop().await;
+    let state = cluster.states[0].path();
+    recover(&state.join("raft"), &credentials).unwrap();
+    // They still form a quorum of the membership that they know.
+    let mut control = cluster.control(0).await;
+    control.create_service(create("old", 1)).await.unwrap();
+
+    let survivor = TestManager::restart_at(state, credentials, address).await;
+    for lost in cluster.managers {
+        let exit = timeout(TEST_TIMEOUT, lost.manager.wait()).await.unwrap();
+        let superseded = matches!(exit, DriverExit::Stopped(StopReason::Superseded { epoch: 1 }));
+        assert!(superseded, "{exit}");
+        assert!(exit.to_string().contains("cluster leave --force"), "{exit}");
+    }
+    survivor.stop().await;
+}
