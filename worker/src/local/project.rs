@@ -1,8 +1,8 @@
-//! Local calls for a compose project: its shipped files and the sources of its binds.
+//! Local calls for a compose project: its shipped files and its bind sources.
 //!
 //! Called by a client that deploys a stack, and by managers.
 
-use super::{LocalService, refuse};
+use super::{LocalService, error_status};
 use crate::host_paths::Action;
 use crate::storage::Storage;
 use shoal_agent_runtime::image::Progress;
@@ -18,7 +18,7 @@ impl LocalService {
     ) -> Result<v1::ProjectFilesFetchResponse, Status> {
         let files = self.storage()?.project_files;
         let fetched = files.fetch(image, &Progress::none()).await;
-        fetched.map_err(|message| status(Details::of(ErrorCode::Image, message)))?;
+        fetched.map_err(|message| status(Details::new(ErrorCode::Image, message)))?;
         Ok(v1::ProjectFilesFetchResponse {})
     }
 
@@ -37,17 +37,17 @@ impl LocalService {
         if request.paths.len() > MAX_HOST_PATHS || !request.paths.iter().all(|path| path.starts_with('/')) {
             let message = format!("expected at most {MAX_HOST_PATHS} absolute paths");
             return Err(status(
-                Details::of(ErrorCode::Invalid, message).with_field("paths"),
+                Details::new(ErrorCode::Invalid, message).with_field("paths"),
             ));
         }
         let action = match request.action() {
-            HostPathAction::Unspecified => Action::Look,
+            HostPathAction::Unspecified => Action::Check,
             HostPathAction::Report => Action::Report,
             HostPathAction::Hold => Action::Hold,
             HostPathAction::Claim => Action::Claim,
         };
         let statuses = self.storage()?.host_paths.inspect(request.paths, action).await;
-        let statuses = statuses.map_err(|error| refuse(ErrorCode::Internal, &error))?;
+        let statuses = statuses.map_err(|error| error_status(ErrorCode::Internal, &error))?;
         let paths = statuses.into_iter().map(|found| v1::HostPathStatus {
             state: v1::HostPath::from(found.state).into(),
             on_network: found.on_network,
@@ -61,7 +61,7 @@ impl LocalService {
         let storage = self.worker.borrow().as_ref().map(|worker| worker.storage.clone());
         storage.ok_or_else(|| {
             let message = "this node runs no tasks: it is starting, locked or in no cluster";
-            status(Details::of(ErrorCode::Unavailable, message).with_hint(HINT_RETRY))
+            status(Details::new(ErrorCode::Unavailable, message).with_hint(HINT_RETRY))
         })
     }
 }

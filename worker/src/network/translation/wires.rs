@@ -1,35 +1,35 @@
-//! Networks whose members are on a link of this host: which link, and what is reached there.
+//! Translates macvlan and ipvlan networks, whose members attach directly to a host interface.
 //!
-//! Pure. The managers send what the network's user wrote; what is said for this node takes the place of the rest.
+//! Pure. The managers send the user's options, and this node's options override the general ones.
 
-use crate::network::node_side::prefix;
-use shoal_core::dispatcher::TableWire;
-use shoal_core::model::{self, NodeId, WireError};
-use shoal_overlay_net::desired::{IpvlanFlag, IpvlanMode, MacvlanMode, Wire, WireKind};
+use crate::network::node_side::to_prefix;
+use shoal_core::dispatcher::TableUnderlay;
+use shoal_core::model::{self, NodeId, UnderlayError};
+use shoal_overlay_net::desired::{IpvlanFlag, IpvlanMode, MacvlanMode, Subinterface, SubinterfaceKind};
 
-pub(super) fn wire(node: &NodeId, described: &TableWire) -> Result<Option<Wire>, WireError> {
+pub(super) fn wire(node: &NodeId, described: &TableUnderlay) -> Result<Option<Subinterface>, UnderlayError> {
     let mut options = described.options.clone();
-    if let Some(own) = described.node_options.get(node.as_str()) {
-        options.extend(own.clone());
+    if let Some(overrides) = described.node_options.get(node.as_str()) {
+        options.extend(overrides.clone());
     }
-    let wire = model::Wire::of(described.driver, &options)?;
-    Ok(wire.map(|wire| Wire {
+    let wire = model::UnderlayConfig::from_options(described.driver, &options)?;
+    Ok(wire.map(|wire| Subinterface {
         parent: wire.parent,
         kind: kind(wire.kind),
-        subnets: described.subnets.iter().map(prefix).collect(),
+        subnets: described.subnets.iter().map(to_prefix).collect(),
         gateways: described.gateways.iter().copied().collect(),
     }))
 }
 
-fn kind(kind: model::WireKind) -> WireKind {
+fn kind(kind: model::UnderlayKind) -> SubinterfaceKind {
     match kind {
-        model::WireKind::Macvlan(mode) => WireKind::Macvlan(match mode {
+        model::UnderlayKind::Macvlan(mode) => SubinterfaceKind::Macvlan(match mode {
             model::MacvlanMode::Bridge => MacvlanMode::Bridge,
             model::MacvlanMode::Private => MacvlanMode::Private,
             model::MacvlanMode::Vepa => MacvlanMode::Vepa,
             model::MacvlanMode::Passthru => MacvlanMode::Passthru,
         }),
-        model::WireKind::Ipvlan(mode, flag) => {
+        model::UnderlayKind::Ipvlan(mode, flag) => {
             let mode = match mode {
                 model::IpvlanMode::L2 => IpvlanMode::L2,
                 model::IpvlanMode::L3 => IpvlanMode::L3,
@@ -40,7 +40,7 @@ fn kind(kind: model::WireKind) -> WireKind {
                 model::IpvlanFlag::Private => IpvlanFlag::Private,
                 model::IpvlanFlag::Vepa => IpvlanFlag::Vepa,
             };
-            WireKind::Ipvlan(mode, flag)
+            SubinterfaceKind::Ipvlan(mode, flag)
         }
     }
 }
@@ -52,9 +52,9 @@ mod tests {
     use shoal_core::model::NetworkDriver;
 
     #[test]
-    fn what_is_said_for_this_node_counts() {
+    fn node_options_override_network_options() {
         let parent = |name: &str| [("parent".to_owned(), name.to_owned())].into();
-        let described = TableWire {
+        let described = TableUnderlay {
             driver: NetworkDriver::Macvlan,
             subnets: vec!["192.168.7.0/24".parse().unwrap()],
             gateways: vec!["192.168.7.1".parse().unwrap()],
@@ -64,7 +64,7 @@ mod tests {
         for (number, expect) in [(1, "eth0"), (2, "ens3")] {
             let wire = wire(&node(number), &described).unwrap().unwrap();
             assert_eq!(wire.parent, expect);
-            assert_eq!(wire.kind, WireKind::Macvlan(MacvlanMode::Bridge));
+            assert_eq!(wire.kind, SubinterfaceKind::Macvlan(MacvlanMode::Bridge));
             assert_eq!(wire.gateways.v4, "192.168.7.1".parse().ok());
             assert!(wire.subnets[0].contains("192.168.7.9".parse().unwrap()));
         }
