@@ -49,7 +49,7 @@ pub enum LoadError {
     #[error("the archive is incomplete: {name:?}, referenced by {referrer}, is missing")]
     Missing { name: String, referrer: String },
     /// A file does not match its name or descriptor.
-    #[error("the archive lies: {name:?} has {found}, expected {expected}")]
+    #[error("corrupt archive: {name:?} has {found}, expected {expected}")]
     Mismatch {
         name: String,
         expected: String,

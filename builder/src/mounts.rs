@@ -16,7 +16,7 @@ use shoal_agent_runtime::{
     volumes::VolumeSpec,
 };
 use shoal_dockerfile::{
-    CacheSharing, Copy, CopyOptions, IgnorePatterns, Key, Mount as Wanted, MountKind, Run, Source,
+    CacheSharing, Copy, CopyOptions, IgnorePatterns, Key, Mount as StepMount, MountKind, Run, Source,
 };
 use std::{
     collections::{BTreeMap, HashMap},
@@ -125,7 +125,7 @@ impl StageBuilder<'_> {
     /// secret is skipped unless it is required.
     fn add_secret(
         &self,
-        requested: &Wanted,
+        requested: &StepMount,
         spec: &mut ContainerSpec,
         contents: &mut Contents,
     ) -> Result<bool, String> {
@@ -165,7 +165,7 @@ impl StageBuilder<'_> {
     /// Prepares a bind mount. Read-only context files are mounted directly; everything else is copied first.
     async fn bind_mount(
         &self,
-        requested: &Wanted,
+        requested: &StepMount,
         from: &Source,
         source: &str,
         resources: &mut MountResources,

@@ -166,7 +166,7 @@ async fn multi_stage_build_succeeds_and_is_cached() {
     let built = run(&world, context.path(), STAGES, target).await.result.unwrap();
     let text = script_output(&world, &built.digest, "ls /etc/group 2> /dev/null || ls /root").await;
     assert_eq!(text, "file\n");
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
 /// An archive that contains the file `inside`, compressed with xz and with bzip2.
@@ -268,7 +268,7 @@ async fn failed_step_names_line_and_leaves_nothing() {
                 "{error}"
             ),
         }
-        assert_eq!(world.remains(), Vec::<String>::new(), "{dockerfile}");
+        assert_eq!(world.leftovers(), Vec::<String>::new(), "{dockerfile}");
     }
 }
 
@@ -405,7 +405,7 @@ async fn add_downloads_url() {
         let error = done.result.unwrap_err().to_string();
         assert!(error.contains(expect), "{line}: {error}");
     }
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
 /// Runs a shell script in `directory` with an isolated git configuration.
@@ -508,5 +508,5 @@ async fn add_fetches_repository_again_when_branch_moves() {
             "{source}: {error}"
         );
     }
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }

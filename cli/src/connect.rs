@@ -10,7 +10,7 @@ mod tls;
 
 use crate::{
     complete::{Names, names},
-    context::{Context as Named, Pem, current_context},
+    context::{Context as NamedContext, Pem, current_context},
     failure::{hinted, usage},
 };
 use anyhow::{Context, Result};
@@ -102,7 +102,7 @@ impl HostArgs {
             return parse_host(&host, files);
         }
         if let Some(name) = self.selected_context() {
-            let context = Named::read(&name)?;
+            let context = NamedContext::read(&name)?;
             files.ca = files.ca.or(context.ca);
             files.cert = files.cert.or(context.cert);
             files.key = files.key.or(context.key);

@@ -14,7 +14,7 @@ mod subnets;
 mod tests;
 
 pub(crate) use numbers::{AddressAllocator, AddressesExhausted, seconds_until};
-pub(crate) use ports::{PendingServices, RequestedPorts, allocate_ports, host_ips_overlap as addresses_meet};
+pub(crate) use ports::{PendingServices, RequestedPorts, allocate_ports, host_ips_overlap};
 pub use quarantine::{QUARANTINE_PERIOD, TableProgress};
 pub(crate) use quarantine::{lagging_node_hint, lagging_node_message};
 pub(crate) use ranges::{addresses, dynamic_ranges, gateways};

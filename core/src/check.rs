@@ -146,7 +146,7 @@ fn differences<K: Ord + Debug, V: PartialEq + Debug>(
         match expected.get(key) {
             None => violations.push(format!("{kind} {key:?} is stale: {value:?}")),
             Some(other) if other != value => {
-                violations.push(format!("{kind} {key:?}: found {value:?}, expected {other:?}"))
+                violations.push(format!("{kind} {key:?}: found {value:?}, expected {other:?}"));
             }
             Some(_) => {}
         }

@@ -17,7 +17,8 @@ use serde_json::{Value, json};
 use shoal_api::{
     limits::CHUNK_BYTES,
     v1::{
-        self, image_build_progress::Progress, image_build_request::Request as Sent, image_removal::Removal,
+        self, image_build_progress::Progress, image_build_request::Request as BuildInput,
+        image_removal::Removal,
     },
 };
 use std::collections::BTreeMap;
@@ -68,10 +69,10 @@ async fn build(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let quiet = request.flag("q");
     let names = options.references.clone();
     let message = |sent| v1::ImageBuildRequest { request: Some(sent) };
-    let first = stream::iter([message(Sent::Options(options))]);
+    let first = stream::iter([message(BuildInput::Options(options))]);
     let data = request
         .archive_chunks(CHUNK_BYTES)
-        .map(move |data| message(Sent::Data(data)));
+        .map(move |data| message(BuildInput::Data(data)));
     let messages = app.shoald.local().image_build(first.chain(data)).await?;
     let messages = await_first_message(messages.into_inner())
         .await
@@ -212,9 +213,7 @@ fn parse_options(request: &Request) -> Result<v1::ImageBuildOptions, ApiError> {
         network: request.text("networkmode").to_owned(),
         platform: request.text("platform").to_owned(),
         pull: request.flag("pull"),
-        hosts: hosts
-            .map(|host| self::parse_host(&host))
-            .collect::<Result<_, _>>()?,
+        hosts: hosts.map(|host| parse_host(&host)).collect::<Result<_, _>>()?,
         shm_bytes: request.number("shmsize")?.filter(|size| *size > 0),
         file_in_context: true,
         ..v1::ImageBuildOptions::default()

@@ -405,7 +405,7 @@ async fn prune(app: App, request: Request) -> Result<HttpResponse, ApiError> {
         }
         mounts::keep_anonymous(&app, &standalone.id, false).await?;
         let rpc = v1::RemoveContainerRequest {
-            container: Some(self::local_reference(&standalone.id)),
+            container: Some(local_reference(&standalone.id)),
             request_id: crate::shoald::request_id(),
             force: false,
         };

@@ -14,7 +14,9 @@ use crate::{
 };
 use http::StatusCode;
 use serde_json::{Value, json};
-use shoal_api::v1::{self, ExecExit, exec_request::Request as Said, exec_response::Response as Heard};
+use shoal_api::v1::{
+    self, ExecExit, exec_request::Request as ExecInput, exec_response::Response as ExecOutput,
+};
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -192,7 +194,7 @@ async fn start(app: App, mut request: Request) -> Result<HttpResponse, ApiError>
     options.size = size
         .map(|[rows, columns]| v1::TerminalSize { rows, columns })
         .or(options.size);
-    let first = Said::Start(v1::ExecStart {
+    let first = ExecInput::Start(v1::ExecStart {
         task: exec.task.clone(),
         options: Some(options),
     });
@@ -205,8 +207,8 @@ async fn start(app: App, mut request: Request) -> Result<HttpResponse, ApiError>
         let mut exit = None;
         while let Some(message) = program.message().await? {
             match message.response {
-                Some(Heard::Started(started)) => app.execs.update(&id, |exec| exec.pid = started.pid),
-                Some(Heard::Exit(ended)) => exit = Some(ended),
+                Some(ExecOutput::Started(started)) => app.execs.update(&id, |exec| exec.pid = started.pid),
+                Some(ExecOutput::Exit(ended)) => exit = Some(ended),
                 _ => {}
             }
         }
@@ -235,7 +237,7 @@ async fn start(app: App, mut request: Request) -> Result<HttpResponse, ApiError>
 async fn resize(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let exec = app.execs.get(&request.name())?;
     if let Some(sender) = exec.sender {
-        session::send(&sender, Said::Resize(terminal_size(&request)?)).await;
+        session::send(&sender, ExecInput::Resize(terminal_size(&request)?)).await;
     }
     Ok(empty(StatusCode::OK))
 }

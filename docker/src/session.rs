@@ -20,7 +20,7 @@ use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use shoal_api::{
     limits::{CHUNK_BYTES, STREAM_CHUNKS},
-    v1::{self, ExecExit, Stdio, exec_request::Request as Said, exec_response::Response as Heard},
+    v1::{self, ExecExit, Stdio, exec_request::Request as ExecInput, exec_response::Response as ExecOutput},
 };
 use std::{future::pending, io};
 use tokio::{
@@ -46,7 +46,7 @@ pub(crate) struct AttachOptions {
 pub(crate) type StdinSender = mpsc::Sender<v1::ExecRequest>;
 
 /// Creates the request stream of an RPC, with `first` as its first message.
-pub(crate) async fn open(first: Said) -> (StdinSender, ReceiverStream<v1::ExecRequest>) {
+pub(crate) async fn open(first: ExecInput) -> (StdinSender, ReceiverStream<v1::ExecRequest>) {
     let (sender, outgoing) = mpsc::channel(STREAM_CHUNKS);
     // Cannot block: the channel is empty.
     send(&sender, first).await;
@@ -54,7 +54,7 @@ pub(crate) async fn open(first: Said) -> (StdinSender, ReceiverStream<v1::ExecRe
 }
 
 /// Sends a message and returns whether the receiver is still open.
-pub(crate) async fn send(sender: &StdinSender, input: Said) -> bool {
+pub(crate) async fn send(sender: &StdinSender, input: ExecInput) -> bool {
     sender
         .send(v1::ExecRequest { request: Some(input) })
         .await
@@ -163,7 +163,7 @@ impl Connection {
             loop {
                 let message = program.next().await;
                 let end = match message.map(|message| message.map(|message| message.response)) {
-                    Some(Ok(Some(Heard::Exit(exit)))) => Some(exit),
+                    Some(Ok(Some(ExecOutput::Exit(exit)))) => Some(exit),
                     Some(Ok(Some(event))) => {
                         encode_output(&mut output, &event, &options);
                         None
@@ -234,7 +234,7 @@ async fn forward_input(
         // Treat an error as EOF. The writing side detects a broken connection.
         let length = reader.read(&mut chunk).await.unwrap_or(0);
         if length == 0 {
-            send(sender, Said::StdinClose(v1::StdinClose {})).await;
+            send(sender, ExecInput::StdinClose(v1::StdinClose {})).await;
             return true;
         }
         chunk.truncate(length);
@@ -245,17 +245,17 @@ async fn forward_input(
         if detached {
             return false;
         }
-        if !typed.is_empty() && !send(sender, Said::Stdin(typed)).await {
+        if !typed.is_empty() && !send(sender, ExecInput::Stdin(typed)).await {
             return true;
         }
     }
 }
 
-fn encode_output(out: &mut BytesMut, event: &Heard, options: &AttachOptions) {
+fn encode_output(out: &mut BytesMut, event: &ExecOutput, options: &AttachOptions) {
     let (stdio, data, is_wanted) = match event {
-        Heard::Stdout(data) => (Stdio::Stdout, data, options.stdout),
-        Heard::Stderr(data) => (Stdio::Stderr, data, options.stderr),
-        Heard::Started(_) | Heard::Exit(_) => return,
+        ExecOutput::Stdout(data) => (Stdio::Stdout, data, options.stdout),
+        ExecOutput::Stderr(data) => (Stdio::Stderr, data, options.stderr),
+        ExecOutput::Started(_) | ExecOutput::Exit(_) => return,
     };
     match options.tty {
         _ if !is_wanted || data.is_empty() => {}
@@ -268,7 +268,7 @@ fn encode_output(out: &mut BytesMut, event: &Heard, options: &AttachOptions) {
 fn encode_exit_message(out: &mut BytesMut, exit: &ExecExit, options: &AttachOptions) {
     if !exit.message.is_empty() {
         let text = format!("{}\r\n", exit.message);
-        encode_output(out, &Heard::Stderr(text.into_bytes()), options);
+        encode_output(out, &ExecOutput::Stderr(text.into_bytes()), options);
     }
 }
 
@@ -283,7 +283,7 @@ pub(crate) fn output_response(
     let chunks = program.map(move |message| {
         let mut out = BytesMut::new();
         match message.map_err(io::Error::other)?.response {
-            Some(Heard::Exit(exit)) => {
+            Some(ExecOutput::Exit(exit)) => {
                 encode_exit_message(&mut out, &exit, &options);
                 on_exit(Some(exit));
             }
@@ -307,7 +307,7 @@ mod tests {
             ..AttachOptions::default()
         };
         let mut out = BytesMut::new();
-        encode_output(&mut out, &Heard::Stdout("a".into()), &options);
+        encode_output(&mut out, &ExecOutput::Stdout("a".into()), &options);
         let exit = ExecExit {
             code: 127,
             message: "no".to_owned(),

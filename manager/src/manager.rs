@@ -211,12 +211,7 @@ impl Manager {
         let routes = guarded(routes, Arc::clone(&guard), router);
         let connections = server::accept(listener, tls, Arc::clone(&guard), shutdown.child_token());
         let server = serve(routes.clone(), connections, shutdown.clone());
-        let mut tasks = components.spawn_tasks(outbox, roster);
-        tasks.spawn(announcer.run());
-        tasks.spawn(retain_project_files(
-            components.handle.clone(),
-            components.nodes.clone(),
-        ));
+        let tasks = components.spawn_tasks(outbox, roster, announcer);
         Ok(Self {
             components,
             routes,
@@ -337,7 +332,12 @@ fn serve(
 }
 
 impl Components {
-    fn spawn_tasks(&self, outbox: Outbox, roster: watch::Sender<Roster>) -> JoinSet<()> {
+    fn spawn_tasks(
+        &self,
+        outbox: Outbox,
+        roster: watch::Sender<Roster>,
+        announcer: Announcer,
+    ) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
         tasks.spawn(self.transport().run(outbox));
         tasks.spawn(self.membership.clone().run());
@@ -347,6 +347,8 @@ impl Components {
                 .run(self.handle.clone(), self.managers.clone()),
         );
         tasks.spawn(sync_roster(self.handle.clone(), roster));
+        tasks.spawn(announcer.run());
+        tasks.spawn(retain_project_files(self.handle.clone(), self.nodes.clone()));
         tasks
     }
 

@@ -177,11 +177,10 @@ impl NodeConfig {
         let docker_api = DockerApi::from_settings(&args, &file);
         let images = image_limits(args.images, &file)?;
         let suffix = if dev { "shoal-dev" } else { "shoal" };
-        let default_listen = if dev {
-            // A single-node cluster needs no well-known port, and an ephemeral one cannot conflict.
-            SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0)
-        } else {
-            SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), PORT)
+        // A single-node cluster needs no well-known port, and an ephemeral one cannot conflict.
+        let default_listen = match dev {
+            true => SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0),
+            false => SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), PORT),
         };
         let registries = registry_settings(
             &flags_or_file(args.registries.insecure, file.insecure_registries),
@@ -197,6 +196,7 @@ impl NodeConfig {
             .default_addr_pool_mask_length
             .or(file.default_addr_pool_mask_length);
         let v6 = args.default_addr_pool_ipv6.or(file.default_addr_pool_ipv6);
+        let generic_resources = flags_or_file(args.generic_resources, file.generic_resources);
         let named = ProgramOverrides {
             shim: args.shim.or(file.shim),
             spawn: args.spawn.or(file.spawn),
@@ -233,10 +233,7 @@ impl NodeConfig {
             programs: Programs::find(named, exe)?,
             docker_api,
             labels: parse_labels(&flags_or_file(args.labels, file.labels))?,
-            generic_resources: parse_generic_resources(&flags_or_file(
-                args.generic_resources,
-                file.generic_resources,
-            ))?,
+            generic_resources: parse_generic_resources(&generic_resources)?,
             cdi_spec_dirs,
             open_host_ports: flags_or_file(args.open_host_ports, file.open_host_ports)
                 .iter()

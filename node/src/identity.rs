@@ -290,7 +290,7 @@ fn read_required(dir: &Path, name: &str) -> Result<String, IdentityError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use shoal_api::identity::{Identity as Named, LEAF_LIFETIME, NewKey, Root};
+    use shoal_api::identity::{Identity as CertificateIdentity, LEAF_LIFETIME, NewKey, Root};
     use shoal_core::model::{IdGen, WallTime};
 
     fn identity() -> Identity {
@@ -298,7 +298,7 @@ mod tests {
         let (cluster, node) = (ClusterId::mint(&mut ids), NodeId::mint(&mut ids));
         let root = Root::generate(&cluster, WallTime(0)).unwrap();
         let key = NewKey::generate().unwrap();
-        let named = Named::node(cluster.clone(), node.clone(), Role::Manager);
+        let named = CertificateIdentity::node(cluster.clone(), node.clone(), Role::Manager);
         let certificate = root
             .issue(&key.csr_pem, &named, WallTime(0), LEAF_LIFETIME)
             .unwrap();

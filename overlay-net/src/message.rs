@@ -140,7 +140,7 @@ pub struct DnsClient {
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
     /// The frame exceeds the maximum length.
-    #[error("a frame of {0} bytes, expected at most {FRAME_MOST}")]
+    #[error("a frame of {0} bytes, expected at most {MAX_FRAME_LEN}")]
     Length(usize),
     /// The content is not a valid message.
     #[error("cannot decode frame")]

@@ -183,8 +183,8 @@ impl HostPaths {
 
 /// Returns whether the path is a directory on a file system that no other machine shares.
 pub(crate) fn is_local_dir(path: &Path) -> bool {
-    let probe = Probe::of(path);
-    probe.is_folder && !probe.on_network
+    let probe = PathProbe::new(path);
+    probe.is_dir && !probe.on_network
 }
 
 /// Returns the bind sources of a service's task. Standalone containers never move, so theirs are not tracked.

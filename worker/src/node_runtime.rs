@@ -319,7 +319,7 @@ impl TaskRuntime for NodeRuntime {
         match self.runtime.unpause(id).await {
             Ok(()) | Err(PauseError::NotPaused(_) | PauseError::NotFound(_) | PauseError::NotRunning(_)) => {}
             Err(error) => {
-                tracing::warn!(container = %id, error = %error_chain(&error), "cannot unpause a container")
+                tracing::warn!(container = %id, error = %error_chain(&error), "cannot unpause a container");
             }
         }
     }

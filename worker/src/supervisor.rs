@@ -14,7 +14,7 @@ use crate::board::{Board, PostedReport};
 use crate::clients::AttachedClients;
 use crate::clock;
 use crate::crash;
-use crate::disk::{Disk, StoredState as OnDisk};
+use crate::disk::{Disk, StoredState};
 use crate::network::{NetworkHub, PortConflicts};
 use crate::pauses::PausedContainers;
 use crate::reconcile::{Action, Observed, RunnerState, reconcile};
@@ -86,7 +86,7 @@ pub(crate) struct SupervisorConfig<R> {
     pub(crate) runtime: Arc<R>,
     pub(crate) board: Arc<Board>,
     pub(crate) disk: Disk,
-    pub(crate) stored: OnDisk,
+    pub(crate) stored: StoredState,
     pub(crate) found: Vec<(ContainerId, ExistingContainer)>,
     pub(crate) boot: String,
     pub(crate) link: watch::Receiver<Connectivity>,

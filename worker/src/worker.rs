@@ -131,7 +131,6 @@ impl Worker {
         runtime: Runtime,
         dial: Arc<dyn Dial>,
     ) -> Result<Self, WorkerError> {
-        let boot = boot_id().await?;
         let (disk, stored) = open_disk(config.state_dir.clone()).await?;
         crash::reached("worker.open.1-disk-read");
         let description = watch::Sender::new(describe(&runtime, &config).await?);
@@ -145,12 +144,8 @@ impl Worker {
         let (board, clients) = (Arc::new(Board::default()), Arc::new(AttachedClients::default()));
         let pauses = paused(&runtime, &found);
         let (disk_problem, maintenance) = storage.maintain(&runtime, &board, &stored, config.images);
-        let (ports, describing) = describe_changes(
-            &runtime,
-            &network,
-            (disk_problem.clone(), maintenance),
-            &description,
-        );
+        let disk_state = (disk_problem.clone(), maintenance);
+        let (ports, describing) = describe_changes(&runtime, &network, disk_state, &description);
         let (link, linked) = watch::channel(Connectivity::Lost);
         let (contact, contacted) = watch::channel(Contact::Lost("it has only just started".to_owned()));
         let (membership, member) = watch::channel(Membership::default());
@@ -161,7 +156,7 @@ impl Worker {
             disk,
             stored,
             found,
-            boot,
+            boot: boot_id().await?,
             link: linked,
             network: Arc::clone(&network),
             ports,

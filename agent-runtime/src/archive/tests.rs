@@ -178,7 +178,7 @@ async fn detects_digest_and_size_mismatches() {
     check(
         "size",
         layout_with(&size, &[&image.config, &image.blobs[0]]),
-        &["lies", "expected 1 bytes"],
+        &["corrupt archive", "expected 1 bytes"],
     )
     .await;
 
@@ -198,13 +198,13 @@ async fn detects_digest_and_size_mismatches() {
         )
         .file(&format!("blobs/sha256/{hex}"), &vec![7; image.blobs[0].len()])
         .end();
-    check("digest", swapped, &["lies", &hex]).await;
+    check("digest", swapped, &["corrupt archive", &hex]).await;
 
     let original = docker_save(&[layer()], &["a:1"]);
     let text = String::from_utf8_lossy(&original).into_owned();
     assert!(text.contains("/bin/sh"));
     let forged: Vec<u8> = text.replace("/bin/sh", "/bin/no").into_bytes();
-    check("changed configuration", forged, &["lies", "sha256:"]).await;
+    check("changed configuration", forged, &["corrupt archive", "sha256:"]).await;
 
     let other = config(&[TarBuilder::new().file("other", b"").end()]);
     let wrong = TarBuilder::new()

@@ -55,7 +55,7 @@ impl AppliedCdi {
                 }
             }
         }
-        applied.hooks = self::convert_hooks(&hooks)?;
+        applied.hooks = convert_hooks(&hooks)?;
         Ok(applied)
     }
 

@@ -282,7 +282,7 @@ fn user_mounts_are_sorted_by_depth_and_replace_defaults() {
         sources.contains(&PathBuf::from("/srv/www")) && sources.contains(&PathBuf::from("/v/data/_data"))
     );
     let dev = Fixture::with(|fixture| {
-        fixture.spec.mounts = vec![mount(MountKind::Bind, "/dev", "/dev", false, "")]
+        fixture.spec.mounts = vec![mount(MountKind::Bind, "/dev", "/dev", false, "")];
     });
     assert!(
         !mounts(&dev.built())

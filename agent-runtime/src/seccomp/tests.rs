@@ -100,6 +100,15 @@ fn default_profile_matches_docker() {
         check(name, &[], EPERM);
     }
     check("clone3", &[], ENOSYS);
+}
+
+#[test]
+fn default_profile_filters_arguments_as_docker_does() {
+    let filter = default_filter(CapabilitySet::DOCKER_DEFAULT);
+    let check = |name: &str, args: &[u64], expect: u32| {
+        let action = evaluate(&filter, Arch::X86_64, name, args);
+        assert_eq!(action, expect, "{name} {args:?}");
+    };
     for flag in [
         0x0002_0000,
         0x0200_0000,

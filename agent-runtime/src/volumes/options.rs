@@ -90,7 +90,7 @@ pub(super) fn mount_call<E>(
         "nfs" | "nfs4" => prepare_nfs(&mut call, &resolve)?,
         // Only the helper program can read a credentials file.
         "cifs" | "smb3" if !has_option(&call.options, &["credentials", "cred"]) => {
-            prepare_smb(&mut call, &resolve)?
+            prepare_smb(&mut call, &resolve)?;
         }
         _ => {}
     }

@@ -76,13 +76,13 @@ where
         let response = self.inner.call(request);
         Box::pin(async move {
             tokio::pin!(response);
-            if let Ok(response) = tokio::time::timeout(delay, &mut answer).await {
+            if let Ok(response) = tokio::time::timeout(delay, &mut response).await {
                 return response;
             }
             if !notified.swap(true, Ordering::Relaxed) {
                 note(&notice_text(&daemon, delay));
             }
-            answer.await
+            response.await
         })
     }
 }

@@ -79,10 +79,10 @@ impl Listing {
                 .collect()),
             Format::CustomTable(template) => {
                 let headers = self.columns.iter().map(|column| column.header.into()).collect();
-                let mut lines = vec![template.render_row(&self.into_object(headers))?];
+                let mut lines = vec![template.render_row(&self.owned_object(headers))?];
                 for row in &self.rows {
                     lines.push(
-                        template.render_row(&self.into_object(row.iter().map(sanitize_cell).collect()))?,
+                        template.render_row(&self.owned_object(row.iter().map(sanitize_cell).collect()))?,
                     );
                 }
                 Ok(layout(&lines))
@@ -127,10 +127,10 @@ impl Listing {
     }
 
     fn object(&self, row: &[Value]) -> Value {
-        self.into_object(row.to_vec())
+        self.owned_object(row.to_vec())
     }
 
-    fn into_object(&self, row: Vec<Value>) -> Value {
+    fn owned_object(&self, row: Vec<Value>) -> Value {
         let keys = self.columns.iter().map(|column| column.key.to_owned());
         Value::Object(keys.zip(row).collect::<Map<_, _>>())
     }

@@ -41,10 +41,10 @@ pub(crate) fn parse_network(text: &str) -> Result<NetworkArg, String> {
                 Some(("name", name)) => name.clone_into(&mut requested.network),
                 Some(("alias", alias)) if !alias.is_empty() => requested.aliases.push(alias.to_owned()),
                 Some(("ip", address)) => {
-                    requested.addresses.v4 = Some(parse_address(address, "an IPv4 address")?)
+                    requested.addresses.v4 = Some(parse_address(address, "an IPv4 address")?);
                 }
                 Some(("ip6", address)) => {
-                    requested.addresses.v6 = Some(parse_address(address, "an IPv6 address")?)
+                    requested.addresses.v6 = Some(parse_address(address, "an IPv6 address")?);
                 }
                 Some(("mac-address", address)) => {
                     requested.mac_address = Some(parse_address(address, "a MAC address")?);

@@ -46,11 +46,11 @@ pub(super) fn read_key(
         }
         "device_cgroup_rules" => container.device_rules = reader.texts(field),
         "pid" if refers_to_container(field) => {
-            container.pid_service = network::shared_service(reader, field, scope)
+            container.pid_service = network::shared_service(reader, field, scope);
         }
         "pid" => container.host_pid = uses_host_namespace(reader, field, "processes", &["private"]),
         "ipc" if refers_to_container(field) => {
-            container.ipc_service = network::shared_service(reader, field, scope)
+            container.ipc_service = network::shared_service(reader, field, scope);
         }
         "ipc" => {
             if uses_host_namespace(reader, field, "memory", &["private", "shareable"]) {

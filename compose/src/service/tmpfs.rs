@@ -19,10 +19,10 @@ pub fn parse_tmpfs(text: &str) -> Result<Mount, String> {
             }
             Some(("uid" | "gid", value)) if value.parse::<u32>().is_ok() => has_extra_options = true,
             Some(("size" | "nr_inodes" | "nr_blocks", value)) if is_tmpfs_amount(value) => {
-                has_extra_options = true
+                has_extra_options = true;
             }
             None if matches!(option, "noatime" | "nodiratime" | "strictatime" | "sync") => {
-                has_extra_options = true
+                has_extra_options = true;
             }
             None if option == "ro" => read_only = true,
             None if matches!(option, "exec" | "suid" | "dev") => has_extra_options = true,

@@ -290,7 +290,7 @@ fn allocates_first_free_subnet() {
 fn wildcard_host_ips_overlap() {
     let meets = |one: &str, other: &str| {
         let parse = |text: &str| text.parse::<std::net::IpAddr>().ok();
-        addresses_meet(parse(one), parse(other))
+        host_ips_overlap(parse(one), parse(other))
     };
     for (one, other, expect) in [
         ("", "", true),

@@ -417,7 +417,7 @@ fn check_ports(view: &StoreView, service: &Service, standalone: &StandaloneSpec)
     let holds = |other: &Service, port: &PublishedPort| {
         let is_same = |theirs: &PublishedPort| {
             (theirs.protocol, theirs.published) == (port.protocol, port.published)
-                && crate::allocator::addresses_meet(theirs.host_ip, port.host_ip)
+                && crate::allocator::host_ips_overlap(theirs.host_ip, port.host_ip)
         };
         let is_here = other
             .spec

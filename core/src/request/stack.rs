@@ -3,6 +3,8 @@
 //! A deploy compares each stored network and service with the requested one. It reports the changes, and any
 //! manual changes since the last deploy. The compose file takes precedence.
 
+mod names;
+
 use super::{
     Response, StackAction, StackChange, StackNetworkChange, endpoint, formats, network, payload, service,
     transaction::{PlanResult, Transaction},
@@ -32,7 +34,7 @@ pub(super) fn deploy(tx: &mut Transaction<'_>, spec: &StackSpec, prune: bool) ->
         return Err(rejection);
     }
     let mut stored = spec.clone();
-    qualify_names(&mut stored);
+    names::qualify(&mut stored);
     apply(tx, stored, prune)
 }
 
@@ -211,47 +213,6 @@ fn reserve(tx: &mut Transaction<'_>, spec: &StackSpec) {
     }
     let ports = spec.services.values().flat_map(|service| &service.ports);
     tx.requested_ports = ports.map(|port| (port.protocol, port.published)).collect();
-}
-
-/// Converts names from the compose file to stored names.
-fn qualify_names(stack: &mut StackSpec) {
-    let names: BTreeSet<String> = stack.services.keys().cloned().collect();
-    for (name, service) in &mut stack.services {
-        service.name = format!("{}_{name}", stack.name);
-        for dependency in &mut service.depends_on {
-            if names.contains(&dependency.service) {
-                dependency.service = format!("{}_{}", stack.name, dependency.service);
-            }
-        }
-        let container = &mut service.task.container;
-        let shared = [
-            &mut container.network_service,
-            &mut container.pid_service,
-            &mut container.ipc_service,
-        ];
-        for shared in shared
-            .into_iter()
-            .flatten()
-            .filter(|shared| names.contains(*shared))
-        {
-            *shared = format!("{}_{shared}", stack.name);
-        }
-    }
-    for (name, network) in &mut stack.networks {
-        match network {
-            StackNetwork::Own(spec) if spec.name.is_empty() => spec.name = format!("{}_{name}", stack.name),
-            StackNetwork::Own(_) | StackNetwork::External(_) => {}
-        }
-    }
-    let payloads = stack.secrets.iter_mut().chain(&mut stack.configs);
-    for (name, declared) in payloads {
-        match declared {
-            StackPayload::Own { spec, .. } if spec.name.is_empty() => {
-                spec.name = format!("{}_{name}", stack.name);
-            }
-            StackPayload::Own { .. } | StackPayload::External(_) => {}
-        }
-    }
 }
 
 /// Clears payload contents, so that the stored stack holds no secrets.

@@ -6,7 +6,7 @@
 
 use super::{Requirements, generic, requirements::host_ports};
 use crate::{
-    allocator::addresses_meet,
+    allocator::host_ips_overlap,
     model::{
         Availability, Bytes, CpuNanos, GenericResources, Node, NodeId, NodeState, Protocol, PublishedPort,
         Resources, RevisionKey, ServiceId, TaskId, TaskState, Timestamp,
@@ -83,7 +83,11 @@ impl NodeInfo {
     /// Returns whether a task on the node publishes this port on an overlapping address.
     pub(crate) fn has_port(&self, port: &PublishedPort) -> bool {
         let taken = self.ports.get(&(port.protocol, port.published));
-        taken.is_some_and(|taken| taken.iter().any(|address| addresses_meet(*address, port.host_ip)))
+        taken.is_some_and(|taken| {
+            taken
+                .iter()
+                .any(|address| host_ips_overlap(*address, port.host_ip))
+        })
     }
 
     /// Computes the entry of a node from its tasks, as if the task `without` did not exist.

@@ -5,7 +5,7 @@
 
 use super::{FieldErrors, container, labels, names};
 use crate::{
-    allocator::addresses_meet,
+    allocator::host_ips_overlap,
     constraint::Constraint,
     limits,
     model::{
@@ -225,7 +225,7 @@ fn ports(errors: &mut FieldErrors, spec: &ServiceSpec) {
             continue;
         }
         let earlier = addresses.entry((protocol, published)).or_default();
-        let twice = earlier.iter().any(|other| addresses_meet(*other, host_ip));
+        let twice = earlier.iter().any(|other| host_ips_overlap(*other, host_ip));
         earlier.push(host_ip);
         if twice {
             errors.invalid(

@@ -18,7 +18,7 @@ use shoal_api::{
         Capability, PingRequest, PongResponse, Reference, ReturnRequest, ReturnResponse, SolveRequest,
         SolveResponse, llb_bridge_server::LlbBridge, result,
     },
-    v1::{self, image_build_progress::Progress, image_build_request::Request as Sent},
+    v1::{self, image_build_progress::Progress, image_build_request::Request as BuildInput},
 };
 use shoal_core::registry::image_registry;
 use shoal_dockerfile::{IgnorePatterns, Options, Plan, Platform, Source, parse};
@@ -153,8 +153,8 @@ impl Gateway {
         let (data, chunks) = mpsc::channel(CHUNK_QUEUE_LEN);
         let mut data = Some(data);
         let message = |sent| v1::ImageBuildRequest { request: Some(sent) };
-        let first = stream::iter([message(Sent::Options(options))]);
-        let chunks = ReceiverStream::new(chunks).map(move |chunk| message(Sent::Data(chunk)));
+        let first = stream::iter([message(BuildInput::Options(options))]);
+        let chunks = ReceiverStream::new(chunks).map(move |chunk| message(BuildInput::Data(chunk)));
         let requests = futures::StreamExt::chain(first, chunks);
         let reply = self
             .app

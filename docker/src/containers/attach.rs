@@ -16,7 +16,7 @@ use crate::{
 };
 use http::StatusCode;
 use shoal_api::v1::{
-    self, exec_request::Request as Said, logs_request::Of, object::Object, watch_response::Response,
+    self, exec_request::Request as ExecInput, logs_request::Of, object::Object, watch_response::Response,
 };
 use std::{
     collections::BTreeMap,
@@ -142,7 +142,7 @@ async fn open(
     options: &AttachOptions,
 ) -> Result<(StdinSender, tonic::Streaming<v1::ExecResponse>), ApiError> {
     let size = app.attachments.inner().sizes.remove(id);
-    let first = Said::Attach(v1::AttachStart {
+    let first = ExecInput::Attach(v1::AttachStart {
         task,
         container: String::new(),
         options: Some(v1::AttachOptions {
@@ -204,7 +204,7 @@ pub(super) async fn resize(app: App, request: Request) -> Result<HttpResponse, A
     let size = terminal_size(&request)?;
     let sender = app.attachments.inner().senders.get(&id).cloned();
     match sender {
-        Some(sender) => drop(session::send(&sender, Said::Resize(size)).await),
+        Some(sender) => drop(session::send(&sender, ExecInput::Resize(size)).await),
         None => drop(app.attachments.inner().sizes.insert(id, size)),
     }
     Ok(empty(StatusCode::OK))

@@ -23,7 +23,7 @@ use shoal_api::{
     limits::CHUNK_BYTES,
     v1::{
         self, ContainerChangeKind, container_path_read_response::Response as Read,
-        container_path_write_request::Request as Written,
+        container_path_write_request::Request as WriteInput,
     },
 };
 use std::io;
@@ -141,10 +141,10 @@ pub(super) async fn write(app: App, request: Request) -> Result<HttpResponse, Ap
         own: request.flag("copyUIDGID"),
     };
     let message = |sent| v1::ContainerPathWriteRequest { request: Some(sent) };
-    let first = futures::stream::iter([message(Written::Options(options))]);
+    let first = futures::stream::iter([message(WriteInput::Options(options))]);
     let data = request
         .archive_chunks(CHUNK_BYTES)
-        .map(move |data| message(Written::Data(data)));
+        .map(move |data| message(WriteInput::Data(data)));
     app.shoald.local().container_path_write(first.chain(data)).await?;
     Ok(empty(StatusCode::OK))
 }

@@ -285,7 +285,7 @@ impl StateMachine {
             Input::Propose { token, request, id } => self.enqueue_request(token, request, id),
             Input::SessionOpened { node, description } => self.open_session(node, *description, now),
             Input::DescriptionChanged { node, description } => {
-                self.update_description(node, *description, now)
+                self.update_description(node, *description, now);
             }
             Input::SessionClosed { node, goodbye } => self.close_session(&node, goodbye, now),
             Input::Resync { node } => self.resync_session(&node),

@@ -51,7 +51,7 @@ pub enum PoolsError {
     OverlapEachOther(IpNet, IpNet),
     #[error("address pool {pool} overlaps {route}, to which this host has a route: give another pool")]
     OverlapsRoute { pool: IpNet, route: IpNet },
-    #[error("a subnet's prefix of /{length} does not fit address pool {pool}: expected /{} to /{LONGEST_SUBNET}", pool.prefix_len())]
+    #[error("a subnet's prefix of /{length} does not fit address pool {pool}: expected /{} to /{MAX_SUBNET_PREFIX}", pool.prefix_len())]
     Length { length: u8, pool: Ipv4Net },
     #[error(
         "address pools {pools} have room for {found} network with a prefix of /{length}: expected room for two at least, \

@@ -22,7 +22,7 @@ use shoal_core::{
     containers,
     dispatcher::Position,
     model::{Mode, NodeId, RestartPolicy, Service, ServiceSpec, StandaloneSpec, container_id},
-    request::{ContainerChange, ContainerUpdate, Request as Write, Response as Written},
+    request::{ContainerChange, ContainerUpdate, Request as Write, Response as WriteResponse},
     resolve::{self, ContainerScope},
     store::StoreView,
 };
@@ -80,9 +80,9 @@ impl ContainersService {
         };
         let result = self.handle.propose(write, parse_request_id(&id)?).await;
         let (service, changed) = match result.map_err(write_error_status)? {
-            Written::Container { id, changed } => (Some(id), changed),
+            WriteResponse::Container { id, changed } => (Some(id), changed),
             // A retry. A removed container has no id anymore.
-            Written::Done => {
+            WriteResponse::Done => {
                 let found = resolve::container(&self.handle.view(), &scope, &container.container)
                     .map(|service| service.id.clone());
                 (found.ok(), true)
@@ -162,7 +162,7 @@ impl Containers for ContainersService {
         let caller = caller(&request);
         let message = request.into_inner();
         let mut spec: ServiceSpec = parse_spec(message.spec)?;
-        let (node, elsewhere) = match self.lookup_scope(caller.as_ref(), &message.node)? {
+        let (node, any_node) = match self.lookup_scope(caller.as_ref(), &message.node)? {
             ContainerScope::NodeFirst(node) => (node, true),
             ContainerScope::Node(node) => (node, false),
             ContainerScope::Cluster => (self.node.clone(), true),
@@ -185,7 +185,7 @@ impl Containers for ContainersService {
             .await;
         match result.map_err(write_error_status)? {
             // `Service` is the response to a retry.
-            Written::Container { id, .. } | Written::Service { id, .. } => {
+            WriteResponse::Container { id, .. } | WriteResponse::Service { id, .. } => {
                 Ok(Response::new(v1::CreateContainerResponse {
                     id: container_id(&id),
                     service: id.to_string(),

@@ -10,7 +10,7 @@ use shoal_api::{
     limits::BATCH_OBJECTS,
     v1::{
         self, ErrorCode, EventsEnd, EventsLost, EventsRequest, EventsResponse,
-        events_response::Response as Say,
+        events_response::Response as EventsMessage,
     },
 };
 use shoal_core::{
@@ -96,7 +96,7 @@ impl EventReader {
             }
             self.send_pending(output).await?;
             if is_over {
-                return send(output, Say::End(EventsEnd {})).await;
+                return send(output, EventsMessage::End(EventsEnd {})).await;
             }
             tokio::select! {
                 changed = applied.changed() => changed.or(Err(ClientGone))?,
@@ -191,7 +191,11 @@ impl EventReader {
             epoch: self.position.epoch,
             index: self.position.index,
         });
-        send(output, Say::Events(v1::ClusterEvents { events, position })).await
+        send(
+            output,
+            EventsMessage::Events(v1::ClusterEvents { events, position }),
+        )
+        .await
     }
 }
 
@@ -202,7 +206,7 @@ async fn send_lost(output: &EventSender, reason: &str, known_since: WallTime) ->
         reason: reason.to_owned(),
         known_since: known_since.0,
     };
-    send(output, Say::Lost(lost)).await
+    send(output, EventsMessage::Lost(lost)).await
 }
 
 fn to_wire(event: &Arc<ClusterEvent>) -> v1::ClusterEvent {
@@ -215,7 +219,7 @@ fn to_wire(event: &Arc<ClusterEvent>) -> v1::ClusterEvent {
     }
 }
 
-async fn send(output: &EventSender, response: Say) -> Result<(), ClientGone> {
+async fn send(output: &EventSender, response: EventsMessage) -> Result<(), ClientGone> {
     let response = EventsResponse {
         response: Some(response),
     };

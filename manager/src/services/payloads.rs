@@ -17,7 +17,7 @@ use shoal_api::{
 use shoal_core::{
     dispatcher::{Position, payload_contents},
     model::{Payload, PayloadKey, PayloadKind, Version},
-    request::{Request as Write, Response as Written},
+    request::{Request as Write, Response as WriteResponse},
     resolve,
     store::StoreView,
 };
@@ -35,7 +35,7 @@ impl PayloadsService {
         Self { handle }
     }
 
-    async fn propose(&self, write: Write, id: &str) -> Result<Written, Status> {
+    async fn propose(&self, write: Write, id: &str) -> Result<WriteResponse, Status> {
         let result = self.handle.propose(write, parse_request_id(id)?).await;
         result.map_err(write_error_status)
     }
@@ -80,7 +80,7 @@ impl Payloads for PayloadsService {
             content: message.content.into(),
         };
         match self.propose(write, &message.request_id).await? {
-            Written::Payload { id, .. } => Ok(Response::new(v1::CreatePayloadResponse {
+            WriteResponse::Payload { id, .. } => Ok(Response::new(v1::CreatePayloadResponse {
                 id: id.to_string(),
                 position: self.position(),
             })),
@@ -101,9 +101,9 @@ impl Payloads for PayloadsService {
             content: message.content.map(Into::into),
         };
         let services = match self.propose(write, &message.request_id).await? {
-            Written::Payload { services, .. } => services,
+            WriteResponse::Payload { services, .. } => services,
             // A retry.
-            Written::Done => Vec::new(),
+            WriteResponse::Done => Vec::new(),
             other => return Err(unexpected_response(&other)),
         };
         Ok(Response::new(v1::UpdatePayloadResponse {
@@ -159,9 +159,9 @@ impl Payloads for PayloadsService {
             reference: message.reference,
         };
         let id = match self.propose(write, &message.request_id).await? {
-            Written::Payload { id, .. } => id.to_string(),
+            WriteResponse::Payload { id, .. } => id.to_string(),
             // A retry.
-            Written::Done => String::new(),
+            WriteResponse::Done => String::new(),
             other => return Err(unexpected_response(&other)),
         };
         Ok(Response::new(v1::RemovePayloadResponse {

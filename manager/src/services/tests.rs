@@ -16,7 +16,7 @@ use shoal_api::{
     v1::{
         self, ErrorCode, ca_client::CaClient, control_client::ControlClient,
         dispatcher_client::DispatcherClient, session_down::Down, session_up::Up, watch_client::WatchClient,
-        watch_response::Response as Said,
+        watch_response::Response as WatchMessage,
     },
 };
 use shoal_core::{
@@ -135,7 +135,7 @@ impl Session {
 /// Returns the first task that the watch reports as running.
 async fn running_task(events: &mut tonic::Streaming<v1::WatchResponse>) -> String {
     while let Some(message) = events.next().await {
-        let Some(Said::Events(batch)) = message.unwrap().response else {
+        let Some(WatchMessage::Events(batch)) = message.unwrap().response else {
             continue;
         };
         let events = shoal_api::convert::events_from_wire(batch).unwrap();
@@ -412,10 +412,10 @@ async fn first_snapshot(stream: &mut tonic::Streaming<v1::WatchResponse>) -> (bo
     let (mut resync, mut objects) = (false, Vec::new());
     loop {
         match stream.message().await.unwrap().unwrap().response.unwrap() {
-            Said::Resync(_) => resync = true,
-            Said::Snapshot(batch) => objects.extend(batch.objects),
-            Said::SnapshotEnd(_) => return (resync, objects),
-            Said::Events(_) => {}
+            WatchMessage::Resync(_) => resync = true,
+            WatchMessage::Snapshot(batch) => objects.extend(batch.objects),
+            WatchMessage::SnapshotEnd(_) => return (resync, objects),
+            WatchMessage::Events(_) => {}
         }
     }
 }

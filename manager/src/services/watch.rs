@@ -9,7 +9,7 @@ use shoal_api::{
     convert::{Details, snapshot_batches, status},
     v1::{
         self, ErrorCode, EventBatch, EventsRequest, EventsResponse, Kind as WireKind, Resync, SnapshotEnd,
-        WatchRequest, WatchResponse, watch_response::Response as Say, watch_server::Watch,
+        WatchRequest, WatchResponse, watch_response::Response as WatchMessage, watch_server::Watch,
     },
 };
 use shoal_core::{
@@ -243,7 +243,7 @@ impl Watcher {
     async fn resync(&self, reason: &str, output: &WatchSender) -> Result<Subscription, ClientGone> {
         send(
             output,
-            Say::Resync(Resync {
+            WatchMessage::Resync(Resync {
                 reason: reason.to_owned(),
             }),
         )
@@ -269,14 +269,14 @@ impl Watcher {
             .map(super::redact)
             .collect();
         for batch in snapshot_batches(selected.into_iter()) {
-            send(output, Say::Snapshot(batch)).await?;
+            send(output, WatchMessage::Snapshot(batch)).await?;
         }
         let position = Some(v1::Position {
             epoch: view.epoch(),
             index: view.index(),
         });
         let now = self.handle.now().0;
-        send(output, Say::SnapshotEnd(SnapshotEnd { position, now })).await
+        send(output, WatchMessage::SnapshotEnd(SnapshotEnd { position, now })).await
     }
 
     /// Sends one message for each entry that changed a selected object.
@@ -299,7 +299,7 @@ impl Watcher {
                 });
                 send(
                     output,
-                    Say::Events(EventBatch {
+                    WatchMessage::Events(EventBatch {
                         position,
                         wall: first.wall.0,
                         events: selected,
@@ -320,7 +320,7 @@ fn redact_event(event: Event) -> Event {
     }
 }
 
-async fn send(output: &WatchSender, response: Say) -> Result<(), ClientGone> {
+async fn send(output: &WatchSender, response: WatchMessage) -> Result<(), ClientGone> {
     output
         .send(Ok(WatchResponse {
             response: Some(response),

@@ -19,7 +19,7 @@ use shoal_api::call::Managers;
 use shoal_api::identity::LiveCredentials;
 use shoal_core::model::Role;
 use shoal_worker::NodeIdentity;
-use shoal_worker::membership::{KnownManager, Membership as Heard};
+use shoal_worker::membership::{KnownManager, Membership as SessionMembership};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,7 +76,7 @@ pub(super) struct RoleManager {
     pub(super) key_lock: KeyLock,
     pub(super) live: Arc<LiveCredentials>,
     pub(super) managers: Managers,
-    pub(super) remote_membership: watch::Receiver<Heard>,
+    pub(super) remote_membership: watch::Receiver<SessionMembership>,
     pub(super) manager: ManagerState<RunningManager>,
     pub(super) role: watch::Sender<Role>,
     pub(super) member: watch::Sender<MemberState>,
@@ -137,21 +137,26 @@ impl RoleManager {
     fn desired_role(&self) -> Role {
         let membership = &self.identity.membership;
         match &*self.remote_membership.borrow() {
-            Heard::Member {
+            SessionMembership::Member {
                 role: Role::Manager, ..
             } => Role::Manager,
-            Heard::Member { managers, .. }
+            SessionMembership::Member { managers, .. }
                 if managers.iter().all(|manager| manager.node != membership.node) =>
             {
                 Role::Worker
             }
-            Heard::Member { .. } | Heard::Removed { .. } | Heard::Unknown => membership.role,
+            SessionMembership::Member { .. }
+            | SessionMembership::Removed { .. }
+            | SessionMembership::Unknown => membership.role,
         }
     }
 
     /// Starts or stops the manager to match the role.
     async fn reconcile_manager(&mut self) {
-        let removed = matches!(*self.remote_membership.borrow(), Heard::Removed { .. });
+        let removed = matches!(
+            *self.remote_membership.borrow(),
+            SessionMembership::Removed { .. }
+        );
         match (self.identity.membership.role, &self.manager) {
             (Role::Manager, ManagerState::None) if !removed => self.start_manager().await,
             (Role::Worker, ManagerState::Running(_) | ManagerState::Failed(_)) => {
@@ -263,7 +268,7 @@ impl RoleManager {
 
     fn apply_membership(&mut self) {
         let remote_membership = self.remote_membership.borrow_and_update().clone();
-        if let Heard::Member { managers, .. } = remote_membership {
+        if let SessionMembership::Member { managers, .. } = remote_membership {
             self.update_managers(&managers);
         }
     }
@@ -355,7 +360,7 @@ impl RoleManager {
         self.role
             .send_if_modified(|current| std::mem::replace(current, role) != role);
         let mut member = member_state(&self.identity, &self.manager);
-        if let Heard::Removed { reason } = &*self.remote_membership.borrow() {
+        if let SessionMembership::Removed { reason } = &*self.remote_membership.borrow() {
             member.removed = Some(reason.clone());
         }
         member.key_problem.clone_from(&self.key_lock.problem);

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::tunnel::{MIN_MTU, VXLAN_OVERHEAD_V4 as AROUND_TUNNEL, mesh_address, push, underlay_mtu};
+use super::tunnel::{MIN_MTU, VXLAN_OVERHEAD_V4, mesh_address, push, underlay_mtu};
 use super::{Change, ROUTER_LINK, Scope, host_link};
 use crate::address::Prefix;
 use crate::desired::{Desired, Mesh, Tag, Tunnel};
@@ -45,7 +45,7 @@ pub(super) fn mtu(tunnel: &Tunnel, observed: &Observed) -> u32 {
     };
     underlay_mtu(tunnel, observed)
         .saturating_sub(overhead)
-        .max(MIN_MTU + AROUND_TUNNEL)
+        .max(MIN_MTU + VXLAN_OVERHEAD_V4)
 }
 
 /// Adds missing objects, and increments `new_links` for each link that it creates.
@@ -268,7 +268,7 @@ impl MeshRoutes {
         // add that overhead.
         let narrow = desired.tables.others.path_mtus.iter();
         let narrow = narrow.filter(|(node, _)| is_mesh_address(**node));
-        let narrow = narrow.map(|(_, mtu)| mtu + AROUND_TUNNEL).min();
+        let narrow = narrow.map(|(_, mtu)| mtu + VXLAN_OVERHEAD_V4).min();
         let marked = observed.families(Side::Router).iter().map(|family| MarkedRoute {
             mark: DIRECT_MARK,
             link,

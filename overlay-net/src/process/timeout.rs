@@ -43,7 +43,7 @@ pub(super) async fn with_hang_timeout<T>(
     let mut ticks = TickCounter::default();
     let mut before = sample_all(pids);
     loop {
-        if let Ok(done) = timeout(TICK, &mut what).await {
+        if let Ok(done) = timeout(TICK, &mut operation).await {
             return done;
         }
         let now = sample_all(pids);

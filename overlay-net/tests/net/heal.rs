@@ -422,7 +422,7 @@ fn opens_known_firewalls_and_reports_others() {
         };
         fixture
             .survives("a FORWARD that drops", |fixture| {
-                docker.install(&fixture.world.host)
+                docker.install(&fixture.world.host);
             })
             .await;
         let rules = |fixture: &Fixture| {
@@ -488,7 +488,7 @@ fn purge_leaves_nothing() {
         };
         fixture
             .survives("a FORWARD that drops", |fixture| {
-                docker.install(&fixture.world.host)
+                docker.install(&fixture.world.host);
             })
             .await;
         let Fixture {

@@ -285,7 +285,7 @@ fn reports_and_retries_failed_start() {
         world.reopen(&[&container]).await;
         let status = world.net().status().borrow().clone();
         assert!(
-            matches!(&status.names, NamesState::Down { reason } if why.contains("later/shoal-net")),
+            matches!(&status.names, NamesState::Down { reason } if reason.contains("later/shoal-net")),
             "{status:?}"
         );
         assert!(

@@ -330,7 +330,7 @@ impl Translation {
         };
         match self.source.networks.get(id) {
             Some(network) => {
-                insert_if_changed(&mut self.tables.networks, overlay_id, translate_network(network))
+                insert_if_changed(&mut self.tables.networks, overlay_id, translate_network(network));
             }
             None => drop(self.tables.networks.remove(&overlay_id)),
         }

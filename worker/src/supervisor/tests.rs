@@ -285,7 +285,7 @@ impl Rig {
     }
 }
 
-fn open(dir: &std::path::Path) -> (Disk, OnDisk) {
+fn open(dir: &std::path::Path) -> (Disk, StoredState) {
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
         match Disk::open(dir) {

@@ -128,7 +128,7 @@ impl Database {
         let mut state = self.lock();
         if state.db.is_none() {
             wait_until_released(&self.path);
-            let db = self::open(&self.path)?;
+            let db = open(&self.path)?;
             // A failed write may still have reached the disk.
             state.contents = read_all(&self.path, &db.0)?;
             state.db = Some(db);

@@ -129,7 +129,7 @@ fn invalid_limits_are_rejected() {
 }
 
 #[test]
-fn invalid_mounts_and_sysctls_are_rejected() {
+fn invalid_mounts_are_rejected() {
     let one = |mount: Mount| move |fixture: &mut Fixture| fixture.spec.mounts = vec![mount];
     let bind =
         |source: &str, target: &str, options: &str| mount(MountKind::Bind, source, target, false, options);
@@ -159,9 +159,18 @@ fn invalid_mounts_and_sysctls_are_rejected() {
         "mounts[1].target",
         "twice",
     );
+    assert!(
+        Fixture::with(one(bind("/a", "/proc/meminfo", "")))
+            .build()
+            .is_ok()
+    );
+}
+
+#[test]
+fn invalid_sysctls_are_rejected() {
     let setting = |name: &'static str, value: &'static str| {
         move |fixture: &mut Fixture| {
-            fixture.spec.sysctls = BTreeMap::from([(name.to_owned(), value.to_owned())])
+            fixture.spec.sysctls = BTreeMap::from([(name.to_owned(), value.to_owned())]);
         }
     };
     check_rejected(
@@ -200,10 +209,5 @@ fn invalid_mounts_and_sysctls_are_rejected() {
     assert!(fixture.build().is_ok());
     private("net.ipv6.conf.lo.disable_ipv6")(&mut fixture);
     assert!(fixture.build().is_ok());
-    assert!(
-        Fixture::with(one(bind("/a", "/proc/meminfo", "")))
-            .build()
-            .is_ok()
-    );
     assert!(Fixture::with(setting("kernel.shmmax", "1")).build().is_ok());
 }

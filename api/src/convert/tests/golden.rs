@@ -3,7 +3,7 @@
 //! After an intended addition, `SHOAL_BLESS=1 cargo test -p shoal-api golden` rewrites the files in `api/golden`.
 //! An existing protobuf line must never change.
 
-use super::draw::Draw;
+use super::draw::ValueGen;
 use crate::{convert::Malformed, v1};
 use prost::Message;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
@@ -39,7 +39,7 @@ fn generate_samples() -> String {
     let mut lines = String::new();
     let mut add = |kind: &str, bytes: Vec<u8>| writeln!(lines, "{kind} {}", hex::encode(bytes)).unwrap();
     for seed in 0..SEEDS {
-        let mut draw = Draw::new(seed);
+        let mut draw = ValueGen::new(seed);
         for object in draw.objects() {
             add("object", v1::Object::from(object).encode_to_vec());
         }

@@ -76,7 +76,7 @@ impl Relay for RelayService {
         tokio::spawn(executor.run(request.into_inner()));
         let batches = stream::unfold(queue, |mut queue| async move {
             let replies = next_batch(&mut queue, |reply: &PassedAnswer| reply.body.len()).await?;
-            Some((PassedAnswers { replies }, queue))
+            Some((PassedAnswers { answers: replies }, queue))
         });
         Ok(tonic::Response::new(Box::pin(batches.map(Ok))))
     }

@@ -1,7 +1,7 @@
 //! Tests of user-facing events: time ranges, resuming and invalid filters.
 
 use super::*;
-use shoal_api::v1::events_response::Response as Told;
+use shoal_api::v1::events_response::Response as EventsMessage;
 
 /// Reads a finite stream and returns its events as `TYPE NAME ACTION`, with the last position.
 async fn read(
@@ -13,7 +13,7 @@ async fn read(
     loop {
         let response = timeout(TEST_TIMEOUT, stream.message()).await.unwrap().unwrap();
         match response.unwrap().response.unwrap() {
-            Told::Events(batch) => {
+            EventsMessage::Events(batch) => {
                 let line = |event: &v1::ClusterEvent| {
                     let name = event.attributes.get("name").cloned().unwrap_or_default();
                     format!("{} {name} {}", event.r#type, event.action)
@@ -21,8 +21,8 @@ async fn read(
                 events.extend(batch.events.iter().map(line));
                 position = batch.position.or(position);
             }
-            Told::Lost(lost) => panic!("{lost:?}"),
-            Told::End(_) => return (events, position),
+            EventsMessage::Lost(lost) => panic!("{lost:?}"),
+            EventsMessage::End(_) => return (events, position),
         }
     }
 }
@@ -58,7 +58,7 @@ async fn events_since_a_time_and_from_a_position_on() {
     let mut seen = Vec::new();
     while seen.len() < 2 {
         let response = timeout(TEST_TIMEOUT, live.message()).await.unwrap().unwrap();
-        if let Some(Told::Events(batch)) = response.unwrap().response {
+        if let Some(EventsMessage::Events(batch)) = response.unwrap().response {
             seen.extend(batch.events.into_iter().map(|event| event.action));
         }
     }

@@ -290,11 +290,8 @@ async fn worker_receives_tables_with_its_tasks() {
     let mut worker = WorkerView::default();
     worker.receive(&mut session).await;
 
-    let created = control
-        .create_network(network("back"))
-        .await
-        .unwrap()
-        .into_inner();
+    let response = control.create_network(network("back")).await;
+    let created = response.unwrap().into_inner();
     let mut watch = WatchClient::new(admin(&manager, state.path()).await);
     let request = v1::WatchRequest {
         networks: vec![created.id.clone()],

@@ -6,7 +6,7 @@ use shoal_core::model::ContainerIdFormat;
 use shoal_core::model::{IdGen, ServiceId};
 
 /// Stops the supervisor and returns the stored state.
-async fn stored_after(rig: Rig, dir: &std::path::Path) -> OnDisk {
+async fn stored_after(rig: Rig, dir: &std::path::Path) -> StoredState {
     rig.stop().await;
     open(dir).1
 }
