@@ -3,6 +3,8 @@
 //! A command builds a `Listing` or JSON values, and a `Format` renders them as text. Layout, keys and
 //! template functions follow `docker`.
 
+#[cfg(test)]
+mod golden;
 mod listing;
 mod table;
 mod template;
