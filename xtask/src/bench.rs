@@ -1,8 +1,7 @@
 //! `cargo xtask bench`: measures the figures of docs/benchmarks.md on this machine in one run.
 //!
 //! It uses optimized builds and a temporary cluster, and reports the median and worst of many runs.
-//! Comparisons are interleaved in the same run, because a machine's speed varies over time. Each figure is
-//! listed with its goal, and misses are reported as such.
+//! Comparisons are interleaved in the same run, because a machine's speed varies over time.
 
 use crate::{
     build::{self, BuildArgs},
@@ -50,21 +49,21 @@ enum Benchmark {
     Containers,
     Services,
     Stacks,
+    Start,
+    Output,
+    Memory,
     Pulls,
     Clients,
     Network,
     Tables,
-    Memory,
-    Start,
-    Output,
-    Placements,
-    Sessions,
-    Churn,
-    Hosts,
     TaskStarts,
+    Hosts,
     Updates,
+    Churn,
     Encryption,
     Writes,
+    Placements,
+    Sessions,
 }
 
 pub(crate) fn run(args: &BenchArgs) -> Result<()> {
@@ -76,7 +75,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
         containers::require_runc()?;
     }
     if benchmarks.contains(&Benchmark::Encryption) {
-        hosts::need_wireguard()?;
+        hosts::require_wireguard_go()?;
     }
     if benchmarks.contains(&Benchmark::Writes) {
         hosts::require_etcd()?;
@@ -88,6 +87,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
     image::run()?;
     let mut report = Report::new()?;
     for benchmark in benchmarks {
+        report.start_section(benchmark.section());
         benchmark.measure(&dist, &mut report)?;
     }
     let text = report.text();
@@ -99,6 +99,24 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
 }
 
 impl Benchmark {
+    /// Returns the heading under which the figures appear.
+    fn section(self) -> &'static str {
+        match self {
+            Self::Containers | Self::Services | Self::Stacks | Self::Start | Self::Output | Self::Memory => {
+                "One node"
+            }
+            Self::Pulls | Self::Clients => "Images and Docker's client",
+            Self::Network | Self::Tables => "Networks on one node",
+            Self::TaskStarts
+            | Self::Hosts
+            | Self::Updates
+            | Self::Churn
+            | Self::Encryption
+            | Self::Writes => "Three managers on one machine",
+            Self::Placements | Self::Sessions => "Simulation, without network or disk",
+        }
+    }
+
     fn measure(self, dist: &Path, report: &mut Report) -> Result<()> {
         match self {
             Self::Containers => containers::measure(dist, report).context("containers"),

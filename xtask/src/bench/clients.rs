@@ -37,16 +37,10 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     };
     pair.runs(report)?;
     let steps = "RUN true\n".repeat(STEPS);
+    pair.builds(report, "Build of 20 empty steps, relative to Docker", &steps)?;
     pair.builds(
         report,
-        "twenty steps that do nothing built, as a part of Docker's time",
-        0.25,
-        &steps,
-    )?;
-    pair.builds(
-        report,
-        "a step that writes 500 MB built, as a part of Docker's time",
-        0.5,
+        "Build of a step that writes 500 MB, relative to Docker",
         LARGE,
     )?;
     measure_cached_build(&cluster, report)
@@ -81,11 +75,11 @@ impl Pair<'_> {
                 ratios.push(time / peer.time(&["run", "--rm", &self.images[1], "true"])?);
             }
         }
-        let name = "`docker run --rm IMAGE true`, as a part of Docker's time";
-        self.compare(report, (name, 0.34), (ours, ratios))
+        let name = "`docker run --rm IMAGE true`, relative to Docker";
+        self.compare(report, name, (ours, ratios))
     }
 
-    fn builds(&self, report: &mut Report, name: &str, goal: f64, steps: &str) -> Result<()> {
+    fn builds(&self, report: &mut Report, name: &str, steps: &str) -> Result<()> {
         let (mut ours, mut ratios) = (Vec::new(), Vec::new());
         let file = self.cluster.dir.join("Dockerfile");
         let args = ["build", "--quiet", "--no-cache", "-"];
@@ -98,13 +92,13 @@ impl Pair<'_> {
                 ratios.push(time / peer.time_with(&args, &file)?);
             }
         }
-        self.compare(report, (name, goal), (ours, ratios))
+        self.compare(report, name, (ours, ratios))
     }
 
     fn compare(
         &self,
         report: &mut Report,
-        (name, goal): (&str, f64),
+        name: &str,
         (mut ours, ratios): (Vec<f64>, Vec<f64>),
     ) -> Result<()> {
         ours.sort_by(f64::total_cmp);
@@ -115,13 +109,10 @@ impl Pair<'_> {
         }
         report.add(Figure {
             name,
-            unit: "",
-            goal,
+            unit: "×",
             better: Better::Less,
             samples: ratios,
-            remark: format!(
-                "the same client on both sides, each against Docker's after it; ours took {median:.0} ms"
-            ),
+            remark: format!("Shoal: {median:.0} ms; the same `docker` client on both sides"),
         })
     }
 }
@@ -144,11 +135,10 @@ fn measure_cached_build(cluster: &Cluster, report: &mut Report) -> Result<()> {
     cluster.run(&build)?;
     let times = (0..RUNS).map(|_| timed(&mut cluster.shoal(&build)).map(|time| time / 1000.0));
     report.add(Figure {
-        name: "a build of 10,000 files of which nothing changed",
+        name: "Cached build of 10,000 files",
         unit: "s",
-        goal: 0.3,
         better: Better::Less,
         samples: times.collect::<Result<_>>()?,
-        remark: "the client's own start included, and that it reads all files; none is sent".to_owned(),
+        remark: "the client reads every file and sends none".to_owned(),
     })
 }

@@ -158,11 +158,10 @@ pub(crate) fn measure_start(dist: &Path, report: &mut Report) -> Result<()> {
         samples.push(cluster.start()?);
     }
     report.add(Figure {
-        name: "`shoald` from start to serving, after `kill -9`",
+        name: "Restart of `shoald` after `kill -9`",
         unit: "ms",
-        goal: 150.0,
         better: Better::Less,
         samples,
-        remark: "until `shoal node ls` answered, the client's own start included".to_owned(),
+        remark: "until `shoal node ls` succeeds".to_owned(),
     })
 }

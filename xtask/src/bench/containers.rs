@@ -33,17 +33,14 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     let runs: Vec<Run> = text.lines().filter_map(parse).collect();
     let median = |field: fn(&Run) -> f64| median(runs.iter().map(field).collect());
     report.add(Figure {
-        name: "a container created, started, exited and removed, as a part of runc's time",
-        unit: "",
-        goal: 0.34,
+        name: "Create, start, exit and remove a container, relative to runc",
+        unit: "×",
         better: Better::Less,
         samples: runs.iter().map(|run| run.ours / run.runc_steps).collect(),
         remark: format!(
-            "each run against the runc run after it; medians {:.1} ms, runc {:.1} ms. Both: a new overlay over the \
-             image's layers mounted and unmounted, pid, mount, ipc and uts namespaces, the host's network, memory \
-             and pids limits, Docker's mounts, masked paths, devices, capabilities and seccomp profile. runc by \
-             `create`, `start`, waiting for the exit, `delete`; ours also starts a shim, writes a log, and records \
-             the exit. Against a single `runc run` ({:.1} ms) the median is {:.2}",
+            "Shoal: {:.1} ms; runc `create`, `start` and `delete`: {:.1} ms; `runc run`: {:.1} ms (ratio {:.2}). Both mount an \
+             overlay and use the host's network, memory and pids limits, and Docker's default confinement. Shoal also \
+             starts a shim, writes a log and records the exit",
             median(|run| run.ours)?,
             median(|run| run.runc_steps)?,
             median(|run| run.runc_run)?,

@@ -25,7 +25,7 @@ use shoal_tests::{Host, HostOptions, Lan, WAIT_TIMEOUT, json_lines, text, until}
 use std::{collections::BTreeMap, path::Path};
 use swarm::Swarm;
 
-pub(crate) use encryption::require_wireguard_go as need_wireguard;
+pub(crate) use encryption::require_wireguard_go;
 pub(crate) use writes::require_etcd;
 
 const NAMES: [&str; 3] = ["one", "two", "three"];
@@ -151,12 +151,11 @@ impl Cluster {
             samples.push(daemons);
         }
         report.add(Figure {
-            name: "the idle daemons of a manager among three",
+            name: "Memory of the idle daemons of a manager",
             unit: "MB",
-            goal: 40.0,
             better: Better::Less,
             samples,
-            remark: "PSS of `shoald`, `shoal-net` and `shoal-docker`, the leader's included".to_owned(),
+            remark: "PSS; the hosts share the pages of their programs, so a real host uses more".to_owned(),
         })
     }
 

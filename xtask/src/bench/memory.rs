@@ -4,7 +4,7 @@
 
 use super::{
     cluster::Cluster,
-    report::{Better, Figure, Report},
+    report::{Better, Figure, Report, counted},
 };
 use anyhow::{Context, Result, bail};
 use std::{
@@ -25,8 +25,8 @@ pub(super) const HELPERS: [&str; 2] = ["shoal-net", "shoal-docker"];
 /// Number of fresh clusters, since memory use varies slightly between runs.
 const ROUNDS: usize = 5;
 
-/// Numbers of containers, each with the goal in MB per shim.
-const STEPS: [(usize, f64); 2] = [(1, 1.0), (50, 0.5)];
+/// Numbers of containers.
+const STEPS: [usize; 2] = [1, 50];
 
 pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     let mut shims = vec![Vec::new(); STEPS.len()];
@@ -34,25 +34,24 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     for _ in 0..ROUNDS {
         let cluster = Cluster::with_image(dist)?;
         cluster.run(&["network", "create", "bench"])?;
-        for (step, (count, _)) in STEPS.into_iter().enumerate() {
+        for (step, count) in STEPS.into_iter().enumerate() {
             let (shim, both) = idle(&cluster, count)?;
             shims[step].push(shim);
             daemons[step].push(both);
         }
     }
-    for (((count, goal), shims), daemons) in STEPS.into_iter().zip(shims).zip(daemons) {
+    for ((count, shims), daemons) in STEPS.into_iter().zip(shims).zip(daemons) {
+        let containers = counted(count, "container");
         report.add(Figure {
-            name: &format!("a shim with {count} container(s), shared memory included"),
+            name: &format!("Memory per shim, {containers}"),
             unit: "MB",
-            goal,
             better: Better::Less,
             samples: shims,
-            remark: "PSS of all shims over their number".to_owned(),
+            remark: "mean PSS".to_owned(),
         })?;
         report.add(Figure {
-            name: &format!("the idle daemons, with {count} container(s) on a network"),
+            name: &format!("Memory of the idle daemons, {containers} on a network"),
             unit: "MB",
-            goal: 40.0,
             better: Better::Less,
             samples: daemons,
             remark: "PSS of `shoald`, `shoal-net` and `shoal-docker`".to_owned(),

@@ -59,24 +59,19 @@ fn run_and_remove(cluster: &Cluster, report: &mut Report) -> Result<()> {
     report.add(Figure {
         name: "`run --rm IMAGE true` with a network",
         unit: "ms",
-        goal: 40.0,
         better: Better::Less,
         samples: ours,
-        remark: "the client's own start included; the container has a link, two addresses and names"
-            .to_owned(),
+        remark: "the container gets a link, two addresses and DNS".to_owned(),
     })?;
     let Some(reference) = theirs.get(theirs.len() / 2) else {
-        return report.add_unmeasured("`run --rm IMAGE true` with a network, as a part of Docker's time");
+        return report.add_unmeasured("`run --rm IMAGE true` with a network, relative to Docker");
     };
     report.add(Figure {
-        name: "`run --rm IMAGE true` with a network, as a part of Docker's time",
-        unit: "",
-        goal: 0.2,
+        name: "`run --rm IMAGE true` with a network, relative to Docker",
+        unit: "×",
         better: Better::Less,
         samples: ratios,
-        remark: format!(
-            "each run against the `docker run --rm IMAGE true` after it, on a bridge; one of Docker's took {reference:.0} ms"
-        ),
+        remark: format!("Docker on a bridge: {reference:.0} ms"),
     })
 }
 
@@ -111,12 +106,11 @@ fn time_to_first_response(cluster: &Cluster, report: &mut Report) -> Result<()> 
         })
         .collect::<Result<Vec<_>>>()?;
     report.add(Figure {
-        name: "`service create`, one replica on a network, until its port answers",
+        name: "`service create` of one replica, until its port responds",
         unit: "ms",
-        goal: 80.0,
         better: Better::Less,
         samples,
-        remark: "until a page came from 127.0.0.1; the client's own start included".to_owned(),
+        remark: "until an HTTP response from 127.0.0.1".to_owned(),
     })
 }
 

@@ -42,13 +42,12 @@ pub(super) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     }
     times.sort_by(f64::total_cmp);
     report.add(Figure {
-        name: "20 MB of short lines through `run`, as a part of the time through `exec`",
-        unit: "",
-        goal: 1.0,
+        name: "Time for 20 MB of output through `run`, relative to `exec`",
+        unit: "×",
         better: Better::Less,
         samples,
         remark: format!(
-            "`run` also makes and removes a container and logs 2.7 million lines; `exec` took {:.0} ms",
+            "`exec`: {:.0} ms; `run` also creates a container and logs 2.7 million lines",
             times[RUNS / 2]
         ),
     })

@@ -67,20 +67,18 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     drop((registry, peer_registry));
     ours.sort_by(f64::total_cmp);
     theirs.sort_by(f64::total_cmp);
-    let name = "an image of 300 MB pulled, as a part of Docker's time";
+    let name = "Pull of a 300 MB image, relative to Docker";
     let Some(docker) = theirs.get(ROUNDS / 2) else {
         eprintln!("xtask: {name}: ours alone took {:.2} s", ours[ROUNDS / 2]);
         return report.add_unmeasured(name);
     };
     report.add(Figure {
         name,
-        unit: "",
-        goal: 0.5,
+        unit: "×",
         better: Better::Less,
         samples: ratios,
         remark: format!(
-            "{LAYERS} layers, from a registry on the loopback device, each pull against Docker's after it; medians {:.2} s, \
-             Docker {docker:.2} s. Ours is on the disk by then",
+            "Shoal: {:.2} s, synced to disk; Docker: {docker:.2} s; {LAYERS} layers from a registry on loopback",
             ours[ROUNDS / 2]
         ),
     })

@@ -1,11 +1,13 @@
-//! The results table of a benchmark run: figure, goal, median, worst and verdict.
-//!
-//! It is written to docs/benchmarks.md, together with a description of the machine.
+//! Formats the figures of a benchmark run as docs/benchmarks.md, with the method and the machine.
 
 use anyhow::{Context, Result};
-use std::{fmt::Write as _, fs, process::Command};
+use std::{fmt::Write as _, fs, path::Path, process::Command};
 
-/// How a figure is compared with its goal.
+const METHOD: &str = include_str!("method.md");
+
+const TABLE_HEAD: &str = "| Figure | Median | Worst | Runs | Notes |\n|---|--:|--:|--:|---|";
+
+/// Which end of the samples is the best.
 #[derive(Clone, Copy)]
 pub(crate) enum Better {
     Less,
@@ -14,16 +16,15 @@ pub(crate) enum Better {
 
 pub(crate) struct Report {
     machine: String,
-    rows: String,
-    missed: Vec<String>,
-    unmeasured: Vec<String>,
+    section: &'static str,
+    tables: String,
 }
 
-/// One measured figure with its goal and samples.
+/// One measured figure with its samples.
 pub(crate) struct Figure<'a> {
     pub(crate) name: &'a str,
+    /// `×` for a ratio, and empty for a count.
     pub(crate) unit: &'a str,
-    pub(crate) goal: f64,
     pub(crate) better: Better,
     pub(crate) samples: Vec<f64>,
     pub(crate) remark: String,
@@ -33,93 +34,62 @@ impl Report {
     pub(crate) fn new() -> Result<Self> {
         Ok(Self {
             machine: machine()?,
-            rows: String::new(),
-            missed: Vec::new(),
-            unmeasured: Vec::new(),
+            section: "",
+            tables: String::new(),
         })
+    }
+
+    /// Starts a new table, unless the current one has this title.
+    pub(crate) fn start_section(&mut self, title: &'static str) {
+        if std::mem::replace(&mut self.section, title) != title {
+            self.tables += &format!("\n## {title}\n\n{TABLE_HEAD}\n");
+        }
     }
 
     pub(crate) fn add(&mut self, mut figure: Figure<'_>) -> Result<()> {
         figure.samples.sort_by(f64::total_cmp);
-        let median = *figure
-            .samples
-            .get(figure.samples.len() / 2)
-            .context("a figure without samples")?;
+        let samples = &figure.samples;
+        let median = samples.get(samples.len() / 2);
         let worst = match figure.better {
-            Better::Less => figure.samples.last(),
-            Better::More => figure.samples.first(),
+            Better::Less => samples.last(),
+            Better::More => samples.first(),
         };
-        let worst = *worst.context("a figure without samples")?;
-        let met = match figure.better {
-            // A goal of zero losses is missed by a single loss in any run.
-            Better::Less if figure.goal <= 0.0 => worst <= 0.0,
-            Better::Less => median <= figure.goal,
-            Better::More => median >= figure.goal,
-        };
-        let verdict = if met { "reached" } else { "**not reached**" };
-        if !met {
-            self.missed.push(format!(
-                "{}: median {} {}, goal {} {}",
-                figure.name,
-                short(median),
-                figure.unit,
-                short(figure.goal),
-                figure.unit
-            ));
-        }
+        let (median, worst) = median.zip(worst).context("a figure without samples")?;
         let row = format!(
-            "| {} | {} {} | {} | {} | {} | {verdict} | {} |",
+            "| {} | {} | {} | {} | {} |",
             figure.name,
-            short(figure.goal),
-            figure.unit,
-            short(median),
-            short(worst),
-            figure.samples.len(),
+            quantity(*median, figure.unit),
+            quantity(*worst, figure.unit),
+            samples.len(),
             figure.remark
         );
         // Print the row now, because a later benchmark may fail.
         eprintln!("xtask: {row}");
-        writeln!(self.rows, "{row}")?;
-        Ok(())
+        Ok(writeln!(self.tables, "{row}")?)
     }
 
     /// Records a figure that cannot be measured because its peer is unavailable.
     pub(crate) fn add_unmeasured(&mut self, name: &str) -> Result<()> {
-        writeln!(
-            self.rows,
-            "| {name} | | | | | **not measured** | the peer was not there |"
-        )?;
-        self.unmeasured.push(name.to_owned());
-        Ok(())
+        Ok(writeln!(
+            self.tables,
+            "| {name} | | | 0 | not measured: the peer is not set up |"
+        )?)
     }
 
     pub(crate) fn text(&self) -> String {
-        let summary = self.summary();
-        format!(
-            "# Benchmarks\n\nThe last run of `cargo xtask bench`, with optimised programs. Medians of the runs \
-             counted in each row; the worst beside them. Absolute times differ from machine to machine and from \
-             hour to hour: where a peer is named it ran in the same minutes, interleaved.\n\n{}\n\n\
-             | figure | goal | median | worst | runs | | remark |\n|---|---|---|---|---|---|---|\n{}\n{summary}\n",
-            self.machine, self.rows
-        )
+        format!("# Benchmarks\n\n{}\n{}\n{METHOD}", self.machine, self.tables)
     }
+}
 
-    /// Returns the summary. An unmeasured figure does not count as reached.
-    fn summary(&self) -> String {
-        let lists = [("Not reached", &self.missed), ("Not measured", &self.unmeasured)];
-        let lists: Vec<String> = lists
-            .into_iter()
-            .filter(|(_, lines)| !lines.is_empty())
-            .map(|(title, lines)| {
-                let lines: String = lines.iter().map(|line| format!("- {line}\n")).collect();
-                format!("{title}:\n\n{lines}")
-            })
-            .collect();
-        if lists.is_empty() {
-            "Every goal was reached.".to_owned()
-        } else {
-            lists.join("\n")
-        }
+/// Formats a number with a noun in the singular or plural.
+pub(crate) fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+fn quantity(value: f64, unit: &str) -> String {
+    match unit {
+        "" => format!("{value:.0}"),
+        _ => format!("{} {unit}", short(value)),
     }
 }
 
@@ -147,10 +117,13 @@ fn machine() -> Result<String> {
         .find_map(|line| line.strip_prefix("MemTotal:"))
         .and_then(|rest| rest.trim().trim_end_matches(" kB").parse().ok())
         .context("MemTotal")?;
+    let has_cgroup_v2 = Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
     Ok(format!(
-        "Machine: a virtual machine with {cores} cores ({model}), {} GiB, {}, cgroup v1 beside an empty v2.",
+        "One run of Shoal {} on one machine: {cores} cores ({model}), {} GiB, {}, cgroup v{}.",
+        env!("CARGO_PKG_VERSION"),
         total_kb / 1024 / 1024,
-        String::from_utf8_lossy(&kernel.stdout).trim()
+        String::from_utf8_lossy(&kernel.stdout).trim(),
+        if has_cgroup_v2 { 2 } else { 1 },
     ))
 }
 
@@ -158,44 +131,35 @@ fn machine() -> Result<String> {
 mod tests {
     use super::*;
 
-    fn figure(name: &str, sample: f64) -> Figure<'_> {
+    fn figure(unit: &'static str, better: Better, samples: &[f64]) -> Figure<'static> {
         Figure {
-            name,
-            unit: "ms",
-            goal: 2.0,
-            better: Better::Less,
-            samples: vec![sample],
+            name: "name",
+            unit,
+            better,
+            samples: samples.to_vec(),
             remark: String::new(),
         }
     }
 
     #[test]
-    fn one_loss_misses_a_goal_of_none() {
+    fn one_loss_shows_as_the_worst_run() {
         let mut report = Report::new().unwrap();
-        let losses = Figure {
-            goal: 0.0,
-            samples: vec![0.0, 1.0, 0.0],
-            ..figure("lost", 0.0)
-        };
-        report.add(losses).unwrap();
-        assert!(report.text().contains("**not reached**"));
+        report.add(figure("", Better::Less, &[0.0, 1.0, 0.0])).unwrap();
+        assert!(report.text().contains("| name | 0 | 1 | 3 |"));
     }
 
     #[test]
-    fn every_goal_was_reached_only_if_all_were_measured_and_met() {
-        let all = "Every goal was reached.";
+    fn rows_have_units_and_share_their_section() {
         let mut report = Report::new().unwrap();
-        report.add(figure("quick", 1.0)).unwrap();
-        assert!(report.text().ends_with(&format!("{all}\n")));
-        report.add_unmeasured("beside the peer").unwrap();
+        report.start_section("Rates");
+        report
+            .add(figure("/s", Better::More, &[300.0, 2.0, 20.0]))
+            .unwrap();
+        report.start_section("Rates");
+        report.add_unmeasured("ratio").unwrap();
         let text = report.text();
-        assert!(!text.contains(all), "{text}");
-        assert!(text.ends_with("Not measured:\n\n- beside the peer\n\n"), "{text}");
-        report.add(figure("slow", 3.0)).unwrap();
-        let text = report.text();
-        assert!(
-            text.contains("Not reached:\n\n- slow: median 3.00 ms, goal 2.00 ms\n\nNot measured:"),
-            "{text}"
-        );
+        assert_eq!(text.matches("## Rates").count(), 1);
+        let rows = "| name | 20.0 /s | 2.00 /s | 3 |  |\n| ratio | | | 0 | not measured";
+        assert!(text.contains(rows), "{text}");
     }
 }

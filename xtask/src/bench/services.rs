@@ -25,20 +25,18 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
         .map(|_| create(&cluster, 1))
         .collect::<Result<Vec<_>>>()?;
     report.add(Figure {
-        name: "`service create`, one replica, until its first instruction",
+        name: "`service create` of one replica, until its process runs",
         unit: "ms",
-        goal: 60.0,
         better: Better::Less,
         samples: singles,
-        remark: "the client's own start included".to_owned(),
+        remark: String::new(),
     })?;
     let many = (0..ROUNDS)
         .map(|_| create(&cluster, MANY))
         .collect::<Result<Vec<_>>>()?;
     report.add(Figure {
-        name: "`service create`, 60 replicas, until the last one's first instruction",
+        name: "`service create` of 60 replicas, until the last process runs",
         unit: "ms",
-        goal: 1000.0,
         better: Better::Less,
         samples: many,
         remark: String::new(),

@@ -11,33 +11,30 @@ use anyhow::Result;
 pub(crate) fn measure(report: &mut Report) -> Result<()> {
     let samples = Lines::run("shoal-sim", "--placements")?.samples("");
     report.add(Figure {
-        name: "simulated placements a second, 5,000 nodes, three members",
+        name: "Task placements on 5,000 nodes",
         unit: "/s",
-        goal: 10_000.0,
         better: Better::More,
         samples,
-        remark: "no network and no disk: what the machine itself allows".to_owned(),
+        remark: "three managers".to_owned(),
     })
 }
 
 pub(crate) fn measure_sessions(report: &mut Report) -> Result<()> {
     let lines = Lines::run("shoal-sim", "--sessions")?;
     report.add(Figure {
-        name: "one endpoint's change among 10,000, from its report until 100 simulated nodes have it",
+        name: "Delivery of one changed endpoint of 10,000 to 100 nodes",
         unit: "ms",
-        goal: 200.0,
         better: Better::Less,
         samples: lines.samples("change "),
-        remark: "three managers and all nodes on one thread; no network, disk or kernel".to_owned(),
+        remark: "three managers and all nodes share one thread".to_owned(),
     })?;
     report.add(Figure {
-        name: "the longest step of a manager's loop while 1,000 simulated nodes reconnect, with 10,000 published endpoints",
+        name: "Longest step of a manager while 1,000 nodes reconnect",
         unit: "ms",
-        goal: 100.0,
         better: Better::Less,
         samples: lines.samples("step "),
         remark: format!(
-            "100 sessions count as one step; all nodes had what they had missed after {:.0} ms",
+            "10,000 published endpoints, 100 sessions per step; all nodes caught up after {:.0} ms",
             lines.median("reconnect ")?
         ),
     })

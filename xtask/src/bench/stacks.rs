@@ -44,21 +44,18 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
         cluster.wait_empty()?;
     }
     report.add(Figure {
-        name: "`stack deploy` of 100 services, until the last one's first instruction",
+        name: "`stack deploy` of 100 services, until the last process runs",
         unit: "s",
-        goal: 2.0,
         better: Better::Less,
         samples: first,
-        remark: "one node, one replica each, on the stack's network; the client's own start included"
-            .to_owned(),
+        remark: "one replica each, on the stack's network".to_owned(),
     })?;
     report.add(Figure {
-        name: "the same `stack deploy` again, which changes nothing",
+        name: "The same deploy again, without changes",
         unit: "s",
-        goal: 0.2,
         better: Better::Less,
         samples: again,
-        remark: "the client's own start included, and that it sees all services run".to_owned(),
+        remark: "includes the check that all services run".to_owned(),
     })
 }
 

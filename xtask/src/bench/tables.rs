@@ -10,28 +10,27 @@ use std::path::Path;
 pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     let network = Lines::run("examples/tables", dist.join("shoal-net"))?;
     report.add(Figure {
-        name: "1,000 services of 10 endpoints programmed",
+        name: "Programming 1,000 services of 10 endpoints",
         unit: "ms",
-        goal: 300.0,
         better: Better::Less,
         samples: network.samples("whole "),
-        remark: "VIPs, names and isolation, IPv4 and IPv6, from empty tables until the kernel has them and names are \
-                 answered"
-            .to_owned(),
+        remark: "VIPs, DNS and isolation for IPv4 and IPv6, from empty tables".to_owned(),
     })?;
     let worker = Lines::run("examples/change", dist)?;
     let round_trip = worker.median("asking ")?;
     report.add(Figure {
-        name: "one endpoint's change among 1,000 services of 10, from the worker's having it until the kernel has it",
+        name: "Applying one changed endpoint among 1,000 services",
         unit: "ms",
-        goal: 2.0,
         better: Better::Less,
         // Subtract the round trip, which only this benchmark adds.
-        samples: worker.samples("change ").into_iter().map(|time| time - round_trip).collect(),
+        samples: worker
+            .samples("change ")
+            .into_iter()
+            .map(|time| time - round_trip)
+            .collect(),
         remark: format!(
-            "kept on disk, in force in the kernel, names answered, and ready for the next one, in a worker with 100 tasks; \
-             alone, its parts take: the disk {:.2} ms, kernel and names {:.2} ms. {round_trip:.2} ms for telling and asking are \
-             taken off",
+            "in a worker with 100 tasks; disk alone: {:.2} ms; kernel and DNS alone: {:.2} ms; excludes the \
+             benchmark's own round trip of {round_trip:.2} ms",
             worker.median("disk ")?,
             network.median("one ")?,
         ),

@@ -38,11 +38,10 @@ pub(super) fn measure(cluster: &Cluster, report: &mut Report) -> Result<()> {
     }
     manager.shoal(&["service", "rm", "--detach=false", "crowd"])?;
     report.add(Figure {
-        name: "packets lost to and from a node with 500 tasks while 50 more come and go",
+        name: "Packets lost on a node with 500 tasks while 50 more start and stop",
         unit: "",
-        goal: 0.0,
         better: Better::Less,
         samples,
-        remark: format!("of {all} numbered UDP datagrams between containers on two hosts, encrypted"),
+        remark: format!("of {all} encrypted UDP datagrams between two hosts"),
     })
 }

@@ -2,13 +2,13 @@
 //! hosts.
 //!
 //! The two alternate, since they share this machine's cores, so only ratios within one run are meaningful.
-//! `SHOAL_BENCH_WIREGUARD_GO` selects a build other than the one on `RELAY_PATH`.
+//! `SHOAL_BENCH_WIREGUARD_GO` selects a build other than the one on `PATH`.
 
 use super::{
     Cluster,
     traffic::{TcpPath, start_pair},
 };
-use crate::bench::report::{Better, Figure, Report};
+use crate::bench::report::{Better, Figure, Report, counted};
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{Host, WAIT_TIMEOUT, text, until};
 use std::{
@@ -86,17 +86,16 @@ pub(super) fn measure(cluster: &Cluster, report: &mut Report) -> Result<()> {
         others.sort_by(f64::total_cmp);
         report.add(Figure {
             name: &format!(
-                "bytes a second between containers on two hosts in an encrypted network, {streams} stream(s), as a part of \
-                 wireguard-go's between the hosts"
+                "Encrypted throughput between containers, {}, relative to wireguard-go between the hosts",
+                counted(streams, "stream")
             ),
-            unit: "",
-            goal: 1.0,
+            unit: "×",
             better: Better::More,
             samples,
             // Include the absolute rate: on a busy machine wireguard-go loses most packets, which makes the
             // ratio meaningless.
             remark: format!(
-                "{:.1} Gbit/s, by WireGuard of {implementation}; {peer}: {:.1} Gbit/s",
+                "Shoal ({implementation}): {:.1} Gbit/s; {peer}: {:.1} Gbit/s",
                 rates[ROUNDS / 2] * 8e-9,
                 others[ROUNDS / 2] * 8e-9
             ),

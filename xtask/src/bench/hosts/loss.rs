@@ -28,9 +28,8 @@ pub(super) fn measure(cluster: &mut Cluster, swarm: Option<&Swarm>, report: &mut
         None => Vec::new(),
     };
     report.add(Figure {
-        name: "the leader killed, until the next write is accepted",
+        name: "Leader killed, until the next write succeeds",
         unit: "s",
-        goal: 0.9,
         better: Better::Less,
         samples,
         remark: swarm_remark(theirs),
@@ -44,9 +43,8 @@ pub(super) fn measure(cluster: &mut Cluster, swarm: Option<&Swarm>, report: &mut
         None => Vec::new(),
     };
     report.add(Figure {
-        name: "a host killed, until its tasks run elsewhere",
+        name: "Host killed, until its tasks run elsewhere",
         unit: "s",
-        goal: 5.0,
         better: Better::Less,
         samples,
         remark: swarm_remark(theirs),
@@ -58,7 +56,7 @@ pub(super) fn swarm_remark(mut theirs: Vec<f64>) -> String {
     theirs.sort_by(f64::total_cmp);
     match theirs.get(theirs.len() / 2) {
         Some(median) => format!("Docker Swarm: {median:.1} s, median of {}", theirs.len()),
-        None => "Docker Swarm was not there".to_owned(),
+        None => "Docker Swarm was not measured".to_owned(),
     }
 }
 

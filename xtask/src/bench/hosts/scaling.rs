@@ -47,9 +47,8 @@ pub(super) fn measure(cluster: &Cluster, swarm: Option<&Swarm>, report: &mut Rep
         swarm.settle(0)?;
     }
     report.add(Figure {
-        name: "30 replicas scaled to 60, until all run",
+        name: "Scaling from 30 to 60 replicas",
         unit: "s",
-        goal: 0.7,
         better: Better::Less,
         samples,
         remark: swarm_remark(theirs),

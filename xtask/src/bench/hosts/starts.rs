@@ -22,10 +22,10 @@ pub(super) fn measure(cluster: &Cluster, swarm: Option<&Swarm>, report: &mut Rep
         cluster.hosts[0].shoal(&["run", "--rm", "busybox:1", "true"])?;
         Ok(millis(start.elapsed()))
     };
-    let name = "`run --rm IMAGE true` without `--network`, on three hosts";
+    let name = "`run --rm IMAGE true`";
     report.add(figure(name, run, swarm.map(|swarm| || swarm.time_run()))?)?;
-    let without_network = "`service create` without `--network`, on three hosts, until the task runs";
-    let with_port = "`service create` with a published port, on three hosts, until the task runs";
+    let without_network = "`service create` of one replica, until the task runs";
+    let with_port = "`service create` with a published port, until the task runs";
     for (name, flags) in [(without_network, &[][..]), (with_port, &["-p", "18080:80"])] {
         let theirs = swarm.map(|swarm| || swarm.time_create(SERVICE, flags));
         report.add(figure(name, || time_create(cluster, flags), theirs)?)?;
@@ -64,12 +64,11 @@ fn figure(
     peer.sort_by(f64::total_cmp);
     let remark = match peer.get(peer.len() / 2) {
         Some(median) => format!("Docker Swarm: {median:.0} ms, median of {}", peer.len()),
-        None => "Docker Swarm was not there".to_owned(),
+        None => "Docker Swarm was not measured".to_owned(),
     };
     Ok(Figure {
         name,
         unit: "ms",
-        goal: 150.0,
         better: Better::Less,
         samples,
         remark,

@@ -7,7 +7,7 @@
 use super::{Cluster, swarm::Swarm};
 use crate::bench::{
     network::{Pair, vips},
-    report::{Better, Figure, Report},
+    report::{Better, Figure, Report, counted},
 };
 use anyhow::{Context, Result};
 use shoal_tests::{Host, Netns};
@@ -27,8 +27,8 @@ const SEND_DURATION: Duration = Duration::from_secs(1);
 
 const CHUNK_BYTES: usize = 128 << 10;
 
-/// Numbers of parallel streams, and the goal for each.
-const STREAMS: [(usize, f64); 2] = [(1, 0.75), (4, 0.9)];
+/// Numbers of parallel streams.
+const STREAMS: [usize; 2] = [1, 4];
 
 pub(super) fn measure(cluster: &Cluster, swarm: Option<&Swarm>, report: &mut Report) -> Result<()> {
     let (one, two) = (&cluster.hosts[0], &cluster.hosts[1]);
@@ -40,7 +40,7 @@ pub(super) fn measure(cluster: &Cluster, swarm: Option<&Swarm>, report: &mut Rep
     let theirs = swarm.map(Swarm::start_pair).transpose()?;
     let theirs = theirs.map(|(from, to, address)| TcpPath::new(&from, &to, &address));
     let theirs = theirs.transpose()?;
-    for (streams, goal) in STREAMS {
+    for streams in STREAMS {
         let (mut samples, mut plain, mut peer) = (Vec::new(), Vec::new(), Vec::new());
         let mut alone = Vec::new();
         for _ in 0..ROUNDS {
@@ -56,16 +56,14 @@ pub(super) fn measure(cluster: &Cluster, swarm: Option<&Swarm>, report: &mut Rep
         alone.sort_by(f64::total_cmp);
         peer.sort_by(f64::total_cmp);
         let peer = peer.get(ROUNDS / 2);
-        let peer = peer.map_or("was not there".to_owned(), |part| format!("reached {part:.2}"));
+        let peer = peer.map_or("not measured".to_owned(), |ratio| format!("{ratio:.2} ×"));
         report.add(Figure {
-            name: &format!("bytes a second between containers on two hosts, {streams} stream(s), as a part of the bare link's"),
-            unit: "",
-            goal,
+            name: &format!("Throughput between containers, {}, relative to the bare link", counted(streams, "stream")),
+            unit: "×",
             better: Better::More,
             samples,
             remark: format!(
-                "not encrypted; the bare link: {:.1} Gbit/s; VXLAN between the hosts themselves, without containers, reached \
-                 {:.2}; Docker Swarm {peer}",
+                "unencrypted; bare link: {:.1} Gbit/s; VXLAN without containers: {:.2} ×; Docker Swarm: {peer}",
                 plain[ROUNDS / 2] * 8e-9,
                 alone[ROUNDS / 2]
             ),

@@ -42,14 +42,13 @@ pub(super) fn measure(cluster: &Cluster, report: &mut Report) -> Result<()> {
     }
     host.shoal(&["stack", "rm", "--detach=false", "smooth"])?;
     report.add(Figure {
-        name: "requests lost while 10 replicas on three hosts are updated and rolled back, at 1,000 a second",
+        name: "Requests lost while 10 replicas are updated and rolled back",
         unit: "",
-        goal: 0.0,
         better: Better::Less,
         samples: lost,
         remark: format!(
-            "of {all} in all, through published ports of all hosts, half of them on kept connections, both update orders; the \
-             slowest answer took {slowest:.2} s"
+            "of {all} at 1,000 per second through the published ports, half on persistent connections, with both \
+             update orders; slowest response: {slowest:.2} s"
         ),
     })
 }

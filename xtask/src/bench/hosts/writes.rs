@@ -66,14 +66,12 @@ pub(super) fn measure(cluster: &Cluster, program: &Path, report: &mut Report) ->
     ours.sort_by(f64::total_cmp);
     theirs.sort_by(f64::total_cmp);
     report.add(Figure {
-        name: "synced writes of 1 KB from 64 clients to three members, as a part of etcd's",
-        unit: "",
-        goal: 1.0,
+        name: "Rate of synced 1 KB writes from 64 clients, relative to etcd",
+        unit: "×",
         better: Better::More,
         samples: ratios,
         remark: format!(
-            "configs beside keys; {:.0} a second, etcd {:.0}. Ours over the managers' sockets, etcd's over TCP \
-             without TLS; between members ours is encrypted, etcd's is not",
+            "Shoal: {:.0} configs/s over Unix sockets, with TLS between managers; etcd: {:.0} keys/s without TLS",
             ours[ROUNDS / 2],
             theirs[ROUNDS / 2]
         ),

@@ -41,12 +41,11 @@ pub(crate) fn measure(pair: &Pair, report: &mut Report) -> Result<()> {
         samples.push(times[times.len() / 2].as_secs_f64() * 1000.0);
     }
     report.add(Figure {
-        name: "a service's name answered, median under 10,000 questions a second",
+        name: "DNS latency at 10,000 queries per second",
         unit: "ms",
-        goal: 0.1,
         better: Better::Less,
         samples,
-        remark: "one container asks over UDP; who asks runs on the same two cores".to_owned(),
+        remark: "one client over UDP, on the same cores".to_owned(),
     })
 }
 

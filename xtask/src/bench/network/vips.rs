@@ -42,23 +42,21 @@ pub(crate) fn measure(pair: &Pair, location: &str, report: &mut Report) -> Resul
     }
     medians.sort();
     report.add(Figure {
-        name: &format!("an exchange through a VIP{location}, as a part of the time of a direct one"),
-        unit: "",
-        goal: 1.1,
+        name: &format!("Round trip through a VIP{location}, relative to a direct one"),
+        unit: "×",
         better: Better::Less,
         samples: latencies,
         remark: format!(
-            "medians of {EXCHANGES} exchanges of one byte over one connection between two containers; a direct one took {:.1} µs",
+            "direct: {:.1} µs; median of {EXCHANGES} one-byte round trips on one connection",
             medians[ROUNDS / 2].as_secs_f64() * 1e6
         ),
     })?;
     report.add(Figure {
-        name: &format!("new connections through a VIP{location}, as a part of direct ones"),
-        unit: "",
-        goal: 0.9,
+        name: &format!("Connection rate through a VIP{location}, relative to direct connections"),
+        unit: "×",
         better: Better::More,
         samples: rates,
-        remark: format!("{CONNECTIONS} one after the other, opened, one byte exchanged, closed"),
+        remark: format!("{CONNECTIONS} sequential connections of one round trip each"),
     })
 }
 
