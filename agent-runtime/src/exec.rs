@@ -26,7 +26,7 @@ pub(crate) type Terminal = Arc<AsyncFd<OwnedFd>>;
 /// Options for an exec.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExecSpec {
-    /// The command and its arguments. The command is looked up in the container's `RELAY_PATH`.
+    /// The command and its arguments. The command is looked up in the container's `PATH`.
     pub args: Vec<String>,
     /// Added to the container's environment. The last value for a name wins.
     pub env: Vec<(String, String)>,

@@ -23,7 +23,7 @@ use tokio::process::{Child, Command};
 /// fail after a minute.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
-/// Environment variables passed from the daemon to git: `RELAY_PATH` and the proxy settings.
+/// Environment variables passed from the daemon to git: `PATH` and the proxy settings.
 const INHERITED_ENV: [&str; 9] = [
     "PATH",
     "HTTP_PROXY",

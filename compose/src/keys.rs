@@ -2,7 +2,7 @@
 //!
 //! - `Supported`: the key is applied.
 //! - `NoEffect`: a note. The key has no effect with Docker on Linux either.
-//! - `IgnoreReason`: a warning. The service runs the same, or nearly so, without the key.
+//! - `Ignored`: a warning. The service runs the same, or nearly so, without the key.
 //! - `Unsupported`: an error. Without the key the service would behave differently or be less confined.
 //!
 //! Any other key is unknown, unless it starts with `x-`.

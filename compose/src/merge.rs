@@ -121,7 +121,7 @@ enum Strategy {
     Pairs(&'static [char]),
     /// `depends_on`, whose list form is expanded to a mapping with explicit conditions.
     Dependencies,
-    /// Like `ResponseStream`, but a single value counts as a one-item list.
+    /// Like `List`, but a single value counts as a one-item list.
     Items(Identity),
     /// `build`, where a string is the context.
     Build,

@@ -87,7 +87,7 @@ impl Filters {
     }
 }
 
-/// Returns whether `labels` matches `KEY_FILE` or `KEY=VALUE`.
+/// Returns whether `labels` matches `KEY` or `KEY=VALUE`.
 pub(crate) fn has_label(labels: &BTreeMap<String, String>, selector: &str) -> bool {
     match selector.split_once('=') {
         Some((key, value)) => labels.get(key).is_some_and(|found| found == value),

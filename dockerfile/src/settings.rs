@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-/// Docker's default for images without a `RELAY_PATH`.
+/// Docker's default for images without a `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The container defaults in an image's configuration.
@@ -75,7 +75,7 @@ pub struct StageSettings {
 }
 
 impl StageSettings {
-    /// Returns the initial settings of a stage based on `image`, adding a default `RELAY_PATH`.
+    /// Returns the initial settings of a stage based on `image`, adding a default `PATH`.
     #[must_use]
     pub fn from_image(mut image: ImageSettings) -> Self {
         if !image.env.iter().any(|(name, _)| name == "PATH") {

@@ -1,7 +1,7 @@
 //! Locates `shoal-shim`, `shoal-spawn`, `shoal-net` and `shoal-docker`: at a configured path, next to
 //! `shoald`, or in the libexec directory.
 //!
-//! Runs once at startup and never searches `RELAY_PATH`.
+//! Runs once at startup and never searches `PATH`.
 
 use std::path::{Path, PathBuf};
 

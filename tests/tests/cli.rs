@@ -11,7 +11,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// Runs a shell script on the host, with the binaries in `RELAY_PATH` and without `SHOAL_HOST`.
+/// Runs a shell script on the host, with the binaries in `PATH` and without `SHOAL_HOST`.
 fn run_script(host: &Host, script: &str) -> Result<std::process::Output> {
     let path = std::env::var("PATH")?;
     host.command("sh")

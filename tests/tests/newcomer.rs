@@ -17,7 +17,7 @@ function=$(complete -p shoal | sed 's/.*-F \([^ ]*\).*/\1/')
 printf '%s\n' "${COMPREPLY[@]}"
 "#;
 
-/// Returns a `RELAY_PATH` that includes the binaries.
+/// Returns a `PATH` that includes the binaries.
 fn path() -> Result<String> {
     Ok(format!(
         "{}:{}",

@@ -111,7 +111,7 @@ fn detached_container_with_rm_is_removed_on_exit() -> Result<()> {
     host.finish()
 }
 
-/// Opens a shell with the binaries in `RELAY_PATH`.
+/// Opens a shell with the binaries in `PATH`.
 fn open_shell(host: &Host) -> Result<InteractiveShell> {
     let path = std::env::var("PATH").unwrap_or_default();
     let path = format!("{}:{path}", shoal_tests::dist().join("dev").display());

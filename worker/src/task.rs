@@ -38,7 +38,7 @@ const KILL_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The task's phase on this node.
 ///
 /// The normal order is `Waiting`, `Fetching`, `Creating`, `Attaching`, `Ready`, `Checking`, `Starting`,
-/// `PostStart`, `Up`, `Withdrawing`, `PreStop`, `ShutdownState`, `Detaching`, `Removing`, `Gone`. A stop or a
+/// `PostStart`, `Up`, `Withdrawing`, `PreStop`, `Stopping`, `Detaching`, `Removing`, `Gone`. A stop or a
 /// failure skips ahead to `Detaching`.
 ///
 /// - `Attaching`, `Withdrawing` and `Detaching` apply only to tasks with their own network links.

@@ -13,7 +13,7 @@ pub const VERSION: u32 = 1;
 pub struct FinalProcess {
     /// [`VERSION`].
     pub version: u32,
-    /// The command line; `args[0]` is looked up in the `RELAY_PATH` of `env`, inside the container.
+    /// The command line; `args[0]` is looked up in the `PATH` of `env`, inside the container.
     pub args: Vec<String>,
     /// The complete environment, as `NAME=value`.
     pub env: Vec<String>,

@@ -9,7 +9,7 @@ use rustix::io::Errno;
 
 use crate::failure::Failure;
 
-/// Docker's default for an environment without `RELAY_PATH`.
+/// Docker's default for an environment without `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Returns the path to pass to `execve`. Permissions are checked with the caller's effective capabilities.

@@ -8,7 +8,7 @@ use crate::container::spec::{ContainerSpec, Network};
 use crate::image::ImageConfig;
 use crate::runtime::facts::HostFacts;
 
-/// Docker's `RELAY_PATH` if neither the image nor the user sets one.
+/// Docker's `PATH` if neither the image nor the user sets one.
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// The kernel's limit on the length of a hostname.
 const MAX_HOSTNAME: usize = 64;
@@ -43,7 +43,7 @@ pub(super) fn args(spec: &ContainerSpec, image: &ImageConfig) -> Result<Vec<Stri
     Ok(entrypoint)
 }
 
-/// Builds the environment from Docker's defaults, the image and the spec, in that order. Adds `HOME_FILE` if
+/// Builds the environment from Docker's defaults, the image and the spec, in that order. Adds `HOME` if
 /// it is still unset.
 pub(super) fn env(
     spec: &ContainerSpec,
@@ -70,7 +70,7 @@ pub(super) fn env(
     Ok(all)
 }
 
-/// Sets `HOME_FILE` to `home` unless it already has a non-empty value.
+/// Sets `HOME` to `home` unless it already has a non-empty value.
 pub(super) fn set_home(env: &mut Vec<String>, home: &str) {
     if !env
         .iter()

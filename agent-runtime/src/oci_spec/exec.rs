@@ -70,7 +70,7 @@ fn env(inputs: &ExecInputs<'_>) -> Result<Vec<String>, SpecError> {
         available_caps: _,
     } = *inputs;
     let mut all = main_process.env.clone();
-    // Unless set explicitly, `HOME_FILE` was derived from the main process's user.
+    // Unless set explicitly, `HOME` was derived from the main process's user.
     let has_explicit_home = spec
         .env
         .iter()

@@ -328,7 +328,7 @@ fn change_capabilities(list: &mut Vec<String>, named: &[String], opposite: &[Str
     list.extend(new.cloned());
 }
 
-/// Returns the key of each `KEY_FILE` or `KEY=VALUE`. Docker accepts both forms for removal.
+/// Returns the key of each `KEY` or `KEY=VALUE`. Docker accepts both forms for removal.
 fn keys(values: &[String]) -> impl Iterator<Item = &str> {
     values.iter().filter_map(|text| text.split('=').next())
 }

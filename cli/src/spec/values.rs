@@ -5,7 +5,7 @@
 use shoal_core::model::{Preference, Ulimit};
 use std::net::IpAddr;
 
-/// `KEY=VALUE` or a bare `KEY_FILE`. For `--env`, a bare key refers to the local environment.
+/// `KEY=VALUE` or a bare `KEY`. For `--env`, a bare key refers to the local environment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pair {
     pub(crate) key: String,

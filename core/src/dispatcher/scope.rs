@@ -125,7 +125,7 @@ pub(super) fn table_node(node: &Node) -> Option<TableNode> {
         key: described.encryption.map(|encryption| encryption.key),
         next_key: described.encryption.and_then(|encryption| encryption.next_key),
         // Nodes that miss their heartbeats together are `Unknown` for a minute before they are
-        // `ManagerMessage`.
+        // `Down`.
         down: node.status.state != NodeState::Ready,
     })
 }

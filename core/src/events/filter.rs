@@ -126,7 +126,7 @@ impl Term {
     }
 }
 
-/// Matches `KEY_FILE` or `KEY=VALUE` against the labels.
+/// Matches `KEY` or `KEY=VALUE` against the labels.
 fn has_label(labels: &Labels, pattern: &str) -> bool {
     match pattern.split_once('=') {
         Some((key, value)) => labels.get(key).is_some_and(|found| found == value),

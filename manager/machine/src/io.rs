@@ -99,7 +99,7 @@ pub enum Input {
     Read { token: Token },
     /// Another manager rejected this one because the cluster was recovered without it and is now in `epoch`.
     NewerEpoch { epoch: u64 },
-    /// Hands over leadership, then produces `StoppedDevices`.
+    /// Hands over leadership, then produces `Stopped`.
     Stop,
 }
 
