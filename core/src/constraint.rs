@@ -3,7 +3,7 @@
 //! The syntax is Swarm's: only `==` and `!=`, all constraints must hold, values are case-insensitive, a
 //! missing label is the empty string, and `node.ip` takes an address or a CIDR network.
 
-use crate::model::{Node, Role};
+use crate::model::Node;
 use std::{fmt, net::IpAddr, str::FromStr};
 
 /// A parsed placement constraint.
@@ -113,7 +113,7 @@ impl Constraint {
         let equal = match &self.key {
             Key::NodeId => same(Some(node.id.as_str())),
             Key::Hostname => same(described.map(|d| d.hostname.as_str())),
-            Key::Role => same(Some(role_name(node.spec.role))),
+            Key::Role => same(Some(node.spec.role.name())),
             Key::Os => same(described.map(|d| d.platform.os.as_str())),
             Key::Arch => {
                 let found = described.map_or("", |d| d.platform.arch.as_str());
@@ -160,13 +160,6 @@ pub fn parse_all(texts: &[String]) -> Vec<Constraint> {
         .iter()
         .map(|text| text.parse().unwrap_or_else(|_| never()))
         .collect()
-}
-
-fn role_name(role: Role) -> &'static str {
-    match role {
-        Role::Worker => "worker",
-        Role::Manager => "manager",
-    }
 }
 
 /// Maps a `uname` architecture name to the name used in image indexes.

@@ -5,7 +5,6 @@
 //! manager.
 
 mod derive;
-mod docker_names;
 mod filter;
 mod removed;
 #[cfg(test)]

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::model::{
-    Availability, Labels, Meta, NodeDescription, NodeSpec, NodeState, NodeStatus, Platform, Timestamp,
+    Availability, Labels, Meta, NodeDescription, NodeSpec, NodeState, NodeStatus, Platform, Role, Timestamp,
     WallTime,
 };
 

@@ -3,7 +3,7 @@
 //! Most changes produce no event, such as address quarantine, request bookkeeping, and task states before the
 //! start. Events carry the names that objects had at the time, even if the objects are gone by now.
 
-use super::{ClusterEvent, EventAction, EventSubject, ObjectRef, RemovedOwners, docker_names};
+use super::{ClusterEvent, EventAction, EventSubject, ObjectRef, RemovedOwners};
 use crate::{
     model::{
         Cluster, HealthTest, Labels, Mode, Network, Node, NodeId, OUT_OF_MEMORY, Payload, PayloadKind,
@@ -383,7 +383,7 @@ fn service_updated(old: &Service, new: &Service) -> Option<Attributes> {
     let state = |service: &Service| service.update.as_ref().map(|update| update.state);
     let keys = ["updatestate.old", "updatestate.new"];
     changes.add(keys, state(old), state(new), |state| {
-        state.map_or("", docker_names::update).to_owned()
+        state.map_or("", |state| state.name()).to_owned()
     });
     changes.finish(old.spec != new.spec || old.revision != new.revision)
 }
@@ -393,14 +393,14 @@ fn node_updated(old: &Node, new: &Node) -> Option<Attributes> {
     let (was, is) = (&old.spec, &new.spec);
     let keys = ["availability.old", "availability.new"];
     changes.add(keys, was.availability, is.availability, |availability| {
-        docker_names::availability(availability).to_owned()
+        availability.name().to_owned()
     });
     changes.add(["role.old", "role.new"], was.role, is.role, |role| {
-        docker_names::role(role).to_owned()
+        role.name().to_owned()
     });
     let keys = ["state.old", "state.new"];
     changes.add(keys, old.status.state, new.status.state, |state| {
-        docker_names::node_state(state).to_owned()
+        state.name().to_owned()
     });
     let reported = |node: &Node| {
         let description = node.description.as_ref();

@@ -314,16 +314,6 @@ pub enum BindRecursive {
     Readonly,
 }
 
-impl BindRecursive {
-    /// The values of Docker's `bind-recursive`.
-    pub const NAMES: [(&str, Self); 4] = [
-        ("enabled", Self::Enabled),
-        ("disabled", Self::Disabled),
-        ("writable", Self::Writable),
-        ("readonly", Self::Readonly),
-    ];
-}
-
 /// A volume's driver and its options.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeDriver {

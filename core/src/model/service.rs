@@ -95,7 +95,26 @@ pub enum Mode {
     GlobalJob,
 }
 
+/// A [`Mode`] without its task counts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ModeKind {
+    #[default]
+    Replicated,
+    Global,
+    ReplicatedJob,
+    GlobalJob,
+}
+
 impl Mode {
+    pub fn kind(self) -> ModeKind {
+        match self {
+            Self::Replicated { .. } => ModeKind::Replicated,
+            Self::Global => ModeKind::Global,
+            Self::ReplicatedJob { .. } => ModeKind::ReplicatedJob,
+            Self::GlobalJob => ModeKind::GlobalJob,
+        }
+    }
+
     /// Returns whether tasks run to completion.
     pub fn is_job(self) -> bool {
         matches!(self, Self::ReplicatedJob { .. } | Self::GlobalJob)
@@ -313,17 +332,6 @@ pub enum Protocol {
     Tcp,
     Udp,
     Sctp,
-}
-
-impl Protocol {
-    /// Returns the lower-case name, as in `53/udp`.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Tcp => "tcp",
-            Self::Udp => "udp",
-            Self::Sctp => "sctp",
-        }
-    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
