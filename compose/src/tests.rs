@@ -4,6 +4,7 @@
 //! `golden/NAME.expect`. Regenerate the expectations with `SHOAL_BLESS=1 cargo test -p shoal-compose`.
 
 mod large;
+mod short_syntax;
 
 use crate::{Diagnostic, FileError, Files, Loaded, Options, SourceFile, load};
 use proptest::prelude::*;

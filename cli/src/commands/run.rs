@@ -4,6 +4,8 @@
 //! command's.
 
 mod cleanup;
+#[cfg(test)]
+mod short_syntax;
 mod spec;
 pub(super) mod wait;
 mod waiting;

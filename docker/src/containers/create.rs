@@ -4,6 +4,8 @@
 
 mod host;
 mod options;
+#[cfg(test)]
+mod short_syntax;
 
 pub(super) use host::HOST_NAME;
 pub(crate) use host::{endpoint, limits, restart as restart_policy};
