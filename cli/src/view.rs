@@ -4,6 +4,8 @@
 
 pub(crate) mod container;
 pub(crate) mod disk;
+#[cfg(test)]
+mod golden;
 pub(crate) mod history;
 pub(crate) mod image;
 pub(crate) mod network;

@@ -11,7 +11,7 @@ mod links;
 mod mounts;
 pub(crate) mod resolve;
 mod stats;
-mod view;
+pub(crate) mod view;
 
 use crate::{
     calls::App,

@@ -20,6 +20,8 @@ mod error;
 mod execs;
 mod fields;
 mod filters;
+#[cfg(test)]
+mod golden;
 mod images;
 mod implicit_cluster;
 mod logs;

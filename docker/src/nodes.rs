@@ -94,7 +94,7 @@ pub(crate) fn parse_availability(text: &str) -> Result<i32, ApiError> {
     .into())
 }
 
-fn details(summary: &v1::NodeSummary) -> Value {
+pub(crate) fn details(summary: &v1::NodeSummary) -> Value {
     let node = summary.node.clone().unwrap_or_default();
     let meta = node.meta.unwrap_or_default();
     let spec = node.spec.unwrap_or_default();

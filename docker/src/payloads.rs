@@ -117,7 +117,7 @@ async fn list(app: App, request: Request, kind: PayloadKind) -> Result<HttpRespo
     ))
 }
 
-fn details(summary: &v1::PayloadSummary, content: Option<&[u8]>) -> Value {
+pub(crate) fn details(summary: &v1::PayloadSummary, content: Option<&[u8]>) -> Value {
     let payload = summary.payload.clone().unwrap_or_default();
     let meta = payload.meta.unwrap_or_default();
     let spec = payload.spec.unwrap_or_default();

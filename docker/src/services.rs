@@ -5,7 +5,7 @@
 
 mod merge;
 mod read;
-mod write;
+pub(crate) mod write;
 
 use crate::{
     calls::{App, Call, served},

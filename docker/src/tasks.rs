@@ -174,7 +174,11 @@ fn desired_state(summary: &v1::TaskSummary) -> &'static str {
 }
 
 /// Renders a task. `spec` is the task's own, or its service's current one.
-fn details(summary: &v1::TaskSummary, spec: Option<&TaskSpec>, networks: &[v1::NetworkSummary]) -> Value {
+pub(crate) fn details(
+    summary: &v1::TaskSummary,
+    spec: Option<&TaskSpec>,
+    networks: &[v1::NetworkSummary],
+) -> Value {
     let task = summary.task.clone().unwrap_or_default();
     let meta = task.meta.unwrap_or_default();
     let mut template = spec.map_or_else(

@@ -3,7 +3,7 @@
 //! Where the original create request is stored, its values are returned unchanged.
 
 mod inspect;
-pub(super) use inspect::InspectContext;
+pub(crate) use inspect::InspectContext;
 mod humanize;
 
 use super::resolve::{task_container_id, task_container_name};

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// Renders a service. `stack` is the owning stack's name, or empty. Default update and rollback configs
 /// appear only `with_defaults`.
-pub(super) fn service(service: &Service, stack: &str, with_defaults: bool) -> Value {
+pub(crate) fn service(service: &Service, stack: &str, with_defaults: bool) -> Value {
     let spec = &service.spec;
     let labels = stacks::with_stack_label(spec.labels.clone(), stack);
     let mode = match spec.mode {
