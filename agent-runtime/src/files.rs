@@ -11,10 +11,11 @@ pub(crate) mod path;
 use std::path::PathBuf;
 use std::time::SystemTime;
 
+use shoal_images::content::disk::DiskError;
+use shoal_images::snapshot::SnapshotError;
+use shoal_images::unpack::UnpackError;
+
 use crate::container::id::ContainerId;
-use crate::content::disk::DiskError;
-use crate::snapshot::SnapshotError;
-use crate::unpack::UnpackError;
 
 pub use changes::{Change, ChangeKind};
 

@@ -1,4 +1,4 @@
-//! Images, snapshots and containers of one node.
+//! Containers and volumes of one node. Their images and root file systems come from `shoal-images`.
 //!
 //! [`Runtime`] is the entry point: the worker passes it a [`ContainerSpec`] and gets a container that
 //! outlives the daemon. This crate knows nothing about services, tasks or clusters. It reaches containers
@@ -6,30 +6,19 @@
 //! from disk.
 
 mod apparmor;
-pub(crate) mod archive;
 mod attach;
-pub mod building;
 pub mod caps;
 mod cdi;
 mod container;
-pub(crate) mod content;
 mod exec;
 mod files;
-#[cfg(test)]
-mod fixtures;
-pub mod image;
 pub mod logs;
 pub mod oci_spec;
 mod payloads;
-pub(crate) mod registry;
-pub mod reopening;
 mod runtime;
 pub mod seccomp;
-pub mod sled_sync;
-pub mod snapshot;
 pub mod stats;
 mod sys;
-pub mod unpack;
 pub mod user;
 pub mod volumes;
 

@@ -20,13 +20,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use oci_spec::runtime as oci;
+use shoal_images::image::ImageConfig;
 use shoal_run_dir::process::{Capabilities, FinalProcess, VERSION};
 use shoal_run_dir::request::Bind;
 use thiserror::Error;
 
 use crate::caps::CapabilitySet;
 use crate::container::spec::ContainerSpec;
-use crate::image::ImageConfig;
 use crate::runtime::facts::HostFacts;
 use crate::user::ResolvedUser;
 

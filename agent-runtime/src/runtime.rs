@@ -39,6 +39,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use shoal_images::image::Images;
+use shoal_images::snapshot::Snapshots;
 use shoal_run_dir::layout::RunDir;
 use tokio::sync::watch;
 
@@ -46,10 +48,8 @@ use crate::apparmor::{AppArmor, HostProblem};
 use crate::cdi::CdiDevices;
 use crate::container::id::ContainerId;
 use crate::container::status::Exit;
-use crate::image::Images;
 use crate::oci_spec::KernelFacts;
 use crate::seccomp::SeccompFilters;
-use crate::snapshot::Snapshots;
 use crate::volumes::Volumes;
 
 use config::RuntimeConfig;

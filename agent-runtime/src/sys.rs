@@ -59,14 +59,6 @@ pub(crate) fn exit_status(process: BorrowedFd<'_>) -> Option<i32> {
     (result == 0 && info.mask & PIDFD_INFO_EXIT != 0).then_some(info.exit_code)
 }
 
-/// Starts writeback of a file's dirty pages without waiting. This is only a hint: the next sync writes
-/// whatever remains.
-pub(crate) fn start_writeback(file: BorrowedFd<'_>) {
-    // SAFETY: the descriptor is open, and the call takes no pointers. A length of 0 means up to the end of
-    // the file.
-    let _hint = unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
-}
-
 /// Registers a descriptor with the event loop.
 pub(crate) fn register_fd(descriptor: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: an `OwnedFd` refers to the same open descriptor for as long as the `AsyncFd` holds it.

@@ -6,12 +6,15 @@
 //! `_data` while it is in use.
 
 mod copy;
+mod crash_point;
 mod mounting;
 mod options;
 mod record;
 mod spec;
 pub(crate) mod usage;
 
+#[cfg(test)]
+mod crash;
 #[cfg(test)]
 mod tests;
 
@@ -20,13 +23,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde::Serialize;
+use shoal_images::content::disk::{DiskError, DiskResult};
+use shoal_images::content::sync_directory;
+use shoal_images::content::tree::remove_tree;
+use shoal_images::image::blocking;
 use tokio::sync::watch;
 
-use crate::content::crash_point::step;
-use crate::content::disk::{DiskError, DiskResult};
-use crate::content::sync_directory;
-use crate::content::tree::remove_tree;
-use crate::image::blocking;
+use crash_point::step;
 use record::VolumeRecord;
 
 pub use copy::PopulateError;

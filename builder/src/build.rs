@@ -9,12 +9,10 @@ use crate::{
     stage::{BuiltStage, StageBuilder},
 };
 use bytes::Bytes;
-use shoal_agent_runtime::{
-    Runtime,
-    building::{CommittedImage, FINAL_IMAGE_PREFIX, ImageRecipe},
-    image::{Credential, Digest, Progress, Reference},
-};
+use shoal_agent_runtime::Runtime;
 use shoal_dockerfile::{Error, Key, Options, Plan, Platform, Source, StageSettings, parse};
+use shoal_images::building::{CommittedImage, FINAL_IMAGE_PREFIX, ImageRecipe};
+use shoal_images::image::{Credential, Digest, Progress, Reference};
 use std::{
     collections::BTreeMap,
     time::{SystemTime, UNIX_EPOCH},

@@ -9,8 +9,9 @@ use rustix::{
     fs::{AtFlags, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, Uid, XattrFlags},
     io::Errno,
 };
-use shoal_agent_runtime::{building::is_archive, image::Images};
 use shoal_dockerfile::{Copy, IgnorePatterns, PathPattern, Source};
+use shoal_images::building::is_archive;
+use shoal_images::image::Images;
 use std::{
     ffi::CString,
     fs::File,

@@ -9,8 +9,8 @@ use crate::{
     stage::StageBuilder,
     tree,
 };
-use shoal_agent_runtime::building::WorkDirectory;
 use shoal_dockerfile::{Copy, CopyOptions, Source};
+use shoal_images::building::WorkDirectory;
 
 /// The downloaded files of a step. Removed on drop.
 #[derive(Debug)]

@@ -10,8 +10,8 @@ use crate::{
     stage::StageBuilder,
     tree,
 };
-use shoal_agent_runtime::building::WorkDirectory;
 use shoal_dockerfile::{Copy, CopyOptions, Repository, Source};
+use shoal_images::building::WorkDirectory;
 use std::{
     path::{Path, PathBuf},
     process::Stdio,

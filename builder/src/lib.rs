@@ -1,8 +1,8 @@
 //! Builds images from Dockerfiles on this node.
 //!
-//! `shoal-dockerfile` plans the build. This crate executes the plan stage by stage, using the containers and
-//! images of `shoal-agent-runtime`. Each step's result is cached under its key. A failed or cancelled build
-//! keeps its finished steps and leaves no container or mount behind.
+//! `shoal-dockerfile` plans the build. This crate executes the plan stage by stage, using the containers of
+//! `shoal-agent-runtime` and the store of `shoal-images`. Each step's result is cached under its key. A failed
+//! or cancelled build keeps its finished steps and leaves no container or mount behind.
 
 mod build;
 mod context;

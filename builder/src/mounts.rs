@@ -12,12 +12,12 @@ use crate::{
 use rustix::fs::OFlags;
 use sha2::{Digest, Sha256};
 use shoal_agent_runtime::{
-    ContainerSpec, Contents, Mount, MountKind as Kind, PayloadFile, PayloadFiles, building::WorkDirectory,
-    volumes::VolumeSpec,
+    ContainerSpec, Contents, Mount, MountKind as Kind, PayloadFile, PayloadFiles, volumes::VolumeSpec,
 };
 use shoal_dockerfile::{
     CacheSharing, Copy, CopyOptions, IgnorePatterns, Key, Mount as StepMount, MountKind, Run, Source,
 };
+use shoal_images::building::WorkDirectory;
 use std::{
     collections::{BTreeMap, HashMap},
     os::{fd::AsRawFd, unix::fs::PermissionsExt},

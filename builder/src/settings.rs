@@ -2,8 +2,8 @@
 //!
 //! The two types are separate so that neither crate depends on the other.
 
-use shoal_agent_runtime::image::{ImageConfig, ImageHealthcheck};
 use shoal_dockerfile::{HealthCheck, ImageSettings};
+use shoal_images::image::{ImageConfig, ImageHealthcheck};
 
 pub(crate) fn image_settings(config: ImageConfig) -> ImageSettings {
     let env = config

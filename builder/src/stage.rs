@@ -14,10 +14,10 @@ use crate::{
 use futures::StreamExt;
 use shoal_agent_runtime::{
     ContainerSpec, InternalContainer, LogFilter, LogQuery, LogStream, Mount, MountKind, Network, PinnedImage,
-    building::{CommittedImage, HistoryStep, ImageRecipe, WorkDirectory},
-    image::Digest,
 };
 use shoal_dockerfile::{Action, Copy, Error, Key, MakeDirectory, Run, Script, Source, StageSettings, Step};
+use shoal_images::building::{CommittedImage, HistoryStep, ImageRecipe, WorkDirectory};
+use shoal_images::image::Digest;
 use std::{
     collections::BTreeMap,
     os::{fd::OwnedFd, unix::fs::PermissionsExt},
@@ -141,7 +141,7 @@ impl StageBuilder<'_> {
         };
         let committed = self.builder.runtime.images().commit_image(ImageRecipe {
             base: Some(self.built.image.clone()),
-            changes: Some(container.id().clone()),
+            changes: Some(container.id().to_string()),
             consume: true,
             mounted,
             created: self.builder.source_date_epoch(),
@@ -236,7 +236,9 @@ impl StageBuilder<'_> {
         let checkouts = self.check_out(step).await?;
         let images = self.builder.runtime.images().clone();
         let source = self.open_source(&step.from).await?;
-        let writable = images.mount_writable(&self.built.image, container.id()).await;
+        let writable = images
+            .mount_writable(&self.built.image, container.id().as_str())
+            .await;
         let writable = writable.map_err(|error| error_chain(&error))?;
         let step = step.clone();
         let copied = tokio::task::spawn_blocking(move || {
@@ -273,7 +275,7 @@ impl StageBuilder<'_> {
             .builder
             .runtime
             .images()
-            .mount_writable(&self.built.image, container.id())
+            .mount_writable(&self.built.image, container.id().as_str())
             .await;
         let writable = writable.map_err(|error| error_chain(&error))?;
         let step = step.clone();

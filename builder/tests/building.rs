@@ -12,9 +12,9 @@
 #[path = "../../agent-runtime/tests/runtime/world.rs"]
 mod world;
 
-use shoal_agent_runtime::image::Digest;
 use shoal_builder::{BuildEvent, BuildSpec, BuiltImage, ImageBuilder};
 use shoal_dockerfile::Error;
+use shoal_images::image::Digest;
 use std::{collections::BTreeMap, fs, os::unix::fs::PermissionsExt, path::Path};
 use tokio::sync::mpsc;
 use world::World;

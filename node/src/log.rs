@@ -18,6 +18,7 @@ fn directives(level: &str) -> String {
         "shoal_manager",
         "shoal_worker",
         "shoal_agent_runtime",
+        "shoal_images",
         "shoal_overlay_net",
     ];
     let own = crates.map(|part| format!("{part}={level}")).join(",");
@@ -89,7 +90,7 @@ mod tests {
         assert_eq!(
             directives("debug"),
             "warn,shoald=debug,shoal_node=debug,shoal_manager=debug,shoal_worker=debug,shoal_agent_runtime=debug,\
-             shoal_overlay_net=debug"
+             shoal_images=debug,shoal_overlay_net=debug"
         );
         assert_eq!(directives("shoal_worker=debug"), "shoal_worker=debug");
     }

@@ -1,8 +1,8 @@
 //! Resolves image references to digests for the manager's control service, using this node's images first and
 //! the registry second.
 
-use shoal_agent_runtime::image::{Credential, Images, Reference, ResolveError as Failed};
 use shoal_core::model::Platform;
+use shoal_images::image::{Credential, Images, Reference, ResolveError as Failed};
 use shoal_manager::{ImageResolver, ResolveError, ResolvedImage};
 use std::time::Duration;
 

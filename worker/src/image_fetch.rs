@@ -6,12 +6,12 @@
 use crate::dial::Dial;
 use crate::task_runner::error_chain;
 use futures::{FutureExt, StreamExt, future::BoxFuture};
-use shoal_agent_runtime::image::{
+use shoal_api::limits::MAX_MESSAGE_BYTES;
+use shoal_api::v1::{self, images_client::ImagesClient};
+use shoal_images::image::{
     BlobBytes, BlobSource, Credential, Digest, ImageEvent, Images, Progress, PullError, Reference,
     SourceError,
 };
-use shoal_api::limits::MAX_MESSAGE_BYTES;
-use shoal_api::v1::{self, images_client::ImagesClient};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -8,9 +8,9 @@ use crate::board::Board;
 use crate::project_files::ProjectFiles;
 use crate::required_images::required_images;
 use crate::task_runner::error_chain;
-use shoal_agent_runtime::image::{Digest, ImageUsage};
 use shoal_agent_runtime::{DiskSpace, Runtime};
 use shoal_core::model::NodeProblem;
+use shoal_images::image::{Digest, ImageUsage};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::watch;
@@ -184,7 +184,7 @@ fn problem(runtime: &Runtime, limits: ImageLimits) -> NodeProblem {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use shoal_agent_runtime::image::ImageSummary;
+    use shoal_images::image::ImageSummary;
 
     #[test]
     fn thresholds_use_usable_space() {

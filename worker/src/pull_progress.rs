@@ -6,7 +6,7 @@
 use crate::clock;
 use crate::task::Input;
 use futures::{Stream, StreamExt};
-use shoal_agent_runtime::image::{Digest, ImageEvent};
+use shoal_images::image::{Digest, ImageEvent};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};

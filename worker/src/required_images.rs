@@ -4,7 +4,7 @@
 
 use crate::board::Board;
 use crate::project_files::ProjectFiles;
-use shoal_agent_runtime::image::{Digest, Images, LookupError, Reference};
+use shoal_images::image::{Digest, Images, LookupError, Reference};
 use std::collections::BTreeSet;
 
 /// Returns the manifest digests of the required images that are present, and of the project files that a

@@ -8,9 +8,9 @@ use crate::health::{HealthPlan, ProbeResult};
 use crate::hooks::HookResult;
 use crate::payloads::PayloadError;
 use crate::task::{ExistingContainer, Failure, ImageFacts, StartedFacts};
-use shoal_agent_runtime::image::Progress;
 use shoal_agent_runtime::{ContainerId, Exit, Signal};
 use shoal_core::model::{Hook, TaskId};
+use shoal_images::image::Progress;
 use std::future::Future;
 use std::path::PathBuf;
 

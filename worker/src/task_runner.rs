@@ -21,9 +21,9 @@ use crate::task::{
     AttachFailure, Connectivity, Failure, ImageFacts, Input, Origin, Output, Report, Step, TaskMachine,
     awaits_client,
 };
-use shoal_agent_runtime::image::Progress;
 use shoal_agent_runtime::{ContainerId, Exit, ExitReason};
 use shoal_core::model::{DesiredState, TaskId, WallTime};
+use shoal_images::image::Progress;
 use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};

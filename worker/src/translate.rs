@@ -7,7 +7,6 @@ use crate::assignment::AssignedTask;
 use crate::network::has_links;
 use crate::stop_order::{self, SERVICE_NAME_LABEL};
 use crate::task::{Failure, ImageFacts};
-use shoal_agent_runtime::image::{ImageConfig, ImageHealthcheck};
 use shoal_agent_runtime::volumes::{Seed, VolumeSpec};
 use shoal_agent_runtime::{
     BlockIo, ContainerId, ContainerSpec, Device, DeviceIo, Dns, Limits, LogLimits, Mount, MountKind, Network,
@@ -18,6 +17,7 @@ use shoal_core::model::{
     self, BindRecursive, HealthCheck, HealthTest, IpcMode, MountSource, NetworkMode, Propagation, Slot,
     VolumeDriver,
 };
+use shoal_images::image::{ImageConfig, ImageHealthcheck};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};

@@ -9,9 +9,8 @@
 mod peer;
 
 use peer::{RunMode, Runc};
-use shoal_agent_runtime::{
-    ContainerId, ContainerSpec, Limits, Network, PinnedImage, Runtime, RuntimeConfig, image::Progress,
-};
+use shoal_agent_runtime::{ContainerId, ContainerSpec, Limits, Network, PinnedImage, Runtime, RuntimeConfig};
+use shoal_images::image::Progress;
 use std::{
     error::Error,
     fs,

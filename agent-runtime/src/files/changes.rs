@@ -12,12 +12,11 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, FileType, OFlags, Stat, lgetxattr, statat};
 use rustix::io::Errno;
+use shoal_images::content::disk::{DiskError, DiskResult};
+use shoal_images::content::tree::{list_names, open_subdir};
+use shoal_images::unpack::open_in_root;
 
 use super::FilesError;
-use super::pack::open_subdir;
-use crate::content::disk::DiskResult;
-use crate::content::tree::list_names;
-use crate::unpack::open_in_root;
 
 /// The kind of change to a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -129,7 +128,7 @@ impl Differ<'_> {
         match stat {
             Ok(stat) => Ok(Some(stat)),
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(None),
-            Err(errno) => Err(crate::content::disk::DiskError::new("read", path, errno).into()),
+            Err(errno) => Err(DiskError::new("read", path, errno).into()),
         }
     }
 

@@ -13,16 +13,16 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{
-    AtFlags, FileType, FsWord, Mode, OFlags, ResolveFlags, Stat, fstat, fstatfs, lgetxattr, llistxattr,
-    major, minor, openat, openat2, readlinkat, statat,
+    AtFlags, FileType, FsWord, Mode, OFlags, Stat, fstat, fstatfs, lgetxattr, llistxattr, major, minor,
+    openat, readlinkat, statat,
 };
 use rustix::io::Errno;
+use shoal_images::content::disk::DiskResult;
+use shoal_images::content::tree::{list_names, open_subdir};
 use tar::{Builder, EntryType, Header};
 
 use super::FilesError;
 use super::path::ResolvedPath;
-use crate::content::disk::{DiskError, DiskResult};
-use crate::content::tree::list_names;
 
 /// The kernel's limit on the size of an xattr value.
 const MAX_XATTR_BYTES: usize = 65536;
@@ -311,22 +311,6 @@ fn read_xattr(path: &Path, name: &CString) -> Result<Option<Vec<u8>>, Errno> {
     }
 }
 
-/// Opens a directory below `top` without following symlinks. Returns `None` if it was removed or is no longer
-/// a directory.
-pub(crate) fn open_subdir(top: &OwnedFd, path: &Path) -> Result<Option<OwnedFd>, DiskError> {
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_MAGICLINKS;
-    let named = match path.as_os_str().is_empty() {
-        true => Path::new("."),
-        false => path,
-    };
-    match openat2(top, named, flags, Mode::empty(), resolve) {
-        Ok(directory) => Ok(Some(directory)),
-        Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(None),
-        Err(errno) => Err(DiskError::new("open", path, errno)),
-    }
-}
-
 fn header(stat: &Stat) -> Header {
     let mut header = Header::new_gnu();
     header.set_mode(stat.st_mode & 0o7777);
@@ -340,8 +324,8 @@ fn header(stat: &Stat) -> Header {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::content::tree::open_directory;
     use crate::files::path::ContainerPath;
+    use shoal_images::content::tree::open_directory;
     use std::os::unix::fs::symlink;
 
     /// Lists an archive's entries with their sizes and link targets.

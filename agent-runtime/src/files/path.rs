@@ -10,10 +10,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::fs::{AtFlags, FileType, OFlags, Stat, readlinkat, statat};
 use rustix::io::Errno;
+use shoal_images::content::disk::DiskError;
+use shoal_images::unpack::open_in_root;
 
 use super::{FilesError, PathStat};
-use crate::content::disk::DiskError;
-use crate::unpack::open_in_root;
 
 /// Maximum number of symlinks followed per path. Matches the kernel's limit.
 const MAX_LINKS: usize = 40;
@@ -164,7 +164,7 @@ fn parts_reversed(path: &Path) -> Vec<OsString> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::content::tree::open_directory;
+    use shoal_images::content::tree::open_directory;
     use std::os::unix::fs::symlink;
 
     #[test]

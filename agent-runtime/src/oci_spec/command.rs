@@ -3,9 +3,10 @@
 
 use std::path::{Component, Path};
 
+use shoal_images::image::ImageConfig;
+
 use super::SpecError;
 use crate::container::spec::{ContainerSpec, Network};
-use crate::image::ImageConfig;
 use crate::runtime::facts::HostFacts;
 
 /// Docker's `PATH` if neither the image nor the user sets one.

@@ -1,13 +1,13 @@
 //! Builds an exec process with the same confinement as the container's main process.
 //! Uses only the inputs that the container was created from, and never inspects the running container.
 
+use shoal_images::image::ImageConfig;
 use shoal_run_dir::process::FinalProcess;
 
 use super::{SpecError, capability_sets, command};
 use crate::caps::CapabilitySet;
 use crate::container::spec::ContainerSpec;
 use crate::exec::ExecSpec;
-use crate::image::ImageConfig;
 use crate::user::ResolvedUser;
 
 /// All inputs of [`build_exec`].

@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 
 use ::oci_spec::runtime::Hooks;
 use serde::Serialize;
+use shoal_images::image::ImageConfig;
+use shoal_images::snapshot::Rootfs;
 use shoal_run_dir::conf::ShimConf;
 use shoal_run_dir::layout::{self, RunDir};
 use shoal_run_dir::process::FinalProcess;
@@ -17,10 +19,8 @@ use shoal_run_dir::request::{Bind, Cgroup, CreateRequest};
 
 use crate::caps::CapabilitySet;
 use crate::container::spec::{ContainerSpec, Network};
-use crate::image::ImageConfig;
 use crate::oci_spec::{self, BuiltSpec, HostDevice, HostFiles, Inputs, SpecPaths};
 use crate::seccomp::SeccompProfile;
-use crate::snapshot::Rootfs;
 use crate::user::{self, Accounts};
 
 use super::create::CreateError;

@@ -5,13 +5,13 @@
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use shoal_images::building::{BuildingError, CommittedImage, HistoryStep, ImageRecipe};
+use shoal_images::image::{ChangeError, ContainerConfig, ImageConfig, Reference, apply_change};
 use shoal_run_dir::layout::{self, RunDir};
 use shoal_run_dir::request::Cgroup;
 
-use crate::building::{BuildingError, CommittedImage, HistoryStep, ImageRecipe};
 use crate::container::id::ContainerId;
 use crate::container::spec::ContainerSpec;
-use crate::image::{ChangeError, ContainerConfig, ImageConfig, Reference, apply_change};
 
 use super::{Runtime, bundle, files, freezer};
 
@@ -98,8 +98,8 @@ impl Runtime {
         }
         let layered = ImageRecipe {
             base: Some(base.clone()),
-            container: Some((layer.clone(), container_config)),
-            changes: Some(layer),
+            container: Some((layer.to_string(), container_config)),
+            changes: Some(layer.into()),
             mounted: files::mount_points(&directory).into_iter().collect(),
             history: vec![HistoryStep {
                 created_by: command(&config),

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::image::RegistrySettings;
+use shoal_images::image::RegistrySettings;
 
 /// Default directories from the CDI specification.
 pub const CDI_DIRS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];

@@ -6,16 +6,16 @@
 use std::process::Stdio;
 use std::sync::Arc;
 
+use shoal_images::image::Digest;
+use shoal_images::snapshot::{Rootfs, SnapshotError, SnapshotRequest};
 use shoal_run_dir::layout::{self, RunDir};
 use shoal_run_dir::message::{FailureKind, Reply, Request};
 
 use crate::cdi::AppliedCdi;
 use crate::container::id::ContainerId;
 use crate::container::spec::ContainerSpec;
-use crate::image::Digest;
 use crate::oci_spec::SpecError;
 use crate::payloads::PayloadFiles;
-use crate::snapshot::{Rootfs, SnapshotError};
 
 use super::bundle::{self, BundleInputs, io_error};
 use super::client::{self, ShimClient, unexpected};
@@ -197,10 +197,16 @@ impl Runtime {
         };
         let digest = parsed(&spec.image.digest, "image.digest")?;
         let mounted = spec.mounted_images().map(|image| parsed(image, "mounts"));
-        let mounted = mounted.collect::<Result<Vec<_>, _>>()?;
+        let request = SnapshotRequest {
+            id: spec.layer.as_ref().unwrap_or(&spec.id).to_string(),
+            image: digest.clone(),
+            mounted: mounted.collect::<Result<_, _>>()?,
+            persistent: spec.layer.is_some(),
+            durable: spec.is_durable(),
+        };
         self.inner
             .snapshots
-            .prepare_for(&digest, mounted, spec)
+            .prepare_with(request)
             .await
             .map_err(|error| match error {
                 SnapshotError::NoImage { image } if image == digest => CreateError::ImageMissing {

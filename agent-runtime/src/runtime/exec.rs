@@ -14,6 +14,7 @@ use rustix::net::{
     socketpair,
 };
 use rustix::pipe::{PipeFlags, pipe_with};
+use shoal_images::image::ImageConfig;
 use shoal_run_dir::layout::{self, RunDir};
 use shoal_run_dir::message::{FailureKind, Reply, Request};
 use shoal_run_dir::pid::PidRecord;
@@ -27,7 +28,6 @@ use crate::container::spec::ContainerSpec;
 use crate::exec::{
     ExecControl, ExecError, ExecExit, ExecSession, ExecSpec, ExecStdin, ExecStream, SignalRequest, Terminal,
 };
-use crate::image::ImageConfig;
 use crate::oci_spec::{ExecInputs, build_exec};
 use crate::sys;
 use crate::user::{self, Accounts};

@@ -10,6 +10,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use shoal_images::content::disk::DiskResult;
+use shoal_images::content::tree::open_directory;
+use shoal_images::image::blocking;
+use shoal_images::snapshot::{ContainerLayers, Rootfs, view};
+use shoal_images::unpack::{UnpackLimits, UnpackTarget, unpack_over};
 use shoal_run_dir::layout::{self, RunDir};
 use shoal_run_dir::process::FinalProcess;
 use tokio::io::AsyncRead;
@@ -21,15 +26,10 @@ use tokio_util::io::SyncIoBridge;
 
 use crate::container::id::ContainerId;
 use crate::container::spec::ContainerSpec;
-use crate::content::disk::DiskResult;
-use crate::content::tree::open_directory;
 use crate::files::changes::{Change, list_changes};
 use crate::files::pack::{pack, pack_contents};
 use crate::files::path::ContainerPath;
 use crate::files::{FilesError, PathStat};
-use crate::image::blocking;
-use crate::snapshot::{ContainerLayers, Rootfs, view};
-use crate::unpack::{UnpackLimits, UnpackTarget, unpack_over};
 
 use super::{Runtime, bundle, exec};
 

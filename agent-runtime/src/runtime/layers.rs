@@ -4,11 +4,11 @@
 
 use std::path::PathBuf;
 
+use shoal_images::snapshot::SnapshotError;
 use shoal_run_dir::layout;
 
 use crate::container::id::ContainerId;
 use crate::container::spec::ContainerSpec;
-use crate::snapshot::SnapshotError;
 
 use super::{Runtime, bundle};
 
@@ -42,7 +42,6 @@ impl Runtime {
 
     /// Returns the container's overlay upper directory.
     pub(super) fn upper_dir(&self, id: &ContainerId) -> PathBuf {
-        let files = self.images().store().containers_dir();
-        files.join(self.snapshot_id(id).as_str()).join("upper")
+        self.inner.snapshots.upper_dir(self.snapshot_id(id).as_str())
     }
 }

@@ -4,6 +4,7 @@
 use std::fs;
 use std::path::PathBuf;
 
+use shoal_images::image::ImageConfig;
 use shoal_run_dir::layout::{self, CONTAINERS, RunDir};
 use shoal_run_dir::pid::PidRecord;
 
@@ -11,7 +12,6 @@ use crate::container::id::ContainerId;
 use crate::container::signal::Signal;
 use crate::container::spec::ContainerSpec;
 use crate::container::status::{ContainerState, ContainerStatus};
-use crate::image::ImageConfig;
 
 use super::{Inner, Runtime, bundle, exit_monitor, freezer};
 

@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustix::mount::{MountFlags, mount_remount};
+use shoal_images::image::{Images, ImagesConfig, StoreError};
 use shoal_run_dir::layout::{self, CONTAINERS};
 
 use crate::container::id::ContainerId;
-use crate::image::{Images, ImagesConfig, StoreError};
 use crate::oci_spec::KernelFacts;
 use crate::seccomp::{KernelVersion, SeccompFilters};
 use crate::volumes::{VolumeError, Volumes};

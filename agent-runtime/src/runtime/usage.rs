@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 use std::time::SystemTime;
 
+use shoal_images::image::blocking;
+
 use crate::container::id::ContainerId;
-use crate::image::blocking;
 use crate::volumes::usage::bytes_on_disk;
 
 use super::Runtime;

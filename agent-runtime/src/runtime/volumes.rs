@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use shoal_images::image::Digest;
+use shoal_images::snapshot::Rootfs;
 use shoal_run_dir::layout::{self, RunDir};
 
 use crate::container::id::ContainerId;
 use crate::container::mount::MountKind;
 use crate::container::spec::ContainerSpec;
 use crate::container::status::ContainerState;
-use crate::image::Digest;
-use crate::snapshot::Rootfs;
 
 use super::create::{CreateError, error_chain};
 use super::list::ListError;

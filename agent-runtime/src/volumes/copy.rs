@@ -12,14 +12,14 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::Errno;
+use shoal_images::content::disk::{DiskError, DiskResult};
+use shoal_images::content::sync_directory;
+use shoal_images::content::tree::{clear_directory, list_names, open_directory, remove_tree};
+use shoal_images::snapshot::view;
+use shoal_images::unpack::open_in_root;
 
+use super::crash_point::step;
 use super::{Shared, VolumeError, VolumeSpec};
-use crate::content::crash_point::step;
-use crate::content::disk::{DiskError, DiskResult};
-use crate::content::sync_directory;
-use crate::content::tree::{clear_directory, list_names, open_directory, remove_tree};
-use crate::snapshot::view;
-use crate::unpack::open_in_root;
 
 /// Maximum directory depth. Deeper trees are rejected.
 const MAX_DEPTH: usize = 200;

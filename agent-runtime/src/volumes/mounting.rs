@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::mount::{UnmountFlags, unmount as unmount_one};
+use shoal_images::image::blocking;
 
 use super::options::{self, MountCall};
 use super::record::VolumeRecord;
 use super::{Shared, Volume, VolumeError, VolumeSpec, Volumes};
-use crate::image::blocking;
 
 /// A reachable server responds sooner, and the kernel would keep retrying for minutes.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);

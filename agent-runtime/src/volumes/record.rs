@@ -7,9 +7,10 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use shoal_images::content::disk::{DiskError, DiskResult};
+use shoal_images::content::sync_directory;
 
 use super::{VolumeError, VolumeSpec};
-use crate::content::disk::{DiskError, DiskResult};
 
 const VERSION: u32 = 1;
 
@@ -77,6 +78,6 @@ impl VolumeRecord {
             .and_then(|()| file.sync_all())
             .on("write", &new)?;
         std::fs::rename(&new, &path).on("create", &path)?;
-        crate::content::sync_directory(dir)
+        sync_directory(dir)
     }
 }

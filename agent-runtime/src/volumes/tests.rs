@@ -1,10 +1,14 @@
 //! Tests of creating, populating and removing volumes on a real disk.
 
+#[path = "../../../images/src/fixtures/tar_builder.rs"]
+#[expect(dead_code, reason = "these tests need only some kinds of entries")]
+mod tar_builder;
+
 use std::os::unix::fs::MetadataExt;
 
 use super::*;
-use crate::fixtures::TarBuilder;
-use crate::unpack::{UnpackLimits, unpack};
+use shoal_images::unpack::{UnpackLimits, unpack};
+use tar_builder::TarBuilder;
 
 async fn open(scratch: &tempfile::TempDir) -> Volumes {
     Volumes::open(&scratch.path().join("volumes"))

@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use futures::StreamExt;
-use shoal_agent_runtime::image::{ImportSpec, Progress};
 use shoal_agent_runtime::{
     CgroupVersion, ContainerSpec, ExecOutput, ExecSpec, LogFilter, LogQuery, Mount, MountKind, Network,
     PinnedImage, Signal, TerminalSize, Ulimit,
 };
+use shoal_images::image::{ImportSpec, Progress};
 use tokio::time::timeout;
 
 use crate::world::{DEADLINE, World, fresh_id};

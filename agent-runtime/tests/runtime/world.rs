@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
-use shoal_agent_runtime::image::{ImportSpec, Progress};
 use shoal_agent_runtime::{ContainerId, ContainerSpec, Network, PinnedImage, Runtime, RuntimeConfig};
+use shoal_images::image::{ImportSpec, Progress};
 
 /// Timeout that only a failing test reaches.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);

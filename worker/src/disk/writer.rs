@@ -6,8 +6,8 @@
 
 use super::{DiskError, Op, QUEUE_CAPACITY, TREES, Tree, Write};
 use crate::crash;
-use shoal_agent_runtime::reopening::{self, has_room, wait_until_released};
-use shoal_agent_runtime::sled_sync::SledSync;
+use shoal_images::reopening::{self, has_room, wait_until_released};
+use shoal_images::sled_sync::SledSync;
 use sled::IVec;
 use sled::transaction::{TransactionError, Transactional};
 use std::collections::BTreeMap;

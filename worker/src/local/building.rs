@@ -3,10 +3,10 @@
 //! The build is cancelled when the client disconnects.
 
 use super::{LocalService, context::BuildContext, error_status, images::parse_reference};
-use shoal_agent_runtime::image::{Credential, Reference};
 use shoal_api::convert::{Details, status};
 use shoal_api::v1::{self, ErrorCode, image_build_progress::Progress, image_build_request::Request};
 use shoal_builder::{BuildEvent, BuildSpec, BuiltImage, ImageBuilder, Secret, StepNetwork, read_context};
+use shoal_images::image::{Credential, Reference};
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::mpsc;

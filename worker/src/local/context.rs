@@ -10,11 +10,11 @@ use super::{
     images::reader,
 };
 use futures::future::BoxFuture;
-use shoal_agent_runtime::building::WorkDirectory;
-use shoal_agent_runtime::image::Images;
 use shoal_api::convert::{Details, status};
 use shoal_api::v1::{self, ErrorCode, image_build_progress::Progress, image_build_request::Request};
 use shoal_builder::{ContextFiles, Key, context_key};
+use shoal_images::building::WorkDirectory;
+use shoal_images::image::Images;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -10,8 +10,8 @@ use crate::name::task_of;
 use crate::required_images::required_images;
 use futures::StreamExt;
 use shoal_agent_runtime::ContainerId;
-use shoal_agent_runtime::image::{Digest, ImageSummary, LookupError, RemovalEvent, SaveError, TagError};
 use shoal_api::v1::{self, ErrorCode, image_removal::Removal};
+use shoal_images::image::{Digest, ImageSummary, LookupError, RemovalEvent, SaveError, TagError};
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::Status;
 

@@ -7,13 +7,13 @@ use crate::clock;
 use crate::project_files::is_project_files;
 use crate::task_runner::error_chain;
 use futures::{Stream, StreamExt};
-use shoal_agent_runtime::image::{
-    Credential, Digest, ImageDetails, ImageRemoveError, ImageSummary, ImportSpec, LoadedImage, LookupError,
-    Reference, RemovalEvent,
-};
 use shoal_api::convert::{Details, status};
 use shoal_api::limits::CHUNK_BYTES;
 use shoal_api::v1::{self, ErrorCode, image_import_request};
+use shoal_images::image::{
+    Credential, Digest, ImageDetails, ImageRemoveError, ImageSummary, ImportSpec, LoadedImage, LookupError,
+    Reference, RemovalEvent,
+};
 use std::io;
 use tokio::io::AsyncSeekExt;
 use tokio_util::io::{ReaderStream, StreamReader};
@@ -291,7 +291,7 @@ pub(super) fn lookup_code(error: &LookupError) -> ErrorCode {
 
 pub(super) fn parse_reference(text: &str) -> Result<Reference, Status> {
     text.parse()
-        .map_err(|error: shoal_agent_runtime::image::ReferenceError| error_status(ErrorCode::Invalid, &error))
+        .map_err(|error: shoal_images::image::ReferenceError| error_status(ErrorCode::Invalid, &error))
 }
 
 /// Returns one result per name. An unnamed image gets one result with only its ID.

@@ -3,8 +3,9 @@
 use super::{LocalService, error_status};
 use crate::network::{host_problems, warning_lines};
 use crate::session::Contact;
-use shoal_agent_runtime::{CgroupVersion, HostFacts, image::RegistrySettings};
+use shoal_agent_runtime::{CgroupVersion, HostFacts};
 use shoal_api::v1::{self, ErrorCode};
+use shoal_images::image::RegistrySettings;
 use shoal_overlay_net::NetStatus;
 use std::collections::BTreeMap;
 use std::time::SystemTime;

@@ -2,8 +2,8 @@
 //!
 //! Used by `load`, `import` and `pull`. A slow client never delays the operation.
 
-use shoal_agent_runtime::image::{ImageEvent, Progress};
 use shoal_api::v1::{self, LayerStep, image_progress::Progress as Wire};
+use shoal_images::image::{ImageEvent, Progress};
 use std::future::Future;
 use tokio::sync::mpsc;
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};

@@ -5,10 +5,10 @@
 use super::{LocalService, error_status};
 use crate::host_paths::Action;
 use crate::storage::Storage;
-use shoal_agent_runtime::image::Progress;
 use shoal_api::convert::{Details, HINT_RETRY, status};
 use shoal_api::v1::{self, ErrorCode, HostPathAction};
 use shoal_core::model::MAX_HOST_PATHS;
+use shoal_images::image::Progress;
 use tonic::Status;
 
 impl LocalService {

@@ -10,7 +10,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The workspace crates that each crate may depend on.
-const ALLOWED: [(&str, &[&str]); 21] = [
+const ALLOWED: [(&str, &[&str]); 22] = [
     ("shoal-core", &[]),
     ("shoal-compose", &["shoal-core"]),
     ("shoal-dockerfile", &["shoal-core"]),
@@ -25,14 +25,19 @@ const ALLOWED: [(&str, &[&str]); 21] = [
             "shoal-api",
             "shoal-builder",
             "shoal-core",
+            "shoal-images",
             "shoal-overlay-net",
         ],
     ),
     ("shoal-run-dir", &[]),
     ("shoal-shim", &["shoal-run-dir"]),
     ("shoal-spawn", &["shoal-run-dir"]),
-    ("shoal-agent-runtime", &["shoal-run-dir"]),
-    ("shoal-builder", &["shoal-agent-runtime", "shoal-dockerfile"]),
+    ("shoal-images", &[]),
+    ("shoal-agent-runtime", &["shoal-images", "shoal-run-dir"]),
+    (
+        "shoal-builder",
+        &["shoal-agent-runtime", "shoal-dockerfile", "shoal-images"],
+    ),
     ("shoal-overlay-net", &["shoal-wireguard"]),
     ("shoal-wireguard", &[]),
     (
@@ -41,6 +46,7 @@ const ALLOWED: [(&str, &[&str]); 21] = [
             "shoal-agent-runtime",
             "shoal-api",
             "shoal-core",
+            "shoal-images",
             "shoal-manager",
             "shoal-overlay-net",
             "shoal-worker",

@@ -31,11 +31,12 @@ const FORBIDDEN_IN_STATE_MACHINE: [&str; 8] = [
     "getrandom",
 ];
 
-/// Directories that may contain unsafe code: one per program that calls the kernel directly.
-const UNSAFE_DIRS: [&str; 5] = [
+/// Directories that may contain unsafe code: one per crate that calls the kernel directly.
+const UNSAFE_DIRS: [&str; 6] = [
     "agent-runtime/src/sys",
     "agent-runtime/shim/src/sys",
     "agent-runtime/spawn/src/sys",
+    "images/src/sys",
     "overlay-net/src/sys",
     "wireguard/src/sys",
 ];

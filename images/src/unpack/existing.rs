@@ -14,13 +14,13 @@ use super::{TarStream, UnpackError, UnpackLimits};
 
 /// Options for unpacking over an existing tree.
 #[derive(Debug)]
-pub(crate) struct UnpackTarget {
+pub struct UnpackTarget {
     /// The destination directory, relative to the root. Must exist.
-    pub(crate) base: PathBuf,
+    pub base: PathBuf,
     /// The (UID, GID) for all files, or `None` to keep those of the archive.
-    pub(crate) owner: Option<(u32, u32)>,
+    pub owner: Option<(u32, u32)>,
     /// Whether to reject replacing a directory with a non-directory, or vice versa.
-    pub(crate) keep_kinds: bool,
+    pub keep_kinds: bool,
 }
 
 /// Unpacks `reader`, optionally compressed, into `options.base` under `root`. Returns whether it had an
@@ -28,7 +28,7 @@ pub(crate) struct UnpackTarget {
 ///
 /// The destination's own attributes are unchanged. `dest_dir` is the open destination, used to check free
 /// space.
-pub(crate) fn unpack_over(
+pub fn unpack_over(
     reader: impl Read,
     (root, dest_dir): (OwnedFd, &OwnedFd),
     options: &UnpackTarget,

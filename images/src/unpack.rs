@@ -26,12 +26,12 @@ use crate::content::disk::{DiskError, DiskResult};
 use crate::content::tree::open_directory;
 
 pub use entry::EntryProblem;
-pub(crate) use existing::{UnpackTarget, unpack_over};
+pub use existing::{UnpackTarget, unpack_over};
 pub(crate) use implied::{copy_attributes, inherit_implied_attributes};
 pub(crate) use layer::{Layer, decompressed, unpack_layer};
 pub use stream::TarError;
 pub(crate) use stream::TarStream;
-pub(crate) use tree::open_in_root;
+pub use tree::open_in_root;
 
 use apply::EntryWriter;
 use entry::Item;
@@ -81,16 +81,16 @@ pub enum UnpackError {
 
 /// Statistics of an unpacked archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct UnpackSummary {
+pub struct UnpackSummary {
     /// Bytes of file data written.
-    pub(crate) bytes: u64,
-    pub(crate) entries: u64,
+    pub bytes: u64,
+    pub entries: u64,
     /// Directories that were created as parents but have no entry of their own. The root is the empty path.
-    pub(crate) implied: Vec<PathBuf>,
+    pub implied: Vec<PathBuf>,
     /// Whether the archive had an end-of-archive marker.
-    pub(crate) has_end_marker: bool,
+    pub has_end_marker: bool,
     /// The newest modification time, in Unix seconds.
-    pub(crate) newest_mtime: i64,
+    pub newest_mtime: i64,
 }
 
 /// Normalises an entry name like a file path. The name must be UTF-8.
@@ -102,11 +102,7 @@ pub(crate) fn clean_name(raw: &[u8]) -> Result<String, EntryProblem> {
 }
 
 /// Unpacks the archive `reader` into the empty directory `dest`.
-pub(crate) fn unpack(
-    reader: impl Read,
-    dest: &Path,
-    limits: UnpackLimits,
-) -> Result<UnpackSummary, UnpackError> {
+pub fn unpack(reader: impl Read, dest: &Path, limits: UnpackLimits) -> Result<UnpackSummary, UnpackError> {
     let root = open_directory(rustix::fs::CWD, dest).on("open", dest)?;
     let mut writer = EntryWriter::new(root, (dest, dest), limits);
     let mut stream = TarStream::new(reader);

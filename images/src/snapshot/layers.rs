@@ -11,26 +11,26 @@ use crate::image::{Digest, blocking};
 
 /// The layer directories of a container, whether mounted or not.
 #[derive(Debug)]
-pub(crate) struct ContainerLayers {
+pub struct ContainerLayers {
     /// The writable layer.
-    pub(crate) upper: PathBuf,
+    pub upper: PathBuf,
     /// The image's layers, topmost first.
-    pub(crate) lowers: Vec<PathBuf>,
+    pub lowers: Vec<PathBuf>,
     /// The image's manifest digest.
-    pub(crate) digest: Digest,
+    pub digest: Digest,
     empty: PathBuf,
 }
 
 impl ContainerLayers {
     /// Mounts the image's layers read-only.
-    pub(crate) fn mount_image(&self) -> Result<OwnedFd, DiskError> {
+    pub fn mount_image(&self) -> Result<OwnedFd, DiskError> {
         // Overlayfs needs at least two layers.
         let all: Vec<PathBuf> = self.lowers.iter().chain([&self.empty]).cloned().collect();
         view::mount_overlay(&all, None, true)
     }
 
     /// Mounts the container's files read-only, without its volumes and other mounts.
-    pub(crate) fn mount_container(&self) -> Result<OwnedFd, DiskError> {
+    pub fn mount_container(&self) -> Result<OwnedFd, DiskError> {
         let all: Vec<PathBuf> = [&self.upper].into_iter().chain(&self.lowers).cloned().collect();
         view::mount_overlay(&all, None, true)
     }
@@ -38,7 +38,7 @@ impl ContainerLayers {
 
 impl Snapshots {
     /// Returns a container's layer directories, or `None` if it has no snapshot.
-    pub(crate) async fn layers(&self, container: &str) -> Result<Option<ContainerLayers>, SnapshotError> {
+    pub async fn layers(&self, container: &str) -> Result<Option<ContainerLayers>, SnapshotError> {
         let (store, id) = (Arc::clone(&self.store), container.to_owned());
         let lookup = move || {
             check_id(&id)?;
@@ -55,7 +55,7 @@ impl Snapshots {
     }
 
     /// Locks the snapshot of a stopped container for mounting. Returns `None` if it has none.
-    pub(crate) async fn reopen(&self, container: &str) -> Result<Option<Rootfs>, SnapshotError> {
+    pub async fn reopen(&self, container: &str) -> Result<Option<Rootfs>, SnapshotError> {
         let (store, id) = (Arc::clone(&self.store), container.to_owned());
         let opened = move || {
             check_id(&id)?;

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use super::*;
+use crate::building::{BuildingError, ImageRecipe};
 use crate::fixtures::{TarBuilder, docker_save, gzip, oci_archive, oci_image, zstd};
 use crate::snapshot::SnapshotError;
 
@@ -172,6 +173,18 @@ async fn rejects_invalid_ids_and_unknown_images() {
     for id in ["", "../x", &"A".repeat(64), &"a".repeat(63)] {
         let result = snapshots.prepare(&Digest::of(b"x"), id).await;
         assert!(matches!(result, Err(SnapshotError::ContainerId { .. })), "{id}");
+        let recipe = ImageRecipe {
+            changes: Some(id.to_owned()),
+            ..ImageRecipe::default()
+        };
+        let result = images.commit_image(recipe).await;
+        assert!(
+            matches!(
+                result,
+                Err(BuildingError::Snapshot(SnapshotError::ContainerId { .. }))
+            ),
+            "{id}"
+        );
     }
     let result = snapshots.prepare(&Digest::of(b"x"), &"a".repeat(64)).await;
     assert!(matches!(result, Err(SnapshotError::NoImage { .. })));

@@ -9,7 +9,6 @@ use super::tests::{load, open, stored, tree};
 use super::{Digest, Images};
 use crate::content::crash_point::{DIE_AT, STEPS};
 use crate::fixtures::{TarBuilder, docker_save};
-use crate::volumes::Volumes;
 
 /// Environment variable with the child's directory. Without it, the child test does nothing.
 const DIR: &str = "SHOAL_TEST_CRASH_DIR";
@@ -26,16 +25,9 @@ fn container() -> String {
     "c".repeat(64)
 }
 
-async fn volumes(dir: &Path) -> Volumes {
-    Volumes::open(&dir.join("volumes"))
-        .await
-        .expect("open the volumes")
-}
-
 /// Runs the lifecycle from load to removal, skipping the parts that have already happened.
 async fn run_lifecycle(dir: &Path) {
     let images = open(dir).await;
-    let volumes = volumes(dir).await;
     let digest = match loaded(&images).await {
         Some(digest) => digest,
         None => load(&images, archive()).await.expect("load")[0].digest.clone(),
@@ -45,20 +37,11 @@ async fn run_lifecycle(dir: &Path) {
         .prepare(&digest, &container())
         .await
         .expect("prepare");
-    volumes
-        .ensure("v", crate::volumes::VolumeSpec::default())
-        .await
-        .expect("ensure");
-    volumes
-        .populate("v", &rootfs.lowers, Path::new("/data"))
-        .await
-        .expect("populate");
-    let filled = dir.join("volumes/v/_data");
-    assert_eq!(tree(&filled), ["one", "two"]);
+    let layers: Vec<_> = rootfs.lowers.iter().map(|layer| tree(layer)).collect();
+    assert_eq!(layers, [["data", "data/two"], ["data", "data/one"]]);
     drop(rootfs);
     images.snapshots().release(&container()).await.expect("release");
     images.snapshots().wait_for_deletions().await;
-    volumes.remove("v", &[]).await.expect("remove the volume");
     images.remove("app:1", false).await.expect("remove the image");
 }
 
@@ -112,15 +95,7 @@ async fn operations_are_atomic_at_every_crash_point() {
             assert_eq!(layers, 2 + 4, "{step}: {remaining:?}");
         }
         drop(images);
-        let volume_list = volumes(scratch.path()).await.list().await.expect("list");
-        if volume_list.is_empty() {
-            assert!(
-                tree(&scratch.path().join("volumes")).is_empty(),
-                "{step} left parts of a volume"
-            );
-        }
         run_lifecycle(scratch.path()).await;
         assert_eq!(stored(scratch.path()), empty, "{step}");
-        assert!(tree(&scratch.path().join("volumes")).is_empty(), "{step}");
     }
 }

@@ -14,7 +14,6 @@ use std::io::Read;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
-use crate::container::id::ContainerId;
 use crate::content::StageDir;
 use crate::content::disk::{DiskError, DiskResult};
 use crate::image::records::RecordError;
@@ -113,16 +112,16 @@ impl Images {
         result.await.unwrap_or(Err(BuildingError::Stopped))
     }
 
-    /// Mounts an image writable. Changes go to the snapshot of `container` and are removed with it.
+    /// Mounts an image writable. Changes go to the snapshot `container_id` and are removed with it.
     ///
     /// # Errors
     /// Fails if the image is missing or its layers cannot be mounted.
     pub async fn mount_writable(
         &self,
         image: &Digest,
-        container: &ContainerId,
+        container_id: &str,
     ) -> Result<WritableRoot, BuildingError> {
-        let files = self.snapshots().prepare(image, container.as_str()).await?;
+        let files = self.snapshots().prepare(image, container_id).await?;
         let mounted = blocking(move || {
             let above = Some((files.upper.as_path(), files.work.as_path()));
             let root = view::mount_overlay(&files.lowers, above, false)?;

@@ -1,4 +1,4 @@
-//! Removes untrusted directory trees.
+//! Opens, lists and removes untrusted directory trees.
 //!
 //! Works through descriptors and never follows symlinks. Directories below a fixed depth are first moved to
 //! the top, which bounds the stack and the open descriptors for any tree.
@@ -7,7 +7,7 @@ use std::ffi::CString;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
-use rustix::fs::{AtFlags, Dir, Mode, OFlags};
+use rustix::fs::{AtFlags, Dir, Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
 
 use super::disk::{DiskError, DiskResult};
@@ -16,7 +16,7 @@ use super::disk::{DiskError, DiskResult};
 const MAX_DEPTH: usize = 32;
 
 /// Removes `path` recursively. Succeeds if it does not exist.
-pub(crate) fn remove_tree(path: &Path) -> Result<(), DiskError> {
+pub fn remove_tree(path: &Path) -> Result<(), DiskError> {
     let metadata = match std::fs::symlink_metadata(path) {
         Ok(metadata) => metadata,
         Err(source) if source.kind() == std::io::ErrorKind::NotFound => return Ok(()),
@@ -30,7 +30,7 @@ pub(crate) fn remove_tree(path: &Path) -> Result<(), DiskError> {
 }
 
 /// Removes the contents of the directory `path`.
-pub(crate) fn clear_directory(path: &Path) -> Result<(), DiskError> {
+pub fn clear_directory(path: &Path) -> Result<(), DiskError> {
     let root = open_directory(rustix::fs::CWD, path).on("open", path)?;
     clear(&root).on("remove the contents of", path)
 }
@@ -110,7 +110,7 @@ impl Sweep<'_> {
 }
 
 /// Lists a directory, without `.` and `..`.
-pub(crate) fn list_names(directory: &OwnedFd) -> Result<Vec<CString>, Errno> {
+pub fn list_names(directory: &OwnedFd) -> Result<Vec<CString>, Errno> {
     names_up_to(directory, usize::MAX)
 }
 
@@ -130,13 +130,29 @@ fn names_up_to(directory: &OwnedFd, limit: usize) -> Result<Vec<CString>, Errno>
 }
 
 /// Opens a directory for reading. Fails if the last component is a symlink.
-pub(crate) fn open_directory(parent: impl AsFd, name: impl rustix::path::Arg) -> Result<OwnedFd, Errno> {
+pub fn open_directory(parent: impl AsFd, name: impl rustix::path::Arg) -> Result<OwnedFd, Errno> {
     rustix::fs::openat(
         parent,
         name,
         OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC,
         Mode::empty(),
     )
+}
+
+/// Opens a directory below `top` without following symlinks. Returns `None` if it was removed or is no longer
+/// a directory.
+pub fn open_subdir(top: &OwnedFd, path: &Path) -> Result<Option<OwnedFd>, DiskError> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_MAGICLINKS;
+    let named = match path.as_os_str().is_empty() {
+        true => Path::new("."),
+        false => path,
+    };
+    match openat2(top, named, flags, Mode::empty(), resolve) {
+        Ok(directory) => Ok(Some(directory)),
+        Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(None),
+        Err(errno) => Err(DiskError::new("open", path, errno)),
+    }
 }
 
 #[cfg(test)]

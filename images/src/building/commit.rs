@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::{BuildingError, FINAL_IMAGE_PREFIX, adopt::StepFiles, archive, layer_file};
-use crate::container::id::ContainerId;
 use crate::content::disk::{DiskError, DiskResult};
 use crate::image::config::{ConfigBlob, ContainerConfig, HistoryBlob, ImageConfig, RootfsBlob};
 use crate::image::manifest::{Compression, build_manifest};
@@ -16,7 +15,7 @@ use crate::image::records::RecordBatch;
 use crate::image::staging::{NewImage, Staging, plan_layers};
 use crate::image::store::ImageStore;
 use crate::image::{Digest, Reference, find, platform};
-use crate::snapshot::SnapshotError;
+use crate::snapshot::{SnapshotError, check_id};
 
 /// Layer size from which files are synced while their archive is being hashed. For smaller layers the extra
 /// sync costs more than it saves.
@@ -27,8 +26,8 @@ const EARLY_SYNC_BYTES: u64 = 32 << 20;
 pub struct ImageRecipe {
     /// The base image, or `None` for `FROM scratch`.
     pub base: Option<Digest>,
-    /// The container whose changes become a layer.
-    pub changes: Option<ContainerId>,
+    /// The ID of the snapshot whose changes become a layer.
+    pub changes: Option<String>,
     /// Whether the container has exited and is about to be removed, so that its files can be moved instead of
     /// copied.
     pub consume: bool,
@@ -42,8 +41,8 @@ pub struct ImageRecipe {
     /// new layer.
     pub created: Option<i64>,
     pub clamp: bool,
-    /// The committed container and its configuration.
-    pub container: Option<(ContainerId, ContainerConfig)>,
+    /// The ID of the committed container and its configuration.
+    pub container: Option<(String, ContainerConfig)>,
     /// The image whose history precedes `history`.
     pub history_base: Option<Digest>,
     pub history: Vec<HistoryStep>,
@@ -146,7 +145,8 @@ fn add_layer(
     let Some(container) = &recipe.changes else {
         return Ok(false);
     };
-    let upper = store.containers_dir().join(container.as_str()).join("upper");
+    check_id(container)?;
+    let upper = store.containers_dir().join(container).join("upper");
     let lower_plans = plan_layers(layers).into_iter().rev();
     let lowers: Vec<PathBuf> = lower_plans.map(|plan| store.layer_dir(&plan.chain_id)).collect();
     let files = StepFiles {
@@ -227,7 +227,7 @@ fn stage_documents(
         os: host.os,
         variant: host.variant,
         config: recipe.config,
-        container: recipe.container.as_ref().map(|(id, _)| id.to_string()),
+        container: recipe.container.as_ref().map(|(id, _)| id.clone()),
         container_config: recipe.container.map(|(_, config)| config),
         rootfs: RootfsBlob {
             kind: "layers".to_owned(),

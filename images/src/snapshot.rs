@@ -7,7 +7,7 @@
 pub(crate) mod layers;
 pub(crate) mod lease;
 pub(crate) mod probe;
-pub(crate) mod view;
+pub mod view;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -23,7 +23,6 @@ use rustix::fs::FlockOperation;
 use tokio::sync::Semaphore;
 use tokio_util::task::TaskTracker;
 
-use crate::container::spec::ContainerSpec;
 use crate::content::crash_point::step;
 use crate::content::disk::{DiskError, DiskResult};
 use crate::content::tree::{clear_directory, open_directory};
@@ -32,7 +31,7 @@ use crate::image::records::{ImageRecord, RecordError};
 use crate::image::store::ImageStore;
 use crate::image::{Digest, blocking};
 use crate::unpack::copy_attributes;
-pub(crate) use layers::ContainerLayers;
+pub use layers::ContainerLayers;
 use lease::{Lease, MountedImage};
 
 /// Timeout for taking a snapshot's lock. A child forked by another thread holds a copy of every lock until
@@ -48,6 +47,21 @@ pub use probe::ProbeError;
 
 /// Number of released snapshots deleted in parallel. More would slow down starting containers.
 const PARALLEL_DELETIONS: usize = 2;
+
+/// Describes the snapshot to prepare.
+#[derive(Debug, Clone)]
+pub struct SnapshotRequest {
+    /// 64 lowercase hexadecimal digits: the ID of the container or of its persistent layer.
+    pub id: String,
+    /// The manifest or index digest of the image that provides the root file system.
+    pub image: Digest,
+    /// Additional images that the container mounts.
+    pub mounted: Vec<Digest>,
+    /// Whether the snapshot outlives its container.
+    pub persistent: bool,
+    /// Whether its files must survive a power failure.
+    pub durable: bool,
+}
 
 /// The directories of a container's overlay mount.
 #[derive(Debug)]
@@ -127,55 +141,34 @@ impl Snapshots {
     /// Fails if the image is missing, the snapshot is in use or belongs to another image, or on an I/O error.
     /// Nothing new is left behind.
     pub async fn prepare(&self, image: &Digest, container_id: &str) -> Result<Rootfs, SnapshotError> {
-        self.prepare_with(image, Vec::new(), container_id).await
+        let request = SnapshotRequest {
+            id: container_id.to_owned(),
+            image: image.clone(),
+            mounted: Vec::new(),
+            persistent: false,
+            durable: false,
+        };
+        self.prepare_with(request).await
     }
 
-    /// Like `prepare`, for a container that also mounts the images in `mounted`.
+    /// Like `prepare`, for a snapshot that is persistent or mounts additional images.
     ///
     /// # Errors
     /// As for `prepare`, for every image.
-    pub async fn prepare_with(
-        &self,
-        image: &Digest,
-        mounted: Vec<Digest>,
-        container_id: &str,
-    ) -> Result<Rootfs, SnapshotError> {
-        self.prepare_at(image, mounted, SnapshotTarget::for_container(container_id))
-            .await
-    }
-
-    /// Like `prepare_with`, using the persistent layer in `spec` if it has one.
-    pub(crate) async fn prepare_for(
-        &self,
-        image: &Digest,
-        mounted: Vec<Digest>,
-        spec: &ContainerSpec,
-    ) -> Result<Rootfs, SnapshotError> {
-        let target = match &spec.layer {
-            Some(layer) => SnapshotTarget {
-                id: layer.to_string(),
-                persistent: true,
-                durable: spec.is_durable(),
-            },
-            None => SnapshotTarget::for_container(spec.id.as_str()),
-        };
-        self.prepare_at(image, mounted, target).await
-    }
-
-    async fn prepare_at(
-        &self,
-        image: &Digest,
-        mounted: Vec<Digest>,
-        target: SnapshotTarget,
-    ) -> Result<Rootfs, SnapshotError> {
-        let (store, image) = (Arc::clone(&self.store), image.clone());
-        blocking(move || prepare(&store, (&image, &mounted), &target))
+    pub async fn prepare_with(&self, request: SnapshotRequest) -> Result<Rootfs, SnapshotError> {
+        let store = Arc::clone(&self.store);
+        blocking(move || prepare(&store, &request))
             .await
             .unwrap_or(Err(SnapshotError::Stopped))
     }
 
+    /// Returns the path of a snapshot's writable layer, which may not exist.
+    pub fn upper_dir(&self, container_id: &str) -> PathBuf {
+        self.store.containers_dir().join(container_id).join("upper")
+    }
+
     /// Returns the IDs of the snapshots that outlive their containers.
-    pub(crate) async fn persistent_ids(&self) -> Result<BTreeSet<String>, SnapshotError> {
+    pub async fn persistent_ids(&self) -> Result<BTreeSet<String>, SnapshotError> {
         let store = Arc::clone(&self.store);
         let listed = move || {
             let leases = lease::list(&store.containers_dir())?.into_iter();
@@ -225,7 +218,8 @@ impl Snapshots {
     }
 }
 
-fn check_id(id: &str) -> Result<(), SnapshotError> {
+/// Checks that `id` is safe as a directory name.
+pub(crate) fn check_id(id: &str) -> Result<(), SnapshotError> {
     if id.len() == 64 && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
         Ok(())
     } else {
@@ -235,34 +229,14 @@ fn check_id(id: &str) -> Result<(), SnapshotError> {
     }
 }
 
-/// Identifies the snapshot to prepare.
-struct SnapshotTarget {
-    id: String,
-    /// Whether the snapshot outlives its container.
-    persistent: bool,
-    /// Whether its files must survive a power failure.
-    durable: bool,
-}
-
-impl SnapshotTarget {
-    fn for_container(id: &str) -> Self {
-        Self {
-            id: id.to_owned(),
-            persistent: false,
-            durable: false,
-        }
-    }
-}
-
-fn prepare(
-    store: &ImageStore,
-    (image, mounted): (&Digest, &[Digest]),
-    SnapshotTarget {
+fn prepare(store: &ImageStore, request: &SnapshotRequest) -> Result<Rootfs, SnapshotError> {
+    let SnapshotRequest {
         id,
+        image,
+        mounted,
         persistent,
         durable,
-    }: &SnapshotTarget,
-) -> Result<Rootfs, SnapshotError> {
+    } = request;
     check_id(id)?;
     // Hold the lock until the lease is visible: image removal takes it before checking for leases.
     let guard = store.commit_lock();

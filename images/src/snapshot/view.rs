@@ -16,7 +16,7 @@ use rustix::mount::{
 use crate::content::disk::DiskError;
 
 /// Mounts `lowers`, topmost first. With `writable`, the upper and work directories, the mount can be written.
-pub(crate) fn mount_overlay(
+pub fn mount_overlay(
     lowers: &[PathBuf],
     writable: Option<(&Path, &Path)>,
     read_only: bool,

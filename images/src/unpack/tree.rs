@@ -177,7 +177,7 @@ fn components_reversed(path: &Path) -> Vec<OsString> {
 }
 
 /// Opens `path`, resolving all symlinks with `root` as the root directory.
-pub(crate) fn open_in_root(root: &OwnedFd, path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
+pub fn open_in_root(root: &OwnedFd, path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
     let path = if path.as_os_str().is_empty() {
         OsStr::from_bytes(b".")

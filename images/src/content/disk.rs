@@ -31,7 +31,8 @@ pub enum DiskError {
 }
 
 impl DiskError {
-    pub(crate) fn new(action: &'static str, path: &Path, source: impl Into<io::Error>) -> Self {
+    /// Describes the failure of `action`, a verb, on `path`.
+    pub fn new(action: &'static str, path: &Path, source: impl Into<io::Error>) -> Self {
         let source = source.into();
         let path = path.to_owned();
         if is_full(&source) {
@@ -47,7 +48,7 @@ impl DiskError {
 }
 
 /// Adds the operation and the path to an I/O error.
-pub(crate) trait DiskResult<T> {
+pub trait DiskResult<T> {
     fn on(self, action: &'static str, path: &Path) -> Result<T, DiskError>;
 }
 

@@ -1,101 +1,13 @@
 //! In-memory archives for unit tests: layers with arbitrary entries, `docker save` archives and OCI layouts.
 
+mod tar_builder;
+
 use std::io::Write;
 
 use serde_json::json;
-use tar::{EntryType, Header};
 
 use crate::image::Digest;
-
-/// A tar builder that does not validate entries.
-#[derive(Default)]
-pub(crate) struct TarBuilder(Vec<u8>);
-
-impl TarBuilder {
-    pub(crate) fn new() -> Self {
-        Self::default()
-    }
-
-    /// Returns a header with any name, type and size, valid or not.
-    pub(crate) fn header(name: &[u8], kind: EntryType, size: u64) -> Header {
-        let mut header = Header::new_ustar();
-        header.as_old_mut().name[..name.len().min(100)].copy_from_slice(&name[..name.len().min(100)]);
-        header.set_entry_type(kind);
-        header.set_mode(0o644);
-        header.set_uid(0);
-        header.set_gid(0);
-        header.set_mtime(1_000_000_000);
-        header.set_size(size);
-        header
-    }
-
-    pub(crate) fn raw(mut self, mut header: Header, data: &[u8]) -> Self {
-        header.set_cksum();
-        self.0.extend_from_slice(header.as_bytes());
-        self.0.extend_from_slice(data);
-        self.0.resize(self.0.len().next_multiple_of(512), 0);
-        self
-    }
-
-    pub(crate) fn file(self, name: &str, data: &[u8]) -> Self {
-        let header = Self::header(name.as_bytes(), EntryType::Regular, data.len() as u64);
-        self.raw(header, data)
-    }
-
-    pub(crate) fn dir(self, name: &str, mode: u32) -> Self {
-        let mut header = Self::header(name.as_bytes(), EntryType::Directory, 0);
-        header.set_mode(mode);
-        self.raw(header, b"")
-    }
-
-    pub(crate) fn symlink(self, name: &str, target: &str) -> Self {
-        self.link(EntryType::Symlink, name, target)
-    }
-
-    pub(crate) fn hardlink(self, name: &str, target: &str) -> Self {
-        self.link(EntryType::Link, name, target)
-    }
-
-    fn link(self, kind: EntryType, name: &str, target: &str) -> Self {
-        let mut header = Self::header(name.as_bytes(), kind, 0);
-        header.as_old_mut().linkname[..target.len()].copy_from_slice(target.as_bytes());
-        self.raw(header, b"")
-    }
-
-    pub(crate) fn device(self, name: &str, kind: EntryType, major: u32, minor: u32) -> Self {
-        let mut header = Self::header(name.as_bytes(), kind, 0);
-        header.set_device_major(major).expect("ustar");
-        header.set_device_minor(minor).expect("ustar");
-        self.raw(header, b"")
-    }
-
-    /// Appends PAX records for the next entry.
-    pub(crate) fn pax(self, records: &[(&str, &[u8])]) -> Self {
-        let mut data = Vec::new();
-        for (key, value) in records {
-            let body = key.len() + value.len() + 3;
-            let mut length = body + 1;
-            while length.to_string().len() + body != length {
-                length = length.to_string().len() + body;
-            }
-            write!(data, "{length} {key}=").expect("memory");
-            data.extend_from_slice(value);
-            data.push(b'\n');
-        }
-        let header = Self::header(b"pax", EntryType::XHeader, data.len() as u64);
-        self.raw(header, &data)
-    }
-
-    /// Returns the archive without an end-of-archive marker.
-    pub(crate) fn truncated(self) -> Vec<u8> {
-        self.0
-    }
-
-    pub(crate) fn end(mut self) -> Vec<u8> {
-        self.0.extend_from_slice(&[0; 1024]);
-        self.0
-    }
-}
+pub(crate) use tar_builder::TarBuilder;
 
 pub(crate) fn gzip(bytes: &[u8]) -> Vec<u8> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());

@@ -19,8 +19,7 @@ use tar::{Builder, EntryType, Header};
 
 use super::{BuildingError, adopt::attribute_names};
 use crate::content::disk::{DiskError, DiskResult};
-use crate::content::tree::{list_names, open_directory};
-use crate::files::pack::open_subdir;
+use crate::content::tree::{list_names, open_directory, open_subdir};
 
 /// Name prefix of a whiteout, which marks a file as deleted.
 const WHITEOUT_PREFIX: &str = ".wh.";

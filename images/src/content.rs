@@ -4,8 +4,8 @@
 //! name. Unfinished data lives in `tmp/`, which is cleared when the store is opened.
 
 pub(crate) mod crash_point;
-pub(crate) mod disk;
-pub(crate) mod tree;
+pub mod disk;
+pub mod tree;
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -141,7 +141,8 @@ pub(crate) fn list_digests(dir: &Path) -> Result<Vec<Result<Digest, PathBuf>>, D
     Ok(entries)
 }
 
-pub(crate) fn sync_directory(path: &Path) -> Result<(), DiskError> {
+/// Makes the changes to a directory's entries durable.
+pub fn sync_directory(path: &Path) -> Result<(), DiskError> {
     File::open(path).and_then(|dir| dir.sync_all()).on("sync", path)
 }
 

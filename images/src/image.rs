@@ -28,9 +28,8 @@ mod usage;
 pub(crate) mod tests;
 
 pub use crate::content::BlobError;
-pub use crate::content::disk::DiskError;
 pub use changes::ChangeError;
-pub(crate) use changes::apply as apply_change;
+pub use changes::apply as apply_change;
 pub use config::{ContainerConfig, ImageConfig, ImageHealthcheck};
 pub use digest::{Digest, DigestError};
 pub use find::{LocalImage, LookupError};
@@ -484,7 +483,7 @@ pub struct PulledImage {
 
 /// Runs `work` on the blocking pool. Returns `None` if the runtime is shutting down. Panics propagate to the
 /// caller.
-pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     match tokio::task::spawn_blocking(work).await {
         Ok(value) => Some(value),
         Err(error) => match error.try_into_panic() {

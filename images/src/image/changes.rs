@@ -19,7 +19,7 @@ pub struct ChangeError {
 const MAX_PORT_RANGE: u16 = 1000;
 
 /// Applies one instruction.
-pub(crate) fn apply(config: &mut ImageConfig, change: &str) -> Result<(), ChangeError> {
+pub fn apply(config: &mut ImageConfig, change: &str) -> Result<(), ChangeError> {
     let (keyword, rest) = change
         .trim()
         .split_once(char::is_whitespace)
