@@ -1,17 +1,14 @@
 //! Templates in a service's spec, secrets and configs, which the managers expand for each task.
 //!
-//! The syntax is Go's text/template, including conditions and loops, with Swarm's names (`{{.Task.Slot}}`,
-//! `{{secret "key"}}`). The client's `--format` engine is separate: it works on arbitrary JSON, whereas here
-//! all names are known in advance and a wrong one is rejected before anything runs. Called by `validate`,
+//! The syntax is Go's text/template (`shoal-template`), with Swarm's names (`{{.Task.Slot}}`, `{{secret "key"}}`).
+//! All names are known in advance, and a wrong one is rejected before anything runs. Called by `validate`,
 //! `request` and `dispatcher`.
 
-mod lex;
-mod parse;
-mod print;
-mod run;
+mod check;
+mod fields;
+mod host;
 #[cfg(test)]
 mod tests;
-mod types;
 
 use crate::{
     model::{
@@ -22,18 +19,22 @@ use crate::{
     store::StoreView,
     validate::MAX_CONFIG_BYTES,
 };
-use parse::{ParseMode, parse};
-use run::{Lookup, Sources, run};
+use check::TaskTypes;
+use fields::TextField;
+use host::TaskHost;
+use shoal_template::{Dialect, Limits, Syntax, Template};
 use std::{
-    borrow::Cow,
     cell::{Cell, LazyCell},
     collections::BTreeMap,
     sync::Arc,
 };
-use types::{Function, TextField};
 
 /// The length of a task's id.
 const ID_LENGTH: usize = 25;
+
+/// Work limit of one template, in bytes processed. Takes a few tenths of a second, and exceeds the needs of
+/// any real config.
+const MAX_WORK: usize = 64 << 20;
 
 /// Work budget shared by all templates of one spec, in bytes processed. Each byte of template text and labels
 /// adds `WORK_PER_BYTE`, so the leader's time per request is proportional to its size.
@@ -150,8 +151,7 @@ impl TemplateContext {
     }
 
     fn expand(&self, text: &str, mode: ParseMode) -> Result<String, String> {
-        // The lookup functions are unavailable outside of payloads.
-        let expanded = self.expand_with(text, mode, &|_, _| Ok(Cow::default()))?;
+        let expanded = self.expand_with(text, mode, None)?;
         // Slicing may split a UTF-8 character.
         Ok(String::from_utf8_lossy(&expanded).into_owned())
     }
@@ -189,15 +189,50 @@ impl TemplateContext {
         }
     }
 
-    fn expand_with(&self, text: &str, mode: ParseMode, lookup: &Lookup<'_>) -> Result<Vec<u8>, String> {
-        let nodes = parse(text, mode)?;
-        let sources = Sources {
-            context: self,
-            lookup: &|function, name| lookup(function, name),
-            max_bytes: MAX_CONFIG_BYTES,
+    fn expand_with(
+        &self,
+        text: &str,
+        mode: ParseMode,
+        payloads: Option<&PayloadContext<'_>>,
+    ) -> Result<Vec<u8>, String> {
+        let template = parse(text, mode)?;
+        let mut limits = Limits {
+            work: self.work.as_ref().map_or(MAX_WORK, Cell::get).min(MAX_WORK),
+            output_bytes: MAX_CONFIG_BYTES,
         };
-        run(text, &nodes, &sources)
+        let host = TaskHost {
+            context: self,
+            payloads,
+        };
+        let expanded = template.render(&host, &mut limits);
+        if let Some(work) = &self.work {
+            work.set(limits.work);
+        }
+        expanded.map_err(|error| error.to_string())
     }
+}
+
+/// How unknown actions are treated, and which functions are available.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ParseMode {
+    /// Unknown actions are kept as text, since many programs have their own templates in environment
+    /// variables. Swarm rejects them.
+    Lenient,
+    Strict,
+    /// Like `Strict`, with the additional functions `secret`, `config` and `env`.
+    Payload,
+}
+
+fn parse(text: &str, mode: ParseMode) -> Result<Template, String> {
+    let dialect = Dialect {
+        syntax: Syntax::Basic,
+        functions: match mode {
+            ParseMode::Lenient | ParseMode::Strict => &["join"],
+            ParseMode::Payload => &["join", "secret", "config", "env"],
+        },
+        keeps_foreign_actions: mode == ParseMode::Lenient,
+    };
+    Template::parse(text, dialect, &TaskTypes).map_err(|error| error.to_string())
 }
 
 /// Returns the labels visible to templates: the service's own, plus those that Swarm adds to a stack's
@@ -375,19 +410,9 @@ impl<'a> PayloadContext<'a> {
 
     /// Expands a payload template. Errors name the failing action and never contain secret data.
     pub(crate) fn expand(&self, template: &PayloadContent) -> Result<PayloadContent, String> {
-        let lookup = |function: Function, name: &str| match function {
-            Function::Secret => self.content(PayloadKind::Secret, name).map(Cow::Borrowed),
-            Function::Config => self.content(PayloadKind::Config, name).map(Cow::Borrowed),
-            // The image's environment is not known here.
-            _ => Ok(self
-                .env
-                .get(name)
-                .map_or(&[][..], |value| value.as_bytes())
-                .into()),
-        };
         let expanded = self
             .context
-            .expand_with(text(template)?, ParseMode::Payload, &lookup)?;
+            .expand_with(text(template)?, ParseMode::Payload, Some(self))?;
         Ok(expanded.into())
     }
 

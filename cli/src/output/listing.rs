@@ -79,7 +79,7 @@ impl Listing {
                 .collect()),
             Format::CustomTable(template) => {
                 let headers = self.columns.iter().map(|column| column.header.into()).collect();
-                let mut lines = vec![template.render_row(&self.owned_object(headers))?];
+                let mut lines = vec![template.render_header(&self.owned_object(headers))?];
                 for row in &self.rows {
                     lines.push(
                         template.render_row(&self.owned_object(row.iter().map(sanitize_cell).collect()))?,

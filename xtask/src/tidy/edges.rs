@@ -10,8 +10,9 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The workspace crates that each crate may depend on.
-const ALLOWED: [(&str, &[&str]); 22] = [
-    ("shoal-core", &[]),
+const ALLOWED: [(&str, &[&str]); 23] = [
+    ("shoal-template", &[]),
+    ("shoal-core", &["shoal-template"]),
     ("shoal-compose", &["shoal-core"]),
     ("shoal-dockerfile", &["shoal-core"]),
     ("shoal-api", &["shoal-core"]),
@@ -54,7 +55,13 @@ const ALLOWED: [(&str, &[&str]); 22] = [
     ),
     (
         "shoal-cli",
-        &["shoal-api", "shoal-compose", "shoal-core", "shoal-dockerfile"],
+        &[
+            "shoal-api",
+            "shoal-compose",
+            "shoal-core",
+            "shoal-dockerfile",
+            "shoal-template",
+        ],
     ),
     ("shoal-docker", &["shoal-api", "shoal-core", "shoal-dockerfile"]),
     ("shoal-tests", &[]),
@@ -63,7 +70,12 @@ const ALLOWED: [(&str, &[&str]); 22] = [
 ];
 
 /// Crates that must not depend on any crate in `IMPURE`, even indirectly, in a normal build.
-const PURE: [&str; 3] = ["shoal-core", "shoal-compose", "shoal-dockerfile"];
+const PURE: [&str; 4] = [
+    "shoal-core",
+    "shoal-template",
+    "shoal-compose",
+    "shoal-dockerfile",
+];
 const IMPURE: [&str; 10] = [
     "tokio",
     "tonic",

@@ -119,10 +119,10 @@ const ROWS: &[RejectedValues] = &[
     RejectedValues {
         command: "service inspect",
         flag: "format",
-        description: "templates with `with` or variables, in other commands too",
-        instead: "`if`, `range` and full field names",
-        rejected: &["{{with .ID}}{{.}}{{end}}", "{{$id := .ID}}"],
-        accepted: &["{{if .ID}}{{.ID}}{{end}}"],
+        description: "nested templates (`define`, `template`, `block`), in other commands too",
+        instead: "[all other actions](watching.md#output-templates)",
+        rejected: &["{{define \"id\"}}{{.ID}}{{end}}", "{{template \"id\" .}}"],
+        accepted: &["{{with .ID}}{{.}}{{end}}", "{{$id := .ID}}"],
     },
 ];
 

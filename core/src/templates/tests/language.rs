@@ -1,7 +1,7 @@
 //! Tests of Go's template actions (conditions, loops, variables, pipes and functions) and of their limits.
 
 use super::context;
-use crate::templates::parse::ParseMode;
+use crate::templates::ParseMode;
 use proptest::prelude::*;
 
 #[test]
@@ -30,7 +30,7 @@ fn actions_behave_like_go() {
             "e!",
         ),
         ("{{$x := 1}}{{if true}}{{$x = 2}}{{$y := 5}}{{end}}{{$x}}", "2"),
-        ("a \n {{- /* said to nobody */ -}} \n b", "ab"),
+        ("a \n {{- /* a comment */ -}} \n b", "ab"),
         (
             "{{.Task.Slot | printf \"%03s|%-4s|%q\" \"x\" \"y\"}}",
             "00x|y   |\"3\"",

@@ -3,44 +3,68 @@
 //! Stops at the first character that cannot occur in an action, including a brace, so text full of another
 //! program's braces is still read in roughly linear time.
 
+use crate::{Literal, Syntax};
+use std::fmt;
+
 /// A token of an action.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Token<'t> {
-    /// A keyword or function name: `if`, `printf`, `true`.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Token<'t> {
+    /// A keyword or function name: `if`, `printf`.
     Word(&'t str),
     /// The field names of `.A.B`; empty for a lone dot.
     Fields(Vec<&'t str>),
     /// `$x.A.B`; the name is empty for `$`.
     Variable(&'t str, Vec<&'t str>),
-    Text(String),
-    Number(i64),
+    /// The field names that directly follow a closing parenthesis.
+    GroupFields(Vec<&'t str>),
+    Literal(Literal),
     /// `|`, `(`, `)`, `,`, `=`, and `:` for `:=`.
     Punct(char),
 }
 
+impl fmt::Display for Token<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Word(word) => write!(f, "{word}"),
+            Self::Fields(names) | Self::GroupFields(names) => write!(f, ".{}", names.join(".")),
+            Self::Variable(name, _) => write!(f, "${name}"),
+            Self::Literal(Literal::Nil) => write!(f, "nil"),
+            Self::Literal(Literal::Bool(value)) => write!(f, "{value}"),
+            Self::Literal(Literal::Int(number)) => write!(f, "{number}"),
+            Self::Literal(Literal::Float(number)) => write!(f, "{number}"),
+            Self::Literal(Literal::Text(text)) => write!(f, "{text:.40?}"),
+            Self::Punct(':') => write!(f, ":="),
+            Self::Punct(sign) => write!(f, "{sign}"),
+        }
+    }
+}
+
 /// The contents of one `{{ }}` pair.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Action<'t> {
+#[derive(Clone, Debug)]
+pub(crate) struct Action<'t> {
     /// Empty for a comment.
-    pub(super) tokens: Vec<Token<'t>>,
+    pub(crate) tokens: Vec<Token<'t>>,
     /// Whether whitespace is trimmed on the left (`{{-`) and on the right (`-}}`).
-    pub(super) trims: (bool, bool),
+    pub(crate) trims: (bool, bool),
     /// Offset just after the closing braces.
-    pub(super) end: usize,
+    pub(crate) end: usize,
 }
 
 /// Go's whitespace characters, inside and around actions.
-pub(super) const SPACE: [char; 4] = [' ', '\t', '\r', '\n'];
+pub(crate) const SPACE: [char; 4] = [' ', '\t', '\r', '\n'];
 
 const UNCLOSED: &str = "unclosed action: expected }}";
 
 /// Lexes the action whose opening braces are at `start`.
-pub(super) fn action(text: &str, start: usize) -> Result<Action<'_>, String> {
+pub(crate) fn action(text: &str, start: usize, syntax: Syntax) -> Result<Action<'_>, String> {
     let inside = &text[start + 2..];
     let trims_left = inside
         .strip_prefix('-')
         .is_some_and(|rest| rest.starts_with(SPACE));
     let mut rest = if trims_left { &inside[1..] } else { inside };
+    if syntax == Syntax::Extended && rest.trim_start_matches(SPACE).starts_with("}}") {
+        return Err("expected a value, found none".to_owned());
+    }
     let mut tokens = Vec::new();
     loop {
         let before = rest;
@@ -65,38 +89,44 @@ pub(super) fn action(text: &str, start: usize) -> Result<Action<'_>, String> {
             rest = after;
             continue;
         }
-        let (token, after) = token(rest)?;
-        tokens.push(token);
+        let follows_group = tokens.last() == Some(&Token::Punct(')')) && rest.len() == before.len();
+        let (token, after) = token(rest, syntax)?;
+        tokens.push(match token {
+            Token::Fields(names) if follows_group && syntax == Syntax::Extended => Token::GroupFields(names),
+            token => token,
+        });
         rest = after;
     }
 }
 
-fn token(text: &str) -> Result<(Token<'_>, &str), String> {
+fn token(text: &str, syntax: Syntax) -> Result<(Token<'_>, &str), String> {
     let first = text.chars().next().ok_or(UNCLOSED)?;
     match first {
-        '"' => quoted(&text[1..]),
+        '"' => quoted(&text[1..], syntax),
         '`' => {
             let (raw, rest) = text[1..].split_once('`').ok_or(UNCLOSED)?;
-            Ok((Token::Text(raw.to_owned()), rest))
+            Ok((Token::Literal(Literal::Text(raw.to_owned())), rest))
         }
         '|' | '(' | ')' | ',' | '=' => Ok((Token::Punct(first), &text[1..])),
         ':' if text.starts_with(":=") => Ok((Token::Punct(':'), &text[2..])),
         '.' => {
-            let (names, rest) = fields(text);
+            let (names, rest) = fields(text, syntax);
             Ok((Token::Fields(names), rest))
         }
         '$' => {
             let (name, rest) = name(&text[1..]);
-            let (names, rest) = match rest.starts_with('.') {
-                true => fields(rest),
-                false => (Vec::new(), rest),
-            };
+            let (names, rest) = fields(rest, syntax);
             Ok((Token::Variable(name, names), rest))
         }
-        '0'..='9' | '+' | '-' => number(text),
+        '0'..='9' | '+' | '-' => number(text, syntax),
         _ if is_in_name(first) => {
             let (word, rest) = name(text);
-            Ok((Token::Word(word), rest))
+            let token = match word {
+                "true" | "false" => Token::Literal(Literal::Bool(word == "true")),
+                "nil" if syntax == Syntax::Extended => Token::Literal(Literal::Nil),
+                _ => Token::Word(word),
+            };
+            Ok((token, rest))
         }
         _ => Err(format!("unexpected character {first:?}")),
     }
@@ -111,11 +141,13 @@ fn name(text: &str) -> (&str, &str) {
 }
 
 /// Lexes `.A.B` or a lone dot.
-fn fields(text: &str) -> (Vec<&str>, &str) {
+fn fields(text: &str, syntax: Syntax) -> (Vec<&str>, &str) {
     let (mut names, mut rest) = (Vec::new(), text);
     while let Some(after) = rest.strip_prefix('.') {
         let (found, after) = name(after);
-        if found.is_empty() {
+        if !found.is_empty() {
+            names.push(found);
+        } else if syntax == Syntax::Basic {
             // Accept a lone dot. A trailing dot is left for the next token, where it causes an error.
             return if names.is_empty() {
                 (names, after)
@@ -123,15 +155,23 @@ fn fields(text: &str) -> (Vec<&str>, &str) {
                 (names, rest)
             };
         }
-        names.push(found);
         rest = after;
     }
     (names, rest)
 }
 
-fn number(text: &str) -> Result<(Token<'_>, &str), String> {
+fn number(text: &str, syntax: Syntax) -> Result<(Token<'_>, &str), String> {
     let unsigned = text.trim_start_matches(['+', '-']);
     let (digits, rest) = name(unsigned);
+    if syntax == Syntax::Extended
+        && let Some(fraction) = rest.strip_prefix('.')
+    {
+        let (_, rest) = name(fraction);
+        return match text[..text.len() - rest.len()].parse() {
+            Ok(number) => Ok((Token::Literal(Literal::Float(number)), rest)),
+            Err(_) => Err(format!("expected a number, found {text:.20}")),
+        };
+    }
     let plain = digits.replace('_', "").to_ascii_lowercase();
     let radix = [("0x", 16), ("0o", 8), ("0b", 2)];
     let found = radix
@@ -142,19 +182,23 @@ fn number(text: &str) -> Result<(Token<'_>, &str), String> {
     let value = i64::from_str_radix(digits, radix).ok();
     let value = value.filter(|_| sign.len() < 2 && !rest.starts_with('.') && !digits.starts_with(['+', '-']));
     match value {
-        Some(value) => Ok((Token::Number(if sign == "-" { -value } else { value }), rest)),
+        Some(value) => Ok((
+            Token::Literal(Literal::Int(if sign == "-" { -value } else { value })),
+            rest,
+        )),
         None => Err(format!("expected a whole number, found {text:.20}")),
     }
 }
 
 /// Lexes the rest of a double-quoted string, with Go's escapes.
-fn quoted(text: &str) -> Result<(Token<'_>, &str), String> {
+fn quoted(text: &str, syntax: Syntax) -> Result<(Token<'_>, &str), String> {
     let mut chars = text.char_indices();
     let mut found = String::new();
     loop {
-        let (at, c) = chars.next().filter(|(_, c)| *c != '\n').ok_or(UNCLOSED)?;
+        let (at, c) = chars.next().ok_or(UNCLOSED)?;
         match c {
-            '"' => return Ok((Token::Text(found), &text[at + 1..])),
+            '\n' if syntax == Syntax::Basic => return Err(UNCLOSED.to_owned()),
+            '"' => return Ok((Token::Literal(Literal::Text(found)), &text[at + 1..])),
             '\\' => {
                 let (at, escaped) = chars.next().ok_or(UNCLOSED)?;
                 let digits = match escaped {
