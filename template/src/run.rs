@@ -111,8 +111,11 @@ impl<'v, H: Host<'v>> Interpreter<'_, 'v, H> {
         };
         let mut entries = entries.peekable();
         if entries.peek().is_none() {
-            self.nodes(&block.otherwise, dot)?;
-            return Ok(Flow::Next);
+            // In Go, a `continue` in the `else` applies to the enclosing loop, but a `break` only ends this one.
+            return Ok(match self.nodes(&block.otherwise, dot)? {
+                Flow::Continue => Flow::Continue,
+                Flow::Next | Flow::Break => Flow::Next,
+            });
         }
         for (key, item) in entries {
             self.charge(0).map_err(|reason| self.error(over, reason))?;

@@ -122,6 +122,15 @@ fn only_extended_syntax_has_floats_nil_and_methods() {
 }
 
 #[test]
+fn break_and_continue_in_else_of_inner_range() {
+    for (keyword, expect) in [("continue", "0a1a"), ("break", "0ac1ac")] {
+        let text = "{{range 2}}{{.}}{{range 0}}{{else}}a{{KEYWORD}}b{{end}}c{{end}}";
+        let found = render(&text.replace("KEYWORD", keyword), Syntax::Basic);
+        assert_eq!(found.as_deref(), Ok(expect), "{keyword}");
+    }
+}
+
+#[test]
 fn enforces_limits() {
     for (text, expect) in [
         (
