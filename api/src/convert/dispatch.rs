@@ -3,78 +3,38 @@
 //! Assignments are split into parts that each fit in one message. The worker reassembles them and applies
 //! them only after the last part.
 
-use super::{Malformed, nanos, optional, parse_field, repeated, required};
+use super::{Malformed, decode};
 use crate::{limits, v1};
 use prost::Message;
 use shoal_core::dispatcher::{Assignments, Position, TablesDiff, TaskAssignment, TaskReport};
-use std::{mem, time::Duration};
+use std::mem;
 
 /// Maximum number of parts of one assignment. Ample for 100,000 tasks in full batches.
 const MAX_PARTS: usize = 4096;
 
-impl From<TaskAssignment> for v1::TaskAssignment {
-    fn from(assignment: TaskAssignment) -> Self {
-        Self {
-            task: Some(assignment.task.into()),
-            service_name: assignment.service_name,
-            stack_name: assignment.stack_name,
-            spec: Some(assignment.spec.into()),
-            ports: assignment.ports.into_iter().map(Into::into).collect(),
-            networks: assignment.networks.into_iter().map(Into::into).collect(),
-            payloads: assignment.payloads.into_iter().map(Into::into).collect(),
-            service_labels: assignment.service_labels,
-            hold_ns: nanos(assignment.hold),
-            depends_on: assignment.depends_on.into_iter().collect(),
-            own: assignment.standalone,
-        }
-    }
-}
+wire_struct!(TaskAssignment <=> v1::TaskAssignment {
+    task,
+    service_name,
+    stack_name,
+    spec,
+    ports,
+    networks,
+    payloads,
+    service_labels,
+    hold <=> hold_ns,
+    standalone <=> own,
+    depends_on,
+});
 
-impl TryFrom<v1::TaskAssignment> for TaskAssignment {
-    type Error = Malformed;
-
-    fn try_from(assignment: v1::TaskAssignment) -> Result<Self, Malformed> {
-        Ok(Self {
-            task: required(assignment.task, "task")?,
-            service_name: assignment.service_name,
-            stack_name: assignment.stack_name,
-            spec: required(assignment.spec, "spec")?,
-            ports: repeated(assignment.ports, "ports")?,
-            networks: repeated(assignment.networks, "networks")?,
-            payloads: repeated(assignment.payloads, "payloads")?,
-            service_labels: assignment.service_labels,
-            hold: Duration::from_nanos(assignment.hold_ns),
-            depends_on: assignment.depends_on.into_iter().collect(),
-            standalone: assignment.own,
-        })
-    }
-}
-
-impl From<TaskReport> for v1::TaskReport {
-    fn from(report: TaskReport) -> Self {
-        Self {
-            task: report.task.to_string(),
-            status: Some(report.status.into()),
-            wait: report.wait.map(Into::into),
-        }
-    }
-}
-
-impl TryFrom<v1::TaskReport> for TaskReport {
-    type Error = Malformed;
-
-    fn try_from(report: v1::TaskReport) -> Result<Self, Malformed> {
-        Ok(Self {
-            task: parse_field(&report.task, "task")?,
-            status: required(report.status, "status")?,
-            wait: optional(report.wait, "wait")?,
-        })
-    }
-}
+wire_struct!(TaskReport <=> v1::TaskReport {
+    task,
+    status,
+    wait,
+});
 
 /// Converts the reports of one message.
 pub fn reports_from_wire(reports: Vec<v1::TaskReport>) -> Result<Vec<TaskReport>, Malformed> {
-    repeated(reports, "reports")
+    decode(reports, "reports")
 }
 
 /// Splits assignments into messages of bounded size. The final one has `last` set.
@@ -173,10 +133,7 @@ pub struct AssignmentsJoiner {
 impl AssignmentsJoiner {
     /// Adds the next part. Returns the complete assignments after the last one.
     pub fn take(&mut self, part: v1::Assignments) -> Result<Option<Assignments>, Malformed> {
-        let position: Position = part
-            .position
-            .ok_or_else(|| Malformed::new("position", "is missing"))?
-            .into();
+        let position: Position = decode(part.position, "position")?;
         let prev: Option<Position> = part.prev.map(Into::into);
         if part.full == prev.is_some() {
             return Err(Malformed::new(
@@ -206,12 +163,10 @@ impl AssignmentsJoiner {
                 format!("the assignment has more than {MAX_PARTS} parts"),
             ));
         }
+        whole.tasks.append(&mut decode(part.tasks, "tasks")?);
         whole
-            .tasks
-            .extend(repeated::<_, TaskAssignment>(part.tasks, "tasks")?);
-        for id in &part.removed_tasks {
-            whole.removed.push(parse_field(id, "removed_tasks")?);
-        }
+            .removed
+            .append(&mut decode(part.removed_tasks, "removed_tasks")?);
         if let Some(tables) = part.tables {
             let TablesDiff {
                 pools,
@@ -221,7 +176,7 @@ impl AssignmentsJoiner {
                 endpoints,
                 nodes,
                 places,
-            } = required(Some(tables), "tables")?;
+            } = decode(tables, "tables")?;
             whole.tables.pools = pools.or(whole.tables.pools);
             whole.tables.data_path_port = data_path_port.or(whole.tables.data_path_port);
             whole.tables.networks.extend(networks);

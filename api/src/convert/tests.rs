@@ -3,6 +3,7 @@
 //! Values are generated from seeds. Truncated or arbitrary bytes must never cause a panic.
 
 mod draw;
+mod fields;
 mod golden;
 
 use super::{AssignmentsJoiner, Malformed, error_details, refusal_details, split_assignments, status};

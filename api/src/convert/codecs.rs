@@ -1,0 +1,105 @@
+//! Exceptions to a field's usual conversion, chosen in `wire_struct!` with `with`.
+//!
+//! A codec is any value with `encode` and `decode` methods. Whether a default is written or omitted is part of
+//! the stored format, so the codec of a released field must not change.
+
+use super::{Malformed, Wire};
+
+/// Converts with `Wire`. Used for fields without `with`; an absent message is then an error.
+pub(super) struct Plain;
+
+impl Plain {
+    pub(super) fn encode<T: Wire<W>, W>(self, value: T) -> W {
+        value.into_wire()
+    }
+
+    pub(super) fn decode<T: Wire<W>, W>(self, wire: W) -> Result<T, T::Error> {
+        T::from_wire(wire)
+    }
+}
+
+/// Omits the default value, and reads an absent field as the default. Use it for a message or enum that is added
+/// to a stored type: objects that do not use the addition then encode as before.
+pub(super) struct OmitDefault;
+
+impl OmitDefault {
+    pub(super) fn encode<T: Wire<W> + Default + PartialEq, W>(self, value: T) -> Option<W> {
+        (value != T::default()).then(|| value.into_wire())
+    }
+
+    pub(super) fn decode<T: Wire<W> + Default, W>(self, wire: Option<W>) -> Result<T, T::Error> {
+        OrDefault.decode(wire)
+    }
+}
+
+/// Always writes the field, and reads an absent field as the default.
+pub(super) struct OrDefault;
+
+impl OrDefault {
+    pub(super) fn encode<T: Wire<W>, W>(self, value: T) -> Option<W> {
+        Some(value.into_wire())
+    }
+
+    pub(super) fn decode<T: Wire<W> + Default, W>(self, wire: Option<W>) -> Result<T, T::Error> {
+        wire.map_or_else(|| Ok(T::default()), T::from_wire)
+    }
+}
+
+/// Always writes the field, and reads an absent field as the given value.
+pub(super) struct Or<T>(pub(super) T);
+
+impl<T> Or<T> {
+    pub(super) fn encode<W>(self, value: T) -> Option<W>
+    where
+        T: Wire<W>,
+    {
+        Some(value.into_wire())
+    }
+
+    pub(super) fn decode<W>(self, wire: Option<W>) -> Result<T, T::Error>
+    where
+        T: Wire<W>,
+    {
+        wire.map_or(Ok(self.0), T::from_wire)
+    }
+}
+
+/// Reads an enum's `UNSPECIFIED` as the default.
+pub(super) struct UnspecifiedIsDefault;
+
+impl UnspecifiedIsDefault {
+    pub(super) fn encode<T: Wire<i32>>(self, value: T) -> i32 {
+        value.into_wire()
+    }
+
+    pub(super) fn decode<T: Wire<i32> + Default>(self, number: i32) -> Result<T, T::Error> {
+        OrDefault.decode((number != 0).then_some(number))
+    }
+}
+
+/// Encodes `None` as an empty `bytes` field.
+pub(super) struct EmptyIsNone;
+
+impl EmptyIsNone {
+    pub(super) fn encode<T: Wire<Vec<u8>>>(self, value: Option<T>) -> Vec<u8> {
+        value.map(T::into_wire).unwrap_or_default()
+    }
+
+    pub(super) fn decode<T: Wire<Vec<u8>>>(self, bytes: Vec<u8>) -> Result<Option<T>, T::Error> {
+        (!bytes.is_empty()).then(|| T::from_wire(bytes)).transpose()
+    }
+}
+
+/// Reads a number that does not fit the model's type as the given maximum, so that validation rejects it with
+/// the field's real limit.
+pub(super) struct Saturating<T>(pub(super) T);
+
+impl<T: Into<u32> + TryFrom<u32>> Saturating<T> {
+    pub(super) fn encode(self, value: Option<T>) -> Option<u32> {
+        value.map(Into::into)
+    }
+
+    pub(super) fn decode(self, number: Option<u32>) -> Result<Option<T>, Malformed> {
+        Ok(number.map(|number| T::try_from(number).unwrap_or(self.0)))
+    }
+}
