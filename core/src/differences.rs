@@ -2,7 +2,10 @@
 //!
 //! Shown by `stack deploy --plan` and `service history`. Values that may be secret are never included.
 
-use crate::model::{ContainerSpec, Mode, PayloadKind, PayloadUse, Revision, ServiceSpec, StackRevision};
+use crate::{
+    container_fields,
+    model::{ContainerSpec, Mode, PayloadKind, Revision, ServiceSpec, StackRevision, TaskSpec},
+};
 use std::collections::BTreeSet;
 
 /// Reported when the specs are equal but the content of their secrets or configs differs.
@@ -55,132 +58,99 @@ pub fn between_stacks(old: &StackRevision, new: &StackRevision) -> Vec<String> {
 
 /// Returns one line for each difference between two specs of a service.
 pub(crate) fn between_specs(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
-    let mut lines = Vec::new();
-    let mut push_if = |differs: bool, line: String| {
-        if differs {
-            lines.push(line);
-        }
-    };
-    if let (Some(was), Some(is)) = (old.mode.replicas(), new.mode.replicas()) {
-        push_if(was != is, format!("replicas: {was} -> {is}"));
-    }
-    if let (Mode::ReplicatedJob { concurrent: was, .. }, Mode::ReplicatedJob { concurrent: is, .. }) =
-        (old.mode, new.mode)
-    {
-        push_if(was != is, format!("tasks at a time: {was} -> {is}"));
-    }
     let (was, is) = (&old.task.container, &new.task.container);
-    push_if(
-        was.image != is.image,
-        format!("image: {} -> {}", was.image, is.image),
+    let mut lines = between_modes(old.mode, new.mode);
+    lines.extend(between_images(was, is));
+    // Values may be secret, so show only names.
+    let names: BTreeSet<_> = was.env.keys().chain(is.env.keys()).collect();
+    let changed = names
+        .into_iter()
+        .filter(|name| was.env.get(*name) != is.env.get(*name));
+    lines.extend(changed.map(|name| format!("environment: {name}")));
+    lines.extend(changed_sections(old, new).map(str::to_owned));
+    lines.extend(
+        container_fields::changed_keys(was, is)
+            .into_iter()
+            .map(str::to_owned),
     );
-    let moved = was.image == is.image && was.image_digest != is.image_digest;
-    push_if(
-        moved,
-        format!("image: {} now resolves to another digest", is.image),
-    );
-    for name in was.env.keys().chain(is.env.keys()).collect::<BTreeSet<_>>() {
-        // Values may be secret, so show only names.
-        push_if(
-            was.env.get(name) != is.env.get(name),
-            format!("environment: {name}"),
-        );
-    }
-    push_if(
-        (&was.command, &was.args) != (&is.command, &is.args),
-        "command".to_owned(),
-    );
-    push_if(was.mounts != is.mounts, "volumes".to_owned());
-    push_if(was.health != is.health, "healthcheck".to_owned());
-    push_if(old.ports != new.ports, "ports".to_owned());
-    push_if(
-        (was.network, &was.network_service, &old.task.networks)
-            != (is.network, &is.network_service, &new.task.networks),
-        "networks".to_owned(),
-    );
-    push_if(old.endpoint_mode != new.endpoint_mode, "endpoint mode".to_owned());
-    push_if(old.labels != new.labels, "labels".to_owned());
-    push_if(
-        (&old.task.reservations, &old.task.generic_reservations)
-            != (&new.task.reservations, &new.task.generic_reservations)
-            || was.limits != is.limits,
-        "resources".to_owned(),
-    );
-    push_if(old.task.placement != new.task.placement, "placement".to_owned());
-    push_if(old.task.restart != new.task.restart, "restart policy".to_owned());
-    push_if(old.update != new.update, "update config".to_owned());
-    push_if(old.rollback != new.rollback, "rollback config".to_owned());
-    push_if(old.depends_on != new.depends_on, "depends_on".to_owned());
-    for (kind, name) in [(PayloadKind::Secret, "secrets"), (PayloadKind::Config, "configs")] {
-        let of_kind = |spec: &ContainerSpec| -> Vec<PayloadUse> {
-            let uses = spec.payloads.iter().filter(|used| used.kind == kind);
-            uses.cloned().collect()
-        };
-        push_if(of_kind(was) != of_kind(is), name.to_owned());
-    }
-    lines.extend(changed_options(was, is).map(str::to_owned));
     lines
 }
 
-fn security_options(spec: &ContainerSpec) -> (bool, bool, bool, [&Option<String>; 2]) {
-    (
-        spec.no_new_privileges,
-        spec.seccomp_unconfined,
-        spec.system_paths_unconfined,
-        [&spec.apparmor, &spec.seccomp_profile],
-    )
+fn between_modes(old: Mode, new: Mode) -> Vec<String> {
+    let mut lines = Vec::new();
+    if let (Some(was), Some(is)) = (old.replicas(), new.replicas())
+        && was != is
+    {
+        lines.push(format!("replicas: {was} -> {is}"));
+    }
+    if let (Mode::ReplicatedJob { concurrent: was, .. }, Mode::ReplicatedJob { concurrent: is, .. }) =
+        (old, new)
+        && was != is
+    {
+        lines.push(format!("tasks at a time: {was} -> {is}"));
+    }
+    lines
 }
 
-/// Returns the compose keys of the simple container options that differ.
-fn changed_options(was: &ContainerSpec, is: &ContainerSpec) -> impl Iterator<Item = &'static str> {
+fn between_images(was: &ContainerSpec, is: &ContainerSpec) -> Option<String> {
+    if was.image != is.image {
+        return Some(format!("image: {} -> {}", was.image, is.image));
+    }
+    (was.image_digest != is.image_digest)
+        .then(|| format!("image: {} now resolves to another digest", is.image))
+}
+
+/// Returns the names of the sections that differ. The patterns have no `..`, so a new field must be added here.
+fn changed_sections(old: &ServiceSpec, new: &ServiceSpec) -> impl Iterator<Item = &'static str> {
+    let ServiceSpec {
+        name: _,
+        labels,
+        mode: _,
+        task,
+        ports,
+        endpoint_mode,
+        update,
+        rollback,
+        depends_on,
+        own: _,
+    } = old;
+    let TaskSpec {
+        container: was,
+        networks,
+        reservations,
+        generic_reservations,
+        placement,
+        restart,
+        force_update: _,
+    } = task;
+    let is = &new.task.container;
+    let payloads_differ = |kind: PayloadKind| {
+        let [was, is] = [was, is].map(|spec| spec.payloads.iter().filter(move |used| used.kind == kind));
+        was.ne(is)
+    };
+    let networks_differ = *networks != new.task.networks
+        || was.network != is.network
+        || was.network_service != is.network_service;
+    let resources_differ = *reservations != new.task.reservations
+        || *generic_reservations != new.task.generic_reservations
+        || was.limits != is.limits;
     [
-        (was.extra_hosts != is.extra_hosts, "extra_hosts"),
-        (was.dns.servers != is.dns.servers, "dns"),
-        (was.dns.search != is.dns.search, "dns_search"),
-        (was.dns.options != is.dns.options, "dns_opt"),
-        (was.hostname != is.hostname, "hostname"),
-        (was.domainname != is.domainname, "domainname"),
-        (was.workdir != is.workdir, "working_dir"),
-        (was.user != is.user, "user"),
-        (was.groups != is.groups, "group_add"),
-        (was.labels != is.labels, "container labels"),
-        (was.ulimits != is.ulimits, "ulimits"),
-        (was.sysctls != is.sysctls, "sysctls"),
-        (was.cap_add != is.cap_add, "cap_add"),
-        (was.cap_drop != is.cap_drop, "cap_drop"),
-        (was.read_only != is.read_only, "read_only"),
-        (was.init != is.init, "init"),
-        (was.tty != is.tty, "tty"),
-        (was.stdin_open != is.stdin_open, "stdin_open"),
-        (security_options(was) != security_options(is), "security_opt"),
-        (was.stop_signal != is.stop_signal, "stop_signal"),
-        (was.stop_grace != is.stop_grace, "stop_grace_period"),
-        (was.oom_score_adj != is.oom_score_adj, "oom_score_adj"),
-        (was.shm_size != is.shm_size, "shm_size"),
-        (was.privileged != is.privileged, "privileged"),
-        (
-            (&was.devices, &was.cdi.names) != (&is.devices, &is.cdi.names),
-            "devices",
-        ),
-        (was.cdi.gpus != is.cdi.gpus, "gpus"),
-        (was.device_rules != is.device_rules, "device_cgroup_rules"),
-        (
-            (was.host_pid, &was.pid_service) != (is.host_pid, &is.pid_service),
-            "pid",
-        ),
-        ((was.ipc, &was.ipc_service) != (is.ipc, &is.ipc_service), "ipc"),
-        (was.post_start != is.post_start, "post_start"),
-        (was.pre_stop != is.pre_stop, "pre_stop"),
-        (was.cpuset != is.cpuset, "cpuset"),
-        (was.cpu_shares != is.cpu_shares, "cpu_shares"),
-        (was.memory_swap != is.memory_swap, "memswap_limit"),
-        (was.memory_swappiness != is.memory_swappiness, "mem_swappiness"),
-        (was.oom_kill_disable != is.oom_kill_disable, "oom_kill_disable"),
-        (was.annotations != is.annotations, "annotations"),
-        (was.log != is.log, "logging"),
-        (was.block_io != is.block_io, "blkio_config"),
-        (was.mac_address != is.mac_address, "mac_address"),
+        (was.command != is.command || was.args != is.args, "command"),
+        (was.mounts != is.mounts, "volumes"),
+        (was.health != is.health, "healthcheck"),
+        (*ports != new.ports, "ports"),
+        (networks_differ, "networks"),
+        (*endpoint_mode != new.endpoint_mode, "endpoint mode"),
+        (*labels != new.labels, "labels"),
+        (resources_differ, "resources"),
+        (*placement != new.task.placement, "placement"),
+        (*restart != new.task.restart, "restart policy"),
+        (*update != new.update, "update config"),
+        (*rollback != new.rollback, "rollback config"),
+        (*depends_on != new.depends_on, "depends_on"),
+        (payloads_differ(PayloadKind::Secret), "secrets"),
+        (payloads_differ(PayloadKind::Config), "configs"),
     ]
     .into_iter()
-    .filter_map(|(differs, key)| differs.then_some(key))
+    .filter_map(|(differs, name)| differs.then_some(name))
 }

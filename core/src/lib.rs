@@ -7,6 +7,7 @@
 pub mod allocator;
 pub mod check;
 pub mod constraint;
+mod container_fields;
 pub mod containers;
 pub mod dependencies;
 pub mod devices;

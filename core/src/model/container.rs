@@ -111,13 +111,6 @@ pub struct ContainerSpec {
 }
 
 impl ContainerSpec {
-    /// Returns whether the spec has a seccomp profile or a non-default `BindRecursive`. Entry format 10
-    /// supports neither.
-    pub fn needs_format_11(&self) -> bool {
-        let is_special = |mount: &Mount| matches!(mount.source, MountSource::Bind { recursive, .. } if recursive != BindRecursive::Enabled);
-        self.seccomp_profile.is_some() || self.mounts.iter().any(is_special)
-    }
-
     /// Sets the seccomp mode, replacing any earlier setting.
     pub fn set_seccomp(&mut self, choice: Seccomp) {
         self.seccomp_unconfined = choice == Seccomp::Unconfined;

@@ -1,60 +1,26 @@
 //! Determines the minimum entry format that an object needs. A manager with an older format would drop part
 //! of the object.
 //!
-//! This guards user writes during a rolling upgrade of the managers.
+//! This guards user writes during a rolling upgrade of the managers. `ENTRY_VERSION` lists what each format
+//! added. The patterns have no `..`, so a new field does not compile until it has been given a format here or,
+//! for `ContainerSpec`, in `container_fields`.
 
 use crate::{
+    container_fields,
     model::{
-        Addresses, BlockIo, ClusterSpec, ContainerIdFormat, ContainerSpec, LogSpec, MountSource, NetworkMode,
-        NetworkSpec, NodeId, Propagation, Protocol, PublishedPort, Service, ServiceSpec, Stack, StackNetwork,
-        StopOptions, TaskSpec, UpdateConfig, UpdateState, VolumeDriver,
+        Addresses, ClusterSpec, ContainerIdFormat, Dependency, NetworkSpec, NetworkUse, NodeId, Protocol,
+        PublishedPort, Service, ServiceSpec, StackNetwork, StackSpec, StopOptions, TaskSpec, UpdateConfig,
+        UpdateState,
     },
     rejection::{Rejection, RejectionCode},
     store::{Change, ENTRY_VERSION, OLDEST_VERSION, Object, StoreView},
 };
 
-/// The format that added secrets, configs, dependencies and the rest of `ContainerSpec`.
-const PAYLOADS: u32 = 4;
-
-/// The format that added jobs, generic resources and GPUs.
-const JOBS: u32 = 5;
-
-/// The format that added static addresses, swap limits, domain names and lifecycle hooks.
-const ADDRESSES: u32 = 6;
-
-/// The format that added shared PID and IPC namespaces, image mounts, block I/O limits and static MAC
-/// addresses.
-const SHARING: u32 = 7;
-
-/// The format that added standalone containers.
-const STANDALONE_CONTAINERS: u32 = 8;
-
 /// The format that added encrypted networks. Under an older leader their traffic would be plaintext.
 pub(super) const ENCRYPTED_NETWORKS: u32 = 9;
 
-/// The format that added published port ranges and links (per-container aliases).
-const RANGES_AND_LINKS: u32 = 9;
-
-/// The format that added SCTP ports.
-const SCTP: u32 = 10;
-
-/// The format that added multiple subnets, IPv6-only networks and excluded addresses.
-const ADDRESS_PLANS: u32 = 10;
-
-/// The format that added `systempaths=unconfined`.
-const SYSTEM_PATHS: u32 = 10;
-
-/// The format that added stack history and restarting a service with its dependency.
+/// The format that added stack history.
 pub(super) const STACK_HISTORY: u32 = 10;
-
-/// The format that added the data path port, snapshot settings, autolock and external CAs.
-const CLUSTER_SETTINGS: u32 = 11;
-
-/// The format that added custom seccomp profiles and `bind-recursive`.
-const SECCOMP_AND_SUBMOUNTS: u32 = 11;
-
-/// The format that added users and the option to disable legacy administrator certificates.
-const USERS: u32 = 12;
 
 /// The format that added random-looking container ids.
 const RANDOM_CONTAINER_IDS: u32 = 12;
@@ -87,220 +53,102 @@ pub(super) fn check(changes: &[Change], version: u32) -> Result<(), Rejection> {
 }
 
 fn required_format(object: &Object) -> u32 {
-    let has_links = |task: &TaskSpec| task.networks.iter().any(|used| !used.links.is_empty());
-    if uses_users(object) {
-        USERS
-    } else if matches!(object, Object::Cluster(cluster) if has_later_settings(&cluster.spec)) {
-        CLUSTER_SETTINGS
-    } else if has_task(object, |task| task.container.needs_format_11()) {
-        SECCOMP_AND_SUBMOUNTS
-    } else if has_port(object, |port| port.protocol == Protocol::Sctp) {
-        SCTP
-    } else if has_network(object, network_since_plans) {
-        ADDRESS_PLANS
-    } else if has_task(object, |task| task.container.system_paths_unconfined) {
-        SYSTEM_PATHS
-    } else if restarts_with_dependency(object) {
-        STACK_HISTORY
-    } else if has_network(object, NetworkSpec::is_encrypted) {
-        ENCRYPTED_NETWORKS
-    } else if has_port(object, |port| port.published_last != 0) || has_task(object, has_links) {
-        RANGES_AND_LINKS
-    } else if uses_standalone(object) {
-        STANDALONE_CONTAINERS
-    } else if has_task(object, task_since_sharing) {
-        SHARING
-    } else if has_task(object, task_since_addresses) {
-        ADDRESSES
-    } else if since_jobs(object) {
-        JOBS
-    } else if since_payloads(object) {
-        PAYLOADS
-    } else {
-        OLDEST_VERSION
-    }
-}
-
-fn uses_users(object: &Object) -> bool {
-    matches!(object, Object::User(_))
-        || matches!(object, Object::Cluster(cluster) if !cluster.spec.legacy_admins)
-}
-
-fn restarts_with_dependency(object: &Object) -> bool {
-    matches!(object, Object::Service(service) if service.spec.depends_on.iter().any(|other| other.restart))
-}
-
-/// Returns whether any port in the object matches the predicate.
-fn has_port(object: &Object, predicate: fn(&PublishedPort) -> bool) -> bool {
     match object {
-        Object::Service(service) => service.spec.ports.iter().any(predicate),
-        Object::Stack(stack) => {
-            let mut ports = stack.spec.services.values().flat_map(|service| &service.ports);
-            ports.any(predicate)
-        }
-        Object::Cluster(_)
-        | Object::Node(_)
-        | Object::Task(_)
-        | Object::Revision(_)
-        | Object::Network(_)
-        | Object::Payload(_)
-        | Object::PayloadVersion(_)
-        | Object::User(_) => false,
+        Object::Cluster(cluster) => cluster_format(&cluster.spec),
+        Object::Node(_) => OLDEST_VERSION,
+        Object::Service(service) => service_format(&service.spec).max(since(4, is_rollback(service))),
+        Object::Revision(revision) => task_format(&revision.task),
+        Object::Task(task) => since(8, task.stop != StopOptions::default()),
+        Object::Stack(stack) => stack_format(&stack.spec),
+        Object::Network(network) => network_format(&network.spec),
+        Object::Payload(_) | Object::PayloadVersion(_) => 4,
+        Object::User(_) => 12,
     }
 }
 
-/// Returns whether any network in the object matches the predicate.
-fn has_network(object: &Object, predicate: fn(&NetworkSpec) -> bool) -> bool {
-    match object {
-        Object::Network(network) => predicate(&network.spec),
-        Object::Stack(stack) => {
-            let mut networks = stack.spec.networks.values();
-            networks.any(|network| match network {
-                StackNetwork::Own(spec) => predicate(spec),
-                StackNetwork::External(_) => false,
-            })
-        }
-        Object::Cluster(_)
-        | Object::Node(_)
-        | Object::Service(_)
-        | Object::Task(_)
-        | Object::Revision(_)
-        | Object::Payload(_)
-        | Object::PayloadVersion(_)
-        | Object::User(_) => false,
-    }
+/// Returns `format` if the feature that it added is used, and otherwise the oldest format.
+fn since(format: u32, is_used: bool) -> u32 {
+    if is_used { format } else { OLDEST_VERSION }
 }
 
-/// Returns whether the network is macvlan, ipvlan, config-only or IPv6-only, or has several subnets of a
-/// family or excluded addresses.
-fn network_since_plans(spec: &NetworkSpec) -> bool {
-    let v4 = spec.subnets.iter().filter(|subnet| subnet.addr().is_ipv4());
-    let v4 = v4.count();
-    spec.driver.is_underlay()
-        || spec.config_only
-        || spec.without_ipv4
-        || v4 > 1
-        || spec.subnets.len() - v4 > 1
-        || !spec.ip_ranges.is_empty()
-        || !spec.gateways.is_empty()
-        || !spec.aux_addresses.is_empty()
+fn newest(formats: impl IntoIterator<Item = u32>) -> u32 {
+    formats.into_iter().fold(OLDEST_VERSION, u32::max)
 }
 
-fn uses_standalone(object: &Object) -> bool {
-    match object {
-        Object::Service(service) => service.spec.own.is_some(),
-        Object::Task(task) => task.stop != StopOptions::default(),
-        Object::Cluster(_)
-        | Object::Node(_)
-        | Object::Revision(_)
-        | Object::Stack(_)
-        | Object::Network(_)
-        | Object::Payload(_)
-        | Object::PayloadVersion(_)
-        | Object::User(_) => false,
-    }
-}
-
-/// Returns whether any task spec in the object matches the predicate.
-fn has_task(object: &Object, predicate: fn(&TaskSpec) -> bool) -> bool {
-    match object {
-        Object::Service(service) => predicate(&service.spec.task),
-        Object::Revision(revision) => predicate(&revision.task),
-        Object::Stack(stack) => {
-            let mut services = stack.spec.services.values();
-            services.any(|service| predicate(&service.task))
-        }
-        Object::Cluster(_)
-        | Object::Node(_)
-        | Object::Task(_)
-        | Object::Network(_)
-        | Object::Payload(_)
-        | Object::PayloadVersion(_)
-        | Object::User(_) => false,
-    }
-}
-
-/// Returns whether the task shares a PID or IPC namespace, or has an image mount, block I/O limits or a
-/// static MAC address.
-fn task_since_sharing(task: &TaskSpec) -> bool {
-    let container = &task.container;
-    let mut mounts = container.mounts.iter();
-    container.pid_service.is_some()
-        || container.ipc_service.is_some()
-        || container.block_io != BlockIo::default()
-        || container.mac_address.is_some()
-        || task.networks.iter().any(|used| used.mac_address.is_some())
-        || mounts.any(|mount| matches!(mount.source, MountSource::Image { .. }))
-}
-
-/// Returns whether the task uses a feature that format 5 lacks.
-fn task_since_addresses(task: &TaskSpec) -> bool {
-    let container = &task.container;
-    let mut networks = task.networks.iter();
-    networks.any(|used| used.addresses != Addresses::default())
-        || container.memory_swap.is_some()
-        || container.memory_swappiness.is_some()
-        || container.oom_kill_disable
-        || container.domainname.is_some()
-        || !container.annotations.is_empty()
-        || container.log != LogSpec::default()
-        || !(container.post_start.is_empty() && container.pre_stop.is_empty())
-}
-
-fn has_later_settings(spec: &ClusterSpec) -> bool {
+fn cluster_format(spec: &ClusterSpec) -> u32 {
+    let ClusterSpec {
+        name: _,
+        labels: _,
+        task_history_limit: _,
+        heartbeat_period: _,
+        certificate_life: _,
+        pools: _,
+        allow_privileged,
+        data_path_port,
+        snapshot_interval,
+        max_snapshots,
+        autolock,
+        external_cas,
+        legacy_admins,
+    } = spec;
     let default = ClusterSpec::default();
-    spec.data_path_port != default.data_path_port
-        || spec.snapshot_interval != default.snapshot_interval
-        || spec.max_snapshots != default.max_snapshots
-        || spec.autolock
-        || !spec.external_cas.is_empty()
+    newest([
+        since(5, !allow_privileged),
+        since(11, *data_path_port != default.data_path_port),
+        since(11, *snapshot_interval != default.snapshot_interval),
+        since(11, *max_snapshots != default.max_snapshots),
+        since(11, *autolock),
+        since(11, !external_cas.is_empty()),
+        since(12, !legacy_admins),
+    ])
 }
 
-/// Returns whether the object uses a feature that format 4 lacks.
-fn since_jobs(object: &Object) -> bool {
-    match object {
-        Object::Cluster(cluster) => !cluster.spec.allow_privileged,
-        Object::Service(service) => service_since_jobs(&service.spec),
-        Object::Revision(revision) => task_since_jobs(&revision.task),
-        Object::Stack(stack) => stack.spec.services.values().any(service_since_jobs),
-        Object::Node(_)
-        | Object::Task(_)
-        | Object::Network(_)
-        | Object::Payload(_)
-        | Object::PayloadVersion(_)
-        | Object::User(_) => false,
-    }
+fn stack_format(spec: &StackSpec) -> u32 {
+    let StackSpec {
+        name: _,
+        services,
+        networks,
+        secrets,
+        configs,
+    } = spec;
+    let networks = networks.values().map(|network| match network {
+        StackNetwork::Own(spec) => network_format(spec),
+        StackNetwork::External(_) => OLDEST_VERSION,
+    });
+    newest([
+        newest(services.values().map(service_format)),
+        newest(networks),
+        since(4, !secrets.is_empty() || !configs.is_empty()),
+    ])
 }
 
-fn service_since_jobs(spec: &ServiceSpec) -> bool {
-    spec.mode.is_job() || task_since_jobs(&spec.task)
-}
-
-/// Returns whether the task has a shared network, CDI devices, generic resources or an AppArmor profile.
-fn task_since_jobs(task: &TaskSpec) -> bool {
-    let container = &task.container;
-    container.network == NetworkMode::Service
-        || !container.cdi.is_empty()
-        || !task.generic_reservations.is_empty()
-        || container.apparmor.is_some()
-}
-
-/// Returns whether the object uses a feature that format 3 lacks.
-fn since_payloads(object: &Object) -> bool {
-    match object {
-        Object::Payload(_) | Object::PayloadVersion(_) => true,
-        Object::Service(service) => service_since_payloads(&service.spec) || is_rollback(service),
-        Object::Revision(revision) => container_since_payloads(&revision.task.container),
-        Object::Stack(stack) => stack_since_payloads(stack),
-        Object::Cluster(_) | Object::Node(_) | Object::Task(_) | Object::Network(_) | Object::User(_) => {
-            false
-        }
-    }
-}
-
-fn stack_since_payloads(stack: &Stack) -> bool {
-    let spec = &stack.spec;
-    !spec.secrets.is_empty() || !spec.configs.is_empty() || spec.services.values().any(service_since_payloads)
+fn service_format(spec: &ServiceSpec) -> u32 {
+    let ServiceSpec {
+        name: _,
+        labels: _,
+        mode,
+        task,
+        ports,
+        endpoint_mode: _,
+        update,
+        rollback,
+        depends_on,
+        own,
+    } = spec;
+    // Before format 4, `monitor` was the only update option.
+    let only_monitor = UpdateConfig {
+        monitor: update.monitor,
+        ..UpdateConfig::default()
+    };
+    newest([
+        task_format(task),
+        newest(ports.iter().map(port_format)),
+        newest(depends_on.iter().map(dependency_format)),
+        since(4, *update != only_monitor),
+        since(4, *rollback != UpdateConfig::default()),
+        since(5, mode.is_job()),
+        since(8, own.is_some()),
+    ])
 }
 
 fn is_rollback(service: &Service) -> bool {
@@ -311,42 +159,93 @@ fn is_rollback(service: &Service) -> bool {
     )
 }
 
-fn service_since_payloads(spec: &ServiceSpec) -> bool {
-    // An older leader supports no other update option and would apply the defaults.
-    let older = UpdateConfig {
-        monitor: spec.update.monitor,
-        ..UpdateConfig::default()
-    };
-    !spec.depends_on.is_empty()
-        || spec.update != older
-        || spec.rollback != UpdateConfig::default()
-        || container_since_payloads(&spec.task.container)
+fn dependency_format(dependency: &Dependency) -> u32 {
+    let Dependency {
+        service: _,
+        condition: _,
+        restart,
+    } = dependency;
+    newest([4, since(10, *restart)])
 }
 
-fn container_since_payloads(spec: &ContainerSpec) -> bool {
-    let older = ContainerSpec {
-        payloads: Vec::new(),
-        privileged: false,
-        devices: Vec::new(),
-        device_rules: Vec::new(),
-        host_pid: false,
-        ipc: Default::default(),
-        seccomp_unconfined: false,
-        cpuset: None,
-        cpu_shares: None,
-        ..spec.clone()
-    };
-    let mounts = spec.mounts.iter().any(|mount| match &mount.source {
-        MountSource::Bind { propagation, .. } => *propagation != Propagation::default(),
-        MountSource::Volume {
-            subpath,
-            driver,
-            labels,
-            ..
-        } => subpath.is_some() || *driver != VolumeDriver::default() || !labels.is_empty(),
-        MountSource::Tmpfs { .. } | MountSource::Image { .. } => false,
-    });
-    older != *spec || mounts
+fn port_format(port: &PublishedPort) -> u32 {
+    let PublishedPort {
+        target: _,
+        published: _,
+        published_last,
+        protocol,
+        mode: _,
+        host_ip: _,
+    } = port;
+    newest([
+        since(9, *published_last != 0),
+        since(10, *protocol == Protocol::Sctp),
+    ])
+}
+
+fn task_format(task: &TaskSpec) -> u32 {
+    let TaskSpec {
+        container,
+        networks,
+        reservations: _,
+        generic_reservations,
+        placement: _,
+        restart: _,
+        force_update: _,
+    } = task;
+    newest([
+        container_fields::required_format(container),
+        newest(networks.iter().map(network_use_format)),
+        since(5, !generic_reservations.is_empty()),
+    ])
+}
+
+fn network_use_format(used: &NetworkUse) -> u32 {
+    let NetworkUse {
+        network: _,
+        aliases: _,
+        addresses,
+        mac_address,
+        links,
+    } = used;
+    newest([
+        since(6, *addresses != Addresses::default()),
+        since(7, mac_address.is_some()),
+        since(9, !links.is_empty()),
+    ])
+}
+
+fn network_format(spec: &NetworkSpec) -> u32 {
+    let NetworkSpec {
+        name: _,
+        labels: _,
+        driver,
+        internal: _,
+        attachable: _,
+        ipv6: _,
+        ipv6_names: _,
+        without_ipv4,
+        subnets,
+        ip_ranges,
+        gateways,
+        aux_addresses,
+        options: _,
+        node_options: _,
+        config_only,
+        config_from: _,
+        ingress: _,
+    } = spec;
+    let v4_subnets = subnets.iter().filter(|subnet| subnet.addr().is_ipv4()).count();
+    newest([
+        since(ENCRYPTED_NETWORKS, spec.is_encrypted()),
+        since(10, driver.is_underlay()),
+        since(10, *without_ipv4),
+        since(10, v4_subnets > 1 || subnets.len() - v4_subnets > 1),
+        since(10, !ip_ranges.is_empty()),
+        since(10, !gateways.is_empty()),
+        since(10, !aux_addresses.is_empty()),
+        since(10, *config_only),
+    ])
 }
 
 #[cfg(test)]

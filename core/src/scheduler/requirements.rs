@@ -3,7 +3,7 @@
 use super::generic::GenericReservations;
 use crate::{
     constraint::{self, Constraint},
-    host_paths,
+    container_fields, host_paths,
     model::{
         CdiDevices, ContainerSpec, Platform, PortMode, Preference, PublishedPort, Resources, Revision,
         RevisionKey,
@@ -82,12 +82,11 @@ impl Requirements {
 
 fn model_version(container: &ContainerSpec) -> u32 {
     if container.mounts.iter().any(|mount| mount.source.seed().is_some()) {
-        12
-    } else if container.needs_format_11() {
-        11
-    } else {
-        0
+        return 12;
     }
+    // Workers report their version only since format 11.
+    let format = container_fields::required_format(container);
+    if format >= 11 { format } else { 0 }
 }
 
 pub(super) fn host_ports(revision: &Revision) -> impl Iterator<Item = PublishedPort> {
