@@ -230,9 +230,9 @@ fn network_format(spec: &NetworkSpec) -> u32 {
         gateways,
         aux_addresses,
         options: _,
-        node_options: _,
+        node_options,
         config_only,
-        config_from: _,
+        config_from,
         ingress: _,
     } = spec;
     let v4_subnets = subnets.iter().filter(|subnet| subnet.addr().is_ipv4()).count();
@@ -244,7 +244,9 @@ fn network_format(spec: &NetworkSpec) -> u32 {
         since(10, !ip_ranges.is_empty()),
         since(10, !gateways.is_empty()),
         since(10, !aux_addresses.is_empty()),
+        since(10, !node_options.is_empty()),
         since(10, *config_only),
+        since(10, config_from.is_some()),
     ])
 }
 

@@ -102,6 +102,24 @@ fn sctp_ports_need_every_manager() {
 }
 
 #[test]
+fn per_node_network_options_need_every_manager() {
+    let mut world = World::of_version(1, &AddressPools::default(), 9);
+    let (node, description) = world::node(&mut world.ids, "n1");
+    let options = [("parent".to_owned(), "eth0".to_owned())].into();
+    let spec = NetworkSpec {
+        name: "back".to_owned(),
+        node_options: [(node.id.to_string(), options)].into(),
+        ..NetworkSpec::default()
+    };
+    world.add_node(node, description);
+    let request = Request::CreateNetwork { spec };
+    let rejection = world.request(&request).unwrap_err();
+    assert_eq!(rejection.hint.as_deref(), Some("upgrade all managers first"));
+    world.version = 10;
+    world.request(&request).unwrap();
+}
+
+#[test]
 fn encrypted_networks_need_every_manager_and_the_nodes_that_run_their_tasks() {
     let mut world = World::of_version(1, &AddressPools::default(), 8);
     for (name, key) in [("old", None), ("new", Some(PublicKey([7; 32])))] {
