@@ -1,4 +1,4 @@
-# Jobs: three tasks share the work, each of them until it has ended well, and then a last one sums up.
+# Jobs: three tasks share the work and are retried until they succeed. A final task adds up their results.
 # `shoal service logs batch_sum` shows the result, 5050.
 name: batch
 

@@ -1,5 +1,5 @@
-# Two versions of a page run side by side, and a proxy leads to one of them. `LIVE=green shoal stack deploy blue-green` leads
-# to the other: only the proxy changes, and its new task runs before the old one ends, so that no request is lost.
+# Two versions of a page run side by side behind a proxy. `LIVE=green shoal stack deploy blue-green` switches versions.
+# Only the proxy is updated, and its new task starts before the old one stops, so no request is lost.
 name: blue-green
 
 services:

@@ -1,5 +1,5 @@
 # A web application with postgres and redis: Gitea keeps its data in postgres, and its sessions and cache in redis.
-# Both are in a network without a way out. The password of the database is a secret.
+# Both are on an internal network. The database password is a secret.
 name: gitea
 
 services:

@@ -1,5 +1,5 @@
-# Monitoring: an exporter on every node tells Prometheus how the node does, and Grafana draws it.
-# Prometheus finds the exporters by one name, `tasks.node`, which has the address of each.
+# Monitoring: Prometheus scrapes an exporter on every node, and Grafana displays the metrics.
+# Prometheus discovers the exporters through the DNS name `tasks.node`, which resolves to all of them.
 name: monitoring
 
 services:

@@ -1,5 +1,5 @@
-# A program whose every connection goes through a VPN: it has the network of the VPN's container and no other, so that it
-# reaches nothing while the VPN is down. Its web interface is published where the network is.
+# A program that shares the network namespace of a VPN container, so it has no connectivity while the VPN is down.
+# Its web interface is published by the VPN service.
 name: vpn
 
 services:

@@ -1,5 +1,5 @@
 # A page that counts its visits in a redis server, which it finds by its name.
-# The server's network has no way out, and nobody but the page is in it.
+# Redis is on an internal network that only the page can reach.
 name: web-and-redis
 
 services:
@@ -25,7 +25,7 @@ services:
       - data:/data
     deploy:
       placement:
-        # The data stays on the node where redis runs first: one that is there to stay.
+        # The data stays on the node where Redis first runs, so choose a permanent one.
         constraints: [node.role == manager]
     healthcheck:
       test: ["CMD", "redis-cli", "ping"]

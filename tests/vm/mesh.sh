@@ -1,5 +1,4 @@
-# Two nodes, each in namespaces of its own, with an encrypted network by the kernel's WireGuard. Part of smoke.sh, whose
-# functions it uses.
+# Tests an encrypted network between two nodes with the kernel's WireGuard. Sourced by smoke.sh.
 host() { # NUMBER: a machine that holds its namespaces
     unshare -n -m -u sh -c "
         echo \$\$ > /tmp/host$1
@@ -16,7 +15,7 @@ joined() {
     token=$(on 1 shoal cluster join-token -q worker) && on 2 shoal cluster join --token "$token" 10.77.0.1
 }
 server() { on 1 shoal exec client.1 nslookup server | sed -n 's/^Address: //p' | head -n 1; }
-# busybox's wget, which has no libraries beside it, finds neither names nor the port of http, and fails with a time limit.
+# Without libraries, busybox's wget cannot resolve host or service names, and fails when given a timeout.
 page() { on 1 shoal exec client.1 wget -q -O- "http://$(server):80/"; }
 asking_far() { # until /tmp/enough is there: a line for each request
     while [ ! -e /tmp/enough ]; do

@@ -1,6 +1,5 @@
 #!/bin/busybox sh
-# The demo, and what else a one-node cluster does, on another kernel, with cgroup v2 alone: each line says what was
-# checked.
+# Runs the demo and further checks of a one-node cluster on a kernel with only cgroup v2. Prints one line per check.
 # The last line is `vm: passed` or `vm: failed`; `cargo xtask vm` looks for it.
 export PATH=/bin:/opt/shoal/target/dist/release HOME=/root
 mount -t proc proc /proc && mount -t sysfs sys /sys && mount -t devtmpfs dev /dev
@@ -70,7 +69,7 @@ check "the command is in the container's control group" seen '^0::/$' inside box
 check "it has the AppArmor profile" seen '^shoal-default .enforce.$' inside box "cat /proc/1/attr/apparmor/current"
 check "so has the command" seen '^shoal-default .enforce.$' inside box "cat /proc/self/attr/apparmor/current"
 check "it may not mount" refused mount -t tmpfs none /proc
-# The serial line is there, and whoever may make its file could read it: only the filter of devices is in the way.
+# The serial device exists and the container may create its node, so only the device filter can deny access.
 check "the host may use the serial line" sh -c ": < /dev/ttyS0"
 check "a container may make its file" inside box "mknod /serial c 4 64"
 check "and may not use it" seen "/serial: Operation not permitted" inside box ": < /serial"
