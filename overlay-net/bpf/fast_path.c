@@ -1,16 +1,16 @@
 /*
- * The fast path of the router: established TCP connections between containers of one network.
+ * The router's fast path: forwards established TCP connections between containers of one network.
  *
- * `enter` runs for each IPv4 packet that a link of the router receives, `leave` for each that it sends. The first packets
- * of a connection take the normal path: routing, connection tracking, all rules. `leave` remembers by which link one of them
- * leaves the router and what became of its addresses, and `enter` does the same to later ones.
+ * `enter` runs on the ingress of each of the router's links, and `leave` on the egress. The first packets of a connection
+ * take the normal path through routing, conntrack and the nftables rules. `leave` caches their output link and address
+ * translation, and `enter` applies the cached route to later packets.
  *
- * Only connections are taken whose ends belong to one network, the members of which may always reach each other. A
- * service's virtual address is such an end: the target's address is another one behind it, and the source's in answers.
- * Where both are others, the packet takes the normal path. So do packets that open or end a connection, fragments and those
- * that are too long, and one packet a second, which keeps connection tracking and this table up to date.
+ * A connection qualifies if both ends belong to one network whose members may always reach each other. One end may be a
+ * VIP: then the destination is translated in requests, and the source in replies. The normal path still handles packets
+ * with both ends translated, SYN, FIN and RST, fragments, oversized packets, and one packet per second, which refreshes
+ * conntrack and the cache.
  *
- * Built by `build` in this folder; loaded by `../src/fast_path.rs`, which has the same structures.
+ * Compiled by `build` in this directory. `../src/engine/fast_path.rs` loads it and mirrors its structures.
  */
 #include <linux/bpf.h>
 #include <linux/if_ether.h>
@@ -23,13 +23,13 @@
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
-/* How long a remembered way is used, in nanoseconds. */
+/* Lifetime of a cached route, in nanoseconds. */
 #define LIFETIME 1000000000ull
 
-/* Connections times two directions; the least recently used one makes room. */
-#define WAYS 32768
+/* Cache size, with two entries per connection. The least recently used entry is evicted. */
+#define MAX_ROUTES 32768
 
-/* More than the networks of a node; those beyond do without. */
+/* More than a node is expected to have. Further networks use the normal path. */
 #define SUBNETS 4096
 
 /* One direction of a connection, as a link of the router receives it. */
@@ -41,15 +41,15 @@ struct flow {
 	__u32 link;
 };
 
-/* What the router makes of an end: the same one, where it translates nothing. */
+/* An address and port after translation. */
 struct end {
 	__be32 address;
 	__be16 port;
 	__u16 unused;
 };
 
-/* How its packets leave the router. */
-struct way {
+/* The cached output link and translation of a flow. */
+struct route {
 	__u64 expires;
 	__u32 link;
 	__u32 generation;
@@ -59,9 +59,9 @@ struct way {
 };
 
 /* Which end of a packet is translated. */
-enum { NEITHER, THE_SOURCE, THE_TARGET };
+enum { NEITHER, SOURCE_END, TARGET_END };
 
-/* The packet that entered last on this processor: it leaves before the next one enters, or is not recognised. */
+/* The last packet received on this CPU. It is recognised on egress only if it leaves before the next one arrives. */
 struct entered {
 	struct flow flow;
 	__be32 sequence;
@@ -69,9 +69,9 @@ struct entered {
 };
 
 struct settings {
-	/* Ways of another generation are void. */
+	/* Routes cached in another generation are invalid. */
 	__u32 generation;
-	/* The link to other nodes, and the longest packet that all of them receive. */
+	/* The tunnel link, and the longest packet that every node accepts through it. */
 	__u32 tunnel;
 	__u32 tunnel_mtu;
 };
@@ -83,9 +83,9 @@ struct subnet {
 
 struct {
 	__uint(type, BPF_MAP_TYPE_LRU_HASH);
-	__uint(max_entries, WAYS);
+	__uint(max_entries, MAX_ROUTES);
 	__type(key, struct flow);
-	__type(value, struct way);
+	__type(value, struct route);
 } CONNECTIONS SEC(".maps");
 
 struct {
@@ -102,7 +102,7 @@ struct {
 	__type(value, struct settings);
 } SETTINGS SEC(".maps");
 
-/* Networks whose members may always reach each other: a number for each. */
+/* Maps each subnet of a qualifying network to a number for that network. */
 struct {
 	__uint(type, BPF_MAP_TYPE_LPM_TRIE);
 	__uint(max_entries, SUBNETS);
@@ -117,7 +117,7 @@ struct headers {
 	struct tcphdr tcp;
 } __attribute__((packed));
 
-/* The headers of a whole TCP packet over IPv4 without options; none for all others. */
+/* Returns the headers of an unfragmented IPv4 TCP packet without IP options, or null. */
 static __always_inline struct headers *headers_of(struct __sk_buff *packet)
 {
 	struct headers *found = (void *)(long)packet->data;
@@ -143,21 +143,21 @@ static __always_inline __u32 network_of(__be32 address)
 	return network ? *network : 0;
 }
 
-/* Whether that end was translated into another one. */
+/* Returns whether the address or the port was translated. */
 static __always_inline int differs(__be32 address, __be16 port, struct end end)
 {
 	return address != end.address || port != end.port;
 }
 
-/* Puts the end that is remembered into the packet's headers. Pointers into the packet are void afterwards. */
-static __always_inline int translate(struct __sk_buff *packet, const struct flow *flow, const struct way *way)
+/* Applies the cached translation. This invalidates pointers into the packet. */
+static __always_inline int translate(struct __sk_buff *packet, const struct flow *flow, const struct route *route)
 {
-	const int source = way->translated == THE_SOURCE;
+	const int source = route->translated == SOURCE_END;
 	const __u32 ip = sizeof(struct ethhdr), tcp = ip + sizeof(struct iphdr);
 	const __u32 checksum = tcp + offsetof(struct tcphdr, check);
 	const __be32 address = source ? flow->source : flow->target;
 	const __be16 port = source ? flow->source_port : flow->target_port;
-	const struct end end = way->end;
+	const struct end end = route->end;
 
 	if (bpf_l4_csum_replace(packet, checksum, address, end.address, BPF_F_PSEUDO_HDR | sizeof(address)) ||
 	    bpf_l4_csum_replace(packet, checksum, port, end.port, sizeof(port)) ||
@@ -179,7 +179,7 @@ static __always_inline int translate(struct __sk_buff *packet, const struct flow
 SEC("classifier")
 int enter(struct __sk_buff *packet)
 {
-	const __u32 only = 0;
+	const __u32 key = 0;
 	struct headers *headers = headers_of(packet);
 
 	if (!headers)
@@ -195,12 +195,12 @@ int enter(struct __sk_buff *packet)
 		bpf_map_delete_elem(&CONNECTIONS, &flow);
 		return TC_ACT_UNSPEC;
 	}
-	struct settings *settings = bpf_map_lookup_elem(&SETTINGS, &only);
-	struct way *way = bpf_map_lookup_elem(&CONNECTIONS, &flow);
+	struct settings *settings = bpf_map_lookup_elem(&SETTINGS, &key);
+	struct route *route = bpf_map_lookup_elem(&CONNECTIONS, &flow);
 	if (!settings)
 		return TC_ACT_UNSPEC;
-	if (!way || way->generation != settings->generation || way->expires < bpf_ktime_get_coarse_ns()) {
-		struct entered *entered = bpf_map_lookup_elem(&ENTERED, &only);
+	if (!route || route->generation != settings->generation || route->expires < bpf_ktime_get_coarse_ns()) {
+		struct entered *entered = bpf_map_lookup_elem(&ENTERED, &key);
 		if (entered) {
 			entered->flow = flow;
 			entered->sequence = headers->tcp.seq;
@@ -208,30 +208,30 @@ int enter(struct __sk_buff *packet)
 		}
 		return TC_ACT_UNSPEC;
 	}
-	const int crosses = way->link == settings->tunnel;
+	const int crosses = route->link == settings->tunnel;
 	__u32 length = packet->gso_size ? packet->gso_size + sizeof(struct iphdr) + headers->tcp.doff * 4
 					: packet->len - sizeof(struct ethhdr);
 	if (crosses && length > settings->tunnel_mtu)
 		return TC_ACT_UNSPEC;
-	/* Half a translation fits nobody. */
-	if (way->translated != NEITHER && translate(packet, &flow, way))
+	/* Drop a packet that may be partly translated. */
+	if (route->translated != NEITHER && translate(packet, &flow, route))
 		return TC_ACT_SHOT;
 	if (!crosses)
-		return bpf_redirect_peer(way->link, 0);
+		return bpf_redirect_peer(route->link, 0);
 	headers = headers_of(packet);
 	if (!headers)
 		return TC_ACT_SHOT;
-	__builtin_memcpy(&headers->ethernet, way->addresses, sizeof(way->addresses));
-	return bpf_redirect(way->link, 0);
+	__builtin_memcpy(&headers->ethernet, route->addresses, sizeof(route->addresses));
+	return bpf_redirect(route->link, 0);
 }
 
 SEC("classifier")
 int leave(struct __sk_buff *packet)
 {
-	const __u32 only = 0;
+	const __u32 key = 0;
 	struct headers *headers = headers_of(packet);
-	struct entered *entered = bpf_map_lookup_elem(&ENTERED, &only);
-	struct settings *settings = bpf_map_lookup_elem(&SETTINGS, &only);
+	struct entered *entered = bpf_map_lookup_elem(&ENTERED, &key);
+	struct settings *settings = bpf_map_lookup_elem(&SETTINGS, &key);
 
 	if (!headers || !entered || !settings || opens_or_ends(headers))
 		return TC_ACT_UNSPEC;
@@ -249,20 +249,20 @@ int leave(struct __sk_buff *packet)
 		return TC_ACT_UNSPEC;
 	if (!network || network != network_of(flow.target) || network != network_of(end.address))
 		return TC_ACT_UNSPEC;
-	struct way way = {
+	struct route route = {
 		.expires = bpf_ktime_get_coarse_ns() + LIFETIME,
 		.link = packet->ifindex,
 		.generation = settings->generation,
-		.translated = other_source ? THE_SOURCE : other_target ? THE_TARGET : NEITHER,
+		.translated = other_source ? SOURCE_END : other_target ? TARGET_END : NEITHER,
 		.end = end,
 	};
-	__builtin_memcpy(way.addresses, &headers->ethernet, sizeof(way.addresses));
-	bpf_map_update_elem(&CONNECTIONS, &flow, &way, BPF_ANY);
+	__builtin_memcpy(route.addresses, &headers->ethernet, sizeof(route.addresses));
+	bpf_map_update_elem(&CONNECTIONS, &flow, &route, BPF_ANY);
 	return TC_ACT_UNSPEC;
 }
 
-/* Nothing that is called here is reserved for programs under the GPL. */
+/* These programs call no GPL-only helper. */
 char LICENSE[] SEC("license") = "Apache-2.0";
 
-/* The digest of this file, by which a test knows that the object was built from it. */
+/* The digest of this file. A test uses it to check that the object is up to date. */
 char SOURCE[] SEC("source") = SOURCE_DIGEST;
