@@ -9,7 +9,7 @@ mod short_syntax;
 use crate::{Diagnostic, FileError, Files, Loaded, Options, SourceFile, load};
 use proptest::prelude::*;
 use serde_json::Value;
-use shoal_core::model::{RestartCondition, StackNetwork};
+use shoal_core::model::{NetworkSpec, RestartCondition, ServiceSpec, StackNetwork, StackSpec};
 use std::{collections::BTreeMap, fmt::Write as _, fs, path::PathBuf};
 
 struct FakeFiles(BTreeMap<&'static str, &'static str>);
@@ -129,13 +129,42 @@ fn prune(value: Value) -> Option<Value> {
     }
 }
 
+/// Returns the stack as JSON without default values, so that a new field changes only the files that set it.
+fn stack_json(stack: &StackSpec) -> Value {
+    let mut json = pruned(stack);
+    let service = pruned(ServiceSpec::default());
+    let network = pruned(StackNetwork::Own(NetworkSpec::default()));
+    for (section, default) in [("services", service), ("networks", network)] {
+        let items = json.get_mut(section).and_then(Value::as_object_mut);
+        for item in items.into_iter().flat_map(|items| items.values_mut()) {
+            remove_defaults(item, &default);
+        }
+    }
+    json
+}
+
+/// Removes the fields that have the same value in `default`, at any depth.
+fn remove_defaults(value: &mut Value, default: &Value) {
+    if let Value::Object(fields) = value {
+        // `Own` names a variant. Keep it even if the whole network is the default.
+        fields.retain(|key, field| key == "Own" || *field != default[key]);
+        for (key, field) in fields {
+            remove_defaults(field, &default[key]);
+        }
+    }
+}
+
+fn pruned(value: impl serde::Serialize) -> Value {
+    prune(serde_json::to_value(value).unwrap()).unwrap_or_default()
+}
+
 fn show(loaded: &Loaded) -> String {
     let mut out = String::new();
     for diagnostic in &loaded.diagnostics {
         writeln!(out, "{diagnostic}").unwrap();
     }
     if let Some(stack) = &loaded.stack {
-        let json = prune(serde_json::to_value(stack).unwrap()).unwrap_or_default();
+        let json = stack_json(stack);
         writeln!(out, "{}", serde_json::to_string_pretty(&json).unwrap()).unwrap();
         for (service, build) in &loaded.builds {
             writeln!(out, "{service}: {build:#?}").unwrap();
