@@ -4,7 +4,7 @@ use crate::{
     failure::{Hinted, hinted, root_cause},
     output::one_line,
     progress::WatchEvent,
-    view::{self, node::Reachability},
+    view,
 };
 use anyhow::{Context, Error, Result};
 use shoal_api::{
@@ -12,6 +12,7 @@ use shoal_api::{
     v1::{self, ErrorCode, object::Object, watch_response::Response},
 };
 use shoal_core::model::{Resources, Task, Timestamp};
+use shoal_docker_json::node::Reachability;
 use std::collections::BTreeMap;
 use tokio_stream::StreamExt;
 

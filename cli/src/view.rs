@@ -1,6 +1,7 @@
 //! Renders objects as table rows and as Docker-compatible JSON.
 //!
-//! Pure functions, with one file per kind of object.
+//! Pure functions, with one file per kind of object. `shoal-docker-json` writes the JSON of stored objects;
+//! the views add what the managers report next to them, such as task counts.
 
 pub(crate) mod container;
 pub(crate) mod disk;
@@ -13,15 +14,13 @@ pub(crate) mod node;
 pub(crate) mod payload;
 pub(crate) mod process;
 pub(crate) mod service;
-pub(crate) mod spec;
 pub(crate) mod stack;
 pub(crate) mod stats;
 pub(crate) mod task;
 pub(crate) mod user;
 pub(crate) mod volume;
 
-use serde_json::{Value, json};
-use shoal_core::model::{Labels, Meta};
+use shoal_core::model::Labels;
 
 /// Length of an ID in a table, as in Docker.
 const SHORT_ID_LEN: usize = 12;
@@ -50,42 +49,8 @@ pub(crate) fn format_labels(labels: &Labels) -> String {
     pairs.join(",")
 }
 
-/// Returns the fields common to all inspected objects.
-pub(crate) fn meta_json(id: &str, meta: &Meta) -> serde_json::Map<String, Value> {
-    let mut object = serde_json::Map::new();
-    object.insert("ID".to_owned(), json!(id));
-    object.insert("Version".to_owned(), json!({"Index": meta.version.0}));
-    object.insert(
-        "CreatedAt".to_owned(),
-        json!(crate::units::rfc3339(meta.created_at)),
-    );
-    object.insert(
-        "UpdatedAt".to_owned(),
-        json!(crate::units::rfc3339(meta.updated_at)),
-    );
-    object
-}
-
-/// Removes keys with empty values, like `omitempty` in Docker.
-pub(crate) fn omit_empty(value: Value) -> Value {
-    match value {
-        Value::Object(map) => Value::Object(
-            map.into_iter()
-                .map(|(key, value)| (key, omit_empty(value)))
-                .filter(|(_, value)| !is_empty_value(value))
-                .collect(),
-        ),
-        other => other,
-    }
-}
-
-fn is_empty_value(value: &Value) -> bool {
-    match value {
-        Value::Null => true,
-        Value::Array(items) => items.is_empty(),
-        Value::Object(map) => map.is_empty(),
-        Value::String(text) => text.is_empty(),
-        Value::Bool(value) => !value,
-        Value::Number(_) => false,
-    }
+fn capitalize(word: &str) -> String {
+    let mut chars = word.chars();
+    let first: String = chars.next().into_iter().flat_map(char::to_uppercase).collect();
+    first + chars.as_str()
 }

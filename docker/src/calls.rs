@@ -55,11 +55,11 @@ pub(crate) struct Call {
     pub(crate) path: &'static str,
     /// Supported query parameters.
     pub(crate) query: &'static [&'static str],
-    pub(crate) way: Way,
+    pub(crate) handler: Handler,
 }
 
 #[derive(Debug)]
-pub(crate) enum Way {
+pub(crate) enum Handler {
     Served {
         /// Description for the documentation.
         #[cfg_attr(
@@ -80,7 +80,7 @@ macro_rules! served {
             method: $method,
             path: $path,
             query: &$query,
-            way: $crate::calls::Way::Served {
+            handler: $crate::calls::Handler::Served {
                 remark: $remark,
                 run: |app, request| Box::pin($run(app, request)),
             },
@@ -96,7 +96,7 @@ macro_rules! refused {
             method: $method,
             path: $path,
             query: &[],
-            way: $crate::calls::Way::Refused($why),
+            handler: $crate::calls::Handler::Refused($why),
         }
     };
 }
@@ -123,9 +123,9 @@ pub(crate) static AREAS: &[(&str, &[Call])] = &[
 
 impl Call {
     pub(crate) async fn handle(&'static self, app: App, request: Request) -> Result<HttpResponse, ApiError> {
-        match self.way {
-            Way::Served { run, .. } => run(app, request).await,
-            Way::Refused(reason) => Err(not_served(self, reason)),
+        match self.handler {
+            Handler::Served { run, .. } => run(app, request).await,
+            Handler::Refused(reason) => Err(not_served(self, reason)),
         }
     }
 }

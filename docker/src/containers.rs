@@ -17,10 +17,13 @@ use crate::{
     calls::App,
     error::ApiError,
     filters::Filters,
-    images, logs, networks,
+    logs,
+    networks::{self, NetworkSummary},
     request::Request,
     response::{HttpResponse, json},
-    services, time,
+    services,
+    tasks::{self, TaskSummary},
+    time,
 };
 pub(crate) use attach::Attachments;
 pub(crate) use calls::CALLS;
@@ -29,6 +32,7 @@ use resolve::{ResolvedContainer, SELF, local_reference};
 use serde_json::{Value, json};
 use shoal_api::v1::{self, logs_request::Of};
 use shoal_core::model::Service;
+use shoal_docker_json::container::image;
 pub(crate) use view::local_summary as summary;
 use view::{ContainerView, InspectContext, Phase};
 
@@ -37,8 +41,8 @@ struct Inventory {
     standalone: Vec<v1::OwnContainer>,
     local: Vec<v1::Container>,
     services: Vec<(Service, v1::ServiceSummary)>,
-    tasks: Vec<v1::TaskSummary>,
-    networks: Vec<v1::NetworkSummary>,
+    tasks: Vec<TaskSummary>,
+    networks: Vec<NetworkSummary>,
 }
 
 impl Inventory {
@@ -73,7 +77,7 @@ impl Inventory {
                 node: SELF.to_owned(),
                 ..v1::ListTasksRequest::default()
             };
-            inventory.tasks = crate::tasks::all(app, rpc).await?;
+            inventory.tasks = tasks::all(app, rpc).await?;
         }
         Ok(inventory)
     }
@@ -113,8 +117,8 @@ impl Inventory {
             .services
             .iter()
             .find(|(service, _)| service.spec.name == container.service_name);
-        let mut tasks = self.tasks.iter().filter_map(|summary| summary.task.as_ref());
-        let task = tasks.find(|task| task.id == container.task);
+        let mut tasks = self.tasks.iter().map(|summary| &summary.task);
+        let task = tasks.find(|task| task.id.as_str() == container.task);
         ContainerView::from_task(container, owner, (task, &self.networks))
     }
 }
@@ -149,17 +153,7 @@ pub(crate) async fn in_default_network(app: &App) -> Result<Value, ApiError> {
             .iter()
             .find(|endpoint| endpoint.network == view::DEFAULT_NETWORK);
         if let Some(endpoint) = endpoint.filter(|_| view.is_up() && !view.is_task) {
-            let address = |is_v6: bool| {
-                let found = endpoint
-                    .addresses
-                    .iter()
-                    .find(|address| address.contains(':') == is_v6);
-                found.cloned().unwrap_or_default()
-            };
-            listed[&view.id] = json!({
-                "Name": view.name, "EndpointID": "", "MacAddress": "",
-                "IPv4Address": address(false), "IPv6Address": address(true),
-            });
+            listed[&view.id] = networks::container_entry(&view.name, &endpoint.addresses);
         }
     }
     Ok(listed)
@@ -241,7 +235,7 @@ async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
 }
 
 fn has_ancestor(view: &ContainerView, image: Option<&v1::Image>, ancestor: &str) -> bool {
-    let (name, _) = images::split(&view.spec.image);
+    let (name, _) = image::split(&view.spec.image);
     let id = image.map_or("", |image| image.id.trim_start_matches("sha256:"));
     view.spec.image == ancestor
         || name == ancestor

@@ -9,6 +9,7 @@ use shoal_api::{
     convert::{Malformed, error_details},
     v1::ErrorCode,
 };
+use shoal_docker_json::ReadError;
 use std::fmt::Display;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,11 +37,17 @@ impl ApiError {
 
     /// Returns the error for a Docker option that Shoal does not support.
     pub(crate) fn unsupported(option: impl Display) -> Self {
-        Self::bad_request(format!("{option} is not supported by Shoal"))
+        ReadError::Unsupported(option.to_string()).into()
     }
 
     pub(crate) fn to_response(&self) -> HttpResponse {
         json_with(self.status, &json!({ "message": self.message }))
+    }
+}
+
+impl From<ReadError> for ApiError {
+    fn from(error: ReadError) -> Self {
+        Self::bad_request(error)
     }
 }
 

@@ -8,7 +8,6 @@ use crate::{
     error::ApiError,
     request::Request,
     response::{HttpResponse, created, empty, json},
-    services::environment,
     session::{self, AttachOptions, DetachKeys, StdinSender},
     shoald::Route,
 };
@@ -17,6 +16,7 @@ use serde_json::{Value, json};
 use shoal_api::v1::{
     self, ExecExit, exec_request::Request as ExecInput, exec_response::Response as ExecOutput,
 };
+use shoal_docker_json::container::env;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -131,7 +131,7 @@ async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let text = |text: String| (!text.is_empty()).then_some(text);
     let options = v1::ExecOptions {
         command: fields.take("Cmd")?,
-        env: environment(fields.take("Env")?),
+        env: env::read(fields.take("Env")?),
         user: text(fields.take("User")?),
         workdir: text(fields.take("WorkingDir")?),
         tty,

@@ -4,7 +4,10 @@
 
 use crate::{
     containers::view::{ContainerView, InspectContext},
-    networks, nodes, payloads, services, tasks,
+    networks::NetworkSummary,
+    nodes::NodeSummary,
+    payloads, services,
+    tasks::TaskSummary,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -50,19 +53,20 @@ fn inspect_output_is_unchanged() {
 }
 
 fn inspect_all(objects: &Objects) -> Value {
-    let networks = [v1::NetworkSummary {
+    let network = v1::NetworkSummary {
         network: Some(objects.network.clone().into()),
         stack_name: objects.stack.clone(),
         services: 1,
         tasks: 2,
-    }];
-    let service = |with_defaults| services::write::service(&objects.service, &objects.stack, with_defaults);
+    };
+    let networks = [NetworkSummary::try_from(network).unwrap()];
+    let service = |with_defaults| services::details(&objects.service, &objects.stack, with_defaults);
     json!({
         "service": service(false),
         "service with defaults: UpdateConfig": service(true)["Spec"]["UpdateConfig"],
         "task": task_json(objects, &networks),
         "node": node_json(objects),
-        "network": networks::details(&networks[0]),
+        "network": networks[0].details(),
         "secret": payload_json(objects, &objects.secret, None),
         "config": payload_json(objects, &objects.config, objects.content.as_deref()),
         "standalone container": standalone_json(objects, &networks),
@@ -75,7 +79,7 @@ fn ports(objects: &Objects) -> Vec<v1::PublishedPort> {
     ports.map(|port| (*port).into()).collect()
 }
 
-fn task_json(objects: &Objects, networks: &[v1::NetworkSummary]) -> Value {
+fn task_json(objects: &Objects, networks: &[NetworkSummary]) -> Value {
     let spec = &objects.service.spec;
     let summary = v1::TaskSummary {
         task: Some(objects.task.clone().into()),
@@ -88,18 +92,21 @@ fn task_json(objects: &Objects, networks: &[v1::NetworkSummary]) -> Value {
     };
     // An unassigned task covers the case without a revision.
     let template = objects.task.node.as_ref().map(|_| &spec.task);
-    tasks::details(&summary, template, networks)
+    TaskSummary::try_from(summary)
+        .unwrap()
+        .details(template, networks)
 }
 
 fn node_json(objects: &Objects) -> Value {
     let reachability = v1::ManagerReachability::from_str_name(&objects.reachability).unwrap();
-    nodes::details(&v1::NodeSummary {
+    let summary = v1::NodeSummary {
         node: Some(objects.node.clone().into()),
         leader: objects.leader,
         reachability: reachability.into(),
         voter: objects.voter,
         ..v1::NodeSummary::default()
-    })
+    };
+    NodeSummary::try_from(summary).unwrap().details()
 }
 
 fn payload_json(objects: &Objects, payload: &Payload, content: Option<&str>) -> Value {
@@ -108,7 +115,7 @@ fn payload_json(objects: &Objects, payload: &Payload, content: Option<&str>) -> 
         services: Vec::new(),
         stack_name: objects.stack.clone(),
     };
-    payloads::details(&summary, content.map(str::as_bytes))
+    payloads::details(summary, content.map(str::as_bytes)).unwrap()
 }
 
 /// Returns the node's report of the task's container.
@@ -146,7 +153,7 @@ fn context(objects: &Objects) -> InspectContext {
     }
 }
 
-fn standalone_json(objects: &Objects, networks: &[v1::NetworkSummary]) -> Value {
+fn standalone_json(objects: &Objects, networks: &[NetworkSummary]) -> Value {
     let mut service = objects.service.clone();
     service.spec.own = Some(StandaloneSpec {
         node: objects.node.id.clone(),
@@ -171,13 +178,16 @@ fn standalone_json(objects: &Objects, networks: &[v1::NetworkSummary]) -> Value 
     ContainerView::from_standalone(&standalone, &service, Some(&local), networks).details(&context(objects))
 }
 
-fn task_container_json(objects: &Objects, networks: &[v1::NetworkSummary]) -> Value {
+fn task_container_json(objects: &Objects, networks: &[NetworkSummary]) -> Value {
     let summary = v1::ServiceSummary {
         stack_name: objects.stack.clone(),
         ..v1::ServiceSummary::default()
     };
     let owner = (objects.service.clone(), summary);
-    let task = objects.task.clone().into();
-    let view = ContainerView::from_task(&local_container(objects), Some(&owner), (Some(&task), networks));
+    let view = ContainerView::from_task(
+        &local_container(objects),
+        Some(&owner),
+        (Some(&objects.task), networks),
+    );
     view.details(&context(objects))
 }

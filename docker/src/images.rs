@@ -15,6 +15,7 @@ use crate::{
 };
 use serde_json::{Map, Value, json};
 use shoal_api::v1;
+use shoal_docker_json::container::image::split;
 
 pub(crate) const CALLS: &[Call] = &[
     served!(
@@ -158,15 +159,6 @@ pub(crate) fn matches(pattern: &str, text: &str) -> bool {
         (Some('?'), Some(first)) if first != '/' => matches(rest.as_str(), after(first.len_utf8())),
         (Some(expected), Some(first)) => expected == first && matches(rest.as_str(), after(first.len_utf8())),
         (Some(_), None) => false,
-    }
-}
-
-/// Splits a reference into its name and optional tag.
-pub(crate) fn split(reference: &str) -> (&str, Option<&str>) {
-    let name = reference.split('@').next().unwrap_or(reference);
-    match name.rsplit_once(':') {
-        Some((name, tag)) if !tag.contains('/') => (name, Some(tag)),
-        _ => (name, None),
     }
 }
 

@@ -1,7 +1,7 @@
 //! `shoal-docker`: serves Docker's REST API by translating requests to `shoald` RPCs.
 //!
-//! `server` serves HTTP, `calls` is the routing table, and one module per API area converts between Docker's
-//! JSON and Shoal's messages.
+//! `server` serves HTTP, `calls` is the routing table, and one module per API area has the handlers. The JSON
+//! of services, tasks, nodes, networks, secrets and configs is in `shoal-docker-json`.
 //!
 //! `shoald` starts it with a listening socket as stdin and two arguments: a tag that identifies it in process
 //! lists, and the daemon's socket path. Optional further arguments select the mode: `read`, or `tls` and a
@@ -18,7 +18,6 @@ mod containers;
 mod distribution;
 mod error;
 mod execs;
-mod fields;
 mod filters;
 #[cfg(test)]
 mod golden;

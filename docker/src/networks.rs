@@ -7,19 +7,20 @@ use crate::{
     calls::{App, Call, served},
     containers,
     error::ApiError,
-    fields::Fields,
     implicit_cluster,
     request::Request,
     response::{HttpResponse, created, empty, json},
     shoald::request_id,
     stacks,
-    time::{self, rfc3339},
+    tasks::{self, TaskSummary},
+    time,
 };
 use http::StatusCode;
-use ipnet::IpNet;
 use serde_json::{Value, json};
-use shoal_api::v1::{self, NetworkDriver};
-use std::{collections::BTreeMap, net::IpAddr};
+use shoal_api::v1;
+use shoal_core::model::Network;
+use shoal_docker_json::{Dialect, network};
+use std::collections::BTreeMap;
 
 pub(crate) const CALLS: &[Call] = &[
     served!("GET", "/networks", ["filters"], "lists networks", list),
@@ -57,8 +58,37 @@ pub(crate) const CALLS: &[Call] = &[
 /// which Shoal calls `ingress`.
 const PREDEFINED: [(&str, &str); 3] = [("bridge", "bridge"), ("host", "host"), ("none", "null")];
 
+/// A network with its owner and whether it is in use.
+#[derive(Clone, Debug)]
+pub(crate) struct NetworkSummary {
+    pub(crate) network: Network,
+    /// The stack's name, or empty if there is none.
+    pub(crate) stack: String,
+    is_unused: bool,
+}
+
+impl TryFrom<v1::NetworkSummary> for NetworkSummary {
+    type Error = ApiError;
+
+    fn try_from(summary: v1::NetworkSummary) -> Result<Self, ApiError> {
+        let network = Network::try_from(summary.network.unwrap_or_default())?;
+        let has_members = summary.services > 0 || summary.tasks > 0;
+        Ok(Self {
+            is_unused: !has_members && summary.stack_name.is_empty() && !network.spec.ingress,
+            stack: summary.stack_name,
+            network,
+        })
+    }
+}
+
+impl NetworkSummary {
+    pub(crate) fn details(&self) -> Value {
+        network::write(&self.network, &self.stack, Dialect::Engine)
+    }
+}
+
 /// Lists the cluster's networks. Returns none if no manager is available.
-pub(crate) async fn all(app: &App) -> Result<Vec<v1::NetworkSummary>, ApiError> {
+pub(crate) async fn all(app: &App) -> Result<Vec<NetworkSummary>, ApiError> {
     let listed = app
         .shoald
         .control()
@@ -71,14 +101,11 @@ pub(crate) async fn all(app: &App) -> Result<Vec<v1::NetworkSummary>, ApiError> 
     };
     let mut networks = Vec::new();
     while let Some(batch) = batches.message().await? {
-        networks.extend(batch.networks);
+        for summary in batch.networks {
+            networks.push(NetworkSummary::try_from(summary)?);
+        }
     }
-    networks.retain(|summary| {
-        summary
-            .network
-            .as_ref()
-            .is_some_and(|network| !network.status.as_ref().is_some_and(|status| status.removed))
-    });
+    networks.retain(|summary| !summary.network.status.removed);
     Ok(networks)
 }
 
@@ -87,11 +114,11 @@ async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let dangling = filters.flag("dangling")?;
     let predefined = PREDEFINED
         .iter()
-        .map(|(name, driver)| (predefined_json(name, driver), false));
+        .map(|(name, driver)| (network::write_predefined(name, driver), false));
     let networks = all(&app).await?;
     let cluster_networks = networks
         .iter()
-        .map(|summary| (details(summary), is_unused(summary)));
+        .map(|summary| (summary.details(), summary.is_unused));
     let matching = predefined.chain(cluster_networks).filter(|(network, unused)| {
         let text = |key: &str| network[key].as_str().unwrap_or_default();
         let is_predefined = network["Id"] == network["Name"] || network["Ingress"] == true;
@@ -108,163 +135,17 @@ async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     Ok(json(&matching.map(|(network, _)| network).collect()))
 }
 
-fn is_unused(summary: &v1::NetworkSummary) -> bool {
-    let spec = summary.network.as_ref().and_then(|network| network.spec.as_ref());
-    summary.services == 0
-        && summary.tasks == 0
-        && summary.stack_name.is_empty()
-        && !spec.is_some_and(|spec| spec.ingress)
-}
-
-fn predefined_json(name: &str, driver: &str) -> Value {
-    json!({
-        "Name": name, "Id": name, "Created": time::NEVER, "Scope": "local", "Driver": driver, "EnableIPv6": false,
-        "IPAM": {"Driver": "default", "Options": null, "Config": null},
-        "Internal": false, "Attachable": false, "Ingress": false, "ConfigFrom": {"Network": ""}, "ConfigOnly": false,
-        "Containers": {}, "Options": {}, "Labels": {},
-    })
-}
-
-pub(crate) fn driver_name(driver: NetworkDriver) -> &'static str {
-    match driver {
-        NetworkDriver::Bridge => "bridge",
-        NetworkDriver::Macvlan => "macvlan",
-        NetworkDriver::Ipvlan => "ipvlan",
-        NetworkDriver::Overlay | NetworkDriver::Unspecified => "overlay",
-    }
-}
-
-pub(crate) fn scope(driver: NetworkDriver) -> &'static str {
-    match driver {
-        NetworkDriver::Bridge => "local",
-        NetworkDriver::Overlay
-        | NetworkDriver::Macvlan
-        | NetworkDriver::Ipvlan
-        | NetworkDriver::Unspecified => "swarm",
-    }
-}
-
-pub(crate) fn details(summary: &v1::NetworkSummary) -> Value {
-    let network = summary.network.clone().unwrap_or_default();
-    let spec = network.spec.clone().unwrap_or_default();
-    let status = network.status.clone().unwrap_or_default();
-    // Containers get IPv6 addresses anyway, but the subnet is shown only if IPv6 was requested.
-    let v6 = status.v6.as_ref().filter(|_| spec.ipv6_names != Some(false));
-    let subnets = status.v4.iter().chain(v6).chain(&status.more);
-    let config: Vec<Value> = subnets.map(|subnet| config(&spec, subnet)).collect();
-    let labels = stacks::with_stack_label(spec.labels.clone().into_iter().collect(), &summary.stack_name);
-    json!({
-        "Name": spec.name,
-        "Id": network.id,
-        "Created": rfc3339(network.meta.unwrap_or_default().created_at),
-        "Scope": scope(spec.driver()),
-        "Driver": driver_name(spec.driver()),
-        "EnableIPv4": status.v4.is_some(),
-        "EnableIPv6": v6.is_some(),
-        "IPAM": {"Driver": "default", "Options": null, "Config": config},
-        "Internal": spec.internal,
-        "Attachable": spec.attachable,
-        "Ingress": spec.ingress,
-        "ConfigFrom": {"Network": spec.config_from()},
-        "ConfigOnly": spec.config_only,
-        "Containers": {},
-        "Options": spec.options,
-        "Labels": labels,
-    })
-}
-
-/// Returns the IPAM config of a subnet, with the user's range, gateway and auxiliary addresses.
-fn config(spec: &v1::NetworkSpec, subnet: &str) -> Value {
-    let is_inside = |text: &str| {
-        let address = text.split('/').next().and_then(|address| address.parse().ok());
-        let subnet = subnet.parse::<IpNet>().ok();
-        subnet
-            .zip(address)
-            .is_some_and(|(subnet, address)| subnet.contains::<&IpAddr>(&address))
-    };
-    let mut entry = json!({ "Subnet": subnet });
-    if let Some(range) = spec.ip_ranges.iter().find(|range| is_inside(range)) {
-        entry["IPRange"] = range.clone().into();
-    }
-    if let Some(gateway) = spec.gateways.iter().find(|gateway| is_inside(gateway)) {
-        entry["Gateway"] = gateway.clone().into();
-    }
-    for (address, name) in spec
-        .aux_addresses
-        .iter()
-        .filter(|(address, _)| is_inside(address))
-    {
-        entry["AuxiliaryAddresses"][name] = address.clone().into();
-    }
-    entry
-}
-
 async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let spec = parse_spec(request.fields().await?)?;
+    let spec = network::read_spec(request.fields().await?)?;
     implicit_cluster::ensure(&app).await?;
     let rpc = v1::CreateNetworkRequest {
-        spec: Some(spec),
+        spec: Some(spec.into()),
         request_id: request_id(),
     };
     let response = app.shoald.control().create_network(rpc).await?.into_inner();
     Ok(created(
         &json!({"Id": response.id, "Warning": response.warnings.join("\n")}),
     ))
-}
-
-fn parse_spec(mut fields: Fields) -> Result<v1::NetworkSpec, ApiError> {
-    let driver = match fields.take::<String>("Driver")?.as_str() {
-        "" | "bridge" => NetworkDriver::Bridge,
-        "overlay" => NetworkDriver::Overlay,
-        "macvlan" => NetworkDriver::Macvlan,
-        "ipvlan" => NetworkDriver::Ipvlan,
-        other => return Err(ApiError::unsupported(format!("the network driver {other:?}"))),
-    };
-    let mut ipam = fields.object("IPAM")?;
-    ipam.expect("Driver", &["default"])?;
-    let mut spec = v1::NetworkSpec::default();
-    for mut config in ipam.objects("Config")? {
-        let subnet: String = config.take("Subnet")?;
-        let range: String = config.take("IPRange")?;
-        let gateway: String = config.take("Gateway")?;
-        let aux_addresses: BTreeMap<String, String> = config.take("AuxiliaryAddresses")?;
-        config.finish()?;
-        let given = |text: &String| !text.is_empty();
-        // Ignore a gateway without a subnet, since the subnet has yet to be allocated.
-        let gateway = Some(gateway).filter(|gateway| given(gateway) && given(&subnet));
-        spec.gateways.extend(gateway);
-        spec.ip_ranges.extend(Some(range).filter(given));
-        spec.subnets.extend(Some(subnet).filter(given));
-        spec.aux_addresses
-            .extend(aux_addresses.into_iter().map(|(name, address)| (address, name)));
-    }
-    ipam.finish()?;
-    fields.ignore(&["CheckDuplicate", "Scope"]);
-    let mut from = fields.object("ConfigFrom")?;
-    let config_from: String = from.take("Network")?;
-    from.finish()?;
-    let has_v6 = spec.subnets.iter().any(|subnet| subnet.contains(':'));
-    let v6 = fields.take_optional::<bool>("EnableIPv6")?.unwrap_or(has_v6);
-    let without_ipv4 = fields.take_optional::<bool>("EnableIPv4")? == Some(false);
-    let spec = v1::NetworkSpec {
-        name: fields.take("Name")?,
-        labels: fields.take("Labels")?,
-        driver: driver.into(),
-        internal: fields.take("Internal")?,
-        attachable: fields.take("Attachable")?,
-        // As with `shoal network create`, IPv6 addresses are always allocated, but DNS returns them only on
-        // request. macvlan and ipvlan networks get them only on request.
-        ipv6: v6 || without_ipv4 || !matches!(driver, NetworkDriver::Macvlan | NetworkDriver::Ipvlan),
-        ipv6_names: Some(v6 || without_ipv4),
-        without_ipv4,
-        options: fields.take("Options")?,
-        config_only: fields.take("ConfigOnly")?,
-        config_from: Some(config_from).filter(|name| !name.is_empty()),
-        ingress: fields.take("Ingress")?,
-        ..spec
-    };
-    fields.finish()?;
-    Ok(spec)
 }
 
 async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
@@ -279,101 +160,75 @@ async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
         }
     };
     if let Some((name, driver)) = PREDEFINED.iter().find(|(entry, _)| *entry == name) {
-        let mut network = predefined_json(name, driver);
+        let mut network = network::write_predefined(name, driver);
         is_in_scope(&network)?;
         if *name == "bridge" {
             network["Containers"] = containers::in_default_network(&app).await?;
         }
         return Ok(json(&network));
     }
-    let mut control = app.shoald.control();
     let rpc = v1::GetNetworkRequest {
         reference: name.clone(),
     };
-    let response = control.get_network(rpc).await?.into_inner();
-    let mut network = details(&response.network.unwrap_or_default());
-    is_in_scope(&network)?;
-    let entry = containers::list_standalone(&app).await?;
+    let response = app.shoald.control().get_network(rpc).await?.into_inner();
+    let summary = NetworkSummary::try_from(response.network.unwrap_or_default())?;
+    let mut details = summary.details();
+    is_in_scope(&details)?;
+    let standalone = containers::list_standalone(&app).await?;
     let rpc = v1::ListTasksRequest {
         network: name,
         node: "self".to_owned(),
         current_only: true,
         ..v1::ListTasksRequest::default()
     };
-    let mut batches = control.list_tasks(rpc).await?.into_inner();
-    while let Some(batch) = batches.message().await? {
-        for summary in batch.tasks {
-            if let Some((container, endpoint)) = task_endpoint(&summary, &network, &entry) {
-                network["Containers"][container] = endpoint;
-            }
+    for task in tasks::all(&app, rpc).await? {
+        if let Some((container, endpoint)) = task_endpoint(&task, &summary.network, &standalone) {
+            details["Containers"][container] = endpoint;
         }
     }
     if request.flag("verbose") {
-        network["Services"] = response.services.iter().map(service).collect();
+        details["Services"] = response.services.iter().map(service).collect();
     }
-    Ok(json(&network))
+    Ok(json(&details))
 }
 
 /// Returns the container id and endpoint of a task in the network, if it has one.
 fn task_endpoint(
-    summary: &v1::TaskSummary,
-    network: &Value,
+    summary: &TaskSummary,
+    network: &Network,
     standalone: &[v1::OwnContainer],
 ) -> Option<(String, Value)> {
-    let task = summary.task.as_ref()?;
-    let is_match = |standalone: &&v1::OwnContainer| {
-        standalone
-            .task
-            .as_ref()
-            .is_some_and(|standalone| standalone.id == task.id)
-    };
-    let standalone = standalone.iter().find(is_match);
-    let status = task.status.as_ref()?;
-    if status.state() > v1::TaskState::Running {
+    let task = &summary.task;
+    if task.status.state.is_terminal() {
         return None;
     }
-    let container = match standalone {
-        Some(standalone) => standalone.id.clone(),
-        None => status.container.clone()?,
+    let runs_task = |container: &&v1::OwnContainer| {
+        container
+            .task
+            .as_ref()
+            .is_some_and(|other| other.id == task.id.as_str())
     };
-    let id = network["Id"].as_str()?;
+    let (container, name) = match standalone.iter().find(runs_task) {
+        Some(container) => (container.id.clone(), summary.service_name.clone()),
+        None => (task.status.container.clone()?, summary.container_name()),
+    };
     let attachment = task
         .attachments
         .iter()
-        .find(|attachment| attachment.network == id)?;
-    let addresses = addresses(attachment.addresses.as_ref(), network);
-    let address = |is_v6: bool| addresses.iter().find(|address| address.contains(':') == is_v6);
-    let endpoint = json!({
-        "Name": if standalone.is_some() { summary.service_name.clone() } else { crate::tasks::name(summary) },
-        "EndpointID": "", "MacAddress": "",
-        "IPv4Address": address(false).cloned().unwrap_or_default(),
-        "IPv6Address": address(true).cloned().unwrap_or_default(),
-    });
-    Some((container, endpoint))
+        .find(|attachment| attachment.network == network.id)?;
+    let addresses = network::cidr_addresses(attachment.addresses, network);
+    Some((container, container_entry(&name, &addresses)))
 }
 
-/// Returns addresses in CIDR notation, which clients require. Omits families for which the network shows no
-/// subnet: a client using such an address would not reach an IPv4-only process.
-pub(crate) fn addresses(addresses: Option<&v1::Addresses>, network: &Value) -> Vec<String> {
-    let Some(addresses) = addresses else {
-        return Vec::new();
+/// Returns an entry of a network's `Containers`. `addresses` are in CIDR notation.
+pub(crate) fn container_entry(name: &str, addresses: &[String]) -> Value {
+    let address = |is_v6: bool| {
+        let found = addresses.iter().find(|address| address.contains(':') == is_v6);
+        found.map_or("", String::as_str)
     };
-    let v4 = addresses
-        .v4
-        .map(|octets| std::net::Ipv4Addr::from(octets).to_string());
-    let v6 = addresses
-        .v6
-        .as_ref()
-        .and_then(|octets| <[u8; 16]>::try_from(octets.as_slice()).ok());
-    let v6 = v6.map(|octets| std::net::Ipv6Addr::from(octets).to_string());
-    let subnets = network["IPAM"]["Config"].as_array().into_iter().flatten();
-    let subnets: Vec<&str> = subnets.filter_map(|config| config["Subnet"].as_str()).collect();
-    let with_length = |address: String| {
-        let same = |subnet: &&&str| subnet.contains(':') == address.contains(':');
-        let length = subnets.iter().find(same)?.split('/').nth(1)?;
-        Some(format!("{address}/{length}"))
-    };
-    v4.into_iter().chain(v6).filter_map(with_length).collect()
+    json!({
+        "Name": name, "EndpointID": "", "MacAddress": "", "IPv4Address": address(false), "IPv6Address": address(true),
+    })
 }
 
 fn service(service: &v1::NetworkService) -> (String, Value) {
@@ -416,19 +271,17 @@ async fn prune(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let until = filters.values("until").first();
     let until = until.map(|text| time::parse("until", text)).transpose()?;
     let mut removed = Vec::new();
-    for summary in all(&app).await? {
-        let network = summary.network.clone().unwrap_or_default();
-        let spec = network.spec.unwrap_or_default();
-        let is_older = until.is_none_or(|until| network.meta.unwrap_or_default().created_at < until);
-        if !is_unused(&summary)
-            || !is_older
-            || !filters.labels(&spec.labels)
-            || filters.excluded(&spec.labels)
-        {
+    for NetworkSummary {
+        network, is_unused, ..
+    } in all(&app).await?
+    {
+        let spec = network.spec;
+        let is_older = until.is_none_or(|until| network.meta.created_at.0 < until);
+        if !is_unused || !is_older || !filters.labels(&spec.labels) || filters.excluded(&spec.labels) {
             continue;
         }
         let rpc = v1::RemoveNetworkRequest {
-            reference: network.id,
+            reference: network.id.into(),
             request_id: request_id(),
         };
         // Fails for a network that came into use in the meantime, which is kept.
@@ -437,58 +290,4 @@ async fn prune(app: App, request: Request) -> Result<HttpResponse, ApiError> {
         }
     }
     Ok(json(&json!({ "NetworksDeleted": removed })))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn spec_of(body: Value) -> Result<v1::NetworkSpec, ApiError> {
-        parse_spec(Fields::new("", body).unwrap())
-    }
-
-    #[test]
-    fn parses_create_request() {
-        let body = json!({
-            "Driver": "bridge", "Scope": "", "IPAM": {"Driver": "default", "Options": {}, "Config": [{"Subnet": "10.9.0.0/24"}]},
-            "Internal": true, "Attachable": false, "Ingress": false, "ConfigOnly": false, "ConfigFrom": null,
-            "Options": {}, "Labels": {"a": "b"}, "Name": "n1",
-        });
-        let spec = spec_of(body).unwrap();
-        assert_eq!(
-            (spec.name.as_str(), spec.driver(), spec.internal),
-            ("n1", NetworkDriver::Bridge, true)
-        );
-        assert_eq!(spec.subnets, ["10.9.0.0/24"]);
-        assert_eq!(
-            spec_of(json!({"Driver": "weave"})).unwrap_err().message,
-            "the network driver \"weave\" is not supported by Shoal"
-        );
-    }
-
-    #[test]
-    fn ipam_config_round_trips() {
-        let full = json!({
-            "Subnet": "10.9.0.0/24", "IPRange": "10.9.0.128/25", "Gateway": "10.9.0.1",
-            "AuxiliaryAddresses": {"router": "10.9.0.2"},
-        });
-        let other = json!({"Subnet": "10.10.0.0/24"});
-        let spec = spec_of(json!({"Name": "a", "IPAM": {"Config": [full, other]}})).unwrap();
-        assert_eq!(config(&spec, &spec.subnets[0]), full);
-        assert_eq!(config(&spec, &spec.subnets[1]), other);
-        let v6 = spec_of(json!({"Name": "a", "EnableIPv4": false})).unwrap();
-        assert!(v6.without_ipv4 && v6.ipv6_names == Some(true));
-    }
-
-    #[test]
-    fn addresses_have_the_prefix_of_their_network() {
-        let network = json!({"IPAM": {"Config": [{"Subnet": "10.0.4.0/22"}, {"Subnet": "fd00::/64"}]}});
-        let given = v1::Addresses {
-            v4: Some(u32::from(std::net::Ipv4Addr::new(10, 0, 4, 2))),
-            v6: Some(std::net::Ipv6Addr::LOCALHOST.octets().to_vec()),
-        };
-        assert_eq!(addresses(Some(&given), &network), ["10.0.4.2/22", "::1/64"]);
-        let network = json!({"IPAM": {"Config": [{"Subnet": "10.0.4.0/22"}]}});
-        assert_eq!(addresses(Some(&given), &network), ["10.0.4.2/22"]);
-    }
 }

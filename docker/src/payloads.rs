@@ -9,13 +9,15 @@ use crate::{
     response::{HttpResponse, created, empty, json},
     shoald::request_id,
     stacks,
-    time::rfc3339,
 };
-use base64::{Engine as _, engine::general_purpose::STANDARD};
 use http::StatusCode;
 use serde_json::{Value, json};
-use shoal_api::v1::{self, PayloadKind};
-use shoal_core::registry::login_registry;
+use shoal_api::v1;
+use shoal_core::{
+    model::{Payload, PayloadKind},
+    registry::login_registry,
+};
+use shoal_docker_json::{Dialect, payload, with_stack_label};
 
 pub(crate) const CALLS: &[Call] = &[
     served!(
@@ -94,48 +96,49 @@ of_both_kinds! {
 
 async fn list(app: App, request: Request, kind: PayloadKind) -> Result<HttpResponse, ApiError> {
     let filters = request.filters(&["id", "label", "name", "names"])?;
-    let rpc = v1::ListPayloadsRequest { kind: kind.into() };
-    let mut payloads = app
+    let rpc = v1::ListPayloadsRequest {
+        kind: wire_kind(kind),
+    };
+    let mut listed = Vec::new();
+    for summary in app
         .shoald
         .payloads()
         .list_payloads(rpc)
         .await?
         .into_inner()
-        .payloads;
-    payloads.retain(|summary| {
-        let payload = summary.payload.clone().unwrap_or_default();
-        let spec = payload.spec.unwrap_or_default();
-        let labels = stacks::with_stack_label(spec.labels.into_iter().collect(), &summary.stack_name);
-        login_registry(&spec.name).is_none()
-            && filters.any("id", |id| payload.id.starts_with(id))
+        .payloads
+    {
+        let payload = Payload::try_from(summary.payload.unwrap_or_default())?;
+        let spec = &payload.spec;
+        if login_registry(&spec.name).is_none()
+            && filters.any("id", |id| payload.id.as_str().starts_with(id))
             && filters.any("name", |name| spec.name.starts_with(name))
             && filters.any("names", |name| spec.name == name)
-            && filters.labels(&labels)
-    });
-    Ok(json(
-        &payloads.iter().map(|summary| details(summary, None)).collect(),
+            && filters.labels(&with_stack_label(spec.labels.clone(), &summary.stack_name))
+        {
+            listed.push(payload::write(
+                &payload,
+                &summary.stack_name,
+                None,
+                Dialect::Engine,
+            ));
+        }
+    }
+    Ok(json(&listed.into()))
+}
+
+pub(crate) fn details(summary: v1::PayloadSummary, content: Option<&[u8]>) -> Result<Value, ApiError> {
+    let payload = summary.payload.unwrap_or_default().try_into()?;
+    Ok(payload::write(
+        &payload,
+        &summary.stack_name,
+        content,
+        Dialect::Engine,
     ))
 }
 
-pub(crate) fn details(summary: &v1::PayloadSummary, content: Option<&[u8]>) -> Value {
-    let payload = summary.payload.clone().unwrap_or_default();
-    let meta = payload.meta.unwrap_or_default();
-    let spec = payload.spec.unwrap_or_default();
-    let labels = stacks::with_stack_label(spec.labels.into_iter().collect(), &summary.stack_name);
-    let mut details = json!({
-        "ID": payload.id,
-        "Version": {"Index": meta.version},
-        "CreatedAt": rfc3339(meta.created_at),
-        "UpdatedAt": rfc3339(meta.updated_at),
-        "Spec": {"Name": spec.name, "Labels": labels},
-    });
-    if let Some(content) = content {
-        details["Spec"]["Data"] = STANDARD.encode(content).into();
-    }
-    if spec.template {
-        details["Spec"]["Templating"] = json!({"Name": "golang"});
-    }
-    details
+fn wire_kind(kind: PayloadKind) -> i32 {
+    v1::PayloadKind::from(kind).into()
 }
 
 async fn get_payload(
@@ -143,7 +146,7 @@ async fn get_payload(
     reference: String,
     kind: PayloadKind,
 ) -> Result<v1::GetPayloadResponse, ApiError> {
-    let kind = kind.into();
+    let kind = wire_kind(kind);
     let response = app
         .shoald
         .payloads()
@@ -154,47 +157,15 @@ async fn get_payload(
 
 async fn inspect(app: App, request: Request, kind: PayloadKind) -> Result<HttpResponse, ApiError> {
     let response = get_payload(&app, request.name(), kind).await?;
-    Ok(json(&details(
-        &response.payload.unwrap_or_default(),
-        response.content.as_deref(),
-    )))
-}
-
-/// A parsed secret or config from a request body.
-#[derive(Debug)]
-struct PayloadBody {
-    spec: v1::PayloadSpec,
-    content: Option<Vec<u8>>,
-}
-
-fn parse_body(mut fields: crate::fields::Fields, kind: PayloadKind) -> Result<PayloadBody, ApiError> {
-    let data: Option<String> = fields.take_optional("Data")?;
-    let content = data.map(|data| {
-        let content = STANDARD.decode(data);
-        content.map_err(|error| ApiError::bad_request(format!("Data: expected base64: {error}")))
-    });
-    let mut templating = fields.object("Templating")?;
-    let template = templating.has("Name");
-    templating.expect("Name", &["golang"])?;
-    let spec = v1::PayloadSpec {
-        kind: kind.into(),
-        name: fields.take("Name")?,
-        labels: fields.take("Labels")?,
-        template,
-    };
-    templating.finish()?;
-    fields.finish()?;
-    Ok(PayloadBody {
-        spec,
-        content: content.transpose()?,
-    })
+    let summary = response.payload.unwrap_or_default();
+    Ok(json(&details(summary, response.content.as_deref())?))
 }
 
 async fn create(app: App, request: Request, kind: PayloadKind) -> Result<HttpResponse, ApiError> {
-    let parsed = parse_body(request.fields().await?, kind)?;
+    let (spec, content) = payload::read_spec(request.fields().await?, kind)?;
     let rpc = v1::CreatePayloadRequest {
-        spec: Some(parsed.spec),
-        content: parsed.content.unwrap_or_default(),
+        spec: Some(spec.into()),
+        content: content.unwrap_or_default(),
         request_id: request_id(),
     };
     let response = app.shoald.payloads().create_payload(rpc).await?.into_inner();
@@ -207,7 +178,7 @@ async fn remove(app: App, request: Request, kind: PayloadKind) -> Result<HttpRes
         .payload
         .unwrap_or_default();
     let rpc = v1::RemovePayloadRequest {
-        kind: kind.into(),
+        kind: wire_kind(kind),
         reference: response.payload.unwrap_or_default().id,
         request_id: request_id(),
     };
@@ -219,51 +190,15 @@ async fn remove(app: App, request: Request, kind: PayloadKind) -> Result<HttpRes
 async fn update(app: App, request: Request, kind: PayloadKind) -> Result<HttpResponse, ApiError> {
     let reference = request.name();
     let version = request.number("version")?.unwrap_or(0);
-    let parsed = parse_body(request.fields().await?, kind)?;
+    let (spec, content) = payload::read_spec(request.fields().await?, kind)?;
     let rpc = v1::UpdatePayloadRequest {
-        kind: kind.into(),
+        kind: wire_kind(kind),
         reference,
         version,
-        labels: parsed.spec.labels,
-        content: parsed.content.filter(|content| !content.is_empty()),
+        labels: spec.labels,
+        content: content.filter(|content| !content.is_empty()),
         request_id: request_id(),
     };
     app.shoald.payloads().update_payload(rpc).await?;
     Ok(empty(StatusCode::OK))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::fields::Fields;
-
-    #[test]
-    fn data_is_base64() {
-        let read = |body: Value| parse_body(Fields::new("", body).unwrap(), PayloadKind::Secret);
-        let response = read(json!({"Name": "s1", "Labels": {}, "Data": "czNjcmV0Cg=="})).unwrap();
-        assert_eq!(response.content.as_deref(), Some(&b"s3cret\n"[..]));
-        assert!(!response.spec.template);
-        assert!(
-            read(json!({"Name": "s1", "Templating": {"Name": "golang"}}))
-                .unwrap()
-                .spec
-                .template
-        );
-        for (body, expect) in [
-            (json!({"Data": "?"}), "Data: expected base64"),
-            (
-                json!({"Driver": {"Name": "vault"}}),
-                "Driver is not supported by Shoal",
-            ),
-            (
-                json!({"Templating": {"Name": "other"}}),
-                "Templating.Name \"other\" is not",
-            ),
-        ] {
-            let error = read(body).unwrap_err();
-            assert!(error.message.starts_with(expect), "{error:?}");
-        }
-        let shown = details(&v1::PayloadSummary::default(), Some(b"s3cret\n"));
-        assert_eq!(shown["Spec"]["Data"], "czNjcmV0Cg==");
-    }
 }

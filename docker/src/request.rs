@@ -7,9 +7,8 @@ mod body;
 
 use crate::{
     API_VERSION, MIN_API_VERSION,
-    calls::{self, Call, Way},
+    calls::{self, Call, Handler},
     error::ApiError,
-    fields::Fields,
     filters::Filters,
     time,
 };
@@ -26,6 +25,7 @@ use http_body_util::{BodyExt, Limited};
 use hyper::{body::Incoming, upgrade::OnUpgrade};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
+use shoal_docker_json::Fields;
 use std::{collections::BTreeMap, io};
 
 /// Maximum size of a JSON body, four times the cluster's limit for one write.
@@ -80,7 +80,7 @@ fn reject_unknown_parameters(call: &Call, query: &BTreeMap<String, Vec<String>>)
     };
     match query.iter().find(is_unknown) {
         // An unsupported call reports its own reason.
-        Some((name, _)) if matches!(call.way, Way::Served { .. }) => {
+        Some((name, _)) if matches!(call.handler, Handler::Served { .. }) => {
             let (method, path) = (call.method, call.path);
             Err(ApiError::unsupported(format!(
                 "the parameter {name:?} of {method} {path}"
@@ -211,7 +211,7 @@ impl Request {
     }
 
     pub(crate) async fn fields(self) -> Result<Fields, ApiError> {
-        Fields::new("", self.json().await?)
+        Ok(Fields::new("", self.json().await?)?)
     }
 
     /// Streams the body in chunks of at most `max_bytes`.

@@ -4,13 +4,10 @@
 //! changed.
 
 mod merge;
-mod read;
-pub(crate) mod write;
 
 use crate::{
     calls::{App, Call, served},
     error::ApiError,
-    fields::Fields,
     images::transfer::login_for,
     logs, networks,
     request::Request,
@@ -19,16 +16,15 @@ use crate::{
     stacks,
 };
 use http::StatusCode;
-pub(crate) use read::{
-    container::{
-        environment, health as container_health, mount as container_mount, ulimit as container_ulimit,
-    },
-    parse_log_driver as container_log,
-};
 use serde_json::{Value, json};
 use shoal_api::v1;
-use shoal_core::model::{Mode, Service, ServiceSpec};
-pub(crate) use write::{health, port, template};
+use shoal_core::model::{Service, ServiceSpec};
+use shoal_docker_json::{
+    Dialect, Fields,
+    service::{self, update_config},
+    with_stack_label,
+};
+use std::collections::BTreeMap;
 
 pub(crate) const CALLS: &[Call] = &[
     served!("GET", "/services", ["filters", "status"], "lists services", list),
@@ -88,33 +84,33 @@ async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let filters = request.filters(&["id", "label", "mode", "name", "runtime"])?;
     let services = all(&app).await?;
     let matching = services.iter().filter(|(service, summary)| {
-        let labels = stacks::with_stack_label(service.spec.labels.clone(), &summary.stack_name);
+        let labels = with_stack_label(service.spec.labels.clone(), &summary.stack_name);
         filters.any("id", |id| service.id.as_str().starts_with(id))
             && filters.any("name", |name| service.spec.name.starts_with(name))
-            && filters.any("mode", |mode| mode == mode_name(service.spec.mode))
+            && filters.any("mode", |mode| mode == service.spec.mode.kind().name())
             && filters.any("runtime", |runtime| runtime == "container")
             && filters.labels(&labels)
     });
     let with_status = request.flag("status");
-    let details = |(service, summary): &(Service, v1::ServiceSummary)| {
-        let mut details = write::service(service, &summary.stack_name, false);
+    let entry = |(service, summary): &(Service, v1::ServiceSummary)| {
+        let mut details = details(service, &summary.stack_name, false);
         if with_status {
-            details["ServiceStatus"] = json!({
-                "RunningTasks": summary.running, "DesiredTasks": summary.desired, "CompletedTasks": summary.completed,
-            });
+            details["ServiceStatus"] =
+                service::write_status(summary.running, summary.desired, summary.completed);
         }
         details
     };
-    Ok(json(&matching.map(details).collect()))
+    Ok(json(&matching.map(entry).collect()))
 }
 
-fn mode_name(mode: Mode) -> &'static str {
-    match mode {
-        Mode::Replicated { .. } => "replicated",
-        Mode::Global => "global",
-        Mode::ReplicatedJob { .. } => "replicated-job",
-        Mode::GlobalJob => "global-job",
+/// Returns a service's JSON. Default update and rollback configs appear only `with_defaults`.
+pub(crate) fn details(service: &Service, stack: &str, with_defaults: bool) -> Value {
+    let mut details = service::write(service, stack, Dialect::Engine);
+    if with_defaults && !service.spec.mode.is_job() {
+        details["Spec"]["UpdateConfig"] = update_config::write(&service.spec.update);
+        details["Spec"]["RollbackConfig"] = update_config::write(&service.spec.rollback);
     }
+    details
 }
 
 async fn response(app: &App, reference: String) -> Result<(Service, v1::ServiceSummary), ApiError> {
@@ -130,11 +126,7 @@ async fn response(app: &App, reference: String) -> Result<(Service, v1::ServiceS
 async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let (service, summary) = response(&app, request.name()).await?;
     let with_defaults = request.flag("insertDefaults");
-    Ok(json(&write::service(
-        &service,
-        &summary.stack_name,
-        with_defaults,
-    )))
+    Ok(json(&details(&service, &summary.stack_name, with_defaults)))
 }
 
 async fn remove(app: App, request: Request) -> Result<HttpResponse, ApiError> {
@@ -148,17 +140,15 @@ async fn remove(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     Ok(empty(StatusCode::OK))
 }
 
-/// Lists network ids with their names. Clients send ids, but specs are more readable with names.
-async fn named_networks(app: &App) -> Result<Vec<read::NamedNetwork>, ApiError> {
-    let networks = networks::all(app).await?;
-    let named = networks
+/// Returns the names of the cluster's networks by ID.
+async fn network_names(app: &App) -> Result<BTreeMap<String, String>, ApiError> {
+    let networks = networks::all(app)
+        .await?
         .into_iter()
-        .filter_map(|summary| summary.network)
-        .map(|network| read::NamedNetwork {
-            id: network.id,
-            name: network.spec.unwrap_or_default().name,
-        });
-    Ok(named.collect())
+        .map(|summary| summary.network);
+    Ok(networks
+        .map(|network| (network.id.into(), network.spec.name))
+        .collect())
 }
 
 /// Stores the request's registry credentials in the cluster, for the nodes that pull the image.
@@ -175,8 +165,8 @@ async fn store_login(app: &App, login: Option<v1::RegistryLogin>) -> Result<(), 
 
 async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let login = request.login()?;
-    let networks = named_networks(&app).await?;
-    let mut spec = read::spec(request.fields().await?, &networks)?;
+    let networks = network_names(&app).await?;
+    let mut spec = service::spec::read(request.fields().await?, &networks)?;
     clear_digest(&mut spec);
     store_login(&app, login_for(login, &spec.task.container.image)).await?;
     let rpc = v1::CreateServiceRequest {
@@ -217,11 +207,11 @@ async fn update(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     }
     let login = request.login()?;
     let (service, summary) = response(&app, reference).await?;
-    let networks = named_networks(&app).await?;
-    let rpc = read::spec(request.fields().await?, &networks)?;
-    let shown = write::service(&service, &summary.stack_name, false)["Spec"].take();
-    let shown = read::spec(Fields::new("Spec", shown)?, &networks)?;
-    let mut spec = merge::apply_changes(&service.spec, &shown, &rpc)?;
+    let networks = network_names(&app).await?;
+    let requested = service::spec::read(request.fields().await?, &networks)?;
+    let shown = service::spec::write(&service, &summary.stack_name, Dialect::Engine);
+    let shown = service::spec::read(Fields::new("Spec", shown)?, &networks)?;
+    let mut spec = merge::apply_changes(&service.spec, &shown, &requested)?;
     let (old, new) = (&service.spec.task.container, &spec.task.container);
     if (&old.image, &old.image_digest) != (&new.image, &new.image_digest) {
         clear_digest(&mut spec);

@@ -32,7 +32,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 type InterceptorFn = fn(tonic::Request<()>) -> Result<tonic::Request<()>, Status>;
-type Through = InterceptedService<Channel, InterceptorFn>;
+type InterceptedChannel = InterceptedService<Channel, InterceptorFn>;
 
 /// Handle to `shoald`. Clones are cheap and share one connection, which is opened lazily and reopened when
 /// lost.
@@ -53,8 +53,8 @@ pub(crate) enum Route {
 
 macro_rules! clients {
     ($($name:ident: $client:ident),+ $(,)?) => {
-        $(pub(crate) fn $name(&self) -> $client<Through> {
-            $client::new(Through::new(self.channel.clone(), first_try)).max_decoding_message_size(MAX_MESSAGE_BYTES)
+        $(pub(crate) fn $name(&self) -> $client<InterceptedChannel> {
+            $client::new(InterceptedChannel::new(self.channel.clone(), first_try)).max_decoding_message_size(MAX_MESSAGE_BYTES)
         })+
     };
 }

@@ -5,21 +5,6 @@
 
 use crate::{calls::App, error::ApiError, shoald::request_id};
 use shoal_api::v1;
-use shoal_core::model::STACK_LABEL;
-use std::collections::BTreeMap;
-
-/// Adds the stack label, unless it is already set or `stack` is empty.
-pub(crate) fn with_stack_label(
-    mut labels: BTreeMap<String, String>,
-    stack: &str,
-) -> BTreeMap<String, String> {
-    if !stack.is_empty() {
-        labels
-            .entry(STACK_LABEL.to_owned())
-            .or_insert_with(|| stack.to_owned());
-    }
-    labels
-}
 
 /// Removes the named stack if it has no members left. Does nothing if `stack` is empty.
 pub(crate) async fn remove_if_empty(app: &App, stack: &str) -> Result<(), ApiError> {
@@ -53,28 +38,4 @@ pub(crate) async fn remove_if_empty(app: &App, stack: &str) -> Result<(), ApiErr
     };
     app.shoald.control().remove_stack(rpc).await?;
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn members_of_a_stack_have_its_label() {
-        let labels = |pairs: &[(&str, &str)]| -> BTreeMap<String, String> {
-            pairs
-                .iter()
-                .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
-                .collect()
-        };
-        let user_labels = labels(&[("a", "b")]);
-        assert_eq!(with_stack_label(user_labels.clone(), ""), user_labels);
-        assert_eq!(
-            with_stack_label(user_labels, "st"),
-            labels(&[("a", "b"), (STACK_LABEL, "st")])
-        );
-        // A label set by the user is kept.
-        let other = labels(&[(STACK_LABEL, "other")]);
-        assert_eq!(with_stack_label(other.clone(), "st"), other);
-    }
 }

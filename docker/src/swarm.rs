@@ -9,7 +9,6 @@ pub(crate) use settings::cluster;
 use crate::{
     calls::{App, Call, served},
     error::ApiError,
-    fields::Fields,
     implicit_cluster,
     request::Request,
     response::{HttpResponse, empty, json},
@@ -19,6 +18,7 @@ use http::StatusCode;
 use serde_json::json;
 use settings::apply_settings;
 use shoal_api::v1;
+use shoal_docker_json::{Fields, node::take_availability};
 
 pub(crate) const CALLS: &[Call] = &[
     served!(
@@ -92,7 +92,7 @@ async fn inspect(app: App, _: Request) -> Result<HttpResponse, ApiError> {
 }
 
 fn availability(fields: &mut Fields) -> Result<i32, ApiError> {
-    crate::nodes::parse_availability(&fields.take::<String>("Availability")?)
+    Ok(v1::Availability::from(take_availability(fields)?).into())
 }
 
 async fn init(app: App, request: Request) -> Result<HttpResponse, ApiError> {

@@ -6,15 +6,20 @@ use crate::{
     calls::{App, Call, served},
     error::ApiError,
     filters::Filters,
-    logs, networks,
+    logs,
+    networks::{self, NetworkSummary},
     request::Request,
     response::{HttpResponse, json},
-    services, stacks,
-    time::rfc3339,
+    services,
 };
 use serde_json::{Value, json};
-use shoal_api::v1::{self, DesiredState, slot::Slot};
-use shoal_core::model::{Service, TaskSpec, TaskState};
+use shoal_api::v1;
+use shoal_core::model::{PublishedPort, Service, Slot, Task, TaskSpec};
+use shoal_docker_json::{
+    Dialect,
+    task::{self, TaskContext},
+    with_stack_label,
+};
 use std::collections::BTreeMap;
 
 pub(crate) const CALLS: &[Call] = &[
@@ -29,21 +34,73 @@ pub(crate) const CALLS: &[Call] = &[
     ),
 ];
 
-/// Returns the name that Swarm gives a task's container.
-pub(crate) fn name(summary: &v1::TaskSummary) -> String {
-    let task = summary.task.clone().unwrap_or_default();
-    match task.slot.and_then(|slot| slot.slot) {
-        Some(Slot::Replica(number)) => format!("{}.{number}.{}", summary.service_name, task.id),
-        Some(Slot::Node(node)) => format!("{}.{node}.{}", summary.service_name, task.id),
-        None => task.id,
+/// A task with the data of its service and node that the managers send along.
+#[derive(Clone, Debug)]
+pub(crate) struct TaskSummary {
+    pub(crate) task: Task,
+    pub(crate) service_name: String,
+    node_name: String,
+    image: String,
+    ports: Vec<PublishedPort>,
+    is_job: bool,
+}
+
+impl TryFrom<v1::TaskSummary> for TaskSummary {
+    type Error = ApiError;
+
+    fn try_from(summary: v1::TaskSummary) -> Result<Self, ApiError> {
+        Ok(Self {
+            task: summary.task.unwrap_or_default().try_into()?,
+            service_name: summary.service_name,
+            node_name: summary.node_name,
+            image: summary.image,
+            ports: summary
+                .ports
+                .into_iter()
+                .map(TryInto::try_into)
+                .collect::<Result<_, _>>()?,
+            is_job: summary.job,
+        })
     }
 }
 
-pub(crate) async fn all(app: &App, rpc: v1::ListTasksRequest) -> Result<Vec<v1::TaskSummary>, ApiError> {
+impl TaskSummary {
+    /// Returns the name that Swarm gives the task's container.
+    pub(crate) fn container_name(&self) -> String {
+        match &self.task.slot {
+            Slot::Replica(number) => format!("{}.{number}.{}", self.service_name, self.task.id),
+            Slot::Node(node) => format!("{}.{node}.{}", self.service_name, self.task.id),
+        }
+    }
+
+    /// Returns the task's JSON. `spec` is the task's own, or its service's current one.
+    pub(crate) fn details(&self, spec: Option<&TaskSpec>, networks: &[NetworkSummary]) -> Value {
+        let networks = networks
+            .iter()
+            .map(|summary| (&summary.network, summary.stack.as_str()));
+        let context = TaskContext {
+            spec,
+            payloads: &[],
+            image: &self.image,
+            ports: &self.ports,
+            is_job: self.is_job,
+            networks: &networks.collect::<Vec<_>>(),
+        };
+        task::write(&self.task, &context, Dialect::Engine)
+    }
+
+    fn desired_state(&self) -> &'static str {
+        task::desired_state(&self.task, self.is_job, Dialect::Engine)
+    }
+}
+
+pub(crate) async fn all(app: &App, rpc: v1::ListTasksRequest) -> Result<Vec<TaskSummary>, ApiError> {
     let mut batches = app.shoald.control().list_tasks(rpc).await?.into_inner();
     let mut tasks = Vec::new();
     while let Some(batch) = batches.message().await? {
-        tasks.extend(batch.tasks);
+        for summary in batch.tasks {
+            tasks.push(summary.try_into()?);
+        }
     }
     Ok(tasks)
 }
@@ -63,7 +120,7 @@ async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let services: BTreeMap<String, Owner> = services
         .into_iter()
         .map(|(service, summary)| {
-            let labels = stacks::with_stack_label(service.spec.labels.clone(), &summary.stack_name);
+            let labels = with_stack_label(service.spec.labels.clone(), &summary.stack_name);
             (service.id.to_string(), Owner { service, labels })
         })
         .collect();
@@ -94,9 +151,9 @@ async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let mut tasks = Vec::new();
     for summary in all(&app, rpc).await? {
         // Tasks of standalone containers have no listed service and are hidden.
-        let owner = summary.task.as_ref().and_then(|task| services.get(&task.service));
+        let owner = services.get(summary.task.service.as_str());
         if let Some(owner) = owner.filter(|owner| filter.matches(&summary, owner)) {
-            tasks.push(details(&summary, Some(&owner.service.spec.task), &networks));
+            tasks.push(summary.details(Some(&owner.service.spec.task), &networks));
         }
     }
     Ok(json(&tasks.into()))
@@ -116,9 +173,9 @@ struct TaskFilter {
 }
 
 impl TaskFilter {
-    fn matches(&self, summary: &v1::TaskSummary, owner: &Owner) -> bool {
-        let task = summary.task.clone().unwrap_or_default();
-        let node = task.node.unwrap_or_default();
+    fn matches(&self, summary: &TaskSummary, owner: &Owner) -> bool {
+        let task = &summary.task;
+        let node = task.node.as_ref().map_or("", |node| node.as_str());
         let filters = &self.filters;
         let is_node = |value: &str| {
             node.starts_with(value)
@@ -126,14 +183,14 @@ impl TaskFilter {
                 || value == "self" && node == self.local_node
         };
         (!self.up_to_date || owner.service.revision == task.revision)
-            && filters.any("id", |id| task.id.starts_with(id))
+            && filters.any("id", |id| task.id.as_str().starts_with(id))
             && filters.any("name", |part| {
-                name(summary).starts_with(part) || summary.service_name == part
+                summary.container_name().starts_with(part) || summary.service_name == part
             })
-            && filters.any("desired-state", |state| state == desired_state(summary))
+            && filters.any("desired-state", |state| state == summary.desired_state())
             && filters.any("node", is_node)
             && filters.any("service", |value| {
-                task.service.starts_with(value) || summary.service_name == value
+                task.service.as_str().starts_with(value) || summary.service_name == value
             })
             && filters.any("runtime", |runtime| runtime == "container")
             && filters.labels(&owner.labels)
@@ -154,110 +211,8 @@ async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
         .map(TaskSpec::try_from)
         .transpose()?;
     let networks = networks::all(&app).await?;
-    Ok(json(&details(
-        &response.task.unwrap_or_default(),
-        spec.as_ref(),
-        &networks,
-    )))
-}
-
-/// Returns the desired state, which is `complete` for a job's task.
-fn desired_state(summary: &v1::TaskSummary) -> &'static str {
-    let task = summary.task.clone().unwrap_or_default();
-    match task.desired() {
-        DesiredState::Running if summary.job => "complete",
-        DesiredState::Running | DesiredState::Unspecified => "running",
-        DesiredState::Ready => "ready",
-        DesiredState::Shutdown => "shutdown",
-        DesiredState::Remove => "remove",
-    }
-}
-
-/// Renders a task. `spec` is the task's own, or its service's current one.
-pub(crate) fn details(
-    summary: &v1::TaskSummary,
-    spec: Option<&TaskSpec>,
-    networks: &[v1::NetworkSummary],
-) -> Value {
-    let task = summary.task.clone().unwrap_or_default();
-    let meta = task.meta.unwrap_or_default();
-    let mut template = spec.map_or_else(
-        || json!({"ContainerSpec": {}}),
-        |spec| services::template(spec, &[], &[]),
-    );
-    template["ContainerSpec"]["Image"] = summary.image.clone().into();
-    let attachments = task.attachments.iter().filter_map(|attachment| {
-        let is_match = |network: &&v1::NetworkSummary| {
-            network
-                .network
-                .as_ref()
-                .is_some_and(|network| network.id == attachment.network)
-        };
-        Some(self::attachment(attachment, networks.iter().find(is_match)?))
-    });
-    let mut details = json!({
-        "ID": task.id,
-        "Version": {"Index": meta.version},
-        "CreatedAt": rfc3339(meta.created_at),
-        "UpdatedAt": rfc3339(meta.updated_at),
-        "Labels": {},
-        "Spec": template,
-        "ServiceID": task.service,
-        "NodeID": task.node.clone().unwrap_or_default(),
-        "Status": status(&task.status.clone().unwrap_or_default(), summary),
-        "DesiredState": desired_state(summary),
-        "NetworksAttachments": attachments.collect::<Vec<_>>(),
-        "Volumes": null,
-    });
-    if let Some(Slot::Replica(number)) = task.slot.and_then(|slot| slot.slot) {
-        details["Slot"] = number.into();
-    }
-    details
-}
-
-fn status(status: &v1::TaskStatus, summary: &v1::TaskSummary) -> Value {
-    let state = TaskState::try_from(status.state());
-    let mut rendered = json!({
-        "Timestamp": rfc3339(status.wall),
-        "State": state.map_or("new", TaskState::name),
-        "Message": status.message,
-        "PortStatus": {"Ports": summary.ports.iter().filter(|port| port.mode() == v1::PortMode::Host).map(services::port).collect::<Vec<_>>()},
-    });
-    if let Some(error) = &status.error {
-        rendered["Err"] = error.clone().into();
-    }
-    if let Some(container) = &status.container {
-        rendered["ContainerStatus"] = json!({
-            "ContainerID": container, "PID": status.pid.unwrap_or(0), "ExitCode": status.exit_code.unwrap_or(0),
-        });
-    }
-    rendered
-}
-
-fn attachment(attachment: &v1::Attachment, network: &v1::NetworkSummary) -> Value {
-    let rendered = networks::details(network);
-    let meta = network
-        .network
-        .clone()
-        .unwrap_or_default()
-        .meta
-        .unwrap_or_default();
-    let driver = json!({"Name": rendered["Driver"]});
-    json!({
-        "Network": {
-            "ID": rendered["Id"],
-            "Version": {"Index": meta.version},
-            "CreatedAt": rfc3339(meta.created_at),
-            "UpdatedAt": rfc3339(meta.updated_at),
-            "Spec": {
-                "Name": rendered["Name"], "Labels": rendered["Labels"], "DriverConfiguration": driver,
-                "Attachable": rendered["Attachable"], "Ingress": rendered["Ingress"], "Scope": rendered["Scope"],
-            },
-            "DriverState": driver,
-            "IPAMOptions": {"Driver": {"Name": "default"}, "Configs": rendered["IPAM"]["Config"]},
-        },
-        "Addresses": networks::addresses(attachment.addresses.as_ref(), &rendered),
-    })
+    let summary = TaskSummary::try_from(response.task.unwrap_or_default())?;
+    Ok(json(&summary.details(spec.as_ref(), &networks)))
 }
 
 #[cfg(test)]
@@ -268,11 +223,10 @@ mod tests {
     fn task_has_fields_for_service_ps() {
         let summary = v1::TaskSummary {
             task: Some(v1::Task {
-                id: "t".to_owned(),
-                slot: Some(v1::Slot {
-                    slot: Some(Slot::Replica(2)),
-                }),
-                desired: DesiredState::Running.into(),
+                id: "t".repeat(25),
+                service: "s".repeat(25),
+                slot: Some(Slot::Replica(2).into()),
+                desired: v1::DesiredState::Running.into(),
                 status: Some(v1::TaskStatus {
                     state: v1::TaskState::Running.into(),
                     container: Some("c".to_owned()),
@@ -284,7 +238,8 @@ mod tests {
             image: "app:1".to_owned(),
             ..v1::TaskSummary::default()
         };
-        let task = details(&summary, Some(&TaskSpec::default()), &[]);
+        let summary = TaskSummary::try_from(summary).unwrap();
+        let task = summary.details(Some(&TaskSpec::default()), &[]);
         assert_eq!(task["Spec"]["ContainerSpec"]["Image"], "app:1");
         assert_eq!(
             (&task["Slot"], &task["DesiredState"]),
@@ -292,8 +247,11 @@ mod tests {
         );
         assert_eq!(task["Status"]["State"], "running");
         assert_eq!(task["Status"]["ContainerStatus"]["ContainerID"], "c");
-        assert_eq!(name(&summary), "web.2.t");
-        let job = v1::TaskSummary { job: true, ..summary };
-        assert_eq!(desired_state(&job), "complete");
+        assert_eq!(summary.container_name(), format!("web.2.{}", summary.task.id));
+        let job = TaskSummary {
+            is_job: true,
+            ..summary
+        };
+        assert_eq!(job.desired_state(), "complete");
     }
 }

@@ -4,18 +4,14 @@
 
 use crate::error::ApiError;
 use jiff::Timestamp;
-
-/// Go's zero time, which clients treat as "never".
-pub(crate) const NEVER: &str = "0001-01-01T00:00:00Z";
+use shoal_core::model::WallTime;
+use shoal_docker_json::Dialect;
 
 const SECOND: i64 = 1_000_000_000;
 
-/// Formats Unix nanoseconds as RFC 3339, and 0 as `NEVER`.
+/// Formats Unix nanoseconds as RFC 3339, and 0 as Go's zero time.
 pub(crate) fn rfc3339(nanoseconds: i64) -> String {
-    match Timestamp::from_nanosecond(nanoseconds.into()) {
-        Ok(time) if nanoseconds != 0 => time.to_string(),
-        _ => NEVER.to_owned(),
-    }
+    Dialect::Engine.time(WallTime(nanoseconds))
 }
 
 /// Converts Unix nanoseconds to whole seconds.
@@ -115,7 +111,7 @@ mod tests {
 
     #[test]
     fn zero_is_never() {
-        assert_eq!(rfc3339(0), NEVER);
+        assert_eq!(rfc3339(0), shoal_docker_json::NEVER);
         assert_eq!(rfc3339(SECOND), "1970-01-01T00:00:01Z");
     }
 }

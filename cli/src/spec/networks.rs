@@ -99,7 +99,7 @@ fn parse_mode(name: &str) -> Option<NetworkMode> {
     }
 }
 
-pub(crate) fn mode_name(mode: NetworkMode) -> Option<&'static str> {
+fn mode_name(mode: NetworkMode) -> Option<&'static str> {
     match mode {
         NetworkMode::Networks | NetworkMode::Service => None,
         NetworkMode::Host => Some("host"),

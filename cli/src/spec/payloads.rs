@@ -129,19 +129,10 @@ fn parse_payload(kind: PayloadKind, text: &str) -> Result<PayloadUse, String> {
     Ok(used)
 }
 
-/// Returns the target as Docker's API shows it: just the file name if it is in the default directory.
-pub(crate) fn file_name(used: &PayloadUse) -> &str {
-    let root = match used.kind {
-        PayloadKind::Secret => SECRETS_DIR,
-        PayloadKind::Config => "/",
-    };
-    let below = used.target.strip_prefix(root);
-    below.filter(|name| !name.contains('/')).unwrap_or(&used.target)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use shoal_docker_json::container::payload_reference::file_name;
 
     #[test]
     fn parses_long_and_short_forms() {

@@ -9,10 +9,10 @@ use crate::{
     output::{Column, Listing},
     units::rfc3339,
 };
-use ipnet::IpNet;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use shoal_api::v1::NetworkService;
-use shoal_core::model::{Addresses, Attachment, Network, NetworkDriver, NetworkSpec};
+use shoal_core::model::{Addresses, Attachment, Network};
+use shoal_docker_json::{Dialect, network};
 
 /// A network with its owner and usage counts.
 #[derive(Clone, Debug)]
@@ -88,8 +88,8 @@ pub(crate) fn listing(networks: &[Summary], no_trunc: bool) -> Listing {
         listing.push(vec![
             short_id(network.id.as_str(), no_trunc).into(),
             spec.name.as_str().into(),
-            driver_name(spec.driver).into(),
-            scope_name(spec.driver).into(),
+            spec.driver.name().into(),
+            network::scope(spec.driver, Dialect::Shoal).into(),
             network.status.v4.is_some().into(),
             network.status.v6.is_some().into(),
             subnets(network).join(", ").into(),
@@ -107,79 +107,16 @@ pub(crate) fn listing(networks: &[Summary], no_trunc: bool) -> Listing {
     listing
 }
 
-pub(crate) fn driver_name(driver: NetworkDriver) -> &'static str {
-    match driver {
-        NetworkDriver::Overlay => "overlay",
-        NetworkDriver::Bridge => "bridge",
-        NetworkDriver::Macvlan => "macvlan",
-        NetworkDriver::Ipvlan => "ipvlan",
-    }
-}
-
-pub(crate) fn scope_name(driver: NetworkDriver) -> &'static str {
-    match driver {
-        NetworkDriver::Overlay | NetworkDriver::Macvlan | NetworkDriver::Ipvlan => "cluster",
-        NetworkDriver::Bridge => "local",
-    }
-}
-
 /// Returns the allocated subnets, IPv4 first.
 pub(crate) fn subnets(network: &Network) -> Vec<String> {
     network.status.ranges().map(|subnet| subnet.to_string()).collect()
 }
 
 pub(crate) fn json(summary: &Summary, members: &[Member]) -> Value {
-    let network = &summary.network;
-    let spec = &network.spec;
-    let config: Vec<_> = network
-        .status
-        .ranges()
-        .map(|subnet| range_json(spec, subnet))
-        .collect();
-    json!({
-        "Name": spec.name,
-        "Id": network.id.as_str(),
-        "Created": rfc3339(network.meta.created_at),
-        "Scope": scope_name(spec.driver),
-        "Driver": driver_name(spec.driver),
-        "EnableIPv4": network.status.v4.is_some(),
-        "EnableIPv6": network.status.v6.is_some(),
-        "IPAM": {"Driver": "default", "Config": config},
-        "Internal": spec.internal,
-        "Attachable": spec.attachable,
-        "Ingress": spec.ingress,
-        "Encrypted": spec.is_encrypted(),
-        "Options": spec.options,
-        "NodeOptions": spec.node_options,
-        "ConfigOnly": spec.config_only,
-        "ConfigFrom": {"Network": spec.config_from.as_deref().unwrap_or_default()},
-        "Labels": spec.labels,
-        "Services": members.iter().map(member_json).collect::<Map<_, _>>(),
-        "Tasks": summary.tasks,
-        "Stack": (!summary.stack.is_empty()).then_some(&summary.stack),
-    })
-}
-
-/// Returns a subnet with its user-specified IPAM settings.
-fn range_json(spec: &NetworkSpec, subnet: IpNet) -> Value {
-    let mut value = json!({ "Subnet": subnet.to_string() });
-    if let Some(range) = spec.ip_ranges.iter().find(|range| subnet.contains(*range)) {
-        value["IPRange"] = range.to_string().into();
-    }
-    if let Some(gateway) = spec.gateways.iter().find(|gateway| subnet.contains(*gateway)) {
-        value["Gateway"] = gateway.to_string().into();
-    }
-    let aux = spec
-        .aux_addresses
-        .iter()
-        .filter(|(address, _)| subnet.contains(*address));
-    let aux: Map<String, Value> = aux
-        .map(|(address, name)| (name.clone(), address.to_string().into()))
-        .collect();
-    if !aux.is_empty() {
-        value["AuxiliaryAddresses"] = aux.into();
-    }
-    value
+    let mut object = network::write(&summary.network, &summary.stack, Dialect::Shoal);
+    object["Services"] = members.iter().map(member_json).collect();
+    object["Tasks"] = summary.tasks.into();
+    object
 }
 
 fn member_json(member: &Member) -> (String, Value) {

@@ -2,15 +2,16 @@
 //!
 //! The output combines the managers' view of the node with the node's own description.
 
-use super::{format_labels, meta_json, omit_empty};
+use super::{capitalize, format_labels};
 use crate::{
     output::{Column, Listing},
     units::{ago, human_size, rfc3339},
 };
 use serde_json::{Value, json};
-use shoal_core::model::{
-    Availability, GenericAmount, GenericResources, Node, NodeEncryption, NodeState, PathFault, Resources,
-    Role, WallTime,
+use shoal_core::model::{GenericAmount, GenericResources, Node, NodeState, PathFault, Resources, WallTime};
+use shoal_docker_json::{
+    Dialect,
+    node::{self, Reachability, wireguard_name},
 };
 use std::collections::BTreeMap;
 
@@ -29,32 +30,10 @@ pub(crate) struct Summary {
     pub(crate) reachability: Reachability,
 }
 
-/// Whether the leader can reach a manager.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reachability {
-    Reachable,
-    Unreachable,
-    /// It is catching up on the log and is not a voter yet.
-    Joining,
-    /// There is no leader to report it.
-    Unknown,
-}
-
 impl Summary {
     pub(crate) fn hostname(&self) -> &str {
         let description = self.node.description.as_ref();
         description.map_or(self.node.id.as_str(), |description| &description.hostname)
-    }
-}
-
-impl Reachability {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Reachable => "Reachable",
-            Self::Unreachable => "Unreachable",
-            Self::Joining => "Joining",
-            Self::Unknown => "Unknown",
-        }
     }
 }
 
@@ -86,8 +65,8 @@ pub(crate) fn listing(nodes: &[Summary], is_shown: impl Fn(&Summary) -> bool) ->
             node.id.as_str().into(),
             format!("{}{mark}", node.id).into(),
             description.map_or("", |description| &description.hostname).into(),
-            state_name(node.status.state).into(),
-            availability_name(node.spec.availability).into(),
+            capitalize(node.status.state.name()).into(),
+            capitalize(node.spec.availability.name()).into(),
             manager_status(summary).into(),
             description
                 .map_or("", |description| &description.engine_version)
@@ -137,43 +116,11 @@ fn format_path_faults(node: &Node, nodes: &[Summary]) -> String {
     faults.collect::<Vec<_>>().join("; ")
 }
 
-pub(crate) fn state_name(state: NodeState) -> &'static str {
-    match state {
-        NodeState::Unknown => "Unknown",
-        NodeState::Ready => "Ready",
-        NodeState::Down => "Down",
-    }
-}
-
-fn availability_name(availability: Availability) -> &'static str {
-    match availability {
-        Availability::Active => "Active",
-        Availability::Pause => "Pause",
-        Availability::Drain => "Drain",
-    }
-}
-
-fn manager_status(summary: &Summary) -> &'static str {
+fn manager_status(summary: &Summary) -> String {
     match (&summary.node.manager, summary.leader) {
-        (_, true) => "Leader",
-        (Some(_), false) => summary.reachability.name(),
-        (None, false) => "",
-    }
-}
-
-fn role_name(role: Role) -> &'static str {
-    match role {
-        Role::Worker => "worker",
-        Role::Manager => "manager",
-    }
-}
-
-/// Returns which WireGuard implementation a node uses.
-fn wireguard(encryption: NodeEncryption) -> &'static str {
-    if encryption.userspace {
-        "shoal-net"
-    } else {
-        "kernel"
+        (_, true) => "Leader".to_owned(),
+        (Some(_), false) => capitalize(summary.reachability.name()),
+        (None, false) => String::new(),
     }
 }
 
@@ -186,77 +133,21 @@ pub(super) fn format_generic(generic: &GenericResources) -> String {
     texts.collect::<Vec<_>>().join(" ")
 }
 
-/// Returns generic resources as in Docker's API: one entry per count, and one per name.
-pub(super) fn generic_json(generic: &GenericResources) -> Value {
-    let entries = generic.iter().flat_map(|(kind, amount)| match amount {
-        GenericAmount::Count(count) => vec![json!({"DiscreteResourceSpec": {"Kind": kind, "Value": count}})],
-        GenericAmount::Names(names) => names
-            .iter()
-            .map(|name| json!({"NamedResourceSpec": {"Kind": kind, "Value": name}}))
-            .collect(),
-    });
-    entries.collect()
-}
-
 pub(crate) fn json(summary: &Summary) -> Value {
-    let node = &summary.node;
-    let mut object = meta_json(node.id.as_str(), &node.meta);
-    let mut put = |key: &str, value: Value| object.insert(key.to_owned(), value);
-    put(
-        "Spec",
-        json!({
-            "Labels": node.spec.labels,
-            "Role": role_name(node.spec.role),
-            "Availability": availability_name(node.spec.availability).to_lowercase(),
-        }),
+    let mut object = node::write(
+        &summary.node,
+        summary.leader,
+        summary.reachability,
+        Dialect::Shoal,
     );
-    let handshakes = summary.handshakes.iter();
-    let handshakes: BTreeMap<_, _> = handshakes.map(|(node, at)| (node, rfc3339(*at))).collect();
-    let description = node.description.as_ref().map(|description| {
-        let routes: Vec<_> = description.routes.iter().map(ToString::to_string).collect();
-        let problems = description.problems.iter();
-        let problems = problems.map(|problem| json!({"What": problem.what, "Remedy": problem.remedy}));
-        json!({
-            "Hostname": description.hostname,
-            "Platform": {"Architecture": description.platform.arch, "OS": description.platform.os},
-            "Resources": {
-                "NanoCPUs": description.resources.cpu.0,
-                "MemoryBytes": description.resources.memory.0,
-            },
-            "Engine": {"EngineVersion": description.engine_version, "Labels": description.engine_labels},
-            "GenericResources": generic_json(&description.generic),
-            "Devices": description.devices,
-            "Routes": routes,
-            "Problems": problems.collect::<Vec<_>>(),
-            "Volumes": description.volumes,
-            "HostPaths": description.host_paths,
-            "Encryption": description.encryption.map(|encryption| json!({
-                "PublicKey": encryption.key.to_string(),
-                "WireGuard": wireguard(encryption),
-                "Handshakes": handshakes,
-            })),
-        })
-    });
-    put("Description", json!(description));
-    put(
-        "Status",
-        omit_empty(json!({
-            "State": state_name(node.status.state).to_lowercase(),
-            "Message": node.status.message,
-            "Addr": node.description.as_ref().map(|description| description.address.clone()),
-        })),
-    );
-    let manager = node.manager.as_ref();
-    let manager = manager.map(
-        |manager| json!({"Leader": summary.leader, "Reachability": summary.reachability.name().to_lowercase(), "Addr": manager.address}),
-    );
-    put("ManagerStatus", json!(manager));
-    put(
-        "Reserved",
-        json!({"NanoCPUs": summary.reserved.cpu.0, "MemoryBytes": summary.reserved.memory.0}),
-    );
-    put("RunningTasks", json!(summary.running_tasks));
-    Value::Object(object)
+    if let Some(Value::Object(encryption)) = object.pointer_mut("/Description/Encryption") {
+        let handshakes = summary.handshakes.iter().map(|(node, at)| (node, rfc3339(*at)));
+        encryption.insert("Handshakes".to_owned(), handshakes.collect());
+    }
+    object["Reserved"] =
+        json!({"NanoCPUs": summary.reserved.cpu.0, "MemoryBytes": summary.reserved.memory.0});
+    object["RunningTasks"] = summary.running_tasks.into();
+    object
 }
 
 /// Returns the output of `inspect --pretty`.
@@ -265,21 +156,18 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
     let mut lines = vec![("ID", node.id.to_string())];
     let mut add = |name, value: String| lines.push((name, value));
     add("Labels", format_labels(&node.spec.labels));
-    add("Role", role_name(node.spec.role).to_owned());
-    add(
-        "Availability",
-        availability_name(node.spec.availability).to_owned(),
-    );
+    add("Role", node.spec.role.name().to_owned());
+    add("Availability", capitalize(node.spec.availability.name()));
     add(
         "State",
         format!(
             "{} since {}",
-            state_name(node.status.state),
+            capitalize(node.status.state.name()),
             ago(node.status.since, now)
         ),
     );
     add("Message", node.status.message.clone());
-    add("Manager", manager_status(summary).to_owned());
+    add("Manager", manager_status(summary));
     if let Some(description) = &node.description {
         add("Hostname", description.hostname.clone());
         add(
@@ -287,7 +175,11 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
             format!("{}/{}", description.platform.os, description.platform.arch),
         );
         if let Some(encryption) = description.encryption {
-            let text = format!("WireGuard of {}, key {}", wireguard(encryption), encryption.key);
+            let text = format!(
+                "WireGuard of {}, key {}",
+                wireguard_name(encryption),
+                encryption.key
+            );
             add("Encryption", text);
             for (node, at) in &summary.handshakes {
                 add("Last handshake", format!("{node}, {}", ago(*at, now)));

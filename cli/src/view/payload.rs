@@ -2,17 +2,17 @@
 //!
 //! Columns and keys are Docker's. A secret's content is never included: the managers do not send it.
 
-use super::{format_labels, meta_json, omit_empty};
+use super::format_labels;
 use crate::{
     output::{Column, Listing},
     units::ago,
 };
-use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 use shoal_core::{
     model::{Payload, PayloadKind, WallTime},
     registry::login_registry,
 };
+use shoal_docker_json::{Dialect, payload};
 
 /// A secret or config with its users and its stack.
 #[derive(Clone, Debug)]
@@ -85,24 +85,11 @@ pub(crate) fn listing(kind: PayloadKind, payloads: &[Summary], now: WallTime) ->
     listing
 }
 
-/// Returns the payload as JSON. `Revision` counts content versions; `Version` is the object version, as in
-/// Docker.
 pub(crate) fn json(summary: &Summary) -> Value {
-    let payload = &summary.payload;
-    let mut object = meta_json(payload.id.as_str(), &payload.meta);
-    let templating = payload.spec.template.then(|| json!({"Name": "golang"}));
-    let mut spec = omit_empty(json!({
-        "Name": payload.spec.name,
-        "Data": summary.content.as_ref().map(|content| STANDARD.encode(content)),
-        "Templating": templating,
-    }));
-    spec["Labels"] = json!(payload.spec.labels);
-    object.insert("Spec".to_owned(), spec);
-    object.insert("Revision".to_owned(), json!(payload.version));
-    object.insert("Services".to_owned(), json!(summary.services));
-    let stack = (!summary.stack.is_empty()).then_some(&summary.stack);
-    object.insert("Stack".to_owned(), json!(stack));
-    Value::Object(object)
+    let content = summary.content.as_deref();
+    let mut object = payload::write(&summary.payload, &summary.stack, content, Dialect::Shoal);
+    object["Services"] = json!(summary.services);
+    object
 }
 
 pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {

@@ -2,22 +2,17 @@
 //!
 //! Task counts come from the manager, from one consistent view of its store.
 
-use super::{
-    format_labels, meta_json,
-    network::addresses,
-    short_id,
-    spec::{endpoint_mode_name, endpoint_spec_json, port_json, spec_json},
-};
+use super::{format_labels, network::addresses, short_id};
 use crate::{
     output::{Column, Listing},
     spec::{describe_networks, format_ports},
-    units::{ago, human_size, rfc3339},
+    units::{ago, human_size},
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 use shoal_core::model::{
-    ContainerSpec, Hook, IpcMode, Mode, PayloadKind, PublishedPort, Service, TaskSpec, UpdateState,
-    UpdateStatus, WallTime,
+    ContainerSpec, Hook, IpcMode, Mode, PayloadKind, PublishedPort, Service, TaskSpec, WallTime,
 };
+use shoal_docker_json::{Dialect, service};
 
 /// A service with its task counts.
 #[derive(Clone, Debug)]
@@ -97,69 +92,9 @@ fn replicas(summary: &Summary) -> String {
 }
 
 pub(crate) fn json(summary: &Summary) -> Value {
-    let service = &summary.service;
-    let mut object = meta_json(service.id.as_str(), &service.meta);
-    object.insert("Spec".to_owned(), spec_json(&service.spec, &service.payloads));
-    object.insert("Endpoint".to_owned(), endpoint_json(service));
-    object.insert("Revision".to_owned(), json!(service.revision));
-    object.insert(
-        "ServiceStatus".to_owned(),
-        json!({
-            "RunningTasks": summary.running,
-            "DesiredTasks": summary.desired,
-            "CompletedTasks": summary.completed,
-        }),
-    );
-    if service.spec.mode.is_job() {
-        // Each revision is one run, counted from 0 as in Docker. Only a new run updates a job's service.
-        let run = json!({
-            "JobIteration": {"Index": service.revision.saturating_sub(1)},
-            "LastExecution": rfc3339(service.meta.updated_at),
-        });
-        object.insert("JobStatus".to_owned(), run);
-    }
-    let stack = (!summary.stack.is_empty()).then_some(&summary.stack);
-    object.insert("Stack".to_owned(), json!(stack));
-    let update = service.update.as_ref().map(|update| {
-        let mut status = json!({
-            "State": update_state(update),
-            "StartedAt": rfc3339(update.started_at),
-            "Message": update.message,
-        });
-        if let Some(finished) = update.finished_at {
-            status["CompletedAt"] = json!(rfc3339(finished));
-        }
-        status
-    });
-    object.insert("UpdateStatus".to_owned(), json!(update));
-    Value::Object(object)
-}
-
-/// Returns the service's allocated ports and VIPs.
-fn endpoint_json(service: &Service) -> Value {
-    let endpoint = &service.endpoint;
-    let ports: Vec<_> = endpoint.ports.iter().map(port_json).collect();
-    let vips = endpoint.vips.iter().flat_map(|vip| {
-        let entry =
-            |address: std::net::IpAddr| json!({"NetworkID": vip.network.as_str(), "Addr": address.to_string()});
-        vip.addresses.iter().map(entry)
-    });
-    json!({
-        "Spec": endpoint_spec_json(&service.spec),
-        "Ports": ports,
-        "VirtualIPs": vips.collect::<Vec<_>>(),
-    })
-}
-
-pub(crate) fn update_state(update: &UpdateStatus) -> &'static str {
-    match update.state {
-        UpdateState::Updating => "updating",
-        UpdateState::Paused => "paused",
-        UpdateState::Completed => "completed",
-        UpdateState::RollingBack => "rollback_started",
-        UpdateState::RollbackPaused => "rollback_paused",
-        UpdateState::RolledBack => "rollback_completed",
-    }
+    let mut object = service::write(&summary.service, &summary.stack, Dialect::Shoal);
+    object["ServiceStatus"] = service::write_status(summary.running, summary.desired, summary.completed);
+    object
 }
 
 /// Returns the output of `inspect --pretty`.
@@ -178,7 +113,7 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
             "Update",
             format!(
                 "{}, started {}: {}",
-                update_state(update),
+                update.state.name(),
                 ago(update.started_at, now),
                 update.message
             ),
@@ -217,7 +152,7 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
     );
     add("Reserved", format_reservations(&spec.task));
     add("Networks", describe_networks(spec));
-    add("Endpoint mode", endpoint_mode_name(spec.endpoint_mode).to_owned());
+    add("Endpoint mode", spec.endpoint_mode.name().to_owned());
     add("Addresses", addresses(&service.endpoint.vips).join(", "));
     add("Ports", format_ports(ports(service)));
     add("Created", ago(service.meta.created_at, now));
@@ -285,14 +220,18 @@ fn host_access(container: &ContainerSpec) -> Vec<String> {
 }
 
 #[cfg(test)]
+mod spec_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::commands::parse_spec;
+    use serde_json::json;
     use shoal_core::model::{
         Addresses, Attachment, IdGen, Meta, NetworkId, PortMode, ServiceEndpoint, ServiceId,
     };
 
-    fn summary() -> Summary {
+    pub(super) fn summary() -> Summary {
         let mut ids = IdGen::from_number(1);
         let spec = parse_spec("--name web --network front --network name=back,alias=w -p 80 -p 8443:443 img")
             .unwrap();

@@ -2,15 +2,17 @@
 //!
 //! Tasks are grouped by slot, newest first, with older ones indented as in Docker.
 
-use super::{ellipsis, meta_json, network::addresses, omit_empty, short_id, spec::task_json};
+use super::{capitalize, ellipsis, network::addresses, short_id};
 use crate::{
     output::{Column, Listing},
     spec::format_ports,
-    units::{ago, human_duration, rfc3339},
+    units::{ago, human_duration},
 };
-use serde_json::{Value, json};
-use shoal_core::model::{
-    Attachment, DesiredState, PublishedPort, Revision, Slot, Task, TaskState, Timestamp, WallTime,
+use serde_json::Value;
+use shoal_core::model::{PublishedPort, Revision, Slot, Task, Timestamp, WallTime};
+use shoal_docker_json::{
+    Dialect,
+    task::{self, TaskContext},
 };
 
 /// A task with the names of its service and node.
@@ -109,23 +111,8 @@ pub(crate) fn name(summary: &Summary) -> String {
     }
 }
 
-/// Returns the desired state's name. As in Docker, it is `complete` for a job's task.
 pub(crate) fn desired_name(summary: &Summary) -> &'static str {
-    let has_completed = summary.task.status.state == TaskState::Complete;
-    match summary.task.desired {
-        DesiredState::Ready => "ready",
-        DesiredState::Running if summary.job => "complete",
-        DesiredState::Shutdown if summary.job && has_completed => "complete",
-        DesiredState::Running => "running",
-        DesiredState::Shutdown => "shutdown",
-        DesiredState::Remove => "remove",
-    }
-}
-
-fn capitalize(word: &str) -> String {
-    let mut chars = word.chars();
-    let first: String = chars.next().into_iter().flat_map(char::to_uppercase).collect();
-    first + chars.as_str()
+    task::desired_state(&summary.task, summary.job, Dialect::Shoal)
 }
 
 /// Formats the state as `Running 5 minutes ago`, followed by the wait code if there is one.
@@ -154,49 +141,15 @@ fn waits_for(summary: &Summary) -> String {
 }
 
 pub(crate) fn json(summary: &Summary, revision: Option<&Revision>) -> Value {
-    let task = &summary.task;
-    let mut object = meta_json(task.id.as_str(), &task.meta);
-    let mut put = |key: &str, value: Value| object.insert(key.to_owned(), value);
-    put("Name", json!(name(summary)));
-    put(
-        "Spec",
-        json!(revision.map(|revision| task_json(&revision.task, &revision.payloads))),
-    );
-    put("ServiceID", json!(task.service.as_str()));
-    put("Revision", json!(task.revision));
-    let slot = match &task.slot {
-        Slot::Replica(number) => Some(number),
-        Slot::Node(_) => None,
+    let context = TaskContext {
+        spec: revision.map(|revision| &revision.task),
+        payloads: revision.map_or(&[], |revision| &revision.payloads),
+        image: &summary.image,
+        ports: &summary.ports,
+        is_job: summary.job,
+        networks: &[],
     };
-    put("Slot", json!(slot));
-    put("NodeID", json!(task.node.as_ref().map(|node| node.as_str())));
-    let status = &task.status;
-    let mut shown = omit_empty(json!({
-        "Timestamp": rfc3339(status.wall),
-        "State": status.state.name(),
-        "Message": status.message,
-        "Err": status.error,
-        "ContainerStatus": {"ContainerID": status.container, "PID": status.pid},
-    }));
-    if let Some(code) = status.exit_code {
-        shown["ContainerStatus"]["ExitCode"] = json!(code);
-    }
-    put("Status", shown);
-    put("DesiredState", json!(desired_name(summary)));
-    let attachments: Vec<_> = task.attachments.iter().map(attachment_json).collect();
-    put(
-        "NetworksAttachments",
-        json!((!attachments.is_empty()).then_some(attachments)),
-    );
-    put("Restarts", json!(task.restarts.count));
-    let wait = task.wait.as_ref();
-    let wait = wait.map(|wait| json!({"Code": wait.code.name(), "Detail": wait.detail}));
-    put("Wait", json!(wait));
-    Value::Object(object)
-}
-
-fn attachment_json(attachment: &Attachment) -> Value {
-    let addresses = attachment.addresses.iter();
-    let addresses: Vec<_> = addresses.map(|address| address.to_string()).collect();
-    json!({"Network": {"ID": attachment.network.as_str()}, "Addresses": addresses})
+    let mut object = task::write(&summary.task, &context, Dialect::Shoal);
+    object["Name"] = name(summary).into();
+    object
 }

@@ -2,13 +2,14 @@
 //!
 //! An expired certificate stays in the list until its user gets a new one.
 
-use super::{meta_json, short_id};
+use super::short_id;
 use crate::{
     output::{Column, Listing},
     units::{ago, rfc3339},
 };
 use serde_json::{Value, json};
 use shoal_core::model::{Credential, User, WallTime};
+use shoal_docker_json::{Dialect, object_header};
 
 /// The role of every user.
 pub(crate) const ROLE: &str = "admin";
@@ -78,10 +79,10 @@ pub(crate) fn json(user: &User) -> Value {
             "ExpiresAt": rfc3339(credential.expires_at),
         })
     });
-    let mut object = meta_json(&user.name, &user.meta);
-    object.insert("Spec".to_owned(), json!({"Name": user.name, "Role": ROLE}));
-    object.insert("Credentials".to_owned(), credentials.collect());
-    Value::Object(object)
+    let mut object = object_header(&user.name, &user.meta, Dialect::Shoal);
+    object["Spec"] = json!({"Name": user.name, "Role": ROLE});
+    object["Credentials"] = credentials.collect();
+    object
 }
 
 fn issuer(credential: &Credential) -> &str {

@@ -2,7 +2,7 @@
 //!
 //! Run `SHOAL_BLESS=1 cargo test -p shoal-docker documentation` to update them.
 
-use super::{AREAS, Way};
+use super::{AREAS, Handler};
 use std::{fmt::Write as _, fs, path::PathBuf};
 
 const BEGIN: &str = "<!-- written from docker/src/calls.rs -->\n";
@@ -18,9 +18,9 @@ fn render_tables() -> String {
         .unwrap();
         for call in *calls {
             let query: Vec<String> = call.query.iter().map(|name| format!("`{name}`")).collect();
-            let remark = match call.way {
-                Way::Served { remark, .. } => remark.to_owned(),
-                Way::Refused(reason) => format!("**refused**: {reason}"),
+            let remark = match call.handler {
+                Handler::Served { remark, .. } => remark.to_owned(),
+                Handler::Refused(reason) => format!("**refused**: {reason}"),
             };
             assert!(
                 !remark.is_empty(),

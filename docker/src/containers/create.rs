@@ -10,15 +10,15 @@ mod short_syntax;
 pub(super) use host::HOST_NAME;
 pub(crate) use host::{endpoint, limits, restart as restart_policy};
 
-use crate::{
-    error::ApiError,
-    fields::Fields,
-    services::{container_health, environment},
-};
+use crate::error::ApiError;
 use serde_json::Value;
 use shoal_core::model::{
     ContainerSpec, EndpointMode, Mode, Mount, MountSource, NetworkMode, PortMode, Protocol, PublishedPort,
     REMOVE_AT_END, ServiceSpec,
+};
+use shoal_docker_json::{
+    Fields,
+    container::{env, health},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -60,7 +60,6 @@ pub(super) fn parse(name: &str, body: Value) -> Result<CreateRequest, ApiError> 
     ]);
     let exposed: BTreeMap<String, Value> = fields.take("ExposedPorts")?;
     let volumes: BTreeMap<String, Value> = fields.take("Volumes")?;
-    let text = |text: String| (!text.is_empty()).then_some(text);
     let mac_address: String = fields.take("MacAddress")?;
     let timeout: Option<u64> = fields.take_optional("StopTimeout")?;
     let variables: Vec<String> = fields.take("Env")?;
@@ -70,17 +69,17 @@ pub(super) fn parse(name: &str, body: Value) -> Result<CreateRequest, ApiError> 
         image: fields.take("Image")?,
         command: take_command(&mut fields, "Entrypoint")?,
         args: take_command(&mut fields, "Cmd")?,
-        env: environment(variables),
-        workdir: text(fields.take("WorkingDir")?),
-        user: text(fields.take("User")?),
-        hostname: text(fields.take("Hostname")?),
-        domainname: text(fields.take("Domainname")?),
+        env: env::read(variables),
+        workdir: fields.take_non_zero("WorkingDir")?,
+        user: fields.take_non_zero("User")?,
+        hostname: fields.take_non_zero("Hostname")?,
+        domainname: fields.take_non_zero("Domainname")?,
         labels: fields.take("Labels")?,
         tty: fields.take("Tty")?,
         stdin_open: fields.take("OpenStdin")?,
-        stop_signal: text(fields.take("StopSignal")?),
+        stop_signal: fields.take_non_zero("StopSignal")?,
         stop_grace: timeout.map(Duration::from_secs),
-        health: container_health(&mut fields)?,
+        health: health::take(&mut fields)?,
         mac_address: parse_address(&mac_address, "MacAddress")?,
         ..ContainerSpec::default()
     };

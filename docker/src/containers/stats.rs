@@ -8,11 +8,12 @@ use crate::{
     error::ApiError,
     request::Request,
     response::{HttpResponse, json, json_lines},
-    time::{NEVER, rfc3339},
+    time::rfc3339,
 };
 use futures::{StreamExt, future::ready};
 use serde_json::{Map, Value, json};
 use shoal_api::v1::{self, BlockStats, ContainerStats, CpuStats};
+use shoal_docker_json::NEVER;
 
 pub(super) async fn top(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let container = ResolvedContainer::get(&app, &request.name())

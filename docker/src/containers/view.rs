@@ -5,15 +5,18 @@
 mod inspect;
 pub(crate) use inspect::InspectContext;
 mod humanize;
+mod spec;
 
 use super::resolve::{task_container_id, task_container_name};
-use crate::{networks, stacks, time::seconds};
+use crate::{networks::NetworkSummary, time::seconds};
 use serde_json::{Map, Value, json};
 use shoal_api::v1::{self, ContainerPhase};
 use shoal_core::model::{
-    Addresses, ContainerSpec, MacAddress, Mount, MountSource, NetworkUse, PublishedPort, ResolvedNetworkUse,
-    Service,
+    Addresses, Attachment, ContainerSpec, MacAddress, Mount, MountSource, NetworkUse, PublishedPort,
+    ResolvedNetworkUse, Service, Task,
 };
+use shoal_core::syntax::RestartMode;
+use shoal_docker_json::{network::cidr_addresses, with_stack_label};
 use std::collections::BTreeMap;
 
 /// A container's state, merged from the managers and the node.
@@ -89,11 +92,15 @@ impl ContainerView {
         standalone: &v1::OwnContainer,
         service: &Service,
         local: Option<&v1::Container>,
-        networks: &[v1::NetworkSummary],
+        networks: &[NetworkSummary],
     ) -> Self {
         let task = standalone.task.clone().unwrap_or_default();
         let (created_with, restart) = request_and_restart_policy(standalone, service);
-        let mut views = task_endpoints(service, &task, networks);
+        let attachments = task.attachments.iter().cloned();
+        let attachments: Vec<_> = attachments
+            .filter_map(|attachment| attachment.try_into().ok())
+            .collect();
+        let mut views = task_endpoints(service, &attachments, networks);
         for endpoint in &mut views {
             let endpoints = &created_with["NetworkingConfig"]["EndpointsConfig"];
             endpoint.options = endpoints[&endpoint.network]["DriverOpts"].clone();
@@ -131,7 +138,7 @@ impl ContainerView {
     pub(crate) fn from_task(
         local: &v1::Container,
         owner: Option<&(Service, v1::ServiceSummary)>,
-        (task, networks): (Option<&v1::Task>, &[v1::NetworkSummary]),
+        (task, networks): (Option<&Task>, &[NetworkSummary]),
     ) -> Self {
         let spec = owner.map(|(service, _)| service.spec.task.container.clone());
         let mut spec = spec
@@ -141,7 +148,7 @@ impl ContainerView {
         let name = task_container_name(&local.service_name, local.slot.as_ref(), &local.task);
         let mut labels = spec.labels.clone();
         if let Some((service, summary)) = owner {
-            labels = stacks::with_stack_label(labels, &summary.stack_name);
+            labels = with_stack_label(labels, &summary.stack_name);
             labels.insert("com.docker.swarm.service.id".to_owned(), service.id.to_string());
         }
         for (key, value) in [
@@ -174,7 +181,7 @@ impl ContainerView {
                 .filter_map(|port| (*port).clone().try_into().ok())
                 .collect(),
             endpoints: match (owner, task) {
-                (Some((service, _)), Some(task)) => task_endpoints(service, task, networks),
+                (Some((service, _)), Some(task)) => task_endpoints(service, &task.attachments, networks),
                 _ => Vec::new(),
             },
             spec,
@@ -260,13 +267,7 @@ fn request_and_restart_policy(standalone: &v1::OwnContainer, service: &Service) 
         .unwrap_or_default();
     let created_with = serde_json::from_str(&spec.created_with).unwrap_or_default();
     let policy = &service.spec.task.restart;
-    use shoal_core::model::RestartCondition;
-    let name = match policy.condition {
-        RestartCondition::None => "no",
-        RestartCondition::OnFailure => "on-failure",
-        RestartCondition::Any if spec.unless_stopped => "unless-stopped",
-        RestartCondition::Any => "always",
-    };
+    let name = RestartMode::new(policy.condition, spec.unless_stopped).name();
     (
         created_with,
         json!({"Name": name, "MaximumRetryCount": policy.max_attempts.unwrap_or(0)}),
@@ -274,41 +275,34 @@ fn request_and_restart_policy(standalone: &v1::OwnContainer, service: &Service) 
 }
 
 /// Returns a task's endpoints, with their addresses while any are allocated.
-fn task_endpoints(service: &Service, task: &v1::Task, networks: &[v1::NetworkSummary]) -> Vec<EndpointView> {
+fn task_endpoints(
+    service: &Service,
+    attachments: &[Attachment],
+    networks: &[NetworkSummary],
+) -> Vec<EndpointView> {
     // If the spec lists networks, they correspond to the resolved ones by position.
     let named = service.spec.task.networks.iter().map(Some);
     let uses = service.endpoint.networks.iter().enumerate();
     let uses = uses.zip(named.chain(std::iter::repeat(None)));
     let primary_mac = service.spec.task.container.mac_address;
     let endpoint = |((number, used), named): ((usize, &ResolvedNetworkUse), Option<&NetworkUse>)| {
-        let is_match = |network: &&v1::NetworkSummary| {
-            network
-                .network
-                .as_ref()
-                .is_some_and(|network| network.id == used.network.as_str())
-        };
-        let details = networks::details(networks.iter().find(is_match)?);
-        let attachment = task
-            .attachments
+        let network = &networks
             .iter()
-            .find(|attachment| attachment.network == used.network.as_str());
-        let is_default = details["Ingress"] == true;
-        let text = |key: &str| details[key].as_str().unwrap_or_default().to_owned();
+            .find(|summary| summary.network.id == used.network)?
+            .network;
+        let attachment = attachments
+            .iter()
+            .find(|attachment| attachment.network == used.network);
+        let (name, id) = match network.spec.ingress {
+            true => (DEFAULT_NETWORK, DEFAULT_NETWORK),
+            false => (network.spec.name.as_str(), network.id.as_str()),
+        };
         Some(EndpointView {
-            network: if is_default {
-                DEFAULT_NETWORK.to_owned()
-            } else {
-                text("Name")
-            },
-            id: if is_default {
-                DEFAULT_NETWORK.to_owned()
-            } else {
-                text("Id")
-            },
-            addresses: networks::addresses(
-                attachment.and_then(|attachment| attachment.addresses.as_ref()),
-                &details,
-            ),
+            network: name.to_owned(),
+            id: id.to_owned(),
+            addresses: attachment.map_or_else(Vec::new, |attachment| {
+                cidr_addresses(attachment.addresses, network)
+            }),
             aliases: used.aliases.clone(),
             static_addresses: used.addresses,
             mac_address: named

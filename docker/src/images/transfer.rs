@@ -5,7 +5,7 @@
 use super::{
     inspect_image,
     progress::{Transfer, await_first_message, failure, lines},
-    split, with_tag,
+    with_tag,
 };
 use crate::{
     calls::App,
@@ -21,6 +21,7 @@ use shoal_api::{
     v1::{self, image_import_request},
 };
 use shoal_core::registry::image_registry;
+use shoal_docker_json::container::image::split;
 use std::io;
 
 pub(super) async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {

@@ -2,10 +2,11 @@
 //!
 //! Settings that Shoal lacks are shown with Docker's defaults, and changing one is rejected.
 
-use crate::{error::ApiError, fields::Fields, time::rfc3339};
+use crate::{error::ApiError, time::rfc3339};
 use serde_json::{Value, json};
 use shoal_api::v1;
 use shoal_core::model::ClusterSpec;
+use shoal_docker_json::Fields;
 
 /// Docker's defaults for the Raft settings that are fixed in Shoal.
 const FIXED_RAFT: [(&str, u64); 3] = [
@@ -124,7 +125,7 @@ fn change_raft(mut raft: Fields, spec: &mut v1::ClusterSpec) -> Result<(), ApiEr
             return Err(ApiError::unsupported(format!("changing {}", raft.path(name))));
         }
     }
-    raft.finish()
+    Ok(raft.finish()?)
 }
 
 fn external_ca(mut fields: Fields) -> Result<v1::ExternalCa, ApiError> {

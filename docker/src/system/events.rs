@@ -127,7 +127,9 @@ impl ContainerCache {
             .into_inner();
         let spec = fetched.revision?.task?.container?;
         let summary = fetched.task?;
-        let name = tasks::name(&summary);
+        let name = tasks::TaskSummary::try_from(summary.clone())
+            .ok()?
+            .container_name();
         let task = summary.task?;
         let reference = task.service.clone();
         let service = control

@@ -10,11 +10,12 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The workspace crates that each crate may depend on.
-const ALLOWED: [(&str, &[&str]); 23] = [
+const ALLOWED: [(&str, &[&str]); 24] = [
     ("shoal-template", &[]),
     ("shoal-core", &["shoal-template"]),
     ("shoal-compose", &["shoal-core"]),
     ("shoal-dockerfile", &["shoal-core"]),
+    ("shoal-docker-json", &["shoal-core"]),
     ("shoal-api", &["shoal-core"]),
     ("shoal-machine", &["shoal-api", "shoal-core"]),
     ("shoal-sim", &["shoal-api", "shoal-core", "shoal-machine"]),
@@ -59,21 +60,26 @@ const ALLOWED: [(&str, &[&str]); 23] = [
             "shoal-api",
             "shoal-compose",
             "shoal-core",
+            "shoal-docker-json",
             "shoal-dockerfile",
             "shoal-template",
         ],
     ),
-    ("shoal-docker", &["shoal-api", "shoal-core", "shoal-dockerfile"]),
+    (
+        "shoal-docker",
+        &["shoal-api", "shoal-core", "shoal-docker-json", "shoal-dockerfile"],
+    ),
     ("shoal-tests", &[]),
     ("hello", &[]),
     ("xtask", &["shoal-tests"]),
 ];
 
 /// Crates that must not depend on any crate in `IMPURE`, even indirectly, in a normal build.
-const PURE: [&str; 4] = [
+const PURE: [&str; 5] = [
     "shoal-core",
     "shoal-template",
     "shoal-compose",
+    "shoal-docker-json",
     "shoal-dockerfile",
 ];
 const IMPURE: [&str; 10] = [
@@ -144,12 +150,19 @@ fn pure_crates() -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
     for pure in PURE {
         let mut tree = cargo(["tree", "--package", pure, "--edges", "normal", "--prefix", "none"]);
-        let output = tree.args(["--format", "{p}"]).output().context("cargo tree")?;
+        let output = tree
+            .args(["--format", "{p} {f}"])
+            .output()
+            .context("cargo tree")?;
         if !output.status.success() {
             bail!("cargo tree: {}", String::from_utf8_lossy(&output.stderr));
         }
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        let reached: BTreeSet<&str> = text.lines().filter_map(|line| line.split(' ').next()).collect();
+        // Without its `std` feature, jiff has no clock and only formats times.
+        let lines = text
+            .lines()
+            .filter(|line| !line.starts_with("jiff ") || line.contains("std"));
+        let reached: BTreeSet<&str> = lines.filter_map(|line| line.split(' ').next()).collect();
         findings.extend(
             IMPURE
                 .iter()

@@ -8,10 +8,11 @@ use crate::{
     filter::{FilterArgs, label_matches},
     output::{ListArgs, print},
     response::{collect, network_summary, rpc_error},
-    view::network::{Summary, driver_name, listing, scope_name},
+    view::network::{Summary, listing},
 };
 use anyhow::Result;
 use shoal_api::v1;
+use shoal_docker_json::{Dialect, network::scope};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct LsArgs {
@@ -53,11 +54,13 @@ fn matches(summary: &Summary, key: &str, value: &str) -> bool {
     let driver = spec.driver;
     match key {
         "dangling" => summary.is_unused() == (value == "true" || value == "1"),
-        "driver" => driver_name(driver) == value,
+        "driver" => driver.name() == value,
         "id" => network.id.as_str().starts_with(value),
         "label" => label_matches(&spec.labels, value),
         // Docker calls the cluster scope `swarm`.
-        "scope" => scope_name(driver) == if value == "swarm" { "cluster" } else { value },
+        "scope" => [Dialect::Shoal, Dialect::Engine]
+            .into_iter()
+            .any(|dialect| scope(driver, dialect) == value),
         "stack" => summary.stack == value,
         "type" => (if spec.ingress { "builtin" } else { "custom" }) == value,
         _ => spec.name.contains(value),

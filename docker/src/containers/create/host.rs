@@ -4,17 +4,18 @@
 
 use super::{
     host_port,
-    options::{bind, cpus, device_io, devices, namespace, security, tmpfs},
+    options::{bind, cpus, namespace, security, tmpfs},
     parse_address, parse_port,
 };
-use crate::{
-    error::ApiError,
-    fields::Fields,
-    services::{container_mount, container_ulimit},
-};
+use crate::error::ApiError;
 use shoal_core::model::{
     Addresses, Bytes, ContainerSpec, IpcMode, LogSpec, MountSource, NetworkMode, NetworkUse, PublishedPort,
     RestartCondition, RestartPolicy, ServiceSpec,
+};
+use shoal_docker_json::{
+    Fields,
+    container::{log, mount, ulimit},
+    host_config::{block_io, devices},
 };
 use std::collections::BTreeMap;
 
@@ -256,8 +257,8 @@ fn mounts(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), ApiE
         }
         container.mounts.push(mount);
     }
-    for mount in fields.objects("Mounts")? {
-        container.mounts.push(container_mount(mount)?);
+    for entry in fields.objects("Mounts")? {
+        container.mounts.push(mount::read(entry)?);
     }
     for (target, options) in fields.take::<BTreeMap<String, String>>("Tmpfs")? {
         container.mounts.push(tmpfs(target, &options)?);
@@ -277,7 +278,7 @@ pub(crate) fn limits(fields: &mut Fields, container: &mut ContainerSpec) -> Resu
     container.cpu_shares = amount(fields.take("CpuShares")?);
     container.cpuset = Some(fields.take::<String>("CpusetCpus")?).filter(|cpus| !cpus.is_empty());
     container.oom_kill_disable = fields.take("OomKillDisable")?;
-    container.block_io = device_io(fields)?;
+    container.block_io = block_io::take(fields)?;
     Ok(())
 }
 
@@ -309,12 +310,11 @@ fn isolation(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), A
     let (is_host, other) = namespace(fields, "IpcMode", &["private", "shareable"])?;
     container.ipc = if is_host { IpcMode::Host } else { IpcMode::Private };
     container.ipc_service = other;
-    for limit in fields.objects("Ulimits")? {
-        let (name, limit) = container_ulimit(limit)?;
-        container.ulimits.insert(name, limit);
-    }
-    security(fields, container)?;
-    devices(fields, container)
+    container.ulimits = fields.take_list("Ulimits", ulimit::read)?;
+    container.devices = fields.take_list("Devices", devices::read)?;
+    container.device_rules = fields.take("DeviceCgroupRules")?;
+    container.cdi = devices::read_requests(fields.objects("DeviceRequests")?)?;
+    security(fields, container)
 }
 
 /// Applies `UTSMode`. With `host`, the container gets the node's hostname and may not set its own.
@@ -335,7 +335,7 @@ fn apply_uts_mode(fields: &mut Fields, container: &mut ContainerSpec) -> Result<
 
 fn log(mut fields: Fields) -> Result<LogSpec, ApiError> {
     let driver: String = fields.take("Type")?;
-    let log = crate::services::container_log(&driver, fields.object("Config")?)?;
+    let log = log::read_options(&driver, fields.object("Config")?)?;
     log.ok_or_else(|| match UNSUPPORTED_LOG_DRIVERS.contains(&driver.as_str()) {
         true => ApiError::unsupported(format!("HostConfig.LogConfig.Type {driver:?}")),
         false => ApiError::bad_request(format!("logger: no log driver named '{driver}' is registered")),

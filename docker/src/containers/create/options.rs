@@ -2,12 +2,12 @@
 //!
 //! Each function parses one option and names it in its errors. None calls `shoald`.
 
-use crate::{error::ApiError, fields::Fields};
+use crate::error::ApiError;
 use shoal_core::model::{
-    BindRecursive, BlockIo, Bytes, ContainerSpec, CpuNanos, Device, DeviceIo, GpuChoice, GpuRequest, Labels,
-    Mount, MountSource, Propagation, VolumeDriver,
+    BindRecursive, Bytes, ContainerSpec, CpuNanos, Labels, Mount, MountSource, Propagation, VolumeDriver,
 };
 use shoal_core::seccomp::Seccomp;
+use shoal_docker_json::Fields;
 
 /// Docker's default CFS period, in microseconds.
 const DEFAULT_CPU_PERIOD: u64 = 100_000;
@@ -153,85 +153,6 @@ pub(super) fn security(fields: &mut Fields, container: &mut ContainerSpec) -> Re
         _ => return Err(ApiError::unsupported(fields.path("MaskedPaths"))),
     }
     Ok(())
-}
-
-pub(super) fn devices(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), ApiError> {
-    for mut device in fields.objects("Devices")? {
-        let path: String = device.take("PathOnHost")?;
-        let inside: String = device.take("PathInContainer")?;
-        let permissions: String = device.take("CgroupPermissions")?;
-        device.finish()?;
-        container.devices.push(Device {
-            path: if inside.is_empty() { path.clone() } else { inside },
-            host_path: path,
-            permissions: if permissions.is_empty() {
-                "rwm".to_owned()
-            } else {
-                permissions
-            },
-        });
-    }
-    container.device_rules = fields.take("DeviceCgroupRules")?;
-    for mut request in fields.objects("DeviceRequests")? {
-        let (vendor, count): (String, i64) = (request.take("Driver")?, request.take("Count")?);
-        let ids: Vec<String> = request.take("DeviceIDs")?;
-        if vendor == "cdi" {
-            container.cdi.names.extend(ids);
-        } else {
-            let choice = match u32::try_from(count) {
-                _ if !ids.is_empty() => GpuChoice::Ids(ids),
-                Ok(count) => GpuChoice::Count(count),
-                // -1 means all devices.
-                Err(_) => GpuChoice::All,
-            };
-            container.cdi.gpus.push(GpuRequest { vendor, choice });
-        }
-        let capabilities: Vec<Vec<String>> = request.take("Capabilities")?;
-        let is_gpu = |all: &Vec<String>| all.iter().any(|one| one == "gpu");
-        if !capabilities.is_empty() && !capabilities.iter().any(is_gpu) {
-            return Err(ApiError::unsupported(format!(
-                "{} {capabilities:?}",
-                request.path("Capabilities")
-            )));
-        }
-        request.finish()?;
-    }
-    Ok(())
-}
-
-/// Parses block device weights and limits.
-pub(super) fn device_io(fields: &mut Fields) -> Result<BlockIo, ApiError> {
-    let weight: u16 = fields.take("BlkioWeight")?;
-    let mut io = BlockIo {
-        weight: (weight > 0).then_some(weight),
-        ..BlockIo::default()
-    };
-    type Setter = fn(&mut DeviceIo, u64);
-    let lists: [(&str, &str, Setter); 5] = [
-        ("BlkioWeightDevice", "Weight", |io, value| {
-            io.weight = u16::try_from(value).ok();
-        }),
-        ("BlkioDeviceReadBps", "Rate", |io, value| {
-            io.read_bps = Some(value);
-        }),
-        ("BlkioDeviceWriteBps", "Rate", |io, value| {
-            io.write_bps = Some(value);
-        }),
-        ("BlkioDeviceReadIOps", "Rate", |io, value| {
-            io.read_iops = Some(value);
-        }),
-        ("BlkioDeviceWriteIOps", "Rate", |io, value| {
-            io.write_iops = Some(value);
-        }),
-    ];
-    for (list, name, set) in lists {
-        for mut device in fields.objects(list)? {
-            let limits = io.devices.entry(device.take("Path")?).or_default();
-            set(limits, device.take(name)?);
-            device.finish()?;
-        }
-    }
-    Ok(io)
 }
 
 #[cfg(test)]

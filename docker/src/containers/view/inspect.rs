@@ -2,12 +2,12 @@
 //!
 //! Defaults are overridden by the spec, and then by the original create request.
 
-use super::{ContainerView, DEFAULT_NETWORK, Phase, mount_json};
-use crate::containers::{create::HOST_NAME, mounts};
-use crate::{fields::is_non_zero, images, services, time::rfc3339};
+use super::{ContainerView, DEFAULT_NETWORK, Phase, mount_json, spec::SpecKeys};
+use crate::{containers::mounts, images, time::rfc3339};
 use serde_json::{Map, Value, json};
 use shoal_api::v1;
 use shoal_core::model::{MountSource, PublishedPort};
+use shoal_docker_json::{extend, is_non_zero};
 
 /// Node-local data that an inspection needs besides the managers' state.
 #[derive(Clone, Debug, Default)]
@@ -19,7 +19,8 @@ pub(crate) struct InspectContext {
 
 impl ContainerView {
     pub(crate) fn details(&self, context: &InspectContext) -> Value {
-        let config = self.config(context);
+        let keys = SpecKeys::new(&self.spec, &self.id);
+        let config = self.config(keys.config, context);
         let check = config["Healthcheck"]["Test"].as_array();
         let has_check = check.is_some_and(|test| test.first().is_some_and(|kind| kind != "NONE"));
         let words = |key: &str| config[key].as_array().cloned().unwrap_or_default();
@@ -42,7 +43,7 @@ impl ContainerView {
             "RestartCount": self.restarts,
             "Driver": "overlayfs", "Platform": "linux", "MountLabel": "", "ProcessLabel": "", "AppArmorProfile": "",
             "ExecIDs": null,
-            "HostConfig": self.host_config(),
+            "HostConfig": self.host_config(keys.host_initial, keys.host_current),
             "GraphDriver": {"Data": null, "Name": "overlayfs"},
             "Mounts": self.mounts(context),
             "Config": config,
@@ -78,56 +79,20 @@ impl ContainerView {
     }
 
     /// Returns the `Config` object: the image's configuration overlaid with the container's.
-    fn config(&self, context: &InspectContext) -> Value {
+    fn config(&self, from_spec: Value, context: &InspectContext) -> Value {
         let stored = context
             .image
             .as_ref()
             .map(|image| serde_json::from_slice::<Value>(&image.config_json));
         let stored = stored.and_then(Result::ok).unwrap_or_default();
         let image_config = &stored["config"];
-        let mut config = images::config(image_config);
-        let spec = &self.spec;
+        let env = self.environment(&from_spec["Env"], &image_config["Env"]);
+        let mut config = extend(images::config(image_config), from_spec);
         let mut put = |key: &str, value: Value| config[key] = value;
-        put("Image", spec.image.clone().into());
-        put("Tty", spec.tty.into());
-        put("OpenStdin", spec.stdin_open.into());
         for key in ["AttachStdin", "AttachStdout", "AttachStderr", "StdinOnce"] {
             put(key, (self.created_with[key] == true).into());
         }
-        let hostname = spec
-            .hostname
-            .clone()
-            .filter(|name| name != HOST_NAME)
-            .unwrap_or_else(|| self.id.get(..12).unwrap_or_default().to_owned());
-        put("Hostname", hostname.into());
-        put("Domainname", spec.domainname.clone().unwrap_or_default().into());
-        if let Some(address) = &spec.mac_address {
-            put("MacAddress", address.to_string().into());
-        }
-        if spec.command.is_some() {
-            // Overriding the entrypoint discards the image's arguments.
-            put("Entrypoint", json!(spec.command));
-            put("Cmd", Value::Null);
-        }
-        if spec.args.is_some() {
-            put("Cmd", json!(spec.args));
-        }
-        for (key, value) in [
-            ("User", &spec.user),
-            ("WorkingDir", &spec.workdir),
-            ("StopSignal", &spec.stop_signal),
-        ] {
-            if let Some(value) = value {
-                put(key, value.clone().into());
-            }
-        }
-        if let Some(grace) = spec.stop_grace {
-            put("StopTimeout", grace.as_secs().into());
-        }
-        if let Some(health) = &spec.health {
-            put("Healthcheck", services::health(health));
-        }
-        put("Env", self.environment(&image_config["Env"]));
+        put("Env", env);
         put("Labels", self.all_labels(&image_config["Labels"]));
         let exposed = self.created_with["ExposedPorts"]
             .as_object()
@@ -145,20 +110,15 @@ impl ContainerView {
     }
 
     /// Returns the container's variables, followed by the image's that it does not override.
-    fn environment(&self, image_env: &Value) -> Value {
-        let own = &self.spec.env;
-        let inherited = image_env
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str);
-        let inherited = inherited.filter(|pair| !own.contains_key(pair.split('=').next().unwrap_or(pair)));
-        let own = own.iter().map(|(name, value)| format!("{name}={value}"));
+    fn environment(&self, spec_env: &Value, image_env: &Value) -> Value {
+        fn entries(env: &Value) -> impl Iterator<Item = &str> {
+            env.as_array().into_iter().flatten().filter_map(Value::as_str)
+        }
         // Unset variables are listed without a value.
-        let unset = self.created_with["Env"].as_array().into_iter().flatten();
-        let unset = unset.filter_map(Value::as_str).filter(|name| !name.contains('='));
-        let own = own.chain(unset.map(str::to_owned));
-        own.chain(inherited.map(str::to_owned)).map(Value::from).collect()
+        let unset = entries(&self.created_with["Env"]).filter(|name| !name.contains('='));
+        let inherited = entries(image_env)
+            .filter(|pair| !self.spec.env.contains_key(pair.split('=').next().unwrap_or(pair)));
+        entries(spec_env).chain(unset).chain(inherited).collect()
     }
 
     fn all_labels(&self, image_labels: &Value) -> Value {
@@ -171,15 +131,13 @@ impl ContainerView {
         labels.into()
     }
 
-    fn host_config(&self) -> Value {
-        let spec = &self.spec;
-        let mut config = json!({
+    /// Returns the `HostConfig` object. `initial` and `current` are described in [`SpecKeys`].
+    fn host_config(&self, initial: Value, current: Value) -> Value {
+        let defaults = json!({
             "Binds": null, "ContainerIDFile": "", "LogConfig": {"Type": "json-file", "Config": {}}, "PortBindings": {},
             "AutoRemove": false, "VolumeDriver": "", "VolumesFrom": null, "ConsoleSize": [0, 0], "CapAdd": null,
             "CapDrop": null, "CgroupnsMode": "private", "Dns": [], "DnsOptions": [], "DnsSearch": [], "ExtraHosts": null,
-            "GroupAdd": null, "IpcMode": "private", "Cgroup": "", "Links": null, "OomScoreAdj": spec.oom_score_adj, "PidMode": "",
-            "Privileged": spec.privileged, "PublishAllPorts": false, "ReadonlyRootfs": spec.read_only,
-            "SecurityOpt": spec.seccomp_profile.as_ref().map(|profile| [format!("seccomp={profile}")]),
+            "GroupAdd": null, "IpcMode": "private", "Cgroup": "", "Links": null, "PidMode": "", "PublishAllPorts": false,
             "UTSMode": "", "UsernsMode": "", "Runtime": "shoal", "Isolation": "", "CgroupParent": "", "BlkioWeight": 0,
             "CpuPeriod": 0, "CpuQuota": 0, "CpusetMems": "", "Devices": [], "DeviceCgroupRules": null, "DeviceRequests": null,
             "MemoryReservation": 0, "MemorySwappiness": null, "OomKillDisable": false, "Ulimits": [], "MaskedPaths": null,
@@ -188,6 +146,7 @@ impl ContainerView {
             "BlkioDeviceWriteIOps": [], "CpuCount": 0, "CpuPercent": 0, "CpuRealtimePeriod": 0, "CpuRealtimeRuntime": 0,
             "IOMaximumBandwidth": 0, "IOMaximumIOps": 0,
         });
+        let mut config = extend(defaults, initial);
         let requested = self.created_with["HostConfig"]
             .as_object()
             .cloned()
@@ -210,17 +169,10 @@ impl ContainerView {
         // These may have changed since the container was created.
         put("NetworkMode", self.network_mode().into());
         put("RestartPolicy", self.restart.clone());
-        put("Memory", spec.limits.memory.map_or(0, |memory| memory.0).into());
-        put("NanoCpus", spec.limits.cpu.map_or(0, |cpu| cpu.0).into());
-        put("PidsLimit", json!(spec.limits.pids));
-        put("CpuShares", spec.cpu_shares.unwrap_or(0).into());
-        put("CpusetCpus", spec.cpuset.clone().unwrap_or_default().into());
-        put("MemorySwap", spec.memory_swap.unwrap_or(0).into());
-        put("ShmSize", spec.shm_size.map_or(64 << 20, |size| size.0).into());
         if self.created_with.is_null() {
             put("PortBindings", self.bindings());
         }
-        config
+        extend(config, current)
     }
 
     /// Returns the host addresses and ports of each published port.

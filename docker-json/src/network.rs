@@ -1,0 +1,189 @@
+//! A network, with its IP address management (IPAM) settings.
+
+use crate::{
+    Dialect, Fields, NEVER, ReadError,
+    value::{extend, list, non_default, object_header, omit_empty},
+};
+use ipnet::IpNet;
+use serde_json::{Map, Value, json};
+use shoal_core::model::{Addresses, Network, NetworkDriver, NetworkSpec};
+use std::{collections::BTreeMap, net::IpAddr};
+
+/// Writes a network. `stack` is the name of its stack, or empty.
+pub fn write(network: &Network, stack: &str, dialect: Dialect) -> Value {
+    let spec = &network.spec;
+    let mut object = json!({
+        "Name": spec.name,
+        "Id": network.id,
+        "Created": dialect.time(network.meta.created_at),
+        "Scope": scope(spec.driver, dialect),
+        "Driver": spec.driver.name(),
+        "EnableIPv4": network.status.v4.is_some(),
+        "EnableIPv6": shown_v6(network, dialect).is_some(),
+        "IPAM": {"Driver": "default", "Config": write_ipam_configs(network, dialect)},
+        "Internal": spec.internal,
+        "Attachable": spec.attachable,
+        "Ingress": spec.ingress,
+        "ConfigFrom": {"Network": spec.config_from.as_deref().unwrap_or_default()},
+        "ConfigOnly": spec.config_only,
+        "Options": spec.options,
+        "Labels": dialect.labels(&spec.labels, stack),
+    });
+    match dialect {
+        Dialect::Engine => {
+            object["IPAM"]["Options"] = Value::Null;
+            object["Containers"] = json!({});
+        }
+        Dialect::Shoal => {
+            object["Encrypted"] = json!(spec.is_encrypted());
+            object["NodeOptions"] = json!(spec.node_options);
+            object["Stack"] = json!(non_default(stack));
+        }
+    }
+    object
+}
+
+/// Reads the body of a request to create a network.
+pub fn read_spec(mut fields: Fields) -> Result<NetworkSpec, ReadError> {
+    let driver = match fields.take_non_zero::<String>("Driver")? {
+        None => NetworkDriver::Bridge,
+        Some(name) => NetworkDriver::from_name(&name)
+            .ok_or_else(|| ReadError::Unsupported(format!("the network driver {name:?}")))?,
+    };
+    let ipam = read_ipam(fields.object("IPAM")?)?;
+    let has_v6_subnet = ipam.subnets.iter().any(|subnet| subnet.addr().is_ipv6());
+    let without_ipv4 = fields.take_optional("EnableIPv4")? == Some(false);
+    let wants_v6 = fields.take_optional("EnableIPv6")?.unwrap_or(has_v6_subnet) || without_ipv4;
+    let mut config_from = fields.object("ConfigFrom")?;
+    fields.ignore(&["CheckDuplicate", "Scope"]);
+    let spec = NetworkSpec {
+        name: fields.take("Name")?,
+        driver,
+        without_ipv4,
+        // As with `shoal network create`, IPv6 addresses are always allocated, but DNS returns them only on
+        // request. macvlan and ipvlan networks get them only on request.
+        ipv6: wants_v6 || !driver.is_underlay(),
+        ipv6_names: Some(wants_v6),
+        subnets: ipam.subnets,
+        ip_ranges: ipam.ip_ranges,
+        gateways: ipam.gateways,
+        aux_addresses: ipam.aux_addresses,
+        internal: fields.take("Internal")?,
+        attachable: fields.take("Attachable")?,
+        ingress: fields.take("Ingress")?,
+        config_from: config_from.take_non_zero("Network")?,
+        config_only: fields.take("ConfigOnly")?,
+        options: fields.take("Options")?,
+        labels: fields.take("Labels")?,
+        node_options: BTreeMap::new(),
+    };
+    config_from.finish()?;
+    fields.finish()?;
+    Ok(spec)
+}
+
+/// Writes one of Docker's predefined networks, such as `host`. Its name is also its ID.
+pub fn write_predefined(name: &str, driver: &str) -> Value {
+    json!({
+        "Name": name, "Id": name, "Created": NEVER, "Scope": "local", "Driver": driver, "EnableIPv6": false,
+        "IPAM": {"Driver": "default", "Options": null, "Config": null},
+        "Internal": false, "Attachable": false, "Ingress": false, "ConfigFrom": {"Network": ""}, "ConfigOnly": false,
+        "Containers": {}, "Options": {}, "Labels": {},
+    })
+}
+
+/// Returns whether a driver's networks are local to a node or span nodes.
+pub fn scope(driver: NetworkDriver, dialect: Dialect) -> &'static str {
+    match (driver, dialect) {
+        (NetworkDriver::Bridge, _) => "local",
+        (_, Dialect::Engine) => "swarm",
+        (_, Dialect::Shoal) => "cluster",
+    }
+}
+
+/// Returns addresses in CIDR notation, which Docker's clients require. Omits families for which the network
+/// shows no subnet: a client using such an address would not reach an IPv4-only process.
+pub fn cidr_addresses(addresses: Addresses, network: &Network) -> Vec<String> {
+    let with_prefix = |address: IpAddr| {
+        let mut subnets = shown_subnets(network, Dialect::Engine);
+        let subnet = subnets.find(|subnet| subnet.addr().is_ipv6() == address.is_ipv6())?;
+        Some(format!("{address}/{}", subnet.prefix_len()))
+    };
+    addresses.iter().filter_map(with_prefix).collect()
+}
+
+/// Writes a network in the other format that Docker uses, inside a task's attachments.
+pub(crate) fn write_swarm_object(network: &Network, stack: &str) -> Value {
+    let (spec, dialect) = (&network.spec, Dialect::Engine);
+    let driver = json!({"Name": spec.driver.name()});
+    let more = json!({
+        "Spec": {
+            "Name": spec.name, "Labels": dialect.labels(&spec.labels, stack), "DriverConfiguration": driver,
+            "Attachable": spec.attachable, "Ingress": spec.ingress, "Scope": scope(spec.driver, dialect),
+        },
+        "DriverState": driver,
+        "IPAMOptions": {"Driver": {"Name": "default"}, "Configs": write_ipam_configs(network, dialect)},
+    });
+    extend(object_header(network.id.as_str(), &network.meta, dialect), more)
+}
+
+/// Containers get IPv6 addresses anyway, but Docker's clients see the subnet only if they requested IPv6.
+fn shown_v6(network: &Network, dialect: Dialect) -> Option<IpNet> {
+    let is_hidden = dialect == Dialect::Engine && network.spec.ipv6_names == Some(false);
+    network.status.v6.filter(|_| !is_hidden).map(IpNet::V6)
+}
+
+fn shown_subnets(network: &Network, dialect: Dialect) -> impl Iterator<Item = IpNet> {
+    let primary = network
+        .status
+        .v4
+        .map(IpNet::V4)
+        .into_iter()
+        .chain(shown_v6(network, dialect));
+    primary.chain(network.status.more.iter().copied())
+}
+
+/// Writes each subnet with the user's range, gateway and auxiliary addresses in it.
+fn write_ipam_configs(network: &Network, dialect: Dialect) -> Value {
+    let spec = &network.spec;
+    list(shown_subnets(network, dialect), |subnet| {
+        let aux = spec
+            .aux_addresses
+            .iter()
+            .filter(|(address, _)| subnet.contains(*address));
+        let aux: Map<_, _> = aux
+            .map(|(address, name)| (name.clone(), json!(address)))
+            .collect();
+        omit_empty(json!({
+            "Subnet": subnet,
+            "IPRange": spec.ip_ranges.iter().find(|range| subnet.contains(*range)),
+            "Gateway": spec.gateways.iter().find(|gateway| subnet.contains(*gateway)),
+            "AuxiliaryAddresses": aux,
+        }))
+    })
+}
+
+/// Reads `IPAM` into the address fields of an otherwise empty spec.
+fn read_ipam(mut fields: Fields) -> Result<NetworkSpec, ReadError> {
+    fields.expect("Driver", &["default"])?;
+    let mut spec = NetworkSpec::default();
+    for mut config in fields.objects("Config")? {
+        match config.take_parsed("Subnet", "a subnet such as 10.9.0.0/24")? {
+            Some(subnet) => {
+                spec.subnets.push(subnet);
+                spec.gateways
+                    .extend(config.take_parsed::<IpAddr>("Gateway", "an IP address")?);
+            }
+            // The subnet has yet to be allocated, so no gateway can be known to lie in it.
+            None => config.ignore(&["Gateway"]),
+        }
+        spec.ip_ranges
+            .extend(config.take_parsed::<IpNet>("IPRange", "a range such as 10.9.0.128/25")?);
+        let aux: BTreeMap<String, IpAddr> = config.take("AuxiliaryAddresses")?;
+        spec.aux_addresses
+            .extend(aux.into_iter().map(|(name, address)| (address, name)));
+        config.finish()?;
+    }
+    fields.finish()?;
+    Ok(spec)
+}

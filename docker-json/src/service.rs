@@ -1,0 +1,89 @@
+//! A service: its spec, its allocated endpoint, and the status of its update or job.
+
+pub(crate) mod port;
+pub mod spec;
+pub mod update_config;
+
+use crate::{
+    Dialect,
+    value::{extend, list, non_default, object_header, omit_empty},
+};
+use serde_json::{Value, json};
+use shoal_core::model::{Attachment, Service, UpdateStatus};
+
+/// Writes a service. `stack` is the name of its stack, or empty.
+pub fn write(service: &Service, stack: &str, dialect: Dialect) -> Value {
+    let mut object = object_header(service.id.as_str(), &service.meta, dialect);
+    object["Spec"] = spec::write(service, stack, dialect);
+    object["Endpoint"] = write_endpoint(service, dialect);
+    if let Some(status) = &service.update {
+        object["UpdateStatus"] = write_update_status(status, dialect);
+    }
+    if service.spec.mode.is_job() {
+        object["JobStatus"] = write_job_status(service, dialect);
+    }
+    match dialect {
+        Dialect::Engine => object,
+        Dialect::Shoal => extend(
+            json!({"Revision": service.revision, "Stack": non_default(stack), "UpdateStatus": null}),
+            object,
+        ),
+    }
+}
+
+/// Writes `ServiceStatus`, the task counts that the managers report next to a service.
+pub fn write_status(running: u32, desired: u32, completed: u32) -> Value {
+    json!({"RunningTasks": running, "DesiredTasks": desired, "CompletedTasks": completed})
+}
+
+fn write_endpoint(service: &Service, dialect: Dialect) -> Value {
+    let vips = service.endpoint.vips.iter();
+    let endpoint = json!({
+        "Spec": spec::write_endpoint(service.spec.endpoint_mode, &service.spec.ports, dialect),
+        "Ports": list(&service.endpoint.ports, |port| port::write(port, dialect)),
+        "VirtualIPs": vips.flat_map(|vip| write_vips(vip, dialect)).collect::<Value>(),
+    });
+    match dialect {
+        Dialect::Engine => omit_empty(endpoint),
+        Dialect::Shoal => endpoint,
+    }
+}
+
+fn write_vips(vip: &Attachment, dialect: Dialect) -> Vec<Value> {
+    let entry = |address: String| json!({"NetworkID": vip.network, "Addr": address});
+    match dialect {
+        // Docker's VIPs are IPv4 only, in CIDR notation.
+        Dialect::Engine => vip
+            .addresses
+            .v4
+            .iter()
+            .map(|v4| entry(format!("{v4}/32")))
+            .collect(),
+        Dialect::Shoal => vip
+            .addresses
+            .iter()
+            .map(|address| entry(address.to_string()))
+            .collect(),
+    }
+}
+
+fn write_update_status(status: &UpdateStatus, dialect: Dialect) -> Value {
+    let mut object = json!({
+        "State": status.state.name(),
+        "StartedAt": dialect.time(status.started_at),
+        "Message": status.message,
+    });
+    if let Some(finished) = status.finished_at {
+        object["CompletedAt"] = dialect.time(finished).into();
+    }
+    object
+}
+
+/// Each revision of a job is one run, and only a new run updates its service.
+fn write_job_status(service: &Service, dialect: Dialect) -> Value {
+    let iteration = match dialect {
+        Dialect::Engine => service.revision,
+        Dialect::Shoal => service.revision.saturating_sub(1),
+    };
+    json!({"JobIteration": {"Index": iteration}, "LastExecution": dialect.time(service.meta.updated_at)})
+}

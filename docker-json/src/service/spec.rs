@@ -1,0 +1,136 @@
+//! `ServiceSpec`, with its mode and endpoint. The managers validate the values that are read.
+
+use super::{port, update_config};
+use crate::{
+    Dialect, Fields, ReadError,
+    task::{networks, template},
+    value::{list, omit_empty},
+};
+use serde_json::{Value, json};
+use shoal_core::model::{
+    EndpointMode, Labels, Mode, PublishedPort, STACK_LABEL, Service, ServiceSpec, UpdateConfig,
+};
+use std::collections::BTreeMap;
+
+/// Writes a service's spec, with the IDs to which its networks, secrets and configs were resolved.
+pub fn write(service: &Service, stack: &str, dialect: Dialect) -> Value {
+    let ServiceSpec {
+        name,
+        labels,
+        task,
+        mode,
+        ports,
+        endpoint_mode,
+        update,
+        rollback,
+        // Neither dialect shows these.
+        depends_on: _,
+        own: _,
+    } = &service.spec;
+    let mut object = json!({
+        "Name": name,
+        "Labels": dialect.labels(labels, stack),
+        "TaskTemplate": template::write(task, &service.endpoint.networks, &service.payloads, dialect),
+        "Mode": write_mode(*mode),
+        "EndpointSpec": write_endpoint(*endpoint_mode, ports, dialect),
+    });
+    for (key, config) in [("UpdateConfig", update), ("RollbackConfig", rollback)] {
+        // Docker shows default values only on request.
+        let is_omitted = dialect == Dialect::Engine && *config == UpdateConfig::default();
+        if !mode.is_job() && !is_omitted {
+            object[key] = update_config::write(config);
+        }
+    }
+    // Clients older than API 1.25 expect the networks next to the template.
+    if let (Dialect::Engine, Some(networks)) = (dialect, object["TaskTemplate"].get("Networks")) {
+        object["Networks"] = networks.clone();
+    }
+    object
+}
+
+/// Reads a spec. `network_names` maps the IDs of the cluster's networks to their names.
+pub fn read(mut fields: Fields, network_names: &BTreeMap<String, String>) -> Result<ServiceSpec, ReadError> {
+    let labels: Labels = fields.take("Labels")?;
+    let mut template = fields.object("TaskTemplate")?;
+    // The template's networks take precedence over those next to it.
+    let has_networks = template.has("Networks");
+    let (current, legacy) = (template.objects("Networks")?, fields.objects("Networks")?);
+    let mut task = template::read(template)?;
+    let stack = labels.get(STACK_LABEL).map(String::as_str);
+    networks::read(
+        if has_networks { current } else { legacy },
+        network_names,
+        stack,
+        &mut task,
+    )?;
+    let (endpoint_mode, ports) = read_endpoint(fields.object("EndpointSpec")?)?;
+    let spec = ServiceSpec {
+        name: fields.take("Name")?,
+        labels,
+        task,
+        mode: read_mode(fields.object("Mode")?)?,
+        ports,
+        endpoint_mode,
+        update: update_config::read(fields.object("UpdateConfig")?)?,
+        rollback: update_config::read(fields.object("RollbackConfig")?)?,
+        depends_on: Vec::new(),
+        own: None,
+    };
+    fields.finish()?;
+    Ok(spec)
+}
+
+pub(super) fn write_endpoint(mode: EndpointMode, ports: &[PublishedPort], dialect: Dialect) -> Value {
+    let endpoint = json!({"Mode": mode.name(), "Ports": list(ports, |port| port::write(port, dialect))});
+    match dialect {
+        Dialect::Engine => omit_empty(endpoint),
+        Dialect::Shoal => endpoint,
+    }
+}
+
+fn read_endpoint(mut fields: Fields) -> Result<(EndpointMode, Vec<PublishedPort>), ReadError> {
+    let mode = fields
+        .take_enum("Mode", &EndpointMode::NAMES)?
+        .unwrap_or_default();
+    let ports = fields.take_list("Ports", port::read)?;
+    fields.finish()?;
+    Ok((mode, ports))
+}
+
+fn write_mode(mode: Mode) -> Value {
+    match mode {
+        Mode::Replicated { replicas } => json!({"Replicated": {"Replicas": replicas}}),
+        Mode::Global => json!({"Global": {}}),
+        Mode::ReplicatedJob {
+            completions,
+            concurrent,
+        } => json!({"ReplicatedJob": {"MaxConcurrent": concurrent, "TotalCompletions": completions}}),
+        Mode::GlobalJob => json!({"GlobalJob": {}}),
+    }
+}
+
+fn read_mode(mut fields: Fields) -> Result<Mode, ReadError> {
+    let keys = ["Replicated", "Global", "ReplicatedJob", "GlobalJob"];
+    let key = keys
+        .into_iter()
+        .find(|key| fields.has(key))
+        .unwrap_or("Replicated");
+    let mut options = fields.object(key)?;
+    let mode = match key {
+        "Global" => Mode::Global,
+        "GlobalJob" => Mode::GlobalJob,
+        "ReplicatedJob" => {
+            let concurrent = options.take_optional("MaxConcurrent")?.unwrap_or(1);
+            Mode::ReplicatedJob {
+                completions: options.take_optional("TotalCompletions")?.unwrap_or(concurrent),
+                concurrent,
+            }
+        }
+        _ => Mode::Replicated {
+            replicas: options.take_optional("Replicas")?.unwrap_or(1),
+        },
+    };
+    options.finish()?;
+    fields.finish()?;
+    Ok(mode)
+}

@@ -1,0 +1,128 @@
+//! A task, with its status and network attachments. Tasks are never read.
+
+pub(crate) mod networks;
+pub(crate) mod template;
+
+use crate::{
+    Dialect, network,
+    service::port,
+    value::{extend, list, non_default, object_header, omit_empty},
+};
+use serde_json::{Value, json};
+use shoal_core::model::{
+    Attachment, DesiredState, Network, PayloadKey, PortMode, PublishedPort, Slot, Task, TaskSpec, TaskState,
+    TaskStatus,
+};
+
+/// The data of other objects that a task's JSON includes.
+#[derive(Clone, Copy, Debug)]
+pub struct TaskContext<'a> {
+    /// The task's template, if it is known.
+    pub spec: Option<&'a TaskSpec>,
+    /// The resolved secrets and configs of `spec`, if they are known.
+    pub payloads: &'a [PayloadKey],
+    pub image: &'a str,
+    pub ports: &'a [PublishedPort],
+    pub is_job: bool,
+    /// The cluster's networks with the names of their stacks. Only `Dialect::Engine` uses them.
+    pub networks: &'a [(&'a Network, &'a str)],
+}
+
+pub fn write(task: &Task, context: &TaskContext<'_>, dialect: Dialect) -> Value {
+    let spec = context
+        .spec
+        .map(|spec| template::write(spec, &[], context.payloads, dialect));
+    let slot = match task.slot {
+        Slot::Replica(number) => Some(number),
+        Slot::Node(_) => None,
+    };
+    let mut object = object_header(task.id.as_str(), &task.meta, dialect);
+    object["ServiceID"] = json!(task.service);
+    object["DesiredState"] = desired_state(task, context.is_job, dialect).into();
+    object["Status"] = write_status(&task.status, context.ports, dialect);
+    let more = match dialect {
+        Dialect::Engine => {
+            let mut spec = spec.unwrap_or_default();
+            spec["ContainerSpec"]["Image"] = context.image.into();
+            let attachments = task.attachments.iter();
+            let attachments = attachments.filter_map(|attachment| write_attachment(attachment, context));
+            let more = json!({
+                "Spec": spec,
+                "NodeID": task.node.as_ref().map_or("", |node| node.as_str()),
+                "NetworksAttachments": attachments.collect::<Value>(),
+                "Labels": {},
+                "Volumes": null,
+            });
+            extend(more, omit_empty(json!({"Slot": slot})))
+        }
+        Dialect::Shoal => {
+            let attachments = task.attachments.iter().map(write_short_attachment);
+            json!({
+                "Spec": spec,
+                "NodeID": task.node,
+                "NetworksAttachments": non_default(attachments.collect::<Vec<_>>()),
+                "Slot": slot,
+                "Revision": task.revision,
+                "Restarts": task.restarts.count,
+                "Wait": task.wait.as_ref().map(|wait| json!({"Code": wait.code.name(), "Detail": wait.detail})),
+            })
+        }
+    };
+    extend(object, more)
+}
+
+/// Returns the name of the desired state. As in Docker, it is `complete` for a job's task.
+pub fn desired_state(task: &Task, is_job: bool, dialect: Dialect) -> &'static str {
+    let has_completed = task.status.state == TaskState::Complete;
+    match task.desired {
+        DesiredState::Running if is_job => "complete",
+        DesiredState::Shutdown if is_job && has_completed && dialect == Dialect::Shoal => "complete",
+        DesiredState::Ready => "ready",
+        DesiredState::Running => "running",
+        DesiredState::Shutdown => "shutdown",
+        DesiredState::Remove => "remove",
+    }
+}
+
+fn write_status(status: &TaskStatus, ports: &[PublishedPort], dialect: Dialect) -> Value {
+    let mut object = json!({
+        "Timestamp": dialect.time(status.wall),
+        "State": status.state.name(),
+        "Message": status.message,
+    });
+    if let Some(error) = &status.error {
+        object["Err"] = json!(error);
+    }
+    match dialect {
+        Dialect::Engine => {
+            let host_ports = ports.iter().filter(|port| port.mode == PortMode::Host);
+            object["PortStatus"] = json!({"Ports": list(host_ports, |port| port::write(port, dialect))});
+            if let Some(container) = &status.container {
+                object["ContainerStatus"] = json!({
+                    "ContainerID": container, "PID": status.pid.unwrap_or(0), "ExitCode": status.exit_code.unwrap_or(0),
+                });
+            }
+            object
+        }
+        Dialect::Shoal => {
+            object["ContainerStatus"] =
+                json!({"ContainerID": status.container, "PID": status.pid, "ExitCode": status.exit_code});
+            omit_empty(object)
+        }
+    }
+}
+
+/// Writes an attachment with its whole network, as Docker does. Returns `None` if the network is unknown.
+fn write_attachment(attachment: &Attachment, context: &TaskContext<'_>) -> Option<Value> {
+    let mut networks = context.networks.iter();
+    let (network, stack) = networks.find(|(network, _)| network.id == attachment.network)?;
+    Some(json!({
+        "Network": network::write_swarm_object(network, stack),
+        "Addresses": network::cidr_addresses(attachment.addresses, network),
+    }))
+}
+
+fn write_short_attachment(attachment: &Attachment) -> Value {
+    let addresses: Vec<_> = attachment.addresses.iter().collect();
+    json!({"Network": {"ID": attachment.network}, "Addresses": addresses})
+}
