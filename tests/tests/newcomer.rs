@@ -1,4 +1,4 @@
-//! CLI conveniences: tab completion, pull progress, and custom address pools.
+//! CLI conveniences: tab completion, progress output, and custom address pools.
 
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{Host, HostOptions, InteractiveShell, Registry, SLEEP, WAIT_TIMEOUT, dist, until};
@@ -55,6 +55,36 @@ fn completion_offers_names_from_cluster() -> Result<()> {
             Ok(())
         })?;
     }
+    host.finish()
+}
+
+#[test]
+fn rollout_progress_is_brief_in_a_pipe_and_redrawn_on_a_terminal() -> Result<()> {
+    let host = Host::with_busybox("progress")?;
+    host.create("web", &[], &SLEEP)?;
+    let output = host.shoal_output(&["service", "scale", "web=5"])?;
+    let printed = String::from_utf8_lossy(&output.stderr);
+    ensure!(
+        output.status.success() && printed.ends_with("Converged.\nweb: 5 of 5 running\n"),
+        "{printed}"
+    );
+    for internal in ["assigned", "node-not-taken", "preparing", "\x1b"] {
+        ensure!(!printed.contains(internal), "{printed}");
+    }
+
+    let mut shell = InteractiveShell::new(&host, "/", &[("PATH", path()?)])?;
+    let (code, printed) = shell.line("stty rows 24 cols 30; shoal service scale web=6")?;
+    // The line is truncated to the terminal's width, and finally replaced by the summary.
+    let (frames, summary) = printed.rsplit_once("\x1b[1A").with_context(|| printed.clone())?;
+    ensure!(
+        code == 0 && frames.contains("web: 6 of 6 running, monitor…"),
+        "{code} {printed:?}"
+    );
+    ensure!(
+        summary.contains("web: 6 of 6 running") && summary.contains("Converged."),
+        "{printed:?}"
+    );
+    drop(shell);
     host.finish()
 }
 

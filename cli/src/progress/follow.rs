@@ -1,24 +1,31 @@
-//! Watches services until they converge, and displays the progress.
+//! Watches services until they converge, and displays the progress on standard error.
 //!
-//! On a terminal a block of lines is redrawn; otherwise each change prints a line. Ctrl-C stops the waiting
-//! but not the rollout.
+//! On a terminal each service has one line that is redrawn. Otherwise only important changes are printed.
+//! Ctrl-C stops the waiting but not the rollout.
 
-use super::{Outcome, Progress, Watch, screen::Screen};
+use super::{
+    Outcome, Progress, Watch,
+    change_log::ChangeLog,
+    screen::Screen,
+    status::{Phase, Status},
+};
 use crate::{
     connect::Connection,
     failure::{Exit, hinted},
     output::note_line,
-    terminal,
+    terminal::{self, Size},
 };
 use anyhow::{Context, Result};
+use futures::StreamExt;
 use shoal_api::v1;
 use std::{
     io::Write,
+    pin::pin,
     time::{Duration, Instant},
 };
 
-/// Minimum interval between redraws.
-const FRAME_INTERVAL: Duration = Duration::from_millis(40);
+/// Interval between updates of the output.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The services to wait for.
 #[derive(Clone, Debug)]
@@ -36,115 +43,132 @@ pub(crate) async fn follow(connection: &Connection, follow: FollowOptions) -> Re
         snapshot: true,
         ..v1::WatchRequest::default()
     };
-    let mut watch = Watch::open(connection, request).await?;
-    let start = Instant::now();
+    let watch = Watch::open(connection, request).await?;
+    // As a stream, the watch keeps its place in a reconnect when another branch of the `select!` wins.
+    let mut batches = pin!(futures::stream::unfold(watch, |mut watch| async move {
+        Some((watch.next().await, watch))
+    }));
+    let mut interrupt = pin!(tokio::signal::ctrl_c());
     let mut progress = Progress::new(&follow.services);
     let mut display = Display::new(follow.quiet);
-    loop {
+    let start = Instant::now();
+    let mut refresh_at = Duration::ZERO;
+    let outcome = loop {
         let now = start.elapsed();
-        display.draw_frame(&progress, now);
         if let Some(outcome) = progress.outcome(now) {
-            return display.finish(&progress, outcome);
+            break outcome;
         }
-        let wake = [progress.next_deadline(), display.due()]
-            .into_iter()
-            .flatten()
-            .min();
-        let sleep = async {
-            match wake {
-                Some(wake) => tokio::time::sleep(wake.saturating_sub(start.elapsed())).await,
-                None => std::future::pending().await,
+        if now >= refresh_at {
+            display.refresh(&progress, now);
+            refresh_at = now + REFRESH_INTERVAL;
+        }
+        let wake_at = progress
+            .next_deadline()
+            .map_or(refresh_at, |at| at.min(refresh_at));
+        tokio::select! {
+            Some(batch) = batches.next() => {
+                for event in batch.context("the change is stored, but its progress could not be followed")? {
+                    display.report(progress.handle(event, start.elapsed()));
+                }
             }
-        };
-        let seen = tokio::select! {
-            seen = watch.next() => seen,
-            () = sleep => continue,
-            _ = tokio::signal::ctrl_c() => {
-                display.draw_final(&progress);
+            () = tokio::time::sleep_until((start + wake_at).into()) => {}
+            _ = &mut interrupt => {
                 note_line("Interrupted: the operation continues in the background. See `shoal service ps` for \
                      its progress.");
                 return Err(Exit(130).into());
             }
-        };
-        for seen in seen.context("the change is stored, but its progress could not be followed")? {
-            let lines = progress.handle(seen, start.elapsed());
-            display.print_lines(&lines);
         }
+    };
+    display.finish(&progress.statuses(start.elapsed()), &outcome);
+    match outcome {
+        Outcome::Converged => Ok(()),
+        Outcome::Failed(reason) => Err(hinted(reason, progress.failure_hint())),
     }
 }
 
-/// The progress output: nothing, plain lines, or a block on a terminal.
-struct Display {
-    quiet: bool,
-    screen: Option<Screen>,
-    /// The last block drawn, and when.
-    drawn: (Vec<String>, Option<Duration>),
-    due: Option<Duration>,
+/// Returns one line per service. If they do not all fit, converged services come last, where the screen
+/// cuts them off.
+pub(super) fn terminal_lines(mut statuses: Vec<Status>, size: Size) -> Vec<String> {
+    if statuses.len() > Screen::capacity(size) {
+        statuses.sort_by_key(|status| {
+            (
+                status.phase >= Phase::Monitoring,
+                status.phase == Phase::Converged,
+            )
+        });
+    }
+    statuses.iter().map(Status::line).collect()
+}
+
+/// The destination of progress output.
+enum Display {
+    Quiet,
+    Pipe(ChangeLog),
+    Terminal { screen: Screen, drawn: Vec<String> },
 }
 
 impl Display {
     fn new(quiet: bool) -> Self {
-        Self {
-            quiet,
-            screen: (!quiet && terminal::stderr_is_terminal() && terminal::stdout_is_terminal())
-                .then(Screen::default),
-            drawn: (Vec::new(), None),
-            due: None,
-        }
-    }
-
-    fn due(&self) -> Option<Duration> {
-        self.due
-    }
-
-    fn print_lines(&self, lines: &[String]) {
-        if self.screen.is_none() && !self.quiet {
-            lines.iter().for_each(|line| note_line(line));
-        }
-    }
-
-    /// Redraws the block if it changed, at most once per `FRAME_INTERVAL`.
-    fn draw_frame(&mut self, progress: &Progress, now: Duration) {
-        let Some(screen) = &mut self.screen else {
-            return;
-        };
-        let block = progress.block();
-        self.due = None;
-        if block == self.drawn.0 {
-            return;
-        }
-        if let Some(next) = self.drawn.1.map(|last| last + FRAME_INTERVAL)
-            && now < next
-        {
-            self.due = Some(next);
-            return;
-        }
-        let text = screen.redraw(&block, terminal::size());
-        drop(write!(std::io::stderr().lock(), "{text}"));
-        self.drawn = (block, Some(now));
-    }
-
-    /// Draws the final state.
-    fn draw_final(&mut self, progress: &Progress) {
-        if let Some(screen) = &mut self.screen {
-            let text = screen.redraw(&progress.block(), terminal::size());
-            drop(write!(std::io::stderr().lock(), "{text}"));
-        }
-    }
-
-    fn finish(mut self, progress: &Progress, outcome: Outcome) -> Result<()> {
-        self.draw_final(progress);
-        if !self.quiet && self.screen.is_none() {
-            progress.summary().iter().for_each(|line| note_line(line));
-        }
-        match outcome {
-            Outcome::Converged => {
-                if self.screen.is_some() {
-                    note_line("Converged.");
-                }
-                Ok(())
+        if quiet {
+            Self::Quiet
+        } else if terminal::stderr_is_terminal() && terminal::stdout_is_terminal() {
+            Self::Terminal {
+                screen: Screen::default(),
+                drawn: Vec::new(),
             }
-            Outcome::Failed(reason) => Err(hinted(reason, progress.failure_hint())),
+        } else {
+            Self::Pipe(ChangeLog::default())
         }
     }
+
+    /// Prints a failure or a rollback to a pipe. A terminal shows these in the service's line.
+    fn report(&self, message: Option<String>) {
+        if let (Self::Pipe(_), Some(message)) = (self, message) {
+            note_line(&message);
+        }
+    }
+
+    fn refresh(&mut self, progress: &Progress, now: Duration) {
+        // A partial snapshot would show wrong counts.
+        if !progress.live {
+            return;
+        }
+        match self {
+            Self::Quiet => {}
+            Self::Pipe(log) => {
+                let statuses = progress.statuses(now);
+                let lines = statuses.iter().flat_map(|status| log.new_lines(status, now));
+                lines.for_each(|line| note_line(&line));
+            }
+            Self::Terminal { screen, drawn } => {
+                let lines = terminal_lines(progress.statuses(now), terminal::size());
+                if lines != *drawn {
+                    draw(screen, &lines);
+                    *drawn = lines;
+                }
+            }
+        }
+    }
+
+    /// Prints the summary of every service, however small the terminal is.
+    fn finish(self, statuses: &[Status], outcome: &Outcome) {
+        let mut lines: Vec<_> = statuses.iter().map(Status::summary).collect();
+        let converged = (*outcome == Outcome::Converged).then(|| "Converged.".to_owned());
+        match self {
+            Self::Quiet => return,
+            // Scripts expect the summary last.
+            Self::Pipe(_) => lines = converged.into_iter().chain(lines).collect(),
+            Self::Terminal { mut screen, .. } => {
+                draw(&mut screen, &[]);
+                lines.extend(converged);
+            }
+        }
+        lines.iter().for_each(|line| note_line(line));
+    }
+}
+
+fn draw(screen: &mut Screen, lines: &[String]) {
+    let text = screen.redraw(lines, terminal::size());
+    // A failure to print cannot be reported.
+    drop(std::io::stderr().write_all(text.as_bytes()));
 }

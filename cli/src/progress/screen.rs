@@ -5,6 +5,12 @@
 
 use crate::{output::one_line, terminal::Size};
 
+/// Clears from the start of the cursor's row to the end of the screen.
+const CLEAR_BELOW: &str = "\r\x1b[J";
+/// Turn line wrapping off and on. Truncation alone is not enough, since a character may be two columns wide.
+const WRAP_OFF: &str = "\x1b[?7l";
+const WRAP_ON: &str = "\x1b[?7h";
+
 #[derive(Debug, Default)]
 pub(crate) struct Screen {
     /// Number of lines currently on the screen.
@@ -12,48 +18,78 @@ pub(crate) struct Screen {
 }
 
 impl Screen {
+    /// Returns the number of lines that fit. The cursor needs the last row.
+    pub(crate) fn capacity(size: Size) -> usize {
+        usize::from(size.rows).saturating_sub(1).max(1)
+    }
+
     /// Returns the output that replaces the previous block with `lines`.
     pub(crate) fn redraw(&mut self, lines: &[String], size: Size) -> String {
-        let mut out = String::new();
-        if self.drawn > 0 {
-            // Move up to the block's first line, then clear to the end of the screen.
-            out.push_str(&format!("\x1b[{}A", self.drawn));
-        }
-        out.push_str("\r\x1b[J");
-        let height = usize::from(size.rows).saturating_sub(2).max(1);
-        let width = usize::from(size.columns).max(20) - 1;
-        let hidden = lines.len().saturating_sub(height);
-        let shown = lines.len() - hidden;
-        for line in &lines[..shown] {
-            out.extend(one_line(line).chars().take(width));
-            out.push('\n');
-        }
-        if hidden > 0 {
-            out.push_str(&format!("… and {hidden} more lines\n"));
-        }
-        self.drawn = shown + usize::from(hidden > 0);
-        out
+        let capacity = Self::capacity(size);
+        let shown = if lines.len() > capacity {
+            capacity - 1
+        } else {
+            lines.len()
+        };
+        let more = (shown < lines.len()).then(|| format!("… and {} more", lines.len() - shown));
+        let cursor_up = match self.drawn {
+            0 => String::new(),
+            rows => format!("\x1b[{rows}A"),
+        };
+        self.drawn = lines.len().min(capacity);
+        let rows = lines[..shown].iter().chain(&more);
+        let rows: String = rows.map(|line| truncate(line, size) + "\n").collect();
+        format!("{cursor_up}{CLEAR_BELOW}{WRAP_OFF}{rows}{WRAP_ON}")
     }
+}
+
+/// Shortens the line so that the last column stays free: some terminals wrap as soon as it is written.
+fn truncate(line: &str, size: Size) -> String {
+    let (line, width) = (one_line(line), usize::from(size.columns).saturating_sub(1));
+    if line.chars().count() <= width {
+        return line;
+    }
+    line.chars().take(width.saturating_sub(1)).chain(['…']).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn lines(count: usize) -> Vec<String> {
+        (0..count).map(|n| format!("line {n}")).collect()
+    }
+
     #[test]
     fn redraws_in_place_within_terminal_size() {
         let mut screen = Screen::default();
-        let size = Size { rows: 4, columns: 25 };
-        let lines = |count: usize| (0..count).map(|n| format!("line {n}")).collect::<Vec<_>>();
-        assert_eq!(screen.redraw(&lines(1), size), "\r\x1b[Jline 0\n");
-        assert_eq!(
-            screen.redraw(&lines(4), size),
-            "\x1b[1A\r\x1b[Jline 0\nline 1\n… and 2 more lines\n"
-        );
-        let long = vec!["x".repeat(99) + "\x1b[31m"];
-        assert_eq!(
-            screen.redraw(&long, size),
-            format!("\x1b[3A\r\x1b[J{}\n", "x".repeat(24))
-        );
+        let size = Size { rows: 4, columns: 16 };
+        for (lines, cursor_up, rows) in [
+            (lines(1), "", "line 0\n"),
+            (lines(3), "\x1b[1A", "line 0\nline 1\nline 2\n"),
+            (lines(4), "\x1b[3A", "line 0\nline 1\n… and 2 more\n"),
+            (vec!["x".repeat(99)], "\x1b[3A", "xxxxxxxxxxxxxx…\n"),
+            (vec!["a\n\x1b[2J".to_owned()], "\x1b[1A", "a \\u001b[2J\n"),
+            (lines(0), "\x1b[1A", ""),
+            (lines(1), "", "line 0\n"),
+        ] {
+            let expect = format!("{cursor_up}{CLEAR_BELOW}{WRAP_OFF}{rows}{WRAP_ON}");
+            assert_eq!(screen.redraw(&lines, size), expect);
+        }
+    }
+
+    #[test]
+    fn fits_tiny_terminals() {
+        for (rows, columns, count) in [(2, 2, 1), (2, 5, 9), (3, 8, 2), (3, 8, 3)] {
+            let mut screen = Screen::default();
+            let text = screen.redraw(&lines(count), Size { rows, columns });
+            let block = text.split_once(WRAP_OFF).unwrap().1.trim_end_matches(WRAP_ON);
+            assert_eq!(block.lines().count(), screen.drawn);
+            assert!(screen.drawn < rows.into(), "{block:?}");
+            assert!(
+                block.lines().all(|line| line.chars().count() < columns.into()),
+                "{block:?}"
+            );
+        }
     }
 }

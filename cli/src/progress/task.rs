@@ -1,6 +1,8 @@
 //! Classifies and describes individual tasks for progress output.
 
-use shoal_core::model::{DesiredState, NODE_DOWN, RestartCondition, Service, Task, TaskState};
+use shoal_core::model::{
+    DesiredState, NODE_DOWN, RestartCondition, Service, Task, TaskState, Wait, WaitCode,
+};
 
 /// Returns whether the task was abandoned because its node is down. Its end is not reported until the node
 /// returns.
@@ -36,16 +38,6 @@ pub(super) fn is_done(task: &Task, service: &Service) -> bool {
     }
 }
 
-pub(super) fn repeated_failure(slot: &str, last: Option<&Task>) -> String {
-    if last.is_some_and(|task| task.status.state == TaskState::Complete) {
-        return format!(
-            "{slot} keeps exiting with code 0 and is restarted each time; if it is meant to end, use \
-             --restart-condition on-failure, or restart: on-failure in a compose file"
-        );
-    }
-    format!("{slot} keeps failing: {}", last.map(describe).unwrap_or_default())
-}
-
 /// Returns the task's state with its error or wait reason.
 pub(super) fn describe(task: &Task) -> String {
     let state = task.status.state.name();
@@ -58,6 +50,7 @@ pub(super) fn describe(task: &Task) -> String {
     state.to_owned()
 }
 
+/// Returns the wait's code and detail. Errors use this form, because scripts match the code.
 pub(super) fn wait_text(task: &Task) -> String {
     task.wait
         .as_ref()
@@ -65,4 +58,38 @@ pub(super) fn wait_text(task: &Task) -> String {
             "" => wait.code.name().to_owned(),
             detail => format!("{}: {detail}", wait.code.name()),
         })
+}
+
+/// Explains a wait in plain words, for progress output.
+pub(super) fn explain_wait(wait: &Wait) -> String {
+    let reason = match wait.code {
+        // The details of these codes are complete messages, such as "waits for db to be healthy".
+        WaitCode::Dependency | WaitCode::Hook | WaitCode::ImagePull | WaitCode::NetworkNotReady
+            if !wait.detail.is_empty() =>
+        {
+            return wait.detail.clone();
+        }
+        WaitCode::Unhealthy => return "waiting for its health check to pass".to_owned(),
+        WaitCode::Stopping => return "stopping".to_owned(),
+        WaitCode::Unscheduled => "waiting to be scheduled",
+        WaitCode::NoReadyNode => "no node is ready",
+        WaitCode::InsufficientResources => "no node has enough resources",
+        WaitCode::ConstraintUnmet => "no node meets its requirements",
+        WaitCode::HostPortTaken => "its host port is in use on every eligible node",
+        WaitCode::MaxReplicasReached => "every eligible node runs the maximum number of replicas",
+        WaitCode::VolumeNode => "waiting for the node that has its data",
+        WaitCode::NodeNotTaken => "waiting for its node to accept it",
+        WaitCode::RestartDelay => "waiting to restart",
+        WaitCode::Dependency => "waiting for a dependency",
+        WaitCode::OldTaskStopping => "waiting for the previous task to stop",
+        WaitCode::Hook => "running its post_start hooks",
+        WaitCode::ImagePull => "pulling its image",
+        WaitCode::NoAddress => "waiting for a free IP address",
+        WaitCode::PortTaken => "a published port is in use",
+        WaitCode::NetworkNotReady => "waiting for the node's network",
+    };
+    match wait.detail.as_str() {
+        "" => reason.to_owned(),
+        detail => format!("{reason}: {detail}"),
+    }
 }

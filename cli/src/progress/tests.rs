@@ -2,7 +2,9 @@
 //!
 //! A `World` holds one service and delivers its tasks' states as the watch would.
 
-use super::{Outcome, Progress, WatchEvent};
+mod output;
+
+use super::{Outcome, Progress, Status, WatchEvent};
 use shoal_core::model::{
     DesiredState, IdGen, Meta, Mode, NODE_DOWN, RestartCondition, RestartHistory, Service, ServiceEndpoint,
     ServiceId, ServiceSpec, Slot, Task, TaskId, TaskSpec, TaskState, TaskStatus, Timestamp, UpdateConfig,
@@ -18,6 +20,14 @@ fn monitored(seconds: u64) -> UpdateConfig {
         monitor: Duration::from_secs(seconds),
         ..UpdateConfig::default()
     }
+}
+
+fn wait(code: WaitCode, detail: &str) -> Option<Wait> {
+    Some(Wait {
+        code,
+        since: Timestamp::ZERO,
+        detail: detail.to_owned(),
+    })
 }
 
 struct World {
@@ -67,9 +77,9 @@ impl World {
         world
     }
 
-    fn send_service(&mut self) {
+    fn send_service(&mut self) -> Option<String> {
         self.progress
-            .handle(WatchEvent::Service(Box::new(self.service.clone())), self.clock);
+            .handle(WatchEvent::Service(Box::new(self.service.clone())), self.clock)
     }
 
     fn task(&mut self, slot: u32) -> Task {
@@ -112,12 +122,16 @@ impl World {
     fn send_task(&mut self, task: &Task) -> String {
         self.progress
             .handle(WatchEvent::Task(Box::new(task.clone())), self.clock)
-            .join("; ")
+            .unwrap_or_default()
     }
 
     fn set_state(&mut self, task: &mut Task, state: TaskState) -> String {
         task.status.state = state;
         self.send_task(task)
+    }
+
+    fn status(&self) -> Status {
+        self.progress.statuses(self.clock).pop().unwrap()
     }
 
     fn advance(&mut self, seconds: u64) -> Option<Outcome> {
@@ -131,18 +145,12 @@ impl World {
 fn converges_after_all_tasks_are_stable() {
     let mut world = World::new(2);
     let (mut one, mut two) = (world.task(1), world.task(2));
-    assert_eq!(world.send_task(&one), "web.1: new");
-    assert_eq!(
-        world.set_state(&mut one, TaskState::Preparing),
-        "web.1: preparing"
-    );
-    assert_eq!(world.set_state(&mut one, TaskState::Running), "web.1: running");
+    assert_eq!(world.send_task(&one), "");
+    assert_eq!(world.set_state(&mut one, TaskState::Preparing), "");
+    assert_eq!(world.set_state(&mut one, TaskState::Running), "");
     assert_eq!(world.send_task(&one), "", "nothing changed");
     assert_eq!(world.advance(5), None, "one of two");
-    assert_eq!(
-        world.progress.block(),
-        ["web: 1 of 2 running …", "  web.1  running"]
-    );
+    assert_eq!(world.status().summary(), "web: 1 of 2 running …");
     world.set_state(&mut two, TaskState::Running);
     assert_eq!(
         world.progress.outcome(world.clock),
@@ -151,7 +159,7 @@ fn converges_after_all_tasks_are_stable() {
     );
     assert_eq!(world.progress.next_deadline(), Some(Duration::from_secs(6)));
     assert_eq!(world.advance(1), Some(Outcome::Converged));
-    assert_eq!(world.progress.summary(), ["web: 2 of 2 running"]);
+    assert_eq!(world.status().summary(), "web: 2 of 2 running");
 }
 
 #[test]
@@ -189,14 +197,10 @@ fn tasks_of_drained_and_lost_nodes_are_not_waited_for() {
     drained.desired = DesiredState::Shutdown;
     world.set_state(&mut drained, TaskState::Shutdown);
     lost.desired = DesiredState::Shutdown;
-    lost.wait = Some(Wait {
-        code: WaitCode::Stopping,
-        since: Timestamp::ZERO,
-        detail: NODE_DOWN.to_owned(),
-    });
+    lost.wait = wait(WaitCode::Stopping, NODE_DOWN);
     world.set_state(&mut lost, TaskState::Running);
     assert_eq!(world.advance(1), Some(Outcome::Converged));
-    assert_eq!(world.progress.summary(), ["web: 1 of 1 running"]);
+    assert_eq!(world.status().summary(), "web: 1 of 1 running");
 }
 
 #[test]
@@ -216,6 +220,10 @@ fn blocked_update_fails() {
     world.send_service();
     let reason = "the update of web cannot finish: node n3 is paused".to_owned();
     assert_eq!(world.advance(10), Some(Outcome::Failed(reason)));
+    assert_eq!(
+        world.status().line(),
+        "web: 0 of 1 running (web: the update cannot finish: node n3 is paused)"
+    );
 }
 
 #[test]
@@ -226,7 +234,12 @@ fn repeated_rejections_fail() {
         world.set_state(&mut task, TaskState::Starting);
         task.status.error = Some("exec /nope: no such file".to_owned());
         let line = world.set_state(&mut task, TaskState::Rejected);
-        assert_eq!(line, "web.1: rejected: exec /nope: no such file");
+        let message = "web.1: rejected: exec /nope: no such file";
+        assert_eq!(
+            line,
+            if attempt == 0 { message } else { "" },
+            "repeats are not printed"
+        );
         task.desired = DesiredState::Shutdown;
         world.send_task(&task);
         let expect = (attempt == 2)
@@ -275,11 +288,12 @@ fn transient_failures_converge() {
     }
     let mut task = world.task(1);
     world.send_task(&task);
-    assert_eq!(
-        world.progress.block(),
-        ["web: 0 of 1 running …", "  web.1  new", "  web.1  before: failed"]
-    );
+    assert_eq!(world.status().line(), "web: 0 of 1 running (web.1: failed)");
     world.set_state(&mut task, TaskState::Running);
+    assert_eq!(
+        world.status().line(),
+        "web: 1 of 1 running, monitoring for failures"
+    );
     assert_eq!(world.advance(1), Some(Outcome::Converged));
 }
 
@@ -287,13 +301,12 @@ fn transient_failures_converge() {
 fn unmet_constraint_fails_after_timeout() {
     let mut world = World::new(1);
     let mut task = world.task(1);
-    task.wait = Some(Wait {
-        code: WaitCode::ConstraintUnmet,
-        since: Timestamp::ZERO,
-        detail: "no node has zone=a".to_owned(),
-    });
-    let line = world.set_state(&mut task, TaskState::Pending);
-    assert_eq!(line, "web.1: pending (constraint-unmet: no node has zone=a)");
+    task.wait = wait(WaitCode::ConstraintUnmet, "no node has zone=a");
+    world.set_state(&mut task, TaskState::Pending);
+    assert_eq!(
+        world.status().line(),
+        "web: 0 of 1 running (web.1: no node meets its requirements: no node has zone=a)"
+    );
     assert_eq!(world.advance(9), None);
     let reason = "web.1 waits: constraint-unmet: no node has zone=a".to_owned();
     assert_eq!(world.advance(1), Some(Outcome::Failed(reason)));
@@ -366,7 +379,7 @@ fn completed_task_and_zero_replicas_converge() {
     world.send_service();
     let mut task = world.task(1);
     world.set_state(&mut task, TaskState::Complete);
-    assert_eq!(world.progress.summary(), ["web: 1 of 1 completed"]);
+    assert_eq!(world.status().summary(), "web: 1 of 1 completed");
     assert_eq!(world.advance(1), Some(Outcome::Converged));
     assert_eq!(World::new(0).advance(1), Some(Outcome::Converged));
 }
@@ -452,13 +465,14 @@ fn many_slots_are_counted() {
         let state = if slot <= 30 {
             TaskState::Running
         } else {
+            task.wait = wait(WaitCode::ImagePull, "pulling image web:1");
             TaskState::Preparing
         };
         world.set_state(&mut task, state);
     }
     assert_eq!(
-        world.progress.block(),
-        ["web: 30 of 40 running …", "  10 preparing, 30 running"]
+        world.status().line(),
+        "web: 30 of 40 running (web.31 and 9 more: pulling image web:1)"
     );
 }
 
@@ -491,7 +505,10 @@ fn automatic_rollback_fails_and_manual_rollback_converges() {
             monitor_until: None,
         };
         world.service.update = Some(update.clone());
-        world.send_service();
+        let message = previous.is_none().then(|| "web: web.1 failed".to_owned());
+        assert_eq!(world.send_service(), message);
+        assert_eq!(world.send_service(), None, "a rollback is reported once");
+        assert_eq!(world.status().line(), "web: 1 of 1 running, rolling back");
         assert_eq!(world.advance(5), None, "the rollback is in progress");
         update.state = UpdateState::RolledBack;
         world.service.update = Some(update);
@@ -516,10 +533,7 @@ fn job_waits_for_completion_or_final_failure() {
     assert_eq!(world.advance(60), None, "the job is still running");
     world.set_state(&mut one, TaskState::Complete);
     assert_eq!(world.advance(60), None, "the second task has not started");
-    assert_eq!(
-        world.progress.block(),
-        ["web: 1 of 2 completed …", "  web.1  complete"]
-    );
+    assert_eq!(world.status().summary(), "web: 1 of 2 completed …");
     // Fail as often as the policy allows.
     for count in 0..7 {
         let mut two = world.task(2);
@@ -543,7 +557,7 @@ fn job_waits_for_completion_or_final_failure() {
     world.service.revision = 2;
     world.send_service();
     assert_eq!(world.advance(60), None);
-    assert_eq!(world.progress.block()[0], "web: 0 of 2 completed …");
+    assert_eq!(world.status().summary(), "web: 0 of 2 completed …");
 }
 
 #[test]
@@ -560,5 +574,5 @@ fn global_job_ignores_lost_nodes() {
     two.desired = DesiredState::Shutdown;
     world.send_task(&two);
     assert_eq!(world.advance(1), Some(Outcome::Converged));
-    assert_eq!(world.progress.summary(), ["web: 1 of 1 completed"]);
+    assert_eq!(world.status().summary(), "web: 1 of 1 completed");
 }

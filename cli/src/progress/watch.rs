@@ -2,13 +2,13 @@
 //!
 //! If the manager becomes unavailable, the watch reconnects and starts from a new snapshot.
 
-use super::WatchEvent;
 use crate::{
     connect::Connection,
     response::{is_transient, rpc_error, watch_events},
 };
 use anyhow::Result;
 use shoal_api::v1;
+use shoal_core::model::{Service, Task, Timestamp};
 use std::time::{Duration, Instant};
 use tokio_stream::StreamExt;
 use tonic::{Status, Streaming};
@@ -17,6 +17,21 @@ use tonic::{Status, Streaming};
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Delay between attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// An event from the watch.
+#[derive(Clone, Debug)]
+pub(crate) enum WatchEvent {
+    Service(Box<Service>),
+    ServiceRemoved(String),
+    Task(Box<Task>),
+    TaskRemoved(Box<Task>),
+    /// Discard all state: a new snapshot follows.
+    Reset,
+    /// The end of the snapshot, taken at this cluster time. Later events are live changes.
+    SnapshotEnd {
+        now: Timestamp,
+    },
+}
 
 pub(crate) struct Watch<'c> {
     connection: &'c Connection,
@@ -42,7 +57,7 @@ impl<'c> Watch<'c> {
         })
     }
 
-    /// Returns the next events. Cancel safe.
+    /// Returns the next events. Cancelling loses none, but restarts a reconnect's delay.
     pub(crate) async fn next(&mut self) -> Result<Vec<WatchEvent>> {
         loop {
             let status = match &mut self.events {

@@ -5,7 +5,7 @@
 
 use crate::{
     output::note_line,
-    progress::Screen,
+    progress::{Screen, without_digits},
     terminal::{size, stderr_is_terminal},
 };
 use shoal_core::model::Wait;
@@ -72,11 +72,6 @@ impl WaitPrinter {
             self.last_line = text;
         }
     }
-}
-
-/// Returns the text without digits.
-fn without_digits(text: &str) -> String {
-    text.chars().filter(|c| !c.is_ascii_digit()).collect()
 }
 
 #[cfg(test)]
