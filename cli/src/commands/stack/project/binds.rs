@@ -231,7 +231,7 @@ impl Decider<'_> {
                     None => host("--host-paths"),
                 };
             }
-            Policy::OldCluster => return host("project files are shipped once all managers are upgraded"),
+            Policy::OldCluster => return host("upgrade all managers to ship project files"),
             Policy::Auto | Policy::Ship => {}
         }
         let may_be_dir = matches!(source.kind, PathKind::Dir | PathKind::Missing);
@@ -258,15 +258,15 @@ impl Decider<'_> {
             return BindPlan::Volume { root: root.clone() };
         }
         match source.kind {
-            _ if self.cluster.is_one_machine() => host("the cluster is this machine"),
+            _ if self.cluster.is_one_machine() => host("this machine is the only node"),
             _ if source.on_network => host("on a network file system"),
-            _ if self.propagates(path) => host("it has a mount propagation"),
-            PathKind::Special => host("neither a file nor a folder"),
+            _ if self.propagates(path) => host("the mount uses bind propagation"),
+            PathKind::Special => host("not a regular file or directory"),
             _ if parent == Some(&BindPlan::LocalData) => BindPlan::LocalData,
-            _ if parent.is_some() => host("in a data folder of the nodes"),
+            _ if parent.is_some() => host("inside a data directory on the nodes"),
             _ if is_data => self.new_data(path),
             PathKind::File | PathKind::Dir => BindPlan::Shipped,
-            PathKind::Missing => host("it does not exist on this machine"),
+            PathKind::Missing => host("not found on this machine"),
         }
     }
 
@@ -287,7 +287,7 @@ impl Decider<'_> {
             .find(|node| local_node.is_none_or(|local_node| local_node.id != node.id));
         match (holder, local_node) {
             (Some(holder), _) => BindPlan::Host(format!(
-                "node {} has it from an earlier deploy",
+                "exists on node {} from an earlier deploy",
                 cluster.node_name(&holder.id)
             )),
             (None, Some(_)) => BindPlan::LocalData,

@@ -36,13 +36,13 @@ pub(super) fn project_binds(
     let result = |path: &String, plan: &BindPlan| match plan {
         BindPlan::Host(reason) => format!("host path {path} ({reason})"),
         BindPlan::Existing { path, is_data: true } => {
-            format!("data in host path {path}, as in the running stack")
+            format!("data in host path {path}, unchanged from the running stack")
         }
         BindPlan::Existing { path, .. } => match project.sources.get(path).map(|source| source.kind) {
             Some(PathKind::File | PathKind::Dir) => {
-                format!("host path {path}, as in the running stack (--ship-files ships it)")
+                format!("host path {path}, unchanged from the running stack (use --ship-files to upload it)")
             }
-            _ => format!("host path {path}, as in the running stack"),
+            _ => format!("host path {path}, unchanged from the running stack"),
         },
         BindPlan::LocalData => {
             let node = cluster
@@ -50,14 +50,14 @@ pub(super) fn project_binds(
                 .as_ref()
                 .map(|local_node| cluster.node_name(local_node))
                 .unwrap_or_default();
-            format!("data in host path {path} on node {node}, where its services run")
+            format!("data in host path {path} on node {node}; the services that use it run on that node")
         }
         BindPlan::Shipped => {
             let size = size(path).unwrap_or_else(|| "unchanged".to_owned());
             let mut dirs = Path::new(path).ancestors().filter_map(Path::to_str);
             let copy = match dirs.find(|dir| plans.get(*dir).is_some_and(BindPlan::is_data)) {
                 Some(data) => format!(
-                    "; warning: a copy, which writes to {} do not change",
+                    "; warning: this is a copy, so changes in {} do not affect it",
                     project.relative(data)
                 ),
                 None => String::new(),
@@ -72,9 +72,9 @@ pub(super) fn project_binds(
                 None => String::new(),
             };
             let content = match size(root) {
-                Some(size) => format!("seeded once from this folder ({size})"),
-                None if location.is_empty() && !images.contains_key(root) => "which starts empty".to_owned(),
-                None => "which deploys do not overwrite".to_owned(),
+                Some(size) => format!("seeded once from this directory ({size})"),
+                None if location.is_empty() && !images.contains_key(root) => "initially empty".to_owned(),
+                None => "existing contents are kept".to_owned(),
             };
             format!("data in volume {name}{location}, {content}")
         }
