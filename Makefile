@@ -7,7 +7,7 @@ KIND ?= dev
 PROGRAMS ?= target/dist/release
 CARGO ?= $(shell command -v cargo || echo $(HOME)/.cargo/bin/cargo)
 
-.PHONY: setup demo demo-dev test test-unit test-all test-upgrade test-vm bench install install-files package
+.PHONY: setup demo demo-dev test test-unit test-all test-upgrade test-vm check-clients bench install install-files package
 
 # Installs the packages that are missing.
 setup:
@@ -41,6 +41,11 @@ test-unit:
 test-all:
 	@scripts/setup $(TEST_PACKAGES) $(VM_PACKAGES) systemd
 	$(CARGO) xtask ci --all
+	@$(MAKE) --no-print-directory check-clients
+
+# Type-checks the client for macOS and Windows.
+check-clients: setup
+	PATH="$(dir $(CARGO)):$$PATH" scripts/check-clients
 
 # The demo and a smoke test in an emulated machine, on Debian's kernel with cgroup v2.
 test-vm:
@@ -68,6 +73,7 @@ install-files:
 	install $(addprefix $(PROGRAMS)/,shoal shoald) $(DESTDIR)$(PREFIX)/bin/
 	install $(addprefix $(PROGRAMS)/,shoal-shim shoal-spawn shoal-net shoal-docker) $(DESTDIR)$(PREFIX)/libexec/shoal/
 	sed 's|/usr/bin/|$(PREFIX)/bin/|' packaging/shoald.service >$(DESTDIR)$(PREFIX)/lib/systemd/system/shoald.service
+	scripts/install-help $(PROGRAMS) $(DESTDIR)$(PREFIX)/share
 
 # For other machines: a .deb and a tarball in target/dist, whose programs run with glibc 2.28 and later ones.
 package:

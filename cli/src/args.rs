@@ -2,6 +2,8 @@
 //!
 //! `main` parses it and `commands` executes it. Nothing here does I/O.
 
+pub(crate) mod examples;
+
 use crate::{commands, connect::HostArgs};
 use clap::{CommandFactory, Parser, Subcommand};
 use std::ffi::OsString;
@@ -57,6 +59,7 @@ pub(crate) enum Command {
     #[command(subcommand)]
     User(commands::user::UserCommand),
     /// Build an image from a Dockerfile
+    #[command(after_help = examples::BUILD)]
     Build(Box<commands::build::BuildArgs>),
     /// Manage a node's build cache
     Builder(commands::builder::BuilderArgs),
@@ -73,6 +76,7 @@ pub(crate) enum Command {
     /// Remove one or more images
     Rmi(commands::OnNode<commands::image::rm::RmArgs>),
     /// Log in to a registry
+    #[command(after_help = examples::LOGIN)]
     Login(commands::login::LoginArgs),
     /// Log out from a registry
     Logout(commands::logout::LogoutArgs),
@@ -85,8 +89,10 @@ pub(crate) enum Command {
     /// Fetch the logs of a task
     Logs(commands::logs::LogsArgs),
     /// Stream events from the cluster
+    #[command(after_help = examples::EVENTS)]
     Events(commands::events::EventsArgs),
     /// Create and run a new container from an image
+    #[command(after_help = examples::RUN)]
     Run(Box<commands::run::RunArgs>),
     /// Create a new container without starting it
     Create(Box<commands::run::CreateArgs>),
@@ -109,6 +115,7 @@ pub(crate) enum Command {
     /// Attach standard input, output and error to a running container
     Attach(commands::attach::AttachArgs),
     /// Execute a command in a running container
+    #[command(after_help = examples::EXEC)]
     Exec(commands::exec::ExecArgs),
     /// Send a signal to one or more running containers (default: SIGKILL)
     Kill(commands::kill::KillArgs),
@@ -136,7 +143,23 @@ pub(crate) enum Command {
     /// Show the versions of the client and the daemon
     Version(commands::version::VersionArgs),
     /// Generate the completion script for a shell
+    #[command(after_help = examples::COMPLETION)]
     Completion(commands::completion::CompletionArgs),
+    /// Write the man pages to a directory
+    #[command(hide = true)]
+    GenerateMan(commands::generate_man::GenerateManArgs),
+}
+
+/// Returns `shoal` and all its commands that are not hidden, fully built and with parents first.
+pub(crate) fn visible_commands() -> Vec<clap::Command> {
+    fn with_descendants(command: &clap::Command) -> Vec<clap::Command> {
+        let children = command.get_subcommands().filter(|child| !child.is_hide_set());
+        let descendants = children.flat_map(with_descendants);
+        std::iter::once(command.clone()).chain(descendants).collect()
+    }
+    let mut root = Arguments::command().bin_name("shoal");
+    root.build();
+    with_descendants(&root)
 }
 
 /// Returns whether the command line invokes `run`, even if it is otherwise invalid.
@@ -151,6 +174,8 @@ pub(crate) fn is_run(args: impl IntoIterator<Item = OsString>) -> bool {
 mod documentation;
 #[cfg(test)]
 mod golden;
+#[cfg(test)]
+mod reference;
 
 #[cfg(test)]
 mod tests {

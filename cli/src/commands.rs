@@ -18,6 +18,7 @@ pub(crate) mod diff;
 pub(crate) mod events;
 pub(crate) mod exec;
 pub(crate) mod export;
+pub(crate) mod generate_man;
 pub(crate) mod image;
 pub(crate) mod info;
 pub(crate) mod inspect;
@@ -180,5 +181,6 @@ pub(crate) async fn run(arguments: Arguments) -> Result<()> {
         Command::Info(target) => info::run(&target.node.apply_to(&client), target.args).await,
         Command::Version(args) => version::run(&client, args).await,
         Command::Completion(args) => completion::run(&args),
+        Command::GenerateMan(args) => generate_man::run(&args),
     }
 }

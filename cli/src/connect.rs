@@ -14,7 +14,6 @@ use crate::{
     failure::{hinted, usage},
 };
 use anyhow::{Context, Result};
-use hyper_util::rt::TokioIo;
 use remote::Remote;
 use shoal_api::{
     access::FIRST_TRY,
@@ -37,7 +36,7 @@ use std::{
 use tonic::{
     body::Body,
     codegen::http::{HeaderValue, Request, Response},
-    transport::{Channel, Endpoint},
+    transport::Channel,
 };
 use tower::{BoxError, Service};
 
@@ -345,11 +344,11 @@ async fn socket(path: &Path) -> Result<Channel> {
                 Some(stream) => stream,
                 None => tokio::net::UnixStream::connect(path).await?,
             };
-            Ok::<_, io::Error>(TokioIo::new(stream))
+            Ok::<_, io::Error>(hyper_util::rt::TokioIo::new(stream))
         }
     });
     // The URI is a placeholder; the connector opens the socket.
-    Endpoint::from_static("http://shoald.local")
+    tonic::transport::Endpoint::from_static("http://shoald.local")
         .connect_timeout(CONNECT_TIMEOUT)
         .connect_with_connector(connector)
         .await
@@ -364,7 +363,7 @@ async fn socket(path: &Path) -> Result<Channel> {
             "Unix sockets such as {} are not supported on this system",
             path.display()
         ),
-        "Specify a manager with --host tcp://host:2377",
+        "Connect to a cluster with `shoal context import` and `shoal context use`.",
     ))
 }
 

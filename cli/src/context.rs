@@ -236,8 +236,9 @@ fn context_path(name: &str) -> Result<PathBuf> {
 
 fn contexts_dir() -> PathBuf {
     let config = env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
+    let home_var = if cfg!(windows) { "USERPROFILE" } else { "HOME" };
     let home = || {
-        env::var_os("HOME")
+        env::var_os(home_var)
             .map_or_else(|| PathBuf::from("/"), PathBuf::from)
             .join(".config")
     };

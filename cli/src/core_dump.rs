@@ -5,7 +5,7 @@
 
 /// Disables core dumps. On failure, prints a warning and continues.
 #[cfg(target_os = "linux")]
-pub(crate) fn forbid() {
+pub(crate) fn disable() {
     use rustix::process::{DumpableBehavior, set_dumpable_behavior};
     if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
         crate::output::note(&format!(
@@ -16,4 +16,4 @@ pub(crate) fn forbid() {
 
 /// Does nothing: only Linux has this setting.
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn forbid() {}
+pub(crate) fn disable() {}

@@ -30,7 +30,7 @@ use clap::Parser as _;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    core_dump::forbid();
+    core_dump::disable();
     match complete::try_complete() {
         Ok(false) => {}
         Ok(true) => return ExitCode::SUCCESS,

@@ -10,7 +10,7 @@ use futures::Stream;
 /// A listener for SIGINT, SIGTERM and SIGHUP (closed terminal).
 #[cfg(unix)]
 #[derive(Debug)]
-pub(crate) struct Endings {
+pub(crate) struct TerminationSignals {
     interrupt: tokio::signal::unix::Signal,
     terminate: tokio::signal::unix::Signal,
     /// `None` if the command should outlive its terminal.
@@ -18,7 +18,7 @@ pub(crate) struct Endings {
 }
 
 #[cfg(unix)]
-impl Endings {
+impl TerminationSignals {
     pub(crate) fn listen() -> Result<Self> {
         use tokio::signal::unix::{SignalKind, signal};
         Ok(Self {
@@ -70,10 +70,10 @@ fn ignores_hangup(status: &str) -> bool {
 /// A listener for Ctrl-C, the only signal on this platform.
 #[cfg(not(unix))]
 #[derive(Debug)]
-pub(crate) struct Endings;
+pub(crate) struct TerminationSignals;
 
 #[cfg(not(unix))]
-impl Endings {
+impl TerminationSignals {
     #[expect(clippy::unnecessary_wraps, reason = "must match the Unix version")]
     pub(crate) fn listen() -> Result<Self> {
         Ok(Self)
@@ -82,12 +82,12 @@ impl Endings {
     pub(crate) async fn next(&mut self) -> Exit {
         match tokio::signal::ctrl_c().await {
             Ok(()) => Exit(130),
-            Err(_unheard) => std::future::pending().await,
+            Err(_) => std::future::pending().await,
         }
     }
 }
 
-impl Endings {
+impl TerminationSignals {
     /// Returns an endless stream of signals.
     pub(crate) fn into_stream(self) -> impl Stream<Item = Exit> {
         futures::stream::unfold(self, |mut signals| async {
@@ -98,7 +98,7 @@ impl Endings {
 
 /// Waits for the next termination signal.
 pub(crate) async fn wait_for_signal() -> Result<Exit> {
-    Ok(Endings::listen()?.next().await)
+    Ok(TerminationSignals::listen()?.next().await)
 }
 
 #[cfg(all(test, unix))]

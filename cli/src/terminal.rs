@@ -91,12 +91,12 @@ mod system {
 
     /// A guard that keeps standard input in raw mode until dropped.
     #[derive(Debug)]
-    pub(crate) struct Raw {
+    pub(crate) struct RawModeGuard {
         original: Termios,
     }
 
-    impl Raw {
-        pub(crate) fn enter() -> Result<Self> {
+    impl RawModeGuard {
+        pub(crate) fn new() -> Result<Self> {
             let original = tcgetattr(std::io::stdin()).context("cannot read the terminal's settings")?;
             let mut raw = original.clone();
             raw.make_raw();
@@ -106,7 +106,7 @@ mod system {
         }
     }
 
-    impl Drop for Raw {
+    impl Drop for RawModeGuard {
         fn drop(&mut self) {
             // Ignore errors: the terminal may be gone.
             tcsetattr(std::io::stdin(), OptionalActions::Now, &self.original).ok();
@@ -115,19 +115,19 @@ mod system {
 
     /// A guard that disables echo until dropped.
     #[derive(Debug)]
-    pub(crate) struct Hidden {
-        _restore: Raw,
+    pub(crate) struct NoEchoGuard {
+        _restore: RawModeGuard,
     }
 
-    impl Hidden {
-        pub(crate) fn enter() -> Result<Self> {
+    impl NoEchoGuard {
+        pub(crate) fn new() -> Result<Self> {
             let original = tcgetattr(std::io::stdin()).context("cannot read the terminal's settings")?;
             let mut hidden = original.clone();
             hidden.local_modes.remove(LocalModes::ECHO);
             tcsetattr(std::io::stdin(), OptionalActions::Now, &hidden)
                 .context("cannot disable terminal echo")?;
             Ok(Self {
-                _restore: Raw { original },
+                _restore: RawModeGuard { original },
             })
         }
     }
@@ -143,25 +143,25 @@ mod system {
     }
 
     #[derive(Debug)]
-    pub(crate) struct Raw;
+    pub(crate) struct RawModeGuard;
 
-    impl Raw {
-        pub(crate) fn enter() -> Result<Self> {
+    impl RawModeGuard {
+        pub(crate) fn new() -> Result<Self> {
             bail!("terminals are not supported on this system yet; omit -t")
         }
     }
 
     #[derive(Debug)]
-    pub(crate) struct Hidden;
+    pub(crate) struct NoEchoGuard;
 
-    impl Hidden {
-        pub(crate) fn enter() -> Result<Self> {
+    impl NoEchoGuard {
+        pub(crate) fn new() -> Result<Self> {
             bail!("terminals are not supported on this system yet; use --password-stdin")
         }
     }
 }
 
-pub(crate) use system::{Hidden, Raw, size};
+pub(crate) use system::{NoEchoGuard, RawModeGuard, size};
 
 #[cfg(test)]
 mod tests {

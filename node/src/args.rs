@@ -263,6 +263,9 @@ pub enum NodeCommand {
     /// List the crash points of a test build, one per line.
     #[command(hide = true)]
     CrashPoints,
+    /// Write the man pages to an existing directory.
+    #[command(hide = true)]
+    GenerateMan { dir: PathBuf },
 }
 
 #[cfg(test)]

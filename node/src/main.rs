@@ -4,7 +4,7 @@ use anyhow::Context;
 use rustix::fs::Mode;
 use shoal_node::args::{NodeArgs, NodeCommand};
 use shoal_node::config::NodeConfig;
-use shoal_node::{core_dump, daemon, down, file_limit, log};
+use shoal_node::{core_dump, daemon, down, file_limit, log, manual};
 use std::io::Write;
 use std::process::ExitCode;
 
@@ -31,8 +31,13 @@ fn main() -> ExitCode {
 
 fn run(args: NodeArgs) -> anyhow::Result<()> {
     let command = args.command.clone();
-    if matches!(command, Some(NodeCommand::CrashPoints)) {
-        return Ok(shoal_node::crash::print()?);
+    match &command {
+        Some(NodeCommand::CrashPoints) => return Ok(shoal_node::crash::print()?),
+        Some(NodeCommand::GenerateMan { dir }) => {
+            return manual::write_man_pages(dir)
+                .with_context(|| format!("cannot write to {}", dir.display()));
+        }
+        Some(NodeCommand::Down { .. }) | None => {}
     }
     let config = NodeConfig::load(args).context("cannot start with these settings")?;
     log::init(&config);
@@ -48,7 +53,7 @@ fn run(args: NodeArgs) -> anyhow::Result<()> {
             Some(NodeCommand::Down { purge }) => {
                 down::down(&config, purge).await.context("cleanup is incomplete")
             }
-            Some(NodeCommand::CrashPoints) => Ok(()),
+            Some(NodeCommand::CrashPoints | NodeCommand::GenerateMan { .. }) => Ok(()),
             None => daemon::run(config).await.map_err(anyhow::Error::from),
         }
     });

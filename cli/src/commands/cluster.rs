@@ -19,6 +19,7 @@ mod update;
 pub(crate) use join_token::RoleArg;
 
 use super::Client;
+use crate::args::examples;
 use anyhow::Result;
 use ipnet::{Ipv4Net, Ipv6Net};
 use shoal_api::v1;
@@ -28,10 +29,13 @@ use shoal_core::model::AddressPools;
 #[command(defer = true)]
 pub(crate) enum ClusterCommand {
     /// Initialize a cluster with this node as its first manager
+    #[command(after_help = examples::CLUSTER_INIT)]
     Init(Box<init::InitArgs>),
     /// Join a cluster, or update a member with its managers' new addresses
+    #[command(after_help = examples::CLUSTER_JOIN)]
     Join(join::JoinArgs),
     /// Show or rotate the token for joining the cluster
+    #[command(after_help = examples::CLUSTER_JOIN_TOKEN)]
     JoinToken(join_token::JoinTokenArgs),
     /// Leave the cluster
     Leave(leave::LeaveArgs),
@@ -46,6 +50,7 @@ pub(crate) enum ClusterCommand {
     /// Update the cluster's settings
     Update(update::UpdateArgs),
     /// Issue an administrator certificate for remote access
+    #[command(after_help = examples::CLUSTER_CLIENT_CERT)]
     ClientCert(client_cert::ClientCertArgs),
     /// Display information about the cluster
     Info(info::InfoArgs),

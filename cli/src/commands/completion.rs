@@ -8,6 +8,10 @@ use anyhow::{Context, Result};
 use clap::builder::PossibleValuesParser;
 use clap_complete::env::Shells;
 
+/// Appended for zsh. When zsh autoloads the script as `_shoal`, the first Tab would otherwise only register
+/// the completion.
+const ZSH_AUTOLOAD: &str = "[[ $funcstack[1] != _shoal ]] || $_comps[shoal] \"$@\"\n";
+
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct CompletionArgs {
     #[arg(value_parser = PossibleValuesParser::new(Shells::builtins().names()))]
@@ -22,5 +26,8 @@ pub(crate) fn run(args: &CompletionArgs) -> Result<()> {
     shell
         .write_registration(COMPLETE_VAR, "shoal", "shoal", "shoal", &mut script)
         .context("cannot write the script")?;
+    if args.shell == "zsh" {
+        script.extend(ZSH_AUTOLOAD.as_bytes());
+    }
     print_bytes(&script)
 }

@@ -7,12 +7,14 @@ mod ls;
 mod rm;
 mod select;
 
+use crate::args::examples;
 use anyhow::Result;
 
 #[derive(Clone, Debug, clap::Subcommand)]
 #[command(defer = true)]
 pub(crate) enum ContextCommand {
     /// Import a context created by `shoal cluster client-cert`
+    #[command(after_help = examples::CONTEXT_IMPORT)]
     Import(import::ImportArgs),
     /// List contexts
     #[command(visible_alias = "list")]

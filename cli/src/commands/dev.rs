@@ -7,6 +7,7 @@ mod down;
 mod up;
 
 use super::Client;
+use crate::args::examples;
 use anyhow::Result;
 use std::{
     env,
@@ -17,8 +18,10 @@ use std::{
 #[command(defer = true)]
 pub(crate) enum DevCommand {
     /// Start the cluster, or resume it with its existing data
+    #[command(after_help = examples::DEV_UP)]
     Up(up::UpArgs),
     /// Stop the cluster and all its containers
+    #[command(after_help = examples::DEV_DOWN)]
     Down(down::DownArgs),
     /// Run the daemon in a new session
     #[command(hide = true)]
@@ -92,22 +95,22 @@ fn find_shoald() -> Result<PathBuf> {
 }
 
 /// Fails unless run as root, which containers require. Called before anything is started.
-#[cfg(unix)]
-fn demand_root(what: &str) -> Result<()> {
+#[cfg(target_os = "linux")]
+fn require_root(command: &str) -> Result<()> {
     if rustix::process::geteuid().is_root() {
         return Ok(());
     }
     Err(crate::failure::hinted(
-        format!("{what} needs root: the daemon creates namespaces, mounts and cgroups"),
+        format!("{command} needs root: the daemon creates namespaces, mounts and cgroups"),
         "Run it with sudo. Rootless mode is not supported yet.",
     ))
 }
 
-#[cfg(not(unix))]
-fn demand_root(what: &str) -> Result<()> {
+#[cfg(not(target_os = "linux"))]
+fn require_root(command: &str) -> Result<()> {
     Err(crate::failure::hinted(
-        format!("{what}: the daemon runs on Linux only"),
-        "Connect to a remote daemon with --host tcp://HOST:2377.",
+        format!("{command} needs Linux: the daemon runs on no other system"),
+        "Connect to a cluster with `shoal context import`.",
     ))
 }
 

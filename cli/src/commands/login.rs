@@ -85,7 +85,7 @@ fn read_credentials(args: &LoginArgs) -> Result<Login> {
         }
         None => {
             note("Password:");
-            let _hidden = terminal::Hidden::enter()?;
+            let _hidden = terminal::NoEchoGuard::new()?;
             read_line()?
         }
     };

@@ -13,12 +13,14 @@ pub(crate) use inspect::network_json;
 pub(crate) use ls::list_networks;
 
 use super::Client;
+use crate::args::examples;
 use anyhow::Result;
 
 #[derive(Clone, Debug, clap::Subcommand)]
 #[command(defer = true)]
 pub(crate) enum NetworkCommand {
     /// Create a network
+    #[command(after_help = examples::NETWORK_CREATE)]
     Create(Box<create::CreateArgs>),
     /// List networks
     #[command(visible_alias = "list")]

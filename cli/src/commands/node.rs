@@ -13,6 +13,7 @@ pub(crate) use ls::list_nodes;
 
 use super::{Client, conflict::retry_on_conflict, request_id};
 use crate::{
+    args::examples,
     connect::Connection,
     response::{node_summary, rpc_error},
 };
@@ -30,6 +31,7 @@ pub(crate) enum NodeCommand {
     /// List the tasks running on one or more nodes
     Ps(ps::PsArgs),
     /// Update a node
+    #[command(after_help = examples::NODE_UPDATE)]
     Update(update::UpdateArgs),
     /// Promote one or more nodes to manager
     Promote(role::PromoteArgs),

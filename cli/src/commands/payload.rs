@@ -13,6 +13,7 @@ mod update;
 pub(crate) use ls::list_payloads;
 
 use super::Client;
+use crate::args::examples;
 use anyhow::Result;
 use shoal_core::model::PayloadKind;
 use std::fmt::Debug;
@@ -25,6 +26,7 @@ pub(crate) trait PayloadType: Clone + Debug + Send + Sync + 'static {
     const NAMES: &'static str;
     /// The placeholder for an argument in help.
     const VALUE: &'static str;
+    const CREATE_EXAMPLES: &'static str;
 }
 
 #[derive(Clone, Debug)]
@@ -35,6 +37,7 @@ impl PayloadType for Secret {
     const NAME: &'static str = "secret";
     const NAMES: &'static str = "secrets";
     const VALUE: &'static str = "SECRET";
+    const CREATE_EXAMPLES: &'static str = examples::SECRET_CREATE;
 }
 
 #[derive(Clone, Debug)]
@@ -45,12 +48,14 @@ impl PayloadType for Config {
     const NAME: &'static str = "config";
     const NAMES: &'static str = "configs";
     const VALUE: &'static str = "CONFIG";
+    const CREATE_EXAMPLES: &'static str = examples::CONFIG_CREATE;
 }
 
 #[derive(Clone, Debug, clap::Subcommand)]
 #[command(defer = true)]
 pub(crate) enum PayloadCommand<N: PayloadType> {
     #[command(about = format!("Create a {} from a file, standard input or an environment variable", N::NAME))]
+    #[command(after_help = N::CREATE_EXAMPLES)]
     Create(create::CreateArgs<N>),
     #[command(about = format!("List {}", N::NAMES), visible_alias = "list")]
     Ls(ls::LsArgs<N>),

@@ -23,23 +23,28 @@ pub(crate) use ps::{TaskListArgs, list_tasks};
 pub(crate) use update::get_service;
 
 use super::Client;
+use crate::args::examples;
 use anyhow::Result;
 
 #[derive(Clone, Debug, clap::Subcommand)]
 #[command(defer = true)]
 pub(crate) enum ServiceCommand {
     /// Create a service
+    #[command(after_help = examples::SERVICE_CREATE)]
     Create(Box<create::CreateArgs>),
     /// List services
-    #[command(visible_alias = "list")]
+    #[command(visible_alias = "list", after_help = examples::SERVICE_LS)]
     Ls(ls::LsArgs),
     /// List the tasks of one or more services
+    #[command(after_help = examples::SERVICE_PS)]
     Ps(ps::PsArgs),
     /// Display detailed information on one or more services
     Inspect(inspect::InspectArgs),
     /// Update a service
+    #[command(after_help = examples::SERVICE_UPDATE)]
     Update(Box<update::UpdateArgs>),
     /// Revert a service to its last working revision, or to a given one
+    #[command(after_help = examples::SERVICE_ROLLBACK)]
     Rollback(rollback::RollbackArgs),
     /// List the revisions of a service
     History(history::HistoryArgs),
@@ -48,13 +53,16 @@ pub(crate) enum ServiceCommand {
     /// Resume the paused rolling update of a service
     Resume(pause::ResumeArgs),
     /// Scale one or more replicated services
+    #[command(after_help = examples::SERVICE_SCALE)]
     Scale(scale::ScaleArgs),
     /// Fetch the logs of a service or task
+    #[command(after_help = examples::SERVICE_LOGS)]
     Logs(logs::LogsArgs),
     /// Remove one or more services
     #[command(visible_alias = "remove")]
     Rm(rm::RmArgs),
     /// Show what a service is waiting for, and who needs to act
+    #[command(after_help = examples::SERVICE_WHY)]
     Why(why::WhyArgs),
 }
 

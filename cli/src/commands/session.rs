@@ -9,8 +9,8 @@ use crate::{
     failure::{Exit, hinted},
     output::{note_line, print_bytes},
     response::rpc_error,
-    signals::{Endings, wait_for_signal},
-    terminal::{self, DetachKeys, Raw},
+    signals::{TerminationSignals, wait_for_signal},
+    terminal::{self, DetachKeys, RawModeGuard},
 };
 use anyhow::{Context, Error, Result};
 use shoal_api::{
@@ -64,7 +64,7 @@ impl Session {
         incoming: impl Stream<Item = Result<v1::ExecResponse, Status>> + Unpin,
         options: SessionOptions,
     ) -> Result<SessionEnd> {
-        let exit_signals = Endings::listen()?.into_stream();
+        let exit_signals = TerminationSignals::listen()?.into_stream();
         self.run_with(incoming, options, std::pin::pin!(exit_signals))
             .await
     }
@@ -101,7 +101,7 @@ impl Session {
                 Some(Ok(response)) => match response.response {
                     Some(Response::Started(_)) => {
                         if options.tty && options.interactive && terminal::stdin_is_terminal() {
-                            raw = Some(Raw::enter()?);
+                            raw = Some(RawModeGuard::new()?);
                         }
                         if let Some(detach_tx) = detach_tx.take() {
                             // Install the handlers before printing any output: a reader may send a signal as
@@ -227,7 +227,7 @@ async fn forward_stdin(
 fn signals(sender: mpsc::Sender<v1::ExecRequest>, tty: bool) -> impl Future<Output = ()> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut streams = Vec::new();
-    for kind in passed_on().map(SignalKind::from_raw) {
+    for kind in forwarded_signals().map(SignalKind::from_raw) {
         // Skip signals that this system does not support.
         let Ok(stream) = signal(kind) else { continue };
         let stream = futures::stream::unfold(stream, move |mut stream| async move {
@@ -258,7 +258,7 @@ fn signals(sender: mpsc::Sender<v1::ExecRequest>, tty: bool) -> impl Future<Outp
 /// Returns the signals to forward: all except uncatchable ones, the client's own faults, those about its
 /// children, pipes and sockets, and job control.
 #[cfg(target_os = "linux")]
-fn passed_on() -> impl Iterator<Item = i32> {
+fn forwarded_signals() -> impl Iterator<Item = i32> {
     use rustix::process::Signal;
     const LAST: i32 = 64;
     const NOT_FORWARDED: [Signal; 15] = [
@@ -285,7 +285,7 @@ fn passed_on() -> impl Iterator<Item = i32> {
 
 /// Returns the signals to forward: those with the same number as on Linux.
 #[cfg(all(unix, not(target_os = "linux")))]
-fn passed_on() -> impl Iterator<Item = i32> {
+fn forwarded_signals() -> impl Iterator<Item = i32> {
     use rustix::process::Signal;
     [
         Signal::HUP,
@@ -334,7 +334,7 @@ mod tests {
     #[test]
     fn client_only_signals_are_not_forwarded() {
         use rustix::process::Signal;
-        let passed_on: Vec<i32> = passed_on().collect();
+        let forwarded: Vec<i32> = forwarded_signals().collect();
         for (signal, expect) in [
             (Signal::INT, true),
             (Signal::USR1, true),
@@ -344,9 +344,9 @@ mod tests {
             (Signal::TSTP, false),
             (Signal::KILL, false),
         ] {
-            assert_eq!(passed_on.contains(&signal.as_raw()), expect, "{signal:?}");
+            assert_eq!(forwarded.contains(&signal.as_raw()), expect, "{signal:?}");
         }
-        assert!(passed_on.contains(&64), "the last real-time signal");
+        assert!(forwarded.contains(&64), "the last real-time signal");
     }
 
     #[tokio::test]

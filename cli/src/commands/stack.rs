@@ -17,13 +17,14 @@ mod services;
 pub(crate) use ls::list_stacks;
 
 use super::Client;
+use crate::args::examples;
 use anyhow::Result;
 
 #[derive(Clone, Debug, clap::Subcommand)]
 #[command(defer = true)]
 pub(crate) enum StackCommand {
     /// Deploy a new stack or update an existing one from a Compose file
-    #[command(visible_alias = "up")]
+    #[command(visible_alias = "up", after_help = examples::STACK_DEPLOY)]
     Deploy(deploy::DeployArgs),
     /// List stacks
     #[command(visible_alias = "list")]
@@ -33,17 +34,19 @@ pub(crate) enum StackCommand {
     /// List the tasks of a stack
     Ps(ps::PsArgs),
     /// Print the final Compose file, after merging and interpolation
+    #[command(after_help = examples::STACK_CONFIG)]
     Config(config::ConfigArgs),
     /// List the revisions of a stack
     History(history::HistoryArgs),
     /// Revert a stack to the revision before the last deploy, or to a given one
+    #[command(after_help = examples::STACK_ROLLBACK)]
     Rollback(rollback::RollbackArgs),
     /// Pause the rolling updates of a stack
     Pause(pause::PauseArgs),
     /// Resume the paused rolling updates of a stack
     Resume(pause::ResumeArgs),
     /// Remove one or more stacks
-    #[command(visible_aliases = ["remove", "down"])]
+    #[command(visible_aliases = ["remove", "down"], after_help = examples::STACK_RM)]
     Rm(rm::RmArgs),
 }
 

@@ -16,7 +16,7 @@ use std::{
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/package");
 
-const FILES: [&str; 10] = [
+const FILES: [&str; 12] = [
     "usr/bin/shoal",
     "usr/bin/shoald",
     "usr/lib/systemd/system/shoald.service",
@@ -27,6 +27,15 @@ const FILES: [&str; 10] = [
     "usr/share/bash-completion/completions/shoal",
     "usr/share/doc/shoal/copyright",
     "usr/share/fish/vendor_completions.d/shoal.fish",
+    "usr/share/zsh/site-functions/_shoal",
+    "usr/share/zsh/vendor-completions/_shoal",
+];
+
+/// A sample of the man pages, of which there is one per command.
+const MAN_PAGES: [&str; 3] = [
+    "usr/share/man/man1/shoal.1.gz",
+    "usr/share/man/man1/shoal-stack-deploy.1.gz",
+    "usr/share/man/man8/shoald.8.gz",
 ];
 
 /// The symlink that enables the service at boot.
@@ -64,6 +73,10 @@ fn a_package_is_installed_upgraded_removed_and_purged() -> Result<()> {
     for file in FILES {
         ensure!(root.has(file), "{file} is missing");
     }
+    for page in MAN_PAGES {
+        let text = run(Command::new("zcat").arg(root.path(page)))?;
+        ensure!(text.contains(".SH OPTIONS"), "{page}: {text}");
+    }
     check_programs(&root, version)?;
     if Path::new("/usr/bin/systemctl").exists() {
         ensure!(root.has(ENABLED), "the service is not enabled");
@@ -99,7 +112,11 @@ fn check_tarball(packages: &Path, version: &str) -> Result<()> {
     let listed = run(Command::new("tar")
         .arg("-tf")
         .arg(packages.join(format!("{name}.tar.gz"))))?;
-    let files: Vec<_> = listed.lines().filter(|line| !line.ends_with('/')).collect();
+    let files = listed.lines().filter(|line| !line.ends_with('/'));
+    let (pages, files): (Vec<_>, Vec<_>) = files.partition(|file| file.contains("/share/man/"));
+    for page in MAN_PAGES {
+        ensure!(pages.contains(&format!("{name}/{page}").as_str()), "{pages:?}");
+    }
     let mut expected: Vec<_> = FILES.iter().map(|file| format!("{name}/{file}")).collect();
     expected.insert(0, format!("{name}/INSTALL"));
     ensure!(files == expected, "{files:?}");

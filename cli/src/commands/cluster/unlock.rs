@@ -30,7 +30,7 @@ pub(crate) async fn run(client: &Client) -> Result<()> {
 
 fn read_key() -> Result<String> {
     let _hidden = if terminal::stdin_is_terminal() {
-        let hidden = terminal::Hidden::enter()?;
+        let hidden = terminal::NoEchoGuard::new()?;
         note("Unlock key:");
         Some(hidden)
     } else {

@@ -116,7 +116,7 @@ fn has_exited(stat: &str) -> bool {
 
 /// Sends SIGTERM to the daemon and waits for it to exit.
 #[cfg(unix)]
-pub(super) async fn end(pid: u32) -> Result<()> {
+pub(super) async fn terminate(pid: u32) -> Result<()> {
     use rustix::process::{Pid, Signal, kill_process};
     // Longer than any of the daemon's drain timeouts.
     const STOP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -137,7 +137,7 @@ pub(super) async fn end(pid: u32) -> Result<()> {
 
 #[cfg(not(unix))]
 #[expect(clippy::unused_async, reason = "must match the Unix version")]
-pub(super) async fn end(_pid: u32) -> Result<()> {
+pub(super) async fn terminate(_pid: u32) -> Result<()> {
     bail!("the daemon runs on Linux only")
 }
 

@@ -3,7 +3,7 @@
 //! A stopped daemon leaves its containers running, as needed for upgrades. Cleanup is therefore a second
 //! step, `shoald down`, which also works after a crash.
 
-use super::{DevDirs, daemon, demand_root, find_shoald};
+use super::{DevDirs, daemon, find_shoald, require_root};
 use crate::{failure::hinted, output::note};
 use anyhow::{Context, Result};
 use std::process::{Command, Stdio};
@@ -21,7 +21,7 @@ pub(crate) struct DownArgs {
 }
 
 pub(crate) async fn run(args: DownArgs) -> Result<()> {
-    demand_root("shoal dev down")?;
+    require_root("shoal dev down")?;
     let dirs = args.folders.absolute()?;
     tear_down(&dirs, args.purge, ProcessGroup::Terminal).await
 }
@@ -41,7 +41,7 @@ pub(super) async fn tear_down(dirs: &DevDirs, purge: bool, group: ProcessGroup) 
         return Ok(());
     }
     if let Some(pid) = daemon::running_pid(dirs) {
-        daemon::end(pid).await?;
+        daemon::terminate(pid).await?;
     }
     let mut command = Command::new(find_shoald()?);
     // Pass `--dev`, as at startup, so that the settings of an installed daemon are ignored.
@@ -56,7 +56,7 @@ pub(super) async fn tear_down(dirs: &DevDirs, purge: bool, group: ProcessGroup) 
         command.arg("--purge");
     }
     if group == ProcessGroup::Separate {
-        apart(&mut command);
+        set_new_process_group(&mut command);
     }
     // Show only problems, not each step.
     if std::env::var_os(LOG_VAR).is_none() {
@@ -78,9 +78,9 @@ pub(super) async fn tear_down(dirs: &DevDirs, purge: bool, group: ProcessGroup) 
 }
 
 #[cfg(unix)]
-fn apart(command: &mut Command) {
+fn set_new_process_group(command: &mut Command) {
     std::os::unix::process::CommandExt::process_group(command, 0);
 }
 
 #[cfg(not(unix))]
-fn apart(_command: &mut Command) {}
+fn set_new_process_group(_command: &mut Command) {}

@@ -3,14 +3,14 @@
 //! If a daemon is already running, the command waits for that one. If startup fails, it prints the end of the
 //! log.
 
-use super::{Client, DevDirs, daemon, demand_root, down::ProcessGroup, log_tail};
+use super::{Client, DevDirs, daemon, down::ProcessGroup, log_tail, require_root};
 use crate::{
     commands::cluster::{PoolArgs, address_pools, format_pools},
     connect::{Connection, Host},
     failure::{Exit, hinted},
     output::note,
     response::rpc_error,
-    signals::Endings,
+    signals::TerminationSignals,
 };
 use anyhow::{Context, Result};
 use shoal_api::v1;
@@ -47,7 +47,7 @@ impl UpArgs {
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) async fn run(client: &Client, args: UpArgs) -> Result<()> {
-    demand_root("shoal dev up")?;
+    require_root("shoal dev up")?;
     let dirs = args.folders.clone().absolute()?;
     // A daemon that was just killed may still be exiting; in that case start a new one.
     while let Some(pid) = daemon::running_pid(&dirs) {
@@ -102,7 +102,7 @@ impl Launcher<'_> {
     /// Runs until a signal arrives, then stops the cluster as `dev down` does. Handlers are installed before
     /// the daemon starts, since nothing else would stop it.
     async fn in_foreground(&self) -> Result<()> {
-        let mut signals = Endings::listen()?;
+        let mut signals = TerminationSignals::listen()?;
         let mut child = daemon::start(self.folders, self.args.flags(), false)?;
         let serves = async {
             wait_until_ready(self.folders, Some(&mut child)).await?;
@@ -219,7 +219,7 @@ async fn status(host: &Host) -> Result<v1::StatusResponse> {
     Ok(response.into_inner())
 }
 
-async fn supervise(dirs: &DevDirs, mut child: Child, mut signals: Endings) -> Result<()> {
+async fn supervise(dirs: &DevDirs, mut child: Child, mut signals: TerminationSignals) -> Result<()> {
     note("Press Ctrl-C to stop the cluster and its containers.");
     let ended = async {
         loop {
@@ -254,7 +254,7 @@ async fn shut_down(dirs: &DevDirs, mut child: Child) -> Result<()> {
         .context("cannot check the daemon's status")?
         .is_none()
     {
-        daemon::end(child.id()).await?;
+        daemon::terminate(child.id()).await?;
         child.wait().context("cannot wait for the daemon")?;
     }
     super::down::tear_down(dirs, false, ProcessGroup::Separate).await

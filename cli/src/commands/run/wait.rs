@@ -8,7 +8,7 @@ use crate::{
     failure::{Exit, NOT_RUN},
     output::note_line,
     progress::{Watch, WatchEvent},
-    signals::Endings,
+    signals::TerminationSignals,
 };
 use anyhow::{Result, bail};
 use shoal_api::v1;
@@ -78,7 +78,7 @@ async fn wait_for_task(
     let mut presence = ServicePresence::default();
     let mut waiting = WaitNotice::default();
     let mut printer = WaitPrinter::default();
-    let mut signals = Endings::listen()?;
+    let mut signals = TerminationSignals::listen()?;
     loop {
         let seen = tokio::select! {
             seen = watch.next() => seen?,
