@@ -23,6 +23,7 @@ pub(crate) mod staging;
 pub(crate) mod store;
 mod types;
 mod usage;
+mod variants;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -47,6 +48,7 @@ pub use types::{
     ResolvedImage, StoredImages,
 };
 pub use usage::{ImageUsage, ImagesUsage};
+pub use variants::ImagePlatform;
 
 use std::io::BufReader;
 use std::sync::Arc;

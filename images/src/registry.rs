@@ -45,6 +45,7 @@ use crate::image::store::ImageStore;
 use crate::image::{Digest, ImageEvent, Progress, Reference, blocking, platform};
 use crate::unpack::UnpackError;
 pub use attempt::RegistryError;
+use client::RawManifest;
 pub(crate) use client::RegistryClient;
 pub use credential::Credential;
 use fetch::{BlobDownload, fetch_layer};
@@ -160,48 +161,50 @@ impl Pull {
         Ok((record, top))
     }
 
-    async fn fetch_documents(&self) -> Result<ImageDocuments, PullError> {
-        let reference = &self.reference;
-        let failed = |source| PullError::Registry {
-            reference: reference.familiar(),
+    /// Fetches and parses a manifest or an index.
+    pub(crate) async fn fetch_document(
+        &self,
+        reference: &Reference,
+    ) -> Result<(RawManifest, Document), PullError> {
+        let fetched = self.origin.manifest(reference, &self.progress).await;
+        let raw = fetched.map_err(|source| PullError::Registry {
+            reference: self.reference.familiar(),
             source,
-        };
-        let bad = |source| PullError::Document {
-            reference: reference.familiar(),
-            source,
-        };
-        let top = self
-            .origin
-            .manifest(reference, &self.progress)
-            .await
-            .map_err(failed)?;
+        })?;
         let what = format!("the manifest of {}", reference.familiar());
-        let (index, bytes, manifest) = match parse_document(&top.bytes, &what).map_err(bad)? {
+        let document = parse_document(&raw.bytes, &what).map_err(|source| self.document_error(source))?;
+        Ok((raw, document))
+    }
+
+    /// Fetches a manifest's configuration and returns it raw and parsed.
+    pub(crate) async fn fetch_parsed_config(
+        &self,
+        manifest: &Manifest,
+    ) -> Result<(Vec<u8>, ConfigBlob), PullError> {
+        let bytes = self.fetch_config(&manifest.config).await?;
+        let what = format!("configuration {}", manifest.config.digest);
+        let config = parse_config(&bytes, &what, manifest.layers.len());
+        Ok((bytes, config.map_err(|source| self.document_error(source))?))
+    }
+
+    async fn fetch_documents(&self) -> Result<ImageDocuments, PullError> {
+        let (top, document) = self.fetch_document(&self.reference).await?;
+        let (index, bytes, manifest) = match document {
             Document::Manifest(manifest) => (None, top.bytes, manifest),
             Document::Index(index) => {
-                let chosen = platform::choose(&index.manifests, &platform::host()).map_err(bad)?;
-                let pinned = reference.with_digest(chosen.digest.clone());
-                let found = self
-                    .origin
-                    .manifest(&pinned, &self.progress)
-                    .await
-                    .map_err(failed)?;
-                match parse_document(&found.bytes, &chosen.digest.to_string()).map_err(bad)? {
-                    Document::Manifest(manifest) => (Some(top.bytes), found.bytes, manifest),
-                    Document::Index(_) => {
-                        let problem = "nested indexes are not supported".to_owned();
-                        let what = chosen.digest.to_string();
-                        return Err(bad(DocumentError::Invalid {
-                            document: what,
-                            problem,
-                        }));
-                    }
-                }
+                let chosen = platform::choose(&index.manifests, &platform::host());
+                let chosen = &chosen.map_err(|source| self.document_error(source))?.digest;
+                let pinned = self.reference.with_digest(chosen.clone());
+                let (found, Document::Manifest(manifest)) = self.fetch_document(&pinned).await? else {
+                    return Err(self.document_error(DocumentError::Invalid {
+                        document: chosen.to_string(),
+                        problem: "nested indexes are not supported".to_owned(),
+                    }));
+                };
+                (Some(top.bytes), found.bytes, manifest)
             }
         };
-        let config_bytes = self.fetch_config(&manifest.config).await?;
-        let what = format!("configuration {}", manifest.config.digest);
-        let config = parse_config(&config_bytes, &what, manifest.layers.len()).map_err(bad)?;
+        let (config_bytes, config) = self.fetch_parsed_config(&manifest).await?;
         Ok(ImageDocuments {
             root_digest: top.digest,
             index,
@@ -390,6 +393,13 @@ impl Pull {
             names: final_names,
         });
         Ok(record)
+    }
+
+    fn document_error(&self, source: DocumentError) -> PullError {
+        PullError::Document {
+            reference: self.reference.familiar(),
+            source,
+        }
     }
 
     fn disk_error(&self, source: DiskError) -> PullError {

@@ -4,11 +4,13 @@
 //! the nodes that need an image.
 
 mod finder;
+mod platforms;
 mod project_files;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use finder::{ImageFinder, ImageLocation, NamedImage};
+pub(crate) use platforms::{is_mixed, keep_platforms};
 pub(crate) use project_files::retain_project_files;
 
 use shoal_core::{
@@ -48,6 +50,7 @@ fn holders(view: &StoreView, requester: &NodeId, image: &str) -> Vec<NodeId> {
         .filter(|task| has_image(task))
         .filter_map(|task| task.node.clone())
         .filter(|node| node != requester && is_ready(view, node))
+        .filter(platforms::has_same_variant(view, requester, image))
         .collect();
     nodes.sort();
     nodes.dedup();

@@ -8,7 +8,7 @@ use shoal_core::model::Platform;
 /// A resolved image reference.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResolvedImage {
-    /// `sha256:…` of the OCI manifest.
+    /// `sha256:…` of the OCI index or manifest.
     pub digest: String,
     /// The image's platforms; empty if unknown.
     pub platforms: Vec<Platform>,
@@ -29,6 +29,8 @@ pub trait ImageResolver: Send + Sync + 'static {
     /// Resolves a reference. `login` is the cluster's stored login for the image's registry, as supplied by a
     /// client.
     async fn resolve(&self, reference: &str, login: Option<&[u8]>) -> Result<ResolvedImage, ResolveError>;
+    /// Returns the platforms of a resolved image that is only in its registry, or none if the lookup fails.
+    async fn registry_platforms(&self, reference: &str, digest: &str, login: Option<&[u8]>) -> Vec<Platform>;
     /// Returns whether this node has an image with this name. If not, other nodes are queried before the
     /// registry.
     async fn is_local(&self, reference: &str) -> bool;

@@ -68,6 +68,23 @@ impl ImageResolver for FakeImages {
         })
     }
 
+    /// The tag lists the architectures, as in `app:amd64-arm64`.
+    async fn registry_platforms(
+        &self,
+        reference: &str,
+        _: &str,
+        _: Option<&[u8]>,
+    ) -> Vec<shoal_core::model::Platform> {
+        let listed = ["amd64", "arm64"]
+            .into_iter()
+            .filter(|arch| reference.contains(arch));
+        let linux = |arch: &str| shoal_core::model::Platform {
+            os: "linux".to_owned(),
+            arch: arch.to_owned(),
+        };
+        listed.map(linux).collect()
+    }
+
     async fn is_local(&self, reference: &str) -> bool {
         !reference.starts_with("missing")
     }

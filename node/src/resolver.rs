@@ -2,12 +2,15 @@
 //! the registry second.
 
 use shoal_core::model::Platform;
-use shoal_images::image::{Credential, Images, Reference, ResolveError as Failed};
+use shoal_images::image::{Credential, ImagePlatform, Images, Reference, ResolveError as Failed};
 use shoal_manager::{ImageResolver, ResolveError, ResolvedImage};
 use std::time::Duration;
 
 /// How long a request to create a service waits for the registry.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How long it then waits for the image's platforms. The service can be created without them.
+const PLATFORMS_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// An `ImageResolver` backed by this node's image store.
 #[derive(Debug)]
@@ -18,19 +21,6 @@ pub(crate) struct NodeResolver {
 impl NodeResolver {
     pub(crate) fn new(images: Images) -> Self {
         Self { images }
-    }
-
-    async fn platforms(&self, reference: &str) -> Vec<Platform> {
-        let inspected = self.images.inspect(reference).await;
-        inspected.map_or_else(
-            |_absent| Vec::new(),
-            |details| {
-                vec![Platform {
-                    os: details.os,
-                    arch: details.architecture,
-                }]
-            },
-        )
     }
 }
 
@@ -61,16 +51,33 @@ impl ImageResolver for NodeResolver {
                 });
             }
         };
-        let platforms = if resolved.local {
-            self.platforms(reference).await
-        } else {
-            Vec::new()
-        };
+        // The lookup fails for an image that is only in the registry.
+        let platforms = self.images.platforms(&resolved.digest).await;
         Ok(ResolvedImage {
             digest: resolved.digest.to_string(),
-            platforms,
+            platforms: to_model(platforms.unwrap_or_default()),
         })
     }
+
+    async fn registry_platforms(&self, reference: &str, digest: &str, login: Option<&[u8]>) -> Vec<Platform> {
+        let (Ok(reference), Ok(digest)) = (reference.parse::<Reference>(), digest.parse()) else {
+            return Vec::new();
+        };
+        let (pinned, login) = (reference.with_digest(digest), login.map(Credential::from_json));
+        let lookup = self.images.registry_platforms(&pinned, login.as_ref());
+        let failure = match tokio::time::timeout(PLATFORMS_TIMEOUT, lookup).await {
+            Ok(Ok(platforms)) => return to_model(platforms),
+            Ok(Err(error)) => crate::error_chain(&error),
+            Err(_) => format!("no response within {PLATFORMS_TIMEOUT:?}"),
+        };
+        tracing::warn!(%reference, failure, "cannot read the image's platforms from its registry");
+        Vec::new()
+    }
+}
+
+fn to_model(platforms: Vec<ImagePlatform>) -> Vec<Platform> {
+    let convert = |ImagePlatform { os, arch }| Platform { os, arch };
+    platforms.into_iter().map(convert).collect()
 }
 
 fn to_resolve_error(error: &Failed) -> ResolveError {

@@ -53,7 +53,11 @@ pub struct HostOptions {
 }
 
 /// Library preloaded to fake a host's clock.
-const LIBFAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
+const LIBFAKETIME: &str = if cfg!(target_arch = "aarch64") {
+    "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1"
+} else {
+    "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1"
+};
 
 impl Default for HostOptions {
     fn default() -> Self {
@@ -390,7 +394,7 @@ impl Host {
     /// Loads busybox as `busybox:1`, the same image on every host.
     pub fn load_busybox(&self) -> Result<()> {
         let path = self.dir.path().join("busybox.tar");
-        fs::write(&path, crate::image::busybox_archive()?)?;
+        fs::write(&path, crate::busybox_archive(crate::oci_arch())?)?;
         self.shoal(&["image", "load", "--input", &path.display().to_string()])?;
         Ok(())
     }

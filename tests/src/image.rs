@@ -62,14 +62,18 @@ pub fn busybox_root() -> Result<Vec<u8>> {
     Ok(archive.into_inner()?)
 }
 
-/// Returns `busybox:1` in the format of `docker save`.
-pub(crate) fn busybox_archive() -> Result<Vec<u8>> {
-    let layer = busybox_root()?;
-    let arch = match std::env::consts::ARCH {
+/// Returns this machine's architecture as images and Debian name it.
+pub fn oci_arch() -> &'static str {
+    match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
         other => other,
-    };
+    }
+}
+
+/// Returns `busybox:1` in the format of `docker save`. It has this machine's busybox, whatever `arch` claims.
+pub fn busybox_archive(arch: &str) -> Result<Vec<u8>> {
+    let layer = busybox_root()?;
     let config = serde_json::json!({
         "architecture": arch, "os": "linux", "config": {"Cmd": ["sh"]},
         "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{}", hex::encode(Sha256::digest(&layer)))]},

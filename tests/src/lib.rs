@@ -34,7 +34,7 @@ pub use dice::Dice;
 pub use dns::dns_query;
 pub use hammer::{Hammer, Hammers};
 pub use host::{Host, HostOptions, WAIT_TIMEOUT, dist};
-pub use image::{busybox_root, hello_image};
+pub use image::{busybox_archive, busybox_root, hello_image, oci_arch};
 pub use lan::Lan;
 pub use leftovers::{Leftovers, read_tag};
 pub use netns::{Netns, RESOLVER, RESPONSE_TIMEOUT, echo_over, get_over};

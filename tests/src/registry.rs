@@ -2,8 +2,10 @@
 //!
 //! The registry is a process of the host, so drop it before the host is finished.
 
-use crate::{Host, RESPONSE_TIMEOUT, WAIT_TIMEOUT, dist, hello_image, until};
+use crate::{Host, RESPONSE_TIMEOUT, WAIT_TIMEOUT, busybox_archive, dist, hello_image, until};
 use anyhow::{Context, Result};
+use serde_json::json;
+use sha2::{Digest, Sha256};
 use std::{
     fs,
     io::{self, Read, Write},
@@ -95,6 +97,37 @@ impl Registry {
             ),
         )?;
         Ok(registry)
+    }
+
+    /// Pushes busybox once for each architecture, and an index of these variants. Returns the index's
+    /// reference and digest.
+    pub fn push_index(host: &Host, architectures: &[&str]) -> Result<(String, String)> {
+        let digest = |text: &str| format!("sha256:{}", hex::encode(Sha256::digest(text)));
+        let mut manifests = Vec::new();
+        for arch in architectures {
+            let archive = host.dir().join("variant.tar");
+            fs::write(&archive, busybox_archive(arch)?)?;
+            let (from, to) = (archive.display(), format!("docker://{ADDRESS}/multi:{arch}"));
+            host.run(
+                "skopeo",
+                &format!("copy -q --dest-tls-verify=false docker-archive:{from} {to}"),
+            )?;
+            let manifest = host.run("skopeo", &format!("inspect --raw --tls-verify=false {to}"))?;
+            manifests.push(json!({
+                "mediaType": "application/vnd.docker.distribution.manifest.v2+json",
+                "digest": digest(&manifest),
+                "size": manifest.len(),
+                "platform": {"os": "linux", "architecture": arch},
+            }));
+        }
+        let media_type = "application/vnd.docker.distribution.manifest.list.v2+json";
+        let index = json!({"schemaVersion": 2, "mediaType": media_type, "manifests": manifests}).to_string();
+        let url = format!("http://{ADDRESS}/v2/multi/manifests/1");
+        host.run(
+            "curl",
+            &format!("-sSf -X PUT -H Content-Type:{media_type} --data-binary {index} {url}"),
+        )?;
+        Ok((format!("{ADDRESS}/multi:1"), digest(&index)))
     }
 
     /// Starts a throttling proxy on the host's 127.0.0.1:5001.

@@ -193,7 +193,7 @@ pub(crate) fn open_blob(store: &ImageStore, image: &Digest, blob: &Digest) -> Re
     Ok(File::open(&path).on("open", &path)?)
 }
 
-fn config_blob(store: &ImageStore, image: &ImageRecord) -> Result<ConfigBlob, LookupError> {
+pub(super) fn config_blob(store: &ImageStore, image: &ImageRecord) -> Result<ConfigBlob, LookupError> {
     let bytes = store.content.read(&image.config, MAX_DOCUMENT_BYTES)?;
     Ok(parse_config(
         &bytes,

@@ -27,7 +27,7 @@ const MAX_RESOLVE_RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// A raw manifest or index with its digest.
 #[derive(Debug)]
-pub(super) struct RawManifest {
+pub(crate) struct RawManifest {
     pub(super) bytes: Vec<u8>,
     pub(super) digest: Digest,
 }

@@ -4,7 +4,7 @@
 //! On the leader it also lets only one node at a time pull an image from its registry. These pull leases are
 //! kept in memory only. After a leader change an image may be pulled twice, which is wasteful but correct.
 
-use super::{holders, pulling_node};
+use super::{holders, platforms::has_same_variant, pulling_node};
 use crate::{driver::DriverHandle, routing::NodeRouter};
 use futures::{StreamExt as _, stream};
 use shoal_api::v1::{ImageResolveRequest, ImageResolveResponse};
@@ -127,7 +127,8 @@ impl ImageFinder {
         if let Some(node) = self.current_puller(requester, image) {
             return ImageLocation::PulledBy(node);
         }
-        let queried = usable(self.cached_holders(requester, image).await);
+        let mut queried = usable(self.cached_holders(requester, image).await);
+        queried.retain(has_same_variant(&self.view(), requester, image));
         if !queried.is_empty() {
             return ImageLocation::Nodes(queried);
         }
@@ -174,6 +175,10 @@ impl ImageFinder {
     pub(crate) async fn is_loaded(&self, reference: &str, requester: &NodeId) -> bool {
         let responses = self.query_nodes(reference, requester, MAX_NODES_QUERIED).await;
         responses.iter().any(|(_, found)| !found.pulled)
+    }
+
+    pub(crate) fn view(&self) -> StoreView {
+        self.handle.view()
     }
 
     /// Returns the cluster's stored login for the image's registry.

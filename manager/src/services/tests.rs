@@ -8,6 +8,7 @@ mod image_distribution;
 mod images;
 mod networks;
 mod payloads;
+mod platforms;
 
 use crate::testing::{TEST_TIMEOUT, TestManager, digest_of, issue, now};
 use shoal_api::{

@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use shoal_tests::{Host, HostOptions, Lan, Registry, SLEEP};
 
 /// Creates a manager and two workers without any image.
-fn empty_cluster(lan: &Lan, options: &HostOptions) -> Result<Vec<Host>> {
+pub(super) fn empty_cluster(lan: &Lan, options: &HostOptions) -> Result<Vec<Host>> {
     let mut hosts = Vec::new();
     for name in ["one", "two", "three"] {
         let host = lan.host_with(name, options.clone())?;
@@ -20,7 +20,7 @@ fn empty_cluster(lan: &Lan, options: &HostOptions) -> Result<Vec<Host>> {
 }
 
 /// Like `empty_cluster`, plus a registry on the first host's loopback, which the others cannot reach.
-fn with_registry(lan: &Lan) -> Result<(Vec<Host>, Registry)> {
+pub(super) fn with_registry(lan: &Lan) -> Result<(Vec<Host>, Registry)> {
     let options = HostOptions {
         daemon_args: Registry::daemon_args(),
         ..HostOptions::default()

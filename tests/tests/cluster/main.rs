@@ -23,6 +23,7 @@ mod names;
 mod nodes;
 mod pausing;
 mod placement;
+mod platforms;
 mod project_files;
 mod restarts;
 mod secrets;

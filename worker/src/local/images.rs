@@ -43,7 +43,8 @@ impl LocalService {
             return Err(status(details));
         };
         let arch = &self.runtime.facts().architecture;
-        if !matches!(options.os.as_str(), "" | "linux") || !(options.arch.is_empty() || options.arch == *arch)
+        if !matches!(options.os.as_str(), "" | "linux")
+            || !(options.arch.is_empty() || without_default_variant(&options.arch) == arch)
         {
             let message = format!("images can only be imported for this node's platform, linux/{arch}");
             return Err(status(
@@ -74,7 +75,7 @@ impl LocalService {
     pub(super) fn pull(&self, request: &v1::ImagePullRequest) -> Result<Progress, Status> {
         let reference = parse_reference(&request.reference)?;
         let platform = format!("linux/{}", self.runtime.facts().architecture);
-        if !request.platform.is_empty() && request.platform != platform {
+        if !request.platform.is_empty() && without_default_variant(&request.platform) != platform {
             let message = format!("images can only be pulled for this node's platform, {platform}");
             return Err(status(
                 Details::new(ErrorCode::Unsupported, message).with_field("platform"),
@@ -222,11 +223,16 @@ impl LocalService {
         let Some((digest, pulled)) = found else {
             return Ok(v1::ImageResolveResponse::default());
         };
+        // A loaded image may be for another platform than this node's.
+        let (os, arch) = match images.platforms(&digest).await.as_deref() {
+            Ok([only]) => (only.os.clone(), only.arch.clone()),
+            _ => (facts.os.clone(), facts.architecture.clone()),
+        };
         Ok(v1::ImageResolveResponse {
             digest: digest.to_string(),
             pulled,
-            os: facts.os.clone(),
-            arch: facts.architecture.clone(),
+            os,
+            arch,
         })
     }
 
@@ -322,4 +328,23 @@ pub(super) fn reader<T: Send + 'static>(
         },
         Err(status) => Err(io::Error::other(status.message().to_owned())),
     })))
+}
+
+/// Shortens `arm64/v8` to `arm64`, which means the same.
+fn without_default_variant(platform: &str) -> &str {
+    let short = platform.strip_suffix("/v8");
+    short.filter(|short| short.ends_with("arm64")).unwrap_or(platform)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::without_default_variant;
+
+    #[test]
+    fn only_the_default_variant_of_arm64_is_dropped() {
+        assert_eq!(without_default_variant("linux/arm64/v8"), "linux/arm64");
+        for unchanged in ["linux/arm64", "linux/arm64/v9", "linux/arm/v8", "linux/amd64"] {
+            assert_eq!(without_default_variant(unchanged), unchanged);
+        }
+    }
 }

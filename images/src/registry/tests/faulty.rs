@@ -7,7 +7,7 @@ use tokio::net::{TcpListener, TcpStream};
 use super::{chain, layers, open};
 use crate::fixtures::{descriptor, gzip, oci_image};
 use crate::image::tests::stored;
-use crate::image::{Digest, ImageEvent, Progress, PullError, Reference, ResolvedImage};
+use crate::image::{Digest, ImageEvent, ImagePlatform, Progress, PullError, Reference, ResolvedImage};
 
 /// How the mock registry misbehaves.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -291,8 +291,10 @@ async fn pulls_host_platform_and_keeps_index() {
     ours["platform"] = json!({"os": "linux", "architecture": crate::image::platform::host().architecture});
     let mut foreign = descriptor("application/vnd.oci.image.manifest.v1+json", b"elsewhere");
     foreign["platform"] = json!({"os": "linux", "architecture": "s390x"});
+    let mut attestation = foreign.clone();
+    attestation["platform"] = json!({"os": "unknown", "architecture": "unknown"});
     let index = json!({"schemaVersion": 2, "mediaType": "application/vnd.oci.image.index.v1+json",
-        "manifests": [foreign, ours]});
+        "manifests": [foreign, ours, attestation]});
     let index = index.to_string().into_bytes();
     let mut blobs = image.blobs.clone();
     blobs.push(image.config.clone());
@@ -305,6 +307,19 @@ async fn pulls_host_platform_and_keeps_index() {
     let images = open(scratch.path(), &registry.address).await;
     let reference: Reference = format!("{}/app:1", registry.address).parse().expect("reference");
     let none = Progress::none();
+    let linux = |arch: &str| ImagePlatform {
+        os: "linux".to_owned(),
+        arch: arch.to_owned(),
+    };
+    let both = [
+        linux(&crate::image::platform::host().architecture),
+        linux("s390x"),
+    ];
+    let variant = reference.with_digest(Digest::of(&image.manifest));
+    for (reference, expected) in [(&reference, &both[..]), (&variant, &both[..1])] {
+        let found = images.registry_platforms(reference, None).await;
+        assert_eq!(found.expect("platforms"), expected);
+    }
     // Two concurrent pulls share one download.
     let (one, two) = tokio::join!(images.pull(&reference, &none), images.pull(&reference, &none));
     let (one, two) = (one.expect("pull"), two.expect("pull"));
@@ -325,4 +340,7 @@ async fn pulls_host_platform_and_keeps_index() {
         .config(&Digest::of(&index))
         .await
         .expect("config by the index's digest");
+    for (digest, expected) in [(&one.resolved, &both[..]), (&one.digest, &both[..1])] {
+        assert_eq!(images.platforms(digest).await.expect("platforms"), expected);
+    }
 }

@@ -4,8 +4,8 @@
 //! image. A spec without a digest is resolved again, since its tag may now point to another image.
 
 use crate::{
-    images::{ImageFinder, NamedImage},
-    resolver::ImageResolver,
+    images::{ImageFinder, NamedImage, is_mixed, keep_platforms},
+    resolver::{ImageResolver, ResolvedImage},
 };
 use futures::stream::{self, StreamExt, TryStreamExt};
 use shoal_api::{
@@ -99,6 +99,9 @@ impl ImagePinner {
         if !new.container.image.is_empty() {
             let found = self.find(&new.container.image, "task.container.image").await?;
             apply_pin(new, &found);
+            if let Some(old) = old {
+                keep_platforms(&self.others.view(), new, &old.task);
+            }
         }
         Ok(())
     }
@@ -128,7 +131,8 @@ impl ImagePinner {
             .buffer_unordered(RESOLVE_CONCURRENCY)
             .try_collect()
             .await?;
-        for service in stack.services.values_mut() {
+        let view = self.others.view();
+        for (name, service) in &mut stack.services {
             let container = &mut service.task.container;
             for (image, digest) in container.mounted_images_mut() {
                 if let Some(found) = found.get(image).filter(|_| needs_pin(digest.as_ref())) {
@@ -138,6 +142,9 @@ impl ImagePinner {
             let main = found.get(&container.image);
             if let Some(found) = main.filter(|_| needs_pin(container.image_digest.as_ref())) {
                 apply_pin(&mut service.task, found);
+                if let Some(stored) = view.service_by_name(&format!("{}_{name}", stack.name)) {
+                    keep_platforms(&view, &mut service.task, &stored.spec.task);
+                }
             }
         }
         Ok(())
@@ -166,9 +173,8 @@ impl ImagePinner {
             return Ok(loaded.clone().into());
         }
         let login = self.others.login_for(reference);
-        let lookup = self
-            .local
-            .resolve(reference, login.as_ref().map(PayloadContent::bytes));
+        let login = login.as_ref().map(PayloadContent::bytes);
+        let lookup = self.local.resolve(reference, login);
         let resolved = timeout(REGISTRY_TIMEOUT, lookup).await;
         if let (Some(pulled), Err(_) | Ok(Err(_))) = (elsewhere, &resolved) {
             tracing::info!(
@@ -178,10 +184,16 @@ impl ImagePinner {
             return Ok(pulled.into());
         }
         match resolved {
-            Ok(Ok(image)) => Ok(PinnedImage {
-                digest: image.digest,
-                platforms: image.platforms,
-            }),
+            Ok(Ok(ResolvedImage {
+                digest,
+                mut platforms,
+            })) => {
+                // Registries count this lookup against their pull limits, so only mixed clusters make it.
+                if platforms.is_empty() && is_mixed(&self.others.view()) {
+                    platforms = self.local.registry_platforms(reference, &digest, login).await;
+                }
+                Ok(PinnedImage { digest, platforms })
+            }
             Ok(Err(error)) => Err(failed(error.message, error.hint)),
             Err(_elapsed) => Err(failed(
                 format!(

@@ -6,6 +6,10 @@ use shoal_api::{call::Managers, v1::images_client::ImagesClient};
 
 /// Joins a worker and opens its session.
 async fn join(manager: &TestManager) -> (Channel, Session) {
+    join_as(manager, description("two")).await
+}
+
+pub(super) async fn join_as(manager: &TestManager, description: v1::NodeDescription) -> (Channel, Session) {
     let (token, _) = manager.manager.tokens().unwrap();
     let managers = Managers::joining(vec![manager.address.to_string()], &token).unwrap();
     let mut ca = CaClient::new(managers.connect().await.unwrap().channel);
@@ -18,20 +22,18 @@ async fn join(manager: &TestManager) -> (Channel, Session) {
     let joined = ca.join(request).await.unwrap().into_inner();
     let credentials = key.into_credentials(joined.certificate, joined.root_certificate);
     let channel = manager.client(&credentials).await.unwrap();
-    let session = Session::try_open(channel.clone(), description("two"))
-        .await
-        .unwrap();
+    let session = Session::try_open(channel.clone(), description).await.unwrap();
     (channel, session)
 }
 
-fn find(image: &str) -> v1::ImageFindRequest {
+pub(super) fn find(image: &str) -> v1::ImageFindRequest {
     v1::ImageFindRequest {
         image: image.to_owned(),
         ..v1::ImageFindRequest::default()
     }
 }
 
-async fn report(session: &Session, task: &v1::TaskAssignment, state: v1::TaskState) {
+pub(super) async fn report(session: &Session, task: &v1::TaskAssignment, state: v1::TaskState) {
     let status = v1::TaskStatus {
         state: state.into(),
         ..v1::TaskStatus::default()

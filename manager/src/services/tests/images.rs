@@ -4,7 +4,7 @@ use super::*;
 
 const MOVING: &str = "app:moving";
 
-async fn service(control: &mut ControlClient<Channel>, name: &str) -> v1::Service {
+pub(super) async fn service(control: &mut ControlClient<Channel>, name: &str) -> v1::Service {
     let reference = name.to_owned();
     let found = control.get_service(v1::GetServiceRequest { reference }).await;
     found.unwrap().into_inner().service.unwrap().service.unwrap()
