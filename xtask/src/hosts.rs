@@ -25,7 +25,7 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 const CGROUP_DEPTH: usize = 6;
 
 /// Test programs that only `--all` runs.
-const SLOW_PROGRAMS: [&str; 3] = ["churn", "package", "soak"];
+const SLOW_PROGRAMS: [&str; 4] = ["churn", "install", "package", "soak"];
 
 /// Tests of the other programs that only `--all` runs, as arguments of `--skip`.
 const SLOW_TESTS: &[&str] = &[];
