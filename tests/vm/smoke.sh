@@ -50,7 +50,7 @@ asking() { # until /tmp/enough is there: a line for each request
 }
 same() { [ "$1" = "$2" ] || { echo "before: $1, after: $2"; false; }; }
 
-echo "kernel $(uname -r), controllers $(cat /sys/fs/cgroup/cgroup.controllers)"
+echo "kernel: $(uname -rm), controllers $(cat /sys/fs/cgroup/cgroup.controllers)"
 mkdir -p image/bin && cp /bin/busybox image/bin/ && for name in sh sleep cat echo mknod mount id head tail hostname httpd mkdir nslookup wget; do ln -s busybox "image/bin/$name"; done
 tar -C image -cf image.tar .
 
@@ -70,8 +70,9 @@ check "it has the AppArmor profile" seen '^shoal-default .enforce.$' inside box 
 check "so has the command" seen '^shoal-default .enforce.$' inside box "cat /proc/self/attr/apparmor/current"
 check "it may not mount" refused mount -t tmpfs none /proc
 # The serial device exists and the container may create its node, so only the device filter can deny access.
-check "the host may use the serial line" sh -c ": < /dev/ttyS0"
-check "a container may make its file" inside box "mknod /serial c 4 64"
+serial=$(cat /sys/class/tty/console/active)
+check "the host may use the serial line" sh -c ": < /dev/$serial"
+check "a container may make its file" inside box "mknod /serial c $(tr : ' ' < "/sys/class/tty/$serial/dev")"
 check "and may not use it" seen "/serial: Operation not permitted" inside box ": < /serial"
 check "it may use the null device" inside box "echo > /dev/null"
 check "it may use terminals" inside box ": < /dev/ptmx"

@@ -2,7 +2,10 @@
 //!
 //! Release builds compile `shoal-shim` and `shoal-spawn` separately, statically and for size, because every container has a shim.
 
-use crate::command::{cargo, cargo_for_tests, root, run as run_command};
+use crate::{
+    arch::Arch,
+    command::{cargo, cargo_for_tests, root, run as run_command},
+};
 use anyhow::{Context, Result};
 use clap::Args;
 use std::{
@@ -11,32 +14,30 @@ use std::{
     process::Command,
 };
 
+mod notices;
 mod portable;
 
 #[derive(Args, Default)]
 pub(crate) struct BuildArgs {
-    /// Build the programs for tests: unoptimised and with crash points.
+    /// Build unoptimised programs for tests. They have crash points, unless they are portable.
     #[arg(long, alias = "crash-points")]
     pub(crate) dev: bool,
     /// Build for other machines: any distribution with glibc 2.28 or later.
-    #[arg(long, conflicts_with = "dev")]
+    #[arg(long)]
     pub(crate) portable: bool,
+    /// Architecture of the other machines.
+    #[arg(long, value_enum, default_value_t, requires = "portable")]
+    pub(crate) arch: Arch,
 }
 
 /// Static linking and fixed addresses keep the shim's private memory small.
 const STATIC_FLAGS: &str = "-C target-feature=+crt-static -C relocation-model=static";
 
 /// The packages of `shoal`, `shoald`, `shoal-net` and `shoal-docker`.
-pub(crate) const PRODUCT: [&str; 8] = [
-    "--package",
-    "shoal-cli",
-    "--package",
-    "shoal-node",
-    "--package",
-    "shoal-overlay-net",
-    "--package",
-    "shoal-docker",
-];
+pub(crate) const PRODUCT: [&str; 4] = ["shoal-cli", "shoal-node", "shoal-overlay-net", "shoal-docker"];
+
+/// The static programs, whose packages have the same names.
+const HELPERS: [&str; 2] = ["shoal-shim", "shoal-spawn"];
 
 pub(crate) const PROGRAMS: [&str; 6] = [
     "shoal",
@@ -51,68 +52,92 @@ pub(crate) const PROGRAMS: [&str; 6] = [
 /// planted bug is inactive until the simulator selects it.
 pub(crate) const TEST_FEATURES: &str = "shoal-node/crash-points,shoal-sim/planted-bugs";
 
-const TRIPLE: &str = "x86_64-unknown-linux-gnu";
-
 /// Builds the programs and returns their directory.
 pub(crate) fn run(args: &BuildArgs) -> Result<PathBuf> {
-    let dist = root().join("target/dist").join(match args {
-        BuildArgs { dev: true, .. } => "dev",
-        BuildArgs { portable: true, .. } => "portable",
-        _ => "release",
+    let arch = args.arch;
+    let dist = root().join("target/dist").join(match (args.portable, args.dev) {
+        (false, false) => "release".to_owned(),
+        (false, true) => "dev".to_owned(),
+        (true, false) => format!("portable-{}", arch.name()),
+        (true, true) => format!("portable-{}-dev", arch.name()),
     });
     fs::create_dir_all(&dist).with_context(|| format!("cannot make {}", dist.display()))?;
-    let target = root().join("target");
-    let [ordinary, helpers] = if args.dev {
-        build_for_tests()?;
-        [target.join("debug"), target.join("debug")]
+    let [ordinary, helpers] = if args.portable {
+        let [profile, helper_profile] = if args.dev { ["dev"; 2] } else { ["release", "tiny"] };
+        let ordinary = portable::build(arch, profile)?;
+        notices::write(&dist, arch, &[portable::zig_licence()])?;
+        [ordinary, build_static(&HELPERS, arch, helper_profile, None)?]
+    } else if args.dev {
+        let dir = build_for_tests()?;
+        // The host tests package these programs.
+        notices::write(&dist, arch, &[])?;
+        [dir.clone(), dir]
     } else {
-        let ordinary = if args.portable {
-            portable::build()?
-        } else {
-            build_for_this_machine()?;
-            target.join("release")
-        };
-        run_command(cargo_static(&["shoal-shim", "shoal-spawn"]))?;
-        [ordinary, target.join(format!("static/{TRIPLE}/tiny"))]
+        [
+            build_for_this_machine()?,
+            build_static(&HELPERS, arch, "tiny", None)?,
+        ]
     };
     for name in PROGRAMS {
-        let is_helper = matches!(name, "shoal-shim" | "shoal-spawn");
-        let from = if is_helper { &helpers } else { &ordinary };
+        let from = if HELPERS.contains(&name) {
+            &helpers
+        } else {
+            &ordinary
+        };
         install(&from.join(name), &dist.join(name))?;
     }
     Ok(dist)
 }
 
-fn build_for_tests() -> Result<()> {
+/// Builds the demo's server statically, so that its image holds one file.
+pub(crate) fn build_hello(arch: Arch) -> Result<PathBuf> {
+    // Link-time optimisation of the standard library would be most of the work.
+    let no_lto = ("CARGO_PROFILE_TINY_LTO", "off");
+    Ok(build_static(&["hello"], arch, "tiny", Some(no_lto))?.join("hello"))
+}
+
+fn build_for_tests() -> Result<PathBuf> {
     let mut command = cargo_for_tests("build");
     command.args(PROGRAMS.iter().flat_map(|name| ["--bin", name]));
-    run_command(command)
-}
-
-fn build_for_this_machine() -> Result<()> {
-    let mut command = cargo(["build", "--release"]);
-    command.args(PRODUCT);
-    run_command(command)
-}
-
-/// Builds the demo's server statically, so that its image holds one file.
-pub(crate) fn build_hello() -> Result<PathBuf> {
-    let mut command = cargo_static(&["hello"]);
-    // Link-time optimisation of the standard library would be most of the work.
-    command.env("CARGO_PROFILE_TINY_LTO", "off");
     run_command(command)?;
-    Ok(root().join("target/static").join(TRIPLE).join("tiny/hello"))
+    Ok(root().join("target/debug"))
+}
+
+fn build_for_this_machine() -> Result<PathBuf> {
+    let mut command = cargo(["build", "--release"]);
+    select(&mut command, &PRODUCT);
+    run_command(command)?;
+    Ok(root().join("target/release"))
 }
 
 /// Uses a separate target directory, since changing `RUSTFLAGS` would rebuild everything else.
-fn cargo_static(packages: &[&str]) -> Command {
-    let mut command = cargo(["build", "--profile", "tiny", "--target", TRIPLE]);
-    command
-        .args(packages.iter().flat_map(|name| ["--package", name]))
-        .env("RUSTFLAGS", STATIC_FLAGS)
-        .arg("--target-dir")
-        .arg(root().join("target/static"));
-    command
+fn build_static(
+    packages: &[&str],
+    arch: Arch,
+    profile: &str,
+    variable: Option<(&str, &str)>,
+) -> Result<PathBuf> {
+    let (target, dir) = (arch.rust_target(), root().join("target/static"));
+    let mut flags = STATIC_FLAGS.to_owned();
+    if arch != Arch::HOST {
+        flags += &format!(" -C linker={}-gcc", arch.gnu_triplet());
+    }
+    let mut command = cargo(["build", "--profile", profile, "--target", &target]);
+    command.arg("--target-dir").arg(&dir);
+    command.env("RUSTFLAGS", flags).envs(variable);
+    select(&mut command, packages);
+    run_command(command)?;
+    Ok(output_dir(&dir, arch, profile))
+}
+
+fn select(command: &mut Command, packages: &[&str]) {
+    command.args(packages.iter().flat_map(|name| ["--package", name]));
+}
+
+/// Returns the directory to which cargo writes programs when it is called with `--target`.
+fn output_dir(target_dir: &Path, arch: Arch, profile: &str) -> PathBuf {
+    let name = if profile == "dev" { "debug" } else { profile };
+    target_dir.join(arch.rust_target()).join(name)
 }
 
 /// Replaces a program by renaming, since a running program cannot be overwritten.

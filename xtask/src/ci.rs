@@ -3,6 +3,7 @@
 //! The steps run cheapest first. All tests share one development build.
 
 use crate::{
+    arch::Arch,
     build::{self, BuildArgs},
     command::{cargo, cargo_for_tests, run as run_command},
     hosts, image, sim, tidy, vm,
@@ -47,7 +48,8 @@ pub(crate) fn run(args: &CiArgs) -> Result<()> {
     hosts::run_beside(&hosts::HostsArgs { all: args.all }, simulation)
         .context("host tests and simulation")?;
     if args.all {
-        vm::run(&vm::VmArgs { dev: true }).context("emulated machine")?;
+        let arch = Arch::HOST;
+        vm::run(&vm::VmArgs { dev: true, arch }).context("emulated machine")?;
     }
     Ok(())
 }

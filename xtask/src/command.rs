@@ -19,12 +19,19 @@ pub(crate) fn root() -> PathBuf {
 }
 
 /// Returns a command for the cargo that runs xtask.
+pub(crate) fn cargo<S: AsRef<OsStr>>(args: impl IntoIterator<Item = S>) -> Command {
+    let mut command = cargo_like(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    command.args(args);
+    command
+}
+
+/// Returns a command for cargo, or for a program that runs it.
 ///
 /// xtask's own `CARGO_MANIFEST_DIR` and similar variables are removed. ring's build script depends on them, so ring and its
 /// dependents would be rebuilt after every direct call of cargo.
-pub(crate) fn cargo<S: AsRef<OsStr>>(args: impl IntoIterator<Item = S>) -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.args(args).current_dir(root());
+pub(crate) fn cargo_like(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(root());
     let is_own_variable = |name: &OsStr| {
         let name = name.to_string_lossy();
         ["CARGO_MANIFEST_", "CARGO_PKG_", "CARGO_BIN_", "CARGO_CRATE_"]

@@ -3,7 +3,7 @@
 //! The demo image contains one static program from this tree. The images of `compose-examples/web-and-redis`
 //! use programs from Debian's packages. No registry is needed, and the archives are reproducible.
 
-use crate::{build::build_hello, command::root};
+use crate::{arch::Arch, build::build_hello, command::root};
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use std::{
@@ -26,31 +26,35 @@ const APPLETS: [&str; 21] = [
 ];
 
 pub(crate) fn run() -> Result<()> {
-    demo()?;
-    save("web.tar", "shoal-example/web:1", web()?)?;
-    save("redis.tar", "shoal-example/redis:1", redis()?)?;
+    demo(Arch::HOST)?;
+    save("web.tar", "shoal-example/web:1", Arch::HOST, web()?)?;
+    save("redis.tar", "shoal-example/redis:1", Arch::HOST, redis()?)?;
     Ok(())
 }
 
 /// Builds only the demo image and returns its archive.
-pub(crate) fn demo() -> Result<PathBuf> {
-    save("hello.tar", "hello:1", hello()?)
+pub(crate) fn demo(arch: Arch) -> Result<PathBuf> {
+    let name = match arch {
+        Arch::HOST => "hello.tar".to_owned(),
+        _ => format!("hello-{}.tar", arch.name()),
+    };
+    save(&name, "hello:1", arch, hello(arch)?)
 }
 
-fn save(name: &str, reference: &str, (config, layer): (Value, Layer)) -> Result<PathBuf> {
+fn save(name: &str, reference: &str, arch: Arch, (config, layer): (Value, Layer)) -> Result<PathBuf> {
     let dir = root().join("target/dist");
     fs::create_dir_all(&dir)?;
     let path = dir.join(name);
-    fs::write(&path, saved_image(reference, &config, &[layer])?)
+    fs::write(&path, saved_image(reference, arch, &config, &[layer])?)
         .with_context(|| format!("cannot write {}", path.display()))?;
     println!("{}", path.display());
     Ok(path)
 }
 
 /// The demo image, which contains only its program.
-fn hello() -> Result<(Value, Layer)> {
+fn hello(arch: Arch) -> Result<(Value, Layer)> {
     let mut layer = Layer::default();
-    layer.file("hello", 0o755, read(&build_hello()?)?);
+    layer.file("hello", 0o755, read(&build_hello(arch)?)?);
     let config = json!({ "Entrypoint": ["/hello"], "Cmd": ["about"], "Env": ["PATH=/"] });
     Ok((config, layer))
 }

@@ -8,6 +8,7 @@
 
 use clap::{Parser, Subcommand};
 
+mod arch;
 mod bench;
 mod build;
 mod ci;
@@ -18,6 +19,7 @@ mod hosts;
 mod image;
 mod sim;
 mod soak;
+mod sysroot;
 mod tidy;
 mod upgrade;
 mod vm;

@@ -5,6 +5,7 @@
 mod scenario;
 
 use crate::{
+    arch::Arch,
     build::{self, BuildArgs},
     command::{cargo, root, run as run_command},
     image,
@@ -41,7 +42,7 @@ pub(crate) fn run(args: UpgradeArgs) -> Result<()> {
 }
 
 fn build_tree() -> Result<PathBuf> {
-    image::demo()?;
+    image::demo(Arch::HOST)?;
     build::run(&BuildArgs {
         dev: true,
         ..BuildArgs::default()

@@ -16,8 +16,12 @@ const EXAMPLES: [&str; 4] = ["change", "run_and_remove", "tables", "writes"];
 /// Builds the programs and returns the one at this path below `target/release`.
 pub(super) fn build_program(name: &str) -> Result<PathBuf> {
     let mut command = cargo(["build", "--release", "--bin", "shoal-sim"]);
-    command.args(PRODUCT);
-    command.args(PACKAGES.iter().flat_map(|name| ["--package", name]));
+    command.args(
+        PRODUCT
+            .iter()
+            .chain(&PACKAGES)
+            .flat_map(|name| ["--package", name]),
+    );
     command.args(EXAMPLES.iter().flat_map(|name| ["--example", name]));
     run_command(command)?;
     Ok(root().join("target/release").join(name))

@@ -9,7 +9,10 @@ use super::{
     network::free_port,
     report::{Better, Figure, Report},
 };
-use crate::image::{Layer, saved_image};
+use crate::{
+    arch::Arch,
+    image::{Layer, saved_image},
+};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use shoal_tests::{Netns, until};
@@ -131,7 +134,7 @@ impl Drop for Registry {
 fn push(cluster: &Cluster, reference: &str) -> Result<()> {
     let layers = layers()?;
     let archive = cluster.path("bench.tar");
-    fs::write(&archive, saved_image("bench:1", &json!({}), &layers)?)?;
+    fs::write(&archive, saved_image("bench:1", Arch::HOST, &json!({}), &layers)?)?;
     let mut copy = Command::new("skopeo");
     copy.args(["copy", "-q", "--dest-tls-verify=false"]).args([
         format!("docker-archive:{archive}"),

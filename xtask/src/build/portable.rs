@@ -3,9 +3,13 @@
 //! zig links against that glibc's symbols, whatever this machine has, and libseccomp is linked statically.
 //! zig and cargo-zigbuild are Python packages, installed once below `target/zig`.
 
-use super::{PRODUCT, TRIPLE};
-use crate::command::{root, run as run_command};
-use anyhow::{Context, Result, ensure};
+use super::{PRODUCT, output_dir, select};
+use crate::{
+    arch::Arch,
+    command::{cargo_like, root, run as run_command},
+    sysroot::Sysroot,
+};
+use anyhow::{Context, Result};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -19,29 +23,38 @@ const GLIBC: &str = "2.28";
 const TOOLS: [&str; 3] = ["--no-deps", "ziglang==0.15.2", "cargo-zigbuild==0.24.1"];
 
 /// Builds `shoal`, `shoald`, `shoal-net` and `shoal-docker`, and returns their directory.
-pub(super) fn build() -> Result<PathBuf> {
-    let dir = root().join("target/zig");
-    let tools = tools(&dir)?;
-    let libseccomp = libseccomp(&dir)?;
-    let mut command = Command::new(tools.join("bin/cargo-zigbuild"));
+pub(super) fn build(arch: Arch, profile: &str) -> Result<PathBuf> {
+    let (dir, target_dir) = (root().join("target/zig"), root().join("target/portable"));
+    let tools = install_tools(&dir)?;
+    let mut command = cargo_like(tools.join("bin/cargo-zigbuild"));
     command
-        .args(["zigbuild", "--release", "--target"])
-        .arg(format!("{TRIPLE}.{GLIBC}"))
-        .args(PRODUCT)
-        .current_dir(root())
+        .args(["zigbuild", "--profile", profile, "--target"])
+        .arg(format!("{}.{GLIBC}", arch.rust_target()))
+        .arg("--target-dir")
+        .arg(&target_dir)
         .env("CARGO_ZIGBUILD_ZIG_PATH", tools.join("ziglang/zig"))
         .env("CARGO_ZIGBUILD_CACHE_DIR", dir.join("cache"))
         .env("ZIG_GLOBAL_CACHE_DIR", dir.join("cache"))
         .env("LIBSECCOMP_LINK_TYPE", "static")
-        .env("LIBSECCOMP_LIB_PATH", libseccomp);
+        .env("LIBSECCOMP_LIB_PATH", libseccomp(&dir, arch)?);
+    select(&mut command, &PRODUCT);
     run_command(command)?;
-    Ok(root().join("target").join(TRIPLE).join("release"))
+    Ok(output_dir(&target_dir, arch, profile))
 }
 
-/// Installs the tools if necessary. The directory is named after their versions, so other versions are
-/// installed next to it.
-fn tools(dir: &Path) -> Result<PathBuf> {
-    let tools = dir.join(TOOLS[1..].join("-").replace("==", "-"));
+/// Returns the name and licence file of the runtime library that zig links into the programs.
+pub(super) fn zig_licence() -> (&'static str, PathBuf) {
+    ("zig's compiler_rt (MIT)", tools_dir().join("ziglang/LICENSE"))
+}
+
+/// The directory is named after the tools' versions, so other versions are installed next to it.
+fn tools_dir() -> PathBuf {
+    let name = TOOLS[1..].join("-").replace("==", "-");
+    root().join("target/zig").join(name)
+}
+
+fn install_tools(dir: &Path) -> Result<PathBuf> {
+    let tools = tools_dir();
     if tools.is_dir() {
         return Ok(tools);
     }
@@ -59,20 +72,11 @@ fn tools(dir: &Path) -> Result<PathBuf> {
 }
 
 /// Returns a directory that contains only libseccomp. Given Debian's library directory, the linker would use
-/// this machine's other libraries too.
-fn libseccomp(dir: &Path) -> Result<PathBuf> {
+/// Debian's glibc too.
+fn libseccomp(dir: &Path, arch: Arch) -> Result<PathBuf> {
     const NAME: &str = "libseccomp.a";
-    let found = Command::new("gcc")
-        .arg(format!("-print-file-name={NAME}"))
-        .output()
-        .context("cannot run gcc")?;
-    let path = PathBuf::from(String::from_utf8(found.stdout)?.trim());
-    // gcc echoes the bare name if it does not find the file.
-    ensure!(
-        path.is_absolute(),
-        "{NAME} was not found: install Debian's package libseccomp-dev"
-    );
-    let library = dir.join("lib");
+    let path = Sysroot::fetch("libseccomp", arch, &["libseccomp-dev"])?.library(NAME)?;
+    let library = dir.join("lib").join(arch.name());
     fs::create_dir_all(&library)?;
     fs::copy(&path, library.join(NAME)).with_context(|| format!("cannot copy {}", path.display()))?;
     Ok(library)

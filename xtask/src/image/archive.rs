@@ -2,6 +2,7 @@
 //!
 //! Archives are reproducible: entries are sorted, owned by root, and have no timestamps.
 
+use crate::arch::Arch;
 use anyhow::Result;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -79,7 +80,7 @@ impl Layer {
 
 /// Returns the archive of an image with these layers, bottom first. `config` is the image's runtime
 /// configuration.
-pub(crate) fn saved_image(reference: &str, config: &Value, layers: &[Layer]) -> Result<Vec<u8>> {
+pub(crate) fn saved_image(reference: &str, arch: Arch, config: &Value, layers: &[Layer]) -> Result<Vec<u8>> {
     let mut archive = Layer::default();
     let (mut ids, mut names) = (Vec::new(), Vec::new());
     for layer in layers {
@@ -91,7 +92,7 @@ pub(crate) fn saved_image(reference: &str, config: &Value, layers: &[Layer]) -> 
         names.push(name);
     }
     let config = serde_json::to_vec(&json!({
-        "architecture": "amd64",
+        "architecture": arch.name(),
         "os": "linux",
         "config": config,
         "rootfs": { "type": "layers", "diff_ids": ids },

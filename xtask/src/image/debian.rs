@@ -3,7 +3,10 @@
 //! Packages are cached. Delete the directory to fetch newer ones.
 
 use super::archive::Layer;
-use crate::command::{root, run as run_command};
+use crate::{
+    arch::Arch,
+    command::{root, run as run_command},
+};
 use anyhow::{Context, Result, bail};
 use std::{
     fs,
@@ -12,8 +15,8 @@ use std::{
     process::Command,
 };
 
-/// Debian's library directories.
-const LIBRARIES: [&str; 2] = ["usr/lib/x86_64-linux-gnu", "lib/x86_64-linux-gnu"];
+/// The parents of Debian's library directories.
+const LIBRARIES: [&str; 2] = ["usr/lib", "lib"];
 
 /// Returns the directory in which a package and the libraries that it directly depends on are unpacked.
 pub(crate) fn unpacked(package: &str) -> Result<PathBuf> {
@@ -64,7 +67,13 @@ pub(crate) fn add_program(layer: &mut Layer, package: &Path, program: &str) -> R
     let path = package.join(program);
     let bytes = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
     layer.file(program, 0o755, bytes);
-    let search_path = LIBRARIES.map(|dir| package.join(dir).display().to_string());
+    let search_path = LIBRARIES.map(|dir| {
+        package
+            .join(dir)
+            .join(Arch::HOST.gnu_triplet())
+            .display()
+            .to_string()
+    });
     let output = Command::new("ldd")
         .arg(&path)
         .env("LD_LIBRARY_PATH", search_path.join(":"))
