@@ -3,7 +3,7 @@
 use anyhow::{Result, bail, ensure};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use shoal_tests::{Host, HostOptions, WAIT_TIMEOUT, until};
-use std::{fs, net::TcpListener, process::Stdio};
+use std::{fs, process::Stdio};
 
 /// Asserts that the message contains every part.
 fn expect(message: &str, parts: &[&str]) -> Result<()> {
@@ -208,8 +208,6 @@ fn unreachable_daemon_error_has_next_step() -> Result<()> {
         &host.shoal_fails(1, &["--host", &address, "node", "ls"])?,
         &["refuse"],
     )?;
-    let listener = TcpListener::bind("127.0.0.1:0")?;
-    drop(listener);
     ensure!(
         host.shoal_output(&["node", "lss"])?.status.code() == Some(2),
         "a usage error exits with 2"

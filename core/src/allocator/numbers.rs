@@ -159,7 +159,7 @@ impl AddressAllocator {
                 },
             );
             parts.push(format!(
-                "network {name:?} has no address of its {} free, {when}",
+                "network {name:?} has no free address ({} in total); {when}",
                 pool.size()
             ));
         }
