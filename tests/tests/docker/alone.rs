@@ -188,7 +188,7 @@ fn check_ports_and_limits(host: &Host) -> Result<()> {
     docker_fails(
         host,
         &[&["run", "--name", "three"], &range[..]].concat(),
-        "no port of 8000 to 8001 is free",
+        "no free port in the range 8000 to 8001",
     )?;
     docker_fails(
         host,
