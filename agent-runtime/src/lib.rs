@@ -12,6 +12,7 @@ mod cdi;
 mod container;
 mod exec;
 mod files;
+mod host;
 pub mod logs;
 pub mod oci_spec;
 mod payloads;
@@ -35,13 +36,13 @@ pub use exec::{
     ExecControl, ExecError, ExecExit, ExecOutput, ExecSession, ExecSpec, ExecStdin, ExecStream, TerminalSize,
 };
 pub use files::{Change, ChangeKind, FilesError, PathStat};
+pub use host::{CgroupHierarchy, CgroupLayout, CgroupVersion, HostFacts};
 pub use logs::{LogError, LogFilter, LogQuery, LogRecord, LogStream};
 pub use payloads::{Contents, PayloadFile, PayloadFiles};
 pub use runtime::Runtime;
 pub use runtime::commit::{CommitError, CommitSpec};
 pub use runtime::config::{CDI_DIRS, RuntimeConfig};
 pub use runtime::create::CreateError;
-pub use runtime::facts::{CgroupHierarchy, CgroupLayout, CgroupVersion, HostFacts};
 pub use runtime::files::{FileStream, FilesRoot, PutFiles};
 pub use runtime::internal::InternalContainer;
 pub use runtime::kill::KillError;

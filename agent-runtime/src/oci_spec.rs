@@ -27,7 +27,7 @@ use thiserror::Error;
 
 use crate::caps::CapabilitySet;
 use crate::container::spec::ContainerSpec;
-use crate::runtime::facts::HostFacts;
+use crate::host::HostFacts;
 use crate::user::ResolvedUser;
 
 pub use block_io::block_devices;

@@ -12,7 +12,6 @@ pub(crate) mod config;
 pub(crate) mod create;
 pub(crate) mod exec;
 mod exit_monitor;
-pub(crate) mod facts;
 pub(crate) mod files;
 mod freezer;
 pub(crate) mod internal;
@@ -24,6 +23,7 @@ pub(crate) mod logs;
 pub(crate) mod namespace;
 pub(crate) mod open;
 pub(crate) mod pause;
+mod probe;
 mod process;
 pub(crate) mod remove;
 mod sealed;
@@ -48,12 +48,12 @@ use crate::apparmor::{AppArmor, HostProblem};
 use crate::cdi::CdiDevices;
 use crate::container::id::ContainerId;
 use crate::container::status::Exit;
+use crate::host::HostFacts;
 use crate::oci_spec::KernelFacts;
 use crate::seccomp::SeccompFilters;
 use crate::volumes::Volumes;
 
 use config::RuntimeConfig;
-use facts::HostFacts;
 
 /// The runtime of one node. Cheap to clone.
 #[derive(Debug, Clone)]

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-use crate::runtime::facts::{CgroupLayout, CgroupVersion};
+use crate::host::{CgroupLayout, CgroupVersion};
 
 /// `memory.stat` is the longest of these files, about 2 kB.
 const MAX_FILE_BYTES: u64 = 64 * 1024;
@@ -182,7 +182,7 @@ fn is_absent(error: &std::io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::facts::CgroupHierarchy;
+    use crate::host::CgroupHierarchy;
     use proptest::prelude::*;
 
     pub(super) struct Host {

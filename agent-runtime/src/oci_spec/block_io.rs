@@ -14,7 +14,7 @@ use super::resources::require_controller;
 use super::{Inputs, SpecError};
 use crate::container::limits::DeviceIo;
 use crate::container::spec::ContainerSpec;
-use crate::runtime::facts::CgroupVersion;
+use crate::host::CgroupVersion;
 
 /// Returns the major and minor number of each device that `spec` limits.
 pub fn block_devices(spec: &ContainerSpec) -> Result<BTreeMap<PathBuf, (u32, u32)>, SpecError> {

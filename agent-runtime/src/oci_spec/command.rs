@@ -7,7 +7,7 @@ use shoal_images::image::ImageConfig;
 
 use super::SpecError;
 use crate::container::spec::{ContainerSpec, Network};
-use crate::runtime::facts::HostFacts;
+use crate::host::HostFacts;
 
 /// Docker's `PATH` if neither the image nor the user sets one.
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";

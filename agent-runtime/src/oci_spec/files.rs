@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use super::{SpecError, command};
 use crate::container::spec::{ContainerSpec, Network};
-use crate::runtime::facts::HostFacts;
+use crate::host::HostFacts;
 
 /// Docker's default `/etc/hosts` for a container that is not on the host network.
 const DEFAULT_HOSTS: &str = "127.0.0.1\tlocalhost\n\

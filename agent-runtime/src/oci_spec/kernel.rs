@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::caps::CapabilitySet;
-use crate::runtime::facts::{CgroupLayout, CgroupVersion};
+use crate::host::{CgroupLayout, CgroupVersion};
 
 /// Features allowed by the kernel and by the daemon's own confinement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

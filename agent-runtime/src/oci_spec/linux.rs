@@ -8,7 +8,7 @@ use oci_spec::runtime as oci;
 use super::{Inputs, SpecError, devices, resources};
 use crate::caps::CapabilitySet;
 use crate::container::spec::{ContainerSpec, Network};
-use crate::runtime::facts::CgroupVersion;
+use crate::host::CgroupVersion;
 
 /// Paths masked by an empty file or directory.
 const MASKED: [&str; 11] = [

@@ -12,7 +12,7 @@ use shoal_run_dir::request::{Bind, Propagation};
 use super::{Inputs, SpecError};
 use crate::container::mount::{Mount, MountKind};
 use crate::container::spec::ContainerSpec;
-use crate::runtime::facts::CgroupVersion;
+use crate::host::CgroupVersion;
 
 /// Mount point of shared memory.
 const SHM: &str = "/dev/shm";

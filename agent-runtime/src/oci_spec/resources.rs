@@ -6,7 +6,7 @@ use shoal_run_dir::process::Rlimit;
 
 use super::{Inputs, KernelFacts, SpecError, block_io};
 use crate::container::limits::Limits;
-use crate::runtime::facts::{CgroupVersion, HostFacts};
+use crate::host::{CgroupVersion, HostFacts};
 
 /// Docker's minimum. A container cannot start with less.
 const MIN_MEMORY: u64 = 6 << 20;

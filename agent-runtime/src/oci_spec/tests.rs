@@ -16,7 +16,7 @@ use super::*;
 use crate::container::limits::Ulimit;
 use crate::container::mount::{Mount, MountKind};
 use crate::container::spec::{Network, PinnedImage};
-use crate::runtime::facts::{CgroupHierarchy, CgroupLayout, CgroupVersion};
+use crate::host::{CgroupHierarchy, CgroupLayout, CgroupVersion};
 
 const ID: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 

@@ -14,9 +14,9 @@ use shoal_run_dir::pid::has_ended;
 use shoal_run_dir::request::{Cgroup, Hierarchy};
 use tokio::time::Instant;
 
-use super::facts::{CgroupHierarchy, CgroupLayout, CgroupVersion};
 use super::freezer;
 use super::process::Process;
+use crate::host::{CgroupHierarchy, CgroupLayout, CgroupVersion};
 
 /// Processes exit within milliseconds of SIGKILL, unless they are blocked on a disk or a network file system.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -260,7 +260,7 @@ fn v1_controllers(options: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::{MetadataExt, major, minor, probe, visible_mounts};
-    use crate::runtime::facts::CgroupVersion;
+    use crate::host::CgroupVersion;
 
     #[test]
     fn ignores_shadowed_cgroup_mounts() {

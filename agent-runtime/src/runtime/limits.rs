@@ -10,10 +10,10 @@ use shoal_run_dir::layout;
 
 use crate::container::id::ContainerId;
 use crate::container::limits::Limits;
+use crate::host::CgroupVersion;
 use crate::oci_spec::{LimitInputs, SpecError, check_limits};
 
 use super::Runtime;
-use super::facts::CgroupVersion;
 
 /// Cgroup v2 CPU weights range from 1 to 10000, with a default of 100.
 const MAX_WEIGHT: u64 = 10_000;
@@ -155,8 +155,8 @@ fn weight(shares: Option<u64>) -> u64 {
 mod tests {
     use super::*;
     use crate::caps::CapabilitySet;
+    use crate::host::{CgroupHierarchy, CgroupLayout, HostFacts};
     use crate::oci_spec::KernelFacts;
-    use crate::runtime::facts::{CgroupHierarchy, CgroupLayout, HostFacts};
 
     fn written(version: CgroupVersion, limits: &Limits) -> Vec<String> {
         let controllers = ["memory", "cpu", "cpuset", "pids"].map(str::to_owned).to_vec();

@@ -14,13 +14,13 @@ use shoal_images::image::{Images, ImagesConfig, StoreError};
 use shoal_run_dir::layout::{self, CONTAINERS};
 
 use crate::container::id::ContainerId;
+use crate::host::HostFacts;
 use crate::oci_spec::KernelFacts;
 use crate::seccomp::{KernelVersion, SeccompFilters};
 use crate::volumes::{VolumeError, Volumes};
 
 use super::config::RuntimeConfig;
 use super::create::error_chain;
-use super::facts::HostFacts;
 use super::sealed::SealedProgram;
 use super::{Inner, Runtime, cgroup, volumes};
 

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use super::{CgroupDirs, Stats, StatsError, V1_UNLIMITED, read};
-use crate::runtime::facts::{CgroupLayout, CgroupVersion};
+use crate::host::{CgroupLayout, CgroupVersion};
 
 /// Columns of `/proc/stat` that Docker sums: user, nice, system, idle, iowait, irq and softirq.
 const CPU_COLUMNS: usize = 7;
