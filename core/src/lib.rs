@@ -13,6 +13,7 @@ pub mod dependencies;
 pub mod devices;
 pub mod differences;
 pub mod dispatcher;
+mod draft;
 pub mod events;
 pub mod explain;
 pub mod host_paths;

@@ -5,7 +5,10 @@
 //! likelier fault: they are marked silent, keep their tasks, and are declared down only after a pause. The
 //! planner stores the verdicts.
 
-use crate::model::{NodeId, Timestamp};
+use crate::{
+    model::{NodeId, Timestamp},
+    store::StoreView,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -38,6 +41,14 @@ fn max_down_together(total: usize) -> usize {
 /// heartbeats per second.
 pub fn period(configured: Duration, nodes: usize) -> Duration {
     configured.max(Duration::from_millis(u64::try_from(nodes).unwrap_or(u64::MAX)))
+}
+
+/// Returns the heartbeat period for the cluster's settings and current size.
+pub(crate) fn heartbeat_period(view: &StoreView) -> Duration {
+    let configured = view
+        .cluster()
+        .map_or(Duration::from_secs(1), |cluster| cluster.spec.heartbeat_period);
+    period(configured, view.node_count())
 }
 
 /// The heartbeat expiry of each node that is considered alive.

@@ -10,17 +10,16 @@
 mod applied_tables;
 mod awaiting;
 mod dirty;
-mod draft;
 mod moved_managers;
 mod sessions;
 
-pub(crate) use draft::Draft;
 pub use sessions::{PlannerInput, PlannerInputError};
 
 use crate::{
     allocator::{AddressAllocator, TableProgress},
     dependencies,
-    liveness::{self, Liveness},
+    draft::Draft,
+    liveness::{Liveness, heartbeat_period},
     model::{IdGen, Mode, NetworkId, NodeId, Service, ServiceId, Slot, Timestamp, WallTime},
     orchestrator::{drain, global, job, replicated, slot, slot::SlotState, standalone},
     reaper,
@@ -447,11 +446,4 @@ fn watched_nodes(view: &StoreView) -> impl Iterator<Item = NodeId> {
     view.nodes()
         .filter(|node| sessions::is_watched(node))
         .map(|node| node.id.clone())
-}
-
-pub(crate) fn heartbeat_period(view: &StoreView) -> Duration {
-    let configured = view
-        .cluster()
-        .map_or(Duration::from_secs(1), |cluster| cluster.spec.heartbeat_period);
-    liveness::period(configured, view.node_count())
 }

@@ -6,12 +6,12 @@
 
 use crate::{
     containers,
+    draft::Draft,
     model::{
         DesiredState, Mode, NODE_DOWN, NetworkId, PayloadKey, REMOVE_AT_END, RestartCondition, Service,
         ServiceId, Slot, Task, TaskState, Timestamp, WaitCode,
     },
-    orchestrator::tasks::{TaskNode, is_live, is_unassigned, slot_tasks, stop, task_node},
-    planner::Draft,
+    orchestrator::tasks::{TaskNode, is_live, slot_tasks, stop, task_node},
     store::{ObjectKey, StoreView},
     waiting,
 };
@@ -160,14 +160,14 @@ fn referenced_revisions(view: &StoreView, id: &ServiceId) -> BTreeSet<u64> {
 
 fn delete_if_stopped(draft: &mut Draft<'_>, task: &Task) {
     let gone = matches!(task_node(draft.view(), task), TaskNode::Gone);
-    if task.status.state.is_terminal() || is_unassigned(task) || gone {
+    if task.status.state.is_terminal() || task.is_unassigned() || gone {
         draft.delete_task(&task.id);
     }
 }
 
 /// Marks a stopping task on a lost node as orphaned, or returns when it will be.
 fn orphan_if_lost(draft: &mut Draft<'_>, task: &Task) -> Option<Timestamp> {
-    if task.status.state.is_terminal() || is_unassigned(task) || is_live(task) {
+    if task.status.state.is_terminal() || task.is_unassigned() || is_live(task) {
         return None;
     }
     let due = match task_node(draft.view(), task) {

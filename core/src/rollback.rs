@@ -6,7 +6,7 @@
 
 use crate::{
     model::{FailureAction, RestartCondition, RevisionKey, Service, Task, TaskState, UpdateState},
-    orchestrator::tasks::{has_unschedulable_node, is_live, is_unassigned},
+    orchestrator::tasks::{has_unschedulable_node, is_live},
     rejection::{Rejection, RejectionCode},
     request::endpoint::{AllocationContext, build_resolved},
     restart,
@@ -40,7 +40,7 @@ pub(crate) fn has_run(view: &StoreView, service: &Service) -> bool {
         Some(UpdateState::Updating | UpdateState::Paused) => {
             // Tasks that have no usable node are no evidence against the revision.
             let mut placed = tasks()
-                .filter(|task| is_live(task) && !is_unassigned(task) && !has_unschedulable_node(view, task));
+                .filter(|task| is_live(task) && !task.is_unassigned() && !has_unschedulable_node(view, task));
             any_ran && placed.all(|task| task.revision == service.revision && ran_well(view, service, task))
         }
     }

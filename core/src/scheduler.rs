@@ -16,12 +16,12 @@ pub(crate) use filter::Rejections;
 pub(crate) use requirements::Requirements;
 
 use crate::{
+    draft::Draft,
     model::{GenericResources, NodeId, RevisionKey, ServiceId, Slot, Task, TaskId, TaskState, WaitCode},
     orchestrator::{
         sharing::awaits_shared_container,
-        tasks::{is_live, is_unassigned, lacks_address},
+        tasks::{is_live, lacks_address},
     },
-    planner::Draft,
     store::StoreView,
     waiting,
 };
@@ -70,7 +70,7 @@ impl Scheduler {
     /// Queues a changed task if it needs a node, and dequeues it otherwise.
     pub(crate) fn task_changed(&mut self, task: &Task) {
         self.forget(task);
-        if is_unassigned(task) && is_live(task) && !lacks_address(task) && !awaits_shared_container(task) {
+        if task.is_unassigned() && is_live(task) && !lacks_address(task) && !awaits_shared_container(task) {
             let group = self.pending.entry(task.revision_key()).or_default();
             group.insert(task.id.clone());
         }

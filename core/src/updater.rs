@@ -6,6 +6,7 @@
 mod progress;
 
 use crate::{
+    draft::Draft,
     model::{
         Availability, DesiredState, FailureAction, Service, Task, TaskState, Timestamp, UpdateConfig,
         UpdateOrder, UpdateState, UpdateStatus,
@@ -14,7 +15,6 @@ use crate::{
         slot::{is_desired, is_updating},
         tasks::{InheritedState, create, has_unschedulable_node, stop},
     },
-    planner::Draft,
     rollback,
     store::StoreView,
 };

@@ -10,13 +10,14 @@ mod sharing;
 pub(crate) use sharing::sharers;
 
 use crate::{
-    constraint, host_paths,
+    constraint,
+    draft::Draft,
+    host_paths,
     model::{
         ContainerSpec, HostPath, MAX_NODE_VOLUMES, MountSource, Node, NodeId, NodeState,
         PROJECT_FOLDER_LABEL, Service, ServiceId, Slot, Task, TaskSpec, VolumeDriver, VolumeNode,
     },
-    orchestrator::tasks::{is_live, is_unassigned, slot_tasks},
-    planner::Draft,
+    orchestrator::tasks::{is_live, slot_tasks},
     store::StoreView,
     templates,
 };
@@ -117,7 +118,7 @@ pub(crate) fn record_location(draft: &mut Draft<'_>, service: &Service, slot: &S
         return;
     }
     let tasks = slot_tasks(view, service, slot);
-    let Some(newest) = tasks.iter().rev().find(|task| !is_unassigned(task)) else {
+    let Some(newest) = tasks.iter().rev().find(|task| !task.is_unassigned()) else {
         return;
     };
     let Some(found) = data_on_node(view, newest) else {

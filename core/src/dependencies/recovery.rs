@@ -6,9 +6,9 @@
 
 use super::{describe_wait, transitive};
 use crate::{
+    liveness::heartbeat_period,
     model::{NodeState, RestartCondition, Service, StartCondition, Task, TaskState, Timestamp},
     orchestrator::tasks::{TaskNode, is_live, task_node},
-    planner::heartbeat_period,
     restart,
     store::StoreView,
 };

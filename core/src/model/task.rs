@@ -62,6 +62,11 @@ impl Task {
             number: self.revision,
         }
     }
+
+    /// Returns whether the task was never sent to a node.
+    pub(crate) fn is_unassigned(&self) -> bool {
+        self.status.state < TaskState::Assigned
+    }
 }
 
 /// A slot's restart history, passed from each task to the next for the restart policy.

@@ -9,8 +9,8 @@ use super::{
     tasks::{create, is_unplaceable, slot_tasks},
 };
 use crate::{
+    draft::Draft,
     model::{Mode, REMOVE_AT_END, Service, Task, TaskState, Timestamp, UpdateOrder},
-    planner::Draft,
     restart,
     store::StoreView,
     updater,

@@ -8,8 +8,8 @@ use super::{
     tasks::{InheritedState, create, for_each_replica, is_live, is_stopping, slot_tasks, stop},
 };
 use crate::{
+    draft::Draft,
     model::{DesiredState, Service, Slot, Task},
-    planner::Draft,
     store::StoreView,
 };
 use std::sync::Arc;

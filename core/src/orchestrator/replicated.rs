@@ -8,8 +8,8 @@ use super::{
     tasks::{InheritedState, create, for_each_replica, is_live, slot_tasks, stop},
 };
 use crate::{
+    draft::Draft,
     model::{DesiredState, NodeId, Service, Slot, TaskState},
-    planner::Draft,
     store::StoreView,
 };
 use std::{cmp::Ordering, collections::BTreeMap};

@@ -6,8 +6,8 @@
 
 use super::tasks::{TaskNode, is_live, task_node};
 use crate::{
+    draft::Draft,
     model::{Availability, NodeId, Slot, Task, TaskState, WaitCode},
-    planner::Draft,
     store::StoreView,
     waiting,
 };

@@ -12,18 +12,18 @@ use super::{
     eviction::{Eviction, eviction_reason},
     global, job, sharing, standalone,
     tasks::{
-        InheritedState, attach, awaits_dependencies, create, is_live, is_stopping, is_unassigned,
-        lacks_address, slot_tasks, stop,
+        InheritedState, attach, awaits_dependencies, create, is_live, is_stopping, lacks_address, slot_tasks,
+        stop,
     },
 };
 use crate::{
     allocator::AddressesExhausted,
     dependencies::recovery,
+    draft::Draft,
     model::{
         DesiredState, RestartCondition, RestartHistory, RestartPolicy, Service, Slot, Task, TaskState,
         Timestamp, UpdateOrder, UpdateState, WaitCode,
     },
-    planner::Draft,
     reaper,
     restart::{self, RestartDecision},
     store::StoreView,
@@ -145,7 +145,7 @@ fn keeps_running(
             return false;
         }
     }
-    starts_first(service, old, new.revision) || is_unassigned(new)
+    starts_first(service, old, new.revision) || new.is_unassigned()
 }
 
 /// Returns whether a task of `revision` starts before the old task stops.

@@ -10,8 +10,8 @@ use super::{
     tasks::{InheritedState, create, is_live, slot_tasks, stop},
 };
 use crate::{
+    draft::Draft,
     model::{DesiredState, Mode, Service, Slot, StandaloneSpec, Task},
-    planner::Draft,
     store::StoreView,
 };
 use std::sync::Arc;

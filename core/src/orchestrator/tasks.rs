@@ -7,11 +7,11 @@ use super::{sharing, slot};
 use crate::{
     allocator::{AddressesExhausted, lagging_node_message, reserved},
     dependencies::recovery,
+    draft::Draft,
     model::{
         Availability, DesiredState, GenericResources, Meta, Node, NodeId, NodeState, RestartHistory, Service,
         Slot, StopOptions, Task, TaskId, TaskState, TaskStatus, Timestamp, WaitCode, WaitOwner,
     },
-    planner::Draft,
     store::StoreView,
     waiting,
 };
@@ -20,11 +20,6 @@ use std::sync::Arc;
 /// Returns whether the task should run, now or later.
 pub(crate) fn is_live(task: &Task) -> bool {
     task.desired <= DesiredState::Running
-}
-
-/// Returns whether the task was never sent to a node.
-pub(crate) fn is_unassigned(task: &Task) -> bool {
-    task.status.state < TaskState::Assigned
 }
 
 /// The state of a task's node.
@@ -63,13 +58,13 @@ pub(crate) fn has_unschedulable_node(view: &StoreView, task: &Task) -> bool {
 /// Returns whether the scheduler found no node for the task, for a reason that needs user action.
 pub(crate) fn is_unplaceable(task: &Task) -> bool {
     let owner = task.wait.as_ref().map(|wait| wait.code.owner());
-    is_unassigned(task) && owner == Some(WaitOwner::User)
+    task.is_unassigned() && owner == Some(WaitOwner::User)
 }
 
 /// Returns whether the task can be treated as stopped. This includes tasks on a node that is down.
 pub(crate) fn is_stopped(view: &StoreView, task: &Task) -> bool {
     task.status.state.is_terminal()
-        || is_unassigned(task)
+        || task.is_unassigned()
         || !matches!(task_node(view, task), TaskNode::Up(_))
 }
 
@@ -218,7 +213,7 @@ fn no_address_detail(view: &StoreView, exhausted: &AddressesExhausted) -> String
 
 /// Requests that a task stop. An unassigned task is deleted instead.
 pub(crate) fn stop(draft: &mut Draft<'_>, task: &Task, desired: DesiredState, reason: &str) {
-    if is_unassigned(task) {
+    if task.is_unassigned() {
         draft.delete_task(&task.id);
         return;
     }

@@ -3,10 +3,11 @@
 //! Marking is cheap and may be too broad, but never too narrow: reconciling a converged object changes
 //! nothing. All queues are sorted, so the order of work is deterministic.
 
-use super::{ChangeSource, awaiting::DependencyWaits, draft::TaskChange, sessions::is_watched};
+use super::{ChangeSource, awaiting::DependencyWaits, sessions::is_watched};
 use crate::{
     allocator::AddressesExhausted,
     dependencies,
+    draft::TaskChange,
     model::{NetworkId, Node, NodeId, Service, ServiceId, Slot, Task, Timestamp},
     orchestrator::{global, sharing, slot, tasks::is_live},
     scheduler::Scheduler,

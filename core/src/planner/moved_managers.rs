@@ -3,8 +3,9 @@
 //! The other nodes then go silent, although their tasks keep running, until an operator points each at the
 //! new addresses. Meanwhile they are marked unknown: they keep their tasks and get no new ones.
 
-use super::{Draft, sessions::set_state, watched_nodes};
+use super::{sessions::set_state, watched_nodes};
 use crate::{
+    draft::Draft,
     liveness::Liveness,
     model::{Node, NodeId, NodeState, Timestamp},
     store::{Event, Object, StoreView},

@@ -3,10 +3,10 @@
 //! A heartbeat changes only memory, unless it brings a node back to ready. Reports wait in a bounded queue
 //! and are processed in arrival order.
 
-use super::Draft;
 use crate::{
     dispatcher::{Position, TaskReport, report},
-    liveness::{Liveness, LivenessVerdicts},
+    draft::Draft,
+    liveness::{Liveness, LivenessVerdicts, heartbeat_period},
     model::{Node, NodeDescription, NodeId, NodeState, Timestamp},
     node_identity,
     store::StoreView,
@@ -135,7 +135,7 @@ impl SessionInputs {
         liveness: &mut Liveness,
         now: Timestamp,
     ) -> Result<(), PlannerInputError> {
-        let period = super::heartbeat_period(view);
+        let period = heartbeat_period(view);
         let known = |node: &NodeId| view.node(node).ok_or(PlannerInputError::UnknownNode);
         if self.version < view.version() {
             // The last manager was upgraded, so newer description fields can now be stored.

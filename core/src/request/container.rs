@@ -17,7 +17,7 @@ use crate::{
     },
     orchestrator::{
         standalone::{self, SLOT, is_up, last_task},
-        tasks::{is_live, is_unassigned},
+        tasks::is_live,
     },
     rejection::{Rejection, RejectionCode},
     resolve::{self, ContainerScope},
@@ -210,7 +210,7 @@ fn stop_tasks(
 ) {
     let tasks = tx.base().tasks_of_slot(&service.id, &SLOT);
     for task in tasks.filter(|task| task.desired < desired) {
-        if is_unassigned(task) {
+        if task.is_unassigned() {
             tx.delete(ObjectKey::Task(task.id.clone()));
             continue;
         }
@@ -244,7 +244,7 @@ fn rename(
 fn remove(tx: &mut Transaction<'_>, service: &Service, force: bool) -> PlanResult<bool> {
     let name = &service.spec.name;
     let mut tasks = tx.base().tasks_of_service(&service.id);
-    let runs = tasks.any(|task| !is_unassigned(task) && !task.status.state.is_terminal());
+    let runs = tasks.any(|task| !task.is_unassigned() && !task.status.state.is_terminal());
     if runs && !force {
         let message = format!("container {name:?} is running");
         return Err(Rejection::new(RejectionCode::InUse, message).with_hint(format!(

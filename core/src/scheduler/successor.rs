@@ -9,9 +9,9 @@ use super::{
     table::NodeInfo,
 };
 use crate::{
+    draft::Draft,
     model::{DesiredState, Task, TaskId, TaskState},
-    orchestrator::tasks::{is_live, is_stopping, is_unassigned, stop},
-    planner::Draft,
+    orchestrator::tasks::{is_live, is_stopping, stop},
     store::StoreView,
     volumes,
 };
@@ -26,7 +26,7 @@ impl Scheduler {
         requirements: &Requirements,
     ) -> bool {
         let view = draft.view();
-        let Some(task) = view.task(id).filter(|task| is_unassigned(task)).cloned() else {
+        let Some(task) = view.task(id).filter(|task| task.is_unassigned()).cloned() else {
             return false;
         };
         let Some(old) = predecessor(view, &task).cloned() else {

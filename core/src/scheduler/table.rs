@@ -11,7 +11,7 @@ use crate::{
         Availability, Bytes, CpuNanos, GenericResources, Node, NodeId, NodeState, Protocol, PublishedPort,
         Resources, RevisionKey, ServiceId, TaskId, TaskState, Timestamp,
     },
-    orchestrator::tasks::{is_live, is_unassigned},
+    orchestrator::tasks::is_live,
     restart,
     store::StoreView,
 };
@@ -106,7 +106,7 @@ impl NodeInfo {
                 }
                 continue;
             }
-            if is_unassigned(task) {
+            if task.is_unassigned() {
                 continue;
             }
             // A stopping task still holds its reservations.

@@ -10,8 +10,8 @@ use super::{
 };
 use crate::{
     constraint,
+    draft::Draft,
     model::{Availability, Node, NodeId, NodeState, RevisionKey, Task, TaskId, Timestamp, WaitCode},
-    planner::Draft,
     store::StoreView,
     volumes::{self, DataLocation},
 };

@@ -13,7 +13,7 @@ use crate::{
         global,
         slot::{SlotState, current_task, is_desired, state_of},
         tasks::{
-            awaits_dependencies, has_unschedulable_node, is_live, is_stopped, is_unassigned, is_unplaceable,
+            awaits_dependencies, has_unschedulable_node, is_live, is_stopped, is_unplaceable,
             is_unschedulable,
         },
     },
@@ -170,7 +170,7 @@ impl UpdateProgress {
             self.unplaced += 1;
         } else if let Some(at) = settled_at {
             self.delay_ends.extend(replaced.map(|_| at.after(config.delay)));
-        } else if replaced.is_some() || !is_unassigned(newest) {
+        } else if replaced.is_some() || !newest.is_unassigned() {
             self.in_progress += usize::from(new.iter().any(|task| is_live(task)));
         }
         self.idle_before += usize::from(!was_serving);

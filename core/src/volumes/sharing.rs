@@ -7,10 +7,7 @@ use super::{DataLocation, FORMAT_VOLUME_NODES, existing_location, is_path, names
 use crate::{
     host_paths,
     model::{HostPath, Service, Slot, Task, TaskSpec},
-    orchestrator::{
-        global,
-        tasks::{is_live, is_unassigned},
-    },
+    orchestrator::{global, tasks::is_live},
     store::StoreView,
 };
 use std::{collections::BTreeSet, sync::Arc};
@@ -122,7 +119,7 @@ fn first_assigned<'a>(
     mut tasks: impl Iterator<Item = &'a Arc<Task>>,
     name: &str,
 ) -> Option<DataLocation> {
-    let task = tasks.find(|task| is_live(task) && !is_unassigned(task))?;
+    let task = tasks.find(|task| is_live(task) && !task.is_unassigned())?;
     let node = view.node(task.node.as_ref()?)?;
     Some(DataLocation {
         exists: false,

@@ -11,7 +11,6 @@ use crate::{
         Attachment, IdGen, Network, NetworkId, Node, ResolvedNetworkUse, Service, Task, TaskId, Timestamp,
         WallTime,
     },
-    orchestrator::tasks::is_unassigned,
     request::endpoint::AllocationContext,
     store::{Change, Object, ObjectKey, StoreView, held_by_task},
 };
@@ -142,7 +141,7 @@ impl<'a> Draft<'a> {
     /// Releases a task's addresses. They are quarantined if the task was ever assigned.
     fn release_addresses(&mut self, task: &Task) {
         let held = held_by_task(task);
-        if is_unassigned(task) {
+        if task.is_unassigned() {
             self.allocator.release_unused(held);
         } else {
             self.allocator.quarantine(&self.view, held, self.now);
