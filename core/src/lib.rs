@@ -14,6 +14,7 @@ pub mod devices;
 pub mod differences;
 pub mod dispatcher;
 mod draft;
+mod error_chain;
 pub mod events;
 pub mod explain;
 pub mod host_paths;
@@ -42,5 +43,6 @@ pub mod validate;
 mod volumes;
 pub mod waiting;
 
+pub use error_chain::error_chain;
 pub use log_pattern::{PatternError, log_pattern};
 pub use reaper::ORPHAN_AFTER;

@@ -7,6 +7,7 @@
 mod archive;
 pub mod building;
 pub mod content;
+mod error_chain;
 #[cfg(test)]
 mod fixtures;
 pub mod image;
@@ -16,3 +17,5 @@ pub mod sled_sync;
 pub mod snapshot;
 mod sys;
 pub mod unpack;
+
+pub use error_chain::error_chain;

@@ -11,6 +11,7 @@ use crate::roles::{InitSpec, Reconnect, Roles, RolesError};
 use crate::router::HINT_UNLOCK;
 use shoal_api::convert::{self, Details, Malformed, error_details, status};
 use shoal_api::v1::{self, ErrorCode, bootstrap_server::Bootstrap};
+use shoal_core::error_chain;
 use shoal_core::model::{Availability, ClusterSpec, host_of};
 use shoal_core::validate;
 use shoal_manager::{BootstrapError, RequestedPools};
@@ -368,5 +369,5 @@ fn to_status(error: &RolesError) -> Status {
         ),
         _ => (ErrorCode::Unavailable, ""),
     };
-    status(Details::new(code, crate::error_chain(error)).with_hint(hint))
+    status(Details::new(code, error_chain(error)).with_hint(hint))
 }

@@ -10,6 +10,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt::socket_acceptconn;
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open, pidfd_send_signal};
 use shoal_agent_runtime::is_host_root;
+use shoal_core::error_chain;
 use std::ffi::OsString;
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -154,7 +155,7 @@ pub(crate) async fn supervise(
                 }
             }
             Err(error) => {
-                let reason = crate::error_chain(&error);
+                let reason = error_chain(&error);
                 tracing::error!(reason, "cannot serve the Docker API; retrying");
             }
         }

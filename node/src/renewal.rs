@@ -9,6 +9,7 @@ use shoal_api::call::{CallError, Managers};
 use shoal_api::convert::error_details;
 use shoal_api::identity::{Credentials, IdentityError, JoinToken, NewKey, renewal_time};
 use shoal_api::v1::{self, ca_client::CaClient};
+use shoal_core::error_chain;
 use shoal_core::model::Role;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::timeout;
@@ -122,7 +123,7 @@ pub(crate) fn renewal_due(identity: &Identity) -> i64 {
     match identity.credentials.validity() {
         Ok(validity) => renewal_time(validity, rand::random()).0,
         Err(error) => {
-            tracing::error!(error = %crate::error_chain(&error), "this node's certificate cannot be read");
+            tracing::error!(error = %error_chain(&error), "this node's certificate cannot be read");
             i64::MAX
         }
     }

@@ -1,6 +1,7 @@
 //! Resolves image references to digests for the manager's control service, using this node's images first and
 //! the registry second.
 
+use shoal_core::error_chain;
 use shoal_core::model::Platform;
 use shoal_images::image::{Credential, ImagePlatform, Images, Reference, ResolveError as Failed};
 use shoal_manager::{ImageResolver, ResolveError, ResolvedImage};
@@ -35,7 +36,7 @@ impl ImageResolver for NodeResolver {
 
     async fn resolve(&self, reference: &str, login: Option<&[u8]>) -> Result<ResolvedImage, ResolveError> {
         let parsed: Reference = reference.parse().map_err(|error| ResolveError {
-            message: crate::error_chain(&error),
+            message: error_chain(&error),
             hint: "an image reference has the form repository[:tag] or repository@sha256:…".to_owned(),
         })?;
         let login = login.map(Credential::from_json);
@@ -82,7 +83,7 @@ fn to_model(platforms: Vec<ImagePlatform>) -> Vec<Platform> {
 
 fn to_resolve_error(error: &Failed) -> ResolveError {
     ResolveError {
-        message: crate::error_chain(error),
+        message: error_chain(error),
         hint: "check the name and tag; load it with shoal image load, or name a plain HTTP registry with --insecure-registry".to_owned(),
     }
 }

@@ -40,6 +40,7 @@ use self::mesh::MeshMonitor;
 use self::observe::Selection;
 use self::watch::Watch;
 use crate::desired::{Desired, EndpointId, Revision, Tables, Tag};
+use crate::error_chain::error_chain;
 use crate::namespace::Namespace;
 use crate::observed::{Observed, Side};
 use crate::plan::{Change, Scope, plan};
@@ -454,14 +455,7 @@ impl KernelError {
 
 impl From<ChangeError> for KernelError {
     fn from(error: ChangeError) -> Self {
-        let mut text = error.to_string();
-        let mut source = std::error::Error::source(&error);
-        while let Some(cause) = source {
-            text.push_str(": ");
-            text.push_str(&cause.to_string());
-            source = cause.source();
-        }
-        Self(text)
+        Self(error_chain(&error))
     }
 }
 

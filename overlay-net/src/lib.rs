@@ -10,6 +10,7 @@ mod changed;
 mod conntrack;
 pub mod desired;
 mod engine;
+mod error_chain;
 pub mod message;
 pub mod namespace;
 mod net;

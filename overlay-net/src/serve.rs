@@ -39,6 +39,7 @@ use self::ports::Ports;
 use self::redirect::Sockets;
 use self::wireguard::Devices;
 use crate::desired::{EndpointId, PortKey, Tag};
+use crate::error_chain::error_chain;
 use crate::message::{DnsClient, Reply, Request, Update, VERSION};
 use crate::process::{DRAINING_NAME, NAME};
 
@@ -407,14 +408,4 @@ impl Server {
             }
         }
     }
-}
-
-pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text = format!("{text}: {cause}");
-        source = cause.source();
-    }
-    text
 }

@@ -4,10 +4,10 @@
 //! waits, so that the registry is contacted only once. Without a manager, the registry is the only source.
 
 use crate::dial::Dial;
-use crate::task_runner::error_chain;
 use futures::{FutureExt, StreamExt, future::BoxFuture};
 use shoal_api::limits::MAX_MESSAGE_BYTES;
 use shoal_api::v1::{self, images_client::ImagesClient};
+use shoal_core::error_chain;
 use shoal_images::image::{
     BlobBytes, BlobSource, Credential, Digest, ImageEvent, Images, Progress, PullError, Reference,
     SourceError,

@@ -7,8 +7,8 @@
 use crate::board::Board;
 use crate::project_files::ProjectFiles;
 use crate::required_images::required_images;
-use crate::task_runner::error_chain;
 use shoal_agent_runtime::{DiskSpace, Runtime};
+use shoal_core::error_chain;
 use shoal_core::model::NodeProblem;
 use shoal_images::image::{Digest, ImageUsage};
 use std::sync::Arc;

@@ -31,6 +31,7 @@ use futures::stream::BoxStream;
 use shoal_agent_runtime::Runtime;
 use shoal_api::convert::{Details, status};
 use shoal_api::v1::{self, ErrorCode, local_server::Local};
+use shoal_core::error_chain;
 use shoal_core::model::{NodeDescription, NodeProblem, Role};
 use shoal_overlay_net::NetStatus;
 use std::path::PathBuf;
@@ -130,7 +131,7 @@ impl LocalService {
 
 /// Builds a status from an error, with its sources on one line.
 fn error_status(code: ErrorCode, error: &dyn std::error::Error) -> Status {
-    status(Details::new(code, crate::task_runner::error_chain(error)))
+    status(Details::new(code, error_chain(error)))
 }
 
 /// A stream of chunks of an image blob.

@@ -14,13 +14,13 @@ use crate::ports;
 use crate::runtime::TaskRuntime;
 use crate::storage::Storage;
 use crate::task::{ExistingContainer, Failure, ImageFacts, StartedFacts};
-use crate::task_runner::error_chain;
 use crate::translate;
 use futures::StreamExt;
 use shoal_agent_runtime::{
     ContainerId, ContainerState, CreateError, ExecError, ExecOutput, ExecSpec, Exit, KillError, PauseError,
     Runtime, Signal, StartError,
 };
+use shoal_core::error_chain;
 use shoal_core::model::{Hook, NetworkMode, TaskId, is_project_image};
 use shoal_images::image::{Digest, ImageConfig, Progress, Reference};
 use std::borrow::Cow;

@@ -6,7 +6,7 @@
 use crate::board::Board;
 use crate::image_fetch::ImageFetcher;
 use crate::required_images::required_images;
-use crate::task_runner::error_chain;
+use shoal_core::error_chain;
 use shoal_core::model::{Role, is_project_image, project_digest};
 use shoal_images::image::{Digest, ImageSummary, Images, LookupError, Progress, Reference};
 use std::collections::BTreeSet;

@@ -22,6 +22,7 @@ use crate::task::{
     awaits_client,
 };
 use shoal_agent_runtime::{ContainerId, Exit, ExitReason};
+use shoal_core::error_chain;
 use shoal_core::model::{DesiredState, TaskId, WallTime};
 use shoal_images::image::Progress;
 use std::any::Any;
@@ -491,18 +492,6 @@ async fn wait_for_exit<R: TaskRuntime>(runtime: &R, task: &AssignedTask, id: &Co
             .map(|failure| failure.message),
     };
     Input::Ended { exit, hint }
-}
-
-/// Formats an error and its sources on one line.
-pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
-        source = cause.source();
-    }
-    text
 }
 
 #[cfg(test)]

@@ -5,9 +5,9 @@
 
 use crate::host_paths::is_local_dir;
 use crate::local::is_anonymous;
-use crate::task_runner::error_chain;
 use shoal_agent_runtime::Runtime;
 use shoal_agent_runtime::volumes::{Volume, VolumeError};
+use shoal_core::error_chain;
 use shoal_core::model::{MAX_NODE_VOLUMES, NodeDescription, VolumeDriver};
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -6,6 +6,7 @@
 use std::process::Stdio;
 use std::sync::Arc;
 
+use shoal_images::error_chain;
 use shoal_images::image::Digest;
 use shoal_images::snapshot::{Rootfs, SnapshotError, SnapshotRequest};
 use shoal_run_dir::layout::{self, RunDir};
@@ -310,16 +311,4 @@ fn launch_shim(
     // The shim outlives the daemon, but the daemon must reap it if it exits first.
     tokio::spawn(async move { child.wait().await });
     Ok(())
-}
-
-/// Formats an error with its sources, for errors that are passed on as text.
-pub(super) fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text.push_str(": ");
-        text.push_str(&error.to_string());
-        cause = error.source();
-    }
-    text
 }

@@ -14,6 +14,7 @@ use rustix::net::{
     socketpair,
 };
 use rustix::pipe::{PipeFlags, pipe_with};
+use shoal_images::error_chain;
 use shoal_images::image::ImageConfig;
 use shoal_run_dir::layout::{self, RunDir};
 use shoal_run_dir::message::{FailureKind, Reply, Request};
@@ -33,7 +34,6 @@ use crate::sys;
 use crate::user::{self, Accounts};
 
 use super::client::{ShimClient, unexpected};
-use super::create::error_chain;
 use super::{Runtime, bundle, cgroup};
 
 /// Capacity of the signal queue. Senders wait when it is full.

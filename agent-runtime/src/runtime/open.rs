@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustix::mount::{MountFlags, mount_remount};
+use shoal_images::error_chain;
 use shoal_images::image::{Images, ImagesConfig, StoreError};
 use shoal_run_dir::layout::{self, CONTAINERS};
 
@@ -20,7 +21,6 @@ use crate::seccomp::{KernelVersion, SeccompFilters};
 use crate::volumes::{VolumeError, Volumes};
 
 use super::config::RuntimeConfig;
-use super::create::error_chain;
 use super::sealed::SealedProgram;
 use super::{Inner, Runtime, cgroup, volumes};
 

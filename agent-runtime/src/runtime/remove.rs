@@ -8,12 +8,12 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use shoal_images::error_chain;
 use shoal_run_dir::layout::{self, RunDir};
 use shoal_run_dir::pid::PidRecord;
 
 use crate::container::id::ContainerId;
 
-use super::create::error_chain;
 use super::process::Process;
 use super::{Runtime, cgroup, freezer, volumes};
 

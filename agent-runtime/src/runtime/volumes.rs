@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use shoal_images::error_chain;
 use shoal_images::image::Digest;
 use shoal_images::snapshot::Rootfs;
 use shoal_run_dir::layout::{self, RunDir};
@@ -16,7 +17,7 @@ use crate::container::mount::MountKind;
 use crate::container::spec::ContainerSpec;
 use crate::container::status::ContainerState;
 
-use super::create::{CreateError, error_chain};
+use super::create::CreateError;
 use super::list::ListError;
 use super::{Inner, Runtime, bundle};
 

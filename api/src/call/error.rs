@@ -3,7 +3,6 @@
 //! The messages name each address that was tried and why it failed.
 
 use super::CONNECT_TIMEOUT;
-use std::error::Error;
 
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
@@ -42,13 +41,7 @@ impl CallError {
 
     /// Returns the message followed by its chain of sources.
     pub fn full_message(&self) -> String {
-        let mut text = self.to_string();
-        let mut source = self.source();
-        while let Some(error) = source {
-            text.push_str(&format!(": {error}"));
-            source = error.source();
-        }
-        text
+        shoal_core::error_chain(self)
     }
 
     fn address(&self) -> Option<&str> {

@@ -4,6 +4,7 @@ mod unusual;
 
 use serde_json::json;
 
+use crate::error_chain;
 use crate::fixtures::{
     OciImage, TarBuilder, config, descriptor, docker_save, gzip, oci_archive, oci_image, oci_layout,
 };
@@ -21,17 +22,6 @@ fn image() -> OciImage {
     oci_image(&[layer()], gzip)
 }
 
-/// Joins the messages of an error and its sources.
-fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut next = error.source();
-    while let Some(error) = next {
-        text = format!("{text}: {error}");
-        next = error.source();
-    }
-    text
-}
-
 /// Loads `archive` into a non-empty store and asserts that it fails with an error containing all `fragments`.
 async fn check(case: &str, archive: Vec<u8>, fragments: &[&str]) {
     let scratch = tempfile::tempdir().expect("temporary directory");
@@ -40,7 +30,7 @@ async fn check(case: &str, archive: Vec<u8>, fragments: &[&str]) {
     load(&images, existing).await.expect("load");
     let before = stored(scratch.path());
     let error = load(&images, archive).await.expect_err(case);
-    let text = chain(&error);
+    let text = error_chain(&error);
     for fragment in fragments {
         assert!(
             text.contains(fragment),
@@ -358,7 +348,9 @@ async fn import(images: &crate::image::Images, rootfs: Vec<u8>, changes: &[&str]
     let imported = images
         .import(std::io::Cursor::new(rootfs), spec, &Progress::none())
         .await;
-    imported.map(|image| image.digest).map_err(|error| chain(&error))
+    imported
+        .map(|image| image.digest)
+        .map_err(|error| error_chain(&error))
 }
 
 #[tokio::test]

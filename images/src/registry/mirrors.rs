@@ -14,6 +14,7 @@ use super::auth::TokenCache;
 use super::client::RegistryClient;
 use super::origin::BlobBytes;
 use super::settings::Mirror;
+use crate::error_chain;
 use crate::image::{Digest, ImageEvent, Progress, Reference};
 
 /// How long a mirror is skipped after it was unreachable or lacked an image. Short, because the registry
@@ -199,14 +200,4 @@ impl RegistryClient {
         }
         reason
     }
-}
-
-fn error_chain(error: &RegistryError) -> String {
-    let mut text = error.to_string();
-    let mut next = std::error::Error::source(error);
-    while let Some(error) = next {
-        text = format!("{text}: {error}");
-        next = error.source();
-    }
-    text
 }

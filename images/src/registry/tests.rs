@@ -12,6 +12,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::LazyLock;
 
+use crate::error_chain;
 use crate::fixtures::{OciImage, TarBuilder, gzip, oci_archive, oci_image, zstd};
 use crate::image::tests::stored;
 use crate::image::{
@@ -166,16 +167,6 @@ fn layers() -> Vec<Vec<u8>> {
         TarBuilder::new().file("big", &BIG).end(),
         TarBuilder::new().file("bin/extra", b"extra").end(),
     ]
-}
-
-fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut next = error.source();
-    while let Some(error) = next {
-        text = format!("{text}: {error}");
-        next = error.source();
-    }
-    text
 }
 
 /// Asserts the order of events: each layer is queued, progresses, is unpacked if `unpacked` is set, and
@@ -340,7 +331,7 @@ async fn skopeo_archives_load_same_image() {
         let loaded = images
             .load(file, &Progress::none())
             .await
-            .map_err(|error| chain(&error))
+            .map_err(|error| error_chain(&error))
             .expect(form);
         assert_eq!(loaded[0].id, id, "{form}");
         assert_eq!(loaded[0].names, ["app:1".parse().expect("reference")], "{form}");
@@ -360,8 +351,12 @@ async fn reports_unknown_image() {
         .pull(&unknown, &Progress::none())
         .await
         .expect_err("unknown");
-    assert!(chain(&error).contains("has no"), "{}", chain(&error));
+    assert!(error_chain(&error).contains("has no"), "{}", error_chain(&error));
     let error = images.resolve(&unknown).await.expect_err("unknown");
-    assert!(chain(&error).contains("not on this node"), "{}", chain(&error));
+    assert!(
+        error_chain(&error).contains("not on this node"),
+        "{}",
+        error_chain(&error)
+    );
     assert_eq!(stored(scratch.path()), before);
 }

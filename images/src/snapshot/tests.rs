@@ -7,6 +7,7 @@ use rustix::mount::{MountFlags, UnmountFlags};
 use super::probe::ProbeError;
 use super::*;
 use crate::content::BlobStore;
+use crate::error_chain;
 use crate::fixtures::{TarBuilder, docker_save};
 use crate::image::tests::{load, open, stored};
 use crate::image::{Images, ImagesConfig, ImportSpec, Progress};
@@ -81,16 +82,6 @@ fn ran_in_subprocess() -> bool {
     true
 }
 
-fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut next = error.source();
-    while let Some(error) = next {
-        text = format!("{text}: {error}");
-        next = error.source();
-    }
-    text
-}
-
 #[test]
 fn probe_accepts_temp_dir_and_tmpfs() {
     for disk in [None, Some(TestDisk::tmpfs("size=4m"))] {
@@ -137,7 +128,7 @@ fn probe_names_unsuitable_file_system() {
     rustix::mount::unmount(&dir, UnmountFlags::DETACH).expect("unmount");
     let error = result.expect_err("an overlay cannot carry the upper layer of another");
     assert!(matches!(error, ProbeError::Unsuitable { .. }), "{error:?}");
-    let text = chain(&error);
+    let text = error_chain(&error);
     assert!(
         text.contains("overlay, mounted at") && text.contains("ext4"),
         "{text}"
@@ -198,17 +189,17 @@ async fn full_disk_is_reported_and_changes_nothing() {
     let error = load(&images, docker_save(&[big(30)], &["new:1"]))
         .await
         .expect_err("full");
-    check("spooling", chain(&error));
+    check("spooling", error_chain(&error));
     let error = load(&images, docker_save(&[big(13)], &["new:1"]))
         .await
         .expect_err("full");
-    check("unpacking", chain(&error));
+    check("unpacking", error_chain(&error));
     let spec = ImportSpec::default();
     let error = images
         .import(std::io::Cursor::new(big(14)), spec, &Progress::none())
         .await
         .expect_err("full");
-    check("importing", chain(&error));
+    check("importing", error_chain(&error));
     // Existing images still work, and the store recovers without a restart.
     assert_eq!(images.list().await.expect("list").len(), 1);
     let again = load(&images, docker_save(&[big(2)], &["new:1"]))
@@ -236,7 +227,7 @@ async fn inode_exhaustion_counts_as_full() {
     let error = load(&images, docker_save(&[many.end()], &["many:1"]))
         .await
         .expect_err("full");
-    assert!(chain(&error).contains("is full"), "{}", chain(&error));
+    assert!(error_chain(&error).contains("is full"), "{}", error_chain(&error));
     assert_eq!(stored(disk.path()), before);
     let small = load(
         &images,
@@ -256,7 +247,7 @@ async fn inode_exhaustion_counts_as_full() {
         .prepare(&image, &"a".repeat(64))
         .await
         .expect_err("full");
-    assert!(chain(&error).contains("is full"), "{}", chain(&error));
+    assert!(error_chain(&error).contains("is full"), "{}", error_chain(&error));
     assert_eq!(stored(disk.path()), before);
     assert!(images.snapshots().leases().await.expect("leases").is_empty());
 }
@@ -270,5 +261,9 @@ async fn open_fails_on_unusable_directory() {
     let error = Images::open(config)
         .await
         .expect_err("no directory can be made there");
-    assert!(chain(&error).contains("/proc/shoal"), "{}", chain(&error));
+    assert!(
+        error_chain(&error).contains("/proc/shoal"),
+        "{}",
+        error_chain(&error)
+    );
 }

@@ -11,6 +11,7 @@ use shoal_api::{
     identity::Identity,
     v1::{self, ErrorCode, control_client::ControlClient},
 };
+use shoal_core::error_chain;
 use shoal_core::model::{ContainerSpec, Labels, Mode, ServiceSpec, TaskSpec};
 use std::{fs, path::Path, process::Command, time::Instant};
 use tonic::transport::Channel;
@@ -33,17 +34,6 @@ async fn try_start(state: &Path, credentials: &Credentials) -> Result<Manager, S
         CancellationToken::new(),
     )
     .await
-}
-
-/// Formats an error with its whole source chain, as the log shows it.
-fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(error) = source {
-        text = format!("{text}: {error}");
-        source = error.source();
-    }
-    text
 }
 
 async fn control(manager: &TestManager, state: &Path) -> ControlClient<Channel> {

@@ -279,12 +279,7 @@ fn no_leader() -> Status {
 }
 
 fn unavailable(address: &str, error: &dyn std::error::Error) -> Status {
-    let mut reason = error.to_string();
-    let mut source = error.source();
-    while let Some(error) = source {
-        reason.push_str(&format!(": {error}"));
-        source = error.source();
-    }
+    let reason = shoal_core::error_chain(error);
     let message = format!("the leader at {address} cannot be reached: {reason}");
     status(Details::new(ErrorCode::Unavailable, message).with_hint(HINT_RETRY))
 }

@@ -10,6 +10,7 @@ use super::{Roles, RolesError};
 use crate::identity::{Identity, IdentityError, Membership};
 use crate::key_file::UnlockKey;
 use crate::router::ManagerRoute;
+use shoal_core::error_chain;
 use shoal_core::model::Role;
 use shoal_core::store::StoreView;
 use shoal_manager::driver::DriverHandle;
@@ -85,10 +86,7 @@ impl KeyLock {
         if self.desired == identity.unlock_key && self.problem.is_none() {
             return;
         }
-        let problem = self
-            .write(identity, host)
-            .err()
-            .map(|error| crate::error_chain(&error));
+        let problem = self.write(identity, host).err().map(|error| error_chain(&error));
         match &problem {
             None => tracing::info!(
                 sealed = self.desired.is_some(),

@@ -7,6 +7,7 @@ use crate::identity::Identity as NodeIdentity;
 use shoal_api::convert::{Details, Malformed, status};
 use shoal_api::identity::Identity;
 use shoal_api::v1::{self, ErrorCode, users_client::UsersClient};
+use shoal_core::error_chain;
 use tonic::{Code, Status};
 
 impl Roles {
@@ -29,7 +30,7 @@ impl Roles {
             return Ok(v1::CheckCertificateResponse::default());
         };
         let connection = managers.connect().await;
-        let connection = connection.map_err(|error| unavailable(crate::error_chain(&error)))?;
+        let connection = connection.map_err(|error| unavailable(error_chain(&error)))?;
         match UsersClient::new(connection.channel)
             .check_certificate(request)
             .await

@@ -10,6 +10,7 @@ use crate::identity::{Identity, Membership};
 use crate::interfaces::Interfaces;
 use crate::joining::{JoinSpec, request_identity};
 use crate::routes::host_routes;
+use shoal_core::error_chain;
 use shoal_core::model::{AddressPools, Role};
 use shoal_manager::{BootstrapConfig, Manager, RequestedPools};
 
@@ -96,7 +97,7 @@ impl Roles {
         if identity.membership != before
             && let Err(error) = identity.save_membership(&self.config.state("node"))
         {
-            tracing::warn!(error = %crate::error_chain(&error), "the advertised address could not be stored");
+            tracing::warn!(error = %error_chain(&error), "the advertised address could not be stored");
         }
         Ok(())
     }

@@ -10,6 +10,7 @@ use crate::down::remove_containers;
 use crate::files::make_dir;
 use crate::identity::{Identity, Membership};
 use crate::router::ManagerRoute;
+use shoal_core::error_chain;
 use shoal_core::model::{ClusterId, Role};
 use shoal_manager::recover::recover;
 use shoal_worker::local::WorkerView;
@@ -99,7 +100,7 @@ impl Roles {
         match timeout(limit, demotion).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(reason)) if force => {
-                tracing::warn!(reason = %crate::error_chain(&reason), "cannot demote this manager; leaving anyway");
+                tracing::warn!(reason = %error_chain(&reason), "cannot demote this manager; leaving anyway");
                 Ok(())
             }
             Ok(Err(RolesError::Refused(reason))) => Err(RolesError::LeaveRejected(reason)),

@@ -12,6 +12,7 @@ use crate::resolver::NodeResolver;
 use crate::router::ManagerRoute;
 use shoal_agent_runtime::Runtime;
 use shoal_api::identity::{JoinToken, LiveCredentials};
+use shoal_core::error_chain;
 use shoal_manager::StopReason;
 use shoal_manager::driver::{DriverExit, DriverHandle};
 use shoal_manager::{Discovery, Manager, ManagerConfig, prepare_joining};
@@ -101,7 +102,7 @@ enum ExitKind {
 impl<E: std::error::Error> From<&E> for ManagerExit {
     fn from(error: &E) -> Self {
         Self {
-            reason: crate::error_chain(error),
+            reason: error_chain(error),
             kind: ExitKind::Failure,
         }
     }

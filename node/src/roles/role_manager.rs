@@ -17,6 +17,7 @@ use crate::renewal::{Renewed, has_expired, now, renew, renewal_due, wait_until};
 use crate::router::ManagerRoute;
 use shoal_api::call::Managers;
 use shoal_api::identity::LiveCredentials;
+use shoal_core::error_chain;
 use shoal_core::model::Role;
 use shoal_worker::NodeIdentity;
 use shoal_worker::membership::{KnownManager, Membership as SessionMembership};
@@ -199,7 +200,7 @@ impl RoleManager {
         self.stop_manager(ManagerRoute::Worker).await;
         self.retire();
         if let Err(error) = self.install_certificate(renewed) {
-            tracing::warn!(error = %crate::error_chain(&error), "the certificate was not renewed");
+            tracing::warn!(error = %error_chain(&error), "the certificate was not renewed");
         }
     }
 
@@ -310,7 +311,7 @@ impl RoleManager {
     fn save_managers(&mut self) {
         let saved = self.identity.save_membership(&self.host.config.state("node"));
         if let (Err(error), None) = (&saved, self.save_at) {
-            tracing::warn!(error = %crate::error_chain(error), "cannot save the managers' addresses; retrying");
+            tracing::warn!(error = %error_chain(error), "cannot save the managers' addresses; retrying");
         }
         self.save_at = saved.is_err().then(|| Instant::now() + SAVE_RETRY_DELAY);
     }
@@ -322,7 +323,7 @@ impl RoleManager {
             Err(error) => Err(error.into()),
         };
         if let Err(error) = renewed {
-            tracing::warn!(error = %crate::error_chain(&error), "the certificate was not renewed");
+            tracing::warn!(error = %error_chain(&error), "the certificate was not renewed");
             let is_urgent =
                 self.desired_role() != self.identity.membership.role || has_expired(&self.identity);
             let pause = if is_urgent {

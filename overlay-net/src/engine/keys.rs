@@ -11,6 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use super::{Engine, KernelError};
 use crate::desired::{Desired, OtherNodes, Tables};
+use crate::error_chain::error_chain;
 use crate::plan::Change;
 use crate::wireguard::{Handshakes, PeerChange, PublicKey};
 
@@ -86,7 +87,7 @@ impl Engine {
         let device = device.ok_or_else(|| KernelError("this node has no key".to_owned()))?;
         let next = device.keys().prepare();
         self.mesh.poll_at = Some(Instant::now());
-        next.map_err(|error| KernelError(crate::serve::error_chain(&error)))
+        next.map_err(|error| KernelError(error_chain(&error)))
     }
 
     /// Switches peers to their next keys once they use them.

@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::{Server, error_chain};
+use super::Server;
 use crate::engine::remove_backends;
+use crate::error_chain::error_chain;
 use crate::message::DnsClient;
 use crate::namespace::NamespaceId;
 

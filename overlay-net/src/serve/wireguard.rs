@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 
 use shoal_wireguard::{Device, Handover, Options, tun};
 
-use super::error_chain;
 use super::handover::Item;
+use crate::error_chain::error_chain;
 use crate::namespace::Namespace;
 
 /// Maximum number of queues, each with its own thread. More do not make a node's network faster.

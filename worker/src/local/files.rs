@@ -16,6 +16,7 @@ use shoal_api::convert::{Details, status};
 use shoal_api::v1::{
     self, ErrorCode, container_path_read_response::Response, container_path_write_request::Request,
 };
+use shoal_core::error_chain;
 use tonic::{Status, Streaming};
 
 /// Number of changes per message, at a few hundred bytes each.
@@ -277,7 +278,7 @@ fn to_status(error: &FilesError) -> Status {
         FilesError::Removed(_) => ErrorCode::InUse,
         FilesError::Disk(_) | FilesError::Snapshot(_) | FilesError::Stopped => ErrorCode::Internal,
     };
-    let mut details = Details::new(code, crate::task_runner::error_chain(error));
+    let mut details = Details::new(code, error_chain(error));
     if matches!(
         error,
         FilesError::Missing { .. } | FilesError::NotDirectory { .. } | FilesError::NulInPath

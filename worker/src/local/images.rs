@@ -5,11 +5,11 @@
 use super::{Blob, LocalService, Progress, error_status, progress};
 use crate::clock;
 use crate::project_files::is_project_files;
-use crate::task_runner::error_chain;
 use futures::{Stream, StreamExt};
 use shoal_api::convert::{Details, status};
 use shoal_api::limits::CHUNK_BYTES;
 use shoal_api::v1::{self, ErrorCode, image_import_request};
+use shoal_core::error_chain;
 use shoal_images::image::{
     Credential, Digest, ImageDetails, ImageRemoveError, ImageSummary, ImportSpec, LoadedImage, LookupError,
     Reference, RemovalEvent,

@@ -8,6 +8,7 @@ use crate::clock;
 use crate::translate::is_anonymous_of;
 use shoal_agent_runtime::volumes::{Volume, VolumeError, VolumeSpec};
 use shoal_api::v1::{self, ErrorCode};
+use shoal_core::error_chain;
 use shoal_core::model::{MountSource, service_of_container};
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::Status;
@@ -89,7 +90,7 @@ impl LocalService {
                 }
                 Err(error) => tracing::warn!(
                     volume = volume.name,
-                    error = crate::task_runner::error_chain(&error),
+                    error = error_chain(&error),
                     "cannot remove an unused volume"
                 ),
             }

@@ -3,7 +3,7 @@
 //! Called by the local service. Normal operation does not depend on them.
 
 use super::overlay::Overlay;
-use crate::task_runner::error_chain;
+use shoal_core::error_chain;
 use shoal_overlay_net::wireguard::PublicKey;
 use shoal_overlay_net::{Findings, Problem};
 use std::sync::Arc;

@@ -4,10 +4,10 @@
 //! has been detached.
 
 use super::overlay::Overlay;
-use crate::task_runner::error_chain;
 use futures::future::BoxFuture;
 use shoal_agent_runtime::ContainerId;
 use shoal_builder::{StepAddress, StepNetwork};
+use shoal_core::error_chain;
 use shoal_overlay_net::address::{Addresses, Prefix};
 use shoal_overlay_net::desired::{Attachment, Endpoint, EndpointId, Network, NetworkId, ResolverSpec};
 use std::collections::BTreeSet;

@@ -6,13 +6,13 @@
 use super::exec::{RUNTIME_FAILED, send_chunk, send_exit, terminal_size};
 use super::{Disconnected, Incoming, OpenStream, TaskStreams};
 use crate::board::PostedReport;
-use crate::task_runner::error_chain;
 use futures::StreamExt;
 use shoal_agent_runtime::{
     AttachControl, AttachError, AttachSession, AttachSpec, AttachStream, ContainerId, ExecStdin, Runtime,
     Signal,
 };
 use shoal_api::v1::{self, stream_down::Down, stream_up::Up};
+use shoal_core::error_chain;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 

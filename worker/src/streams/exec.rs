@@ -5,13 +5,13 @@
 
 use super::{Disconnected, Incoming, OpenStream, TaskStreams};
 use crate::clock;
-use crate::task_runner::error_chain;
 use futures::StreamExt;
 use shoal_agent_runtime::{
     ExecControl, ExecError, ExecExit, ExecOutput, ExecSpec, ExecStdin, ExecStream, Signal, TerminalSize,
 };
 use shoal_api::limits::CHUNK_BYTES;
 use shoal_api::v1::{self, stream_down::Down, stream_up::Up};
+use shoal_core::error_chain;
 use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;

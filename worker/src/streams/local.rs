@@ -4,10 +4,10 @@
 //! The stream carries the bytes of one HTTP/2 connection, on which the manager is the client.
 
 use super::{Disconnected, Incoming, OpenStream, Streams};
-use crate::task_runner::error_chain;
 use futures::{StreamExt, stream};
 use shoal_api::limits::{CHUNK_BYTES, MAX_MESSAGE_BYTES};
 use shoal_api::v1::{self, local_server::LocalServer, stream_down::Down, stream_up::Up};
+use shoal_core::error_chain;
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;

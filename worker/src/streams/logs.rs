@@ -4,11 +4,11 @@
 
 use super::{Disconnected, OpenStream, TaskStreams};
 use crate::clock;
-use crate::task_runner::error_chain;
 use futures::{FutureExt, Stream, StreamExt};
 use shoal_agent_runtime::{LogError, LogFilter, LogQuery, LogRecord, LogStream};
 use shoal_api::limits::CHUNK_BYTES;
 use shoal_api::v1::{self, stream_down::Down, stream_up::Up};
+use shoal_core::error_chain;
 use shoal_core::{PatternError, log_pattern};
 use std::pin::pin;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{layer, load, open};
+use crate::error_chain;
 use crate::fixtures::{TarBuilder, descriptor, gzip, oci_image, oci_layout};
 use crate::image::{Digest, ImageDetails, Images};
 
@@ -13,7 +14,7 @@ const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 async fn loaded(case: &str, archive: Vec<u8>) -> (tempfile::TempDir, Images, Vec<Digest>) {
     let scratch = tempfile::tempdir().expect("temporary directory");
     let images = open(scratch.path()).await;
-    let found = load(&images, archive).await.map_err(|error| super::chain(&error));
+    let found = load(&images, archive).await.map_err(|error| error_chain(&error));
     let digests = found.expect(case).into_iter().map(|image| image.digest).collect();
     (scratch, images, digests)
 }
@@ -71,7 +72,7 @@ async fn skips_signature_artifacts() {
     let error = load(&open(scratch.path()).await, alone)
         .await
         .expect_err("refused");
-    assert!(super::chain(&error).contains("not that of an image"), "{error:?}");
+    assert!(error_chain(&error).contains("not that of an image"), "{error:?}");
 }
 
 #[tokio::test]

@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use super::server::{MockRequest, MockResponse, MockServer};
-use super::{DockerRegistry, chain, layers, open};
+use super::{DockerRegistry, layers, open};
+use crate::error_chain;
 use crate::fixtures::{gzip, oci_image};
 use crate::image::{Credential, Digest, ImageEvent, Images, Progress, Reference};
 
@@ -78,7 +79,9 @@ pub(super) async fn pull_into(images: &Images, address: &str, credential: Option
         }
     }
     Outcome {
-        pulled: pulled.map(|image| image.digest).map_err(|error| chain(&error)),
+        pulled: pulled
+            .map(|image| image.digest)
+            .map_err(|error| error_chain(&error)),
         retries,
         waits,
         elapsed: start.elapsed(),
@@ -187,7 +190,7 @@ async fn honours_retry_after() {
     let scratch = tempfile::tempdir().expect("temporary directory");
     let reference: Reference = format!("{}/app:1", server.address).parse().expect("reference");
     let result = open(scratch.path(), "none").await.resolve(&reference).await;
-    let error = chain(&result.expect_err("refused"));
+    let error = error_chain(&result.expect_err("refused"));
     assert!(error.contains("reached your limit"), "{error}");
 }
 
@@ -279,7 +282,7 @@ async fn real_registry_requires_valid_login() {
         .await
         .expect_err("a wrong one");
     assert!(
-        chain(&error).contains("does not accept this user name and password"),
+        error_chain(&error).contains("does not accept this user name and password"),
         "{error}"
     );
     let resolved = images

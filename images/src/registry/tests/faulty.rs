@@ -4,7 +4,8 @@ use serde_json::json;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 
-use super::{chain, layers, open};
+use super::{layers, open};
+use crate::error_chain;
 use crate::fixtures::{descriptor, gzip, oci_image};
 use crate::image::tests::stored;
 use crate::image::{Digest, ImageEvent, ImagePlatform, Progress, PullError, Reference, ResolvedImage};
@@ -250,7 +251,7 @@ async fn fetches_tokens_and_resumes_downloads() {
     ] {
         let (pulled, retries) = pull_with(fault).await;
         assert_eq!(
-            pulled.map_err(|error| chain(&error)),
+            pulled.map_err(|error| error_chain(&error)),
             Ok(digest.clone()),
             "{fault:?}"
         );
@@ -268,7 +269,7 @@ async fn rejects_corrupt_responses() {
         (Fault::Login, "needs a login"),
     ] {
         let (pulled, _) = pull_with(fault).await;
-        let text = chain(&pulled.expect_err("refused"));
+        let text = error_chain(&pulled.expect_err("refused"));
         assert!(
             text.contains(expected),
             "{fault:?}: {text:?} should contain {expected:?}"
@@ -279,7 +280,7 @@ async fn rejects_corrupt_responses() {
 #[tokio::test(flavor = "multi_thread")]
 async fn gives_up_after_repeated_failures() {
     let (pulled, retries) = pull_with(Fault::CutAlways).await;
-    let text = chain(&pulled.expect_err("given up"));
+    let text = error_chain(&pulled.expect_err("given up"));
     assert!(text.contains("cannot be reached"), "{text}");
     assert!(retries >= 4, "{retries}");
 }

@@ -2,7 +2,8 @@
 
 use super::challenges::{image_digest, pull_into, serve_image};
 use super::server::{MockRequest, MockResponse, MockServer};
-use super::{chain, layers, open, open_with};
+use super::{layers, open, open_with};
+use crate::error_chain;
 use crate::fixtures::docker_save;
 use crate::image::tests::load;
 use crate::image::{Credential, Progress, Proxies, RegistrySettings};
@@ -24,7 +25,7 @@ async fn push(registry: &MockServer) -> Result<(), String> {
         .expect("load");
     let reference = name.parse().expect("reference");
     let pushed = images.push(&reference, Some(&login()), &Progress::none()).await;
-    pushed.map(drop).map_err(|error| chain(&error))
+    pushed.map(drop).map_err(|error| error_chain(&error))
 }
 
 fn status(code: u16) -> MockResponse {

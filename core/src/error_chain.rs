@@ -1,0 +1,14 @@
+//! Formats an error together with its sources, for errors that are passed on as text.
+
+use std::error::Error;
+
+/// Formats an error and its sources on one line, separated by colons.
+pub fn error_chain(error: &dyn Error) -> String {
+    let mut text = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        text.push_str(&format!(": {cause}"));
+        source = cause.source();
+    }
+    text
+}
