@@ -12,6 +12,7 @@ use bytes::Bytes;
 use shoal_agent_runtime::Runtime;
 use shoal_dockerfile::{Error, Key, Options, Plan, Platform, Source, StageSettings, parse};
 use shoal_images::building::{CommittedImage, FINAL_IMAGE_PREFIX, ImageRecipe};
+use shoal_images::error_chain;
 use shoal_images::image::{Credential, Digest, Progress, Reference};
 use std::{
     collections::BTreeMap,
@@ -363,20 +364,4 @@ impl Builder<'_> {
         let CommittedImage { id, digest, .. } = committed.await.map_err(|error| error_chain(&error))?;
         Ok(BuiltImage { id, digest })
     }
-}
-
-/// Formats an error and its sources on one line.
-pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let cause_text = cause.to_string();
-        // Skip the duplicate message of a transparent error.
-        if !text.ends_with(&cause_text) {
-            text.push_str(": ");
-            text.push_str(&cause_text);
-        }
-        source = cause.source();
-    }
-    text
 }

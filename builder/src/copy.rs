@@ -11,6 +11,7 @@ use rustix::{
 };
 use shoal_dockerfile::{Copy, IgnorePatterns, PathPattern, Source};
 use shoal_images::building::is_archive;
+use shoal_images::error_chain;
 use shoal_images::image::Images;
 use std::{
     ffi::CString,
@@ -213,11 +214,7 @@ impl CopyOperation<'_> {
 
     fn unpack(&self, file: &mut File, source: &Path) -> Result<(), String> {
         let unusable = |error: &dyn std::error::Error| {
-            format!(
-                "{} cannot be unpacked: {}",
-                source.display(),
-                crate::build::error_chain(error)
-            )
+            format!("{} cannot be unpacked: {}", source.display(), error_chain(error))
         };
         file.rewind().map_err(|error| unusable(&error))?;
         let directory = self.images.work_directory().map_err(|error| unusable(&error))?;

@@ -4,13 +4,13 @@
 //! have changed.
 
 use crate::{
-    build::error_chain,
     copy::{self, CopyOperation},
     stage::StageBuilder,
     tree,
 };
 use shoal_dockerfile::{Copy, CopyOptions, Source};
 use shoal_images::building::WorkDirectory;
+use shoal_images::error_chain;
 
 /// The downloaded files of a step. Removed on drop.
 #[derive(Debug)]

@@ -5,13 +5,13 @@
 //! only if the step is not cached.
 
 use crate::{
-    build::error_chain,
     copy::{self, CopyOperation},
     stage::StageBuilder,
     tree,
 };
 use shoal_dockerfile::{Copy, CopyOptions, Repository, Source};
 use shoal_images::building::WorkDirectory;
+use shoal_images::error_chain;
 use std::{
     path::{Path, PathBuf},
     process::Stdio,

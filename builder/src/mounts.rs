@@ -4,7 +4,7 @@
 //! of a layer.
 
 use crate::{
-    build::{Secret, error_chain},
+    build::Secret,
     copy::{self, CopyOperation},
     stage::StageBuilder,
     tree,
@@ -18,6 +18,7 @@ use shoal_dockerfile::{
     CacheSharing, Copy, CopyOptions, IgnorePatterns, Key, Mount as StepMount, MountKind, Run, Source,
 };
 use shoal_images::building::WorkDirectory;
+use shoal_images::error_chain;
 use std::{
     collections::{BTreeMap, HashMap},
     os::{fd::AsRawFd, unix::fs::PermissionsExt},

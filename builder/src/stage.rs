@@ -4,7 +4,7 @@
 //! changes are committed as a layer. Only RUN starts a process in it.
 
 use crate::{
-    build::{BuildEvent, Builder, error_chain},
+    build::{BuildEvent, Builder},
     copy::{self, CopyOperation},
     fetch::Downloads,
     fingerprint::fingerprint,
@@ -17,6 +17,7 @@ use shoal_agent_runtime::{
 };
 use shoal_dockerfile::{Action, Copy, Error, Key, MakeDirectory, Run, Script, Source, StageSettings, Step};
 use shoal_images::building::{CommittedImage, HistoryStep, ImageRecipe, WorkDirectory};
+use shoal_images::error_chain;
 use shoal_images::image::Digest;
 use std::{
     collections::BTreeMap,
