@@ -3,30 +3,33 @@
 //! Pure, and the only code that knows both models. A service's spec was validated when it was created. Errors
 //! that only the node can detect, such as an unknown signal or a missing digest, name their field.
 
+mod limits;
+mod mounts;
+
+pub use limits::limits;
+pub use mounts::{
+    all_mounts, anonymous_volumes, bind_sources_to_create, files_id, image_volumes, is_anonymous_of,
+};
+
 use crate::assignment::AssignedTask;
 use crate::network::has_links;
 use crate::stop_order::{self, SERVICE_NAME_LABEL};
 use crate::task::{Failure, ImageFacts};
-use shoal_agent_runtime::volumes::{Seed, VolumeSpec};
-use shoal_agent_runtime::{
-    BlockIo, ContainerId, ContainerSpec, Device, DeviceIo, Dns, Limits, LogLimits, Mount, MountKind, Network,
-    PinnedImage, Signal, Ulimit,
-};
+use limits::log_limits;
+use mounts::{mounts, volumes};
+use shoal_agent_runtime::{ContainerId, ContainerSpec, Device, Dns, Network, PinnedImage, Signal};
 use shoal_core::devices;
-use shoal_core::model::{
-    self, BindRecursive, HealthCheck, HealthTest, IpcMode, MountSource, NetworkMode, Propagation, Slot,
-    VolumeDriver,
-};
+use shoal_core::model::{self, HealthCheck, HealthTest, IpcMode, Labels, NetworkMode, Slot};
 use shoal_images::image::{ImageConfig, ImageHealthcheck};
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// Docker's name in `extra_hosts` for the host's address.
 const HOST_GATEWAY: &str = "host-gateway";
 
 /// Returns the runtime's spec for one attempt of a task. `host` is the host's address as seen from
 /// containers.
+#[expect(clippy::too_many_lines, reason = "names every field of both specs")]
 pub fn container_spec(
     id: &ContainerId,
     task: &AssignedTask,
@@ -34,61 +37,120 @@ pub fn container_spec(
     host: IpAddr,
 ) -> Result<ContainerSpec, Failure> {
     let container = &task.spec.container;
-    let mut spec = ContainerSpec::new(id.clone(), pinned(task)?, network(container.network));
-    spec.layer = task.layer();
-    spec.auto_remove = task.service_labels.contains_key(model::REMOVE_AT_END);
+    // No `..` here or in the helpers: a new field must not compile until it is translated.
+    let model::ContainerSpec {
+        command,
+        args,
+        env,
+        workdir,
+        user,
+        groups,
+        hostname,
+        domainname,
+        labels,
+        network,
+        sysctls,
+        cap_add,
+        cap_drop,
+        read_only,
+        init,
+        tty,
+        stdin_open,
+        no_new_privileges,
+        stop_signal,
+        stop_grace,
+        dns,
+        extra_hosts,
+        oom_score_adj,
+        privileged,
+        devices,
+        device_rules,
+        host_pid,
+        ipc,
+        seccomp_unconfined,
+        seccomp_profile,
+        system_paths_unconfined,
+        apparmor,
+        log,
+        pid_service,
+        ipc_service,
+        // Translated by `pinned`, `shared_container` and `mounts`.
+        image: _,
+        image_digest: _,
+        network_service: _,
+        mounts: _,
+        shm_size: _,
+        // Translated by `limits`.
+        limits: _,
+        ulimits: _,
+        cpuset: _,
+        cpu_shares: _,
+        memory_swap: _,
+        memory_swappiness: _,
+        oom_kill_disable: _,
+        block_io: _,
+        // `NodeRuntime` adds these when it creates the container.
+        payloads: _,
+        cdi: _,
+        // Handled by the task's state machine and the network.
+        health: _,
+        post_start: _,
+        pre_stop: _,
+        mac_address: _,
+        // Stored and displayed only.
+        annotations: _,
+    } = container;
+    let image = pinned(task)?;
     let shared = shared_container(task)?;
-    spec.network_of = shared
-        .clone()
-        .filter(|_| container.network == NetworkMode::Service);
-    spec.pid_of = shared.clone().filter(|_| container.pid_service.is_some());
-    spec.ipc_of = shared.filter(|_| container.ipc_service.is_some());
-    spec.labels = labels(task, attempt);
-    spec.hostname = container.hostname.clone().or_else(|| standalone_hostname(task));
-    spec.domainname.clone_from(&container.domainname);
-    spec.entrypoint.clone_from(&container.command);
-    spec.command.clone_from(&container.args);
-    spec.env = container.env.clone().into_iter().collect();
-    spec.workdir.clone_from(&container.workdir);
-    spec.user.clone_from(&container.user);
-    spec.groups.clone_from(&container.groups);
-    spec.mounts = mounts(&files_id(id, task), task);
-    spec.volumes = volumes(&files_id(id, task), task);
-    spec.limits = limits(container);
-    spec.cap_add.clone_from(&container.cap_add);
-    spec.cap_drop.clone_from(&container.cap_drop);
-    spec.read_only_root = container.read_only;
-    spec.init = container.init;
-    spec.tty = container.tty;
-    spec.stdin_open = container.stdin_open;
-    spec.stop_signal = stop_signal(container.stop_signal.as_deref())?;
-    spec.stop_grace = container.stop_grace;
-    spec.sysctls.clone_from(&container.sysctls);
-    spec.dns = dns(container, host);
-    if has_links(task) {
-        let attachments = task.attachments.iter();
-        spec.addresses = attachments
-            .flat_map(|attachment| attachment.addresses.iter())
-            .collect();
-    }
-    spec.oom_score_adj = Some(container.oom_score_adj).filter(|adjust| *adjust != 0);
-    spec.no_new_privileges = container.no_new_privileges;
-    spec.privileged = container.privileged;
-    spec.devices = container.devices.iter().map(device).collect();
-    spec.device_rules.clone_from(&container.device_rules);
-    spec.host_pid = container.host_pid;
-    spec.host_ipc = container.ipc == IpcMode::Host;
-    spec.seccomp_unconfined = container.seccomp_unconfined;
-    spec.seccomp_profile.clone_from(&container.seccomp_profile);
-    spec.system_paths_unconfined = container.system_paths_unconfined;
-    spec.apparmor.clone_from(&container.apparmor);
-    spec.log_limits = log_limits(&container.log);
-    Ok(spec)
-}
-
-/// Returns the ID under which the container's files are stored: that of its reused layer, or else its own.
-pub fn files_id(id: &ContainerId, task: &AssignedTask) -> ContainerId {
-    task.layer().unwrap_or_else(|| id.clone())
+    let files = files_id(id, task);
+    Ok(ContainerSpec {
+        id: id.clone(),
+        image,
+        layer: task.layer(),
+        auto_remove: task.service_labels.contains_key(model::REMOVE_AT_END),
+        labels: with_task_labels(labels.clone(), task, attempt),
+        hostname: hostname.clone().or_else(|| standalone_hostname(task)),
+        domainname: domainname.clone(),
+        entrypoint: command.clone(),
+        command: args.clone(),
+        env: env.clone().into_iter().collect(),
+        workdir: workdir.clone(),
+        user: user.clone(),
+        groups: groups.clone(),
+        mounts: mounts(&files, task),
+        volumes: volumes(&files, task),
+        network: translate_network(*network),
+        network_of: shared.clone().filter(|_| *network == NetworkMode::Service),
+        pid_of: shared.clone().filter(|_| pid_service.is_some()),
+        ipc_of: shared.filter(|_| ipc_service.is_some()),
+        addresses: addresses(task),
+        limits: limits(container),
+        cap_add: cap_add.clone(),
+        cap_drop: cap_drop.clone(),
+        read_only_root: *read_only,
+        init: *init,
+        tty: *tty,
+        terminal_size: None,
+        stdin_open: *stdin_open,
+        stop_signal: parse_stop_signal(stop_signal.as_deref())?,
+        stop_grace: *stop_grace,
+        payloads: Vec::new(),
+        sysctls: sysctls.clone(),
+        dns: translate_dns(dns, extra_hosts, host),
+        oom_score_adj: Some(*oom_score_adj).filter(|adjust| *adjust != 0),
+        no_new_privileges: *no_new_privileges,
+        privileged: *privileged,
+        devices: devices.iter().map(device).collect(),
+        cdi_devices: Vec::new(),
+        device_rules: device_rules.clone(),
+        host_pid: *host_pid,
+        host_ipc: *ipc == IpcMode::Host,
+        seccomp_unconfined: *seccomp_unconfined,
+        seccomp_profile: seccomp_profile.clone(),
+        system_paths_unconfined: *system_paths_unconfined,
+        apparmor: apparmor.clone(),
+        log_limits: log_limits(*log),
+    })
 }
 
 /// Returns a standalone container's default host name: its short ID, as in Docker.
@@ -122,67 +184,6 @@ pub fn pinned(task: &AssignedTask) -> Result<PinnedImage, Failure> {
     })
 }
 
-/// Returns the names of the task's anonymous volumes, which are removed with the container's files (see
-/// `files_id`).
-pub fn anonymous_volumes(id: &ContainerId, task: &AssignedTask) -> Vec<String> {
-    let anonymous = |mount: &model::Mount| matches!(mount.source, MountSource::Volume { name: None, .. });
-    let mounts = task.spec.container.mounts.iter().enumerate();
-    mounts
-        .filter(|(_, mount)| anonymous(mount))
-        .map(|(index, _)| anonymous_name(id, index))
-        .collect()
-}
-
-/// Returns an anonymous volume for each path that the image declares, except where the task already mounts
-/// something.
-pub fn image_volumes(id: &ContainerId, task: &AssignedTask, declared: &BTreeSet<String>) -> Vec<Mount> {
-    let task_mounts = mounts(id, task);
-    let is_free = |path: &Path| path.is_absolute() && task_mounts.iter().all(|mount| mount.target != path);
-    let declared = declared.iter().enumerate();
-    declared
-        .filter(|(_, path)| is_free(Path::new(path)))
-        .map(|(number, path)| Mount {
-            kind: MountKind::Volume,
-            source: anonymous_name(id, task_mounts.len() + number),
-            target: PathBuf::from(path),
-            read_only: false,
-            options: Vec::new(),
-        })
-        .collect()
-}
-
-/// Returns all of the container's mounts except the standard ones. `declared` holds its image's volume paths.
-pub fn all_mounts(id: &ContainerId, task: &AssignedTask, declared: &BTreeSet<String>) -> Vec<Mount> {
-    let files = files_id(id, task);
-    let mut all = mounts(&files, task);
-    all.extend(image_volumes(&files, task, declared));
-    all
-}
-
-/// Returns whether a volume is an anonymous volume of this container, judging by its name.
-pub fn is_anonymous_of(id: &ContainerId, volume: &str) -> bool {
-    let index = volume
-        .strip_prefix(id.as_str())
-        .and_then(|rest| rest.strip_prefix('-'));
-    index.is_some_and(|index| index.parse::<usize>().is_ok())
-}
-
-/// Returns the bind sources that must be created before they are mounted.
-pub fn bind_sources_to_create(task: &AssignedTask) -> Vec<PathBuf> {
-    let mounts = task.spec.container.mounts.iter();
-    mounts
-        .filter_map(|mount| match &mount.source {
-            MountSource::Bind {
-                path, create: true, ..
-            } => Some(PathBuf::from(path)),
-            MountSource::Bind { .. }
-            | MountSource::Volume { .. }
-            | MountSource::Tmpfs { .. }
-            | MountSource::Image { .. } => None,
-        })
-        .collect()
-}
-
 /// Extracts the image settings that the task's state machine needs.
 pub fn image_facts(config: &ImageConfig) -> ImageFacts {
     ImageFacts {
@@ -211,7 +212,18 @@ fn health_check(image: &ImageHealthcheck) -> HealthCheck {
     }
 }
 
-fn network(mode: NetworkMode) -> Network {
+/// Returns the addresses that the container's host name resolves to.
+fn addresses(task: &AssignedTask) -> Vec<IpAddr> {
+    if !has_links(task) {
+        return Vec::new();
+    }
+    let attachments = task.attachments.iter();
+    attachments
+        .flat_map(|attachment| attachment.addresses.iter())
+        .collect()
+}
+
+fn translate_network(mode: NetworkMode) -> Network {
     match mode {
         NetworkMode::Networks => Network::Private,
         NetworkMode::Host => Network::Host,
@@ -235,35 +247,39 @@ fn shared_container(task: &AssignedTask) -> Result<Option<ContainerId>, Failure>
     })
 }
 
-fn dns(container: &model::ContainerSpec, host: IpAddr) -> Dns {
+fn translate_dns(dns: &model::DnsSpec, extra_hosts: &[(String, String)], host: IpAddr) -> Dns {
+    let model::DnsSpec {
+        servers,
+        search,
+        options,
+    } = dns;
     let address = |text: &String| match text.as_str() {
         HOST_GATEWAY => host.to_string(),
         _ => text.clone(),
     };
-    let extra_hosts = container.extra_hosts.iter();
     Dns {
-        servers: container.dns.servers.iter().map(IpAddr::to_string).collect(),
-        search: container.dns.search.clone(),
-        options: container.dns.options.clone(),
+        servers: servers.iter().map(IpAddr::to_string).collect(),
+        search: search.clone(),
+        options: options.clone(),
         extra_hosts: extra_hosts
+            .iter()
             .map(|(name, text)| (name.clone(), address(text)))
             .collect(),
     }
 }
 
-fn stop_signal(name: Option<&str>) -> Result<Option<Signal>, Failure> {
+fn parse_stop_signal(name: Option<&str>) -> Result<Option<Signal>, Failure> {
     name.map(str::parse)
         .transpose()
         .map_err(|error: shoal_agent_runtime::SignalError| Failure::new(format!("stop_signal: {error}")))
 }
 
-/// Returns the container's labels, plus labels that identify its task and service.
-fn labels(task: &AssignedTask, attempt: u32) -> BTreeMap<String, String> {
+/// Adds the labels that identify a container's task and service.
+fn with_task_labels(mut labels: Labels, task: &AssignedTask, attempt: u32) -> Labels {
     let slot = match &task.slot {
         Slot::Replica(number) => number.to_string(),
         Slot::Node(node) => node.to_string(),
     };
-    let mut labels = task.spec.container.labels.clone();
     labels.extend([
         ("shoal.task.id".to_owned(), task.id.to_string()),
         ("shoal.task.name".to_owned(), task.name()),
@@ -276,175 +292,16 @@ fn labels(task: &AssignedTask, attempt: u32) -> BTreeMap<String, String> {
     labels
 }
 
-pub fn limits(container: &model::ContainerSpec) -> Limits {
-    let ulimit = |(name, limit): (&String, &model::Ulimit)| Ulimit {
-        name: name.clone(),
-        soft: limit.soft,
-        hard: limit.hard,
-    };
-    Limits {
-        memory: container.limits.memory.map(|bytes| bytes.0),
-        memory_swap: container.memory_swap,
-        memory_swappiness: container.memory_swappiness,
-        oom_kill_disable: container.oom_kill_disable,
-        cpu_nanos: container.limits.cpu.map(|cpu| cpu.0),
-        cpu_shares: container.cpu_shares,
-        cpuset: container.cpuset.clone(),
-        pids: container.limits.pids,
-        ulimits: container.ulimits.iter().map(ulimit).collect(),
-        block_io: block_io(&container.block_io),
-    }
-}
-
-fn block_io(io: &model::BlockIo) -> BlockIo {
-    let device = |(path, io): (&String, &model::DeviceIo)| DeviceIo {
-        path: PathBuf::from(path),
-        weight: io.weight,
-        read_bps: io.read_bps,
-        write_bps: io.write_bps,
-        read_iops: io.read_iops,
-        write_iops: io.write_iops,
-    };
-    BlockIo {
-        weight: io.weight,
-        devices: io.devices.iter().map(device).collect(),
-    }
-}
-
-fn log_limits(log: &model::LogSpec) -> LogLimits {
-    let defaults = LogLimits::default();
-    LogLimits {
-        max_size: log.max_size.map_or(defaults.max_size, |size| size.0),
-        max_files: log.max_files.unwrap_or(defaults.max_files),
-    }
-}
-
 fn device(device: &model::Device) -> Device {
+    let model::Device {
+        host_path,
+        path,
+        permissions,
+    } = device;
     Device {
-        host_path: PathBuf::from(&device.host_path),
-        path: PathBuf::from(&device.path),
-        permissions: device.permissions.clone(),
-    }
-}
-
-/// Returns the specs for creating volumes that do not exist yet. Anonymous ones are named after `files`.
-fn volumes(files: &ContainerId, task: &AssignedTask) -> BTreeMap<String, VolumeSpec> {
-    let mounts = task.spec.container.mounts.iter().enumerate();
-    let named = mounts.filter_map(|(index, mount)| match &mount.source {
-        MountSource::Volume {
-            name, driver, labels, ..
-        } => {
-            let name = name.clone().unwrap_or_else(|| anonymous_name(files, index));
-            Some((name, driver, labels, mount.source.seed()))
-        }
-        MountSource::Bind { .. } | MountSource::Tmpfs { .. } | MountSource::Image { .. } => None,
-    });
-    let customized =
-        named.filter(|(_, driver, labels, _)| **driver != VolumeDriver::default() || !labels.is_empty());
-    customized
-        .map(|(name, driver, labels, seed)| {
-            let spec = VolumeSpec {
-                driver: driver.name.clone(),
-                options: driver.options.clone(),
-                labels: labels.clone(),
-                seed: seed.and_then(model::project_digest).map(|image| Seed {
-                    image: image.to_owned(),
-                    path: model::PROJECT_CONTENT.into(),
-                }),
-            };
-            (name, spec)
-        })
-        .collect()
-}
-
-fn anonymous_name(id: &ContainerId, index: usize) -> String {
-    model::anonymous_volume(id.as_str(), index)
-}
-
-fn mounts(id: &ContainerId, task: &AssignedTask) -> Vec<Mount> {
-    let container = &task.spec.container;
-    let mut mounts: Vec<Mount> = container
-        .mounts
-        .iter()
-        .enumerate()
-        .map(|(index, mount)| translate_mount(id, index, mount))
-        .collect();
-    // Shared memory of the host or of another container cannot be resized.
-    let has_private_shm = container.ipc == IpcMode::Private && container.ipc_service.is_none();
-    if let Some(size) = container.shm_size.filter(|_| has_private_shm) {
-        mounts.push(Mount {
-            kind: MountKind::Tmpfs,
-            source: String::new(),
-            target: PathBuf::from("/dev/shm"),
-            read_only: false,
-            options: vec!["mode=1777".to_owned(), format!("size={}", size.0)],
-        });
-    }
-    mounts
-}
-
-fn translate_mount(id: &ContainerId, index: usize, mount: &model::Mount) -> Mount {
-    let (kind, source, options) = match &mount.source {
-        MountSource::Bind {
-            path,
-            propagation,
-            recursive,
-            ..
-        } => {
-            let propagation = match propagation {
-                Propagation::Private => None,
-                Propagation::Slave => Some("rslave".to_owned()),
-                Propagation::Shared => Some("rshared".to_owned()),
-            };
-            let submounts = match recursive {
-                // The runtime always makes the submounts of a read-only bind read-only, or fails.
-                BindRecursive::Enabled | BindRecursive::Readonly => None,
-                BindRecursive::Disabled => Some("bind-recursive=disabled".to_owned()),
-                BindRecursive::Writable => Some("bind-recursive=writable".to_owned()),
-            };
-            (
-                MountKind::Bind,
-                path.clone(),
-                propagation.into_iter().chain(submounts).collect(),
-            )
-        }
-        MountSource::Volume {
-            name,
-            no_copy,
-            subpath,
-            ..
-        } => {
-            let name = name.clone().unwrap_or_else(|| anonymous_name(id, index));
-            let no_copy = no_copy.then(|| "nocopy".to_owned());
-            let subpath = subpath.as_ref().map(|path| format!("volume-subpath={path}"));
-            (
-                MountKind::Volume,
-                name,
-                no_copy.into_iter().chain(subpath).collect(),
-            )
-        }
-        MountSource::Tmpfs { size, mode } => {
-            let size = size.map(|size| format!("size={}", size.0));
-            let mode = mode.map(|mode| format!("mode={mode:o}"));
-            (
-                MountKind::Tmpfs,
-                String::new(),
-                size.into_iter().chain(mode).collect(),
-            )
-        }
-        MountSource::Image { digest, subpath, .. } => {
-            let subpath = subpath.as_ref().map(|path| format!("image-subpath={path}"));
-            // The node has already resolved any digest that the managers left open.
-            let digest = digest.clone().unwrap_or_default();
-            (MountKind::Image, digest, subpath.into_iter().collect())
-        }
-    };
-    Mount {
-        kind,
-        source,
-        target: PathBuf::from(&mount.target),
-        read_only: mount.read_only,
-        options,
+        host_path: PathBuf::from(host_path),
+        path: PathBuf::from(path),
+        permissions: permissions.clone(),
     }
 }
 
@@ -452,9 +309,11 @@ fn translate_mount(id: &ContainerId, index: usize, mount: &model::Mount) -> Moun
 mod tests {
     use super::*;
     use crate::{name::container_of, testing::assigned};
+    use shoal_agent_runtime::MountKind;
     use shoal_agent_runtime::caps::{Capability, CapabilitySet};
-    use shoal_core::model::{Bytes, CpuNanos};
+    use shoal_core::model::{BindRecursive, Bytes, CpuNanos, MountSource, Propagation, VolumeDriver};
     use std::net::Ipv4Addr;
+    use std::path::Path;
     use std::time::Duration;
 
     const HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(169, 254, 7, 2));
