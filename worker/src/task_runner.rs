@@ -355,7 +355,7 @@ async fn execute<R: TaskRuntime>(
         updates,
     } = context;
     let input = match step {
-        Step::Look => Input::ImageChecked(runtime.has_image(task).await),
+        Step::CheckImage => Input::ImageChecked(runtime.has_image(task).await),
         Step::Fetch => Input::Fetched(fetch(runtime, updates, (task, id)).await),
         Step::Inspect => Input::Inspected(runtime.inspect(task).await),
         Step::Create => Input::Created(runtime.create(id, task, attempt).await),
@@ -411,7 +411,7 @@ fn crash_point_before(step: &Step) -> Option<&'static str> {
         Step::Signal(_) => Some("worker.stop.1-begun"),
         Step::Detach => Some("worker.detach.1-begun"),
         Step::Remove => Some("worker.remove.1-begun"),
-        Step::Look
+        Step::CheckImage
         | Step::Inspect
         | Step::CheckPorts
         | Step::Watch
@@ -435,7 +435,7 @@ fn crash_point_after(step: &Step) -> Option<&'static str> {
         Step::Watch => Some("worker.end.1-seen"),
         Step::Detach => Some("worker.detach.2-done"),
         Step::Remove => Some("worker.remove.2-done"),
-        Step::Look
+        Step::CheckImage
         | Step::Inspect
         | Step::Limit
         | Step::Probe(_)

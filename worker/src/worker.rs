@@ -94,7 +94,8 @@ impl WorkerError {
     }
 }
 
-/// A running worker. Dropping it stops the worker immediately. Containers keep running either way.
+/// A running worker. End it with [`Worker::stop`] or [`Worker::leave`]: dropping it does not stop its session
+/// or its supervisor.
 #[derive(Debug)]
 pub struct Worker {
     view: WorkerView,

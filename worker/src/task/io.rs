@@ -71,7 +71,7 @@ pub enum Output {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Check whether the image is present.
-    Look,
+    CheckImage,
     /// Pull the image unless it is present.
     Fetch,
     /// Read the image facts of an adopted container.

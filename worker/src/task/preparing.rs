@@ -18,7 +18,7 @@ impl TaskMachine {
         self.phase = Phase::Fetching;
         let message = format!("preparing, image {}", self.task.spec.container.image);
         self.set_status(TaskState::Preparing, &message, None);
-        self.out.push(Output::Do(Step::Look));
+        self.out.push(Output::Do(Step::CheckImage));
     }
 
     /// Starts the fetch. A wait is reported only if the image must be pulled.

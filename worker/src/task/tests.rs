@@ -131,7 +131,7 @@ fn probe(harness: &Harness, code: i32) -> Input {
 #[test]
 fn starts_and_completes() {
     let mut harness = Harness::fresh(assigned(1));
-    harness.assert_outputs("accepted preparing look");
+    harness.assert_outputs("accepted preparing checkimage");
     harness.feed(Input::ImageChecked(true));
     harness.assert_outputs("fetch");
     harness.feed(Input::Fetched(Ok(ImageFacts::default())));

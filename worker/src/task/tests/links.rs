@@ -20,7 +20,7 @@ fn linked_running() -> Harness {
 fn attaches_before_start_and_detaches_before_removal() {
     let mut harness = Harness::fresh(linked(1));
     harness.feed(Input::Fetched(Ok(ImageFacts::default())));
-    harness.assert_outputs("accepted preparing look preparing create");
+    harness.assert_outputs("accepted preparing checkimage preparing create");
     harness.feed(Input::Created(Ok(())));
     harness.assert_outputs("preparing attach");
     harness.feed(Input::Attached(Ok(())));

@@ -39,7 +39,7 @@ fn adopted_container_is_not_restarted() {
         found(false, ExistingContainer::Created),
         Connectivity::Lost,
     );
-    harness.assert_outputs("preparing look");
+    harness.assert_outputs("preparing checkimage");
 
     let mut stopped = assigned(1);
     stopped.desired = DesiredState::Shutdown;
@@ -64,7 +64,7 @@ fn restarts_in_place_only_when_cut_off() {
     harness.assert_outputs("");
     harness.feed(Input::Connectivity(Connectivity::CutOff));
     harness.advance(Duration::ZERO);
-    harness.assert_outputs("accepted#1! preparing#1 look");
+    harness.assert_outputs("accepted#1! preparing#1 checkimage");
     harness.run_up();
     harness.end(exit(1));
     harness.feed(Input::Removed(Ok(())));
