@@ -1,7 +1,7 @@
 //! Runs the scenario scripts in `core/tests/scenarios/*.txt`, which list commands and their expected output.
 //!
 //! A line that starts with `> ` is a command, `#` is a comment, and everything else is golden output. Set
-//! `SHOAL_REGENERATE=1` to rewrite the output, then review the diff.
+//! `SHOAL_BLESS=1` to rewrite the output, then review the diff.
 
 #[path = "scenarios/options.rs"]
 mod options;
@@ -33,7 +33,7 @@ fn scenarios_match_golden_output() {
         .collect();
     paths.sort();
     assert!(!paths.is_empty());
-    let regenerate = std::env::var_os("SHOAL_REGENERATE").is_some();
+    let regenerate = std::env::var_os("SHOAL_BLESS").is_some();
     let mut differing = Vec::new();
     for path in paths {
         let golden = std::fs::read_to_string(&path).unwrap();
