@@ -13,7 +13,7 @@ use crate::{
     context::{Context as NamedContext, Pem, current_context},
     failure::{hinted, usage},
 };
-use anyhow::{Context, Result};
+use anyhow::Result;
 use remote::Remote;
 use shoal_api::{
     access::FIRST_TRY,
@@ -31,7 +31,6 @@ use std::{
     path::{Path, PathBuf},
     pin::Pin,
     task::{Context as TaskContext, Poll},
-    time::Duration,
 };
 use tonic::{
     body::Body,
@@ -43,9 +42,6 @@ use tower::{BoxError, Service};
 /// The sockets of an installed daemon and of `dev up`.
 pub(crate) const SOCKET: &str = "/run/shoal/shoal.sock";
 pub(crate) const DEV_SOCKET: &str = "/run/shoal-dev/shoal.sock";
-
-/// Connection timeout. Enough for an intercontinental link.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The address of a daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -330,6 +326,8 @@ impl Connection {
 
 #[cfg(unix)]
 async fn socket(path: &Path) -> Result<Channel> {
+    use anyhow::Context;
+    const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
     let first = tokio::net::UnixStream::connect(path)
         .await
         .map_err(|error| socket_error(path, &error))?;
