@@ -68,7 +68,7 @@ impl ImageResolver for NodeResolver {
         let lookup = self.images.registry_platforms(&pinned, login.as_ref());
         let failure = match tokio::time::timeout(PLATFORMS_TIMEOUT, lookup).await {
             Ok(Ok(platforms)) => return to_model(platforms),
-            Ok(Err(error)) => crate::error_chain(&error),
+            Ok(Err(error)) => error_chain(&error),
             Err(_) => format!("no response within {PLATFORMS_TIMEOUT:?}"),
         };
         tracing::warn!(%reference, failure, "cannot read the image's platforms from its registry");
