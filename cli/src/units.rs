@@ -2,8 +2,10 @@
 //!
 //! Pure: the current time is an argument.
 
-use shoal_compose::parse_scaled;
-use shoal_core::model::{CpuNanos, WallTime};
+use shoal_core::{
+    model::{CpuNanos, WallTime},
+    syntax::{self, parse_scaled},
+};
 use std::time::Duration;
 
 /// Formats an approximate duration: `5 minutes`, `About an hour`.
@@ -95,7 +97,7 @@ pub(crate) fn docker_time(time: WallTime) -> String {
 
 /// Parses a duration in Compose syntax.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    shoal_compose::parse_duration(text)
+    syntax::parse_duration(text)
         .ok_or_else(|| format!("expected a duration such as 10s, 1m30s or 500ms, found {text:?}"))
 }
 

@@ -33,5 +33,4 @@ pub use load::{DEFAULT_FILES, FileError, Files, Loaded, OVERRIDE_FILES, Options,
 pub use parse::{MAX_ALIASED_BYTES, MAX_DEPTH, MAX_FILE_BYTES, MAX_NODES};
 pub use payloads::SecretSource;
 pub use report::{Diagnostic, Severity};
-pub use service::{Build, BuildSecret, parse_tmpfs};
-pub use shoal_core::syntax::{parse_duration, parse_scaled};
+pub use service::{Build, BuildSecret};

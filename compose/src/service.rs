@@ -21,7 +21,6 @@ mod platform;
 mod ports;
 mod program;
 pub(crate) mod pull_policy;
-mod tmpfs;
 
 use crate::{
     keys,
@@ -43,7 +42,6 @@ use shoal_core::{
 };
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-pub use tmpfs::parse_tmpfs;
 
 /// The context in which a service is read.
 pub(crate) struct Scope<'a> {

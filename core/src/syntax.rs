@@ -1,14 +1,28 @@
-//! Helpers for parsing user input: text encodings, durations, decimal numbers and typo suggestions.
+//! Parsers for user input: Docker's short syntax, enum names, durations, numbers and text encodings.
 //!
-//! Shared by the compose and Dockerfile parsers, so that both accept the same files and suggest the same
-//! corrections.
+//! The CLI, the Compose loader and the Docker API share them. A parser returns a typed error and leaves to its
+//! caller what differs between them, such as relative paths, unknown options and the wording of messages.
+//! The golden files in `core/tests/short_syntax` list those differences.
 
+mod device;
 mod names;
+mod port;
+mod restart;
+mod security;
 mod suggest;
 mod text;
+mod tmpfs;
 mod units;
+mod volume;
+mod words;
 
-pub use names::RestartMode;
+pub use device::{DeviceRef, is_device_permissions, parse_device};
+pub use port::{PortError, PortFields, parse_host_address, parse_port_range, parse_protocol};
+pub use restart::{RestartError, RestartMode, parse_restart};
+pub use security::{SecurityOpt, parse_security_opt};
 pub use suggest::nearest;
 pub use text::{CommentStyle, decode, decode_with_comments};
-pub use units::{parse_duration, parse_scaled};
+pub use tmpfs::{UnsupportedTmpfsOption, parse_tmpfs, tmpfs_mount};
+pub use units::{parse_duration, parse_duration_lossy, parse_scaled};
+pub use volume::{VolumeFields, VolumeOptions};
+pub use words::{UnclosedQuote, WordStyle, Words, split_words};

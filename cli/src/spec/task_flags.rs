@@ -4,17 +4,15 @@
 //! existing one.
 
 use super::{
-    devices::parse_generic_resource,
-    isolation::IsolationFlags,
-    log_flags::LogFlags,
-    update_flags::UpdateFlags,
-    values::{split_words, unsupported},
+    devices::parse_generic_resource, isolation::IsolationFlags, log_flags::LogFlags,
+    update_flags::UpdateFlags, values::unsupported,
 };
 use crate::units::{parse_cpus, parse_duration};
 use clap::{Args, ValueEnum};
 use shoal_core::model::{
     Bytes, CpuNanos, EndpointMode, HealthCheck, HealthTest, Mode, RestartCondition, ServiceSpec,
 };
+use shoal_core::syntax::{UnclosedQuote, WordStyle, split_words};
 use std::time::Duration;
 
 #[derive(Clone, Debug, Default, Args)]
@@ -177,8 +175,8 @@ enum Condition {
 #[derive(Clone, Debug)]
 pub(crate) struct CommandLine(pub(crate) Vec<String>);
 
-pub(crate) fn parse_command_line(text: &str) -> Result<CommandLine, String> {
-    split_words(text).map(CommandLine)
+pub(crate) fn parse_command_line(text: &str) -> Result<CommandLine, UnclosedQuote> {
+    split_words(text, WordStyle::Flag).map(|split| CommandLine(split.words))
 }
 
 impl TaskFlags {

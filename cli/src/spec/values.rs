@@ -103,32 +103,6 @@ pub(crate) fn parse_permille(text: &str) -> Result<u32, String> {
     Ok(permille)
 }
 
-/// Splits text as a shell does, handling quotes and backslashes but no expansion.
-pub(crate) fn split_words(text: &str) -> Result<Vec<String>, String> {
-    let mut words = Vec::new();
-    let mut word: Option<String> = None;
-    let mut quote = None;
-    let mut chars = text.chars();
-    while let Some(ch) = chars.next() {
-        match (quote, ch) {
-            (Some(open), ch) if open == ch => quote = None,
-            (Some('"') | None, '\\') => word.get_or_insert_default().extend(chars.next()),
-            (Some(_), ch) => word.get_or_insert_default().push(ch),
-            (None, '"' | '\'') => {
-                quote = Some(ch);
-                word.get_or_insert_default();
-            }
-            (None, ' ' | '\t' | '\n') => words.extend(word.take()),
-            (None, ch) => word.get_or_insert_default().push(ch),
-        }
-    }
-    words.extend(word);
-    match quote {
-        Some(open) => Err(format!("the quote {open} is never closed")),
-        None => Ok(words),
-    }
-}
-
 /// Returns a parser that rejects any value with `reason`, for Docker flags that Shoal does not support.
 pub(crate) fn unsupported(
     reason: &'static str,

@@ -10,14 +10,11 @@ use crate::{
     reader::{Field, Reader},
     tree::Value,
 };
-use shoal_core::syntax::CommentStyle;
 use shoal_core::{
-    devices::is_device_name,
     model::{ContainerSpec, Device, IpcMode},
     seccomp::Seccomp,
+    syntax::{CommentStyle, DeviceRef, SecurityOpt, parse_device, parse_security_opt},
 };
-
-const ALL_PERMISSIONS: &str = "rwm";
 
 /// Reads `key` if this module handles it, and returns whether it does.
 pub(super) fn read_key(
@@ -30,13 +27,10 @@ pub(super) fn read_key(
         "privileged" => container.privileged = reader.boolean(field).unwrap_or_default(),
         "devices" => {
             for item in reader.list(field) {
-                let name = match &item.node.value {
-                    Value::Scalar(scalar) if is_device_name(&scalar.text) => Some(scalar.text.clone()),
-                    Value::Scalar(_) | Value::Sequence(_) | Value::Mapping(_) => None,
-                };
-                match name {
-                    Some(name) => container.cdi.names.push(name),
-                    None => container.devices.extend(device(reader, &item)),
+                match device(reader, &item) {
+                    Some(DeviceRef::Host(device)) => container.devices.push(device),
+                    Some(DeviceRef::Cdi(name)) => container.cdi.names.push(name),
+                    None => {}
                 }
             }
         }
@@ -114,9 +108,9 @@ fn uses_host_namespace(
     false
 }
 
-/// Reads `HOST[:CONTAINER][:PERMISSIONS]` or the long syntax.
-fn device(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Device> {
-    let (host_path, path, permissions) = if field.is_mapping() {
+/// Reads a device in the short or the long syntax.
+fn device(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<DeviceRef> {
+    let device = if field.is_mapping() {
         let (mut source, mut target, mut permissions) = (None, None, None);
         for (key, inner) in reader.entries(field, keys::DEVICE) {
             match key {
@@ -125,40 +119,23 @@ fn device(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Device> {
                 _ => permissions = reader.text(&inner),
             }
         }
-        (source.unwrap_or_default(), target, permissions)
+        let device = Device::new(
+            &source.unwrap_or_default(),
+            target.as_deref(),
+            permissions.as_deref(),
+        );
+        device.is_well_formed().then_some(DeviceRef::Host(device))
     } else {
-        let text = reader.text(field)?;
-        let parts: Vec<&str> = text.split(':').collect();
-        let some = |text: &str| Some(text.to_owned());
-        match parts.as_slice() {
-            [host] => (text.clone(), some(host), None),
-            [host, permissions] if are_permissions(permissions) => {
-                ((*host).to_owned(), None, some(permissions))
-            }
-            [host, path] => ((*host).to_owned(), some(path), None),
-            [host, path, permissions] => ((*host).to_owned(), some(path), some(permissions)),
-            _ => (String::new(), None, None),
-        }
+        parse_device(&reader.text(field)?)
     };
-    let path = path.unwrap_or_else(|| host_path.clone());
-    let permissions = permissions.unwrap_or_else(|| ALL_PERMISSIONS.to_owned());
-    if !host_path.starts_with('/') || !path.starts_with('/') || !are_permissions(&permissions) {
+    if device.is_none() {
         reader.error(
             field,
             "expected a device such as /dev/ttyUSB0, /dev/ttyUSB0:/dev/modem, /dev/sda:/dev/xvda:r or \
              vendor.com/class=name",
         );
-        return None;
     }
-    Some(Device {
-        host_path,
-        path,
-        permissions,
-    })
-}
-
-fn are_permissions(text: &str) -> bool {
-    (1..=3).contains(&text.len()) && text.chars().all(|c| ALL_PERMISSIONS.contains(c))
+    device
 }
 
 fn security_option(
@@ -168,22 +145,19 @@ fn security_option(
     scope: &mut Scope<'_>,
 ) {
     let Some(text) = reader.text(field) else { return };
-    let (name, value) = text.split_once(['=', ':']).unwrap_or((&text, ""));
-    match (name, value) {
-        ("no-new-privileges", "" | "true" | "True" | "1") => container.no_new_privileges = true,
-        ("no-new-privileges", "false" | "False" | "0") => {}
-        ("seccomp", "unconfined") => container.set_seccomp(Seccomp::Unconfined),
-        ("seccomp", "builtin") => container.set_seccomp(Seccomp::Builtin),
-        ("seccomp", path) if !path.is_empty() => match seccomp_profile(path, scope) {
+    match parse_security_opt(&text) {
+        Some(SecurityOpt::NoNewPrivileges(on)) => container.no_new_privileges |= on,
+        Some(SecurityOpt::Seccomp(choice)) => container.set_seccomp(choice),
+        Some(SecurityOpt::SeccompProfile(path)) if !path.is_empty() => match seccomp_profile(path, scope) {
             Ok(profile) => container.set_seccomp(profile),
             Err(message) => reader.error(field, message),
         },
-        ("systempaths", "unconfined") => container.system_paths_unconfined = true,
+        Some(SecurityOpt::SystemPathsUnconfined) => container.system_paths_unconfined = true,
         // These are the defaults: the default AppArmor profile, and no SELinux label.
-        ("apparmor", "docker-default") | ("label", "disable") => {}
-        ("apparmor", profile) if !profile.is_empty() => container.apparmor = Some(profile.to_owned()),
-        ("label", _) => reader.warn(field, "ignored: SELinux labels are not implemented yet"),
-        _ => reader.error(
+        Some(SecurityOpt::Apparmor("docker-default") | SecurityOpt::NoLabel) => {}
+        Some(SecurityOpt::Apparmor(profile)) => container.apparmor = Some(profile.to_owned()),
+        Some(SecurityOpt::Label) => reader.warn(field, "ignored: SELinux labels are not implemented yet"),
+        Some(SecurityOpt::SeccompProfile(_)) | None => reader.error(
             field,
             format!(
                 "{text:?} is not supported; expected no-new-privileges, seccomp=FILE, seccomp=unconfined, \

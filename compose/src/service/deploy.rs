@@ -7,9 +7,12 @@ use crate::{
     keys,
     reader::{Field, Reader},
 };
-use shoal_core::model::{
-    EndpointMode, FailureAction, Labels, Placement, Preference, RestartCondition, RestartPolicy,
-    UpdateConfig, UpdateOrder,
+use shoal_core::{
+    model::{
+        EndpointMode, FailureAction, Labels, Placement, Preference, RestartCondition, RestartPolicy,
+        UpdateConfig, UpdateOrder,
+    },
+    syntax::{RestartMode, parse_restart},
 };
 
 /// The values of `deploy.mode`.
@@ -133,16 +136,15 @@ fn spread(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Preference> {
 }
 
 fn restart_policy(reader: &mut Reader<'_>, field: &Field<'_>) -> RestartPolicy {
-    let conditions = [
-        ("none", RestartCondition::None),
-        ("on-failure", RestartCondition::OnFailure),
-        ("any", RestartCondition::Any),
-        // Compose also accepts the values of `restart` here.
-        ("no", RestartCondition::None),
+    // Compose also accepts the values of `restart` here.
+    let alias = |mode: RestartMode| (mode.name(), mode.condition());
+    let aliases = [
+        alias(RestartMode::No),
         ("false", RestartCondition::None),
-        ("always", RestartCondition::Any),
-        ("unless-stopped", RestartCondition::Any),
+        alias(RestartMode::Always),
+        alias(RestartMode::UnlessStopped),
     ];
+    let conditions = [&RestartCondition::NAMES[..], &aliases].concat();
     let mut policy = RestartPolicy::default();
     for (key, inner) in reader.entries(field, keys::RESTART_POLICY) {
         match key {
@@ -165,25 +167,16 @@ fn restart_policy(reader: &mut Reader<'_>, field: &Field<'_>) -> RestartPolicy {
 /// Reads `restart: no|always|unless-stopped|on-failure[:attempts]`.
 pub(super) fn restart(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<RestartPolicy> {
     let text = reader.text(field)?;
-    let (word, attempts) = match text.split_once(':') {
-        Some((word, attempts)) => (word, attempts.parse::<u32>().ok()),
-        None => (text.as_str(), None),
-    };
-    let condition = match (word, text.contains(':'), attempts) {
-        // YAML 1.1 tools that rewrite the file turn an unquoted `no` into `false`.
-        ("no" | "false", false, _) => RestartCondition::None,
-        ("always" | "unless-stopped", false, _) => RestartCondition::Any,
-        ("on-failure", false, _) | ("on-failure", true, Some(_)) => RestartCondition::OnFailure,
-        _ => {
-            reader.error(
-                field,
-                format!("expected no, always, unless-stopped or on-failure[:attempts], found {text:?}"),
-            );
-            return None;
-        }
+    // YAML 1.1 tools that rewrite the file turn an unquoted `no` into `false`.
+    let Ok((mode, attempts)) = parse_restart(if text == "false" { "no" } else { &text }) else {
+        reader.error(
+            field,
+            format!("expected no, always, unless-stopped or on-failure[:attempts], found {text:?}"),
+        );
+        return None;
     };
     Some(RestartPolicy {
-        condition,
+        condition: mode.condition(),
         // As in Docker, zero means unlimited.
         max_attempts: attempts.filter(|max| *max > 0),
         ..RestartPolicy::default()

@@ -3,7 +3,7 @@
 //! Relative paths are resolved against the project directory, and `~` against the caller's home. A named
 //! volume must be declared.
 
-use super::{Scope, did_you_mean, parse_tmpfs};
+use super::{Scope, did_you_mean};
 use crate::{
     keys,
     paths::{self, is_path},
@@ -13,6 +13,7 @@ use crate::{
 use shoal_core::model::{
     BindRecursive, Bytes, ContainerSpec, Labels, Mount, MountSource, Propagation, VolumeDriver,
 };
+use shoal_core::syntax;
 use std::collections::BTreeMap;
 
 /// Reads `key` if this module handles it, and returns whether it does.
@@ -320,8 +321,8 @@ fn bind_options(reader: &mut Reader<'_>, field: &Field<'_>, parsed: &mut LongSyn
 
 /// Reads `target[:size=64m,mode=1777]`, with mount(8) options.
 fn short_tmpfs(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Mount> {
-    let mount = parse_tmpfs(&reader.text(field)?);
-    mount.map_err(|reason| reader.error(field, reason)).ok()
+    let mount = syntax::parse_tmpfs(&reader.text(field)?);
+    mount.map_err(|error| reader.error(field, error.to_string())).ok()
 }
 
 /// Reads a file mode. `0o1777` and `01777` are octal. Users also mean `1777` as octal, but `docker compose

@@ -8,7 +8,10 @@ use crate::{
     reader::{Field, Reader},
     tree::Value,
 };
-use shoal_core::model::{ContainerSpec, LogSpec, Ulimit};
+use shoal_core::{
+    model::{ContainerSpec, LogSpec, Ulimit},
+    syntax::{WordStyle, Words, split_words},
+};
 
 /// Reads `key` if this module handles it, and returns whether it does.
 pub(super) fn read_key<'a>(
@@ -154,8 +157,8 @@ pub(super) fn read_command(reader: &mut Reader<'_>, field: &Field<'_>) -> Option
         return Some(reader.texts(field));
     }
     let text = reader.text(field)?;
-    match split_words(&text) {
-        Ok((words, operator)) => {
+    match split_words(&text, WordStyle::File) {
+        Ok(Words { words, operator }) => {
             if let Some(operator) = operator {
                 let message = format!(
                     "this is not run by a shell: {operator} and the rest are passed as arguments, \
@@ -165,58 +168,9 @@ pub(super) fn read_command(reader: &mut Reader<'_>, field: &Field<'_>) -> Option
             }
             Some(words)
         }
-        Err(quote) => {
-            reader.error(field, format!("the quote {quote} is never closed"));
+        Err(error) => {
+            reader.error(field, error.to_string());
             None
-        }
-    }
-}
-
-/// Splits `text` at whitespace, honouring shell quotes and backslashes. Also returns the first unquoted shell
-/// operator. Fails with an unclosed quote character.
-fn split_words(text: &str) -> Result<(Vec<String>, Option<char>), char> {
-    let mut words = Vec::new();
-    let mut operator = None;
-    let mut word: Option<String> = None;
-    let mut chars = text.chars();
-    while let Some(ch) = chars.next() {
-        match ch {
-            ' ' | '\t' | '\n' | '\r' => words.extend(word.take()),
-            '\'' => {
-                let word = word.get_or_insert_default();
-                loop {
-                    match chars.next() {
-                        Some('\'') => break,
-                        Some(inner) => word.push(inner),
-                        None => return Err('\''),
-                    }
-                }
-            }
-            '"' => double_quoted(&mut chars, word.get_or_insert_default())?,
-            '\\' => match chars.next() {
-                Some('\n') => {}
-                escaped => word.get_or_insert_default().push(escaped.unwrap_or('\\')),
-            },
-            other => {
-                if matches!(other, '&' | '|' | ';' | '<' | '>') {
-                    operator = operator.or(Some(other));
-                }
-                word.get_or_insert_default().push(other);
-            }
-        }
-    }
-    words.extend(word);
-    Ok((words, operator))
-}
-
-fn double_quoted(chars: &mut std::str::Chars<'_>, word: &mut String) -> Result<(), char> {
-    loop {
-        match chars.next() {
-            Some('"') => return Ok(()),
-            // A shell keeps the backslash before most characters, but Docker's tools always drop it.
-            Some('\\') => word.push(chars.next().ok_or('"')?),
-            Some(inner) => word.push(inner),
-            None => return Err('"'),
         }
     }
 }
@@ -293,42 +247,6 @@ mod tests {
             ("a:b:c", false),
         ] {
             assert_eq!(is_reference(text), expect, "{text}");
-        }
-    }
-
-    #[test]
-    fn detects_unquoted_shell_operators() {
-        for (text, expect) in [
-            ("prepare && serve", Some('&')),
-            ("serve; rest", Some(';')),
-            ("serve 2>&1", Some('>')),
-            ("sh -c \"a && b\" '|' \\;", None),
-        ] {
-            assert_eq!(
-                split_words(text).map(|(_, operator)| operator),
-                Ok(expect),
-                "{text}"
-            );
-        }
-    }
-
-    #[test]
-    fn splits_words_like_a_shell() {
-        for (text, expect) in [
-            ("", Ok(vec![])),
-            ("a b  c", Ok(vec!["a", "b", "c"])),
-            ("sh -c 'echo \"hi\" $X'", Ok(vec!["sh", "-c", "echo \"hi\" $X"])),
-            (r#"a "b \" \n \\d" d\ e"#, Ok(vec!["a", r#"b " n \d"#, "d e"])),
-            (r#"sh -c "a \ && b""#, Ok(vec!["sh", "-c", "a  && b"])),
-            ("sh -c \"a \\\n b\"", Ok(vec!["sh", "-c", "a \n b"])),
-            (r"a 'b\nc'", Ok(vec!["a", r"b\nc"])),
-            ("a ''", Ok(vec!["a", ""])),
-            ("a\"b\"'c'", Ok(vec!["abc"])),
-            ("'x", Err('\'')),
-            ("\"x", Err('"')),
-        ] {
-            let expect = expect.map(|words: Vec<&str>| words.into_iter().map(str::to_owned).collect());
-            assert_eq!(split_words(text).map(|(words, _)| words), expect, "{text}");
         }
     }
 }

@@ -3,6 +3,7 @@
 //! Each enum gets `NAMES`, `name` and `from_name` from one table. The stored formats use serde's variant
 //! names instead.
 
+use super::RestartMode;
 use crate::model::{
     Availability, BindRecursive, EndpointMode, FailureAction, ModeKind, NetworkDriver, NodeState, PortMode,
     Propagation, Protocol, RestartCondition, Role, UpdateOrder, UpdateState,
@@ -102,6 +103,13 @@ names!(RestartCondition {
     Any => "any",
 });
 
+names!(RestartMode {
+    No => "no",
+    Always => "always",
+    UnlessStopped => "unless-stopped",
+    OnFailure => "on-failure",
+});
+
 names!(Role {
     Worker => "worker",
     Manager => "manager",
@@ -121,43 +129,6 @@ names!(UpdateState {
     RolledBack => "rollback_completed",
 });
 
-/// The restart policy of a single container, as in `docker run --restart` and Compose's `restart`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RestartMode {
-    No,
-    Always,
-    UnlessStopped,
-    OnFailure,
-}
-
-names!(RestartMode {
-    No => "no",
-    Always => "always",
-    UnlessStopped => "unless-stopped",
-    OnFailure => "on-failure",
-});
-
-impl RestartMode {
-    /// Returns the mode for a restart condition and a standalone container's `unless_stopped`.
-    pub fn new(condition: RestartCondition, unless_stopped: bool) -> Self {
-        match condition {
-            RestartCondition::None => Self::No,
-            RestartCondition::OnFailure => Self::OnFailure,
-            RestartCondition::Any if unless_stopped => Self::UnlessStopped,
-            RestartCondition::Any => Self::Always,
-        }
-    }
-
-    /// Returns the equivalent restart condition of a service.
-    pub fn condition(self) -> RestartCondition {
-        match self {
-            Self::No => RestartCondition::None,
-            Self::Always | Self::UnlessStopped => RestartCondition::Any,
-            Self::OnFailure => RestartCondition::OnFailure,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -169,13 +140,5 @@ mod tests {
             assert!(value.name().starts_with('r') && value.name().ends_with(name));
         }
         assert_eq!(Propagation::from_name("Shared"), None);
-    }
-
-    #[test]
-    fn restart_modes_round_trip_through_conditions() {
-        for (_, mode) in RestartMode::NAMES {
-            let unless_stopped = mode == RestartMode::UnlessStopped;
-            assert_eq!(RestartMode::new(mode.condition(), unless_stopped), mode);
-        }
     }
 }

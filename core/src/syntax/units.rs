@@ -1,11 +1,50 @@
 //! Parses durations and decimal numbers in compose files, Dockerfiles and flags.
 //!
-//! Parsing is exact: it uses no floating-point numbers.
+//! Values that are stored are parsed exactly, without floating-point numbers.
 
 use std::time::Duration;
 
 /// Parses a Compose duration such as `1m30s`. The units are `ns`, `us`, `ms`, `s`, `m`, `h`, `d` and `w`.
 pub fn parse_duration(text: &str) -> Option<Duration> {
+    sum_terms(text, parse_scaled)
+}
+
+/// Like [`parse_duration`], but rounds or saturates a number that is too precise or too large. For time
+/// ranges in queries.
+pub fn parse_duration_lossy(text: &str) -> Option<Duration> {
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "the cast saturates"
+    )]
+    fn scale(number: &str, unit: u64) -> Option<u64> {
+        Some((number.parse::<f64>().ok()? * unit as f64) as u64)
+    }
+    sum_terms(text, scale)
+}
+
+/// Parses a decimal number and multiplies it by `unit`, for example to convert `0.5` CPUs to nanocores.
+pub fn parse_scaled(number: &str, unit: u64) -> Option<u64> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    if whole.is_empty() && fraction.is_empty() || fraction.len() > 9 {
+        return None;
+    }
+    let digits = |text: &str| -> Option<u64> {
+        if text.is_empty() {
+            return Some(0);
+        }
+        text.bytes()
+            .all(|byte| byte.is_ascii_digit())
+            .then(|| text.parse().ok())?
+    };
+    let scale = 10_u128.pow(u32::try_from(fraction.len()).ok()?);
+    let total = u128::from(digits(whole)?) * u128::from(unit)
+        + u128::from(digits(fraction)?) * u128::from(unit) / scale;
+    u64::try_from(total).ok()
+}
+
+/// Adds the terms of a duration. `scale` multiplies a term's number by its unit in nanoseconds.
+fn sum_terms(text: &str, scale: fn(&str, u64) -> Option<u64>) -> Option<Duration> {
     let mut rest = text.trim();
     if rest == "0" {
         return Some(Duration::ZERO);
@@ -32,30 +71,10 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
             "w" => 604_800_000_000_000,
             _ => return None,
         };
-        total = total.checked_add(parse_scaled(number, nanos).map(Duration::from_nanos)?)?;
+        total = total.checked_add(scale(number, nanos).map(Duration::from_nanos)?)?;
         rest = tail;
     }
     Some(total)
-}
-
-/// Parses a decimal number and multiplies it by `unit`, for example to convert `0.5` CPUs to nanocores.
-pub fn parse_scaled(number: &str, unit: u64) -> Option<u64> {
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if whole.is_empty() && fraction.is_empty() || fraction.len() > 9 {
-        return None;
-    }
-    let digits = |text: &str| -> Option<u64> {
-        if text.is_empty() {
-            return Some(0);
-        }
-        text.bytes()
-            .all(|byte| byte.is_ascii_digit())
-            .then(|| text.parse().ok())?
-    };
-    let scale = 10_u128.pow(u32::try_from(fraction.len()).ok()?);
-    let total = u128::from(digits(whole)?) * u128::from(unit)
-        + u128::from(digits(fraction)?) * u128::from(unit) / scale;
-    u64::try_from(total).ok()
 }
 
 #[cfg(test)]
@@ -79,6 +98,31 @@ mod tests {
             ("1x", None),
         ] {
             assert_eq!(parse_duration(text), expect.map(Duration::from_millis), "{text}");
+        }
+    }
+
+    #[test]
+    fn lossy_durations_round_and_saturate() {
+        assert_eq!(
+            parse_duration_lossy("1.0000000001s"),
+            Some(Duration::from_secs(1))
+        );
+        assert_eq!(
+            parse_duration_lossy("99999999999999h"),
+            Some(Duration::from_nanos(u64::MAX))
+        );
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn printed_durations_parse_back(nanos: u64) {
+            let duration = Duration::from_nanos(nanos);
+            proptest::prop_assert_eq!(parse_duration(&format!("{duration:?}")), Some(duration));
+        }
+
+        #[test]
+        fn lossy_parsing_accepts_all_exact_input(text in "([0-9.]{0,12}[mshµ ]{0,2}){0,3}") {
+            proptest::prop_assert!(parse_duration_lossy(&text).is_some() || parse_duration(&text).is_none());
         }
     }
 

@@ -12,9 +12,9 @@ use crate::{
     units::parse_cpus,
 };
 use shoal_core::model::{
-    Bytes, CpuNanos, EndpointMode, Mode, Mount, REMOVE_AT_END, RestartCondition, RestartPolicy, ServiceSpec,
-    TaskSpec,
+    Bytes, CpuNanos, EndpointMode, Mode, Mount, REMOVE_AT_END, RestartPolicy, ServiceSpec, TaskSpec,
 };
+use shoal_core::syntax::{RestartError, RestartMode, parse_restart, parse_tmpfs};
 use std::{
     collections::BTreeMap,
     net::{Ipv4Addr, Ipv6Addr},
@@ -59,7 +59,7 @@ pub(crate) struct CreateArgs {
     #[arg(short, long, value_name = "VOLUME", value_parser = parse_volume)]
     volume: Vec<Mount>,
     /// Mount a tmpfs directory: PATH[:size=64m,mode=1777,…]
-    #[arg(long, value_name = "PATH", value_parser = shoal_compose::parse_tmpfs)]
+    #[arg(long, value_name = "PATH", value_parser = parse_tmpfs)]
     tmpfs: Vec<Mount>,
     /// Username or UID (format: <name|uid>[:<group|gid>])
     #[arg(short, long)]
@@ -199,31 +199,17 @@ pub(crate) struct RestartArg {
 }
 
 impl FromStr for RestartArg {
-    type Err = String;
+    type Err = RestartError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (name, max) = text
-            .split_once(':')
-            .map_or((text, None), |(name, max)| (name, Some(max)));
-        let condition = match (name, max) {
-            ("no" | "", None) => RestartCondition::None,
-            ("always" | "unless-stopped", None) => RestartCondition::Any,
-            ("on-failure", _) => RestartCondition::OnFailure,
-            _ => {
-                return Err("expected no, on-failure[:MAX], always or unless-stopped".to_owned());
-            }
-        };
-        let max = max.map(|max| {
-            max.parse()
-                .map_err(|_error| format!("expected a number, found {max:?}"))
-        });
+    fn from_str(text: &str) -> Result<Self, RestartError> {
+        let (mode, max_attempts) = parse_restart(if text.is_empty() { "no" } else { text })?;
         Ok(Self {
             policy: RestartPolicy {
-                condition,
-                max_attempts: max.transpose()?,
+                condition: mode.condition(),
+                max_attempts,
                 ..RestartPolicy::default()
             },
-            unless_stopped: name == "unless-stopped",
+            unless_stopped: mode == RestartMode::UnlessStopped,
         })
     }
 }
@@ -232,7 +218,7 @@ impl FromStr for RestartArg {
 mod tests {
     use super::*;
     use clap::Parser;
-    use shoal_core::model::MountSource;
+    use shoal_core::model::{MountSource, RestartCondition};
 
     #[derive(Parser)]
     struct Line {

@@ -10,8 +10,9 @@ use super::{
 use crate::error::ApiError;
 use shoal_core::model::{
     Addresses, Bytes, ContainerSpec, IpcMode, LogSpec, MountSource, NetworkMode, NetworkUse, PublishedPort,
-    RestartCondition, RestartPolicy, ServiceSpec,
+    RestartPolicy, ServiceSpec,
 };
+use shoal_core::syntax::RestartMode;
 use shoal_docker_json::{
     Fields,
     container::{log, mount, ulimit},
@@ -90,18 +91,15 @@ pub(super) fn apply(
 /// Parses a restart policy into `policy` and returns whether it is `unless-stopped`.
 pub(crate) fn restart(fields: &mut Fields, policy: &mut RestartPolicy) -> Result<bool, ApiError> {
     let name: String = fields.take("Name")?;
-    policy.condition = match name.as_str() {
-        "" | "no" => RestartCondition::None,
-        "always" | "unless-stopped" => RestartCondition::Any,
-        "on-failure" => RestartCondition::OnFailure,
-        other => return Err(ApiError::bad_request(format!("invalid restart policy '{other}'"))),
-    };
+    let mode = RestartMode::from_name(if name.is_empty() { "no" } else { &name })
+        .ok_or_else(|| ApiError::bad_request(format!("invalid restart policy '{name}'")))?;
+    policy.condition = mode.condition();
     let max_retries: i64 = fields.take("MaximumRetryCount")?;
     policy.max_attempts = u32::try_from(max_retries)
         .ok()
         .filter(|max_retries| *max_retries > 0);
     fields.clone().finish()?;
-    Ok(name == "unless-stopped")
+    Ok(mode == RestartMode::UnlessStopped)
 }
 
 fn ports(fields: &mut Fields, ports: &mut Vec<PublishedPort>) -> Result<(), ApiError> {

@@ -1,15 +1,22 @@
-//! Parses the short tmpfs syntax used by a service's `tmpfs` and by `run --tmpfs`.
+//! Parses the short tmpfs syntax, `PATH[:OPTION,…]`.
 //!
 //! The options are those of tmpfs(5) and mount(8).
 
-use shoal_core::model::{Bytes, Labels, Mount, MountSource, VolumeDriver};
+use crate::model::{Bytes, Labels, Mount, MountSource, VolumeDriver};
+
+/// The first option that is unknown or has an invalid value.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the option {0:?} is not supported; expected size=, mode=, uid=, gid= or exec")]
+pub struct UnsupportedTmpfsOption(pub String);
 
 /// Parses `PATH[:OPTION,…]`.
-///
-/// # Errors
-/// Returns a message that names the first unsupported option.
-pub fn parse_tmpfs(text: &str) -> Result<Mount, String> {
+pub fn parse_tmpfs(text: &str) -> Result<Mount, UnsupportedTmpfsOption> {
     let (target, options) = text.split_once(':').unwrap_or((text, ""));
+    tmpfs_mount(target, options)
+}
+
+/// Returns a tmpfs mount at `target` with comma-separated `options`.
+pub fn tmpfs_mount(target: &str, options: &str) -> Result<Mount, UnsupportedTmpfsOption> {
     let (mut size, mut mode, mut read_only, mut has_extra_options) = (None, None, false, false);
     for option in options.split(',').filter(|option| !option.is_empty()) {
         match option.split_once('=') {
@@ -31,11 +38,7 @@ pub fn parse_tmpfs(text: &str) -> Result<Mount, String> {
                 option,
                 "rw" | "noexec" | "nosuid" | "nodev" | "relatime" | "defaults"
             ) => {}
-            _ => {
-                return Err(format!(
-                    "the option {option:?} is not supported; expected size=, mode=, uid=, gid= or exec"
-                ));
-            }
+            _ => return Err(UnsupportedTmpfsOption(option.to_owned())),
         }
     }
     let source = if has_extra_options {
@@ -73,5 +76,27 @@ fn tmpfs_volume(options: &str) -> MountSource {
             options: options.into(),
         },
         labels: Labels::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn printed_options_parse_back(size: u32, mode in 0..=0o7777_u32) {
+            let mount = parse_tmpfs(&format!("/t:size={size},mode={mode:o}")).unwrap();
+            prop_assert_eq!(mount.source, MountSource::Tmpfs { size: Some(Bytes(size.into())), mode: Some(mode) });
+        }
+
+        #[test]
+        fn errors_name_an_option_of_the_input(options in "((size=|mode=|uid=|ro|exec)[0-9k%ä]{0,3},){0,3}") {
+            match tmpfs_mount("/t", &options) {
+                Ok(mount) => prop_assert_eq!(mount.read_only, options.contains("ro")),
+                Err(error) => prop_assert!(options.split(',').any(|option| option == error.0)),
+            }
+        }
     }
 }
