@@ -4,6 +4,7 @@
 
 use super::values::{Pair, parse_pair, split_csv};
 use shoal_core::model::{BindRecursive, Bytes, Labels, Mount, MountSource, Propagation, VolumeDriver};
+use shoal_core::syntax::{VolumeFields, VolumeOptions};
 use std::path::{Component, PathBuf};
 
 /// Parses `type=bind|volume|tmpfs|image,source=…,target=…,readonly,…`. The default type is `volume`.
@@ -30,36 +31,20 @@ pub(super) fn parse_mount(text: &str) -> Result<Mount, String> {
     })
 }
 
-/// Docker's `-v` options other than propagation modes. Only `ro` and `nocopy` have an effect; the others are
-/// defaults or apply to other systems.
-const VOLUME_OPTIONS: [&str; 8] = [
-    "ro",
-    "rw",
-    "nocopy",
-    "z",
-    "Z",
-    "cached",
-    "consistent",
-    "delegated",
-];
-
 /// Parses `SOURCE:TARGET[:OPTIONS]`, or just a target for an anonymous volume, as `docker run -v` does.
 pub(crate) fn parse_volume(text: &str) -> Result<Mount, String> {
     let fail = || format!("expected SOURCE:TARGET[:ro], found {text:?}");
-    let is_known = |option: &str| VOLUME_OPTIONS.contains(&option) || parse_propagation(option).is_some();
-    let (rest, options) = match text.rsplit_once(':') {
-        Some((rest, options)) if options.split(',').all(is_known) => (rest, options),
-        _ => (text, ""),
+    let fields = VolumeFields::split(text).ok_or_else(fail)?;
+    let (source, target, options) = match (fields.source, fields.target, fields.options) {
+        // An anonymous volume with options: `/data:ro`.
+        (Some(target), options, "") if options.starts_with(char::is_alphabetic) => (None, target, options),
+        other => other,
     };
-    let has = |name: &str| options.split(',').any(|option| option == name);
-    let propagation = options.split(',').find_map(parse_propagation).unwrap_or_default();
-    let (source, target) = match rest.split_once(':') {
-        Some((source, target)) => (Some(source), target),
-        None => (None, rest),
-    };
-    if !target.starts_with('/') || target.contains(':') || source == Some("") {
+    let options = VolumeOptions::parse(options);
+    if !target.starts_with('/') || !options.unknown.is_empty() {
         return Err(fail());
     }
+    let propagation = options.propagation.first().copied().unwrap_or_default();
     let source = match source {
         // As in Docker, a missing host directory is created.
         Some(path) if path.starts_with(['/', '.']) => MountSource::Bind {
@@ -73,23 +58,13 @@ pub(crate) fn parse_volume(text: &str) -> Result<Mount, String> {
                 "only a bind mount can be shared or slave, found {text:?}"
             ));
         }
-        name => MountSource::volume(name.map(str::to_owned), has("nocopy")),
+        name => MountSource::volume(name.map(str::to_owned), options.no_copy),
     };
     Ok(Mount {
         source,
         target: target.to_owned(),
-        read_only: has("ro"),
+        read_only: options.read_only,
     })
-}
-
-/// Parses a propagation mode. Binds are recursive, so `shared` and `rshared` are equivalent.
-fn parse_propagation(word: &str) -> Option<Propagation> {
-    match word {
-        "private" | "rprivate" => Some(Propagation::Private),
-        "slave" | "rslave" => Some(Propagation::Slave),
-        "shared" | "rshared" => Some(Propagation::Shared),
-        _ => None,
-    }
 }
 
 /// Resolves `path` against the working directory and removes `.` and `..`.
@@ -147,7 +122,7 @@ impl MountOptions {
             "bind-create-src" => self.create = parse_bool()?,
             "bind-propagation" => {
                 let fail = || format!("expected private, slave or shared (or rprivate, …) in {part:?}");
-                self.propagation = parse_propagation(value).ok_or_else(fail)?;
+                self.propagation = Propagation::from_name(value).ok_or_else(fail)?;
             }
             "volume-nocopy" => self.no_copy = parse_bool()?,
             "volume-subpath" => self.subpath = Some(value.to_owned()),
@@ -173,9 +148,8 @@ impl MountOptions {
             }
             "consistency" => {}
             "bind-recursive" => {
-                let found = BindRecursive::NAMES.into_iter().find(|(word, _)| *word == value);
                 let fail = || format!("expected enabled, disabled, writable or readonly in {part:?}");
-                self.recursive = found.ok_or_else(fail)?.1;
+                self.recursive = BindRecursive::from_name(value).ok_or_else(fail)?;
             }
             "bind-nonrecursive" if parse_bool()? => self.recursive = BindRecursive::Disabled,
             "bind-nonrecursive" => self.recursive = BindRecursive::Enabled,

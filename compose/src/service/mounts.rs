@@ -13,7 +13,7 @@ use crate::{
 use shoal_core::model::{
     BindRecursive, Bytes, ContainerSpec, Labels, Mount, MountSource, Propagation, VolumeDriver,
 };
-use shoal_core::syntax;
+use shoal_core::syntax::{VolumeFields, VolumeOptions, parse_tmpfs};
 use std::collections::BTreeMap;
 
 /// Reads `key` if this module handles it, and returns whether it does.
@@ -97,70 +97,38 @@ fn note_docker_paths(reader: &mut Reader<'_>, field: &Field<'_>, path: &str) {
     }
 }
 
-/// Propagation options of a bind. The recursive forms are equivalent, because submounts are always included.
-const PROPAGATION: &[(&str, Propagation)] = &[
-    ("rprivate", Propagation::Private),
-    ("private", Propagation::Private),
-    ("rslave", Propagation::Slave),
-    ("slave", Propagation::Slave),
-    ("rshared", Propagation::Shared),
-    ("shared", Propagation::Shared),
-];
-
 /// Reads the short syntax, `[source:]target[:option,…]`.
 fn read_short(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Option<Mount> {
     let text = reader.text(field)?;
-    let parts: Vec<&str> = text.split(':').collect();
-    let (source, target, options) = match parts.as_slice() {
-        [target] => (None, *target, ""),
-        [source, target] => (Some(*source), *target, ""),
-        [source, target, options] => (Some(*source), *target, *options),
-        _ => {
-            reader.error(
-                field,
-                format!("expected [source:]target[:options], found {text:?}"),
-            );
-            return None;
-        }
+    let Some(fields) = VolumeFields::split(&text) else {
+        reader.error(
+            field,
+            format!("expected [source:]target[:options], found {text:?}"),
+        );
+        return None;
     };
-    let (mut read_only, mut no_copy, mut propagation) = (false, false, Propagation::default());
-    for option in options.split(',').filter(|option| !option.is_empty()) {
-        match option {
-            "ro" => read_only = true,
-            "rw" | "cached" | "delegated" | "consistent" | "bind" | "rbind" | "volume" => {}
-            "nocopy" => no_copy = true,
-            // SELinux relabelling is unnecessary, because containers have no label.
-            "z" | "Z" => {}
-            _ => match PROPAGATION.iter().find(|(word, _)| *word == option) {
-                Some((_, found)) => propagation = *found,
-                None => reader.note(
-                    field,
-                    format!("unknown option {option:?} is ignored, as with Docker"),
-                ),
-            },
-        }
+    let options = VolumeOptions::parse(fields.options);
+    for option in options.unknown {
+        reader.note(
+            field,
+            format!("unknown option {option:?} is ignored, as with Docker"),
+        );
     }
-    let source = match source {
+    let no_copy = options.no_copy;
+    let source = match fields.source {
         None => MountSource::volume(None, no_copy),
-        Some("") => {
-            reader.error(
-                field,
-                format!("expected [source:]target[:options], found {text:?}"),
-            );
-            return None;
-        }
         Some(path) if is_path(path) => MountSource::Bind {
             path: absolute(path, scope),
             create: true,
-            propagation,
+            propagation: options.propagation.last().copied().unwrap_or_default(),
             recursive: BindRecursive::Enabled,
         },
         Some(name) => find_volume(reader, field, name, scope)?.to_mount_source(no_copy, None, &Labels::new()),
     };
     Some(Mount {
         source,
-        target: target.to_owned(),
-        read_only,
+        target: fields.target.to_owned(),
+        read_only: options.read_only,
     })
 }
 
@@ -313,7 +281,9 @@ fn bind_options(reader: &mut Reader<'_>, field: &Field<'_>, parsed: &mut LongSyn
     for (key, value) in reader.entries(field, keys::MOUNT_BIND) {
         match key {
             "create_host_path" => parsed.create = reader.boolean(&value),
-            "propagation" => parsed.propagation = reader.keyword(&value, PROPAGATION).unwrap_or_default(),
+            "propagation" => {
+                parsed.propagation = reader.keyword(&value, &Propagation::NAMES).unwrap_or_default();
+            }
             _ => parsed.recursive = reader.keyword(&value, &BindRecursive::NAMES).unwrap_or_default(),
         }
     }
@@ -321,7 +291,7 @@ fn bind_options(reader: &mut Reader<'_>, field: &Field<'_>, parsed: &mut LongSyn
 
 /// Reads `target[:size=64m,mode=1777]`, with mount(8) options.
 fn short_tmpfs(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Mount> {
-    let mount = syntax::parse_tmpfs(&reader.text(field)?);
+    let mount = parse_tmpfs(&reader.text(field)?);
     mount.map_err(|error| reader.error(field, error.to_string())).ok()
 }
 

@@ -3,10 +3,11 @@
 //! Each function parses one option and names it in its errors. None calls `shoald`.
 
 use crate::error::ApiError;
-use shoal_core::model::{
-    BindRecursive, Bytes, ContainerSpec, CpuNanos, Labels, Mount, MountSource, Propagation, VolumeDriver,
+use shoal_core::model::{BindRecursive, Bytes, ContainerSpec, CpuNanos, Mount, MountSource, Propagation};
+use shoal_core::{
+    seccomp::Seccomp,
+    syntax::{VolumeFields, VolumeOptions},
 };
-use shoal_core::seccomp::Seccomp;
 use shoal_docker_json::Fields;
 
 /// Docker's default CFS period, in microseconds.
@@ -19,53 +20,32 @@ pub(super) fn bind(text: &str) -> Result<Mount, ApiError> {
             "HostConfig.Binds: expected SOURCE:TARGET[:OPTIONS], found {text:?}"
         ))
     };
-    let mut parts = text.split(':');
-    let (Some(source), Some(target), options, None) = (
-        parts.next(),
-        parts.next(),
-        parts.next().unwrap_or_default(),
-        parts.next(),
-    ) else {
+    let fields = VolumeFields::split(text).ok_or_else(invalid)?;
+    let (Some(source), true) = (fields.source, fields.target.starts_with('/')) else {
         return Err(invalid());
     };
-    if source.is_empty() || !target.starts_with('/') {
-        return Err(invalid());
+    let options = VolumeOptions::parse(fields.options);
+    if let Some(option) = options.unknown.first() {
+        return Err(ApiError::unsupported(format!(
+            "HostConfig.Binds: the option {option:?}"
+        )));
     }
-    let (mut read_only, mut no_copy, mut propagation) = (false, false, Propagation::Private);
-    for option in options.split(',') {
-        match option {
-            // `z` and `Z` request SELinux relabelling, which Shoal does not do.
-            "" | "rw" | "z" | "Z" | "private" | "rprivate" => {}
-            "ro" => read_only = true,
-            "nocopy" => no_copy = true,
-            "slave" | "rslave" => propagation = Propagation::Slave,
-            "shared" | "rshared" => propagation = Propagation::Shared,
-            other => {
-                return Err(ApiError::unsupported(format!(
-                    "HostConfig.Binds: the option {other:?}"
-                )));
-            }
-        }
-    }
+    let mut modes = options.propagation.into_iter();
     let source = match source.starts_with('/') {
         true => MountSource::Bind {
             path: source.to_owned(),
             create: true,
-            propagation,
+            propagation: modes
+                .rfind(|mode| *mode != Propagation::Private)
+                .unwrap_or_default(),
             recursive: BindRecursive::Enabled,
         },
-        false => MountSource::Volume {
-            name: Some(source.to_owned()),
-            no_copy,
-            subpath: None,
-            driver: VolumeDriver::default(),
-            labels: Labels::new(),
-        },
+        false => MountSource::volume(Some(source.to_owned()), options.no_copy),
     };
     Ok(Mount {
         source,
-        target: target.to_owned(),
-        read_only,
+        target: fields.target.to_owned(),
+        read_only: options.read_only,
     })
 }
 
