@@ -259,7 +259,7 @@ fn mounts(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), ApiE
         container.mounts.push(mount::read(entry)?);
     }
     for (target, options) in fields.take::<BTreeMap<String, String>>("Tmpfs")? {
-        container.mounts.push(tmpfs(target, &options)?);
+        container.mounts.push(tmpfs(&target, &options)?);
     }
     Ok(())
 }

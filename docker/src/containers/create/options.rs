@@ -3,10 +3,10 @@
 //! Each function parses one option and names it in its errors. None calls `shoald`.
 
 use crate::error::ApiError;
-use shoal_core::model::{BindRecursive, Bytes, ContainerSpec, CpuNanos, Mount, MountSource, Propagation};
+use shoal_core::model::{BindRecursive, ContainerSpec, CpuNanos, Mount, MountSource, Propagation};
 use shoal_core::{
     seccomp::Seccomp,
-    syntax::{VolumeFields, VolumeOptions},
+    syntax::{VolumeFields, VolumeOptions, tmpfs_mount},
 };
 use shoal_docker_json::Fields;
 
@@ -49,24 +49,10 @@ pub(super) fn bind(text: &str) -> Result<Mount, ApiError> {
     })
 }
 
-/// Parses tmpfs options such as `size=64m,mode=1777`. mount(8) options that match the defaults are ignored.
-pub(super) fn tmpfs(target: String, options: &str) -> Result<Mount, ApiError> {
-    let (mut size, mut mode, mut read_only) = (None, None, false);
-    for option in options.split(',') {
-        let invalid = || ApiError::unsupported(format!("HostConfig.Tmpfs: the option {option:?}"));
-        match option.split_once('=') {
-            Some(("size", text)) => size = Some(text.parse::<Bytes>().or(Err(invalid()))?),
-            Some(("mode", text)) => mode = Some(u32::from_str_radix(text, 8).or(Err(invalid()))?),
-            None if option == "ro" => read_only = true,
-            None if matches!(option, "" | "rw" | "noexec" | "nosuid" | "nodev") => {}
-            _ => return Err(invalid()),
-        }
-    }
-    Ok(Mount {
-        source: MountSource::Tmpfs { size, mode },
-        target,
-        read_only,
-    })
+/// Parses tmpfs options such as `size=64m,mode=1777`.
+pub(super) fn tmpfs(target: &str, options: &str) -> Result<Mount, ApiError> {
+    tmpfs_mount(target, options)
+        .map_err(|error| ApiError::unsupported(format!("HostConfig.Tmpfs: the option {:?}", error.0)))
 }
 
 /// Parses the CPU limit from `NanoCpus`, or from a CFS quota and period.
@@ -138,6 +124,7 @@ pub(super) fn security(fields: &mut Fields, container: &mut ContainerSpec) -> Re
 #[cfg(test)]
 mod tests {
     use super::*;
+    use shoal_core::model::Bytes;
 
     #[test]
     fn binds_are_paths_or_volumes() {
@@ -155,7 +142,7 @@ mod tests {
         for wrong in ["/a", "/a:b", ":/b", "/a:/b:odd", "/a:/b:ro:x"] {
             assert!(bind(wrong).is_err(), "{wrong}");
         }
-        let memory = tmpfs("/t".to_owned(), "rw,size=1k,mode=700").unwrap();
+        let memory = tmpfs("/t", "rw,size=1k,mode=700").unwrap();
         assert_eq!(
             memory.source,
             MountSource::Tmpfs {
@@ -163,7 +150,7 @@ mod tests {
                 mode: Some(0o700)
             }
         );
-        assert!(tmpfs("/t".to_owned(), "uid=7").is_err());
+        assert!(tmpfs("/t", "huge").is_err());
     }
 
     #[test]
