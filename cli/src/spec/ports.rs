@@ -6,9 +6,10 @@
 
 use shoal_core::{
     limits::MAX_PORTS,
-    model::{PortMode, Protocol, PublishedPort},
+    model::{PortMode, PublishedPort},
+    syntax::{PortError, PortFields},
 };
-use std::{net::IpAddr, ops::RangeInclusive};
+use std::net::IpAddr;
 
 /// One value of `--publish`. A range yields several ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,15 +43,6 @@ pub(crate) fn parse_port_pattern(text: &str) -> Result<PortPattern, String> {
     })
 }
 
-/// The unparsed parts of a value, with ranges not yet expanded.
-struct RawPort<'a> {
-    address: &'a str,
-    published: &'a str,
-    target: &'a str,
-    protocol: &'a str,
-    mode: PortMode,
-}
-
 pub(crate) fn parse_ports(text: &str) -> Result<Ports, String> {
     let ports = expand(text)?;
     check_count(ports.len())?;
@@ -72,78 +64,35 @@ fn check_count(count: usize) -> Result<(), String> {
 }
 
 fn expand(text: &str) -> Result<Vec<PublishedPort>, String> {
-    let raw = if text.contains('=') {
+    let fields = if text.contains('=') {
         split_long_form(text)?
     } else {
-        split_short_form(text)
+        PortFields::split(text)
     };
-    let fail = || format!("expected a port such as 8080:80, 80 or 53:53/udp, found {text:?}");
-    let target = parse_range(raw.target).ok_or_else(fail)?;
-    let published: Vec<u16> = match raw.published {
-        "" | "0" => vec![0; target.len()],
-        numbers => parse_range(numbers).ok_or_else(fail)?.collect(),
-    };
-    // A single target with a published range uses the first free port of the range.
-    let (published, last) = match (target.len(), published.as_slice()) {
-        (1, [first, .., last]) => (vec![*first], *last),
-        _ => (published, 0),
-    };
-    if published.len() != target.len() {
-        return Err(format!(
+    match fields.expand() {
+        Ok(ports) => Ok(ports.collect()),
+        Err(PortError::Number) => Err(format!(
+            "expected a port such as 8080:80, 80 or 53:53/udp, found {text:?}"
+        )),
+        Err(PortError::RangeLengths) => Err(format!(
             "the ranges {} and {} differ in length",
-            raw.published, raw.target
-        ));
-    }
-    let protocol = match raw.protocol {
-        "tcp" => Protocol::Tcp,
-        "udp" => Protocol::Udp,
-        "sctp" => Protocol::Sctp,
-        other => return Err(format!("expected the protocol tcp, udp or sctp, found {other:?}")),
-    };
-    let host_ip = parse_host_address(raw.address)?;
-    let pairs = published.into_iter().zip(target);
-    let ports = pairs.map(|(published, target)| PublishedPort {
-        published_last: last,
-        target,
-        published,
-        protocol,
-        mode: raw.mode,
-        host_ip,
-    });
-    Ok(ports.collect())
-}
-
-fn split_short_form(text: &str) -> RawPort<'_> {
-    let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
-    let (rest, target) = ports.rsplit_once(':').unwrap_or(("", ports));
-    let (address, published) = rest.rsplit_once(':').unwrap_or(("", rest));
-    RawPort {
-        address,
-        published,
-        target,
-        protocol,
-        mode: PortMode::Ingress,
+            fields.published, fields.target
+        )),
+        Err(error) => Err(error.to_string()),
     }
 }
 
-fn split_long_form(text: &str) -> Result<RawPort<'_>, String> {
-    let mut raw = RawPort {
-        address: "",
-        published: "",
-        target: "",
-        protocol: "tcp",
-        mode: PortMode::Ingress,
-    };
+fn split_long_form(text: &str) -> Result<PortFields<'_>, String> {
+    let mut fields = PortFields::default();
     for part in text.split(',') {
         match part.split_once('=') {
-            Some(("target", value)) => raw.target = value,
-            Some(("published", value)) => raw.published = value,
-            Some(("protocol", value)) => raw.protocol = value,
-            Some(("host_ip" | "host-ip", value)) => raw.address = value,
-            Some(("mode", "host")) => raw.mode = PortMode::Host,
-            Some(("mode", "ingress")) => raw.mode = PortMode::Ingress,
-            Some(("mode", other)) => {
-                return Err(format!("expected mode=ingress or mode=host, found {other:?}"));
+            Some(("target", value)) => fields.target = value,
+            Some(("published", value)) => fields.published = value,
+            Some(("protocol", value)) => fields.protocol = value,
+            Some(("host_ip" | "host-ip", value)) => fields.address = value,
+            Some(("mode", value)) => {
+                let fail = || format!("expected mode=ingress or mode=host, found {value:?}");
+                fields.mode = PortMode::from_name(value).ok_or_else(fail)?;
             }
             _ => {
                 return Err(format!(
@@ -152,25 +101,7 @@ fn split_long_form(text: &str) -> Result<RawPort<'_>, String> {
             }
         }
     }
-    Ok(raw)
-}
-
-/// Parses the host address to publish on. An empty or unspecified address means all addresses.
-fn parse_host_address(text: &str) -> Result<Option<IpAddr>, String> {
-    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-    let bare = bare.unwrap_or(text);
-    if bare.is_empty() {
-        return Ok(None);
-    }
-    let fail = |_error| format!("expected an address of the host such as 127.0.0.1 or [::1], found {text:?}");
-    let address: IpAddr = bare.parse().map_err(fail)?;
-    Ok((!address.is_unspecified()).then_some(address))
-}
-
-fn parse_range(text: &str) -> Option<RangeInclusive<u16>> {
-    let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last): (u16, u16) = (first.parse().ok()?, last.parse().ok()?);
-    (first > 0 && first <= last).then_some(first..=last)
+    Ok(fields)
 }
 
 /// Formats ports as `service ls` does: `*:8080->80/tcp`, with consecutive ports merged as

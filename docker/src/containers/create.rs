@@ -16,6 +16,7 @@ use shoal_core::model::{
     ContainerSpec, EndpointMode, Mode, Mount, MountSource, NetworkMode, PortMode, Protocol, PublishedPort,
     REMOVE_AT_END, ServiceSpec,
 };
+use shoal_core::syntax::parse_protocol;
 use shoal_docker_json::{
     Fields,
     container::{env, health},
@@ -220,13 +221,7 @@ fn host_port(target: u16, protocol: Protocol) -> PublishedPort {
 /// Parses `80/tcp` or `80`.
 fn parse_port(text: &str) -> Result<(u16, Protocol), ApiError> {
     let (number, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
-    let protocol = match protocol {
-        "tcp" => Some(Protocol::Tcp),
-        "udp" => Some(Protocol::Udp),
-        "sctp" => Some(Protocol::Sctp),
-        _ => None,
-    };
-    let parsed = number.parse().ok().zip(protocol);
+    let parsed = number.parse().ok().zip(parse_protocol(protocol).ok());
     parsed.ok_or_else(|| {
         ApiError::bad_request(format!(
             "expected a port such as 80/tcp or 53/udp, found {text:?}"

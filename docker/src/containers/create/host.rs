@@ -12,7 +12,7 @@ use shoal_core::model::{
     Addresses, Bytes, ContainerSpec, IpcMode, LogSpec, MountSource, NetworkMode, NetworkUse, PublishedPort,
     RestartPolicy, ServiceSpec,
 };
-use shoal_core::syntax::RestartMode;
+use shoal_core::syntax::{RestartMode, parse_host_address, parse_port_range};
 use shoal_docker_json::{
     Fields,
     container::{log, mount, ulimit},
@@ -112,12 +112,13 @@ fn ports(fields: &mut Fields, ports: &mut Vec<PublishedPort>) -> Result<(), ApiE
             let (first, last) = parse_host_ports(get("HostPort")).ok_or_else(|| {
                 ApiError::bad_request(format!("{path}: expected a port or a range, found {binding:?}"))
             })?;
-            // A wildcard address is the same as no address.
-            let host_ip = Some(get("HostIp")).filter(|ip| !matches!(*ip, "0.0.0.0" | "::"));
+            let address = get("HostIp");
+            let invalid =
+                |_error| ApiError::bad_request(format!("{path}: expected an address, found {address:?}"));
             ports.push(PublishedPort {
                 published: first,
                 published_last: last,
-                host_ip: parse_address(host_ip.unwrap_or_default(), &path)?,
+                host_ip: parse_host_address(address).map_err(invalid)?,
                 ..host_port(target, protocol)
             });
         }
@@ -127,12 +128,8 @@ fn ports(fields: &mut Fields, ports: &mut Vec<PublishedPort>) -> Result<(), ApiE
 
 /// Parses `8080` or `8000-8010` into (first, last). `last` is 0 for a single port.
 fn parse_host_ports(text: &str) -> Option<(u16, u16)> {
-    match text.split_once('-') {
-        None if text.is_empty() => Some((0, 0)),
-        None => Some((text.parse().ok()?, 0)),
-        Some((first, last)) if first == last => Some((first.parse().ok()?, 0)),
-        Some((first, last)) => Some((first.parse().ok()?, last.parse().ok()?)),
-    }
+    let (first, last) = parse_port_range(if text.is_empty() { "0" } else { text })?.into_inner();
+    Some((first, if last == first { 0 } else { last }))
 }
 
 /// Attaches the container to its networks and returns its links on the default network.
