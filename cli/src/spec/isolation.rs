@@ -13,10 +13,9 @@ use super::{
 use crate::complete::keywords;
 use clap::Args;
 use shoal_core::{
-    devices::is_device_name,
-    model::{ContainerSpec, Device, GpuChoice, GpuRequest, IpcMode, MacAddress},
+    model::{ContainerSpec, GpuChoice, GpuRequest, IpcMode, MacAddress},
     seccomp::Seccomp,
-    syntax::decode,
+    syntax::{self, DeviceRef, decode, is_device_permissions},
 };
 use std::{fs::File, io::Read as _};
 
@@ -78,7 +77,7 @@ impl Namespace {
 pub(super) struct CreateIsolation {
     /// Device to add to the container: HOST-PATH[:PATH][:rwm], or a CDI device, VENDOR/CLASS=NAME
     #[arg(long, value_parser = parse_device)]
-    device: Vec<DeviceArg>,
+    device: Vec<DeviceRef>,
     /// Add a rule to the cgroup's allowed devices (e.g., 'c 42:* rmw')
     #[arg(long, value_name = "RULE", value_parser = parse_device_rule)]
     device_cgroup_rule: Vec<String>,
@@ -91,7 +90,7 @@ pub(super) struct CreateIsolation {
 pub(super) struct UpdateIsolation {
     /// Add a device, or replace the one at the same container path
     #[arg(long, value_name = "DEVICE", value_parser = parse_device)]
-    device_add: Vec<DeviceArg>,
+    device_add: Vec<DeviceRef>,
     /// Remove a device by its container path or CDI name
     #[arg(long, value_name = "PATH")]
     device_rm: Vec<String>,
@@ -107,13 +106,6 @@ pub(super) struct UpdateIsolation {
     /// Remove a security option
     #[arg(long, value_name = "OPTION", value_parser = parse_security_option_name)]
     security_opt_rm: Vec<SecurityOption>,
-}
-
-/// A host device, or the name of a CDI device.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum DeviceArg {
-    Host(Device),
-    Cdi(String),
 }
 
 /// A security option with its value.
@@ -202,12 +194,12 @@ impl UpdateIsolation {
     }
 }
 
-fn add_devices(container: &mut ContainerSpec, added: Vec<DeviceArg>) {
+fn add_devices(container: &mut ContainerSpec, added: Vec<DeviceRef>) {
     let (mut host_devices, mut cdi_names) = (Vec::new(), Vec::new());
     for device in added {
         match device {
-            DeviceArg::Host(device) => host_devices.push(device),
-            DeviceArg::Cdi(name) => cdi_names.push(name),
+            DeviceRef::Host(device) => host_devices.push(device),
+            DeviceRef::Cdi(name) => cdi_names.push(name),
         }
     }
     upsert_by_key(&mut container.devices, host_devices, |device| device.path.clone());
@@ -234,33 +226,9 @@ fn parse_namespace(text: &str) -> Result<Namespace, String> {
 }
 
 /// Parses `/dev/HOST[:/dev/PATH][:rwm]` or `vendor.com/class=name`.
-fn parse_device(text: &str) -> Result<DeviceArg, String> {
-    if is_device_name(text) {
-        return Ok(DeviceArg::Cdi(text.to_owned()));
-    }
-    let fail = || format!("expected HOST-PATH[:PATH][:rwm] or VENDOR/CLASS=NAME, found {text:?}");
-    let parts: Vec<_> = text.split(':').collect();
-    let (host_path, path, permissions) = match parts.as_slice() {
-        [host] => (*host, *host, "rwm"),
-        [host, permissions] if is_permission_set(permissions) => (*host, *host, *permissions),
-        [host, path] => (*host, *path, "rwm"),
-        [host, path, permissions] if is_permission_set(permissions) => (*host, *path, *permissions),
-        _ => return Err(fail()),
-    };
-    if !host_path.starts_with('/') || !path.starts_with('/') {
-        return Err(fail());
-    }
-    Ok(DeviceArg::Host(Device {
-        host_path: host_path.to_owned(),
-        path: path.to_owned(),
-        permissions: permissions.to_owned(),
-    }))
-}
-
-/// Returns whether `text` consists of `r`, `w` and `m`, each at most once.
-fn is_permission_set(text: &str) -> bool {
-    let once = |found: char| "rwm".contains(found) && text.matches(found).count() == 1;
-    !text.is_empty() && text.chars().all(once)
+fn parse_device(text: &str) -> Result<DeviceRef, String> {
+    syntax::parse_device(text)
+        .ok_or_else(|| format!("expected HOST-PATH[:PATH][:rwm] or VENDOR/CLASS=NAME, found {text:?}"))
 }
 
 /// Parses a rule in the kernel's syntax, such as `c 42:* rmw`.
@@ -271,7 +239,7 @@ fn parse_device_rule(text: &str) -> Result<String, String> {
         ["a" | "b" | "c", numbers, permissions] => {
             let numbers = numbers.split_once(':');
             numbers.is_some_and(|(major, minor)| is_number(major) && is_number(minor))
-                && is_permission_set(permissions)
+                && is_device_permissions(permissions)
         }
         _ => false,
     };
@@ -356,7 +324,8 @@ mod tests {
             ("/dev/sda:/dev/xvda", Some("/dev/sda /dev/xvda rwm")),
             ("/dev/sda:/dev/xvda:mr", Some("/dev/sda /dev/xvda mr")),
             ("/dev/sda:/dev/xvda:x", None),
-            ("/dev/sda:rr", None),
+            ("/dev/sda:rr", Some("/dev/sda /dev/sda rr")),
+            ("/dev/sda:rwmr", None),
             ("fuse", None),
             ("nvidia.com/gpu=all", Some("nvidia.com/gpu=all")),
             ("nvidia.com/gpu", None),
@@ -364,10 +333,10 @@ mod tests {
         ] {
             let found = parse_device(text);
             let found = found.map(|device| match device {
-                DeviceArg::Host(device) => {
+                DeviceRef::Host(device) => {
                     format!("{} {} {}", device.host_path, device.path, device.permissions)
                 }
-                DeviceArg::Cdi(name) => name,
+                DeviceRef::Cdi(name) => name,
             });
             assert_eq!(found.ok().as_deref(), expect, "{text}");
         }
