@@ -15,7 +15,7 @@ use clap::Args;
 use shoal_core::{
     model::{ContainerSpec, GpuChoice, GpuRequest, IpcMode, MacAddress},
     seccomp::Seccomp,
-    syntax::{self, DeviceRef, decode, is_device_permissions},
+    syntax::{self, DeviceRef, SecurityOpt, decode, is_device_permissions},
 };
 use std::{fs::File, io::Read as _};
 
@@ -108,7 +108,7 @@ pub(super) struct UpdateIsolation {
     security_opt_rm: Vec<SecurityOption>,
 }
 
-/// A security option with its value.
+/// A change to a security setting of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum SecurityOption {
     NoNewPrivileges(bool),
@@ -250,21 +250,19 @@ fn parse_device_rule(text: &str) -> Result<String, String> {
     }
 }
 
-/// Parses a security option. Docker separates the value with `=`, or in older versions with `:`.
+/// Parses a security option and reads the seccomp profile that it names.
 fn parse_security_option(text: &str) -> Result<SecurityOption, String> {
-    match text.split_once(['=', ':']).unwrap_or((text, "")) {
-        ("no-new-privileges", "" | "true") => Ok(SecurityOption::NoNewPrivileges(true)),
-        ("no-new-privileges", "false") => Ok(SecurityOption::NoNewPrivileges(false)),
-        ("seccomp", "unconfined") => Ok(SecurityOption::Seccomp(Seccomp::Unconfined)),
-        ("seccomp", "builtin") => Ok(SecurityOption::Seccomp(Seccomp::Builtin)),
-        ("seccomp", "") => Err("expected seccomp=FILE, seccomp=unconfined or seccomp=builtin".to_owned()),
-        ("seccomp", path) => read_seccomp_profile(path).map(SecurityOption::Seccomp),
-        ("systempaths", "unconfined") => Ok(SecurityOption::SystemPathsUnconfined(true)),
-        ("label", "disable") => Ok(SecurityOption::NoLabel),
-        ("apparmor", profile) if !profile.is_empty() => {
-            Ok(SecurityOption::Apparmor(Some(profile.to_owned())))
+    match syntax::parse_security_opt(text) {
+        Some(SecurityOpt::NoNewPrivileges(on)) => Ok(SecurityOption::NoNewPrivileges(on)),
+        Some(SecurityOpt::Seccomp(choice)) => Ok(SecurityOption::Seccomp(choice)),
+        Some(SecurityOpt::SeccompProfile("")) => {
+            Err("expected seccomp=FILE, seccomp=unconfined or seccomp=builtin".to_owned())
         }
-        _ => Err(format!(
+        Some(SecurityOpt::SeccompProfile(path)) => read_seccomp_profile(path).map(SecurityOption::Seccomp),
+        Some(SecurityOpt::SystemPathsUnconfined) => Ok(SecurityOption::SystemPathsUnconfined(true)),
+        Some(SecurityOpt::Apparmor(profile)) => Ok(SecurityOption::Apparmor(Some(profile.to_owned()))),
+        Some(SecurityOpt::NoLabel) => Ok(SecurityOption::NoLabel),
+        Some(SecurityOpt::Label) | None => Err(format!(
             "expected no-new-privileges, seccomp=FILE, seccomp=unconfined, systempaths=unconfined or apparmor=PROFILE, found {text:?}: other security options \
              are not built yet"
         )),

@@ -6,7 +6,7 @@ use crate::error::ApiError;
 use shoal_core::model::{BindRecursive, ContainerSpec, CpuNanos, Mount, MountSource, Propagation};
 use shoal_core::{
     seccomp::Seccomp,
-    syntax::{VolumeFields, VolumeOptions, tmpfs_mount},
+    syntax::{SecurityOpt, VolumeFields, VolumeOptions, parse_security_opt, tmpfs_mount},
 };
 use shoal_docker_json::Fields;
 
@@ -86,21 +86,19 @@ pub(super) fn namespace(
 
 pub(super) fn security(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), ApiError> {
     for option in fields.take::<Vec<String>>("SecurityOpt")? {
-        let pair = option.split_once(['=', ':']);
-        match pair.unwrap_or((&option, "")) {
-            ("no-new-privileges", "" | "true") => container.no_new_privileges = true,
-            ("no-new-privileges", "false") | ("label", "disable") => {}
-            ("seccomp", "unconfined") => container.set_seccomp(Seccomp::Unconfined),
-            ("systempaths", "unconfined") => container.system_paths_unconfined = true,
-            ("seccomp", "builtin") => container.set_seccomp(Seccomp::Builtin),
+        match parse_security_opt(&option) {
+            Some(SecurityOpt::NoNewPrivileges(on)) => container.no_new_privileges |= on,
+            Some(SecurityOpt::NoLabel) => {}
+            Some(SecurityOpt::SystemPathsUnconfined) => container.system_paths_unconfined = true,
+            Some(SecurityOpt::Seccomp(choice)) => container.set_seccomp(choice),
             // Clients send the profile's content, not its path.
-            ("seccomp", json) => {
+            Some(SecurityOpt::SeccompProfile(json)) => {
                 let invalid =
                     |error| ApiError::bad_request(format!("{}: {error}", fields.path("SecurityOpt")));
                 container.set_seccomp(Seccomp::from_json(json).map_err(invalid)?);
             }
-            ("apparmor", profile) if !profile.is_empty() => container.apparmor = Some(profile.to_owned()),
-            _ => {
+            Some(SecurityOpt::Apparmor(profile)) => container.apparmor = Some(profile.to_owned()),
+            Some(SecurityOpt::Label) | None => {
                 return Err(ApiError::unsupported(format!(
                     "{} {option:?}",
                     fields.path("SecurityOpt")
