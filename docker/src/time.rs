@@ -55,30 +55,10 @@ fn unix(text: &str) -> Option<i64> {
         .checked_add(fraction)
 }
 
-/// Parses a Go duration into nanoseconds: `1h30m`, `90s`, `1.5h`, `250ms`.
-pub(crate) fn duration(text: &str) -> Option<i64> {
-    const UNITS: [(&str, f64); 6] = [
-        ("ns", 1.0),
-        ("us", 1e3),
-        ("ms", 1e6),
-        ("s", 1e9),
-        ("m", 60e9),
-        ("h", 3600e9),
-    ];
-    let mut rest = text;
-    let mut total = 0.0;
-    while !rest.is_empty() {
-        let number = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let value: f64 = rest[..number].parse().ok()?;
-        rest = &rest[number..];
-        let unit = rest.find(|c: char| c.is_ascii_digit()).unwrap_or(rest.len());
-        let (_, factor) = UNITS.iter().find(|(name, _)| *name == &rest[..unit])?;
-        total += value * factor;
-        rest = &rest[unit..];
-    }
-    // Saturating at 292 years is harmless.
-    #[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
-    (!text.is_empty()).then_some(total as i64)
+/// Parses a duration such as `1h30m` into nanoseconds. Saturating at 292 years is harmless.
+fn duration(text: &str) -> Option<i64> {
+    let duration = shoal_core::syntax::parse_duration_lossy(text)?;
+    Some(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX))
 }
 
 #[cfg(test)]
