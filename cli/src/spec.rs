@@ -25,4 +25,4 @@ pub(crate) use names::{random_container_name, random_service_name};
 pub(crate) use networks::describe_networks;
 pub(crate) use ports::format_ports;
 pub(crate) use task_flags::{CommandLine, HealthFlags, TaskFlags, parse_command_line};
-pub(crate) use values::{Pair, parse_pair, unsupported};
+pub(crate) use values::{Pair, one_of, parse_pair, unsupported};

@@ -194,8 +194,7 @@ fn read_external(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<String> {
 
 fn driver(reader: &mut Reader<'_>, field: &Field<'_>) -> NetworkDriver {
     match reader.text(field).as_deref() {
-        None | Some("" | "default" | "overlay") => NetworkDriver::Overlay,
-        Some("bridge") => NetworkDriver::Bridge,
+        None | Some("" | "default") => NetworkDriver::Overlay,
         Some(name @ ("host" | "none")) => {
             reader.error(
                 field,
@@ -203,15 +202,13 @@ fn driver(reader: &mut Reader<'_>, field: &Field<'_>) -> NetworkDriver {
             );
             NetworkDriver::Overlay
         }
-        Some("macvlan") => NetworkDriver::Macvlan,
-        Some("ipvlan") => NetworkDriver::Ipvlan,
-        Some(other) => {
+        Some(name) => NetworkDriver::from_name(name).unwrap_or_else(|| {
             reader.error(
                 field,
-                format!("expected overlay, bridge, macvlan or ipvlan, found {other:?}"),
+                format!("expected overlay, bridge, macvlan or ipvlan, found {name:?}"),
             );
             NetworkDriver::Overlay
-        }
+        }),
     }
 }
 

@@ -32,12 +32,15 @@ use crate::{
 };
 pub(crate) use build::is_remote_context;
 pub use build::{Build, BuildSecret};
-use deploy::{Deploy, DeployMode};
+use deploy::Deploy;
 use environment::Environment;
 use limits::ResourceSettings;
 use network::NetworkKeys;
 use shoal_core::{
-    model::{Addresses, ContainerSpec, Labels, Mode, RestartCondition, RestartPolicy, ServiceSpec, TaskSpec},
+    model::{
+        Addresses, ContainerSpec, Labels, Mode, ModeKind, RestartCondition, RestartPolicy, ServiceSpec,
+        TaskSpec,
+    },
     syntax::nearest,
 };
 use std::cell::RefCell;
@@ -261,13 +264,13 @@ fn resolve_mode(reader: &mut Reader<'_>, deploy: &Deploy<'_>, scale: Option<&(u3
     };
     let count = replicas.map_or(1, |(replicas, _)| *replicas);
     let mode = match deploy.mode {
-        DeployMode::Replicated => Mode::Replicated { replicas: count },
-        DeployMode::Global => Mode::Global,
-        DeployMode::ReplicatedJob => Mode::ReplicatedJob {
+        ModeKind::Replicated => Mode::Replicated { replicas: count },
+        ModeKind::Global => Mode::Global,
+        ModeKind::ReplicatedJob => Mode::ReplicatedJob {
             completions: count,
             concurrent: count.max(1),
         },
-        DeployMode::GlobalJob => Mode::GlobalJob,
+        ModeKind::GlobalJob => Mode::GlobalJob,
     };
     if let (true, Some((_, field))) = (mode.is_global(), replicas) {
         reader.error(

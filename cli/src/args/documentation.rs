@@ -7,7 +7,7 @@ mod rejected_values;
 
 use super::Arguments;
 use clap::CommandFactory;
-use shoal_core::model::{ClusterSpec, UpdateConfig, UpdateOrder};
+use shoal_core::model::{ClusterSpec, UpdateConfig};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Write as _,
@@ -176,10 +176,6 @@ fn defaults_table() -> String {
     let cluster = ClusterSpec::default();
     let update = UpdateConfig::default();
     let days = |time: Duration| format!("{} days", time.as_secs() / 86400);
-    let order = match update.order {
-        UpdateOrder::StopFirst => "stop-first",
-        UpdateOrder::StartFirst => "start-first",
-    };
     let rows = [
         (
             "time between a node's heartbeats",
@@ -209,9 +205,13 @@ fn defaults_table() -> String {
         (
             "what a failed update does",
             "pause".to_owned(),
-            format!("{:?}", update.failure_action).to_lowercase(),
+            update.failure_action.name().to_owned(),
         ),
-        ("order of an update", "stop-first".to_owned(), order.to_owned()),
+        (
+            "order of an update",
+            "stop-first".to_owned(),
+            update.order.name().to_owned(),
+        ),
     ];
     let mut out = "| default | Docker | Shoal |\n|---|---|---|\n".to_owned();
     for (setting, docker, shoal) in rows {

@@ -4,11 +4,14 @@
 //! existing one.
 
 use super::{
-    devices::parse_generic_resource, isolation::IsolationFlags, log_flags::LogFlags,
-    update_flags::UpdateFlags, values::unsupported,
+    devices::parse_generic_resource,
+    isolation::IsolationFlags,
+    log_flags::LogFlags,
+    update_flags::UpdateFlags,
+    values::{one_of, unsupported},
 };
 use crate::units::{parse_cpus, parse_duration};
-use clap::{Args, ValueEnum};
+use clap::Args;
 use shoal_core::model::{
     Bytes, CpuNanos, EndpointMode, HealthCheck, HealthTest, Mode, RestartCondition, ServiceSpec,
 };
@@ -42,8 +45,8 @@ pub(crate) struct TaskFlags {
     #[arg(long, value_name = "DOMAIN")]
     domainname: Option<String>,
     /// Endpoint mode: a virtual IP, or DNS round-robin over the tasks' addresses (default vip)
-    #[arg(long, value_name = "MODE")]
-    endpoint_mode: Option<Endpoint>,
+    #[arg(long, value_name = "MODE", value_parser = one_of(EndpointMode::NAMES))]
+    endpoint_mode: Option<EndpointMode>,
     /// Use an init inside each container to forward signals and reap processes
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     init: Option<bool>,
@@ -103,8 +106,8 @@ struct ResourceFlags {
 #[derive(Clone, Debug, Default, Args)]
 struct RestartFlags {
     /// Restart when condition is met (default any)
-    #[arg(long, value_name = "CONDITION")]
-    restart_condition: Option<Condition>,
+    #[arg(long, value_name = "CONDITION", value_parser = one_of(RestartCondition::NAMES))]
+    restart_condition: Option<RestartCondition>,
     /// Delay between restart attempts (default: doubles with each restart)
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     restart_delay: Option<Duration>,
@@ -158,19 +161,6 @@ fn parse_isolation(text: &str) -> Result<String, String> {
     }
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum Endpoint {
-    Vip,
-    Dnsrr,
-}
-
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum Condition {
-    None,
-    OnFailure,
-    Any,
-}
-
 /// A command split into arguments. The newtype makes clap treat it as one value.
 #[derive(Clone, Debug)]
 pub(crate) struct CommandLine(pub(crate) Vec<String>);
@@ -204,12 +194,7 @@ impl TaskFlags {
         container.stop_grace = self.stop_grace_period.or(container.stop_grace);
         self.isolation.apply(container);
         self.log.apply(container);
-        if let Some(mode) = self.endpoint_mode {
-            spec.endpoint_mode = match mode {
-                Endpoint::Vip => EndpointMode::Vip,
-                Endpoint::Dnsrr => EndpointMode::DnsRoundRobin,
-            };
-        }
+        set(&mut spec.endpoint_mode, self.endpoint_mode);
         self.amounts.apply(spec);
         self.restart.apply(spec);
         self.update.apply(spec);
@@ -272,13 +257,7 @@ impl ResourceFlags {
 impl RestartFlags {
     fn apply(&self, spec: &mut ServiceSpec) {
         let restart = &mut spec.task.restart;
-        if let Some(condition) = self.restart_condition {
-            restart.condition = match condition {
-                Condition::None => RestartCondition::None,
-                Condition::OnFailure => RestartCondition::OnFailure,
-                Condition::Any => RestartCondition::Any,
-            };
-        }
+        set(&mut restart.condition, self.restart_condition);
         restart.delay = self.restart_delay.or(restart.delay);
         if let Some(max) = self.restart_max_attempts {
             restart.max_attempts = (max > 0).then_some(max);

@@ -2,11 +2,14 @@
 //!
 //! The names are Docker's. Each flag is optional and sets one option.
 
-use super::values::parse_permille;
+use super::values::{one_of, parse_permille};
 use crate::units::parse_duration;
-use clap::{Args, ValueEnum};
+use clap::Args;
 use shoal_core::model::{FailureAction, ServiceSpec, UpdateConfig, UpdateOrder};
 use std::time::Duration;
+
+/// A rollback cannot be rolled back.
+const ROLLBACK_ACTIONS: [FailureAction; 2] = [FailureAction::Pause, FailureAction::Continue];
 
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct UpdateFlags {
@@ -20,14 +23,14 @@ pub(super) struct UpdateFlags {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     update_monitor: Option<Duration>,
     /// Action on update failure (default pause)
-    #[arg(long, value_name = "ACTION")]
-    update_failure_action: Option<UpdateAction>,
+    #[arg(long, value_name = "ACTION", value_parser = one_of(FailureAction::NAMES))]
+    update_failure_action: Option<FailureAction>,
     /// Failure rate to tolerate during an update (0 to 1; default 0)
     #[arg(long, value_name = "RATIO", value_parser = parse_permille)]
     update_max_failure_ratio: Option<u32>,
     /// Update order (default stop-first)
-    #[arg(long, value_name = "ORDER")]
-    update_order: Option<Order>,
+    #[arg(long, value_name = "ORDER", value_parser = one_of(UpdateOrder::NAMES))]
+    update_order: Option<UpdateOrder>,
     /// Maximum number of tasks rolled back simultaneously (0 to roll back all at once; default 1)
     #[arg(long, value_name = "NUMBER")]
     rollback_parallelism: Option<u32>,
@@ -38,33 +41,14 @@ pub(super) struct UpdateFlags {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     rollback_monitor: Option<Duration>,
     /// Action on rollback failure (default pause)
-    #[arg(long, value_name = "ACTION")]
-    rollback_failure_action: Option<RollbackAction>,
+    #[arg(long, value_name = "ACTION", value_parser = one_of(ROLLBACK_ACTIONS.map(|action| (action.name(), action))))]
+    rollback_failure_action: Option<FailureAction>,
     /// Failure rate to tolerate during a rollback (0 to 1; default 0)
     #[arg(long, value_name = "RATIO", value_parser = parse_permille)]
     rollback_max_failure_ratio: Option<u32>,
     /// Rollback order (default stop-first)
-    #[arg(long, value_name = "ORDER")]
-    rollback_order: Option<Order>,
-}
-
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum UpdateAction {
-    Pause,
-    Continue,
-    Rollback,
-}
-
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum RollbackAction {
-    Pause,
-    Continue,
-}
-
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum Order {
-    StopFirst,
-    StartFirst,
+    #[arg(long, value_name = "ORDER", value_parser = one_of(UpdateOrder::NAMES))]
+    rollback_order: Option<UpdateOrder>,
 }
 
 impl UpdateFlags {
@@ -81,13 +65,11 @@ impl UpdateFlags {
             parallelism: self.update_parallelism.unwrap_or(parallelism),
             delay: self.update_delay.unwrap_or(delay),
             monitor: self.update_monitor.unwrap_or(monitor),
-            failure_action: self
-                .update_failure_action
-                .map_or(failure_action, FailureAction::from),
+            failure_action: self.update_failure_action.unwrap_or(failure_action),
             max_failure_ratio_permille: self
                 .update_max_failure_ratio
                 .unwrap_or(max_failure_ratio_permille),
-            order: self.update_order.map_or(order, UpdateOrder::from),
+            order: self.update_order.unwrap_or(order),
         };
         let UpdateConfig {
             parallelism,
@@ -101,42 +83,12 @@ impl UpdateFlags {
             parallelism: self.rollback_parallelism.unwrap_or(parallelism),
             delay: self.rollback_delay.unwrap_or(delay),
             monitor: self.rollback_monitor.unwrap_or(monitor),
-            failure_action: self
-                .rollback_failure_action
-                .map_or(failure_action, FailureAction::from),
+            failure_action: self.rollback_failure_action.unwrap_or(failure_action),
             max_failure_ratio_permille: self
                 .rollback_max_failure_ratio
                 .unwrap_or(max_failure_ratio_permille),
-            order: self.rollback_order.map_or(order, UpdateOrder::from),
+            order: self.rollback_order.unwrap_or(order),
         };
-    }
-}
-
-impl From<UpdateAction> for FailureAction {
-    fn from(action: UpdateAction) -> Self {
-        match action {
-            UpdateAction::Pause => Self::Pause,
-            UpdateAction::Continue => Self::Continue,
-            UpdateAction::Rollback => Self::Rollback,
-        }
-    }
-}
-
-impl From<RollbackAction> for FailureAction {
-    fn from(action: RollbackAction) -> Self {
-        match action {
-            RollbackAction::Pause => Self::Pause,
-            RollbackAction::Continue => Self::Continue,
-        }
-    }
-}
-
-impl From<Order> for UpdateOrder {
-    fn from(order: Order) -> Self {
-        match order {
-            Order::StopFirst => Self::StopFirst,
-            Order::StartFirst => Self::StartFirst,
-        }
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! clap calls them, so an invalid value is a usage error before the daemon is contacted.
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use shoal_core::model::{Preference, Ulimit};
 use std::net::IpAddr;
 
@@ -101,6 +102,16 @@ pub(crate) fn parse_permille(text: &str) -> Result<u32, String> {
     )]
     let permille = (ratio * 1000.0).round() as u32;
     Ok(permille)
+}
+
+/// Returns a parser for an enum's `NAMES`. The names appear in the help and in completions.
+pub(crate) fn one_of<T: Copy + Send + Sync + 'static, const N: usize>(
+    names: [(&'static str, T); N],
+) -> impl TypedValueParser<Value = T> {
+    PossibleValuesParser::new(names.map(|(name, _)| name)).try_map(move |text| {
+        let found = names.iter().find(|(name, _)| *name == text);
+        found.map(|(_, value)| *value).ok_or("unknown name")
+    })
 }
 
 /// Returns a parser that rejects any value with `reason`, for Docker flags that Shoal does not support.

@@ -9,32 +9,16 @@ use crate::{
 };
 use shoal_core::{
     model::{
-        EndpointMode, FailureAction, Labels, Placement, Preference, RestartCondition, RestartPolicy,
-        UpdateConfig, UpdateOrder,
+        EndpointMode, FailureAction, Labels, ModeKind, Placement, Preference, RestartCondition,
+        RestartPolicy, UpdateConfig, UpdateOrder,
     },
     syntax::{RestartMode, parse_restart},
 };
 
-/// The values of `deploy.mode`.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum DeployMode {
-    #[default]
-    Replicated,
-    Global,
-    ReplicatedJob,
-    GlobalJob,
-}
-
-impl DeployMode {
-    fn is_job(self) -> bool {
-        matches!(self, Self::ReplicatedJob | Self::GlobalJob)
-    }
-}
-
 /// The parsed `deploy` section.
 #[derive(Default)]
 pub(super) struct Deploy<'a> {
-    pub(super) mode: DeployMode,
+    pub(super) mode: ModeKind,
     pub(super) endpoint_mode: EndpointMode,
     pub(super) replicas: Option<(u32, Field<'a>)>,
     pub(super) labels: Labels,
@@ -50,7 +34,7 @@ pub(super) fn read<'a>(reader: &mut Reader<'_>, field: &Field<'a>) -> Deploy<'a>
     let mut updates = Vec::new();
     for (key, inner) in reader.entries(field, keys::DEPLOY) {
         match key {
-            "mode" => deploy.mode = mode(reader, &inner),
+            "mode" => deploy.mode = reader.keyword(&inner, &ModeKind::NAMES).unwrap_or_default(),
             "replicas" => {
                 deploy.replicas = reader
                     .parsed(&inner, "a number of replicas")
@@ -73,29 +57,17 @@ pub(super) fn read<'a>(reader: &mut Reader<'_>, field: &Field<'a>) -> Deploy<'a>
                 updates.push(inner);
             }
             // endpoint_mode
-            _ => {
-                let choices = [("vip", EndpointMode::Vip), ("dnsrr", EndpointMode::DnsRoundRobin)];
-                deploy.endpoint_mode = reader.keyword(&inner, &choices).unwrap_or_default();
-            }
+            _ => deploy.endpoint_mode = reader.keyword(&inner, &EndpointMode::NAMES).unwrap_or_default(),
         }
     }
-    for field in updates.iter().filter(|_| deploy.mode.is_job()) {
+    let is_job = matches!(deploy.mode, ModeKind::ReplicatedJob | ModeKind::GlobalJob);
+    for field in updates.iter().filter(|_| is_job) {
         reader.error(
             field,
             "a job has no rolling updates: a change stops all of its tasks and runs it again",
         );
     }
     deploy
-}
-
-fn mode(reader: &mut Reader<'_>, field: &Field<'_>) -> DeployMode {
-    let choices = [
-        ("replicated", DeployMode::Replicated),
-        ("global", DeployMode::Global),
-        ("replicated-job", DeployMode::ReplicatedJob),
-        ("global-job", DeployMode::GlobalJob),
-    ];
-    reader.keyword(field, &choices).unwrap_or_default()
 }
 
 fn placement(reader: &mut Reader<'_>, field: &Field<'_>) -> Placement {
@@ -184,15 +156,6 @@ pub(super) fn restart(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Rest
 }
 
 fn update_config(reader: &mut Reader<'_>, field: &Field<'_>) -> UpdateConfig {
-    let actions = [
-        ("pause", FailureAction::Pause),
-        ("continue", FailureAction::Continue),
-        ("rollback", FailureAction::Rollback),
-    ];
-    let orders = [
-        ("stop-first", UpdateOrder::StopFirst),
-        ("start-first", UpdateOrder::StartFirst),
-    ];
     let mut update = UpdateConfig::default();
     for (key, inner) in reader.entries(field, keys::UPDATE_CONFIG) {
         match key {
@@ -204,9 +167,15 @@ fn update_config(reader: &mut Reader<'_>, field: &Field<'_>) -> UpdateConfig {
             "delay" => update.delay = reader.duration(&inner).unwrap_or(update.delay),
             "monitor" => update.monitor = reader.duration(&inner).unwrap_or(update.monitor),
             "failure_action" => {
-                update.failure_action = reader.keyword(&inner, &actions).unwrap_or(update.failure_action);
+                update.failure_action = reader
+                    .keyword(&inner, &FailureAction::NAMES)
+                    .unwrap_or(update.failure_action);
             }
-            "order" => update.order = reader.keyword(&inner, &orders).unwrap_or(update.order),
+            "order" => {
+                update.order = reader
+                    .keyword(&inner, &UpdateOrder::NAMES)
+                    .unwrap_or(update.order);
+            }
             _ => update.max_failure_ratio_permille = permille(reader, &inner),
         }
     }

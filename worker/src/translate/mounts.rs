@@ -147,11 +147,7 @@ fn translate_mount(id: &ContainerId, index: usize, mount: &model::Mount) -> Moun
             // Handled by `bind_sources_to_create`.
             create: _,
         } => {
-            let propagation = match propagation {
-                Propagation::Private => None,
-                Propagation::Slave => Some("rslave".to_owned()),
-                Propagation::Shared => Some("rshared".to_owned()),
-            };
+            let propagation = (*propagation != Propagation::Private).then(|| propagation.name().to_owned());
             let submounts = match recursive {
                 // The runtime always makes the submounts of a read-only bind read-only, or fails.
                 BindRecursive::Enabled | BindRecursive::Readonly => None,

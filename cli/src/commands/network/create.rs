@@ -9,10 +9,9 @@ use crate::{
     failure::usage,
     output::print,
     response::rpc_error,
-    spec::{Pair, parse_pair, unsupported},
+    spec::{Pair, one_of, parse_pair, unsupported},
 };
 use anyhow::Result;
-use clap::ValueEnum;
 use ipnet::IpNet;
 use shoal_api::v1;
 use shoal_core::model::{NetworkDriver, NetworkSpec};
@@ -22,8 +21,8 @@ use std::{collections::BTreeMap, net::IpAddr};
 pub(crate) struct CreateArgs {
     /// Network driver: overlay spans nodes, bridge is local to each node, macvlan and ipvlan use a host
     /// interface (-o parent=eth0)
-    #[arg(short, long, default_value = "overlay")]
-    driver: Driver,
+    #[arg(short, long, default_value = "overlay", value_parser = one_of(NetworkDriver::NAMES))]
+    driver: NetworkDriver,
     /// Subnet in CIDR format; further subnets are used once the first is full (default: from the cluster's
     /// pools)
     #[arg(long, value_name = "CIDR")]
@@ -75,14 +74,6 @@ pub(crate) struct CreateArgs {
     name: String,
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum Driver {
-    Overlay,
-    Bridge,
-    Macvlan,
-    Ipvlan,
-}
-
 // Docker flags that are recognized but not supported.
 #[derive(Clone, Debug, clap::Args)]
 struct UnsupportedFlags {
@@ -129,7 +120,7 @@ fn build_spec(args: CreateArgs) -> Result<NetworkSpec, String> {
             .map(|pair| (pair.key, pair.value.unwrap_or_default()))
             .collect()
     };
-    let uses_host_link = args.config_only || matches!(args.driver, Driver::Macvlan | Driver::Ipvlan);
+    let uses_host_link = args.config_only || args.driver.is_underlay();
     let mut options = to_map(args.opt);
     let mut node_options = BTreeMap::new();
     if !args.node.is_empty() {
@@ -139,12 +130,7 @@ fn build_spec(args: CreateArgs) -> Result<NetworkSpec, String> {
     Ok(NetworkSpec {
         name: args.name,
         labels: to_map(args.label),
-        driver: match args.driver {
-            Driver::Overlay => NetworkDriver::Overlay,
-            Driver::Bridge => NetworkDriver::Bridge,
-            Driver::Macvlan => NetworkDriver::Macvlan,
-            Driver::Ipvlan => NetworkDriver::Ipvlan,
-        },
+        driver: args.driver,
         internal: args.internal,
         attachable: args.attachable,
         // On a host interface, a subnet from the cluster's pool would mean nothing to the other machines on

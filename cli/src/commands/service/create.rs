@@ -10,12 +10,11 @@ use crate::{
     output::{note, print},
     registry_login,
     response::rpc_error,
-    spec::{CreateLists, TaskFlags, random_service_name},
+    spec::{CreateLists, TaskFlags, one_of, random_service_name},
 };
 use anyhow::Result;
-use clap::ValueEnum;
 use shoal_api::v1;
-use shoal_core::model::{Mode, RestartCondition, ServiceSpec, TaskSpec};
+use shoal_core::model::{Mode, ModeKind, RestartCondition, ServiceSpec, TaskSpec};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -24,8 +23,8 @@ pub(crate) struct CreateArgs {
     #[arg(long)]
     name: Option<String>,
     /// Service mode; a job's tasks run until they complete
-    #[arg(long, default_value = "replicated")]
-    mode: ModeArg,
+    #[arg(long, default_value = "replicated", value_parser = one_of(ModeKind::NAMES))]
+    mode: ModeKind,
     #[command(flatten)]
     flags: TaskFlags,
     #[command(flatten)]
@@ -44,14 +43,6 @@ pub(crate) struct CreateArgs {
     /// Command to run instead of the image's default
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<String>,
-}
-
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum ModeArg {
-    Replicated,
-    Global,
-    ReplicatedJob,
-    GlobalJob,
 }
 
 pub(crate) async fn run(client: &Client, args: CreateArgs) -> Result<()> {
@@ -94,13 +85,13 @@ fn build_spec(
         name: args.name.unwrap_or_else(random_service_name),
         labels: BTreeMap::new(),
         mode: match args.mode {
-            ModeArg::Replicated => Mode::Replicated { replicas: 1 },
-            ModeArg::Global => Mode::Global,
-            ModeArg::ReplicatedJob => Mode::ReplicatedJob {
+            ModeKind::Replicated => Mode::Replicated { replicas: 1 },
+            ModeKind::Global => Mode::Global,
+            ModeKind::ReplicatedJob => Mode::ReplicatedJob {
                 completions: 1,
                 concurrent: args.flags.concurrent(),
             },
-            ModeArg::GlobalJob => Mode::GlobalJob,
+            ModeKind::GlobalJob => Mode::GlobalJob,
         },
         task: TaskSpec::default(),
         ports: Vec::new(),
