@@ -178,37 +178,37 @@ fn defaults_table() -> String {
     let days = |time: Duration| format!("{} days", time.as_secs() / 86400);
     let rows = [
         (
-            "time between a node's heartbeats",
+            "heartbeat interval",
             "5s".to_owned(),
             format!("{:?}", cluster.heartbeat_period),
         ),
         (
-            "ended tasks kept for each replica",
+            "task history limit per replica",
             "5".to_owned(),
             cluster.task_history_limit.to_string(),
         ),
         (
-            "life of a node's certificate",
+            "node certificate lifetime",
             "90 days".to_owned(),
             days(cluster.certificate_life),
         ),
         (
-            "tasks updated at a time",
+            "update parallelism",
             "1".to_owned(),
             update.parallelism.to_string(),
         ),
         (
-            "time for which an update watches a new task",
+            "update monitoring period",
             "5s".to_owned(),
             format!("{:?}", update.monitor),
         ),
         (
-            "what a failed update does",
+            "update failure action",
             "pause".to_owned(),
             update.failure_action.name().to_owned(),
         ),
         (
-            "order of an update",
+            "update order",
             "stop-first".to_owned(),
             update.order.name().to_owned(),
         ),

@@ -65,7 +65,7 @@ fn group_by_reason(
 }
 
 fn write_table(out: &mut String, title: &str, rows: &[(String, &str)]) {
-    writeln!(out, "\n{title}\n\n| key | why |\n|---|---|").unwrap();
+    writeln!(out, "\n{title}\n\n| key | reason |\n|---|---|").unwrap();
     for (keys, reason) in rows {
         writeln!(out, "| {keys} | {reason} |").unwrap();
     }
@@ -105,29 +105,37 @@ fn generate_lists() -> String {
         let end = if index + 1 == supported.len() { "." } else { "," };
         format!("`{key}`{end}")
     });
-    let mut out = wrap(
-        ["Carried".to_owned(), "out as described above:".to_owned()]
-            .into_iter()
-            .chain(listed),
-    );
+    let mut out = wrap(["Supported service keys:".to_owned()].into_iter().chain(listed));
     out.push('\n');
-    write_table(&mut out, "A note:", &group_by_reason(&[("", SERVICE)], no_effect));
     write_table(
         &mut out,
-        "A warning:",
+        "Keys that have no effect and produce a note:",
+        &group_by_reason(&[("", SERVICE)], no_effect),
+    );
+    write_table(
+        &mut out,
+        "Keys that are ignored with a warning:",
         &group_by_reason(&[("", SERVICE)], ignored),
     );
     write_table(
         &mut out,
-        "An error:",
+        "Keys that are rejected with an error:",
         &group_by_reason(&[("", SERVICE)], unsupported),
     );
     out.push_str("\n## Other unsupported keys\n");
-    write_table(&mut out, "A note:", &group_by_reason(&OTHER_TABLES, no_effect));
-    write_table(&mut out, "A warning:", &group_by_reason(&OTHER_TABLES, ignored));
     write_table(
         &mut out,
-        "An error:",
+        "Keys that have no effect and produce a note:",
+        &group_by_reason(&OTHER_TABLES, no_effect),
+    );
+    write_table(
+        &mut out,
+        "Keys that are ignored with a warning:",
+        &group_by_reason(&OTHER_TABLES, ignored),
+    );
+    write_table(
+        &mut out,
+        "Keys that are rejected with an error:",
         &group_by_reason(&OTHER_TABLES, unsupported),
     );
     out

@@ -40,7 +40,7 @@ const ROWS: &[RejectedValues] = &[
         command: "service create",
         flag: "network",
         description: "`driver-opt=`, `link-local-ip=`, `gw-priority=`",
-        instead: "`alias=`, `ip=`, `ip6=` and `mac-address=`; the first network is the way out",
+        instead: "`alias=`, `ip=`, `ip6=` and `mac-address=`; the first network provides egress",
         rejected: &[
             "name=a,driver-opt=b=c",
             "name=a,link-local-ip=169.254.1.1",
