@@ -65,7 +65,7 @@ pub enum CacheSharing {
 
 const TYPES: [&str; 5] = ["bind", "cache", "tmpfs", "secret", "ssh"];
 
-const KEYS: [&str; 18] = [
+const KEYS: [&str; 19] = [
     "type",
     "from",
     "source",
@@ -78,6 +78,7 @@ const KEYS: [&str; 18] = [
     "readwrite",
     "rw",
     "id",
+    "env",
     "sharing",
     "required",
     "size",
@@ -413,6 +414,7 @@ mod tests {
             ("type=secret", "no id"),
             ("from=$A,target=/a", "no variables"),
             ("tagret=/a", "did you mean target?"),
+            ("type=secret,id=a,evn=A", "did you mean env?"),
             ("type=ssh", "not supported"),
             ("type=cache,target=/a,uid=x", "number"),
         ] {
