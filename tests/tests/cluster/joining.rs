@@ -224,7 +224,7 @@ fn cloned_state_directory_does_not_start() -> Result<()> {
     until("the daemon to log why it does not start", WAIT_TIMEOUT, || {
         let log = copy.daemon_log();
         ensure!(
-            log.contains("was copied from elsewhere") && log.contains("join anew"),
+            log.contains("was copied from elsewhere") && log.contains("join again"),
             "{log}"
         );
         Ok(())
