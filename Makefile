@@ -6,12 +6,30 @@ KIND ?= dev
 # The folder of the programs that `install` puts in place.
 PROGRAMS ?= target/dist/release
 CARGO ?= $(shell command -v cargo || echo $(HOME)/.cargo/bin/cargo)
+HOST_ARCH := $(if $(filter aarch64,$(shell uname -m)),arm64,amd64)
+# The architecture of `package` and `test-vm`: amd64 or arm64.
+ARCH = $(HOST_ARCH)
 
 .PHONY: setup demo demo-dev test test-unit test-all test-upgrade test-vm check-clients bench install install-files package
+.PHONY: setup-arch deny advisories fuzz
 
 # Installs the packages that are missing.
 setup:
 	@scripts/setup
+
+RUST_TARGET_amd64 = x86_64-unknown-linux-gnu
+RUST_TARGET_arm64 = aarch64-unknown-linux-gnu
+CROSS_PACKAGES_amd64 = gcc-x86-64-linux-gnu libc6-dev-amd64-cross
+CROSS_PACKAGES_arm64 = gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+
+# Installs the tools that build portable programs for ARCH.
+setup-arch:
+	$(if $(RUST_TARGET_$(ARCH)),,$(error expected ARCH=amd64 or ARCH=arm64, found "$(ARCH)"))
+	@scripts/setup python3-pip binutils
+ifneq ($(ARCH),$(HOST_ARCH))
+	@scripts/setup $(CROSS_PACKAGES_$(ARCH)) qemu-user
+	$(dir $(CARGO))rustup target add $(RUST_TARGET_$(ARCH))
+endif
 
 # Four hosts on this machine: a stack over all of them, and what becomes of it when a worker and the leader are killed.
 demo: setup
@@ -25,7 +43,7 @@ demo-dev: setup
 	$(CARGO) xtask image
 	PROGRAMS=$(CURDIR)/target/dist/$(KIND) scripts/demo-dev
 
-VM_PACKAGES = qemu-system-x86 cpio
+VM_PACKAGES = qemu-system-$(if $(filter arm64,$(ARCH)),arm,x86) cpio
 TEST_PACKAGES = python3-pip vde-wirefilter vdeplug golang-cfssl strace
 
 # Lints, unit tests, a short simulation and the host tests. Every change must pass it. Needs root.
@@ -37,10 +55,11 @@ test:
 test-unit:
 	$(CARGO) test --workspace --lib --bins --test planning
 
-# `make test`, plus the slow host tests, packages, the soak, a long simulation and the emulated machine.
-test-all:
+# `make test`, plus `deny`, the slow host tests, packages, the soak, a long simulation and both emulated machines.
+test-all: deny
 	@scripts/setup $(TEST_PACKAGES) $(VM_PACKAGES) systemd
 	$(CARGO) xtask ci --all
+	$(MAKE) package test-vm KIND=dev ARCH=$(filter-out $(HOST_ARCH),amd64 arm64)
 	@$(MAKE) --no-print-directory check-clients
 
 # Type-checks the client for macOS and Windows.
@@ -48,9 +67,39 @@ check-clients: setup
 	PATH="$(dir $(CARGO)):$$PATH" scripts/check-clients
 
 # The demo and a smoke test in an emulated machine, on Debian's kernel with cgroup v2.
-test-vm:
+test-vm: setup-arch
 	@scripts/setup $(VM_PACKAGES)
-	$(CARGO) xtask vm --dev
+	$(CARGO) xtask vm --dev --arch $(ARCH)
+
+CARGO_DENY = target/tools/deny/bin/cargo-deny
+
+# Checks the dependencies' licences and sources, and that none is banned by deny.toml.
+deny: $(CARGO_DENY)
+	$(CARGO_DENY) --locked check licenses bans sources
+
+# Checks the dependencies for known vulnerabilities. Downloads the RustSec database from GitHub.
+advisories: $(CARGO_DENY)
+	$(CARGO_DENY) --locked check advisories
+
+# conda-forge's build saves several minutes of compiling.
+$(CARGO_DENY):
+	if command -v micromamba >/dev/null; then \
+		micromamba create --yes --quiet --channel conda-forge --prefix $(CURDIR)/target/tools/deny cargo-deny=0.19.0; \
+	else \
+		$(CARGO) install --locked --root target/tools/deny cargo-deny@0.19.0; \
+	fi
+
+FUZZ_CRATES = overlay-net wireguard
+FUZZ_SECONDS = 60
+
+# Runs every fuzz target for FUZZ_SECONDS. The sanitizers need a nightly compiler, so they are off.
+fuzz: setup
+	@scripts/setup g++
+	$(CARGO) install --locked --debug --root target/tools/fuzz cargo-fuzz@0.13.2
+	for file in $(wildcard $(FUZZ_CRATES:=/fuzz/fuzz_targets/*.rs)); do \
+		target/tools/fuzz/bin/cargo-fuzz run --sanitizer none $(FUZZ_FLAGS) --fuzz-dir $${file%/fuzz_targets/*} \
+			$$(basename $$file .rs) -- -max_total_time=$(FUZZ_SECONDS) || exit; \
+	done
 
 # Upgrades three-node clusters from the last release under load. Builds that release too, so `make test` leaves it out.
 test-upgrade: setup
@@ -76,7 +125,8 @@ install-files:
 	scripts/install-help $(PROGRAMS) $(DESTDIR)$(PREFIX)/share
 
 # For other machines: a .deb and a tarball in target/dist, whose programs run with glibc 2.28 and later ones.
-package:
-	@scripts/setup python3-pip binutils
-	$(CARGO) xtask build --portable
-	scripts/package target/dist/portable target/dist
+# With `KIND=dev` the programs are unoptimised, which tests the packaging much sooner.
+package: KIND = release
+package: setup-arch
+	$(CARGO) xtask build --portable --arch $(ARCH) $(if $(filter dev,$(KIND)),--dev)
+	scripts/package target/dist/portable-$(ARCH)$(if $(filter dev,$(KIND)),-dev) target/dist

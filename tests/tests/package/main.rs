@@ -7,8 +7,9 @@
 mod service;
 
 use anyhow::{Context, Result, ensure};
-use shoal_tests::dist;
+use shoal_tests::{dist, oci_arch};
 use std::{
+    env::consts::ARCH,
     fs,
     path::{Path, PathBuf},
     process::{Command, Output},
@@ -16,7 +17,7 @@ use std::{
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/package");
 
-const FILES: [&str; 12] = [
+const FILES: [&str; 15] = [
     "usr/bin/shoal",
     "usr/bin/shoald",
     "usr/lib/systemd/system/shoald.service",
@@ -25,6 +26,9 @@ const FILES: [&str; 12] = [
     "usr/libexec/shoal/shoal-shim",
     "usr/libexec/shoal/shoal-spawn",
     "usr/share/bash-completion/completions/shoal",
+    "usr/share/doc/shoal/LICENSE",
+    "usr/share/doc/shoal/NOTICES.txt",
+    "usr/share/doc/shoal/RUST-NOTICES.html",
     "usr/share/doc/shoal/copyright",
     "usr/share/fish/vendor_completions.d/shoal.fish",
     "usr/share/zsh/site-functions/_shoal",
@@ -65,7 +69,7 @@ fn a_package_is_installed_upgraded_removed_and_purged() -> Result<()> {
         .arg(dist().join("dev"))
         .arg(&packages))?;
     let version = env!("CARGO_PKG_VERSION");
-    let deb = packages.join(format!("shoal_{version}_amd64.deb"));
+    let deb = packages.join(format!("shoal_{version}_{}.deb", oci_arch()));
     check_tarball(&packages, version)?;
 
     let root = Root::new(dir.path().join("root"))?;
@@ -78,6 +82,7 @@ fn a_package_is_installed_upgraded_removed_and_purged() -> Result<()> {
         ensure!(text.contains(".SH OPTIONS"), "{page}: {text}");
     }
     check_programs(&root, version)?;
+    check_notices(&root)?;
     if Path::new("/usr/bin/systemctl").exists() {
         ensure!(root.has(ENABLED), "the service is not enabled");
         check_unit(&root)?;
@@ -108,7 +113,7 @@ fn a_package_is_installed_upgraded_removed_and_purged() -> Result<()> {
 }
 
 fn check_tarball(packages: &Path, version: &str) -> Result<()> {
-    let name = format!("shoal-{version}-linux-x86_64");
+    let name = format!("shoal-{version}-linux-{ARCH}");
     let listed = run(Command::new("tar")
         .arg("-tf")
         .arg(packages.join(format!("{name}.tar.gz"))))?;
@@ -130,6 +135,30 @@ fn check_programs(root: &Root, version: &str) -> Result<()> {
     let mut down = Command::new(root.path("usr/bin/shoald"));
     down.arg("down").arg("--state-dir").arg(root.path("none"));
     run(down.arg("--run-dir").arg(root.path("none")))?;
+    Ok(())
+}
+
+fn check_notices(root: &Root) -> Result<()> {
+    let notices = fs::read_to_string(root.path("usr/share/doc/shoal/NOTICES.txt"))?;
+    let separator = "=".repeat(80);
+    let has_text = |library: &str, text: &str| {
+        let mut sections = notices.split(&separator);
+        sections.any(|section| section.contains(&format!("\n* {library} ")) && section.contains(text))
+    };
+    for (library, text) in [
+        ("tokio", "Copyright (c) Tokio Contributors"),
+        // An indirect dependency, and C code that is bundled with it.
+        ("zstd-sys", "Meta Platforms"),
+        // A crate that is published without a licence file.
+        ("wireguard-control", "GNU LESSER GENERAL PUBLIC LICENSE"),
+        ("libseccomp", "GNU LESSER GENERAL PUBLIC LICENSE"),
+        ("glibc", "Free Software Foundation"),
+    ] {
+        ensure!(has_text(library, text), "{library} has no notice with {text:?}");
+    }
+    for unlinked in ["proptest", "prost-build", "serde_derive", "shoal-core"] {
+        ensure!(!has_text(unlinked, ""), "{unlinked} is listed");
+    }
     Ok(())
 }
 

@@ -4,7 +4,7 @@
 
 use super::{SCRIPT, run};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{WAIT_TIMEOUT, busybox_root, dist, until};
+use shoal_tests::{WAIT_TIMEOUT, busybox_root, dist, oci_arch, until};
 use std::{
     fs,
     io::{BufRead, BufReader},
@@ -33,8 +33,9 @@ fn containers_survive_the_service_and_stop_with_the_machine() -> Result<()> {
     fs::write(dir.path().join("image.tar"), busybox_root()?)?;
     fs::write(dir.path().join("program"), PROGRAM)?;
     let install = format!(
-        "dpkg --install /mnt/shoal_{}_amd64.deb",
-        env!("CARGO_PKG_VERSION")
+        "dpkg --install /mnt/shoal_{}_{}.deb",
+        env!("CARGO_PKG_VERSION"),
+        oci_arch()
     );
 
     let machine = Machine::boot(dir.path())?;
@@ -81,7 +82,11 @@ fn containers_survive_the_service_and_stop_with_the_machine() -> Result<()> {
 
 /// Runs the two command blocks of the tarball's `INSTALL` file.
 fn check_tarball_install(machine: &Machine, dir: &Path) -> Result<()> {
-    let name = format!("shoal-{}-linux-x86_64", env!("CARGO_PKG_VERSION"));
+    let name = format!(
+        "shoal-{}-linux-{}",
+        env!("CARGO_PKG_VERSION"),
+        std::env::consts::ARCH
+    );
     machine.run(&format!("tar -C /mnt -xf /mnt/{name}.tar.gz"))?;
     let text = fs::read_to_string(dir.join(&name).join("INSTALL"))?;
     let blocks: Vec<_> = text

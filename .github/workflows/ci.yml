@@ -1,0 +1,47 @@
+# Hosted CI. Every job only calls `make`, so that it can be repeated on any Debian machine.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 3 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: true
+
+env:
+  CARGO_INCREMENTAL: "0"
+  CARGO_PROFILE_DEV_DEBUG: "false"
+
+jobs:
+  make:
+    name: make ${{ matrix.target }}
+    strategy:
+      fail-fast: false
+      matrix:
+        # Every change runs `make test`. The slow checks run weekly and on request.
+        target: >-
+          ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request')
+          && '["test"]' || '["test-all", "deny advisories", "fuzz"]') }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    container:
+      image: rust:1.95-bookworm
+      # The host tests create namespaces, cgroups and overlay mounts, which cannot be on the container's own overlay.
+      options: --privileged --cgroupns=host --init --volume /tmp --volume /var/tmp --volume /var/lib
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # cargo cannot install from a shallow clone.
+          fetch-depth: 0
+          persist-credentials: false
+      # The runner's user owns the checkout, and the job runs as root.
+      - run: git config --global --add safe.directory '*'
+      - run: make --keep-going ${{ matrix.target }}
