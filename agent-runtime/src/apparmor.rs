@@ -31,7 +31,8 @@ const POLICY: &str = include_str!("apparmor/shoal-default");
 /// Paths where distributions install `apparmor_parser`.
 const PARSERS: [&str; 2] = ["/usr/sbin/apparmor_parser", "/sbin/apparmor_parser"];
 
-/// Compiling normally takes 0.1 s, but can take seconds on a slow machine during boot.
+/// Timeout for `apparmor_parser`. It normally takes 0.1 s, but can take seconds on a slow machine during
+/// boot.
 const PARSER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Minimum time between load attempts after a failure, so that not every container triggers one.

@@ -19,10 +19,10 @@ use crate::oci_spec::SpecError;
 pub(crate) use apply::AppliedCdi;
 use file::{CdiFile, ContainerEdits};
 
-/// Drivers write one file in total, or one per card.
+/// Maximum number of spec files per directory. Drivers write at most one per GPU.
 const MAX_FILES: usize = 256;
 
-/// The file for a machine with eight GPUs, each split into seven instances, is 100 KiB.
+/// Maximum size of a spec file. A large one (8 GPUs with 7 instances each) is about 100 KiB.
 const MAX_FILE_BYTES: u64 = 4 << 20;
 
 /// The CDI devices of this host.

@@ -109,7 +109,7 @@ impl Logs {
     }
 
     /// Streams a log. With `follow`, the stream continues until `ended` resolves and everything written
-    /// before that has been read. [`LogError::EventGap`] does not end the stream, but any other error does.
+    /// before that has been read. [`LogError::Lost`] does not end the stream, but any other error does.
     /// Dropping the stream cancels the read.
     pub async fn read(
         &self,

@@ -56,8 +56,8 @@ pub struct SpecPaths {
     pub hosts: PathBuf,
     /// The file bound to `/etc/resolv.conf`.
     pub resolv_conf: PathBuf,
-    /// With cgroup v1, the directory in which `shoal-spawn` stages the container's part of each hierarchy,
-    /// read-only.
+    /// With cgroup v1, the directory in which `shoal-spawn` mounts the container's cgroup of each hierarchy,
+    /// read-only. The container sees it as `/sys/fs/cgroup`.
     pub cgroup_stage: PathBuf,
     /// Another container's network namespace to join.
     pub network_namespace: Option<PathBuf>,

@@ -74,7 +74,7 @@ struct Inner {
     seccomp: SeccompFilters,
     apparmor: AppArmor,
     entries: Mutex<HashMap<ContainerId, Arc<ContainerEntry>>>,
-    /// Internal containers, which `list` omits because their creator removes them.
+    /// Short-lived containers such as build steps. `list` omits them, because their creator removes them.
     internal: Mutex<BTreeSet<ContainerId>>,
 }
 

@@ -1,8 +1,8 @@
 //! Seccomp profiles and the BPF programs compiled from them.
 //!
 //! Each (profile, capabilities, architecture) is compiled once with libseccomp, cached in memory and on disk,
-//! and passed as bytes to `shoal-spawn`, which loads it. `libcontainer` is bypassed because it mishandles the
-//! masked comparison for `clone` and would allow new user namespaces.
+//! and passed as bytes to `shoal-spawn`, which loads it. `libcontainer`'s seccomp support is not used: it
+//! mishandles the rule that masks the flags of `clone`, and would let a container create user namespaces.
 
 mod cache;
 mod compile;

@@ -13,7 +13,7 @@ use thiserror::Error;
 
 use crate::host::{CgroupLayout, CgroupVersion};
 
-/// `memory.stat` is the longest of these files, about 2 kB.
+/// Maximum bytes read from a cgroup file. The longest, `memory.stat`, is about 2 kB.
 const MAX_FILE_BYTES: u64 = 64 * 1024;
 /// Cgroup v1 reports "unlimited" as the largest page-aligned value, which is at least this.
 const V1_UNLIMITED: u64 = 0x7fff_ffff_ffff_0000;
@@ -149,7 +149,7 @@ impl CgroupDirs<'_> {
         let matching = self
             .directories()
             .find(|(controllers, _)| controllers.iter().any(|known| known == controller));
-        // With v2, `cpu.stat` exists even if the controller is disabled.
+        // With v2, fall back to the only hierarchy: `cpu.stat` exists even if the controller is disabled.
         let first = || {
             self.directories()
                 .next()

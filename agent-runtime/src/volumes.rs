@@ -37,7 +37,7 @@ pub use mounting::MountError;
 pub use options::OptionsError;
 pub use spec::{Seed, VolumeSpec};
 
-/// A name must fit in one path component, even with the temporary prefix.
+/// Maximum length of a volume name. It must fit in one path component, even with `TEMP_PREFIX`.
 const MAX_NAME_BYTES: usize = 200;
 
 /// Prefix of directories that are being created or removed. No valid volume name starts with it.

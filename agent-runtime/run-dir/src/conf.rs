@@ -14,7 +14,7 @@ use crate::record::{Reader, Writer};
 pub struct ShimConf {
     /// Container ID.
     pub id: String,
-    /// Tag that identifies the daemon's data directory.
+    /// Short ID derived from the daemon's data directory. It tells apart daemons that share a host.
     pub tag: String,
     /// Directory for the log files. Must exist.
     pub log_dir: PathBuf,

@@ -1,8 +1,8 @@
 //! Crash points: named places at which a test build kills itself with SIGKILL.
 //!
-//! A test writes the name of a point to `<run>/crash` and checks how the next daemon recovers. The crashing
-//! process removes the file, so each point triggers once. The test iterates over [`POINTS`]. Without the
-//! `crash-points` feature, no point triggers.
+//! A test writes the name of a point to the file `crash` in the daemon's run directory, and checks how a
+//! restarted daemon recovers. The crashing process removes the file, so each point triggers once. The test
+//! iterates over [`POINTS`]. Without the `crash-points` feature, no point triggers.
 
 use std::path::Path;
 

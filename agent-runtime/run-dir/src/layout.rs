@@ -1,7 +1,7 @@
 //! File names in a container's run directory, `<run>/containers/<id>/`.
 //!
-//! The shim and `shoal-spawn` run with it as their working directory and use the names as they are. The
-//! daemon joins them to the directory's path.
+//! The shim and `shoal-spawn` use that directory as their working directory, so they use the names as
+//! relative paths. The daemon joins the names to the directory's path.
 
 use std::path::{Path, PathBuf};
 

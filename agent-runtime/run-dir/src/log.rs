@@ -42,8 +42,8 @@ const RECORD_PREFIX: &[u8] = b"{\"log\":\"";
 /// A JSON-escaped newline.
 const NEWLINE: &[u8] = b"\\n";
 
-/// The encoded suffix shared by all records with the same stream and timestamp. It is computed once per read
-/// because a program may write millions of lines per second.
+/// The encoded end of a log record: its `stream` and `time` fields. It is computed once per read, not per
+/// line, because a program may write millions of lines per second.
 #[derive(Debug)]
 pub struct RecordSuffix {
     /// The suffix, preceded by an escaped newline.

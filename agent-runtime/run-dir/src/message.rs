@@ -1,9 +1,10 @@
 //! Messages on the shim's `SOCK_SEQPACKET` socket: one per packet, with file descriptors as ancillary data.
 //!
 //! A client first sends [`Request::Hello`] with its supported versions, and the shim replies with the version
-//! to use. A connection carries at most one exec; closing it kills that exec. The daemon signals the init
-//! process directly through a pidfd, so a hung shim cannot keep a container alive. An attached client needs
-//! no open connection: the shim detects its departure on the pipes.
+//! to use. A connection carries at most one exec; closing it kills that exec. There is no kill request: the
+//! daemon signals the init process directly through a pidfd, so a hung shim cannot keep a container alive. An
+//! attached client may close its connection: the shim notices that the client has gone when its output pipes
+//! are closed.
 
 /// Current protocol version. Version 2 added [`Request::Attach`] and [`Request::CloseStdin`].
 pub const PROTOCOL: u32 = 2;
@@ -91,7 +92,8 @@ pub enum Reply {
     Attached {
         /// The kind of input descriptor.
         input: Input,
-        /// Number of bytes of the newest log file that precede the output on the pipes.
+        /// Size of the newest log file at the time of attaching. The client replays it up to this offset, and
+        /// then reads the pipes.
         log_size: u64,
     },
     /// The request failed.

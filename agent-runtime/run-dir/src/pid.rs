@@ -64,7 +64,8 @@ pub fn has_ended(pid: u32) -> bool {
     stat_field(pid, 3).map_or(true, |state| matches!(state.as_str(), "Z" | "X"))
 }
 
-/// Returns whether root started this process outside any container. Any user can choose a process's name and arguments.
+/// Returns whether root started this process outside any container. A process's name and arguments are not
+/// enough to trust it, because any user can choose them.
 pub fn is_host_root(pid: u32) -> bool {
     let status = fs::read(format!("/proc/{pid}/status")).unwrap_or_default();
     let status = String::from_utf8_lossy(&status);

@@ -56,9 +56,9 @@ pub struct FinalProcess {
 pub struct Rlimit {
     /// `RLIMIT_*`, the kernel's number.
     pub resource: u32,
-    /// The soft limit; `u64::MAX_BYTES` is unlimited.
+    /// The soft limit; `u64::MAX` is unlimited.
     pub soft: u64,
-    /// The hard limit; `u64::MAX_BYTES` is unlimited.
+    /// The hard limit; `u64::MAX` is unlimited.
     pub hard: u64,
 }
 

@@ -91,7 +91,8 @@ pub struct ExecRequest {
 /// The location of a container's cgroup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cgroup {
-    /// Absolute path within each hierarchy: `/shoal-<tag>/<id>`.
+    /// Absolute path within each hierarchy: `/shoal-<tag>/<id>`. The tag identifies the daemon, and the ID
+    /// the container.
     pub path: String,
     /// Whether the controllers use cgroup v2.
     pub v2: bool,

@@ -40,8 +40,8 @@ impl ReadBatcher {
         (&mut self.buffer, &mut self.records)
     }
 
-    /// Records a read of `bytes` bytes. Never pauses if the program already fills at least half the pipe
-    /// between reads.
+    /// Records a read of `bytes` bytes, and pauses reading if bulk reads follow each other quickly. There is
+    /// no pause if this read found the pipe at least half full.
     pub(crate) fn record_read(&mut self, bytes: usize, now: Instant) {
         if bytes >= MIN_BULK_READ {
             let in_burst = self.last.is_some_and(|last| now < last + 2 * PAUSE);

@@ -83,7 +83,8 @@ impl Followers {
         for follower in self.all.iter_mut().filter(|f| f.stream == stream) {
             follower.ended = true;
             if !follower.pending.is_empty() {
-                // If the pipe cannot grow, the shim waits for the reader for a limited time.
+                // Grow the pipe to fit the pending output. If that fails, the shim waits for the reader for a
+                // limited time.
                 let _best_effort = fcntl_setpipe_size(&follower.pipe, MAX_BACKLOG_AT_EXIT);
             }
         }

@@ -22,13 +22,14 @@ use shoal_run_dir::exit::ExitRecord;
 use shoal_run_dir::layout;
 use shoal_run_dir::pid::PidRecord;
 
-/// Makes the shim the OOM killer's last choice: without it, a container has no log and no exit code.
+/// Makes the shim the OOM killer's last choice: if the shim dies, its container's log and exit code are lost.
 const OOM_SCORE: &str = "-999";
 
 fn main() -> ExitCode {
     match run() {
         Ok(()) => ExitCode::SUCCESS,
-        // Stderr is not read. The daemon notices the failure when the socket closes.
+        // The error is not printed, because stderr is not read. The daemon notices the failure when the
+        // socket closes.
         Err(_error) => ExitCode::FAILURE,
     }
 }

@@ -51,7 +51,7 @@ pub(crate) fn raw_pid(pid: Pid) -> u32 {
     pid.as_raw_nonzero().get().cast_unsigned()
 }
 
-/// Converts a number to a PID. Only safe to signal while the child has not been reaped.
+/// Converts a number to a PID. Signal it only until the child is reaped: after that, the PID may be reused.
 pub(crate) fn pid(number: u32) -> Option<Pid> {
     i32::try_from(number).ok().and_then(Pid::from_raw)
 }

@@ -56,7 +56,7 @@ pub(crate) struct Shim {
     conf: ShimConf,
     listener: OwnedFd,
     children: OwnedFd,
-    /// Held until the shim exits.
+    /// The lock on the container's file system snapshot, held until the shim exits.
     _snapshot_lock: OwnedFd,
     phase: Phase,
     init: Option<container::InitProcess>,
@@ -233,7 +233,8 @@ impl Shim {
             Phase::Ending { .. } => {
                 if expired || self.sources.is_empty() {
                     self.finish();
-                    // Check now: the children have often exited already, so no further event may arrive.
+                    // Decide now whether to exit: the children have often exited already, so no further event
+                    // may wake the loop.
                     return childless && self.followers.is_idle();
                 }
                 false

@@ -1,10 +1,10 @@
 //! Mounts that `libcontainer` cannot make: bind mounts with propagation, volume subpaths, the host's cgroups,
-//! a bind over `/dev` (where it would create device nodes on the host), another container's shared memory,
-//! and images.
+//! a bind over `/dev` (`libcontainer` would create device nodes in the host's directory), another container's
+//! shared memory, and images.
 //!
-//! The source trees are cloned while the host's mounts are still visible. Subpaths and images are staged in
-//! the run directory for `libcontainer` to bind. The others are attached after it has finished, so that it
-//! neither writes to them nor resets their propagation.
+//! The source trees are cloned while the host's mounts are still visible. Subpaths and images are staged:
+//! mounted in the run directory, from where `libcontainer` binds them. The other mounts are attached after
+//! `libcontainer` has finished, so that it neither writes to them nor resets their propagation.
 
 use std::fs;
 use std::os::fd::{AsFd, OwnedFd};
@@ -30,7 +30,8 @@ const CLONE_MOUNT: OpenTreeFlags = OpenTreeFlags::OPEN_TREE_CLONE
     .union(OpenTreeFlags::OPEN_TREE_CLOEXEC)
     .union(OpenTreeFlags::AT_EMPTY_PATH);
 
-/// The sources of these mounts, each with its index among the mounts of the OCI configuration.
+/// The mounts that `libcontainer` cannot make, each with its index in the OCI configuration's mount list and
+/// its source.
 #[derive(Debug)]
 pub(crate) struct Binds(Vec<(Bind, usize, Source)>);
 
@@ -114,7 +115,8 @@ impl Binds {
             let later = mounts[index + 1..]
                 .iter()
                 .map(|mount| mount.destination().clone());
-            // On a shared mount, masks would propagate and hide the host's files from the host.
+            // Do not restore masked and read-only paths on top of a shared mount: those mounts would
+            // propagate to the host and hide its files there.
             let hidden = hidden
                 .iter()
                 .filter(|_| bind.propagation != Some(Propagation::Shared));
@@ -133,7 +135,7 @@ impl LateBind {
     /// Replaces the mount that `libcontainer` made at the target. Called in the container after `pivot_root`.
     pub(crate) fn attach(&self) -> Result<(), Failure> {
         let action = format!("mounting {}", self.target.display());
-        // A path that does not exist has no mount to preserve.
+        // Clone the mounts below the target, to restore them after it is replaced. Missing paths are skipped.
         let inner = self.inner.iter().filter_map(|path| {
             let fd = open_no_symlinks(path).ok()?;
             Some((path, clone_tree(&fd).ok()?))

@@ -26,8 +26,9 @@ pub(crate) struct LateLimits {
     files: Vec<(OwnedFd, &'static str, String)>,
 }
 
-/// Attempts to create a cgroup. Removing the last sibling also removes the parent, possibly between our two
-/// `mkdir` calls. Each further failure requires another removal.
+/// Maximum attempts to create a cgroup. When the daemon removes its last other container, it also removes the
+/// parent cgroup, possibly between our `mkdir` of the parent and that of the child. Each further failure
+/// requires another such removal.
 const MAX_CREATE_ATTEMPTS: usize = 10;
 
 /// Creates the container's directory in every hierarchy. Fails if one exists, since it may belong to another
@@ -60,7 +61,8 @@ fn create_one(cgroup: &Cgroup, hierarchy: &Hierarchy, parent: &Path, dir: &Path)
     inherit_cpuset(hierarchy, dir)
 }
 
-/// Applies the limits, except those that would hinder creation, which are returned.
+/// Applies the limits, except those that would hinder creation (PIDs, block I/O and CPU quota). Returns
+/// those, to be applied once the container exists.
 pub(crate) fn apply_limits(cgroup: &Cgroup, mut resources: LinuxResources) -> Result<LateLimits, Failure> {
     let late = late_limits(cgroup, &mut resources)?;
     if cgroup.v2 {
@@ -171,8 +173,8 @@ fn missing_controller(controller: &str) -> Failure {
     ))
 }
 
-/// Checks that `path` has the form `/shoal-<tag>/<id>`, because removing the cgroup later kills all its
-/// processes.
+/// Checks that `path` has the form `/shoal-<tag>/<id>`. It must not name an unrelated cgroup, because
+/// removing the container later kills every process in it.
 fn check_path(path: &str) -> Result<(), Failure> {
     let mut parts = path.split('/');
     let plain = |part: &str| !part.is_empty() && part != "." && part != "..";

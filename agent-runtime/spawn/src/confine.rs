@@ -39,8 +39,8 @@ pub(crate) fn prepare(process: &FinalProcess, create_cwd: bool) -> Result<Progra
     let chdir_as_root = enter_cwd(&process.cwd, create_cwd);
     switch_user(process)?;
     if let Err(failure) = chdir_as_root {
-        // With root squashing, only the user may be able to enter the directory. Retry as the user, but keep
-        // the first, more precise error.
+        // On NFS with `root_squash`, root may be denied a directory that the container's user can enter.
+        // Retry as that user. If that fails too, return the first, more precise error.
         rustix::process::chdir(process.cwd.as_str()).map_err(|_same| failure)?;
     }
     verify_cwd(&process.cwd)?;

@@ -28,7 +28,7 @@ pub(crate) fn unmount_all(fs_type: &str) -> Result<(), Failure> {
         let table = fs::read_to_string("/proc/self/mountinfo").context("reading the mounts")?;
         let mounts = parse(&table);
         let matching = mounts.iter().filter(|mount| mount.fs_type == fs_type);
-        // Handle reachable mounts first, so that none of them is detached and restored as part of a cover.
+        // Unmount the uncovered mounts first, so that none of them is restored along with a covering mount.
         let Some((mount, cover)) = matching
             .map(|mount| (mount, find_cover(mount, &mounts)))
             .min_by_key(|(_, cover)| cover.is_some())

@@ -47,7 +47,7 @@ pub(crate) fn run(report: &ReportPipe, armed: &ArmedCrashPoint) -> Result<(), Fa
         let clone =
             sys::clone_process(sys::CLONE_PARENT, Some(directory.as_fd())).context("entering the cgroup")?;
         if clone.is_some() {
-            // The clone continues instead of this process. The shim reaps both.
+            // This is the parent. It exits, and the clone carries on inside the cgroup. The shim reaps both.
             return Ok(());
         }
         report.tie_to_shim()?;

@@ -107,7 +107,7 @@ pub(crate) fn compile(rules: &[LinuxDeviceCgroup]) -> Result<Vec<u64>, Failure> 
     ];
     for (index, rule) in rules.iter().enumerate() {
         if allows_everything(rule)? {
-            // The verifier rejects unreachable instructions.
+            // Skip the remaining rules: they would be unreachable, which the BPF verifier rejects.
             program.extend(return_verdict(true));
             return Ok(program);
         }

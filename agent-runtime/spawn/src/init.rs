@@ -52,10 +52,11 @@ fn become_foreground_group() {
 
 /// Runs the init's main loop. Closing `ready_tx` releases the program.
 fn supervise(program: Pid, ready_tx: OwnedFd) -> Result<Infallible, Failure> {
-    // This includes the report pipe: only the program reports to the shim.
+    // This also closes the report pipe: only the child that executes the program reports to the shim.
     sys::close_from_except(3, ready_tx.as_fd()).context("closing the init's inherited descriptors")?;
     sys::set_command_line(NAME);
-    // Needed in the host's PID namespace, where this process is not PID 1.
+    // Become a subreaper, to inherit orphans even in the host's PID namespace, where this process is not PID
+    // 1.
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
         .context("becoming a child subreaper")?;
     // Become dumpable, as after `execve`: programs write to `/proc/1/fd/1` to reach the log.

@@ -65,7 +65,7 @@ mod tests {
         assert!(open_attribute("self/attr/exec").is_ok());
         assert_eq!(open_attribute("self/attr/none").unwrap_err(), Errno::NOENT);
         assert_eq!(open_attribute("../etc/hostname").unwrap_err(), Errno::XDEV);
-        // A magic link would lead out of `/proc`.
+        // `self/root` is a magic link that leads out of `/proc`, so it is rejected.
         assert_eq!(open_attribute("self/root/etc/hostname").unwrap_err(), Errno::LOOP);
     }
 }

@@ -38,7 +38,7 @@ pub(crate) fn mount_root(request: &CreateRequest, cwd: &str) -> Result<(), Failu
     };
     layers.mount_at("the root file system", Path::new(layout::ROOTFS))?;
     reject_symlinked_system_dirs()?;
-    // A symlink loop is reported later, by `chdir`.
+    // Ignore an error from resolving the working directory (a symlink loop): `chdir` reports it later.
     let cwd = MountTree::from_rootfs()?.resolve(Path::new(cwd));
     cwd.map_or(Ok(()), |cwd| make_directory_in_root(&cwd))
 }
@@ -78,7 +78,7 @@ impl Layers<'_> {
             )));
         }
         if let ([only], None) = (self.lowers, self.writable) {
-            // Overlayfs needs at least two directories.
+            // A read-only overlay needs at least two layers, so bind-mount a single one.
             return mount_bind(only, target).context(format_args!("mounting {description}"));
         }
         match self.mount_by_fd().or_else(|_older| self.mount_by_path()) {
@@ -196,9 +196,10 @@ fn make_directory_in_root(path: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Hides the host's cgroup hierarchies from `libcontainer`, which would join them slowly. On v1, returns a
-/// tree of the container's own directories for [`attach_cgroups`]. Only a privileged container may get it
-/// writable, since root in the container could raise its own limits.
+/// Hides the host's cgroup hierarchies from `libcontainer`, whose way of joining them is slow.
+///
+/// On v1, returns a detached mount of the container's cgroup directories, for [`attach_cgroups`]. `writable`
+/// may be set only for a privileged container, since root in the container could then raise its own limits.
 pub(crate) fn stage_cgroups(cgroup: &Cgroup, writable: bool) -> Result<Option<OwnedFd>, Failure> {
     let tree = if cgroup.v2 {
         None

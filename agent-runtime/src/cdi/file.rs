@@ -86,7 +86,7 @@ pub(super) struct CdiHook {
     pub(super) timeout: Option<i64>,
 }
 
-/// Deserializes any value as a string, because a card's index may be unquoted.
+/// Deserializes any value as a string, because a device's name may be an unquoted number (a GPU index).
 fn text<'de, D: serde::Deserializer<'de>>(from: D) -> Result<String, D::Error> {
     Ok(match Value::deserialize(from)? {
         Value::String(text) => text,

@@ -6,7 +6,7 @@
 use saphyr_parser::{Event, Parser, ScalarStyle};
 use serde_json::{Map, Value};
 
-/// The CDI specification needs 7 levels.
+/// Maximum nesting depth. CDI files need 7 levels.
 const MAX_DEPTH: usize = 32;
 
 enum Collection {

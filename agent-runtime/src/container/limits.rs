@@ -69,9 +69,9 @@ pub struct DeviceIo {
 pub struct Ulimit {
     /// Docker's name for the limit: lowercase, without `RLIMIT_`.
     pub name: String,
-    /// The soft limit; `u64::MAX_BYTES` is unlimited.
+    /// The soft limit; `u64::MAX` is unlimited.
     pub soft: u64,
-    /// The hard limit; `u64::MAX_BYTES` is unlimited.
+    /// The hard limit; `u64::MAX` is unlimited.
     pub hard: u64,
 }
 

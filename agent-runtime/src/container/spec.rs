@@ -29,7 +29,8 @@ pub struct ContainerSpec {
     /// next container that names it. If `None`, the container's files are removed with it.
     #[serde(default)]
     pub layer: Option<ContainerId>,
-    /// Whether the layer is removed when the container exits, in which case its files need no syncs.
+    /// Whether the persistent layer is removed when the container exits. If so, its files need not be synced
+    /// to disk.
     #[serde(default)]
     pub auto_remove: bool,
     /// Caller-defined labels, returned by `list`.
@@ -200,7 +201,7 @@ pub struct Dns {
 }
 
 impl ContainerSpec {
-    /// Returns whether the container's own files have to survive a power failure.
+    /// Returns whether the container's writable layer has to survive a power failure.
     pub(crate) fn is_durable(&self) -> bool {
         self.layer.is_some() && !self.auto_remove
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use super::id::ContainerId;
 use super::signal::Signal;
 
-/// Status of a container that carries this daemon's tag.
+/// Status of one of this daemon's containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerStatus {
     /// The container ID.

@@ -101,7 +101,8 @@ impl Differ<'_> {
         let is_directory = kind == FileType::Directory;
         match self.image_stat(path)? {
             None => self.record(path, ChangeKind::Added),
-            // Overlayfs copies up a directory whenever something inside it changes.
+            // Not a change: overlayfs copies a directory to the upper layer whenever something inside it
+            // changes.
             Some(before) if is_directory && self.is_same(path, stat, &before) => {}
             Some(_) => self.record(path, ChangeKind::Modified),
         }
@@ -134,7 +135,7 @@ impl Differ<'_> {
 
     fn is_same(&self, path: &Path, now: &Stat, before: &Stat) -> bool {
         let attributes = |stat: &Stat| (stat.st_mode, stat.st_uid, stat.st_gid);
-        // Creating a mount point changes the parent directory's mtime.
+        // Ignore the mtime of a directory that contains a mount point: creating the mount point changed it.
         let has_mount = self.mounted.iter().any(|mount| mount.parent() == Some(path));
         let is_untouched =
             has_mount || (now.st_mtime, now.st_mtime_nsec) == (before.st_mtime, before.st_mtime_nsec);

@@ -1,8 +1,8 @@
 //! Packs a container's files into a tar archive while its processes may be changing them.
 //!
 //! Only one directory is open at a time, and each is reopened from the top without following symlinks. Files
-//! that disappear are skipped, and each file is archived with its size at open. Only names are buffered in
-//! memory.
+//! that disappear are skipped, and each file is archived with the size that it had when it was opened. Only
+//! names are buffered in memory.
 
 use std::collections::HashMap;
 use std::ffi::{CStr, CString, OsStr};
@@ -151,7 +151,7 @@ impl<'a, W: Write> Packer<'a, W> {
             }
             FileType::Symlink => {
                 let target = match readlinkat(directory, name, Vec::new()) {
-                    // Removed or replaced since the stat.
+                    // The symlink was removed or replaced since the `stat`. Skip it.
                     Err(Errno::NOENT | Errno::INVAL) => return Ok(false),
                     target => target.on("read", path)?,
                 };

@@ -9,7 +9,7 @@ use regex::bytes::Regex;
 
 use super::{LogRecord, LogStream};
 
-/// A longer line is matched in pieces of this size.
+/// Maximum bytes of a line that are matched at once. A longer line is matched in pieces.
 const MAX_LINE_BYTES: usize = 1 << 20;
 /// Maximum bytes of matching lines buffered while scanning the whole log for its tail.
 const MAX_TAIL_BYTES: usize = 16 << 20;

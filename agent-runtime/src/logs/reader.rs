@@ -98,7 +98,8 @@ impl Reader {
         if matches!(next, NextFile::None) {
             return Ok(Progress::AtEnd);
         }
-        // Read once more: the EOF is only final now that the file is known to have a successor.
+        // Read the current file once more: the shim may have appended to it between our last read and the
+        // rotation.
         let length = read_at(current, buffer, self.offset)?;
         if let Some(records) = self.consume_lines(&buffer[..length]) {
             return Ok(Progress::Records(records));
@@ -159,7 +160,8 @@ impl Reader {
                 .position(|(_, identity)| *identity == current.identity);
             let (next, gap) = match position {
                 Some(at) => (listing.get(at + 1), false),
-                // A single-file log discards everything on each rotation. Do not report that as a gap.
+                // The current file was deleted, so continue with the oldest one. A log limited to one file is
+                // deleted on every rotation, which is not reported as a gap.
                 None => (listing.first(), listing.len() > 1),
             };
             let Some((generation, identity)) = next else {

@@ -8,8 +8,8 @@ use serde::Deserialize;
 
 use super::{LogRecord, LogStream};
 
-/// A longer line is corrupt: a record holds at most 16 KiB of text, escaped to at most six bytes per byte,
-/// plus the other fields.
+/// Maximum length of a line in a log file. A longer one is corrupt: a record holds at most 16 KiB of text,
+/// escaped to at most six bytes per byte, plus the other fields.
 pub(super) const MAX_BYTES: usize = 256 * 1024;
 
 /// Prefix of every record, used to skip the remains of a torn record.

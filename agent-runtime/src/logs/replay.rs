@@ -38,7 +38,7 @@ async fn next_record(segments: &mut VecDeque<Segment>) -> io::Result<Option<LogR
     let mut line = Vec::new();
     while let Some(segment) = segments.front_mut() {
         line.clear();
-        // A longer line is corrupt and is skipped in chunks.
+        // Limit the line length. A longer line is corrupt and is skipped in chunks.
         let bound = u64::try_from(record::MAX_BYTES).unwrap_or(u64::MAX);
         if segment.take(bound).read_until(b'\n', &mut line).await? == 0 {
             segments.pop_front();

@@ -37,7 +37,8 @@ pub(super) fn find_start(files: &LogFiles, lines: u64) -> Result<Option<(OpenLog
 struct Counter {
     limit: u64,
     seen: u64,
-    /// True until the first record is counted. The log's last record starts a line even if it is partial.
+    /// True until the log's last record has been counted. That record counts as a line even if it has no
+    /// newline.
     at_log_end: bool,
 }
 
@@ -47,7 +48,7 @@ impl Counter {
         let Some(record) = record::parse(line) else {
             return true;
         };
-        // Going backwards, a record that ends a line is the first one seen of that line.
+        // Count each line once, at its last record. Its other records are partial (they have no newline).
         if std::mem::take(&mut self.at_log_end) || !record.is_partial() {
             self.seen += 1;
         }

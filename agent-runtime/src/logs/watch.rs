@@ -1,4 +1,4 @@
-//! Watches a log directory with inotify for a following stream. Reports that something changed, but not what.
+//! Watches a log directory with inotify, for `logs --follow`. Reports that something changed, but not what.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -17,11 +17,13 @@ const BUFFER_BYTES: usize = 4096;
 #[derive(Debug)]
 pub(super) struct DirWatch {
     events: AsyncFd<Arc<OwnedFd>>,
-    /// Dropped after `events`, so it holds the last reference.
+    /// Declared after `events`, so that it drops the last reference and closes the descriptor in the
+    /// background.
     _close: BackgroundClose,
 }
 
-/// Closing an inotify descriptor waits several milliseconds for the kernel, which must not block the event loop.
+/// Closes an inotify descriptor on the blocking thread pool when dropped. Closing takes several milliseconds,
+/// which would block the event loop.
 #[derive(Debug)]
 struct BackgroundClose(Option<Arc<OwnedFd>>);
 

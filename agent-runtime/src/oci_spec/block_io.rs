@@ -57,7 +57,8 @@ pub(super) fn build(inputs: &Inputs<'_>) -> Result<Option<oci::LinuxBlockIo>, Sp
     if config.devices.iter().any(is_limited) {
         require_controller(inputs.host, "limits.block_io", controller)?;
     } else if !inputs.host.cgroups.has(controller) {
-        // Without rate limits, ignore the weights, as when the I/O scheduler does not support them.
+        // The host has no I/O controller and only weights were requested. Ignore them, as is done when the
+        // I/O scheduler does not support weights.
         return Ok(None);
     }
     let numbers = |io: &DeviceIo| {

@@ -70,7 +70,8 @@ fn env(inputs: &ExecInputs<'_>) -> Result<Vec<String>, SpecError> {
         available_caps: _,
     } = *inputs;
     let mut all = main_process.env.clone();
-    // Unless set explicitly, `HOME` was derived from the main process's user.
+    // Unless the spec or image sets `HOME`, it is the home of the main process's user. Replace it if the exec
+    // names a user.
     let has_explicit_home = spec
         .env
         .iter()

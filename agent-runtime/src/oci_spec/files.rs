@@ -94,7 +94,8 @@ fn resolv_conf(spec: &ContainerSpec, files: &HostFiles) -> Result<String, SpecEr
     let mut options = dns.options.clone();
     if spec.network == Network::Private {
         RESOLVER.clone_into(&mut servers);
-        // Names on a container network have no dots and must be queried before search domains are appended.
+        // Default to `ndots:0`, so that a dotless name such as a service name is looked up as it is, before
+        // search domains are appended.
         let has_ndots = |text: &str| text.split_whitespace().any(|word| word.starts_with("ndots:"));
         if options.is_empty() {
             options = directive_values(files, "options").map(str::to_owned).collect();

@@ -49,7 +49,8 @@ const IPC_SYSCTLS: [&str; 8] = [
 /// Builds the `linux` section.
 pub(super) fn build(inputs: &Inputs<'_>) -> Result<oci::Linux, SpecError> {
     let cgroup = &inputs.paths.cgroup;
-    // An empty path would mean the daemon's own cgroup, and cleanup kills every process in the cgroup.
+    // Require a per-container path. An empty one would mean the daemon's own cgroup, and removing the
+    // container kills every process in its cgroup.
     if !cgroup.is_absolute() || cgroup.components().count() < 3 {
         return Err(SpecError::new(
             "cgroup",

@@ -32,7 +32,8 @@ const PROC_FILES: [&str; 9] = [
     "/proc/uptime",
 ];
 
-/// Propagation options of a bind mount. As in Docker, both spellings also apply to submounts.
+/// Propagation options of a bind mount. As in Docker, each also applies to submounts, with or without the `r`
+/// prefix.
 const PROPAGATIONS: [(&str, Propagation); 6] = [
     ("private", Propagation::Private),
     ("rprivate", Propagation::Private),
@@ -158,8 +159,8 @@ fn extra_bind(inputs: &Inputs<'_>, requested: &Mount, target: &Path) -> Option<B
         MountKind::Volume => None,
         MountKind::Bind => propagation(requested),
     };
-    // During container setup, the host's cgroups are hidden and device nodes are created in `/dev`, so these
-    // mounts must be made afterwards.
+    // Binds of the host's cgroups and binds over `/dev` must be attached after `libcontainer` has run: until
+    // then, the host's cgroups are hidden and device nodes are created in `/dev`.
     let source = Path::new(&requested.source);
     let mut hierarchies = inputs
         .host
@@ -281,10 +282,12 @@ fn default_mounts(inputs: &Inputs<'_>) -> Vec<oci::Mount> {
 
 /// Returns the `/sys/fs/cgroup` mount.
 ///
-/// With cgroup v2 this is the container's subtree, seen through its cgroup namespace. The type is `cgroup2`
-/// because for `cgroup`, `libcontainer` would inspect the host's hierarchies, which are hidden from it. With
-/// v1 it would mount every hierarchy writable and expose the host's root, so bind a read-only tree staged by
-/// `shoal-spawn` instead.
+/// With cgroup v2, this shows the container's subtree through its cgroup namespace. The mount type is
+/// `cgroup2`, because type `cgroup` makes `libcontainer` inspect the host's hierarchies, which are hidden
+/// from it.
+///
+/// With v1, `libcontainer` would mount every hierarchy writable and expose the host's root cgroup. The mount
+/// is therefore a read-only bind of a tree that `shoal-spawn` prepares.
 fn cgroup_mount(inputs: &Inputs<'_>) -> oci::Mount {
     const TARGET: &str = "/sys/fs/cgroup";
     if inputs.host.cgroups.version == CgroupVersion::V2 {

@@ -8,7 +8,7 @@ use super::{Inputs, KernelFacts, SpecError, block_io};
 use crate::container::limits::Limits;
 use crate::host::{CgroupVersion, HostFacts};
 
-/// Docker's minimum. A container cannot start with less.
+/// Docker's minimum memory limit. A container cannot start with less.
 const MIN_MEMORY: u64 = 6 << 20;
 /// Docker's CPU quota period, in microseconds.
 const CPU_PERIOD: u64 = 100_000;

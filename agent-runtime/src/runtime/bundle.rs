@@ -196,8 +196,9 @@ fn mounted_images(rootfs: &Rootfs) -> BTreeMap<String, Vec<PathBuf>> {
         .collect()
 }
 
-/// Writes `config.json` and the create request. The config omits limits, which are applied before
-/// `libcontainer` runs, and capabilities, which are dropped last.
+/// Writes `config.json` and the create request. Limits and capabilities are removed from `config.json`,
+/// because `shoal-spawn` applies them itself: limits before `libcontainer` runs, and capabilities just before
+/// `execve`.
 fn write_spawn_files(
     bundle: &BundleInputs<'_>,
     directory: &RunDir,
@@ -212,8 +213,8 @@ fn write_spawn_files(
     if let Some(process) = config.process_mut() {
         process.set_capabilities(None);
     }
-    // With cgroup v1, `shoal-spawn` attaches the staged tree itself. Otherwise `libcontainer` would find the
-    // tree and move into it.
+    // With cgroup v1, remove the `/sys/fs/cgroup` mount from the config; `shoal-spawn` attaches it itself.
+    // Otherwise `libcontainer` would find the cgroups in that mount and join them.
     let staged = directory.join(layout::CGROUP_STAGE);
     let is_staged = |mount: &::oci_spec::runtime::Mount| mount.source().as_ref() == Some(&staged);
     let mut mounts = config.mounts().clone().unwrap_or_default();
@@ -246,8 +247,8 @@ fn write_shim_conf(bundle: &BundleInputs<'_>, directory: &RunDir, group: &Cgroup
         .recursive(true)
         .mode(0o700)
         .create(&log_dir)?;
-    // The v1 freezer hierarchy contains every process and has no limits of its own, though any hierarchy
-    // would work.
+    // The cgroup directory from which the shim lists the container's processes. Any hierarchy would work; the
+    // v1 freezer is preferred because it contains every process and has no limits.
     let cgroup_dir = group
         .directory("freezer")
         .or_else(|| group.directories().next())

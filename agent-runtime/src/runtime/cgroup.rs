@@ -1,6 +1,7 @@
 //! The daemon's cgroup handling: probes the mounted hierarchies, and kills and removes containers' cgroups.
 //!
-//! `shoal-spawn` creates and joins the cgroups. This module only modifies cgroups below `/shoal-<tag>`.
+//! `shoal-spawn` creates and joins the cgroups. This module only modifies cgroups below `/shoal-<tag>`, where
+//! the tag identifies this daemon.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,14 +19,16 @@ use super::freezer;
 use super::process::Process;
 use crate::host::{CgroupHierarchy, CgroupLayout, CgroupVersion};
 
-/// Processes exit within milliseconds of SIGKILL, unless they are blocked on a disk or a network file system.
+/// How long to wait for processes to exit after SIGKILL. That takes milliseconds, unless they are blocked on
+/// a disk or a network file system.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// An empty cgroup becomes removable shortly after its last process exits.
+/// How long removing a cgroup is retried. It stays busy for a moment after its last process exits.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Containers nest cgroups only a few levels deep. The kernel limits only the path length.
+/// Maximum depth of nested cgroups to visit. Containers nest only a few levels, but the kernel limits only
+/// the path length.
 const MAX_DEPTH: usize = 32;
 
 /// The PID of a process that survived SIGKILL.
@@ -99,7 +102,7 @@ pub(super) async fn kill_all(cgroup: &Cgroup) -> Result<(), StuckProcess> {
                 .exits_within(deadline.saturating_duration_since(Instant::now()))
                 .await;
         }
-        // An unreaped zombie is still listed.
+        // Pause before listing again: a killed process stays in the cgroup until it is reaped.
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -166,8 +169,8 @@ fn remove_tree(directory: &Path, depth: usize) -> io::Result<()> {
     }
 }
 
-/// Filters `/proc/self/mountinfo` to the cgroup mounts that are reachable by their path. Another `/sys` may
-/// be mounted over them.
+/// Filters `/proc/self/mountinfo` to the cgroup mounts that are reachable by their path. A mount can be
+/// listed but hidden, for example by a second `/sys` mounted on top.
 pub(super) fn visible_mounts(mountinfo: &str) -> String {
     let is_visible = |line: &&str| {
         let mut fields = line.split(' ').skip(2);

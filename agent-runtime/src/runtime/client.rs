@@ -21,8 +21,8 @@ use tokio::io::unix::AsyncFd;
 
 use crate::sys;
 
-/// A healthy shim replies immediately. Creating a container takes milliseconds, or seconds under memory
-/// pressure.
+/// Timeout for a shim's reply. Most are immediate; creating a container takes milliseconds, or seconds under
+/// memory pressure.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Listen backlog. The daemon is the only client.
@@ -164,8 +164,8 @@ fn packet_socket(flags: SocketFlags) -> io::Result<OwnedFd> {
     )?)
 }
 
-/// Returns the socket's address and the directory descriptor that it goes through. Socket paths are limited
-/// to 108 bytes, and a run directory's path may be longer.
+/// Returns the socket's address as `/proc/self/fd/N/shim.sock`, and the directory descriptor N, which must
+/// stay open. Socket paths are limited to 108 bytes, and a run directory's path may be longer.
 fn address(directory: &Path) -> io::Result<(SocketAddrUnix, OwnedFd)> {
     let dir = openat(
         CWD,

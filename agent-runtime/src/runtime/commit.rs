@@ -32,7 +32,8 @@ pub struct CommitSpec {
     pub message: String,
     /// Dockerfile instructions to apply to the image's config, as in `docker commit --change`.
     pub changes: Vec<String>,
-    /// The spec of a stopped container, of which only the files remain.
+    /// The container's spec. Needed for a stopped container, whose files remain but whose stored spec is
+    /// gone.
     pub container_spec: Option<ContainerSpec>,
     /// Whether the container keeps running. Files that it is writing may then be committed incomplete.
     pub without_pause: bool,

@@ -1,9 +1,9 @@
 //! Determines a container's exit status: reads it from the run directory, or reconstructs it if the shim
 //! died.
 //!
-//! One task per container waits for the shim, which exits after recording the status or when it is killed. In
-//! the latter case the task kills the container. The parent-death signal is not enough for that, because it
-//! is cleared when the program switches users, as many images do at startup.
+//! One task per container waits for the shim to exit. Normally the shim has recorded the status by then. If
+//! the shim was killed, the task kills the container too. The parent-death signal is not enough for that,
+//! because it is cleared when the program switches users, as many images do at startup.
 
 use std::io;
 use std::sync::Arc;
@@ -20,15 +20,17 @@ use crate::container::status::{Exit, ExitReason};
 use super::process::Process;
 use super::{ContainerEntry, Inner, cgroup};
 
-/// Orphans of a killed shim are reaped almost immediately. On older kernels the status never arrives, so keep
-/// the wait short.
+/// How long to wait for the main process's exit status after its shim was killed. The status is available
+/// once the orphaned process is reaped, which is almost immediate. Kernels before 6.15 never report it, so
+/// the wait is short.
 const REAP_TIMEOUT: Duration = Duration::from_millis(200);
 const REAP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Waits for a container to exit and publishes its status.
 pub(super) async fn watch(inner: Arc<Inner>, entry: Arc<ContainerEntry>, id: ContainerId) {
     let directory = inner.run_dir(&id);
-    // Open the pidfd now, so that the exit status is available regardless of which process reaps it.
+    // Open the main process's pidfd now, while it exists. Its exit status can then be read even if the shim
+    // dies and another process reaps it.
     let main_process = open_main_process(&directory).unwrap_or_default();
     let shim = PidRecord::read(&directory.join(layout::SHIM_PID)).ok().flatten();
     if let Some(Ok(Some(shim))) = shim.as_ref().map(Process::from_record)

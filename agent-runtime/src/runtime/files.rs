@@ -39,8 +39,8 @@ const CHUNK_BYTES: usize = 64 << 10;
 const MAX_QUEUED_CHUNKS: usize = 4;
 /// Interval at which a stalled stream checks whether the container still exists and whether it has timed out.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum stall while an exited container's layer is mounted, since the mount blocks starting and removing
-/// the container.
+/// How long to wait for a stalled reader while an exited container's layer is mounted. The mount blocks
+/// starting and removing the container.
 const MOUNTED_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A streamed tar archive. Dropping it cancels the read.

@@ -11,7 +11,8 @@ use std::time::Duration;
 use shoal_run_dir::request::Cgroup;
 use tokio::time::Instant;
 
-/// A process freezes when its system call returns, which may never happen on a hung file system.
+/// How long to wait for a cgroup to freeze. A process freezes when its system call returns, which may never
+/// happen on a hung file system.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 

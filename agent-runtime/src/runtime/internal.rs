@@ -80,7 +80,7 @@ impl Drop for InternalContainer {
             if let Err(error) = remove_with_log(&runtime, &id).await {
                 tracing::warn!(container = %id, error = &error as &dyn std::error::Error, "failed to remove a build container");
             }
-            // If the container still exists, `list` now includes it.
+            // Stop hiding the ID, so that `list` reports the container if its removal failed.
             inner.internal().remove(&id);
         });
     }

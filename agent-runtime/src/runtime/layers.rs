@@ -30,8 +30,8 @@ impl Runtime {
         self.inner.snapshots.release(layer.as_str()).await
     }
 
-    /// Returns the ID under which a container's files are stored: its layer's, or else its own. An unknown ID
-    /// is treated as a layer ID.
+    /// Returns the ID under which a container's files are stored: that of its persistent layer if it has one,
+    /// and otherwise `id`. So `id` may also be the ID of a layer.
     pub(super) fn snapshot_id(&self, id: &ContainerId) -> ContainerId {
         let directory = self.inner.run_dir(id);
         let spec = bundle::read_json::<ContainerSpec>(&directory.join(layout::SPEC));

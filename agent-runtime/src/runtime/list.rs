@@ -1,5 +1,4 @@
-//! Lists the containers that carry this daemon's tag. Containers of other data directories are never
-//! included.
+//! Lists this daemon's containers. Those of a daemon with another data directory are never included.
 
 use std::fs;
 use std::path::PathBuf;

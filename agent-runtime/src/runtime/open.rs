@@ -1,6 +1,7 @@
 //! Opens the runtime: probes the host, opens `shoal-spawn`, and adopts the containers of a previous daemon.
 //!
-//! Cleanup only removes resources that carry this daemon's tag and belong to no container.
+//! Cleanup only removes resources that belong to no container and carry this daemon's tag, which identifies
+//! its data directory.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -109,8 +110,8 @@ impl Runtime {
         Ok(runtime)
     }
 
-    /// Monitors existing containers, and cleans up incomplete ones and leftovers without a run directory.
-    /// Only touches this daemon's tag.
+    /// Starts monitoring the containers that a previous daemon left. Removes half-created containers, and
+    /// cgroups and snapshots that have no run directory. Other daemons' resources are not touched.
     async fn adopt(&self) {
         let existing = self.inner.container_ids().unwrap_or_default();
         for id in &existing {

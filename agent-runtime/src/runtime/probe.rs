@@ -54,8 +54,8 @@ impl HostFacts {
     }
 }
 
-/// First version with mount_setattr(2), which libcontainer uses for every mount. All other required features
-/// are older.
+/// The oldest supported kernel: the first with mount_setattr(2), which libcontainer uses for every mount. All
+/// other required features are older.
 const MIN_KERNEL: KernelVersion = KernelVersion { major: 5, minor: 12 };
 
 fn check_kernel(release: &str) -> Result<(), OpenError> {

@@ -24,7 +24,8 @@ impl Process {
     /// Opens the process of a PID record. Returns `None` if it no longer exists.
     pub(super) fn from_record(record: &PidRecord) -> io::Result<Option<Self>> {
         let process = Self::from_pid(record.pid)?;
-        // Check after opening: from then on the pidfd refers to the same process, even if the PID is reused.
+        // Compare the start time only after opening the pidfd. In the other order, the PID could be reused
+        // between the check and the open.
         Ok(process.filter(|_held| record.is_current()))
     }
 

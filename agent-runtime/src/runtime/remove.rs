@@ -17,7 +17,8 @@ use crate::container::id::ContainerId;
 use super::process::Process;
 use super::{Runtime, cgroup, freezer, volumes};
 
-/// After its container exits, a shim only has to flush the log. This takes long only if the disk hangs.
+/// How long to wait for a shim to exit after its container. It only has to flush the log, which takes long
+/// only if the disk hangs.
 const SHIM_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Error from removing a container. Calling `remove` again resumes the removal.

@@ -13,7 +13,7 @@ use crate::container::id::ContainerId;
 
 use super::{Runtime, cgroup};
 
-/// `ps` reads only a few files per process. If it takes longer, it is hung.
+/// Timeout for `ps`. It reads only a few files per process, so a longer run means that it hangs.
 const PS_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Title of the column used to filter rows.
@@ -63,7 +63,8 @@ impl Runtime {
             return Err(TopError::NotRunning(id.clone()));
         }
         let pids: Vec<String> = members.iter().map(u32::to_string).collect();
-        // Some options conflict with `-q`. In that case, list all processes.
+        // Select the container's PIDs with `-q`. Some options conflict with it; in that case, list all
+        // processes and let `parse_table` filter them.
         let filtered = ps(["-q".to_owned(), pids.join(",")].iter().chain(options)).await?;
         let output = match filtered.status.success() {
             true => filtered,

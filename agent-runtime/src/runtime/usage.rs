@@ -71,8 +71,8 @@ impl Runtime {
         Ok(measured.await.unwrap_or_default())
     }
 
-    /// Returns the bytes used by the log of `id` plus the writable layer of `files`. Missing directories
-    /// count as zero.
+    /// Returns the bytes used by the log of container `id`, plus the writable layer whose container or layer
+    /// ID is `files`. Missing directories count as zero.
     pub async fn disk_usage(&self, id: &ContainerId, files: Option<&ContainerId>) -> u64 {
         let files = files.map(|files| self.upper_dir(files));
         let dirs: Vec<PathBuf> = files.into_iter().chain([self.log_dir(id)]).collect();

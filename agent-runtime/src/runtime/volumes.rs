@@ -71,7 +71,7 @@ pub(super) async fn ensure(
         }
         let volume = inner.volumes.ensure(name, volume_spec.clone()).await;
         let volume = volume.map_err(|error| failed(&error))?;
-        // A spec without options uses the existing volume unchanged.
+        // If the spec sets different options, update the volume. A spec without options uses it unchanged.
         if !volume_spec.options.is_empty() && volume_spec.options != volume.options {
             let changed = inner.volumes.set_options(name, volume_spec).await;
             changed.map_err(|error| failed(&error))?;

@@ -19,13 +19,14 @@ use crate::caps::CapabilitySet;
 /// Increment when a change to the compiler or the default profile alters the output for the same input.
 const VERSION: u32 = 1;
 const MAGIC: &[u8; 8] = b"shoalbpf";
-/// Magic, version, flags, checksum.
+/// Size of a cache file's header: magic, version, flags and checksum.
 const HEADER_BYTES: usize = 8 + 4 + 4 + 32;
 /// A program has at most 4,096 instructions of 8 bytes.
 const MAX_FILE_BYTES: u64 = (HEADER_BYTES + 4096 * Filter::INSTRUCTION_BYTES) as u64;
-/// A node uses few distinct filters, and each takes about 10 kB.
+/// Maximum filters cached in memory. A node uses few distinct ones, and each takes about 10 kB.
 const MAX_IN_MEMORY: usize = 64;
-/// No more files are added beyond this count. The directory may be emptied at any time.
+/// Maximum filters cached on disk; further ones are not stored. It is safe to empty the directory at any
+/// time.
 const MAX_ON_DISK: usize = 256;
 
 type Key = [u8; 32];
@@ -111,7 +112,8 @@ impl SeccompFilters {
 
 fn key(profile: &Profile, capabilities: CapabilitySet, native: Arch, kernel: KernelVersion) -> Key {
     let mut hash = Sha256::new();
-    // `Debug` output is stable within one build, and recompiling after an upgrade is acceptable.
+    // The key hashes `Debug` output, which is stable only within one build. Recompiling filters after an
+    // upgrade is acceptable.
     let rules: Vec<_> = profile.rules_for(capabilities, native, kernel).collect();
     let head = (
         VERSION,

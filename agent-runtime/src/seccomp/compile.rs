@@ -87,8 +87,9 @@ fn add_rule(
     Ok(())
 }
 
-/// Adds a call that libseccomp does not know. If the prologue does not know it either, it is skipped as in
-/// Docker, since this kernel or architecture lacks it.
+/// Adds a system call that libseccomp does not know to the prologue, our own BPF code that runs first. A call
+/// that is not in the prologue's table either is skipped, as in Docker, since this kernel or architecture
+/// lacks it.
 fn add_newer(prologue: &mut Prologue, rule: &Rule, name: &str) -> Result<(), SeccompError> {
     let Some(number) = prologue::newer_syscall_number(name) else {
         return Ok(());

@@ -9,9 +9,10 @@ use super::profile::{Action, Arch, ArgTest, Compare, Conditions, Coverage, Kerne
 use super::{FLAG_LOG, FLAG_SPEC_ALLOW, SeccompError};
 use crate::caps::{Capability, CapabilitySet};
 
-/// Docker's default profile is 12 kB.
+/// Maximum size of a profile. Docker's default one is 12 kB.
 const MAX_BYTES: usize = 1 << 20;
-/// Far above any real profile: each rule needs several of the 4,096 instructions that the kernel allows.
+/// Maximum rules in a profile. Real ones have far fewer: each rule needs several of the 4,096 instructions
+/// that the kernel allows.
 const MAX_RULES: usize = 4096;
 const MAX_NAMES: usize = 1024;
 const MAX_ARGUMENTS: usize = 6;

@@ -19,7 +19,8 @@ use super::options::{self, MountCall};
 use super::record::VolumeRecord;
 use super::{Shared, Volume, VolumeError, VolumeSpec, Volumes};
 
-/// A reachable server responds sooner, and the kernel would keep retrying for minutes.
+/// Timeout for mount(8). A reachable server responds sooner; for an unreachable one, the kernel would keep
+/// retrying for minutes.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum number of stacked mounts removed from one mount point.

@@ -88,7 +88,7 @@ pub(super) fn mount_call<E>(
     };
     match call.kind.as_str() {
         "nfs" | "nfs4" => prepare_nfs(&mut call, &resolve)?,
-        // Only the helper program can read a credentials file.
+        // With a credentials file, leave the mount to `mount.cifs`: the kernel cannot read that file.
         "cifs" | "smb3" if !has_option(&call.options, &["credentials", "cred"]) => {
             prepare_smb(&mut call, &resolve)?;
         }

@@ -22,8 +22,8 @@ impl Shim {
             return;
         }
         self.crash_point("shim.attach.1-asked");
-        // The terminal may still be pending after creation. Receiving it takes two steps: accept the
-        // connection, then receive the master.
+        // Right after creation, the terminal master may not have been received yet. That takes two calls: the
+        // first accepts the connection, and the second receives the master.
         self.receive_console();
         self.receive_console();
         match self.follow(replay, descriptors) {

@@ -123,8 +123,8 @@ impl Shim {
         Ok(())
     }
 
-    /// Advances receipt of the terminal, which takes two steps: accepting a connection, then receiving the
-    /// master on it.
+    /// Performs the next of the two steps that receive the terminal master: accepting a connection on the
+    /// console socket, then reading the master's descriptor from it.
     pub(super) fn receive_console(&mut self) {
         let Some(socket) = &self.console else { return };
         if let Ok(connection) = rustix::net::accept_with(socket, rustix::net::SocketFlags::CLOEXEC) {
@@ -184,7 +184,8 @@ impl Shim {
                     self.create_failed(failure);
                 }
                 Phase::Starting if self.failed.is_none() && self.ready => self.on_started(),
-                // The init process will exit, and reaping it handles the rest.
+                // Nothing to do here. If the start failed, the init process exits and `container_ended`
+                // records the failure.
                 _ => {}
             }
         }
@@ -194,12 +195,14 @@ impl Shim {
         }
     }
 
-    /// Handles the exit of a helper process during creation. The other helpers still hold the report pipe, so
-    /// EOF would not reveal that one was killed. A helper that fails cleanly has reported the cause, or
-    /// leaves that to its parent.
+    /// Handles the exit of `shoal-spawn` or one of its intermediate processes during creation. Creation fails
+    /// if the process crashed or a failure was reported.
+    ///
+    /// Waiting for EOF on the report pipe would miss a killed process, because the others keep the pipe open.
+    /// A process that exits with an error code has reported the cause, or its parent will.
     pub(super) fn helper_ended(&mut self, ended: ChildExit) {
         if ended.code != 0 {
-            // Prefer the helper's own report.
+            // Read pending reports first: they may name the cause of the failure.
             self.read_container_reports();
             let crashed = ended.signal.is_some() || ended.code == PANIC_EXIT_CODE;
             if matches!(self.phase, Phase::Creating) && (crashed || self.failed.is_some()) {

@@ -262,7 +262,7 @@ mod tests {
             code,
             signal: None,
         };
-        // Both the helper and the command exit before the helper's report is read.
+        // `shoal-spawn` (PID 70) and the command (PID 71) both exit before the shim reads the report.
         assert!(shim.exec_ended(ended(70, 0)) && shim.exec_ended(ended(71, 7)));
         let lines = Report::Process { pid: 71 }.encode() + &Report::Ready.encode();
         rustix::io::write(&report, lines.as_bytes()).unwrap();

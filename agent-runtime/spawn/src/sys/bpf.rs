@@ -9,7 +9,8 @@ const BPF_PROG_TYPE_CGROUP_DEVICE: u32 = 15;
 const BPF_CGROUP_DEVICE: u32 = 6;
 /// Keeps the filters of ancestor cgroups in effect: all filters must allow an access.
 const BPF_F_ALLOW_MULTI: u32 = 2;
-/// Required by the kernel, but only checked for GPL-only helpers, which the program does not call.
+/// The program's license. The kernel requires one, but only checks it for GPL-only helpers, which the program
+/// does not call.
 const LICENSE: &std::ffi::CStr = c"Apache-2.0";
 
 /// The prefix of `union bpf_attr` that `BPF_PROG_LOAD` needs. The kernel accepts a shorter structure than its
