@@ -26,7 +26,8 @@ const REVISIONS_KEPT: usize = 5;
 /// Finished tasks kept per slot if there is no cluster object yet, as in Swarm.
 const DEFAULT_HISTORY: u32 = 5;
 
-/// Deletes a slot's surplus tasks, keeping at least `keep` finished ones. Returns when to check again.
+/// Deletes a slot's stopped tasks that are marked for removal, and its finished tasks beyond the history
+/// limit. At least `keep` finished tasks stay. Returns when to check again.
 pub(crate) fn reap_slot(
     draft: &mut Draft<'_>,
     service: &Service,
@@ -75,8 +76,8 @@ pub(crate) fn remove_slot(draft: &mut Draft<'_>, service: &ServiceId, slot: &Slo
     retry_at
 }
 
-/// Returns whether a `REMOVE_AT_END` service should be removed: its only task has finished and it can get no
-/// other.
+/// Returns whether a service with the `REMOVE_AT_END` label (`--rm`) should be removed now: its only task has
+/// finished and will not be restarted.
 pub(crate) fn should_auto_remove(view: &StoreView, service: &Service) -> bool {
     let requested = service.spec.labels.contains_key(REMOVE_AT_END) && service.stack.is_none();
     let is_one = service.spec.mode == Mode::Replicated { replicas: 1 } || service.spec.own.is_some();
@@ -127,7 +128,7 @@ pub(crate) fn reap_revisions(draft: &mut Draft<'_>, id: &ServiceId) {
     }
 }
 
-/// Deletes a payload version that no revision refers to, unless it is the newest.
+/// Deletes a version of a secret or config if no revision refers to it and it is not the newest.
 fn reap_payload_version(draft: &mut Draft<'_>, key: PayloadKey) {
     let view = draft.view();
     let payload = view.payload(&key.payload);
@@ -137,8 +138,8 @@ fn reap_payload_version(draft: &mut Draft<'_>, key: PayloadKey) {
     }
 }
 
-/// Deletes a removed network once no address is held or quarantined. If only a quarantine remains, returns
-/// when it ends.
+/// Deletes a removed network once none of its addresses is in use or quarantined. If only quarantined
+/// addresses remain, returns when their quarantine ends.
 pub(crate) fn reap_network(draft: &mut Draft<'_>, id: &NetworkId) -> Option<Timestamp> {
     let network = draft
         .view()
@@ -165,7 +166,8 @@ fn delete_if_stopped(draft: &mut Draft<'_>, task: &Task) {
     }
 }
 
-/// Marks a stopping task on a lost node as orphaned, or returns when it will be.
+/// Marks a stopping task as orphaned if its node was removed or has been down for `ORPHAN_AFTER`. If the node
+/// has been down for less, returns the time at which the task will be orphaned.
 fn orphan_if_lost(draft: &mut Draft<'_>, task: &Task) -> Option<Timestamp> {
     if task.status.state.is_terminal() || task.is_unassigned() || is_live(task) {
         return None;
@@ -176,7 +178,7 @@ fn orphan_if_lost(draft: &mut Draft<'_>, task: &Task) -> Option<Timestamp> {
         TaskNode::Gone => draft.now,
     };
     if due > draft.now {
-        // This lets clients that wait for the task to stop see that it cannot.
+        // Record that the node is down, so that clients waiting for the task to stop can see why it does not.
         let mut next = task.clone();
         next.wait = Some(waiting::wait(task, WaitCode::Stopping, NODE_DOWN, draft.now));
         draft.put_task(next);

@@ -1,8 +1,9 @@
 //! User requests, planned as pure transactions over a store view.
 //!
-//! The state machine plans a request against its overlay and proposes the changes as one entry. For a dry
-//! run, the I/O layer plans without proposing. A `reference` is an id, a name or an unambiguous id prefix.
-//! Image digests are resolved before a request gets here.
+//! The state machine plans a request against the applied state plus the entries in flight, and proposes the
+//! changes as one Raft entry. For a dry run, the I/O layer plans without proposing. A `reference` is an id, a
+//! name or an unambiguous id prefix. A payload is a secret or a config. Image digests are resolved before a
+//! request gets here.
 
 mod cluster;
 mod container;
@@ -77,7 +78,7 @@ pub enum Request {
         /// Pairs of service reference and replica count.
         scales: Vec<(String, u32)>,
     },
-    /// Creates a standalone container, and starts it if its mode has a replica.
+    /// Creates a standalone container, and starts it unless the spec's replica count is 0.
     CreateContainer {
         spec: ServiceSpec,
         /// Allows another node to be chosen if the one in the spec is not eligible.
@@ -152,7 +153,7 @@ pub enum Request {
     /// Adds a node that presented a join token. Does nothing if the node already exists.
     AddNode {
         node: Box<Node>,
-        /// Rejected if another node that is not down has this name.
+        /// The request is rejected if another node that is not down has this host name.
         hostname: String,
         /// The advertised `host[:port]`, with the port for a manager. Must be unique, like the host name.
         address: String,
@@ -166,10 +167,10 @@ pub enum Request {
     Announce {
         node: NodeId,
         manager: ManagerStatus,
-        /// As in `RecordKey`.
+        /// The digest of the public key that the node presented.
         key_digest: [u8; 32],
     },
-    /// Records that this member was removed from Raft, so its node is not a manager.
+    /// Records that the Raft member `raft_id` was removed, so `node` is no longer a manager.
     Retire {
         node: NodeId,
         raft_id: u64,
@@ -220,10 +221,10 @@ pub enum Response {
     },
 }
 
-/// The effect of a stack's deploy or removal on one of its own networks.
+/// The effect of a stack's deploy or removal on one of its non-external networks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StackNetworkChange {
-    /// The stored name.
+    /// The network's full name, by default `<stack>_<name>`.
     pub network: String,
     pub network_id: NetworkId,
     pub action: StackAction,
@@ -257,7 +258,7 @@ pub struct RequestContext<'a> {
     pub now: Timestamp,
     pub table_progress: TableProgress,
     pub wall: WallTime,
-    /// The newest entry format that every manager reads.
+    /// The newest Raft log entry format that every manager supports.
     pub version: u32,
 }
 

@@ -24,7 +24,7 @@ const MAX_RECENT_RESTARTS: usize = 64;
 /// Whether a finished task is restarted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RestartDecision {
-    /// No restart: the slot has ended.
+    /// The task is not restarted.
     Final,
     Restart {
         not_before: Timestamp,
@@ -70,8 +70,8 @@ pub fn decide(policy: &RestartPolicy, task: &Task) -> RestartDecision {
     }
 }
 
-/// Returns whether the policy rules out a successor. With the condition `none`, that includes stopped and
-/// lost tasks.
+/// Returns whether the policy forbids restarting this task. With the condition `none`, that holds even for a
+/// task that was stopped or lost.
 pub fn is_final(policy: &RestartPolicy, task: &Task) -> bool {
     let done = match policy.condition {
         RestartCondition::None => true,

@@ -13,7 +13,8 @@ use crate::{
     store::StoreView,
 };
 
-/// Returns the revision to roll back to once the current one is replaced.
+/// Returns the rollback target for an update that starts now: the current revision if it has run
+/// successfully, and otherwise the previous rollback target, if there is one.
 pub(crate) fn last_good(view: &StoreView, service: &Service) -> u64 {
     match service.previous_revision {
         Some(previous) if !has_run(view, service) => previous,
@@ -21,7 +22,8 @@ pub(crate) fn last_good(view: &StoreView, service: &Service) -> u64 {
     }
 }
 
-/// Returns whether the service's current revision has run. A revision without tasks counts as such.
+/// Returns whether the service's current revision has run successfully. A revision without tasks counts as
+/// successful.
 pub(crate) fn has_run(view: &StoreView, service: &Service) -> bool {
     let tasks = || view.tasks_of_service(&service.id);
     let mut current = tasks()
@@ -38,7 +40,7 @@ pub(crate) fn has_run(view: &StoreView, service: &Service) -> bool {
             stops_on_failure || any_ran
         }
         Some(UpdateState::Updating | UpdateState::Paused) => {
-            // Tasks that have no usable node are no evidence against the revision.
+            // Ignore tasks that have no usable node: they do not show that the revision is broken.
             let mut placed = tasks()
                 .filter(|task| is_live(task) && !task.is_unassigned() && !has_unschedulable_node(view, task));
             any_ran && placed.all(|task| task.revision == service.revision && ran_well(view, service, task))
@@ -55,7 +57,8 @@ pub(crate) fn was_rolled_back(service: &Service) -> bool {
     )
 }
 
-/// Returns whether the task outlived the monitor period, completed as intended, or started with no failure before it.
+/// Returns whether the task counts as a success: it outlived the monitor period, completed as intended, or
+/// started and has neither failed nor been restarted.
 fn ran_well(view: &StoreView, service: &Service, task: &Task) -> bool {
     let status = &task.status;
     let may_end = service.spec.mode.is_job() || service.spec.task.restart.condition != RestartCondition::Any;
@@ -106,7 +109,8 @@ pub(crate) fn restore(
     }
     let mut next = service.clone();
     next.spec.task = revision.task.clone();
-    // Keep dynamic ports dynamic in the spec if the allocated ports are unchanged.
+    // A revision stores allocated port numbers. Copy them only if they differ from the current ones, so that
+    // dynamic ports otherwise stay dynamic in the spec.
     if revision.ports != service.endpoint.ports {
         next.spec.ports.clone_from(&revision.ports);
     }

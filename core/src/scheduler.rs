@@ -76,8 +76,8 @@ impl Scheduler {
         }
     }
 
-    /// Requeues a reconciled slot's pending task if its recorded wait disagrees with whether its predecessor
-    /// is still stopping.
+    /// Requeues a slot's pending task if its recorded wait reason is out of date: the slot's old task has
+    /// begun or finished stopping since. Called after the slot is reconciled.
     pub(crate) fn slot_changed(&mut self, view: &StoreView, service: &ServiceId, slot: &Slot) {
         for task in view.tasks_of_slot(service, slot) {
             let code = task.wait.as_ref().map(|wait| wait.code);
@@ -230,7 +230,8 @@ impl Scheduler {
     ) -> usize {
         let mut parked = match self.parked.remove(key) {
             Some(group) if group.rejections.code() == rejections.code() => group.tasks,
-            // Tasks that were parked for another reason get the new one.
+            // The group was parked for another reason. Process its tasks again, so that they record the new
+            // one.
             Some(mut group) => {
                 tasks.append(&mut group.tasks);
                 BTreeSet::new()
@@ -241,7 +242,8 @@ impl Scheduler {
         let count = tasks.len().min(budget);
         let mut successors = BTreeSet::new();
         for id in std::iter::from_fn(|| tasks.pop_first()).take(count) {
-            // A task with a predecessor may take its place, so it is decided individually.
+            // A task that replaces a running one may be able to use that task's node, so it is not parked
+            // with the group but scheduled individually.
             let view = draft.view();
             if view
                 .task(&id)
@@ -266,8 +268,8 @@ impl Scheduler {
         count
     }
 
-    /// Accounts for a placement and returns its generic resources. Marks the node stale, since the reason why
-    /// other tasks wait may have changed.
+    /// Reserves the task's resources in the node cache, and returns the generic resources allocated to it.
+    /// Marks the node stale if other tasks are waiting, since their wait reason may have changed.
     fn place(&mut self, node: &NodeId, requirements: &Requirements) -> GenericResources {
         let generic = self.table.place(node, requirements);
         if self.any_waits() {
@@ -310,7 +312,8 @@ impl Scheduler {
     }
 }
 
-/// Describes the current filter results for these requirements, on `node` alone if the task is preassigned.
+/// Describes why no node currently meets these requirements, or reports that one does. For a preassigned
+/// task, only `node` is checked.
 pub(crate) fn diagnose(table: &NodeTable, requirements: &Requirements, node: Option<&NodeId>) -> String {
     let free = "a node has room for it now";
     if let Some((id, entry)) = node.and_then(|id| Some((id, table.get(id)?))) {

@@ -1,7 +1,7 @@
 //! A stack's deploy history: which revisions are kept, and how one is restored.
 //!
 //! A stack revision refers to versions of secrets and configs but holds no content. Only service revisions
-//! keep those versions alive, so a secret removed with its last user is really gone.
+//! keep those versions from being deleted, so the stack history never retains a removed secret.
 
 use crate::{
     model::{
@@ -40,7 +40,8 @@ pub(crate) fn after_deploy(
     (before, old): (&StoreView, &Stack),
     (after, new): (&StoreView, &StackSpec),
 ) -> Vec<StackRevision> {
-    // Repeating a deploy that fails must not push out the revision that worked.
+    // An identical redeploy adds no revision, so that repeating a failing deploy does not push the last
+    // working revision out of the history.
     let is_repeated = old.spec == *new && payload_versions(before, new) == payload_versions(after, new);
     // Docker's client creates services individually, which leaves the stack's spec empty.
     if is_repeated || old.spec.services.is_empty() {
@@ -48,14 +49,16 @@ pub(crate) fn after_deploy(
     }
     let mut history = revisions(before, old);
     while history.len() > REVISIONS_KEPT || is_too_large(&history) {
-        // Drop the rollback target last.
+        // Drop the oldest revision. If it is the only one that did not fail, it is the rollback target, so
+        // drop the second oldest instead.
         let is_target = history.len() > 1 && history.iter().rposition(|revision| !revision.failed) == Some(0);
         history.remove(usize::from(is_target));
     }
     history
 }
 
-/// Returns whether a service of the stack's last deploy has not run, or was rolled back from it.
+/// Returns whether the stack's last deploy failed: one of its services has not run successfully, or was
+/// rolled back.
 fn has_failed(view: &StoreView, stack: &Stack) -> bool {
     let deployed_payloads = payload_versions(view, &stack.spec);
     stack.spec.services.values().any(|spec| {

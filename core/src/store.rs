@@ -41,7 +41,8 @@ impl Store {
         Self::default()
     }
 
-    /// Applies one entry if its fencing checks pass. `index` and `raft_term` are those of the Raft entry.
+    /// Applies one entry, unless its epoch, term or base state is outdated or its request was already
+    /// applied. `index` and `raft_term` are those of the Raft entry.
     pub fn apply(&mut self, index: u64, raft_term: u64, entry: Entry) -> ApplyOutcome {
         let request = entry.request.clone();
         let mut expired = Vec::new();

@@ -1,8 +1,8 @@
 //! Parsers for user input: Docker's short syntax, enum names, durations, numbers and text encodings.
 //!
-//! The CLI, the Compose loader and the Docker API share them. A parser returns a typed error and leaves to its
-//! caller what differs between them, such as relative paths, unknown options and the wording of messages.
-//! The golden files in `core/tests/short_syntax` list those differences.
+//! The CLI, the Compose loader and the Docker API share these parsers. A parser returns a typed error.
+//! Anything that the three callers handle differently is left to them, such as relative paths, unknown
+//! options and the wording of messages. The golden files in `core/tests/short_syntax` list those differences.
 
 mod device;
 mod names;

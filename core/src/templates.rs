@@ -116,7 +116,7 @@ impl TemplateContext {
         }
     }
 
-    /// Returns a context for validation, before any task exists: the real labels, and one character for every
+    /// Returns a context for validation, before any task exists. It has the real labels, and `1` for every
     /// other value.
     pub(crate) fn sample(labels: Labels) -> Self {
         let sample = || "1".to_owned();
@@ -156,8 +156,8 @@ impl TemplateContext {
         Ok(String::from_utf8_lossy(&expanded).into_owned())
     }
 
-    /// Expands a volume name. Older releases did not add the stack labels, so a service that already has a
-    /// volume under the name they produced keeps that name.
+    /// Expands a volume name. Older releases expanded it without the stack labels, which can give a different
+    /// name. If the service already has a volume under that older name, returns the older name.
     fn expand_volume_name(&self, text: &str) -> Result<String, String> {
         let name = self.expand(text, ParseMode::Strict)?;
         let Some(service) = self

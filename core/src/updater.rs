@@ -48,8 +48,8 @@ pub(crate) fn reconcile(draft: &mut Draft<'_>, service: &Service, budget: usize)
         return None;
     }
     if service.awaits_dependencies && !progress.old.is_empty() {
-        // Running tasks stay until the new revision may start; idle slots can be replaced now. With nothing
-        // left to replace, the update does not wait for dependencies.
+        // The new revision is waiting for its dependencies. Keep the running tasks, and replace only slots
+        // that have none. If no old slot is left, the update finishes without waiting for dependencies.
         for old in progress.old.iter().filter(|old| old.is_idle).take(budget) {
             replace(draft, service, old, UpdateOrder::StopFirst);
         }
@@ -124,13 +124,13 @@ pub(crate) fn config<'a>(service: &'a Service, update: &UpdateStatus) -> &'a Upd
 
 fn replace(draft: &mut Draft<'_>, service: &Service, old: &OldSlot, order: UpdateOrder) {
     let has_successor = is_desired(draft.view(), service, &old.slot);
-    // Only a running task is worth keeping.
+    // Only a running task is worth keeping until its replacement has started.
     let serving = old
         .live
         .as_ref()
         .filter(|live| has_successor && live.status.state == TaskState::Running);
-    // The successor cannot use a paused node, so the old task keeps running until the successor has another
-    // one.
+    // If the old task's node is unschedulable (paused, for example), the new task needs another node. Keep
+    // the old task running until the new one has a node, even with stop-first.
     let awaits_node = order == UpdateOrder::StopFirst
         && service.endpoint.reserved.is_empty()
         && serving.is_some_and(|live| has_unschedulable_node(draft.view(), live));
@@ -185,7 +185,7 @@ fn roll_back(draft: &mut Draft<'_>, service: &Service, message: String) -> Resul
     let mut next = rollback::restore(&mut draft.allocation(), service, number)
         .map_err(|rejection| rejection.to_string())?;
     next.update = Some(status);
-    // Another rollback would return to the revision that just failed.
+    // Clear the rollback target, so that another rollback cannot return to the revision that just failed.
     next.previous_revision = None;
     Ok(next)
 }

@@ -42,7 +42,8 @@ const MAX_NAME_BYTES: usize = 255;
 
 /// Maximum routes that a node may report. Every new network is compared with them.
 pub const MAX_ROUTES: usize = 1024;
-/// Maximum faulty paths that a node may report; more than the largest clusters have nodes.
+/// Maximum number of faulty network paths to peers that a node may report. It exceeds the node count of the
+/// largest clusters.
 pub const MAX_PATHS: usize = 1024;
 
 /// Maximum problems that a node may report. They are meant to be read by a person.

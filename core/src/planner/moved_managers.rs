@@ -18,7 +18,7 @@ use std::{
 /// Time for an operator to run a command on every node.
 const GRACE: Duration = Duration::from_secs(600);
 
-/// The status message of such a node. A new leader recognises the node by it.
+/// The status message of a node whose eviction is postponed. A new leader finds these nodes by this text.
 const MESSAGE: &str =
     "silent since the managers moved: run `shoal cluster join MANAGER_ADDRESS` on this node";
 
@@ -62,7 +62,8 @@ impl MovedManagers {
         self.awaited.remove(node);
     }
 
-    /// Marks the awaited nodes that are overdue as unknown and extends their deadline. Returns the nodes that changed.
+    /// Marks the nodes that have been silent since the move as unknown when their heartbeat is overdue, and
+    /// extends their heartbeat deadline. Returns the nodes whose state changed.
     pub(super) fn postpone(
         &mut self,
         draft: &mut Draft<'_>,

@@ -19,7 +19,7 @@ use std::{
 /// Maximum number of queued reports: one for every task of the largest tested cluster.
 const MAX_QUEUED_REPORTS: usize = 100_000;
 
-/// The entry format that added `model_version` to node descriptions.
+/// The Raft log entry format that added `model_version` to node descriptions.
 const FORMAT_MODEL_VERSION: u32 = 11;
 
 /// The entry format that added volumes to node descriptions.
@@ -42,10 +42,12 @@ pub enum PlannerInput {
     },
     Heartbeat {
         node: NodeId,
-        /// The position up to which the node has applied its network tables. Older versions do not report it.
+        /// The version of the cluster's network state that the node has applied. Older nodes do not report
+        /// it.
         applied_tables: Option<Position>,
     },
-    /// The node is shutting down cleanly. A broken session sends nothing; the heartbeat expiry handles it.
+    /// The node is shutting down cleanly. A session that merely breaks produces no input: the node is marked
+    /// down when its heartbeats time out.
     Goodbye { node: NodeId },
     Reports {
         node: NodeId,
@@ -89,7 +91,7 @@ pub(crate) struct SessionInputs {
     described: BTreeMap<NodeId, NodeDescription>,
     batches: VecDeque<ReportBatch>,
     queued: usize,
-    /// The entry format of the latest view.
+    /// The Raft log entry format of the store when the last input was handled.
     version: u32,
 }
 
@@ -107,8 +109,9 @@ impl SessionInputs {
         !self.nodes.is_empty() || !self.batches.is_empty()
     }
 
-    /// Requeues input whose plan may have been lost: node descriptions, and a partly planned batch of
-    /// reports. Planning only the rest of that batch would acknowledge reports that were never stored.
+    /// Queues input again whose changes may not have been committed: node descriptions, and a partly planned
+    /// batch of reports. That batch starts over, because planning only its remainder would acknowledge
+    /// reports that were never stored.
     pub(crate) fn requeue(&mut self, view: &StoreView) {
         if let Some(batch) = self.batches.front_mut() {
             batch.planned = 0;
@@ -183,7 +186,8 @@ impl SessionInputs {
         Ok(())
     }
 
-    /// Writes the queued input into the draft. Returns the changed nodes, the completed tickets and the cost.
+    /// Writes the queued node changes and task reports into the draft. Returns the changed nodes, the tickets
+    /// of the completed report batches, and how much of `budget` was used.
     pub(crate) fn write(&mut self, draft: &mut Draft<'_>, budget: usize) -> (Vec<NodeId>, Vec<u64>, usize) {
         let mut changed = Vec::new();
         for (id, transition) in std::mem::take(&mut self.nodes) {
@@ -241,7 +245,8 @@ impl SessionInputs {
         changed
     }
 
-    /// Gives ready nodes the host names and addresses that they were denied, if one of the `changed` nodes has released them.
+    /// Retries the description of each ready node that was denied its host name or address because another
+    /// node had it. Runs only if some node has changed, which may have released the name or address.
     fn retry_claims(&mut self, draft: &mut Draft<'_>, changed: &mut Vec<NodeId>) {
         if changed.is_empty() {
             return;
@@ -266,8 +271,9 @@ impl SessionInputs {
         }
     }
 
-    /// Clears the address of down nodes that share it with a live node. This happens when a machine leaves
-    /// and rejoins as a new node, or inherits another's address.
+    /// If node `id`'s address belongs both to a down node and to one that is not down, clears it from the
+    /// down node. This happens when a machine leaves and rejoins as a new node, or inherits another's
+    /// address.
     fn hand_over_address(&mut self, draft: &mut Draft<'_>, id: &NodeId, changed: &mut Vec<NodeId>) {
         let Some(address) = draft.view().node(id).and_then(|node| address(node)) else {
             return;
@@ -309,7 +315,8 @@ fn apply_transition(draft: &mut Draft<'_>, id: &NodeId, transition: NodeTransiti
     let NodeTransition::Opened(mut description) = transition else {
         return set_state(draft, id, state, message);
     };
-    // Resolve before the state changes: a node that was down holds neither its name nor its address.
+    // Resolve host name and address conflicts before marking the node ready: a node that was down has no
+    // claim to its old name or address.
     node_identity::resolve(draft.view(), id, &mut description);
     let moved = set_state(draft, id, state, message);
     if draft.view().version() < FORMAT_MODEL_VERSION {

@@ -20,7 +20,8 @@ use std::{collections::BTreeMap, net::Ipv6Addr};
 /// The start of every unlock key.
 pub const UNLOCK_KEY_PREFIX: &str = "SHOALKEY-1-";
 
-/// Base-36 digits after the prefix: two ids, which carry the 256 random bits of their generator's seed.
+/// Number of base-36 digits after the prefix. They are two generated ids, which together carry the 256 random
+/// bits of the id generator's seed.
 pub const UNLOCK_KEY_DIGITS: usize = 2 * ID_LEN;
 
 /// Creates the cluster object, its first node and the `ingress` network.
@@ -56,9 +57,10 @@ fn add_ingress(
     network::insert(tx, ingress, None).map(|_| ())
 }
 
-/// Returns the changes that upgrade a state stored by a version without networks: an IPv6 pool and the
-/// `ingress` network. Each new leader calls it, so if the pools have no room for `ingress`, the next leader
-/// retries. That network is unencrypted, because nodes of the old version have no key and must keep working.
+/// Returns the changes that add an IPv6 pool and the `ingress` network to a state stored by a Shoal version
+/// without networks. Each new leader calls this, so if the pools have no room for `ingress`, the next leader
+/// retries. This `ingress` is unencrypted, because nodes of the old version have no WireGuard key and must
+/// keep working.
 pub fn upgrade(view: &StoreView, ctx: &mut RequestContext<'_>) -> Vec<Change> {
     let Some(cluster) = view.cluster() else {
         return Vec::new();

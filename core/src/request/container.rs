@@ -1,7 +1,8 @@
 //! Requests for standalone containers: create, start, stop, restart, rename, update and remove.
 //!
-//! Stopping updates the task here, with that stop's options; the planner creates the task for a start. A
-//! request for the current state changes nothing and responds with `changed: false`.
+//! A standalone container is stored as a service with 0 or 1 replicas. A stop updates its task here, to
+//! record the stop's signal and timeout. A start only changes the service, and the planner creates the task.
+//! If the container is already in the requested state, the response has `changed: false`.
 
 use super::{
     Response, endpoint, service,
@@ -167,7 +168,8 @@ fn restart(
     Ok(true)
 }
 
-/// Begins a new run: existing tasks become history, and the planner creates the next one.
+/// Marks the container as started, so that the planner creates a new task. Its existing tasks count as
+/// earlier runs from now on.
 fn begin_run(tx: &mut Transaction<'_>, service: &Service, awaits_client: bool) {
     let last = last_task(tx.base(), service).map_or(0, |task| task.sequence);
     let mut next = service.clone();
@@ -308,8 +310,8 @@ fn connect(tx: &mut Transaction<'_>, service: &Service, used: &NetworkUse) -> Pl
     Ok(changed)
 }
 
-/// Returns the container's networks with the implicit `ingress` spelled out, so that it stays attached when
-/// another is added.
+/// Returns the container's networks. If it is attached to `ingress` only by default, lists `ingress`
+/// explicitly, so that it stays attached when another network is added.
 fn explicit_networks(service: &Service) -> Vec<NetworkUse> {
     if !service.spec.task.networks.is_empty() || service.endpoint.networks.is_empty() {
         return service.spec.task.networks.clone();
@@ -389,7 +391,7 @@ fn update_spec(tx: &mut Transaction<'_>, service: &Service, spec: ServiceSpec) -
         force: false,
     };
     service::apply_update(tx, service, &update, None)?;
-    // No rolling update: the running task continues.
+    // Clear the rolling update that `apply_update` started: the container's running task is not replaced.
     if let Some(next) = tx.view.service(&service.id).cloned() {
         tx.put(Service {
             update: None,

@@ -79,7 +79,7 @@ pub(crate) fn build_resolved(
     let reserved = reserved::reserve(view, ctx.allocator, &networks, preemptible, ctx.now)?;
     let needed = vip_networks(view, spec.endpoint_mode, &networks, &ports);
     let before: &[Attachment] = old.map_or(&[], |old| &old.endpoint.vips);
-    // Give up a VIP that is now reserved as a task's static address.
+    // Keep the VIPs that are still needed, except any that is now reserved as a task's static address.
     let (kept, mut gone): (Vec<_>, Vec<_>) = before
         .iter()
         .cloned()

@@ -1,9 +1,9 @@
-//! Determines the minimum entry format that an object needs. A manager with an older format would drop part
-//! of the object.
+//! Determines the oldest Raft log entry format that can represent an object. A manager that supports only an
+//! older format would drop part of the object.
 //!
 //! This guards user writes during a rolling upgrade of the managers. `ENTRY_VERSION` lists what each format
-//! added. The patterns have no `..`, so a new field does not compile until it has been given a format here or,
-//! for `ContainerSpec`, in `container_fields`.
+//! added. The struct patterns below have no `..`, so a new field does not compile until it has been given a
+//! format here or, for `ContainerSpec`, in `container_fields`.
 
 use crate::{
     container_fields,
@@ -66,7 +66,7 @@ fn required_format(object: &Object) -> u32 {
     }
 }
 
-/// Returns `format` if the feature that it added is used, and otherwise the oldest format.
+/// Returns `format` if `is_used`, and otherwise the oldest format. `format` is the one that added a feature.
 fn since(format: u32, is_used: bool) -> u32 {
     if is_used { format } else { OLDEST_VERSION }
 }

@@ -1,7 +1,7 @@
 //! Records which nodes run a manager, and at which addresses.
 //!
-//! A manager announces itself on every start. The leader then adds it to Raft, and retires it here once it
-//! has left Raft. The I/O layer orders these steps.
+//! A manager sends `Announce` on every start, and the leader then adds it to Raft. After a manager has left
+//! Raft, `Retire` clears its manager status. The I/O layer orders these steps.
 
 use super::{
     Response, node,
@@ -42,8 +42,9 @@ pub(super) fn announce(
     Ok(Response::Node { id: id.clone() })
 }
 
-/// Returns whether `node` now has the host of `address`, and the manager that announced it has moved
-/// elsewhere. Managers that swap addresses would otherwise block each other.
+/// Returns whether `node` has taken over `address` from another manager: `node` now reports that host, and
+/// the manager recorded at `address` reports a different one. Without this exception, two managers that swap
+/// addresses would block each other.
 fn has_taken_over(view: &StoreView, node: &Node, address: &str) -> bool {
     let is_there = |node: &Node| {
         let described = node.description.as_ref().filter(|it| !it.address.is_empty());

@@ -28,7 +28,7 @@ use std::{
     sync::Arc,
 };
 
-/// Maximum number of a network's users listed in a message.
+/// Maximum number of services that a "network is used by" message lists by name.
 const MAX_LISTED_USERS: usize = 3;
 
 pub(super) fn create(tx: &mut Transaction<'_>, spec: &NetworkSpec) -> PlanResult<Response> {
@@ -55,7 +55,7 @@ pub(super) fn create(tx: &mut Transaction<'_>, spec: &NetworkSpec) -> PlanResult
 fn replace_ingress(tx: &mut Transaction<'_>, spec: &NetworkSpec) -> PlanResult<Response> {
     if let Some(old) = tx.view.network_by_name(&spec.name).cloned() {
         let mut users: BTreeSet<String> = users(&tx.view, &old).into_iter().collect();
-        // Services on other networks also hold an address here, for their published ports.
+        // Services on other networks also have an address in `ingress` if they publish ports.
         let holders = tx.view.holders(&old.id).filter_map(|(_, holder)| match holder {
             AddressHolder::Service(service) => tx.view.service(service),
             AddressHolder::Task(task) => tx.view.service(&tx.view.task(task)?.service),
@@ -73,7 +73,8 @@ fn replace_ingress(tx: &mut Transaction<'_>, spec: &NetworkSpec) -> PlanResult<R
         }
         delete(tx, &old);
     }
-    // Set encryption explicitly, or it would be inherited from a predecessor with the same subnet.
+    // Set the encryption option explicitly. Otherwise `insert` could revive the old `ingress`, if it has the
+    // same subnet, and keep its encryption setting.
     let id = insert(tx, encrypted_by_default(spec.clone(), tx.version), None)?;
     let warnings = warnings(spec);
     Ok(Response::Network { id, warnings })
@@ -152,8 +153,9 @@ pub(super) fn insert(
     Ok(id)
 }
 
-/// Enables encryption unless the user set the option. While any manager has an older format, the network
-/// stays unencrypted, since its traffic would be plaintext under that manager anyway.
+/// Enables encryption on networks whose traffic crosses nodes, unless the user set the option. While any
+/// manager is too old to support encryption, the network stays unencrypted, since its traffic would be
+/// plaintext with that manager as leader anyway.
 fn encrypted_by_default(mut spec: NetworkSpec, version: u32) -> NetworkSpec {
     let spans_nodes = match spec.driver {
         // Connections to published ports cross nodes in a bridge network too.
@@ -192,8 +194,8 @@ pub(super) fn check_has_addresses(network: &Network) -> PlanResult<()> {
         .with_hint("use larger ranges, or ranges of one family only"))
 }
 
-/// Returns a network pending deletion that has the same name and settings. Redeploying just after a removal
-/// revives that network, with the old services' last tasks still in it.
+/// Returns a network pending deletion that has the same name and settings as `spec`. A redeploy just after a
+/// removal reuses that network, even though tasks of the removed services may still be attached to it.
 fn find_revivable<'a>(view: &'a StoreView, spec: &NetworkSpec) -> Option<&'a Arc<Network>> {
     if spec.subnets.is_empty() {
         return None;
@@ -207,7 +209,7 @@ fn find_revivable<'a>(view: &'a StoreView, spec: &NetworkSpec) -> Option<&'a Arc
 
 /// Returns the immutable part of a network spec, for comparisons.
 pub(super) fn immutable_part(spec: &NetworkSpec) -> NetworkSpec {
-    // Normalize the option, which has several spellings.
+    // The `encrypted` option has several spellings, so normalize it.
     let mut options = spec.options.clone();
     options.insert(ENCRYPTED.to_owned(), spec.is_encrypted().to_string());
     NetworkSpec {
@@ -222,9 +224,9 @@ pub(super) fn immutable_part(spec: &NetworkSpec) -> NetworkSpec {
     }
 }
 
-/// Returns the spec of a stack's network after a redeploy. A network that predates `ipv6_names` keeps
-/// resolving to IPv6 addresses, and a client that omits the field does not change it. Encryption is kept
-/// unless the compose file sets it.
+/// Returns the spec that a stack's existing network gets in a redeploy. A network that predates `ipv6_names`
+/// keeps resolving names to IPv6 addresses, and a client that omits `ipv6_names` does not change it. The
+/// encryption setting is kept unless the compose file sets it.
 pub(super) fn redeployed(current: &NetworkSpec, requested: &NetworkSpec) -> NetworkSpec {
     let ipv6_names = match (current.ipv6_names, requested.ipv6_names) {
         (None, Some(false)) | (_, None) => current.ipv6_names,
@@ -236,7 +238,8 @@ pub(super) fn redeployed(current: &NetworkSpec, requested: &NetworkSpec) -> Netw
     }
 }
 
-/// Removes a network that no service uses in the transaction's view.
+/// Deletes a network, or only marks it as removed while any of its addresses is in use or quarantined. The
+/// caller must have checked that no service uses it.
 pub(super) fn delete(tx: &mut Transaction<'_>, network: &Network) {
     let held = tx.view.holders(&network.id).next().is_some();
     if held || tx.allocator.quarantined_until(network, tx.now).is_some() {

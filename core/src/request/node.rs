@@ -16,8 +16,8 @@ use crate::{
 };
 use std::{sync::Arc, time::Duration};
 
-/// The certificate lifetime to assume at least, since existing certificates may predate the cluster's current
-/// setting.
+/// Minimum time for which a removed node stays revoked. Its certificate may have been issued with a longer
+/// lifetime than the cluster's current setting.
 const MIN_CERTIFICATE_LIFE: Duration = Duration::from_secs(90 * 24 * 3600);
 
 pub(super) fn update(
@@ -75,8 +75,8 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str, force: bool) -> 
     Ok(Response::Node { id })
 }
 
-/// Returns the node with this host name that has been down the longest. A machine that rejoined leaves such
-/// an entry behind.
+/// Returns the node with this host name that has been down the longest. A machine that left and rejoined
+/// leaves such a stale node behind.
 fn former_entry<'v>(view: &'v StoreView, hostname: &str) -> Option<&'v Arc<Node>> {
     let is_former = |node: &&Arc<Node>| {
         let described = node.description.as_ref();
@@ -90,7 +90,7 @@ fn former_entry<'v>(view: &'v StoreView, hostname: &str) -> Option<&'v Arc<Node>
 fn revoke_node(tx: &mut Transaction<'_>, node: &NodeId) {
     let Some(cluster) = tx.view.cluster() else { return };
     let mut cluster = Cluster::clone(cluster);
-    // An external CA chooses the certificate lifetime itself.
+    // An external CA chooses the certificate lifetime itself, so the revocation must never expire.
     let life = if cluster.spec.external_cas.is_empty() {
         cluster.spec.certificate_life.max(MIN_CERTIFICATE_LIFE)
     } else {
@@ -104,8 +104,8 @@ fn revoke_node(tx: &mut Transaction<'_>, node: &NodeId) {
     tx.put(cluster);
 }
 
-/// Rejects demoting or removing the last manager. A manager that has joined but never ran cannot replace one
-/// that did.
+/// Rejects demoting or removing the last manager. If `node` has run as a manager, nodes that have the manager
+/// role but have never run as one do not count.
 fn check_not_last_manager(view: &StoreView, node: &Node, reference: &str) -> PlanResult<()> {
     let counts = |other: &Node| other.manager.is_some() || node.manager.is_none();
     let mut others = view.nodes().filter(|other| other.id != node.id);
@@ -155,8 +155,8 @@ fn check_host_free(view: &StoreView, host: &str) -> PlanResult<()> {
     )))
 }
 
-/// Returns the node that is not down and whose description has this value. A node that never opened a session
-/// has no description, so a failed join can be retried.
+/// Returns the node that is not down and whose description has `value` in `field`. A node that never opened a
+/// session has no description, so it does not block the retry of a failed join.
 fn holder<'v>(
     view: &'v StoreView,
     value: &str,

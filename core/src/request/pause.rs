@@ -1,7 +1,7 @@
 //! Pauses and resumes rolling updates on request.
 //!
-//! The resulting state is the same as after a failure: slots being replaced finish, and the updater starts no
-//! others.
+//! A manual pause has the same effect as a pause after a failure: task replacements that are in progress
+//! finish, and the updater starts no new ones.
 
 use super::{
     Response, service,

@@ -1,4 +1,5 @@
-//! Creates, updates and removes secrets and configs, and resolves the versions that a service uses.
+//! Creates, updates and removes payloads (secrets and configs), and resolves the versions that a service
+//! uses.
 //!
 //! New content creates a new version and triggers a rolling update of the services that use it. A version is
 //! kept while any revision refers to it, so rollbacks work (see `reaper`).
@@ -64,7 +65,8 @@ pub(super) fn update(
     }
     apply_update(tx, payload, &spec, update.content);
     let key = newest(tx.view.payload(&payload.id).unwrap_or(payload));
-    // Resending the same content also updates services that were rolled back from it.
+    // Update every service that is not on the newest version. Resending unchanged content thus also updates
+    // services that were rolled back to an older version.
     let is_behind = |service: &&Arc<Service>| update.content.is_some() && !service.payloads.contains(&key);
     let mut services = Vec::new();
     for service in users(tx.base(), payload).iter().filter(is_behind) {
@@ -137,7 +139,7 @@ pub(super) fn apply_update(
     let changed = content.filter(|content| current.is_none_or(|current| current.content != **content));
     let mut next = payload.clone();
     next.spec = spec.clone();
-    // Toggling `template` changes the meaning of the same content.
+    // Toggling `template` also creates a new version, because the same content then has another meaning.
     let renewed = changed.is_some() || payload.spec.template != spec.template;
     if renewed {
         let before = newest(payload);
@@ -173,7 +175,7 @@ pub(super) fn users(view: &StoreView, payload: &Payload) -> Vec<Arc<Service>> {
     view.services().filter(uses).cloned().collect()
 }
 
-/// Returns every payload that has `users`.
+/// Returns the ids of the payloads that are used by a service that is not being removed.
 pub(super) fn in_use(view: &StoreView) -> BTreeSet<PayloadId> {
     let staying = view.services().filter(|service| service.removal.is_none());
     let keys = staying.flat_map(|service| &service.payloads);

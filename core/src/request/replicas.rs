@@ -1,4 +1,4 @@
-//! The replica limits that span services: per stack, and added by one request.
+//! Enforces two replica limits that span services: the total in a stack, and the total added by one request.
 //!
 //! They are checked on the planned changes, so they also cover scaling, and stacks that Docker's client
 //! creates service by service. A stack that is already above the limit may shrink.

@@ -65,8 +65,8 @@ pub(super) fn update(
     if shared(desired.spec) != shared(&service.spec) {
         check_shared(tx.base(), desired.spec)?;
     }
-    // Keep the current payload versions. After a rollback they are not the newest, and an unrelated update
-    // must not undo that.
+    // Keep the service's current secret and config versions. After a rollback they are not the newest, and an
+    // unrelated update must not undo the rollback.
     let stack = stack.map(|stack| &stack.spec);
     let payloads = match desired.spec.task.container.payloads == service.spec.task.container.payloads {
         true => service.payloads.clone(),
@@ -306,8 +306,9 @@ pub(super) fn delete(tx: &mut Transaction<'_>, service: &Service) {
     tx.delete(ObjectKey::Service(service.id.clone()));
 }
 
-/// Immediately deletes services that are pending removal, because their replacements need their names and
-/// ports. The matching names must be contiguous in sort order, starting at `first`.
+/// Immediately deletes the services that are pending removal and whose names match `is_replaced`, because
+/// their replacements need their names and ports. The scan starts at the name `first` and stops at the first
+/// name that does not match.
 pub(super) fn delete_pending_removals(
     tx: &mut Transaction<'_>,
     first: &str,

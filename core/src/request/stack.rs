@@ -49,7 +49,7 @@ pub(super) fn roll_back(
     apply(tx, spec, prune)
 }
 
-/// Deploys a valid spec whose objects already have their stored names.
+/// Deploys a valid spec whose object names already have the stack's prefix.
 fn apply(tx: &mut Transaction<'_>, mut stored: StackSpec, prune: bool) -> PlanResult<Response> {
     let old = tx.base().stack_by_name(&stored.name).cloned();
     let id = old
@@ -152,7 +152,7 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> PlanResult<Re
     }
     let in_use = payload::in_use(&tx.view);
     for payload in own_payloads(tx.base(), &stack.id) {
-        // A payload that services outside the stack use is kept, without an owner.
+        // A secret or config that services outside the stack use is kept, but no longer belongs to a stack.
         if !in_use.contains(&payload.id) {
             payload::delete(tx, &payload);
         } else {
@@ -169,8 +169,8 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> PlanResult<Re
     })
 }
 
-/// Returns the stack of an object that is created individually with the stack label, as Docker's client does.
-/// The first such object creates the stack.
+/// Returns the stack named by an object's stack label, creating the stack if needed. Docker's client deploys
+/// a stack by creating such labelled objects one by one. Returns `None` unless `name` is `<stack>_…`.
 pub(super) fn from_label(tx: &mut Transaction<'_>, name: &str, labels: &Labels) -> Option<Stack> {
     let stack = labels.get(STACK_LABEL)?;
     if name.strip_prefix(stack.as_str())?.strip_prefix('_')?.is_empty() {
@@ -247,7 +247,7 @@ struct Deploy<'a> {
     /// The previously deployed spec.
     old: Option<&'a StackSpec>,
     id: &'a StackId,
-    /// The new spec, with stored names.
+    /// The new spec, with the stack's prefix added to its names.
     spec: &'a StackSpec,
     networks: Vec<StackNetworkChange>,
     changes: Vec<StackChange>,
@@ -462,8 +462,8 @@ impl Deploy<'_> {
         Ok(())
     }
 
-    /// Implements `restart: true` of `depends_on`. Each service gets at most one new revision, so the loop
-    /// ends.
+    /// Implements `restart: true` of `depends_on`: forces an update of each service whose dependency this
+    /// deploy created or updated, transitively. Each service gets at most one new revision, so the loop ends.
     fn restart_dependents(&mut self, tx: &mut Transaction<'_>) -> PlanResult<()> {
         let mut dependents: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for spec in self.spec.services.values() {

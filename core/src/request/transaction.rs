@@ -1,8 +1,8 @@
-//! A user's transaction under construction: the base view with its own changes applied.
+//! The changes of a user's request as they are collected, and a view of the store with them applied.
 //!
-//! All request handlers read and write through it, so a stack's second service sees the first one's
-//! allocations. Multiple changes to one object are merged, at the position of the first. It makes no
-//! decisions itself.
+//! All request handlers read and write through `Transaction`, so a stack's second service sees the first
+//! one's allocations. If an object is changed several times, the last change replaces the first in the list.
+//! The transaction makes no decisions itself.
 
 use super::RequestContext;
 use crate::{

@@ -1,7 +1,8 @@
 //! Validates a change to a volume's driver options before any task is stopped for it.
 //!
-//! Nodes apply changed options when they create the next container. They cannot apply removed ones, because a
-//! mount without options also means "use the volume as it is". Added ones would hide the volume's files.
+//! A node applies changed options when it creates the next container. It cannot apply the removal of all
+//! options, because a mount without options also means "use the volume as it is". Adding options to a plain
+//! volume would hide its files.
 
 use super::transaction::PlanResult;
 use crate::{
@@ -11,7 +12,8 @@ use crate::{
 };
 use std::collections::BTreeSet;
 
-/// Rejects adding options to a volume that is on a node's disk, and removing all options in a stack.
+/// Rejects two changes: adding driver options to a plain volume that exists on a node's disk, and removing
+/// all driver options from a volume of a stack's service.
 pub(super) fn check_options(view: &StoreView, service: &Service, new: &ContainerSpec) -> PlanResult<()> {
     let (had, has) = (
         volume_names(&service.spec.task.container, true),

@@ -1,8 +1,7 @@
 //! The scheduler's node filters, and the messages that explain why nodes were rejected.
 //!
-//! Filters run in the order in which a user would consider them: node properties before free resources. A
-//! group that found no node gets the wait code of the last filter that any node reached, which was the
-//! closest to success.
+//! Filters run in the order in which a user would consider them: node properties before free resources. If no
+//! node passes, the tasks report the filter that rejected the node that got furthest.
 
 use super::{Requirements, generic, table::NodeInfo};
 use crate::{
@@ -129,8 +128,8 @@ impl Rejections {
         self.nodes.last_key_value().map(|(filter, _)| *filter)
     }
 
-    /// Records that a node now fails `filter`, or is gone if `None`. Returns whether the furthest filter
-    /// changed.
+    /// Records that a node now fails `filter`, or is gone if `None`. Returns whether this changes the last
+    /// filter that any node reaches, and with it the reason why the tasks wait.
     pub(crate) fn update(&mut self, node: &NodeId, filter: Option<Filter>) -> bool {
         let furthest = self.furthest();
         if filter > furthest {

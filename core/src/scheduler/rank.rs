@@ -1,8 +1,9 @@
 //! Ranks eligible nodes: fewest tasks of the service first, then fewest tasks overall.
 //!
-//! With spread preferences, label values come first: at each level the branch with the fewest tasks of the
-//! service is taken. Without them, the node table's sorted indexes are walked, so placing one task need not
-//! visit the whole cluster. Nodes on which the revision keeps failing come last.
+//! With spread preferences, nodes are grouped into a tree by label value, and at each level the branch with
+//! the fewest tasks of the service is taken. Without preferences, the sorted indexes of `NodeTable` are
+//! walked, so placing one task need not visit the whole cluster. Nodes on which the revision keeps failing
+//! come last.
 
 use super::{
     Rejections, Requirements, filter,
@@ -26,8 +27,8 @@ pub(super) struct NodeSelector {
     rejections: Rejections,
 }
 
-/// A cursor into the node table's indexes. Earlier nodes were either rejected, or received a task and moved
-/// further down.
+/// A cursor into the sorted indexes of `NodeTable`. Each node before the cursor was either rejected, or
+/// received a task and therefore now sorts later.
 #[derive(Debug)]
 enum Walk {
     /// Nodes without a task of the service, by load.
@@ -86,7 +87,8 @@ impl NodeSelector {
         None
     }
 
-    /// Reinserts a node that received a task, with its new rank. An unfinished walk finds it again by itself.
+    /// Reinserts a node that received a task, with its new rank. While the indexes are still being walked,
+    /// this is unnecessary: the cursor reaches the node again.
     pub(super) fn placed(&mut self, table: &NodeTable, id: &NodeId, requirements: &Requirements) {
         if matches!(self.walk, Walk::Done) {
             self.add(table, id, requirements, Some(1));
@@ -114,8 +116,8 @@ impl NodeSelector {
         }
     }
 
-    /// Adds a node to the ranking. `more` is the number of the service's tasks to add to its branch; all of
-    /// the node's by default.
+    /// Adds a node to the ranking. The task count of its branch grows by `more` or, if that is `None`, by the
+    /// number of the service's tasks on the node.
     fn add(&mut self, table: &NodeTable, id: &NodeId, requirements: &Requirements, more: Option<u32>) {
         let Some(entry) = table.get(id).filter(|entry| entry.is_schedulable()) else {
             return;
@@ -195,7 +197,8 @@ fn after<'a, T: Ord + Clone>(
 }
 
 impl Branch {
-    /// Adds a node, and `more` tasks of the service to every level above it.
+    /// Adds a node under the label values in `path`, and adds `more` to the task count of every branch on the
+    /// way.
     fn insert(&mut self, path: &[&str], rank: Rank, more: u32) {
         self.tasks += more;
         self.size += 1;

@@ -36,7 +36,7 @@ pub(crate) struct Requirements {
 }
 
 impl Requirements {
-    /// Returns whether a task with these requirements fits wherever one with `other` has been stopped.
+    /// Returns whether stopping a task with the requirements `other` always makes room for a task with these.
     pub(crate) fn fits_in(&self, other: &Self) -> bool {
         self.resources.cpu <= other.resources.cpu
             && self.resources.memory <= other.resources.memory
@@ -84,7 +84,7 @@ fn model_version(container: &ContainerSpec) -> u32 {
     if container.mounts.iter().any(|mount| mount.source.seed().is_some()) {
         return 12;
     }
-    // Workers report their version only since format 11.
+    // Workers report their model version only since format 11, so an older version cannot be required.
     let format = container_fields::required_format(container);
     if format >= 11 { format } else { 0 }
 }

@@ -45,7 +45,8 @@ impl Scheduler {
         if !may_go_there || filter::check(&without_old, requirements).is_err() {
             return false;
         }
-        // Ports and reservations are checked before this filter.
+        // Ports and reservations are checked before `MaxReplicas`, so this error means that they fit. The
+        // predecessor does not count against the replica limit, so both tasks can run on the node.
         if filter::check(entry, requirements) == Err(Filter::MaxReplicas) {
             self.forget(&task);
             let generic = self.place(&node, requirements);
@@ -67,8 +68,8 @@ pub(super) fn predecessor<'a>(view: &'a StoreView, task: &Task) -> Option<&'a Ar
         .find(|old| old.id != task.id && is_live(old) && old.status.state == TaskState::Running)
 }
 
-/// Returns whether a stopping task may soon free resources for this one. That is a task of its slot or, if
-/// this one still has a running predecessor, any task of its service.
+/// Returns whether a task that is stopping may soon free resources for `task`. Tasks in the same slot count.
+/// If `task` has no node and its predecessor is still running, all tasks of the service count.
 pub(super) fn predecessor_stopping(view: &StoreView, task: &Task) -> bool {
     let is_stopping = |other: &Arc<Task>| is_stopping(view, other);
     view.tasks_of_slot(&task.service, &task.slot).any(is_stopping)

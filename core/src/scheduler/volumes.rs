@@ -23,8 +23,8 @@ use std::{
 /// Time for a node to report a new volume. Until then the volume is assumed to be on the last task's node.
 const VOLUME_REPORT_DELAY: Duration = Duration::from_secs(10);
 
-/// Pending tasks with volumes. Their constraints can change with any task of their stack, so they are retried
-/// after every change.
+/// Pending tasks with volumes. A change to any task of their stack can change which nodes they may use, so
+/// they are retried after every change.
 #[derive(Debug, Default)]
 pub(super) struct VolumeWaiters {
     tasks: BTreeMap<RevisionKey, BTreeSet<TaskId>>,
@@ -119,7 +119,7 @@ fn choose(
     let mut rejected = None;
     for (location, entry) in locations {
         match filter::check(entry, requirements) {
-            // Existing data takes precedence over another, missing bind source.
+            // Use the node that has the data, even if it lacks another of the task's bind sources.
             Ok(()) | Err(Filter::HostPath) => return VolumePlacement::Node(location.node.clone()),
             Err(filter) => rejected = rejected.or(Some((location, entry, filter))),
         }
@@ -133,8 +133,8 @@ fn choose(
     }
 }
 
-/// Chooses a node for data that no node has reported yet: that of the slot's last task, otherwise one that
-/// suits all sharers.
+/// Chooses a node for a task whose volumes no node has reported yet. Prefers the node on which the slot's
+/// previous task just ran, then one that meets the constraints of all services that share the volumes.
 fn preferred(
     table: &NodeTable,
     view: &StoreView,

@@ -1,7 +1,8 @@
 //! The entries of the Raft log, and the results of applying them.
 //!
-//! The state machine builds entries from plans and adds the fencing fields, the codec in `api` encodes them,
-//! and the store applies them. A dropped entry changes nothing, on every member.
+//! The state machine builds entries from plans and adds the fencing fields (`epoch`, `term`,
+//! `planned_after`), which let the store drop an outdated entry. The codec in `api` encodes entries, and the
+//! store applies them. Every member drops the same entries.
 
 use super::object::{Change, Object, ObjectKey};
 use crate::model::{RequestId, Timestamp, WallTime};
@@ -41,7 +42,8 @@ pub struct Entry {
     pub min_version: u32,
     /// The Raft term in which the leader planned the entry.
     pub term: u64,
-    /// The index of the last effective entry in the state that this one was planned against.
+    /// The index of the last entry that had taken effect when this one was planned. If another entry has
+    /// taken effect since, this one is dropped.
     pub planned_after: u64,
     /// Cluster time.
     pub at: Timestamp,
@@ -115,6 +117,6 @@ pub struct RequestOutcome {
     pub index: u64,
     /// The cluster time at which it took effect. `None` for entries of version 2.
     pub at: Option<Timestamp>,
-    /// The first service, stack or node that the request created.
+    /// The first service, stack, node, network, secret or config that the request created.
     pub created: Option<ObjectKey>,
 }

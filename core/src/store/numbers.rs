@@ -1,7 +1,8 @@
-//! An index of the tasks and services that hold each address number of each network.
+//! An index of the tasks and services that use each address of each network. An address is identified by its
+//! number within the network.
 //!
-//! Held numbers are also stored as contiguous runs, so the next free one is found in one lookup however full
-//! the network is. A static address is held by both the service and its task, until both release it.
+//! Numbers in use are also stored as contiguous runs, so the next free one is found in one lookup however
+//! full the network is. A static address is held by both the service and its task, until both release it.
 
 use crate::model::{Attachment, NetworkId, Service, ServiceId, Task, TaskId};
 use imbl::{OrdMap, OrdSet};

@@ -1,7 +1,7 @@
-//! The write side of a view: fencing, and putting and deleting objects with their indexes.
+//! The write side of `StoreView`: drops outdated entries, and puts and deletes objects with their indexes.
 //!
-//! `Store::apply` uses it for the applied state and the state machine for its in-flight overlay, so the two
-//! cannot diverge. Deterministic and infallible.
+//! `Store::apply` uses this code for committed entries, and the state machine for entries that are still in
+//! flight, so the two results cannot diverge. Deterministic and infallible.
 
 use super::{
     entry::{
@@ -23,7 +23,8 @@ pub const REQUEST_RETENTION: Duration = Duration::from_secs(600);
 pub const MAX_UNTIMED_REQUESTS: usize = 4096;
 
 impl StoreView {
-    /// Applies one entry if its fencing checks pass. `index` and `raft_term` are those of the Raft entry.
+    /// Applies one entry, unless `fence` finds it outdated or a duplicate. `index` and `raft_term` are those
+    /// of the Raft entry.
     pub fn apply(&mut self, index: u64, raft_term: u64, entry: Entry) -> ApplyOutcome {
         self.apply_tracking_expiry(index, raft_term, entry, &mut Vec::new())
     }
@@ -111,7 +112,7 @@ impl StoreView {
             && let Some(at) = self.requests.get(&request).and_then(|outcome| outcome.at)
             && self.header.now.since(at) >= REQUEST_RETENTION
         {
-            // All earlier requests are older still, with or without a timestamp.
+            // Also expire all requests before this one, including those without a timestamp: they are older.
             self.expire_requests_through(index, expired);
         }
         while self.requests.len() - self.indexes.timed_requests.len() > MAX_UNTIMED_REQUESTS
@@ -211,7 +212,8 @@ impl StoreView {
                 let old = self.tasks.insert(task.id.clone(), task.clone());
                 self.indexes.numbers.task(&task.id, old.as_deref(), Some(&task));
                 match old {
-                    // Equal index keys are overwritten below; changed ones would be left behind.
+                    // Remove the old index entries only if their keys change. Otherwise `index_task`
+                    // overwrites them.
                     Some(old)
                         if old.slot != task.slot || old.node != task.node || old.service != task.service =>
                     {

@@ -40,7 +40,7 @@ pub struct StoreView {
     pub(super) indexes: Indexes,
 }
 
-/// The position, time and format of a state.
+/// The log position, cluster time and entry format of a `StoreView`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) epoch: u64,
@@ -79,7 +79,8 @@ pub(super) struct Indexes {
 }
 
 impl StoreView {
-    /// Returns the epoch. (epoch, index) orders states, events and assignments.
+    /// Returns the epoch, which `cluster recover` and `restore` raise. States, events and assignments are
+    /// ordered by the pair (epoch, index).
     pub fn epoch(&self) -> u64 {
         self.header.epoch
     }

@@ -1,6 +1,6 @@
 //! Parses published ports: the short syntax `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]` and its fields.
 //!
-//! A reader of a long syntax fills in [`PortFields`] itself.
+//! Parsers of the long syntax fill in [`PortFields`] directly.
 
 use crate::model::{PortMode, Protocol, PublishedPort};
 use std::{net::IpAddr, ops::RangeInclusive};

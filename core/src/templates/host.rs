@@ -47,7 +47,7 @@ impl<'v> Host<'v> for TaskHost<'v> {
         })))
     }
 
-    /// Errors never contain the arguments, which may be secret.
+    /// Calls a template function. Errors never contain the arguments, which may be secret.
     fn call(&self, function: &str, arguments: &[Value<'v>]) -> Result<Value<'v>, String> {
         let is_object = |value: &Value<'v>| matches!(value, Value::Object(Composite::Object(_)));
         Ok(match (function, arguments, self.payloads) {
@@ -68,7 +68,7 @@ impl<'v> Host<'v> for TaskHost<'v> {
             ("config", [target], Some(payloads)) => {
                 Value::Text(payloads.content(PayloadKind::Config, &target.to_text())?.into())
             }
-            // The image's environment is not known here.
+            // `env` sees only the spec's variables: the image's environment is not known here.
             ("env", [name], Some(payloads)) => payloads
                 .env
                 .get(&name.to_text())
@@ -117,7 +117,8 @@ impl shoal_template::Object for Composite<'_> {
 
 impl fmt::Display for Composite<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The static check rejects the output of an object wherever it knows the type.
+        // Only labels are printable. The static check rejects printing other objects wherever it knows the
+        // type.
         let Self::Labels(labels) = self else {
             return Ok(());
         };

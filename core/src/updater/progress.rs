@@ -1,8 +1,8 @@
-//! Derives an update's progress from the service's tasks: which slots are old, in progress, in their delay,
-//! or failed.
+//! Derives an update's progress from the service's tasks: which slots are still on an old revision, being
+//! replaced, waiting out the update delay, or failed.
 //!
-//! A slot is judged by the current revision's tasks that follow its last task of another revision. The cost
-//! is linear in the service's tasks.
+//! Within a slot, only the tasks created after its last task of another revision count as new. The cost is
+//! linear in the number of the service's tasks.
 
 use crate::{
     model::{
@@ -35,8 +35,8 @@ pub(super) struct UpdateProgress {
     pub(super) delay_ends: Vec<Timestamp>,
     /// Unschedulable nodes that still run an old task. The update cannot finish while there are any.
     pub(super) blocking_nodes: BTreeSet<NodeId>,
-    /// Number of slots whose new task has no node through no fault of the update. They do not block the
-    /// others.
+    /// Number of slots whose new task has no node for a reason unrelated to the update. They do not count
+    /// against the update's parallelism.
     pub(super) skipped: usize,
     /// Number of slots whose new task found no node, other than because one specific node is unavailable.
     unplaced: usize,
@@ -87,7 +87,9 @@ impl UpdateProgress {
                 .filter(|task| task.status.state == TaskState::Running);
             serving.map(|task| has_unschedulable_node(view, task))
         });
-        // As many slots may lack a node as before the update, provided that each stopped task makes room for a new one.
+        // Slots whose new task found no node normally count as in progress, which stalls the update. Skip as
+        // many of them as had no running task before the update, but only if a new task needs no more room
+        // than an old one.
         let mut excused = progress.unplaced.min(progress.idle_before);
         if excused > 0 && !progress.needs_no_more_room(view, service) {
             excused = 0;
@@ -137,7 +139,8 @@ impl UpdateProgress {
         let is_new = |task: &Arc<Task>| task.revision == service.revision;
         let current = current_task(service, slot);
         let last = slot.iter().rfind(|task| task.desired != DesiredState::Remove);
-        // An old task may keep running next to a new one that failed permanently.
+        // If the slot's newest task is of the new revision and has exited, do not replace the slot again,
+        // even if an old task is still running in it.
         let is_over = last.is_some_and(|task| is_new(task) && restart::ended_by_itself(task));
         if !current.or(last).is_some_and(is_new) && !is_over {
             if let Some(task) = current.or(last) {
@@ -219,7 +222,7 @@ fn counts_as_failure(
     let is_monitored = status
         .started
         .is_none_or(|started| started >= update.since && status.at.since(started) <= config.monitor);
-    // Completion is expected unless the restart condition is `any`.
+    // A successful exit is not a failure, unless the restart condition is `any`.
     let is_expected =
         status.state == TaskState::Complete && service.spec.task.restart.condition != RestartCondition::Any;
     task.revision == service.revision

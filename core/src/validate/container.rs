@@ -104,7 +104,8 @@ fn shared_namespaces(errors: &mut FieldErrors, spec: &ContainerSpec) {
                 "cannot share both the host's namespace and another service's",
             );
         }
-        // Containers of two different services might be on different nodes.
+        // Require one service for all shared namespaces: containers of two services might be on different
+        // nodes.
         if let Some(first) = spec.shares_with().filter(|first| first != other) {
             errors.invalid(
                 field,
@@ -274,7 +275,7 @@ fn submounts(errors: &mut FieldErrors, field: String, mount: &Mount) {
     }
 }
 
-/// Rejects drivers other than `local`. No node has one, so the task could never start.
+/// Rejects volume drivers other than `local`. Nodes support no other, so the task could never start.
 fn volume_driver(errors: &mut FieldErrors, field: &str, driver: &str) {
     if !matches!(driver, "" | "local") {
         let message = format!(

@@ -1,7 +1,7 @@
 //! Allocates a new network's subnets: the requested ones if they are free, and others from the pools.
 //!
 //! A new network can take over the subnet of one that is pending deletion. It inherits the quarantined
-//! addresses, so the user need not wait for them.
+//! addresses, so the user need not wait for their quarantine to end.
 
 use super::{PlanResult, Transaction};
 use crate::{
@@ -23,8 +23,8 @@ pub(super) fn allocate(tx: &mut Transaction<'_>, spec: &NetworkSpec) -> PlanResu
         while let Some(other) = allocator::overlapping_network(&tx.view, *subnet) {
             let other = other.clone();
             check_takeover(tx, &other, *subnet, spec).map_err(at)?;
-            // At most one overlapping network can have quarantined addresses, because inheriting them
-            // requires an identical subnet.
+            // Inherit the removed network's quarantined addresses. At most one overlapping network can have
+            // any, because `check_takeover` then requires an identical subnet.
             if tx.allocator.quarantined_until(&other, tx.now).is_some() {
                 status = NetworkStatus {
                     removed: false,
@@ -36,7 +36,8 @@ pub(super) fn allocate(tx: &mut Transaction<'_>, spec: &NetworkSpec) -> PlanResu
             }
             tx.delete(ObjectKey::Network(other.id.clone()));
         }
-        // A macvlan or ipvlan network is meant to use the host's subnet.
+        // Reject overlap with the nodes' routes, except for macvlan and ipvlan networks, which are meant to
+        // use the host's subnet.
         if !spec.driver.is_underlay() {
             check_routes(&tx.view, *subnet).map_err(at)?;
         }
@@ -87,8 +88,8 @@ fn set_requested(status: &mut NetworkStatus, subnets: &[IpNet]) {
     status.v6 = v6.or(status.v6);
 }
 
-/// Returns the prefix lengths to try, best first. `ingress` holds every task without another network, so it
-/// prefers an eighth of the first pool: 131,070 addresses by default.
+/// Returns the IPv4 prefix lengths to try, best first. Every task that names no network gets an address in
+/// `ingress`, so `ingress` prefers an eighth of the first pool: 131,070 addresses by default.
 fn prefix_lengths(pools: &AddressPools, ingress: bool) -> RangeInclusive<u8> {
     let usual = pools.v4_subnet_length;
     let eighth = pools.v4.first().map_or(usual, |pool| pool.prefix_len() + 3);
@@ -134,8 +135,9 @@ fn check_takeover(
     }
 }
 
-/// Returns whether the new network can inherit all subnets of the removed one, so that address numbers keep
-/// their meaning. Subnets that it does not request must have come from the pools.
+/// Returns whether the new network can inherit all subnets of the removed network `other`. Addresses are
+/// stored as numbers within the subnets, so they keep their meaning only if the subnets stay the same. A
+/// subnet that `spec` does not request is inherited only if it was allocated from the pools.
 fn can_inherit(spec: &NetworkSpec, other: &Network) -> bool {
     [(true, !spec.without_ipv4), (false, spec.ipv6)]
         .into_iter()
