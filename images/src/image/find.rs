@@ -78,9 +78,9 @@ pub(crate) fn resolve(store: &ImageStore, reference: &Reference) -> Result<Optio
 /// The local resolution of a reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalImage {
-    /// The digest to pin.
+    /// The digest to pin the reference to, so that all nodes run the same image.
     pub digest: Digest,
-    /// Whether the reference is a pulled tag, which may have moved at its registry since.
+    /// Whether the image came from a registry by tag. The registry's tag may point to a newer image by now.
     pub may_have_moved: bool,
 }
 
@@ -104,7 +104,7 @@ pub(crate) fn resolve_shared(
         *target == image
             && (name.registry(), name.repository()) == (reference.registry(), reference.repository())
     });
-    // Prefer an index, which serves every platform.
+    // Sort index digests before the manifest's own digest, since an index serves every platform.
     let mut digests: Vec<Digest> = shared.filter_map(|(name, _)| name.digest().cloned()).collect();
     digests.sort_by_key(|digest| *digest == image);
     let pulled = digests.into_iter().next();

@@ -12,8 +12,8 @@ use super::reference::Reference;
 /// Capacity of the event channel. Further events are dropped.
 const CHANNEL_CAPACITY: usize = 512;
 
-/// Slots that byte-count events may not use, since the next one supersedes them. This leaves room for all
-/// other events of a 100-layer image, however slow the reader is.
+/// Channel slots that byte-count events may not use. Those events are safe to drop, since each supersedes the
+/// previous one. The reserve holds all other events of a 100-layer image, however slow the reader is.
 const RESERVED_SLOTS: usize = 448;
 
 /// A progress event of a load, import, pull or push.
