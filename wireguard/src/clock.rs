@@ -1,11 +1,12 @@
 //! Clocks. The monotonic one counts from boot and is the same for all processes, so session ages stay valid
-//! across a handover.
+//! when a new process takes over the device.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Returns the milliseconds since boot, including suspend. Never returns zero, which means "not yet".
+/// Returns the milliseconds since boot, including suspend. Never returns zero, so callers can use zero for
+/// "not set".
 pub(crate) fn now() -> u64 {
     let time = clock_gettime(ClockId::Boottime);
     let seconds = u64::try_from(time.tv_sec).unwrap_or_default();

@@ -169,7 +169,8 @@ impl<'a, W: FnMut(&[IoSlice<'_>])> Coalescer<'a, W> {
             set_header_checksum(packet, tcp);
         }
         if self.ended && !self.rest.is_empty() {
-            // Harmless if the last segment was only shorter, because it then ends one of the sender's writes.
+            // Restore the last segment's PSH flag. If that segment was only shorter than the others, PSH is
+            // harmless, because a short segment also ends one of the sender's writes.
             packet[tcp + TCP_FLAGS] |= PUSH;
         }
         let partial = fold(pseudo_header(packet, self.length - tcp));

@@ -13,7 +13,7 @@ use shoal_core::model::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// A task assigned to this node, combined with the revision that it refers to.
+/// A task assigned to this node, together with the spec of its service revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssignedTask {
     pub id: TaskId,
@@ -35,14 +35,15 @@ pub struct AssignedTask {
     /// The container on this node whose network, PID or IPC namespace the task shares.
     #[serde(default)]
     pub network_container: Option<String>,
-    /// Whether the service is a standalone container, whose files outlive the task.
+    /// Whether the task runs a standalone container (`shoal run`) instead of a service replica. Its writable
+    /// layer outlives the task.
     #[serde(default)]
     pub own: bool,
     /// Names of the services that the task's service depends on, directly or indirectly.
     #[serde(default)]
     pub depends_on: BTreeSet<String>,
-    /// Whether container IDs use the legacy format, because an earlier release received the task. Those
-    /// releases did not store this field.
+    /// Whether the task's container IDs use the legacy format. True if an earlier release received the task.
+    /// Those releases did not store this field, so it defaults to true.
     #[serde(default = "stored_by_earlier_release")]
     pub legacy_container_id: bool,
     /// How long the task stays in `ready` (the restart delay), counted from the arrival of the assignment.
@@ -55,14 +56,15 @@ fn stored_by_earlier_release() -> bool {
     true
 }
 
-/// An attempt and its state. Reports are ordered by this pair.
+/// How far a task has progressed: its attempt number (restarts by this node), then its state. Comparing two
+/// values shows which report is newer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TaskProgress {
     pub attempt: u32,
     pub state: TaskState,
 }
 
-/// The parts of a running task that managers may change.
+/// The settings of a task that managers may change while it runs, without replacing it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LiveSettings {
     pub service_name: String,
@@ -83,7 +85,7 @@ pub struct Links {
 }
 
 impl AssignedTask {
-    /// Returns the container ID for an attempt.
+    /// Returns the ID of the task's container. `attempt` counts the times this node has restarted the task.
     pub fn container(&self, attempt: u32) -> Option<ContainerId> {
         let format = match self.legacy_container_id {
             true => ContainerIdFormat::Legacy,
@@ -138,7 +140,7 @@ impl AssignedTask {
         }
     }
 
-    /// Returns the user-specified MAC address of the link with this index, if any.
+    /// Returns the user-specified MAC address, if any, of the interface for `attachments[link]`.
     pub fn mac_address(&self, link: usize) -> Option<MacAddress> {
         let network = &self.attachments.get(link)?.network;
         let container_mac = self.spec.container.mac_address.filter(|_| link == 0);
@@ -146,7 +148,7 @@ impl AssignedTask {
     }
 }
 
-/// A position in the managers' history, ordered by epoch and then by Raft index.
+/// A version of the cluster state. Versions are ordered by epoch and then by Raft index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
     pub epoch: u64,
@@ -160,7 +162,7 @@ pub enum AssignmentUpdate {
     Full {
         at: Position,
         tasks: Vec<AssignedTask>,
-        /// The complete network tables.
+        /// All networks, services and endpoints that this node needs to know.
         tables: TablesDiff,
     },
     /// The changes since `prev`.
@@ -176,7 +178,8 @@ pub enum AssignmentUpdate {
 /// The reason why an update was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UpdateError {
-    /// The manager lags behind the previous one. Applying its update would restore old state.
+    /// The update is older than the current set, because this manager lags behind the one that sent the set.
+    /// Applying the update would restore old state.
     #[error("assignments at {offered:?} are older than {held:?}")]
     Older { held: Position, offered: Position },
     /// An update was missed, so the session requests the full set.
@@ -184,7 +187,7 @@ pub enum UpdateError {
     Gap { held: Position, prev: Position },
 }
 
-/// The tasks assigned to this node, and the position at which that was true.
+/// The tasks assigned to this node, as of the cluster state version `at`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AssignmentSet {
     pub at: Position,
@@ -199,7 +202,8 @@ pub struct ChangedTasks {
 }
 
 impl AssignmentUpdate {
-    /// Takes the network tables out of the update. The flag is true if they are complete.
+    /// Takes the network tables out of the update. The returned flag is true for a full update, false for a
+    /// diff.
     pub fn take_tables(&mut self) -> (TablesDiff, bool) {
         match self {
             Self::Full { tables, .. } => (std::mem::take(tables), true),
@@ -285,8 +289,8 @@ impl AssignmentSet {
     }
 }
 
-/// Carries over the fields that an update may lack. A removed service has no name and no standalone flag, but
-/// its remaining tasks still need both.
+/// Copies the fields that an update may lack from the stored task. Once a service is removed, updates carry
+/// neither its name nor its standalone flag, but its remaining tasks still need both.
 fn carry_over(task: &mut AssignedTask, old: &AssignedTask) {
     task.own |= old.own;
     task.legacy_container_id = old.legacy_container_id;

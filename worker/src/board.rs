@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 /// limit.
 const MAX_BATCH: usize = 500;
 
-/// The latest report of a task, with its context.
+/// The latest status report of a task, together with the task and its container.
 #[derive(Clone, Debug)]
 pub struct PostedReport {
     pub task: Arc<AssignedTask>,
@@ -61,7 +61,7 @@ impl Board {
         }
     }
 
-    /// Replaces the task that is stored with a report, after its live settings changed.
+    /// Replaces the task that is stored with a report. Called when the settings of a running task change.
     pub fn update_task(&self, task: &Arc<AssignedTask>) {
         if let Some(posted) = self.state().tasks.get_mut(&task.id) {
             posted.task = Arc::clone(task);
@@ -85,7 +85,8 @@ impl Board {
         self.state().tasks.get(id).cloned()
     }
 
-    /// Returns whether the service has tasks here that will be restarted, and none of them is running.
+    /// Returns whether the service is waiting to run on this node: it has tasks here that should run and that
+    /// their restart policy would restart, but none of them is running.
     pub fn is_pending(&self, service_name: &str) -> bool {
         let state = self.state();
         let tasks = state.tasks.values().filter(|posted| {
@@ -120,7 +121,7 @@ impl Board {
         self.changed.notified().await;
     }
 
-    /// Queues reports again that were sent but did not become durable.
+    /// Queues reports again that were sent but that the managers did not acknowledge.
     pub fn requeue(&self, ids: impl IntoIterator<Item = TaskId>) {
         let mut state = self.state();
         for id in ids {
@@ -132,7 +133,7 @@ impl Board {
         self.changed.notify_one();
     }
 
-    /// Queues the reports that are ahead of the managers' view in a full assignment set.
+    /// Queues every report that is newer than the task state that the managers sent in `set`.
     pub fn requeue_newer(&self, set: &AssignmentSet) {
         let mut state = self.state();
         let behind: Vec<TaskId> = state

@@ -1,7 +1,7 @@
 //! Tracks which tasks have an attached client, for tasks that must not start before one attaches.
 //!
-//! Streams add entries, task runners watch them, and the supervisor removes them. The node's tasks bound the
-//! set.
+//! Attach streams add entries, task runners watch them, and the supervisor removes them. There is at most one
+//! entry per task on this node.
 
 use shoal_core::model::TaskId;
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ pub(crate) struct AttachedClients {
 }
 
 impl AttachedClients {
-    /// Records that a client is attached to the task's streams, so that it misses no output.
+    /// Records that a client is attached to the task's stdio, so the task can start without losing output.
     pub(crate) fn mark_attached(&self, task: &TaskId) {
         self.attached
             .send_if_modified(|attached| attached.insert(task.clone()));

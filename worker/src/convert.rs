@@ -39,7 +39,8 @@ fn assigned(assignment: TaskAssignment) -> AssignedTask {
         uses.filter_map(|(network_use, resolved)| Some((resolved.network.clone(), network_use.mac_address?)));
     let reported = task.status.container.as_deref().and_then(task_of_container);
     AssignedTask {
-        // The stored assignment takes precedence; this is for a worker that has lost it.
+        // Infer the ID format from the container ID that the managers know. This matters only if the worker
+        // has lost its stored assignment, whose value otherwise replaces this one.
         legacy_container_id: matches!(reported, Some((_, _, ContainerIdFormat::Legacy))),
         mac_addresses: chosen.collect(),
         id: task.id,
@@ -73,7 +74,7 @@ pub(crate) fn report(posted: &PostedReport) -> TaskReport {
         exit_code: report.exit_code,
         container: Some(posted.container.to_string()),
         pid: report.pid,
-        // The managers set both.
+        // The managers fill in `at` and `started`.
         at: Timestamp::ZERO,
         started: None,
         wall: posted.wall,

@@ -12,7 +12,8 @@ use std::time::Duration;
 const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
-/// How often a session probes its manager's host. A new leader waits six heartbeats for the node.
+/// How often a session checks that its manager's host is reachable. If the leader's host fails, the node must
+/// reconnect within the six heartbeats that a new leader waits for it.
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Opens connections to managers. It is a trait so that sessions can be tested without certificates.
@@ -21,7 +22,7 @@ pub trait Dial: Send + Sync + 'static {
     fn dial(&self) -> BoxFuture<'_, Result<Connection, CallError>>;
     /// Connects to a specific manager, for a stream that it requested.
     fn dial_back(&self, address: String) -> BoxFuture<'_, Result<Connection, CallError>>;
-    /// Deprioritizes a manager that does not keep a session with this node.
+    /// Makes `dial` prefer other managers. Called when a session with this one fails or ends.
     fn avoid(&self, address: &str);
     /// Completes once the host of this connection is gone and another manager is reachable.
     fn lost<'a>(&'a self, _connection: &'a Connection) -> BoxFuture<'a, ()> {

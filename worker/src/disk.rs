@@ -54,7 +54,7 @@ pub enum DiskError {
 #[derive(Debug, Default)]
 pub struct StoredState {
     pub set: AssignmentSet,
-    /// The network tables at the same position as `set`.
+    /// The network tables, from the same assignment update as `set`.
     pub tables: NetworkTables,
     pub reports: BTreeMap<TaskId, Report>,
     /// When each log's container was removed.
@@ -64,8 +64,8 @@ pub struct StoredState {
 }
 
 impl StoredState {
-    /// Returns the tasks that were being stopped because of a failure although they should run. Their stop is
-    /// resumed.
+    /// Returns the tasks that should run but that the previous daemon was stopping because they had failed.
+    /// This daemon finishes stopping them.
     pub(crate) fn failing(&self) -> Vec<TaskId> {
         let stopping = |(id, task): (&TaskId, &AssignedTask)| {
             pending_failure(task, self.reports.get(id)).map(|_why| id.clone())
@@ -182,7 +182,8 @@ impl Disk {
         self.write(vec![put(Tree::Reports, task.as_str(), report)]).await
     }
 
-    /// Stores a report on a best-effort basis. It only saves guessing after a restart.
+    /// Stores a report without waiting, on a best-effort basis. If it is lost, a restarted daemon infers the
+    /// task's state from the assignment and the container.
     pub fn put_report_lazily(&self, task: &TaskId, report: &Report) {
         let note = Write {
             ops: vec![put(Tree::Reports, task.as_str(), report)],

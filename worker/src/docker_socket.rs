@@ -68,8 +68,8 @@ impl DockerSocket {
         }
     }
 
-    /// Creates the socket's mount point on the host, since a read-only bind of `/run` cannot create it. Docker replaces the
-    /// file when it starts.
+    /// Creates a regular file at the host's `/run/docker.sock` as a mount point for the socket. It cannot be
+    /// created inside a container that mounts `/run` read-only. If Docker starts later, it replaces the file.
     fn create_placeholder(&self) -> io::Result<()> {
         match File::create_new(placeholder()) {
             Ok(mut file) => file.write_all(self.0.as_os_str().as_bytes()),
@@ -90,8 +90,8 @@ fn placeholder() -> PathBuf {
     Path::new(RUN).join(NAME)
 }
 
-/// Returns whether a mount binds this host directory. Only paths that can name it are resolved, since others
-/// may be on a hung network file system.
+/// Returns whether a mount binds this host directory. Only the sources `/`, `/run` and `/var/run` are
+/// canonicalized, since any other path may be on a hung network file system.
 fn binds(mount: &Mount, directory: &str) -> bool {
     let source = Path::new(&mount.source);
     mount.kind == MountKind::Bind

@@ -18,8 +18,8 @@ pub const OUTPUT_LIMIT: usize = 4096;
 
 /// A health check with all defaults filled in.
 ///
-/// The status moves from `Starting` to `Healthy` on a success, to `Unhealthy` after `retries` counted
-/// failures, and back to `Healthy` on the next success.
+/// A container's health moves from `Starting` to `Healthy` on a success, to `Unhealthy` after `retries`
+/// consecutive failures, and back to `Healthy` on the next success.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthPlan {
     /// The command to run in the container.

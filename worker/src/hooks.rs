@@ -23,7 +23,7 @@ const CONTAINER_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The result of one hook.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HookResult {
-    /// `None` if the hook was not run or was lost. The output then explains why.
+    /// `None` if the hook could not be started or its exit status is unknown. The output then explains why.
     pub exit_code: Option<i32>,
     /// The beginning of the hook's output.
     pub output: String,
@@ -37,7 +37,7 @@ pub(crate) async fn run<R: TaskRuntime>(
     kind: HookKind,
 ) -> Input {
     if kind == HookKind::PreStop {
-        // The container is about to stop, and no process can start in a paused one.
+        // Unpause the container, because a hook cannot start in a paused one. It is about to stop anyway.
         runtime.resume(id).await;
     }
     for (n, hook) in task.hooks(kind).iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Tracks the sources of bind mounts on this node and reports them in its description.
+//! Tracks the host paths that tasks bind-mount, and reports them to the managers in the node description.
 //!
 //! The scheduler skips nodes that lack a path, and pins a task to the directory that holds its data. A task
 //! whose path is missing waits here until the leader has decided whether to move it
@@ -33,20 +33,22 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 /// Delay before querying the leader again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Timeout for the query. The leader may wait several seconds for other nodes.
+/// Timeout for asking the leader whether another node has a missing path. The leader may wait several seconds
+/// for other nodes.
 const LOCATE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How [`HostPaths::inspect`] treats a path. Each action includes the earlier ones.
+/// What [`HostPaths::inspect`] does with a path. Each action also does what the variants above it do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Action {
     Check,
-    /// Adds the path to the description.
+    /// Starts reporting the path to the managers in the node description.
     Report,
-    /// Marks a directory on a local file system as a replica's data.
+    /// Marks a directory on a local file system as holding a replica's data, which pins the replica to this
+    /// node.
     Hold,
     /// Creates a missing directory.
     Create,
-    /// Marks the directory as a project's data.
+    /// Marks the directory as holding a compose project's data.
     Claim,
 }
 
@@ -92,7 +94,8 @@ pub(crate) async fn await_paths<R: TaskRuntime>(
 }
 
 impl HostPaths {
-    /// Reads the records and adds them to the description, which must not have been sent yet.
+    /// Loads the tracked paths from `file` and adds them to the node description. Call this before the
+    /// description is first sent to a manager.
     pub(crate) async fn open(
         file: PathBuf,
         description: watch::Sender<NodeDescription>,
@@ -115,7 +118,8 @@ impl HostPaths {
         spawn_blocking(move || shared.inspect(&paths, action)).await?
     }
 
-    /// Reports the paths of tasks that are already here, then keeps all states up to date. Runs until it is dropped.
+    /// Starts reporting `in_use`, the bind sources of existing tasks, then rechecks all tracked paths
+    /// periodically. Runs until it is dropped.
     pub(crate) async fn refresh(self, in_use: Vec<String>) {
         let (mut paths, mut action) = (in_use, Action::Report);
         loop {
@@ -130,8 +134,8 @@ impl HostPaths {
         }
     }
 
-    /// Creates the task's missing directories unless the task belongs on another node. The error is the
-    /// reason to wait.
+    /// Creates the task's missing bind source directories, unless the leader finds them on another node. An
+    /// error means that the task must wait, and contains the reason.
     pub(crate) async fn prepare(&self, task: &AssignedTask) -> Result<(), String> {
         let paths = bind_sources(task);
         if paths.is_empty() {

@@ -22,11 +22,11 @@ use tonic::{Code, Status, transport::Channel};
 /// Interval between checks whether another node has finished pulling the image.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Timeout for locating an image. A manager may need to find its leader and then queries nodes for several
-/// seconds. Beyond this, the registry is faster.
+/// Timeout for asking a manager which nodes have an image. The manager may need to find its leader and then
+/// query nodes for several seconds. After this time, pulling from the registry is faster.
 const FIND_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A connection that is idle for this long is abandoned for a new one.
+/// Timeout for a blob transfer that receives no data. It is then retried on a new connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Fetches images from other nodes or registries. Cheap to clone.
@@ -109,8 +109,9 @@ impl ImageFetcher {
         }
     }
 
-    /// Returns whether the tag is known to have been resolved by a registry. A copy of an image that another
-    /// node built or loaded must not get its tag, which would shadow the next build.
+    /// Asks a manager whether a registry resolved this tag to this digest. If another node built or loaded
+    /// the image instead, the local copy must stay untagged, or the tag would hide the next build of that
+    /// name.
     pub(crate) async fn is_registry_tag(&self, tagged: &Reference, digest: &Digest) -> bool {
         let found = self.find(digest, &[], &tagged.to_string()).await;
         found.is_ok_and(|found| found.tag_is_from_registry)
@@ -223,7 +224,7 @@ impl PeerSource {
         self.nodes.get(index).cloned().unwrap_or_default()
     }
 
-    /// Returns the nodes tried so far. If the copy failed, all of them did.
+    /// Returns the nodes tried so far. After a failed copy, each of them has failed.
     fn tried_nodes(&self) -> impl Iterator<Item = String> {
         let failures = self
             .attempts

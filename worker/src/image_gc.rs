@@ -1,8 +1,8 @@
 //! Image garbage collection, which keeps unused images from filling the node's disk.
 //!
 //! Above the high threshold, least recently used images are removed until usage falls to the low one. Only
-//! pulled or copied images and build steps are removed, because an image that was loaded or imported here may
-//! exist nowhere else. If that is not enough, a node problem is reported.
+//! pulled or copied images and cached build steps are removed, because an image that was loaded or imported
+//! here may exist nowhere else. If that is not enough, a node problem is reported.
 
 use crate::board::Board;
 use crate::project_files::ProjectFiles;
@@ -165,7 +165,8 @@ async fn collect(
     disk_too_full(runtime, limits)
 }
 
-/// Returns the node problem. It contains no changing figures, because every change becomes a Raft entry.
+/// Returns the problem to report for a disk that stays too full. The text omits the current usage, because
+/// every change to it would become a Raft entry.
 fn problem(runtime: &Runtime, limits: ImageLimits) -> NodeProblem {
     let node = &runtime.facts().hostname;
     NodeProblem {

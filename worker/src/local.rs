@@ -1,7 +1,7 @@
 //! The `Local` service on the node's socket: images, volumes, containers and host information.
 //!
-//! There is one submodule per object type. Responses come from the runtime and the report board; nothing here
-//! contacts a manager.
+//! There is one submodule per object type. Responses come from the runtime and from the tasks' latest status
+//! reports (`Board`); nothing here contacts a manager.
 
 mod building;
 mod containers;

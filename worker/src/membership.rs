@@ -1,6 +1,6 @@
 //! This node's membership as reported by the managers: its role and their addresses, or its removal.
 //!
-//! It is received in the session, and the daemon acts on it. The worker runs the same tasks in either role.
+//! The session receives it, and the daemon acts on it. The worker runs the same tasks in either role.
 
 use crate::assignment::Position;
 use shoal_api::convert::Malformed;
@@ -14,7 +14,7 @@ pub enum Membership {
     #[default]
     Unknown,
     Member {
-        /// The position of the state that this was read from.
+        /// The version of the cluster state that this membership was read from.
         at: Position,
         role: Role,
         /// The managers, in order of preference.

@@ -1,7 +1,8 @@
 //! Converts between tasks and the runtime's container IDs.
 //!
-//! An ID is derived from the task and the attempt, so no table is needed. A crash between creating a
-//! container and recording it loses nothing, and every container identifies its task.
+//! An ID is derived from the task ID and the attempt (the number of times this node restarted the task), so
+//! no mapping is stored. A crash right after creating a container loses nothing, and every container
+//! identifies its task.
 
 use shoal_agent_runtime::ContainerId;
 use shoal_core::model::{ContainerIdFormat, TaskId, task_container_id, task_of_container};
@@ -22,7 +23,7 @@ pub fn task_of(container: &ContainerId) -> Option<(TaskId, u32)> {
     task_of_text(container.as_str())
 }
 
-/// Like `task_of`, for an unvalidated string such as part of a cgroup path.
+/// Like `task_of`, for a string that may not be a container ID, such as part of a cgroup path.
 pub fn task_of_text(container: &str) -> Option<(TaskId, u32)> {
     task_of_container(container).map(|(task, attempt, _)| (task, attempt))
 }

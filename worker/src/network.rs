@@ -1,8 +1,9 @@
-//! This node's side of the cluster networks: translates the network tables, attaches tasks, and reports the
+//! This node's side of the cluster networks: configures the overlay network, attaches tasks, and reports the
 //! network's status.
 //!
-//! This is the only place that knows both the cluster's tables and the overlay's. The supervisor passes in
-//! updates from the managers, and task runners pass in task events. It never allocates addresses.
+//! Managers send the networks, services and endpoints as "network tables". Only this module translates them
+//! into the format of `shoal_overlay_net`. The supervisor passes in updates from the managers, and task
+//! runners pass in task events. Task addresses are allocated by the managers, not here.
 
 mod admin;
 mod build_network;
@@ -27,7 +28,8 @@ pub(crate) use translation::{difference, full_diff};
 use crate::assignment::AssignedTask;
 use shoal_core::model::NetworkMode;
 
-/// Returns whether the task has its own network links.
+/// Returns whether the task has its own network interfaces, rather than the host's network, another
+/// container's, or none.
 pub(crate) fn has_links(task: &AssignedTask) -> bool {
     task.spec.container.network == NetworkMode::Networks
 }

@@ -1,7 +1,7 @@
 //! The real implementation of `TaskRuntime`: translates tasks, calls the runtime, and turns errors into
 //! messages for users.
 //!
-//! Called by task runners. It makes no decisions.
+//! Called by task runners. Lifecycle decisions are made by `TaskMachine`.
 
 use crate::assignment::AssignedTask;
 use crate::clock;
@@ -32,7 +32,8 @@ use std::time::{Duration, Instant};
 /// hold the pipe open forever.
 const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long a start may wait for a manager to confirm that an image that is already present may be tagged.
+/// Timeout for asking a manager whether a tag came from a registry. If it expires, the task starts and the
+/// local image is not tagged.
 const TAG_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The `TaskRuntime` that is backed by this node's container runtime.
@@ -71,7 +72,7 @@ impl NodeRuntime {
         self.runtime.images().config(&digest).await.ok()
     }
 
-    /// Returns the facts of a task's image, if this node has it.
+    /// Returns the health check, shell and stop signal of a task's image, if this node has the image.
     async fn image_facts(&self, task: &AssignedTask) -> Option<ImageFacts> {
         let config = self.task_image_config(task).await?;
         Some(translate::image_facts(&config))
@@ -214,7 +215,8 @@ impl TaskRuntime for NodeRuntime {
     async fn fetch(&self, task: &AssignedTask, progress: &Progress) -> Result<ImageFacts, Failure> {
         let task = self.pinned(task).await?;
         for (image, digest) in task.spec.container.images() {
-            // As in Swarm, a service's tasks never move tags, since they may run an older digest.
+            // Only standalone containers tag the image that they pull. As in Swarm, service tasks do not,
+            // because they may be pinned to an older digest.
             self.fetch_one((image, digest.unwrap_or_default()), task.own, progress)
                 .await?;
         }
@@ -247,8 +249,7 @@ impl TaskRuntime for NodeRuntime {
         let resolved = self.pinned(task).await?;
         let mut spec = translate::container_spec(id, &resolved, attempt, self.host)?;
         if !task.own {
-            // Clamp the CPU limit, because a service runs on nodes of any size. A smaller node stays within
-            // the limit anyway.
+            // Cap the CPU limit at this node's CPU count: a service's limit may exceed what a small node has.
             let all = u64::from(self.runtime.facts().cpus) * 1_000_000_000;
             spec.limits.cpu_nanos = spec.limits.cpu_nanos.map(|limit| limit.min(all));
         }
@@ -279,7 +280,8 @@ impl TaskRuntime for NodeRuntime {
     }
 
     async fn check_ports(&self, task: &AssignedTask) -> Result<(), Failure> {
-        // The ports of other tasks are held by the node's network, which reports conflicts itself.
+        // Only host-network tasks need this check. For other tasks, the overlay network reserves the ports
+        // and reports conflicts.
         if task.ports.is_empty() || task.spec.container.network != NetworkMode::Host {
             return Ok(());
         }
@@ -287,7 +289,7 @@ impl TaskRuntime for NodeRuntime {
         let taken = tokio::task::spawn_blocking(move || ports::find_conflict(&published)).await;
         match taken {
             Ok(Some(message)) => Err(Failure::new(message)),
-            // A failed check does not reject the task. The program reports a bind error itself.
+            // If the check itself panicked, start the task anyway. Its program reports any bind error.
             Ok(None) | Err(_) => Ok(()),
         }
     }
@@ -399,7 +401,7 @@ impl TaskRuntime for NodeRuntime {
 
     async fn remove(&self, id: &ContainerId, task: Option<&AssignedTask>) -> Result<(), Failure> {
         let volumes = match task {
-            // A standalone container's volumes are kept with its layer.
+            // Keep a standalone container's anonymous volumes until its writable layer is removed.
             Some(task) if task.own => Some(Vec::new()),
             Some(task) => self.anonymous_volumes(id, task).await,
             None => None,

@@ -1,8 +1,8 @@
 //! Tracks which containers on this node are paused, so that task runners suspend their health checks.
 //!
 //! The kernel's freezer state is authoritative, and a new daemon reads it from there. Callers record a pause
-//! here before freezing, so that no probe starts in a container that cannot respond. The node's containers
-//! bound the set.
+//! here before freezing, so that no probe starts in a container that cannot respond. There is at most one
+//! entry per container on this node.
 
 use crate::name::task_of;
 use shoal_agent_runtime::ContainerId;

@@ -1,8 +1,8 @@
-//! Fetches the contents of a task's secrets and configs from a manager, and keeps them in memory while the
-//! task may need them.
+//! Fetches a task's payloads (the contents of its secrets and configs) from a manager, and keeps them in
+//! memory while the task may need them.
 //!
-//! A task that restarts in place while no manager is reachable thus keeps its files. They are never written
-//! to disk, so after a daemon restart a task that needs them again waits for a manager.
+//! This lets the node restart the task while no manager is reachable. Payloads are never written to disk, so
+//! after a daemon restart a task that needs them again waits for a manager.
 
 use crate::assignment::AssignedTask;
 use crate::dial::Dial;
@@ -172,8 +172,8 @@ impl PayloadCache {
     }
 }
 
-/// Classifies an error. Only errors that cannot go away are permanent: "not found" means that the task is
-/// being unassigned, which this node learns shortly.
+/// Decides whether a failed fetch is retried. "Not found" is transient: it means that the task is being
+/// unassigned, which this node learns shortly.
 fn classify(status: &tonic::Status) -> PayloadError {
     let details = error_details(status);
     match details.code() {

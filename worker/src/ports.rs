@@ -32,7 +32,8 @@ fn listener(protocol: Protocol, port: u16) -> Option<String> {
     let state = match protocol {
         Protocol::Tcp => TCP_LISTEN,
         Protocol::Udp => UDP_UNCONNECTED,
-        // The SCTP table has a different format. A conflict is reported when binding the port fails.
+        // Skip SCTP, whose `/proc/net` table has a different format. A conflict shows up when the port is
+        // bound.
         Protocol::Sctp => return None,
     };
     ["", "6"].iter().find_map(|family| {

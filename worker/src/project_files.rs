@@ -1,4 +1,4 @@
-//! Fetches, retains and garbage-collects the images that hold shipped project files.
+//! Fetches, retains and garbage-collects the images that hold the files uploaded with a compose project.
 //!
 //! A manager's node keeps every such image that the cluster refers to. Any other copy is a cache and is
 //! removed once no task needs it.
@@ -30,7 +30,7 @@ pub(crate) struct ProjectFiles {
     images: Images,
     fetcher: ImageFetcher,
     role: watch::Receiver<Role>,
-    /// `None` until this node's manager has sent the set.
+    /// The images that the cluster refers to. `None` until the manager on this node has sent them.
     retained: watch::Sender<Option<BTreeSet<String>>>,
 }
 
@@ -124,7 +124,7 @@ impl ProjectFiles {
                     pause = RETRY_DELAY;
                 }
             }
-            // A timeout and a change both start the next round.
+            // Start the next round after the pause, or earlier if the retained set changes.
             drop(timeout(pause, retained.changed()).await);
         }
     }

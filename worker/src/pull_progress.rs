@@ -30,7 +30,7 @@ pub(crate) async fn report(
             Some(event) = events.next() => pull.apply(event),
             () = clock::sleep_until(pull.next_deadline()) => {
                 if let Some(message) = pull.due(Instant::now()) {
-                    // If the channel is full, the queued message is nearly the same.
+                    // If the channel is full, drop the message: the queued one is nearly the same.
                     drop(updates.try_send(Input::Pulling(message)));
                 }
             }
@@ -44,7 +44,7 @@ struct PullProgress {
     image: String,
     /// Downloaded and total bytes of each layer to fetch.
     layers: BTreeMap<Digest, (u64, u64)>,
-    /// The last failed attempt and its layer, until that layer makes progress.
+    /// The layer and error message of the last failed download. Cleared when that layer makes progress.
     failed: Option<(Option<Digest>, String)>,
     committing: bool,
     /// The reason why the download has not started.

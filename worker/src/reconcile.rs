@@ -18,7 +18,7 @@ pub struct RunnerState {
     pub hold: Duration,
     pub settings: LiveSettings,
     pub attempt: u32,
-    /// Whether the task is being released.
+    /// Whether the task is no longer assigned and its runner is cleaning up.
     pub leaving: bool,
 }
 
@@ -36,7 +36,7 @@ pub struct Observed<'a> {
 pub enum Action {
     /// Start a runner for the task.
     Start(TaskId),
-    /// Send the new desired state and hold time to the task's runner.
+    /// Send the new desired state and restart delay to the task's runner.
     SetDesired(TaskId, DesiredState, Duration),
     /// The task is no longer assigned: stop it, remove its container and forget it.
     Release(TaskId),
@@ -50,7 +50,8 @@ pub fn reconcile(desired: &BTreeMap<TaskId, AssignedTask>, observed: &Observed<'
         .iter()
         .filter_map(|(id, task)| match observed.runners.get(id) {
             None => Some(Action::Start(id.clone())),
-            // The task is started again once its runner has exited.
+            // The task was assigned again while its old runner is cleaning up. It starts once that runner has
+            // exited.
             Some(runner) if runner.leaving => None,
             Some(runner)
                 if runner.desired < task.desired

@@ -24,8 +24,8 @@ pub trait TaskRuntime: Send + Sync + 'static {
         task: &AssignedTask,
         progress: &Progress,
     ) -> impl Future<Output = Result<ImageFacts, Failure>> + Send;
-    /// Creates the task's missing directories unless the task belongs on another node. The error is the
-    /// reason to wait.
+    /// Creates the task's missing bind source directories, unless another node has them. An error means that
+    /// the task must wait, and contains the reason.
     fn prepare_paths(&self, task: &AssignedTask) -> impl Future<Output = Result<(), String>> + Send;
     /// Prepares the task's secrets and configs for one of its containers.
     fn prepare_payloads(
@@ -33,9 +33,10 @@ pub trait TaskRuntime: Send + Sync + 'static {
         id: &ContainerId,
         task: &AssignedTask,
     ) -> impl Future<Output = Result<(), PayloadError>> + Send;
-    /// Releases the task's secrets and configs, once it will get no further container.
+    /// Releases the task's secrets and configs. Call this once the task will not be restarted.
     fn forget_payloads(&self, task: &TaskId);
-    /// Returns the facts of the task's image, or the defaults if the image is gone.
+    /// Returns the health check, shell and stop signal of the task's image, or the defaults if the image is
+    /// gone.
     fn inspect(&self, task: &AssignedTask) -> impl Future<Output = ImageFacts> + Send;
     fn create(
         &self,

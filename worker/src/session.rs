@@ -37,22 +37,22 @@ pub(crate) struct SessionContext {
     pub(crate) supervisor: mpsc::Sender<SupervisorMessage>,
     pub(crate) streams: Arc<dyn ServeStreams>,
     pub(crate) description: watch::Receiver<NodeDescription>,
-    /// Returns the position of the network tables that the kernel has.
+    /// Returns the cluster state version of the network tables that are programmed into the kernel.
     pub(crate) applied_position: Arc<dyn Fn() -> Position + Send + Sync>,
     pub(crate) contact: watch::Sender<Contact>,
     pub(crate) membership: watch::Sender<Membership>,
     pub(crate) leaving: watch::Receiver<LeaveState>,
     /// Whether the managers know that this daemon has started.
     pub(crate) start_reported: Arc<AtomicBool>,
-    /// The default value requests the full assignment set. A daemon that has just started needs that to
-    /// compare with its containers.
+    /// The assignments from which the next session may continue with a diff. The default value requests the
+    /// full set, which a daemon that has just started needs to find orphaned containers.
     pub(crate) resume: watch::Sender<ResumePoint>,
 }
 
 /// Identifies the applied assignments, so that the next manager can send a diff against them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ResumePoint {
-    /// The model version of the manager that sent them.
+    /// The data model version of the manager that sent the assignments.
     version: u32,
     history: u64,
 }
@@ -116,7 +116,7 @@ pub(crate) async fn keep_open(context: SessionContext, link: watch::Sender<Conne
             cut_off_at = Instant::now() + CUT_OFF_AFTER;
             link.send_replace(Connectivity::Lost);
         }
-        // New addresses end the delay early.
+        // Wait before reconnecting, but retry at once if the managers' addresses change.
         let _elapsed = with_cut_off(&link, cut_off_at, tokio::time::timeout(delay, addresses_changed)).await;
     }
 }

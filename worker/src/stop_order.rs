@@ -29,7 +29,8 @@ pub fn groups(mut containers: Vec<ContainerStatus>) -> Vec<Vec<ContainerStatus>>
                 .is_some_and(|name| needed.contains(name))
         });
         if now.is_empty() {
-            // Containers of different deploys can form a cycle.
+            // The remaining containers depend on each other in a cycle, which can happen if they come from
+            // different deploys. Stop them together.
             groups.push(later);
             break;
         }

@@ -51,8 +51,8 @@ pub(crate) struct Streams {
 #[derive(Clone)]
 pub(crate) struct TaskStreams {
     pub(crate) board: Arc<Board>,
-    /// `None` for direct streams: a task that waits for a client only counts one that attaches through a
-    /// manager.
+    /// Records attached clients for tasks that wait for one before starting. `None` for streams on the local
+    /// socket, because only a client that attaches through a manager starts such a task.
     pub(crate) clients: Option<Arc<AttachedClients>>,
     pub(crate) runtime: Runtime,
 }
@@ -134,7 +134,8 @@ impl TaskStreams {
         self.board.get(&task.parse().ok()?)
     }
 
-    /// Returns the container that has a task's log. For a task that is gone, that is its first attempt.
+    /// Returns the container that has a task's log. For a task that is no longer on this node, that is its
+    /// first container (attempt 0).
     fn log_container(&self, task: &str) -> Option<ContainerId> {
         let id: TaskId = task.parse().ok()?;
         match self.board.get(&id) {
@@ -147,7 +148,7 @@ impl TaskStreams {
 impl ServeStreams for Streams {
     fn serve(&self, request: v1::StreamRequest, address: &str) {
         let streams = self.clone();
-        // Connect to the manager that the user called, if it differs from the session's.
+        // Dial back to the manager that the user is connected to. By default that is the session's manager.
         let address = if request.manager.is_empty() {
             address.to_owned()
         } else {

@@ -1,8 +1,8 @@
 //! The supervisor: a single loop that owns the assignments and all task runners.
 //!
-//! `reconcile` decides what to do. An update is on disk before any of its tasks starts, and its tables are
-//! applied before any of its tasks is stopped. Tasks are stopped even if the disk is full. A panicking runner
-//! fails only its own task.
+//! `reconcile` decides what to do. An update is on disk before any of its tasks starts, and its network
+//! changes are applied before any of its tasks is stopped. Tasks are stopped even if the disk is full. A
+//! panicking runner fails only its own task.
 
 mod cleanup;
 mod old_logs;
@@ -43,9 +43,10 @@ pub(crate) enum SupervisorMessage {
         Box<AssignmentUpdate>,
         oneshot::Sender<Result<(), ApplyUpdateError>>,
     ),
-    /// Requests the position of the current assignments.
+    /// Requests the cluster state version of the current assignments.
     Position(oneshot::Sender<Position>),
-    /// The current assignments belong to another history, so any full set replaces them and no diff applies.
+    /// The managers were restored from a backup. Forget the version of the current assignments, so that any
+    /// full set replaces them and no diff applies.
     ForgetPosition,
 }
 
@@ -193,8 +194,8 @@ impl<R: TaskRuntime> Supervisor<R> {
         Ok(())
     }
 
-    /// Applies only the stops of an update that could not be stored. Stopping needs no disk space and may
-    /// free some.
+    /// Stops the tasks that an update stops or removes, and ignores the rest of it. Used when the update
+    /// could not be stored: stopping needs no disk space and may free some.
     async fn stop_only(&mut self, next: &AssignmentSet, touched: &ChangedTasks) {
         let desired = |id: &TaskId| {
             let task = next.tasks.get(id);
@@ -314,7 +315,7 @@ impl<R: TaskRuntime> Supervisor<R> {
 
     async fn send_command(&self, id: &TaskId, command: RunnerCommand) {
         if let Some(entry) = self.entries.get(id) {
-            // An exited runner is handled through its join result.
+            // Sending fails only if the runner has exited, which `runner_exited` handles.
             drop(entry.commands.send(command).await);
         }
     }

@@ -38,14 +38,14 @@ const KILL_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The task's phase on this node.
 ///
 /// The normal order is `Waiting`, `Fetching`, `Creating`, `Attaching`, `Ready`, `Checking`, `Starting`,
-/// `PostStart`, `Up`, `Withdrawing`, `PreStop`, `Stopping`, `Detaching`, `Removing`, `Gone`. A stop or a
-/// failure skips ahead to `Detaching`.
+/// `PostStart`, `Up`, `PreStop`, `Stopping`, `Detaching`, `Removing`, `Gone`. A running task that fails
+/// passes through `Withdrawing` before `PreStop`. A task with no running process skips ahead to `Detaching`.
 ///
-/// - `Attaching`, `Withdrawing` and `Detaching` apply only to tasks with their own network links.
+/// - `Attaching`, `Withdrawing` and `Detaching` apply only to tasks with their own network interfaces.
 /// - `PostStart` and `PreStop` apply only to tasks with such hooks.
 /// - A failure to fetch, create or attach waits in `Refused` until the restart delay has passed.
-/// - `Gone` returns to `Fetching`, with the next attempt, for a restart in place while cut off from all
-///   managers.
+/// - If no manager is reachable, the worker restarts the task itself: `Gone` returns to `Fetching` with the
+///   next attempt number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Phase {
     Waiting,
@@ -54,8 +54,8 @@ enum Phase {
     Attaching {
         retry_at: Option<Instant>,
     },
-    /// Preparation failed during the restart delay. The failure is reported after the delay, so that retries
-    /// are paced by it.
+    /// Preparation failed before the restart delay ended. The failure is reported when the delay ends, so
+    /// that retries are not faster than the delay.
     Refused(Failure),
     Ready,
     Checking,
@@ -95,7 +95,8 @@ pub struct TaskMachine {
     /// Whether the task has reached `running`, possibly under an earlier daemon. The reported state must
     /// never go back.
     was_running: bool,
-    /// Whether the task's networks changed while it ran, so that it may have had links that its spec lacks.
+    /// Whether the task's networks changed while it ran. If so, it must be detached at the end, even if its
+    /// spec now lists no network.
     was_linked: bool,
     /// When to retry attaching a running container.
     attach_retry_at: Option<Instant>,
@@ -146,7 +147,8 @@ impl TaskMachine {
         &self.report
     }
 
-    /// Applies changed live settings and returns the steps that they require.
+    /// Updates the settings that can change while the task runs, and returns the steps that apply new
+    /// resource limits and networks to its container.
     pub fn change(&mut self, to: LiveSettings) -> Vec<Step> {
         let before = self.task.live_settings();
         let (limited, linked) = (before.limits != to.limits, before.links != to.links);
@@ -157,7 +159,7 @@ impl TaskMachine {
         due.map(|(_, step)| step).collect()
     }
 
-    /// Returns the attempt, which counts restarts in place and is part of the container ID.
+    /// Returns the number of times this node has restarted the task itself. It is part of the container ID.
     pub fn attempt(&self) -> u32 {
         self.report.attempt
     }
@@ -171,12 +173,12 @@ impl TaskMachine {
         self.phase == Phase::Gone
     }
 
-    /// Returns whether the task has ended and will not be restarted in place.
+    /// Returns whether the task has ended and this node will not restart it.
     pub fn is_over(&self) -> bool {
         self.is_gone() && self.in_place.is_settled()
     }
 
-    /// Returns whether the next start is the first after a reboot, made without a manager.
+    /// Returns whether the task is waiting to be restarted after a reboot, with no manager reachable.
     pub fn is_recovering(&self) -> bool {
         self.is_gone() && self.in_place.is_recovering()
     }
@@ -196,7 +198,7 @@ impl TaskMachine {
     /// Returns when the next `Input::Tick` is due.
     pub fn next_deadline(&self) -> Option<Instant> {
         match &self.phase {
-            // The client timeout applies only after the hold time has passed.
+            // Wait for the restart delay first, then for the client to attach.
             Phase::Ready => self.hold_until.or(self.client.deadline()),
             Phase::Refused(_) => self.hold_until,
             Phase::Up => {
@@ -277,7 +279,8 @@ impl TaskMachine {
                 self.out.push(Output::Cancel);
                 self.stop(now);
             }
-            // An adopted container whose image is not inspected yet is stopped after the inspection.
+            // A container found running at daemon start has a state below `Starting` until its image has been
+            // inspected. It is stopped after that.
             Phase::Up if self.should_stop() && self.report.state >= TaskState::Starting => self.stop(now),
             // The stop signal was changed to SIGKILL, so skip the rest of the grace period.
             Phase::PreStop { .. } | Phase::Stopping { killed: false, .. } if self.stop_signal() == Signal::KILL => {
@@ -285,7 +288,7 @@ impl TaskMachine {
                 self.kill(now);
             }
             Phase::Gone if self.should_stop() => self.in_place.settle(),
-            // A removed hold leaves no deadline, so report the failure now.
+            // The restart delay was cancelled, so no tick will follow. Report the failure now.
             Phase::Refused(ref failure) if self.hold_until.is_none() => {
                 let failure = failure.clone();
                 self.reject(failure, now);
@@ -295,8 +298,7 @@ impl TaskMachine {
             | Phase::Refused(_)
             | Phase::Up
             | Phase::Gone
-            // These phases wait for a step that cannot be cancelled. Its result handler checks the desired
-            // state.
+            // Nothing to do now. If a step is running, its result handler checks the desired state.
             | Phase::Creating
             | Phase::Attaching { .. }
             | Phase::Checking

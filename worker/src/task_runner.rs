@@ -78,12 +78,12 @@ struct TaskRunner<R> {
     /// The running step that can be cancelled: a fetch or hooks.
     cancellable: Option<AbortHandle>,
     posted: Option<(u32, shoal_core::model::TaskState, WallTime)>,
-    /// The last attempt whose container was created, and when.
+    /// The attempt number and creation time of the task's latest container.
     created: Option<(u32, WallTime)>,
 }
 
-/// Runs a task until it is unassigned and cleaned up. `created` is the last attempt whose container was
-/// created, and when.
+/// Runs a task until it is unassigned and cleaned up. `created` is the attempt number and creation time of
+/// its latest container, if it has had one.
 pub(crate) async fn run_task<R: TaskRuntime>(
     shared: RunnerContext<R>,
     task: AssignedTask,
@@ -137,7 +137,7 @@ pub(crate) async fn run_task<R: TaskRuntime>(
                 None => continue,
             },
             Some(input) = update_rx.recv() => input,
-            // These changes are handled below. The extra tick is harmless.
+            // Connectivity and pause changes are handled after the `select!`. The extra tick is harmless.
             Ok(()) = changed(&mut link) => Input::Tick,
             Ok(()) = changed(&mut pauses) => Input::Tick,
             Ok(()) = ports.changed() => Input::PortTaken(ports.borrow_and_update().message_for(&runner.task)),
@@ -153,7 +153,7 @@ pub(crate) async fn run_task<R: TaskRuntime>(
             let now = *link.borrow_and_update();
             runner.handle(Input::Connectivity(now)).await;
         }
-        // Likewise a pause, which determines whether an unfinished health probe counts.
+        // Also apply a pause first, because it determines whether a health probe's result counts.
         if pauses.has_changed().unwrap_or(false) {
             let is_paused = pauses.borrow_and_update().contains(&runner.container);
             runner.handle(Input::Paused(is_paused)).await;
@@ -163,8 +163,8 @@ pub(crate) async fn run_task<R: TaskRuntime>(
     id
 }
 
-/// Waits for a change without marking it as seen. Fails once the sender is gone, since the change would never
-/// be consumed.
+/// Waits for a change without marking it as seen. Fails once the sender is gone, because the caller would
+/// never consume that last change and would spin on it.
 async fn changed<T>(value: &mut watch::Receiver<T>) -> Result<(), watch::error::RecvError> {
     value.changed().await?;
     value.mark_changed();
@@ -261,7 +261,7 @@ impl<R: TaskRuntime> TaskRunner<R> {
         });
     }
 
-    /// Applies changed live settings and returns the input for the new desired state.
+    /// Applies any changed task settings and returns the input for the new desired state.
     fn apply_update(
         &mut self,
         desired: DesiredState,
@@ -391,7 +391,8 @@ async fn execute<R: TaskRuntime>(
                 // grace period.
                 tracing::debug!(task = %task.id, %signal, reason = failure.message, "cannot signal the container");
             }
-            // The exit or the deadline comes next. An early tick is harmless.
+            // Signalling has no result: the machine waits for the exit or the kill deadline. An early tick is
+            // harmless.
             Input::Tick
         }
     };

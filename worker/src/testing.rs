@@ -6,7 +6,7 @@ use shoal_core::model::{
 };
 use std::time::Duration;
 
-/// Returns the numbered task of one service, desired `running`, on the host network.
+/// Returns replica `number` of the service `web`, with desired state `running`, on the host network.
 pub(crate) fn assigned(number: u32) -> AssignedTask {
     AssignedTask {
         id: TaskId::mint(&mut IdGen::from_number(u64::from(number))),
@@ -204,7 +204,7 @@ pub(crate) mod network {
             self.0.endpoints.insert(task(number), endpoint);
         }
 
-        /// Assigns a task with names in `NET`. Its short ID is `id` followed by its number.
+        /// Places a task on `node` and gives it DNS names in `NET`. Its short ID is `id<number>`.
         pub(crate) fn named(
             &mut self,
             number: u32,
@@ -272,7 +272,7 @@ pub(crate) mod overlay {
         pub(crate) tables: Vec<Arc<Tables>>,
         pub(crate) endpoints: BTreeMap<EndpointId, Endpoint>,
         pub(crate) detached: Vec<EndpointId>,
-        /// The addresses that other nodes were asked to drop.
+        /// The addresses that other nodes were asked to remove from load balancing.
         pub(crate) left: Vec<IpAddr>,
         /// Makes `apply` block until `unblock` is notified.
         pub(crate) stuck: bool,

@@ -37,7 +37,8 @@ pub fn container_spec(
     host: IpAddr,
 ) -> Result<ContainerSpec, Failure> {
     let container = &task.spec.container;
-    // No `..` here or in the helpers: a new field must not compile until it is translated.
+    // Destructure without `..`, here and in the helpers, so that a new field fails to compile until it is
+    // translated.
     let model::ContainerSpec {
         command,
         args,
@@ -436,7 +437,7 @@ mod tests {
         );
         assert_eq!(spec.mounts[0].options, ["rslave", "bind-recursive=disabled"]);
         assert_eq!(spec.mounts[1].options, ["volume-subpath=a/b"]);
-        // The host's shared memory keeps its size.
+        // With `ipc: host`, `shm_size` is ignored and no `/dev/shm` is mounted.
         assert!(
             spec.mounts
                 .iter()

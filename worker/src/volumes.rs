@@ -20,7 +20,8 @@ pub(crate) async fn on_disk(runtime: &Runtime) -> Result<BTreeSet<String>, Volum
     Ok(names.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic())))
 }
 
-/// Selects the volumes that pin tasks. An anonymous volume is removed with its task.
+/// Selects the volumes that pin tasks to this node. Anonymous volumes do not, because they are removed with
+/// their task.
 fn local_named(volumes: Vec<Volume>) -> BTreeSet<String> {
     let local = volumes
         .into_iter()
@@ -34,8 +35,8 @@ fn is_node_local(volume: &Volume) -> bool {
     volume.options.is_empty() || bound_dir.is_some_and(|dir| is_local_dir(Path::new(dir)))
 }
 
-/// Keeps the volume names in the description up to date. A new volume is reported immediately, since it pins
-/// no task until then.
+/// Keeps the volume names in the node description up to date. A new volume is reported immediately, because
+/// the scheduler cannot pin its task to this node before then.
 pub(crate) async fn watch_volumes(runtime: Runtime, description: watch::Sender<NodeDescription>) {
     let mut changes = runtime.volumes().changes();
     loop {

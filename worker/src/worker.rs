@@ -43,7 +43,7 @@ use tokio_util::task::AbortOnDropHandle;
 /// Capacity of the supervisor's queue. A session sends one update at a time.
 const SUPERVISOR_QUEUE: usize = 8;
 
-/// How long to wait for a manager to receive the goodbye. A reachable one does so at once.
+/// How long to wait for a manager to acknowledge that this node is leaving. A reachable one does so at once.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The configuration of a worker.
@@ -226,8 +226,8 @@ impl Worker {
         self.membership.clone()
     }
 
-    /// Stops the worker permanently. No tasks are started or reported while `containers` removes them. The
-    /// managers are then notified that the node has left.
+    /// Stops the worker permanently. Awaits `containers`, a future that removes the node's containers,
+    /// without starting or reporting any task meanwhile. Then notifies the managers that the node has left.
     pub async fn leave<T>(mut self, containers: impl Future<Output = T>) -> T {
         self.leaving.send_replace(LeaveState::StoppingTasks);
         self.supervisor.abort();
@@ -340,7 +340,8 @@ fn describe_changes(
     description: &watch::Sender<NodeDescription>,
 ) -> (watch::Receiver<PortConflicts>, AbortOnDropHandle<()>) {
     let (ports, taken) = watch::channel(PortConflicts::default());
-    // Start from the described devices, so that none is withdrawn before the first check.
+    // Start from the devices already in the description, so that they are not reported as gone before the
+    // first poll.
     let (host, host_state) = watch::channel(HostState {
         problems: Vec::new(),
         devices: description.borrow().devices.clone(),

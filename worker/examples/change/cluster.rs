@@ -142,7 +142,7 @@ fn endpoint(service: u16, number: u16) -> Outcome<TableEndpoint> {
     })
 }
 
-/// Returns the number of a service's VIP. Its endpoints use the following numbers.
+/// Returns the host part of a service's VIP. The service's endpoints use the addresses that follow it.
 fn vip_number(service: u16) -> u16 {
     256 + service * (ENDPOINTS + 1)
 }

@@ -132,7 +132,7 @@ async fn changes(session: &mut Session) -> Outcome<()> {
     Ok(())
 }
 
-/// Measures the disk's share of a change.
+/// Measures only the time that it takes to store a change on disk.
 async fn measure_disk(dir: &Path) -> Outcome<()> {
     let path = dir.to_owned();
     let (disk, _nothing) = tokio::task::spawn_blocking(move || Disk::open(&path)).await??;

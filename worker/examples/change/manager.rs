@@ -126,8 +126,9 @@ impl Session {
         self.assign(Some(before), self.at, Vec::new(), tables).await
     }
 
-    /// Waits until the worker has applied all earlier updates. It sends a diff with a gap, which the worker
-    /// reads only then and responds to with a resync.
+    /// Waits until the worker has applied all earlier updates. It sends a diff that the worker must reject
+    /// and waits for the resulting resync request. The worker handles messages in order, so the earlier ones
+    /// are done by then.
     pub(crate) async fn sync(&mut self) -> Outcome<()> {
         let nowhere = Position {
             epoch: 0,

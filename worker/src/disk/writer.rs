@@ -45,7 +45,7 @@ pub(super) fn open(path: &Path) -> sled::Result<Database> {
 }
 
 impl Database {
-    /// Sets or removes keys atomically, so that a crash cannot leave a position without its tasks.
+    /// Sets or removes keys atomically, so that a crash cannot store an update's version without its tasks.
     fn apply<'a>(&self, changes: impl Iterator<Item = Change<'a>> + Clone) -> sled::Result<()> {
         let applied = self.trees.as_slice().transaction(|trees| {
             for (tree, key, value) in changes.clone() {

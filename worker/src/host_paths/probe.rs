@@ -36,7 +36,8 @@ impl PathProbe {
         let file_system = path.ancestors().find_map(|path| rustix::fs::statfs(path).ok());
         let kind = file_system.and_then(|found| u32::try_from(found.f_type).ok());
         Self {
-            // Any other error, such as a stale file handle, must not create a directory or move a task.
+            // Only `NotFound` counts as missing. Another error, such as a stale file handle, must not cause
+            // the directory to be created or the task to move.
             exists: found
                 .as_ref()
                 .map_or_else(|error| error.kind() != std::io::ErrorKind::NotFound, |_| true),

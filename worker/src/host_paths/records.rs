@@ -1,7 +1,6 @@
 //! The bind sources that this node reports, and the file that stores them.
 //!
-//! The file describes the host's disk rather than its membership, so it is kept when the node leaves a
-//! cluster.
+//! The file describes the host's disk, not its cluster, so it is kept when the node leaves a cluster.
 
 use super::{Action, probe::PathProbe};
 use serde::{Deserialize, Serialize};
@@ -21,8 +20,8 @@ pub(super) struct Records {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Record {
     exists: bool,
-    /// The state while the path exists. It survives a temporary absence, such as a disk that is not mounted
-    /// yet.
+    /// The state that is reported while the path exists. It is remembered while the path is missing, for
+    /// example because its disk is not mounted yet.
     mark: HostPath,
     /// Sequence number of the last use, for LRU eviction.
     used: u64,
@@ -66,7 +65,8 @@ impl Records {
                 HostPath::Present
             }
         };
-        // Mounting a network file system over a held directory releases it.
+        // If the path is now on a network file system, forget its old mark: it no longer pins tasks to this
+        // node.
         let previous = old.filter(|_| !(probe.exists && probe.on_network));
         let new = Record {
             exists: probe.exists,
@@ -84,7 +84,8 @@ impl Records {
         new.state()
     }
 
-    /// Evicts the least recently used record that holds no data. Returns false if all do.
+    /// If the table is full, evicts the least recently used path that is not marked as holding data. Returns
+    /// false if no path can be evicted.
     fn make_room(&mut self) -> bool {
         if self.paths.len() < MAX_HOST_PATHS {
             return true;

@@ -110,7 +110,7 @@ impl LocalService {
                     progress: Some(progress),
                     stderr,
                 };
-                // A disconnected client is detected through `closed`.
+                // Ignore send errors: `build` detects a disconnected client and cancels the build.
                 drop(responses.send(Ok(progress)).await);
             }
         };
@@ -124,7 +124,7 @@ pub(super) async fn send(responses: &mpsc::Sender<BuildMessage>, progress: Resul
         progress: Some(progress),
         stderr: false,
     });
-    // A disconnected client is detected through `closed`.
+    // Ignore send errors: `build` detects a disconnected client and cancels the build.
     drop(responses.send(response).await);
 }
 

@@ -97,7 +97,7 @@ fn task_container(posted: &PostedReport, status: Option<&ContainerStatus>) -> v1
         slot: Some(task.slot.clone().into()),
         image: spec.image.clone(),
         command,
-        // 0 if no container was created.
+        // `created_at` is 0 if no container was created.
         created_at: report.created.or(started).map_or(0, |wall| wall.0),
         state: v1::TaskState::from(report.state).into(),
         pid: status.and_then(|status| status.pid),

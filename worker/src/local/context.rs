@@ -1,8 +1,8 @@
 //! The build context: its files are requested only when a step needs them, and are not sent again if they are
 //! unchanged.
 //!
-//! The client sends a key that describes its files. The key is trusted only if the files were received once
-//! and matched it.
+//! The client sends a hash of its files (the context key). Results are cached under that key only after the
+//! files have been received once and found to match it.
 
 use super::{
     building::{BuildMessage, send},
@@ -23,15 +23,16 @@ use tokio::sync::{OnceCell, mpsc};
 use tokio_util::io::SyncIoBridge;
 use tonic::{Status, Streaming};
 
-/// Maximum number of cached step keys, across all builds.
+/// Maximum number of entries in the `ContextKeyCache`, across all builds.
 const MAX_CACHED_KEYS: usize = 1024;
 
-/// Prefix of a key computed from file names, sizes and times, as BuildKit clients provide them. It cannot be
-/// verified here, so it is as reliable as modification times are.
+/// Prefix of a context key computed from file names, sizes and times, as BuildKit clients provide them. Such
+/// a key is trusted without verification, so it is only as reliable as modification times are.
 const LISTED_PREFIX: &str = "listed:";
 
-/// Keys of the paths that earlier builds read from verified contexts. The cache is in memory, so files are
-/// sent again after a restart.
+/// Caches the hash of the files that a build step reads, by context key and paths, so that a later build can
+/// find the step in the build cache without receiving the files. It is kept in memory only, so files are sent
+/// again after a restart.
 #[derive(Debug, Default)]
 pub(super) struct ContextKeyCache(Mutex<VecDeque<CachedKey>>);
 
@@ -95,7 +96,7 @@ pub(super) struct BuildContext {
     pub(super) responses: mpsc::Sender<BuildMessage>,
     request: Mutex<Option<Streaming<v1::ImageBuildRequest>>>,
     received: OnceCell<ReceivedFiles>,
-    /// Whether a step was looked up using the client's key.
+    /// Whether the build used a hash from the `ContextKeyCache` instead of hashing received files.
     used_cached_key: AtomicBool,
 }
 
@@ -124,7 +125,8 @@ impl BuildContext {
         Ok(&received.files)
     }
 
-    /// Returns whether cached keys were used although the files changed between being hashed and being sent.
+    /// Returns whether the build used cached hashes that turned out to be stale, because the files changed
+    /// after the client computed its key.
     pub(super) fn used_stale_keys(&self) -> bool {
         let is_mismatch = self.received.get().is_some_and(|received| !received.matches_key);
         is_mismatch && self.used_cached_key.load(Ordering::Relaxed)

@@ -56,7 +56,8 @@ impl LocalService {
     ) -> Result<v1::ImagePruneResponse, Status> {
         let images = self.runtime.images();
         let failed = |error: LookupError| error_status(ErrorCode::Internal, &error);
-        // List first: an image that comes into use afterwards is then protected by its changed last-use time.
+        // List the images before checking which are required. If an image comes into use after this, its
+        // last-use time changes and `remove_unused` skips it.
         let listed = images.list().await.map_err(failed)?;
         let required = self.required_images().await?;
         let chosen = listed.into_iter().filter(|image| {
@@ -172,7 +173,7 @@ impl LocalService {
             });
         }
         let mut usage = Vec::new();
-        // Several runs of one container share the same layer.
+        // All runs of a standalone container share one writable layer, so count each layer once.
         let mut layers = BTreeSet::new();
         for (id, container) in containers {
             let name = names.get(&id);

@@ -180,8 +180,9 @@ impl LocalService {
 }
 
 impl LocalService {
-    /// Returns where the files at `path` are. A stopped container's mounts are not part of its own files, so
-    /// paths under a mount resolve to the mount's source.
+    /// Returns the root and the path within it at which a container's `path` can be accessed. A stopped
+    /// container has nothing mounted, so a path under one of its mounts resolves to the mount's source on the
+    /// host.
     async fn resolve_path(&self, target: &Target, path: &str) -> (FilesRoot, String) {
         let in_container = || (FilesRoot::from(&target.container), path.to_owned());
         if target.is_running {
@@ -211,8 +212,8 @@ impl LocalService {
         posted.max_by_key(|posted| posted.wall)
     }
 
-    /// Returns the container settings that an image stores. They are needed if the container is stopped, or
-    /// exits before the commit.
+    /// Returns the settings that `commit` copies into the image, taken from the container's task. They are
+    /// needed if the container is stopped, or exits before the commit.
     fn image_settings(&self, target: &Target) -> Option<ContainerSpec> {
         let posted = self.last_posted(target)?;
         let container = &posted.task.spec.container;

@@ -92,7 +92,8 @@ impl LocalService {
         })
     }
 
-    /// Marks the container as paused ahead of time, so that the pause does not fail a running health probe.
+    /// Tells the health checker that the container is about to be paused, so that a probe that is frozen with
+    /// it does not count as a failure.
     pub(super) fn mark_pausing(&self, target: &Target) {
         if let Some(pauses) = self.pauses() {
             pauses.set(&target.container, true);

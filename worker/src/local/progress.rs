@@ -52,7 +52,7 @@ async fn send(responses: &mpsc::Sender<ProgressMessage>, progress: Result<Wire, 
     let response = progress.map(|progress| v1::ImageProgress {
         progress: Some(progress),
     });
-    // A disconnected client is detected through `closed`.
+    // Ignore send errors: `stream` detects a disconnected client and cancels the operation.
     drop(responses.send(response).await);
 }
 
@@ -81,7 +81,7 @@ async fn forward(responses: &mpsc::Sender<ProgressMessage>, event: ImageEvent) {
             Wire::Status(format!("try {attempt} failed: {reason}"))
         }
         ImageEvent::Committing => Wire::Status("writing to disk".to_owned()),
-        // Reported through the operation's result.
+        // `stream` sends the final message itself, from the operation's result.
         ImageEvent::Done { .. } => return,
     };
     send(responses, Ok(wire)).await;

@@ -1,6 +1,6 @@
-//! Local calls for a compose project: its shipped files and its bind sources.
+//! Handlers of the node-local API for a compose project's uploaded files and bind mount sources.
 //!
-//! Called by a client that deploys a stack, and by managers.
+//! Called by managers, and by the CLI during `stack deploy`.
 
 use super::{LocalService, error_status};
 use crate::host_paths::Action;

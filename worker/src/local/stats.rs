@@ -38,7 +38,7 @@ impl LocalService {
             (true, false) => Selection::Running,
             (true, true) => Selection::All,
         };
-        // A slow client gets fewer samples rather than stale ones.
+        // Buffer only one sample, so that a slow client gets fewer samples rather than stale ones.
         let (responses, readings) = mpsc::channel(1);
         let service = self.clone();
         tokio::spawn(async move {

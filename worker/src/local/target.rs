@@ -1,8 +1,8 @@
 //! Resolves a user's reference to a container on this node: a container ID, a task ID or name, or an ID
 //! prefix.
 //!
-//! Used by every container operation. The selection is pure; the candidates come from the report board and
-//! the runtime.
+//! Used by every container operation. The candidates are the tasks' containers and any others that the
+//! runtime lists.
 
 use super::{LocalService, error_status};
 use crate::board::PostedReport;
@@ -28,13 +28,14 @@ pub(super) struct Target {
     /// `SERVICE.SLOT` for a task's container, otherwise the container ID.
     pub(super) name: String,
     pub(super) is_running: bool,
-    /// Among tasks with the same name, the one with the highest rank is chosen.
+    /// Whether the task is running, whether it is unfinished, and when it reached its state. Among tasks with
+    /// the same name, the one with the highest rank is chosen.
     rank: (bool, bool, WallTime),
 }
 
 impl Target {
-    /// Returns the ID under which a standalone container's files are found after it exits, which may happen
-    /// at any time.
+    /// Returns the ID of a standalone container's writable layer, unless `container` is already that ID.
+    /// Callers fall back to it if the container exits during an operation.
     pub(super) fn layer_id(&self) -> Option<ContainerId> {
         self.standalone_id
             .parse()
@@ -86,7 +87,7 @@ fn is_running(status: &ContainerStatus) -> bool {
 fn task_target(posted: &PostedReport, status: Option<&ContainerStatus>) -> Target {
     let state = posted.report.state;
     let layer = posted.task.layer();
-    // An exited standalone container is identified by its layer, which still exists.
+    // An exited standalone container no longer exists in the runtime, so use the ID of its writable layer.
     let files = layer.clone().filter(|_| status.is_none());
     Target {
         container: files.unwrap_or_else(|| posted.container.clone()),

@@ -197,8 +197,8 @@ fn should_prune(request: &v1::VolumePruneRequest, volume: &v1::Volume) -> bool {
         && !request.without_labels.iter().any(has)
 }
 
-/// Returns whether a volume was created without a name or is named after a container ID, which a user's
-/// volume cannot be by accident.
+/// Returns whether a volume is anonymous: it has Docker's label for that, or its name is `<container
+/// ID>-<suffix>`, which a user would not choose by accident.
 pub(crate) fn is_anonymous(volume: &Volume) -> bool {
     let of_container = volume.name.rsplit_once('-');
     let is_container =

@@ -1,5 +1,5 @@
-//! The single access point to the node's network: holds and applies the tables, and attaches and detaches
-//! tasks.
+//! The single access point to the node's network: applies the network tables (the networks, services and
+//! endpoints that the managers send), and attaches and detaches tasks.
 //!
 //! Shared by the supervisor and the task runners. A caller that changes the tables waits until they are
 //! applied, but with a timeout, so that an unresponsive network cannot block a stop. A background task
@@ -39,7 +39,7 @@ pub(crate) struct HubConfig<'a> {
     pub(crate) side: NodeNetConfig,
     pub(crate) tables: &'a NetworkTables,
     pub(crate) at: Position,
-    /// Tasks whose stop is about to be resumed. They get no new connections meanwhile.
+    /// Failed tasks that the previous daemon was stopping. They get no new connections.
     pub(crate) failing: Vec<TaskId>,
     /// Existing containers and the paths of their network namespaces.
     pub(crate) attached: Vec<(&'a AssignedTask, ContainerId, PathBuf)>,
@@ -54,7 +54,8 @@ pub(crate) struct NetworkHub {
     changes: watch::Sender<u64>,
     /// Number of those changes that have been applied.
     applied: watch::Receiver<u64>,
-    /// Tasks that other nodes are being asked to drop. Each channel closes when that is done.
+    /// Tasks that other nodes are being asked to remove from load balancing. Each channel closes when that is
+    /// done.
     departures: Mutex<BTreeMap<TaskId, watch::Receiver<()>>>,
     /// The task that applies changes. It is aborted when the hub is dropped.
     _applier: JoinSet<()>,
@@ -112,7 +113,7 @@ impl NetworkHub {
         self.overlay.status()
     }
 
-    /// Returns the position of the managers' tables that the kernel has.
+    /// Returns the cluster state version of the network tables that are programmed into the kernel.
     pub(crate) fn applied_position(&self) -> Position {
         let in_kernel = self.overlay.status().borrow().revision;
         self.state().position(in_kernel)
@@ -123,7 +124,7 @@ impl NetworkHub {
         self.steps.clone()
     }
 
-    /// Returns a handle for manual operations.
+    /// Returns a handle for verifying the network and rotating its key.
     pub(crate) fn admin(&self) -> NetworkAdmin {
         NetworkAdmin::new(Arc::clone(&self.overlay))
     }
@@ -138,9 +139,9 @@ impl NetworkHub {
         }
     }
 
-    /// Applies the managers' tables at a position, which must be on disk already, and waits until they are
-    /// applied or time out. Other nodes are then asked in the background to drop the tasks that stop serving
-    /// here, so that starts do not wait for them.
+    /// Applies a change to the network tables and waits, with a timeout, until it takes effect. The change
+    /// must already be on disk. If it takes local tasks out of service, other nodes are asked to stop sending
+    /// them connections. That runs in the background, so that it does not delay task starts.
     pub(crate) async fn update(&self, at: Position, diff: &TablesDiff) {
         let leaving = self.state().leaving(diff);
         self.change_and_apply(|translation| translation.update(at, diff))
@@ -159,8 +160,8 @@ impl NetworkHub {
         });
     }
 
-    /// Waits until other nodes have dropped a task, if `update` took it out of service. The stop signal must
-    /// not be sent earlier.
+    /// Waits until other nodes have stopped sending new connections to a task that `update` took out of
+    /// service. Call this before sending the stop signal.
     pub(crate) async fn wait_for_departure(&self, task: &TaskId) {
         let departure = locked(&self.departures).remove(task);
         if let Some(mut departure) = departure {
@@ -182,7 +183,7 @@ impl NetworkHub {
         self.change_and_apply(drain).await;
     }
 
-    /// Clears the local override of a running task, so that the managers' tables apply to it.
+    /// Returns a task that this node restarted to load balancing, by clearing its `LocalState`.
     pub(crate) async fn restore(&self, task: &TaskId) {
         self.change_and_apply(|translation| translation.set_local_state(task, None))
             .await;
@@ -193,7 +194,7 @@ impl NetworkHub {
         locked(&self.departures).remove(task);
         let mut translation = self.state();
         if translation.set_local_state(task, None) {
-            // Do not wake the applier: the next change includes this one.
+            // Count the change but do not wake `apply_changes`. It is applied along with the next one.
             self.changes.send_if_modified(|changes| {
                 *changes += 1;
                 false
@@ -201,7 +202,7 @@ impl NetworkHub {
         }
     }
 
-    /// Creates the links and DNS names of a task's container.
+    /// Creates the network interfaces and DNS names of a task's container.
     pub(crate) async fn attach(
         &self,
         task: &AssignedTask,
@@ -301,7 +302,8 @@ async fn apply_changes(
     }
 }
 
-/// Returns the container's link aliases for other names. The managers accept only valid DNS names.
+/// Returns the container's Docker-style links, as a map from alias to target name. The managers accept only
+/// valid DNS names, so parsing drops none.
 fn link_aliases(task: &AssignedTask) -> BTreeMap<Name, Name> {
     let links = task.spec.networks.iter().flat_map(|used| &used.links);
     let named = links.filter_map(|(name, target)| {

@@ -1,8 +1,8 @@
-//! The node-local part of the network: host and router addresses, derived from the tag and the cluster's
-//! pools.
+//! The node-local part of the network: host and router addresses, derived from the node's tag (eight hex
+//! digits that identify it on its machine) and the cluster's address pools.
 //!
-//! Pure. Two nodes on one machine have different tags and thus different addresses. A node gets the same
-//! addresses on every start, so running containers are unaffected.
+//! Does no I/O. Two nodes on one machine have different tags and thus different addresses. A node gets the
+//! same addresses on every start, so running containers are unaffected.
 
 use ipnet::IpNet;
 use shoal_overlay_net::address::{Addresses, Prefix};
@@ -70,7 +70,7 @@ impl NodeNetConfig {
         } else {
             third
         };
-        // An even number and its successor, avoiding 0 and 255.
+        // The host gets an even last octet and the router the next one, avoiding 0 and 255.
         let even = (fourth & 0xfe).clamp(2, 252);
         [even, even + 1].map(|last| Ipv4Addr::new(169, 254, third, last))
     }
@@ -86,12 +86,12 @@ impl NodeNetConfig {
     }
 }
 
-/// Converts a range to the overlay's prefix type.
+/// Converts an `IpNet` to the overlay crate's prefix type.
 pub(super) fn to_prefix(range: &IpNet) -> Prefix {
     Prefix::containing(range.network(), range.prefix_len())
 }
 
-/// Converts an overlay prefix to a range.
+/// Converts the overlay crate's prefix type to an `IpNet`.
 pub(super) fn to_range(prefix: Prefix) -> Option<IpNet> {
     let address: IpAddr = prefix.address();
     IpNet::new(address, prefix.length()).ok()

@@ -12,9 +12,9 @@ use tokio::sync::watch;
 
 /// The node's network.
 pub trait Overlay: Send + Sync + 'static {
-    /// Applies network tables.
+    /// Programs the desired networks, service backends and published ports.
     fn apply(&self, tables: Arc<Tables>) -> BoxFuture<'_, Result<(), ApplyError>>;
-    /// Creates a container's links and DNS names.
+    /// Creates a container's network interfaces and DNS names.
     fn attach(&self, endpoint: Endpoint) -> BoxFuture<'_, Result<(), AttachError>>;
     /// Removes the endpoint of an exited container.
     fn detach(&self, id: EndpointId) -> BoxFuture<'_, Result<(), KernelError>>;
@@ -24,7 +24,7 @@ pub trait Overlay: Send + Sync + 'static {
     fn verify(&self) -> BoxFuture<'_, Result<Findings, KernelError>>;
     /// Starts a key rotation and returns the next key.
     fn change_key(&self) -> BoxFuture<'_, Result<PublicKey, KernelError>>;
-    /// Returns the reason why a request has not completed yet.
+    /// Describes what the network is currently waiting for. Used in timeout messages.
     fn delay(&self) -> String;
     /// Subscribes to the network's status.
     fn status(&self) -> watch::Receiver<NetStatus>;

@@ -22,8 +22,8 @@ const MIN_UPDATE_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between checks of the host's problems and devices. Drivers are installed rarely, and the check is
 /// cheap.
 const HOST_POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// Maximum number of routes reported. A host with more is an Internet router, and its widest routes are the
-/// most informative.
+/// Maximum number of host routes reported. A host with more is an Internet router, and only its shortest
+/// prefixes are reported, as they are the most informative.
 const MAX_ROUTES: usize = 1000;
 /// Maximum length in bytes of a device name that the managers accept.
 const MAX_DEVICE_NAME: usize = 255;
@@ -74,7 +74,7 @@ pub(crate) struct HostState {
     pub(crate) devices: Vec<String>,
 }
 
-/// Keeps the host state up to date. Only disk problems are signalled, so the rest is polled.
+/// Keeps the host state up to date. Disk problems arrive on `disk`; everything else is polled.
 pub(crate) async fn watch_host(
     runtime: Runtime,
     mut disk: watch::Receiver<Option<NodeProblem>>,
@@ -165,7 +165,8 @@ pub(crate) fn encryption(status: &NetStatus) -> Option<NodeEncryption> {
     })
 }
 
-/// Returns the faulty paths to other nodes. If a node has several faults, the worst is reported.
+/// Returns the nodes to which traffic is blocked, lossy or slow. If a node has several faults, the worst is
+/// reported.
 fn path_faults(status: &NetStatus) -> BTreeMap<IpAddr, PathFault> {
     let defective = status.degraded.iter().map(|(node, defect)| {
         let fault = match defect {
@@ -186,7 +187,8 @@ fn path_faults(status: &NetStatus) -> BTreeMap<IpAddr, PathFault> {
     paths.into_iter().take(MAX_PATHS).collect()
 }
 
-/// Waits for `MIN_UPDATE_INTERVAL`, forwarding only port conflicts, which affect tasks.
+/// Sleeps for `MIN_UPDATE_INTERVAL` to rate-limit description updates. Port conflicts are still forwarded at
+/// once, because tasks report them.
 async fn throttle(status: &mut watch::Receiver<NetStatus>, ports: &watch::Sender<PortConflicts>) {
     let over = tokio::time::sleep(MIN_UPDATE_INTERVAL);
     tokio::pin!(over);
@@ -217,7 +219,7 @@ fn replace<T: PartialEq>(current: &mut T, now: T) -> bool {
     changed
 }
 
-/// Returns the distinct routes, widest first.
+/// Returns the distinct route prefixes, shortest first.
 fn routes(routes: &[HostRoute]) -> Vec<ipnet::IpNet> {
     let ranges: BTreeSet<_> = routes
         .iter()

@@ -1,7 +1,8 @@
-//! Translates the cluster's network tables into the overlay's: named groups of backends, and published ports.
+//! Translates the managers' network tables (networks, services and endpoints) into the overlay's tables:
+//! groups of backends with DNS names, and published ports.
 //!
-//! Pure and incremental: only the services that a change affects are rebuilt. Local knowledge about this
-//! node's tasks, which the managers do not have yet, overrides their tables.
+//! Does no I/O, and rebuilds only the services that a change affects. This node learns first when its own
+//! tasks stop or restart, so that knowledge (`LocalState`) overrides the managers' tables.
 
 mod build;
 mod hosts;
@@ -27,14 +28,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The locally known state of a task on this node, which overrides the tables.
+/// The state of a local task that the managers do not know yet. It overrides their network tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LocalState {
     /// The task is about to be stopped and gets no new connections.
     Draining,
     /// The task has exited.
     Gone,
-    /// The task was restarted in place and is not healthy yet. It keeps its names but gets no connections
+    /// This node restarted the task, which is not healthy yet. It keeps its DNS names but gets no connections
     /// through its service.
     Restarted,
 }
@@ -53,19 +54,20 @@ pub(crate) struct Translation {
     source: NetworkTables,
     /// The endpoints of each service.
     members: BTreeMap<ServiceId, BTreeSet<TaskId>>,
-    /// The tasks of each service that have names.
+    /// The tasks of each service that have their own DNS names, such as a host name.
     named: BTreeMap<ServiceId, BTreeSet<TaskId>>,
     local_states: BTreeMap<TaskId, LocalState>,
-    /// The keys that each service has in the overlay's tables.
+    /// The groups and published ports that each service has in `tables`, so that they can be removed.
     service_keys: BTreeMap<ServiceId, ServiceKeys>,
     port_owners: BTreeMap<PortKey, ServiceId>,
     tables: Tables,
-    /// The revision of the managers' last change to the tables.
+    /// The revision of the last update from the managers that changed the tables.
     changed: Revision,
-    /// The position of the managers' tables.
+    /// The cluster state version of `source`.
     at: Position,
-    /// Added to a position's epoch to form its revision. Overlay revisions must only grow, but positions go
-    /// back when the managers are restored from a backup, so each restore raises the offset.
+    /// Added to the epoch of a cluster state version to form the overlay's revision. Revisions must only
+    /// grow, but versions go back when the managers are restored from a backup, so each restore raises the
+    /// offset.
     epoch_offset: u64,
 }
 
@@ -100,8 +102,8 @@ impl Translation {
         &self.source
     }
 
-    /// Returns the applied position, given the revision in the kernel. Later positions that changed nothing
-    /// count as applied.
+    /// Converts the overlay revision that the kernel has into a cluster state version. If no later update
+    /// changed the tables, this is the latest version received.
     pub(crate) fn position(&self, in_kernel: Revision) -> Position {
         if in_kernel >= self.changed {
             return self.at;
@@ -179,7 +181,7 @@ impl Translation {
         }
     }
 
-    /// Returns the local tasks that serve now but will not after `diff`, with their addresses.
+    /// Returns the local tasks that `diff` takes out of load balancing, with their addresses.
     pub(crate) fn leaving(&self, diff: &TablesDiff) -> BTreeMap<TaskId, Vec<IpAddr>> {
         let changed = diff.endpoints.iter();
         let ends = changed.filter(|(_, new)| new.as_ref().is_none_or(|new| new.draining));
@@ -198,8 +200,8 @@ impl Translation {
         with_addresses.collect()
     }
 
-    /// Returns the host name scopes that a service's containers search after their networks, starting with
-    /// their stack's.
+    /// Returns the DNS scopes with task host names, which a service's containers search after their networks.
+    /// The scopes of the service's stack come first.
     pub(crate) fn last_names(
         &self,
         service: &ServiceId,
@@ -211,7 +213,7 @@ impl Translation {
         all.filter_map(hosts::scope).collect()
     }
 
-    /// Returns the scopes that a service's containers search before their networks.
+    /// Returns the DNS scopes of a service's stack, which its containers search before their networks.
     pub(crate) fn first_names(
         &self,
         service: &ServiceId,
@@ -242,7 +244,8 @@ impl Translation {
         self.local_states.get(task).copied()
     }
 
-    /// Updates `named` for a change that is not applied yet, and returns the services whose names it affects.
+    /// Updates `named` from `diff`, and returns the services whose DNS names change. Call this before
+    /// applying `diff` to `source`.
     fn index_names(&mut self, diff: &TablesDiff) -> BTreeSet<ServiceId> {
         let mut touched = BTreeSet::new();
         for (task, place) in &diff.places {
@@ -314,8 +317,8 @@ impl Translation {
         let ranges = self.source.networks.values().flat_map(ranges);
         let outside = ranges.filter(|range| !pools.iter().any(|pool| pool.contains(range)));
         node.pools.extend(outside.map(|range| to_prefix(&range)));
-        // A service without networks is listed only on nodes where it has a task, and its ports are on the
-        // host's network.
+        // Let containers reach the ports of host-network services. Such a service has no networks, and
+        // appears in the tables only of nodes that run one of its tasks.
         let services = self.source.services.values();
         let on_host = services.filter(|service| service.networks.is_empty());
         let ports = on_host.flat_map(|service| &service.ports);
@@ -368,7 +371,8 @@ impl Translation {
             .iter()
             .filter(|port| port.mode == model::PortMode::Ingress);
         for address in ingress.filter_map(|port| port.host_ip) {
-            // That node publishes the port and also forwards to the tasks here.
+            // A port bound to another node's address is published only by that node, which also forwards to
+            // the tasks here.
             if self.is_other_node(address) {
                 entries.ports.retain(|key, _| key.address != Some(address));
             }
@@ -476,7 +480,7 @@ fn translate_network(network: &TableNetwork) -> Network {
     }
 }
 
-/// Returns the diff that turns the `held` tables into those of a full update.
+/// Returns the diff from the current tables, `held`, to the complete tables in `full`.
 pub(crate) fn difference(held: &NetworkTables, full: &TablesDiff) -> TablesDiff {
     // An update without pools leaves them unchanged.
     let changed = |pools: &Vec<_>| *pools != held.pools || full.data_path_port != held.data_path_port;

@@ -85,7 +85,8 @@ pub(super) struct Session<'a> {
     local_address: String,
     /// Identifies the last assignments that were received.
     received: ResumePoint,
-    /// Whether the kernel's tables come from a history that the cluster no longer has.
+    /// Whether the kernel's network tables predate a restore of the managers from a backup. If so, heartbeats
+    /// do not report their version.
     has_foreign_tables: bool,
     in_flight: Option<InFlightReports>,
     sequence: u64,
@@ -114,7 +115,8 @@ impl<'a> Session<'a> {
             api_version: API_VERSION,
             description: Some(description.into()),
             held: Some(position_to_wire(current_position(context).await)),
-            // Managers of earlier releases send no history ID, and would not notice a different history.
+            // A history ID of 0 came from a manager of an earlier release, which would not notice a restore
+            // from a backup. Request the full set in that case.
             resume_version: if resume.history == 0 { 0 } else { resume.version },
             history: resume.history,
             membership: membership.map(position_to_wire),
@@ -313,7 +315,7 @@ impl<'a> Session<'a> {
             Ok(None) => return Ok(()),
             Err(malformed) => return Err(SessionOutcome::Broken(format!("assignments: {malformed}"))),
         };
-        // Request a full set on reconnect until this update is known to be applied.
+        // Until this update has been applied, a reconnect must request the full set.
         self.context.resume.send_replace(ResumePoint::default());
         let (reply, applying) = oneshot::channel();
         let message = SupervisorMessage::Update(Box::new(convert::update(whole)), reply);
@@ -354,8 +356,8 @@ impl<'a> Session<'a> {
     }
 }
 
-/// Forgets all positions, so that the restored cluster's state is accepted even if it is older. Tasks keep
-/// running until it arrives.
+/// Forgets which cluster state versions this node has seen, so that the state of a restored cluster is
+/// accepted even if it is older. Tasks keep running until that state arrives.
 async fn reset_positions(context: &SessionContext) -> Result<(), SessionOutcome> {
     tracing::warn!("the managers were restored from an older copy: this node resynchronises fully");
     context.resume.send_replace(ResumePoint::default());
@@ -396,8 +398,8 @@ async fn send(up: &mpsc::Sender<v1::SessionUp>, message: Up) -> Result<(), Sessi
     )))
 }
 
-/// Converts a rejected session. Every member may open a session, so `Forbidden` means that this node was
-/// removed.
+/// Converts the error with which a manager rejected the session. Every member may open a session, so
+/// `Forbidden` means that this node was removed.
 fn outcome_from_status(status: &tonic::Status) -> SessionOutcome {
     let details = error_details(status);
     match details.code() {

@@ -87,8 +87,8 @@ impl TaskStreams {
         send_exit(up, code, &message).await
     }
 
-    /// Returns the process's exit code and any error message. The container may already be removed, but only
-    /// after its exit was posted on the board.
+    /// Returns the process's exit code and any error message. If the container has already been removed, the
+    /// code comes from the task's status report, which is always posted before the removal.
     async fn exit_status(&self, posted: &PostedReport) -> (i32, String) {
         let error = match self.runtime.wait(&posted.container).await {
             Ok(exit) => return (exit.code, String::new()),

@@ -52,8 +52,8 @@ impl TaskStreams {
         stream.send(Up::ExecStarted(started)).await?;
         if detach {
             send_exit(&stream.up, 0, "").await?;
-            // Hold the session until the command exits, since dropping it would kill the command. The
-            // stream's permit stays in use.
+            // Hold the session until the command exits, since dropping it would kill the command. Until then
+            // the stream counts towards `MAX_STREAMS`.
             let (_stdin, _control) = (session.stdin, session.control);
             discard_output(session.output, session.exit).await;
             return Ok(());

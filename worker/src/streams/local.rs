@@ -1,5 +1,5 @@
-//! Tunnels the node's local service (images, volumes, containers) to a manager, for clients that address this
-//! node through it.
+//! Serves this node's local API (images, volumes, containers) over a stream to a manager, so that the manager
+//! can forward client requests to this node.
 //!
 //! The stream carries the bytes of one HTTP/2 connection, on which the manager is the client.
 
@@ -19,7 +19,8 @@ impl Streams {
         let service = LocalServer::new(self.local.clone())
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
-        // Keep the stream of connections open: once it ends, the server returns without waiting for them.
+        // Never end the stream of incoming connections, or the server would return while this connection is
+        // still open.
         let connections = stream::iter([Ok::<_, io::Error>(theirs)]).chain(stream::pending());
         let serving = Server::builder()
             .add_service(service)
@@ -35,7 +36,8 @@ impl Streams {
             }
             sent = forward_up(from_service, up) => sent,
             () = forward_down(down, to_service) => Err(Disconnected),
-            // Managers cache this stream, which would keep the network of a node that has left alive.
+            // Close the stream when the worker stops. Managers keep it open, and its reference to the worker
+            // would prevent network cleanup after the node leaves the cluster.
             () = self.local.worker_stopped() => Err(Disconnected),
         }
     }
@@ -71,7 +73,7 @@ async fn forward_down(down: &mut Incoming, mut to: WriteHalf<DuplexStream>) {
 mod tests {
     use super::*;
 
-    // Sends more data in both directions at once than either side buffers.
+    // Sends more data from the service to the manager than the pipe can buffer.
     #[tokio::test]
     async fn forwards_all_bytes() {
         let (ours, mut theirs) = tokio::io::duplex(CHUNK_BYTES);

@@ -45,8 +45,9 @@ impl<R: TaskRuntime> Supervisor<R> {
         }
     }
 
-    /// Removes layers whose container was removed while this node or its daemon was down. Call this only with
-    /// the full assignment set; the managers keep each standalone container's last task.
+    /// Removes the writable layers of standalone containers that were removed while this node or its daemon
+    /// was down. Call this only with the full assignment set, which includes a task for every standalone
+    /// container that still exists.
     pub(super) async fn remove_orphan_layers(&self) {
         let used = self.layers_in_use();
         let mut orphans = self.shared.runtime.layers().await;
@@ -74,8 +75,9 @@ impl<R: TaskRuntime> Supervisor<R> {
         });
     }
 
-    /// Retires stored reports whose assignments were removed just before the daemon stopped. Assignments are
-    /// stored before their first report, so these never belong to a future task.
+    /// Cleans up after tasks that have a stored report but no assignment, because the daemon stopped right
+    /// after they were unassigned. An assignment is always stored before its first report, so these cannot be
+    /// new tasks.
     pub(super) async fn retire_unassigned(&mut self) {
         let assigned = &self.set.tasks;
         let unassigned = self.reports.iter().filter(|(id, _)| !assigned.contains_key(*id));

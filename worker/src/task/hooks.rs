@@ -29,7 +29,8 @@ impl HookKind {
 }
 
 impl TaskMachine {
-    /// Continues once the process is running and its image facts are known.
+    /// Runs the `post_start` hooks if they are due, or else starts health checks. Called once the process is
+    /// running and its image has been inspected.
     pub(super) fn after_start(&mut self, now: Instant) {
         let has_hooks = !self.hooks(HookKind::PostStart).is_empty();
         let is_due = has_hooks && !self.was_running && self.report.hooks < HooksRun::PostStart;

@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 /// An event that the state machine handles.
 #[derive(Debug)]
 pub enum Input {
-    /// A new desired state from the managers. `hold` is how long the task stays in `ready`.
+    /// A new desired state from the managers. `hold` is the restart delay: how long the task stays in
+    /// `ready`.
     SetDesired {
         desired: DesiredState,
         hold: Duration,
@@ -31,7 +32,7 @@ pub enum Input {
     Probed(ProbeResult),
     /// The hooks of one kind have completed, or one has failed.
     HooksFinished(Result<(), Failure>),
-    /// The task gets no new connections.
+    /// The task has been taken out of load balancing and gets no new connections.
     Withdrawn,
     /// The container has been removed from this node's network tables.
     Detached,
@@ -50,7 +51,8 @@ pub enum Input {
     ClientAttached,
     /// The container was paused or unpaused.
     Paused(bool),
-    /// A deadline has passed, but a dependency on this node is not running yet.
+    /// A restart after a reboot is due, but a service that the task depends on is not running on this node
+    /// yet.
     DependenciesPending,
     /// A deadline has passed.
     Tick,
@@ -74,10 +76,10 @@ pub enum Step {
     CheckImage,
     /// Pull the image unless it is present.
     Fetch,
-    /// Read the image facts of an adopted container.
+    /// Read the image settings (`ImageFacts`) of a container that an earlier daemon started.
     Inspect,
     Create,
-    /// Create the container's links and DNS names in the task's networks.
+    /// Create the container's interfaces and DNS names in the task's networks.
     Attach,
     /// Check that the published ports are free.
     CheckPorts,
@@ -129,7 +131,7 @@ impl Failure {
     }
 }
 
-/// A failure to create a container's links or DNS names.
+/// A failure to create a container's network interfaces or DNS names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AttachFailure {
     /// The node's network is not ready, for this reason. The step is retried.
@@ -163,8 +165,8 @@ pub struct Report {
     pub exit_code: Option<i32>,
     pub pid: Option<u32>,
     pub wait: Option<WaitCode>,
-    /// When the state was reached, if known. It keeps the original time for reports that are sent after a
-    /// daemon restart.
+    /// When the state was reached, if known. It is stored so that a report that is resent after a daemon
+    /// restart has the original time.
     #[serde(default)]
     pub at: Option<WallTime>,
     /// When the attempt's container was created, if it was.

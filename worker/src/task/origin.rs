@@ -63,7 +63,8 @@ pub fn origin(
     });
     let reported = last.map_or(task.known.state, |report| report.state.max(task.known.state));
     match found {
-        // The run directory outlived the reboot that killed the shim.
+        // The host rebooted, which killed the shim, but the container's run directory survived. Treat the
+        // container as lost, not as exited.
         Some(ExistingContainer::Exited(exit)) if rebooted && exit.reason == ExitReason::ShimLost => {
             Origin::Lost { attempt }
         }
@@ -88,7 +89,8 @@ pub fn origin(
             created: None,
             hooks: HooksRun::default(),
         }),
-        // The task may have run, and its state must never go back within an attempt.
+        // There is no container, but the task may already have run. Starting it afresh would move its
+        // reported state backwards, so report it as lost.
         None if rebooted || reported >= TaskState::Starting => Origin::Lost { attempt },
         None if attempt > 0 => Origin::Lost { attempt },
         None => Origin::Fresh,
@@ -103,8 +105,8 @@ impl TaskMachine {
                 self.begin(now);
             }
             Origin::Ended(_) => {
-                // Report again, since the managers may have missed it. A crash may also have left the
-                // container.
+                // Resend the final report, since the managers may have missed it. Then clean up, in case a
+                // crash left the container behind.
                 self.post(false);
                 if self.has_links() {
                     self.detach();
@@ -134,7 +136,8 @@ impl TaskMachine {
 
     fn adopt_container(&mut self, container: ExistingContainer, now: Instant) {
         match container {
-            // Creation is idempotent and completes what a crash left unfinished.
+            // Prepare the task from the start. Creating the container is idempotent and completes what a
+            // crash left unfinished.
             ExistingContainer::Created => {
                 self.failing = None;
                 self.begin(now);

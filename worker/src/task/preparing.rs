@@ -21,7 +21,7 @@ impl TaskMachine {
         self.out.push(Output::Do(Step::CheckImage));
     }
 
-    /// Starts the fetch. A wait is reported only if the image must be pulled.
+    /// Starts the fetch step. The task reports that it is pulling only if the image is missing.
     pub(super) fn image_checked(&mut self, is_present: bool) {
         if self.phase != Phase::Fetching {
             return;
@@ -131,7 +131,8 @@ impl TaskMachine {
         if self.should_stop() {
             return self.end(TaskOutcome::shutdown(None), now);
         }
-        // Clear an expired hold, even if the task should not run yet, so that it is no longer a deadline.
+        // Clear an expired restart delay even if the task should not run yet, so that `next_deadline` stops
+        // returning it.
         self.hold_until = self.hold_until.filter(|until| *until > now);
         let held = self.hold_until.is_some();
         if self.desired == DesiredState::Running && !held && !self.awaits_client(now) {

@@ -1,8 +1,9 @@
-//! Restarts in place, which the worker decides on its own only while it is cut off from all managers.
+//! Decides when the worker restarts a task itself ("in place"), which it does only while it is cut off from
+//! all managers.
 //!
-//! Pure. During a session, or shortly after losing it, an ended task stays ended and the managers replace it.
-//! A task that ended without a session may be restarted under its restart policy once the node is cut off. If
-//! a session opens first, the end is final.
+//! Does no I/O. Normally an ended task stays ended and the managers replace it. If a task ends while there is
+//! no session, its restart policy is applied once the node has been disconnected long enough to count as cut
+//! off. If a session opens first, the task stays ended.
 
 use super::io::Connectivity;
 use shoal_core::model::{RestartCondition, RestartPolicy};
@@ -27,7 +28,8 @@ pub(super) struct InPlaceRestart {
     due: Option<Instant>,
     restarts: VecDeque<Instant>,
     streak: u32,
-    /// Whether a reboot ended the last attempt. The next one waits for its dependencies and is not counted.
+    /// Whether a reboot ended the last run. The next start then waits for the task's dependencies and does
+    /// not count towards the policy's `max_attempts`.
     is_lost: bool,
 }
 
@@ -57,7 +59,8 @@ impl InPlaceRestart {
         self.is_lost && self.due.is_some()
     }
 
-    /// Delays a restart that is due.
+    /// Delays a restart that is due by `DEPENDENCY_POLL`, because the task's dependencies are not running
+    /// yet.
     pub(super) fn postpone(&mut self, now: Instant) {
         self.due = self
             .due

@@ -21,7 +21,7 @@ impl TaskMachine {
         self.out.push(Output::Do(Step::Watch));
     }
 
-    /// Starts health checking, once the process is running and its image facts are known.
+    /// Starts health checking. Called once the process is running and its image has been inspected.
     pub(super) fn start_health_checks(&mut self, now: Instant) {
         let plan = HealthPlan::merge(
             self.task.spec.container.health.as_ref(),

@@ -1,4 +1,5 @@
-//! The state machine from a process's exit to the container's removal, and on to a restart in place.
+//! The state machine from a process's exit to the container's removal, and to a restart by this node if no
+//! manager is reachable.
 //!
 //! The exit is stored durably before the container is removed, so that a crash in between never restarts the
 //! task.
@@ -8,7 +9,8 @@ use super::{Failure, Output, Phase, Step, TaskMachine};
 use shoal_agent_runtime::Exit;
 use std::time::{Duration, Instant};
 
-/// Number of removal attempts before the container is left to the orphan sweep.
+/// Number of attempts to remove a container. After that, it is left to the supervisor's periodic cleanup of
+/// orphans.
 pub(super) const MAX_REMOVE_ATTEMPTS: u32 = 8;
 const REMOVE_BACKOFF: Duration = Duration::from_millis(250);
 
@@ -100,7 +102,8 @@ impl TaskMachine {
         self.was_running = false;
         self.paused = false;
         self.report.next_attempt();
-        // Report durably: the container ID is derived from the attempt, which must be known after a crash.
+        // Store the new attempt number first. The container ID is derived from it, so a daemon needs it to
+        // find the container after a crash.
         self.post(true);
         self.begin(now);
     }

@@ -7,7 +7,8 @@ use shoal_core::model::{self, BindRecursive, IpcMode, MountSource, Propagation, 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// Returns the ID under which the container's files are stored: that of its reused layer, or else its own.
+/// Returns the ID under which the container's files are stored: the ID of a standalone container's writable
+/// layer, which persists across runs, or else `id`.
 pub fn files_id(id: &ContainerId, task: &AssignedTask) -> ContainerId {
     task.layer().unwrap_or_else(|| id.clone())
 }
@@ -192,7 +193,7 @@ fn translate_mount(id: &ContainerId, index: usize, mount: &model::Mount) -> Moun
             subpath,
         } => {
             let subpath = subpath.as_ref().map(|path| format!("image-subpath={path}"));
-            // The node has already resolved any digest that the managers left open.
+            // If the managers did not resolve the digest, `NodeRuntime` has already filled it in.
             let digest = digest.clone().unwrap_or_default();
             (MountKind::Image, digest, subpath.into_iter().collect())
         }

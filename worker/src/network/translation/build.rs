@@ -1,7 +1,8 @@
-//! Translates one service: a group with DNS names per network, and the backends of its published ports.
+//! Converts a service into overlay table entries: its backends and DNS names in each network, and the
+//! backends of its published ports.
 //!
-//! Pure. Members are reachable on all their addresses. A stack service's names are registered twice: for the
-//! whole network, and in a scope that the stack's own containers search first.
+//! Does no I/O. Every address of a task is a backend. A stack service's names are registered both
+//! network-wide and in a per-stack DNS scope, which that stack's containers search first.
 
 use super::hosts::{self, NamedTask, Phase};
 use shoal_core::dispatcher::{TableEndpoint, TableNetwork, TableService, TableServiceNetwork};
@@ -36,7 +37,7 @@ pub(super) fn build(
 ) -> ServiceEntries {
     let mut entries = ServiceEntries::default();
     for (network, use_) in &service.networks {
-        // Members of `ingress` are isolated from each other, so it needs no names.
+        // Skip the `ingress` network: its members are isolated from each other, so it needs no DNS names.
         let Some(described) = networks.get(network).filter(|network| !network.ingress) else {
             continue;
         };
@@ -92,8 +93,8 @@ pub(super) fn build(
     entries
 }
 
-/// Returns the scope that a stack's containers search before the network itself, where services of several
-/// stacks may share a name.
+/// Returns a stack's DNS scope in a network. The stack's containers search it first, because other stacks on
+/// the network may use the same service names.
 pub(super) fn stack_scope(stack: &StackId, network: &model::NetworkId) -> Option<NetworkId> {
     format!("{stack}-{network}").parse().ok()
 }
@@ -137,7 +138,8 @@ fn group<'a>(
             backends.extend(addresses);
         }
     }
-    // Members of a clustered application may need to find each other before they can become healthy.
+    // Publish the slot names of starting tasks too: replicas of a clustered application may need to find each
+    // other to become healthy.
     for task in tasks {
         if task.phase == Phase::Starting && !served_slots.contains(&task.names.slot) {
             names.slot(&task.names.slot, &task.addresses(network));
@@ -173,8 +175,8 @@ impl Names {
             network: network.to_ascii_lowercase(),
             records: BTreeMap::new(),
         };
-        // Register the name even without tasks, so that it gets an empty response instead of being forwarded
-        // upstream.
+        // Register `tasks.<service>` even without tasks, so that a query gets an empty response instead of
+        // being forwarded upstream.
         all.add(|name| format!("tasks.{name}"), &[]);
         all
     }
@@ -211,8 +213,8 @@ pub(super) fn add_record(records: &mut BTreeMap<Name, Vec<IpAddr>>, name: &str, 
     }
 }
 
-/// Returns the service name qualified by its network (`web.front`), as in Docker. Returns `None` if that
-/// could also mean tasks of a service named like the network: `3.front`, `tasks.front`, `front-3.front`.
+/// Returns `<service>.<network>`, such as `web.front`, as in Docker. Returns `None` if that could collide
+/// with a task name of a service called `front`: `3.front`, `tasks.front` or `front-3.front`.
 fn in_network(name: &str, network: &str) -> Option<String> {
     let numbered = name.strip_prefix(network).and_then(|rest| rest.strip_prefix('-'));
     let slot = numbered.unwrap_or(name);
@@ -268,9 +270,9 @@ fn published(port: &PublishedPort, vip: Addresses, members: &[Member<'_>]) -> Op
     Some((key, published))
 }
 
-/// Returns the port on which a task listens for a published port. A task that predates the service's ports
-/// keeps its original target, matched by the same published port or, in ingress mode, by the same target.
-/// Returns `None` if it has no such port.
+/// Returns the container port to which `port` forwards for this task. A task of an older revision uses its
+/// own port list: first the entry that differs at most in its target port, then (ingress mode only) one with
+/// the same protocol and target port. Returns `None` if neither exists.
 fn target_port(port: &PublishedPort, endpoint: &TableEndpoint) -> Option<u16> {
     let Some(task_port) = &endpoint.ports else {
         return Some(port.target);

@@ -1,7 +1,7 @@
 //! Translates the host names and short IDs of a service's tasks into DNS records.
 //!
-//! These records have their own scope, which containers search after all their networks. A host name
-//! therefore never shadows a service name, and never adds an unhealthy task to one.
+//! These records have their own DNS scope, which containers search after all their networks. A host name that
+//! equals a service name therefore never shadows it, and never adds an unhealthy task to its addresses.
 
 use super::build::add_record;
 use shoal_core::dispatcher::TableNames;
@@ -19,7 +19,8 @@ pub(super) struct NamedTask<'a> {
     pub(super) phase: Phase,
 }
 
-/// A task's phase. A name shared by several tasks resolves to those in the earliest variant.
+/// A task's phase, in order of preference. If tasks share a host name, it resolves only to those in the most
+/// preferred phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
     Serving,
@@ -37,7 +38,7 @@ impl NamedTask<'_> {
     }
 }
 
-/// Returns the scope that holds the host names of a network, or of a stack in a network.
+/// Returns the DNS scope that holds the host names of a network, or of a stack in a network.
 pub(super) fn scope(network: &str) -> Option<NetworkId> {
     format!("{network}-hosts").parse().ok()
 }

@@ -18,7 +18,7 @@ const DEFAULT_PORT: u16 = 2378;
 /// The UDP port of the encrypted mesh between nodes.
 const MESH_PORT: u16 = 51877;
 
-/// Removes the addresses that `diff` affects. Call this before applying it to `held`.
+/// Removes the old addresses of the tasks that `diff` changes. Call this before applying `diff` to `held`.
 pub(super) fn remove_changed(others: &mut OtherNodes, held: &NetworkTables, diff: &TablesDiff) {
     for placement in diff.places.keys().filter_map(|task| held.places.get(task)) {
         let node = held.nodes.get(&placement.node);
@@ -35,7 +35,8 @@ pub(super) fn remove_changed(others: &mut OtherNodes, held: &NetworkTables, diff
     }
 }
 
-/// Adds the addresses that `diff` affects. Call this after applying it to `held`.
+/// Adds the new addresses of the tasks that `diff` changes, or rebuilds `others` if nodes or pools changed.
+/// Call this after applying `diff` to `held`.
 pub(super) fn add_changed(
     others: &mut OtherNodes,
     local_id: &NodeId,
@@ -54,7 +55,7 @@ pub(super) fn add_changed(
         // Skip a node that previously had this host's address.
         nodes.filter(|node| local.is_none_or(|local| local.address != node.address))
     };
-    // A new node may have the address of one that is down.
+    // A new node may reuse the address of one that is down. Such an address does not count as down.
     let addresses = |down: bool| -> BTreeSet<IpAddr> {
         let nodes = remote_nodes().filter(|node| node.down == down);
         nodes.map(|node| node.address).collect()

@@ -1,6 +1,7 @@
 //! Translates macvlan and ipvlan networks, whose members attach directly to a host interface.
 //!
-//! Pure. The managers send the user's options, and this node's options override the general ones.
+//! Does no I/O. The managers send the user's driver options. Those given for this node override the
+//! network-wide ones.
 
 use crate::network::node_side::to_prefix;
 use shoal_core::dispatcher::TableUnderlay;
