@@ -72,7 +72,8 @@ impl BootstrapService {
         let reconnect = Reconnect {
             managers: request.managers,
             listen: addresses.listen,
-            // The daemon's own `advertise` setting was already applied at startup.
+            // Pass on only an address from the request itself. The daemon's `advertise` setting was already
+            // applied at startup.
             advertise: addresses
                 .advertise
                 .filter(|_| !request.advertise_address.is_empty()),
@@ -280,7 +281,7 @@ fn cluster_spec(request: &v1::InitRequest) -> Result<ClusterSpec, Status> {
         snapshot_interval: request.snapshot_interval.unwrap_or(default.snapshot_interval),
         max_snapshots: request.max_snapshots.unwrap_or(default.max_snapshots),
         autolock: request.autolock,
-        // No older release has issued certificates for a new cluster.
+        // A new cluster has no administrator certificates from older releases, so it need not accept them.
         legacy_admins: false,
         external_cas: request.external_cas.iter().cloned().map(Into::into).collect(),
         task_history_limit: request.task_history_limit.unwrap_or(default.task_history_limit),

@@ -348,8 +348,8 @@ fn flags_or_file<T>(flags: Vec<T>, file: Vec<T>) -> Vec<T> {
     if flags.is_empty() { file } else { flags }
 }
 
-/// Parses engine labels. Labels that the managers would reject in every session are rejected here, at
-/// startup.
+/// Parses engine labels. Invalid labels are rejected here, at startup, because the managers would otherwise
+/// reject them each time the worker connects.
 fn parse_labels(texts: &[String]) -> Result<Labels, ConfigError> {
     let mut labels = Labels::new();
     for text in texts {

@@ -66,7 +66,8 @@ pub async fn run(config: NodeConfig) -> Result<(), DaemonError> {
     let net = instance.net_config(&config);
     let config = Arc::new(config);
     let roles = Arc::new(Roles::new(Arc::clone(&config), runtime, net));
-    // Bind these before starting any task that mounts one, and before serving any request.
+    // Bind the Docker API sockets first: they must exist before a task that mounts one is started, and before
+    // any request is served.
     let docker_listeners = bind_docker_sockets(&config, &instance);
     roles.start_from_disk().await?;
     let listener = socket::bind(&config.socket_path())?;
@@ -128,7 +129,7 @@ fn bind_docker_sockets(
     ] {
         match is_enabled {
             true => served.push(listen),
-            // The socket usually does not exist.
+            // Ignore the error: the socket usually does not exist.
             false => drop(std::fs::remove_file(path)),
         }
     }
@@ -164,7 +165,7 @@ async fn listen_for_metrics(address: Option<SocketAddr>) -> Result<Option<TcpLis
     };
     match TcpListener::bind(address).await {
         Ok(listener) => Ok(Some(listener)),
-        // Any user can occupy a port, which must not keep the daemon from starting.
+        // Any local user can occupy the port, so this is not fatal. `metrics::serve` retries the bind.
         Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
             tracing::error!(%address, "the metrics port is in use; retrying in the background");
             Ok(None)

@@ -90,8 +90,8 @@ impl NodeDirs {
         let state = StateLock::acquire(&config.state_dir)?;
         restrict_to_root(&config.state_dir)?;
         let state_dir = canonical(&config.state_dir)?;
-        // Determine the tag before creating the subdirectories, whose presence marks a state directory as
-        // already used.
+        // Load the node's tag before creating the subdirectories. If `worker` already existed, a new state
+        // directory would be mistaken for one from an older release.
         let tag = tag::load_or_create(&state_dir, &config.run_dir)?;
         for name in ["node", "raft", "runtime", "worker", "logs", "volumes"] {
             make_dir(&config.state(name), STATE_MODE)?;
@@ -167,8 +167,8 @@ fn check_run_dir_owner(config: &NodeConfig) -> Result<(), NodeDirsError> {
     Ok(())
 }
 
-/// Fails unless root owns the directory and only root can write to it. An existing directory may belong to
-/// any user.
+/// Fails unless root owns the directory and only root can write to it. The directory may have been created by
+/// another user before the daemon first ran.
 fn check_permissions(path: &Path) -> Result<(), NodeDirsError> {
     let metadata = stat(path)?;
     let (uid, mode) = (metadata.uid(), metadata.mode() & 0o7777);

@@ -38,7 +38,8 @@ const MAX_LOG_SIZE: u64 = 1 << 20;
 /// Configuration of one `shoal-docker` process.
 #[derive(Clone, Debug)]
 pub(crate) struct DockerApiProcess {
-    /// The node's tag, which distinguishes its processes from those of other nodes.
+    /// The node's tag: an ID passed as the first argument, to tell this node's processes from those of other
+    /// nodes on the same machine.
     pub(crate) tag: String,
     pub(crate) program: PathBuf,
     /// The socket to serve.
@@ -59,7 +60,8 @@ pub(crate) enum Listen {
     Tcp(SocketAddr, PathBuf),
 }
 
-/// Suffix appended to the node's tag for each kind of socket.
+/// Suffixes for the node's tag on a process's command line, one for each `Listen` variant. They identify
+/// which socket a running process serves.
 const TAG_SUFFIXES: [&str; 3] = ["", "-read", "-tcp"];
 
 impl Listen {
@@ -131,8 +133,9 @@ enum StartError {
     Find(#[source] io::Error),
 }
 
-/// Returns the listener of a running process, or binds a new one on which clients queue until `supervise`
-/// starts a process. Returns `None` on failure; `supervise` then retries and logs the error.
+/// Returns the listening socket of a running `shoal-docker`, or else binds a new one, on which clients queue
+/// until `supervise` starts the process. Returns `None` on failure; `supervise` then retries and logs the
+/// error.
 pub(crate) fn listen(config: &DockerApiProcess) -> Option<OwnedFd> {
     let processes = find_processes(&[config.process_tag()]).ok()?;
     let mut listeners = processes.iter().filter_map(|(_, process)| dup_listener(process));

@@ -56,14 +56,14 @@ pub async fn down(config: &NodeConfig, purge: bool) -> Result<(), DownError> {
     let runtime = dirs.open_runtime(config).await?;
     remove_containers(&runtime).await?;
     if purge {
-        // Data mounted into a volume does not belong to this node. Removing the volume unmounts it first, or
-        // fails.
+        // Remove the volumes through the runtime before deleting the state directory. A volume may have
+        // external data mounted into it, which must not be deleted: `remove` unmounts it first, or fails.
         for volume in runtime.volumes().list().await? {
             runtime.volumes().remove(&volume.name, &[]).await?;
         }
     }
     drop(runtime);
-    // Purge the network after the containers, because their links are removed with them.
+    // Purge the network after the containers, because removing a container also removes its network links.
     shoal_overlay_net::purge(dirs.net_config(config)).await?;
     docker_api::kill_unused(dirs.tag.as_str(), &[]).map_err(DownError::Docker)?;
     let socket = DockerSocket::new(&config.run_dir);

@@ -36,17 +36,19 @@ pub struct Membership {
     /// Advertised `host[:port]`, if a user chose one. Otherwise it is derived from the routes at each start.
     #[serde(default)]
     pub advertise: Option<String>,
-    /// The daemon's `advertise` setting at the last start, empty if it had none; absent in files of older versions.
+    /// The daemon's `advertise` setting at its last start. `Some("")` if it was unset; `None` if an older
+    /// version wrote the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advertise_setting: Option<String>,
     /// Address for container traffic between nodes, if a user chose one other than the advertised address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_path: Option<IpAddr>,
-    /// The interface on which each of the addresses above was last seen. If the interface loses that address,
-    /// its new one is used.
+    /// Maps the listen, advertised and data path addresses to the interfaces on which they were last seen. If
+    /// an interface's address changes, the node uses the new address.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub interfaces: BTreeMap<IpAddr, String>,
-    /// `host:port` of managers, given to `cluster join` on this member and not yet confirmed by the cluster.
+    /// Manager addresses (`host:port`) passed to `cluster join` while this node was already a member. The
+    /// cluster has not confirmed them yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub suggested_managers: Vec<String>,
 }
@@ -56,7 +58,7 @@ pub struct Membership {
 pub struct Identity {
     pub membership: Membership,
     pub credentials: Credentials,
-    /// The key that `key.pem` is sealed with, if any.
+    /// The key that `key.pem` is encrypted with, if autolock is on.
     pub unlock_key: Option<UnlockKey>,
 }
 
@@ -133,8 +135,8 @@ impl Membership {
         self.suggested_managers.iter().chain(others).cloned().collect()
     }
 
-    /// Returns whether the daemon's `advertise` setting overrides the stored address. The more recent choice
-    /// wins.
+    /// Returns whether the daemon's `advertise` setting replaces the stored address. It does if the setting
+    /// changed since the last start or, for files of older versions, if no address is stored.
     pub(crate) fn is_outdated_by(&self, setting: &str) -> bool {
         let last = self.advertise_setting.as_ref();
         last.map_or(self.advertise.is_none(), |last| last != setting)
@@ -194,7 +196,8 @@ impl Identity {
             dir: dir.to_owned(),
             source,
         })?;
-        // A renewed certificate is saved on its own, so its role may be newer than the one in `node.json`.
+        // Take the role from the certificate. A renewal does not rewrite `node.json`, whose role may
+        // therefore be out of date.
         if let Ok(Principal::Node { role, .. }) = credentials.identity().map(|identity| identity.party) {
             membership.role = role;
         }
@@ -346,7 +349,8 @@ mod tests {
         }
         assert!(matches!(load(&None), Err(IdentityError::Locked)));
         assert!(matches!(load(&new), Err(IdentityError::WrongKey)));
-        // A rotation that fails before the rename keeps the old file.
+        // Make the key rotation fail by putting a directory where its temporary file goes. The old key must
+        // still work.
         std::fs::create_dir(dir.join("key.new")).unwrap();
         created.seal_key(dir, new.clone()).unwrap_err();
         assert_eq!(created.unlock_key, old);
@@ -369,7 +373,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         identity().save(dir.path()).unwrap();
         let at = creation_time(dir.path()).expect("the file system records creation times");
-        // File timestamps have a granularity of a few milliseconds.
+        // Timestamps are coarse, so create directories until one has a different creation time.
         let copy = std::iter::repeat_with(|| tempfile::tempdir().unwrap());
         let copy = { copy }
             .find(|copy| creation_time(copy.path()).as_ref() != Some(&at))
@@ -380,7 +384,7 @@ mod tests {
         }
         let refused = Identity::load(copy.path(), None).unwrap_err();
         assert!(matches!(refused, IdentityError::Copied { .. }), "{refused}");
-        // Removing the file confirms that the copy is a restored backup.
+        // By removing `HOME_FILE`, an operator confirms that the copy is a restored backup.
         std::fs::remove_file(copy.path().join(HOME_FILE)).unwrap();
         assert!(Identity::load(copy.path(), None).unwrap().is_some());
         assert!(Identity::load(dir.path(), None).unwrap().is_some());

@@ -135,8 +135,8 @@ impl Interfaces {
     }
 }
 
-/// Returns whether an address can replace a lost one. Link-local addresses cannot: a host that waits for DHCP
-/// has them, and so does Shoal's router.
+/// Returns whether the node may switch to this address after losing its own. Loopback and link-local
+/// addresses are excluded: a host that waits for DHCP has a link-local address, and so does Shoal's router.
 pub(crate) fn is_routable(ip: IpAddr) -> bool {
     !ip.is_loopback() && !matches!(ip, IpAddr::V4(v4) if v4.is_link_local())
 }

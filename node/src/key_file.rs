@@ -1,8 +1,9 @@
-//! `key.pem`: the node's private key, as PEM or, on a manager with autolock, sealed with the unlock key.
+//! `key.pem`: the node's private key, as PEM or, on a manager with autolock, sealed (encrypted) with the
+//! unlock key.
 //!
-//! The private key proves the node's identity and wraps all keys in the manager's directory, so sealing it
-//! protects both. Both forms use the same file name, so one rename changes the form or the unlock key and
-//! leaves no older copy.
+//! The private key proves the node's identity and encrypts all keys in the manager's directory, so sealing it
+//! protects those too. The plain and sealed forms use the same file name, so a single rename switches between
+//! them, or to a new unlock key, and leaves no older copy.
 
 use crate::files::{FileError, write_file};
 use shoal_core::model::ClusterId;
@@ -103,8 +104,8 @@ pub(crate) fn write(
     Ok(())
 }
 
-/// Zeroes the blocks of an unlinked file, which works on file systems that write in place. A file with
-/// another hard link may be a backup and is left alone.
+/// Overwrites an already unlinked file with zeroes. This erases the data only on file systems that write in
+/// place. A file that still has a hard link may be a backup and is left alone.
 fn overwrite(mut removed: File) -> io::Result<()> {
     let metadata = removed.metadata()?;
     if metadata.nlink() > 0 {

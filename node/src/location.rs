@@ -1,8 +1,8 @@
 //! Tracks this host's current host name and addresses while the daemon runs.
 //!
-//! An address is kept as long as the host has it, so a route change does not move the node. A configured
-//! address that disappears is replaced by its interface's new address; a detected one, by the source address
-//! of the route to the managers.
+//! The node keeps an address as long as the host has it, even if the routes change. If an address that the
+//! user configured disappears, the node uses the new address of the same interface. If an auto-detected
+//! address disappears, it uses the source address of the route to the managers.
 
 use crate::address;
 use crate::identity::Membership;
@@ -12,7 +12,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Short enough to reconnect from a new address before three one-second heartbeats are missed.
+/// Interval between checks of the host's addresses. Short enough to reconnect from a new address before three
+/// one-second heartbeats are missed.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Interval between lookups of an advertised name that does not resolve to a local address.
@@ -31,7 +32,7 @@ pub(crate) struct Location {
     first_routed: Option<IpAddr>,
 }
 
-/// The user-configured addresses, with lost ones replaced.
+/// The addresses that the user configured. If the host has lost one, this holds its interface's new address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ConfiguredAddresses {
     pub(crate) listen: SocketAddr,
@@ -123,9 +124,10 @@ impl ConfiguredAddresses {
         }
     }
 
-    /// Replaces lost addresses. Returns `None` while the interface of a lost address has no replacement.
+    /// Replaces each address that the host no longer has with the new address of the same interface. Returns
+    /// `None` if such an interface has no usable address yet.
     fn refreshed(&self, interfaces: &Interfaces, membership: &Membership) -> Option<Self> {
-        // An address that was never local may belong to a NAT router.
+        // Keep an address that was never seen on a local interface: it may belong to a NAT router.
         let current = |ip: IpAddr| match membership.interfaces.get(&ip) {
             Some(name) if interfaces.owner(ip).is_none() => interfaces.replacement(name, ip),
             Some(_) | None => Some(ip),
@@ -165,8 +167,8 @@ pub(crate) fn record_interfaces(membership: &mut Membership, listen: SocketAddr,
     std::mem::replace(&mut membership.interfaces, interfaces) != membership.interfaces
 }
 
-/// Returns the source address for reaching the managers. `cluster join 127.0.0.1` on a manager must not turn
-/// that into a loopback address.
+/// Returns the source address for reaching the managers. Managers given to `cluster join` are tried first,
+/// but a loopback result is ignored, which `cluster join 127.0.0.1` on a manager would produce.
 fn source_for_managers(membership: &Membership) -> Option<IpAddr> {
     let suggested = Some(&membership.suggested_managers).filter(|all| !all.is_empty());
     let suggested = suggested.and_then(|all| address::detect(all));

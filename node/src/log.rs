@@ -36,8 +36,8 @@ fn init_subscriber(level: &str, json: bool) {
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(io::stderr().is_terminal())
-        // Write errors would be reported to the same stderr with `eprintln!`, which panics. A full disk or a
-        // closed terminal must not stop the daemon.
+        // Ignore write errors. The library would report them to the same stderr with `eprintln!`, which
+        // panics, and a full disk or a closed terminal must not stop the daemon.
         .log_internal_errors(false)
         .with_writer(|| OneLine(io::stderr()));
     let set = if json {

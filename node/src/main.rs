@@ -12,8 +12,8 @@ use std::process::ExitCode;
 /// threads.
 const MAX_WORKER_THREADS: usize = 4;
 
-/// Replaces the inherited umask, so that file modes do not depend on the caller. All helper programs inherit
-/// it.
+/// The daemon's umask. It replaces the inherited one, so that file modes do not depend on who started the
+/// daemon. All helper programs inherit it.
 const UMASK: Mode = Mode::WGRP.union(Mode::WOTH);
 
 fn main() -> ExitCode {

@@ -17,7 +17,8 @@ use tonic::service::Routes;
 
 /// Longest single sleep, so that a wall clock change or a suspend is noticed soon.
 const MAX_SLEEP: Duration = Duration::from_secs(5);
-/// Longer than the ten seconds that a manager waits for a new leader when it forwards the request.
+/// Timeout for a renewal. Longer than the ten seconds that a manager waits for a new leader when it forwards
+/// the request.
 const RENEW_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A failure to renew the certificate.
@@ -43,9 +44,9 @@ impl From<tonic::Status> for RenewalError {
 #[derive(Debug)]
 pub(crate) struct Renewed {
     pub(crate) credentials: Credentials,
-    /// The node's current role in the store.
+    /// The node's current role according to the cluster.
     pub(crate) role: Role,
-    /// Set only for managers.
+    /// The key that a new manager needs to create its data directory. Empty for workers.
     pub(crate) cluster_key: Vec<u8>,
     /// Set only for managers of a cluster with autolock, and not if the old certificate had expired.
     pub(crate) unlock_key: Option<UnlockKey>,
@@ -97,14 +98,15 @@ async fn readmit(
         node_id: identity.membership.node.to_string(),
         csr,
     };
-    // A manager whose own certificate has expired is reachable only from its own node.
+    // Try the local manager first, in process. If its certificate has expired, it cannot be reached over TLS.
     if let Some(local) = local
         && let Ok(response) = CaClient::new(local).readmit(request.clone()).await
     {
         return Ok(response.into_inner());
     }
     let addresses = managers.subscribe().borrow().clone();
-    // Only the token's root digest is used here.
+    // Connect like a joining node, without a client certificate. That needs only the digest of the root
+    // certificate, so the token's secret is left empty.
     let root = JoinToken::new(&identity.credentials.root_pem, "")?;
     let connection = Managers::joining(addresses, &root)?.connect().await?;
     Ok(CaClient::new(connection.channel)

@@ -10,7 +10,8 @@ use std::time::Duration;
 /// How long a request to create a service waits for the registry.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long it then waits for the image's platforms. The service can be created without them.
+/// How long that request additionally waits for the image's platform list. The service can be created without
+/// the list.
 const PLATFORMS_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// An `ImageResolver` backed by this node's image store.
@@ -52,7 +53,8 @@ impl ImageResolver for NodeResolver {
                 });
             }
         };
-        // The lookup fails for an image that is only in the registry.
+        // This lookup is local, so it fails for an image that is only in the registry. The list is then
+        // empty.
         let platforms = self.images.platforms(&resolved.digest).await;
         Ok(ResolvedImage {
             digest: resolved.digest.to_string(),

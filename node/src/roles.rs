@@ -1,5 +1,5 @@
-//! The node's roles, which start when the node is a member or becomes one through `cluster init`, `cluster
-//! join` or `--dev`.
+//! Runs the node's roles, manager and worker. They start with the daemon if the node is a cluster member, or
+//! when it becomes one through `cluster init`, `cluster join` or `--dev`.
 //!
 //! The worker knows the local manager only by its address, and connects to its listener with the node's
 //! certificate.
@@ -44,8 +44,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
-/// How long to wait for a new member to become ready. A session opens within a second, but a manager becomes
-/// a voter only after it has received the whole state.
+/// How long to wait for a new member to become ready. A worker connects within a second, but a manager
+/// becomes a Raft voter only after it has received the whole cluster state.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The arguments of `cluster init`.
@@ -270,8 +270,9 @@ impl Roles {
         })
     }
 
-    /// Waits until the node that created a cluster can be found by name, so that the next command works. A
-    /// timeout is ignored: the cluster exists anyway, and `cluster info` shows what blocks the node.
+    /// Waits, after `cluster init`, until the cluster lists this node with its host name, so that the user's
+    /// next command can refer to it. A timeout is ignored: the cluster exists anyway, and `cluster info`
+    /// shows what blocks the node.
     pub(crate) async fn wait_until_listed(&self) {
         if let Some(running) = self.running.lock().await.as_ref() {
             let _timeout = tokio::time::timeout(JOIN_TIMEOUT, running.wait_until_ready(&self.route)).await;
@@ -332,7 +333,8 @@ impl Roles {
         match self.running.lock().await.as_ref() {
             None if self.is_locked() => {
                 let stored = Membership::load(&self.config.state("node")).ok().flatten();
-                // Only managers are locked. The file may still have the role that the node joined with.
+                // A locked node is always a manager, even if `node.json` still has the role that the node
+                // joined with.
                 let role = Role::Manager;
                 NodeStatus {
                     membership: stored.map(|stored| Membership { role, ..stored }),

@@ -16,8 +16,8 @@ use tower::{Service, ServiceExt};
 
 /// Services that the node serves itself.
 const NODE_SERVICES: [&str; 2] = ["/shoal.v1.Bootstrap/", "/shoal.v1.Local/"];
-/// Calls that a locked node serves. The other calls would treat the containers and volumes of its tasks as
-/// unused.
+/// Calls that a locked node serves. The rest are blocked because, with the worker not running, they would
+/// treat the containers and volumes of its tasks as unused.
 const SERVED_WHILE_LOCKED: [&str; 2] = ["/shoal.v1.Bootstrap/", "/shoal.v1.Local/Info"];
 /// Header that addresses a call to another node. Such calls go to the manager, which forwards them.
 const NODE_HEADER: &str = "shoal-node";
@@ -173,7 +173,7 @@ mod tests {
             let message = call(route, path, node).await;
             assert!(message.contains(expect), "{path}: {message}");
         }
-        // The node's own services are empty in this test.
+        // These calls reach the node's own services. The test registers none, so the status message is empty.
         assert_eq!(call(ManagerRoute::Worker, images, None).await, "");
         assert_eq!(
             call(ManagerRoute::Locked, "/shoal.v1.Bootstrap/Unlock", None).await,

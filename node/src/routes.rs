@@ -27,8 +27,8 @@ fn local_addresses() -> impl Iterator<Item = IpAddr> {
     })
 }
 
-/// Adds each address that no subnet route covers. Routes of /16 and shorter do not count, because pools may
-/// overlap them.
+/// Appends a host route for each address that is not covered by a route longer than /16. Shorter routes do
+/// not count, because address pools may overlap them.
 fn with_addresses(mut routes: Vec<IpNet>, addresses: impl Iterator<Item = IpAddr>) -> Vec<IpNet> {
     for address in addresses.filter(|address| !address.is_loopback()) {
         let covers = |route: &IpNet| route.prefix_len() > 16 && route.contains(&address);
@@ -39,8 +39,8 @@ fn with_addresses(mut routes: Vec<IpNet>, addresses: impl Iterator<Item = IpAddr
     routes
 }
 
-/// Returns an address on this host's IPv4 egress path: the default gateway, or else the first host of its
-/// first network.
+/// Returns an address on this host's IPv4 egress path: the default gateway, or else the first host address of
+/// the first route.
 pub(crate) fn egress_next_hop() -> Option<IpAddr> {
     let table = fs::read_to_string("/proc/net/route").ok()?;
     gateway(&table).or_else(|| first_host(&table))

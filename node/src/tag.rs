@@ -1,8 +1,9 @@
-//! The node's tag, which marks every cgroup, link, name and process title that it creates on the host.
+//! The node's tag: eight hex digits that mark every cgroup, link, name and process title that the node
+//! creates on the host.
 //!
-//! The tag is chosen when the state directory is first used and is stored there. It is not derived from the
-//! path, because several hosts on one machine may use the same path. It is determined under the directory's
-//! lock, and never changes while anything that carries it runs.
+//! The tag is chosen at random when the state directory is first used, and is stored there. It is not derived
+//! from the path, because several nodes on one machine may use the same path. It is chosen while the
+//! directory is locked, and never changes while anything that carries it runs.
 
 use crate::files::{FileError, read_file, write_file};
 use sha2::{Digest, Sha256};
@@ -16,8 +17,8 @@ use std::time::UNIX_EPOCH;
 const TAG_FILE: &str = "tag";
 /// File in the run directory that names the state directory that owns its containers.
 const OWNER_FILE: &str = "owner";
-/// Releases that derived the tag from the path left this subdirectory in the state directory, but no
-/// [`TAG_FILE`].
+/// A state directory with this subdirectory but no [`TAG_FILE`] comes from an older release, which derived
+/// the tag from the path.
 const LEGACY_MARKER: &str = "worker";
 
 /// A failure to determine the tag.
@@ -54,7 +55,8 @@ pub(crate) fn load_or_create(state_dir: &Path, run_dir: &Path) -> Result<Tag, Ta
         return Ok(stored.tag.clone());
     }
     let tag = if owner(run_dir)?.is_some_and(|owner| owner == state_dir) {
-        // The state directory was removed or replaced, but its containers may still be running.
+        // The state directory was removed or replaced, but its containers may still be running. Reuse their
+        // tag.
         read_run_tag(run_dir)?.map_or_else(|| legacy_tag(state_dir), Ok)?
     } else if stored.is_none() && state_dir.join(LEGACY_MARKER).exists() {
         legacy_tag(state_dir)?
@@ -198,7 +200,7 @@ mod tests {
             creation_time(&host.state()).is_some(),
             "this file system does not record creation times"
         );
-        // File timestamps have a granularity of a few milliseconds.
+        // Timestamps are coarse, so create hosts until one's state directory has a different creation time.
         let mut later = std::iter::repeat_with(Host::new);
         let other = later.find(|other| creation_time(&other.state()) != creation_time(&host.state()));
         let other = other.unwrap();

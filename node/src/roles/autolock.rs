@@ -1,8 +1,9 @@
-//! Autolock on this node: unlocks after a restart, and keeps `key.pem` sealed with the cluster's unlock key.
+//! Autolock on this node: unlocks after a restart, and keeps `key.pem` sealed (encrypted) with the cluster's
+//! unlock key.
 //!
-//! A locked node runs neither manager nor worker, since both need the private key. The `RoleManager` owns the
-//! `KeyLock`. A worker's key is never sealed, so a demoted manager first deletes all data that its key could
-//! decrypt.
+//! A locked node runs neither manager nor worker, since both need the private key. A worker's key file is
+//! never sealed, so before a demoted manager unseals its key, it deletes all data that the key could decrypt.
+//! The `RoleManager` owns the `KeyLock`.
 
 use super::manager::{ManagerHost, remove_dir_if_exists};
 use super::start::RunningRoles;
@@ -22,11 +23,11 @@ use tokio::time::{sleep, timeout};
 const WRITE_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Delay between attempts to reach a leader. An election takes about a second.
 const READ_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// How long to wait for the first seal. A sole manager becomes leader at once, so only a hung disk takes this
-/// long.
+/// How long `cluster init` waits for the key file to be sealed. A sole manager becomes leader at once, so
+/// only a hung disk takes this long.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The unlock key that the key file must be sealed with.
+/// Keeps the key file sealed with the `desired` unlock key, or unsealed if that is `None`.
 #[derive(Debug)]
 pub(super) struct KeyLock {
     pub(super) desired: Option<UnlockKey>,
@@ -77,12 +78,14 @@ impl KeyLock {
         }
     }
 
-    /// Seals or unseals the key file as desired. On a worker, the former manager must already have stopped.
+    /// Rewrites the key file if it is not sealed with `desired`. If the node was demoted to a worker, its
+    /// manager must already have stopped.
     pub(super) fn apply(&mut self, identity: &mut Identity, host: &ManagerHost) {
         if identity.membership.role == Role::Worker {
             self.desired = None;
         }
-        // Retry after any failure, because the failed write may still have replaced the file.
+        // Rewrite after any failure even if the keys match, because the failed write may still have replaced
+        // the file.
         if self.desired == identity.unlock_key && self.problem.is_none() {
             return;
         }
@@ -118,7 +121,8 @@ impl KeyLock {
         identity.seal_key(&host.config.state("node"), self.desired.clone())
     }
 
-    /// Waits until `apply` has work to do, and returns the desired key.
+    /// Waits until the cluster's unlock key changes or a failed write is due for a retry. Returns the key to
+    /// seal with.
     pub(super) async fn changed(&self, manager: Option<DriverHandle>) -> Option<UnlockKey> {
         let key_change = async {
             match manager {
@@ -135,8 +139,8 @@ impl KeyLock {
 
 /// Waits until the cluster's unlock key differs from `known`.
 ///
-/// A manager that replays its log passes through old keys and periods without autolock, so a difference
-/// counts only after the leader has confirmed that the state is current.
+/// A manager that replays its Raft log sees old keys and periods without autolock. A different key is
+/// therefore returned only after the leader has confirmed that this manager's state is current.
 async fn wait_for_key_change(handle: &DriverHandle, known: Option<&UnlockKey>) -> Option<UnlockKey> {
     let differing = |view: StoreView| {
         let key = UnlockKey::from_cluster(&view.cluster()?.status.unlock_key);

@@ -36,7 +36,8 @@ impl Roles {
             .await
         {
             Ok(response) => Ok(response.into_inner()),
-            // Nothing can be revoked while a manager of an older release is a member.
+            // The manager runs an older release without this call. Certificates cannot be revoked while such
+            // a manager is in the cluster, so this one is not revoked.
             Err(error) if error.code() == Code::Unimplemented => Ok(v1::CheckCertificateResponse::default()),
             Err(error) => {
                 managers.avoid(&connection.address);

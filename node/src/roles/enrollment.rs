@@ -62,15 +62,16 @@ impl Roles {
             .or(spec.managers.first())
             .map(String::as_str);
         spec.listen = spec.listen.or(address::ipv6_listener(self.config.listen, host));
-        // The role is unknown until the cluster responds. A bind failure is not fatal yet, because a worker
-        // needs no port.
+        // Bind the manager's port now, although the node's role is unknown until the cluster responds. A
+        // failure is not fatal yet, because a worker needs no port.
         let listener = bind(spec.listen.unwrap_or(self.config.listen)).await;
         let listen = listener.as_ref().ok().map(|(_, listen)| *listen);
         let mut identity = match request_identity(&spec, listen).await {
             Ok(identity) => identity,
             Err(error) => {
                 return Err(match listener {
-                    // The join failed because no manager address could be sent, so report the bind error.
+                    // The cluster requires a manager's address, and none was sent because the bind failed.
+                    // Report the bind error as the cause.
                     Err(bind_error) if error.rejects_field("address") => bind_error,
                     Ok(_) | Err(_) => error.into(),
                 });
@@ -93,7 +94,8 @@ impl Roles {
             identity.membership.advertise = Some(Interfaces::list()?.advertise(&setting)?);
         }
         identity.membership.advertise_setting = Some(setting);
-        // A full disk must not prevent startup. The next start applies the same setting again.
+        // Only log a failed save: a full disk must not prevent startup, and the next start applies the
+        // setting again.
         if identity.membership != before
             && let Err(error) = identity.save_membership(&self.config.state("node"))
         {

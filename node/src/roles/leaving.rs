@@ -126,8 +126,8 @@ impl Roles {
             identity.unlock_key = unlock_key();
         }
         if identity.unlock_key.is_some() {
-            // Report the node as locked until the roles run again. If they fail to start, the next attempt
-            // needs the unlock key.
+            // Report the node as locked until the roles run again. If they fail to start, the node stays
+            // locked and the user must enter the unlock key.
             self.route.send_replace(ManagerRoute::Locked);
         }
         let (raft_dir, credentials) = (self.config.state("raft"), identity.credentials.clone());

@@ -121,8 +121,8 @@ impl ManagerExit {
         }
     }
 
-    /// Returns whether the cluster continues without this manager. The worker then learns the node's role
-    /// from the cluster.
+    /// Returns whether the manager stopped because the cluster removed it or was recovered without it. The
+    /// worker then learns the node's new role from the other managers.
     pub(super) fn is_excluded(&self) -> bool {
         self.kind != ExitKind::Failure
     }
@@ -153,8 +153,9 @@ impl ManagerView {
         &self.handle
     }
 
-    /// Waits until this member has state but has had no leader for a while. The others may have removed it
-    /// without its knowledge and, if the node was promoted again, be waiting for a new manager here.
+    /// Waits until this manager has cluster state but has had no leader for `LEADERLESS_TIMEOUT`. That may
+    /// mean that the other managers removed it without its knowledge. If the node was then promoted again,
+    /// they are waiting for a new manager to start here.
     pub(super) async fn wait_until_leaderless(&self) {
         let mut leader = self.handle.leader();
         loop {
@@ -209,7 +210,7 @@ impl ManagerHost {
             credentials: identity.credentials.clone(),
             live: Arc::clone(live),
             address: location.manager_address(listen),
-            // The local address goes last: this manager can respond only once it knows the leader.
+            // List the local address last, because this manager can respond only once it knows the leader.
             managers: others
                 .chain([address::local_address(listen).to_string()])
                 .collect(),
@@ -271,8 +272,8 @@ impl ManagerHost {
         });
     }
 
-    /// Returns whether the manager has a directory to start from. A staged directory counts, because startup
-    /// moves it into place.
+    /// Returns whether the manager has a data directory to start from. `raft.founding`, a staged directory,
+    /// also counts, because startup moves it into place.
     pub(super) fn is_prepared(&self) -> bool {
         let dir = self.config.state("raft");
         !is_empty(&dir) || dir.with_extension("founding").exists()
@@ -290,7 +291,7 @@ impl ManagerHost {
         }
     }
 
-    /// Moves the directory of a former manager aside, replacing any earlier retired one.
+    /// Renames the data directory of a former manager to `raft.retired`, replacing an earlier one.
     pub(super) fn retire(&self) -> io::Result<()> {
         let dir = self.config.state("raft");
         remove_dir_if_exists(&dir.with_extension("founding"))?;

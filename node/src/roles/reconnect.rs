@@ -14,12 +14,13 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-/// Enough for one connection attempt to the old addresses plus an election. It does not wait for quorum,
-/// since the other managers may get the same command next.
+/// How long `reconnect` waits for the node to become ready: enough for one connection attempt to the old
+/// addresses plus an election. It is not meant to last until quorum returns, since the user may run the same
+/// command on the other managers next.
 const READY_TIMEOUT: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The addresses given to `cluster join`. The node's own addresses are unchanged where they are `None`.
+/// The addresses given to `cluster join`. A field that is `None` keeps the node's current setting.
 #[derive(Clone, Debug)]
 pub(crate) struct Reconnect {
     pub managers: Vec<String>,

@@ -1,8 +1,9 @@
 //! Keeps a member in sync with its cluster: its own and the managers' addresses, its certificate, its unlock
 //! key, and whether a manager runs here.
 //!
-//! A single loop owns the identity. The worker is unaffected by manager failures, and a failed manager is
-//! restarted with backoff. The certificate determines the current role; the managers announce role changes.
+//! A single loop owns the node's identity. A failed manager is restarted with backoff and does not affect the
+//! worker. The role in the certificate is the node's current role; when the managers announce a different
+//! one, the node renews its certificate.
 
 use super::RolesError;
 use super::autolock::KeyLock;
@@ -29,8 +30,8 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
-/// Delays before retrying a failed renewal: the first while the old certificate is still usable, the second
-/// while the node is blocked on the new one.
+/// Delays before retrying a failed renewal. The urgent one applies if the certificate has expired or a role
+/// change is waiting for the new certificate.
 const RENEW_RETRY_DELAY: Duration = Duration::from_secs(60);
 const URGENT_RENEW_RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -133,8 +134,8 @@ impl RoleManager {
         }
     }
 
-    /// Returns the role that this node should have. A demoted manager stays one while it is still listed
-    /// among the managers.
+    /// Returns the role that this node should have. A demoted manager keeps its role until the cluster no
+    /// longer lists it among the managers.
     fn desired_role(&self) -> Role {
         let membership = &self.identity.membership;
         match &*self.remote_membership.borrow() {
@@ -280,7 +281,7 @@ impl RoleManager {
         let others = managers.iter().filter(|manager| manager.node != membership.node);
         let others: Vec<String> = others.map(|manager| manager.address.clone()).collect();
         let before = membership.clone();
-        // A worker that forgot all managers could never reconnect.
+        // On a worker, ignore an empty list: without any manager address it could never reconnect.
         if !others.is_empty() || membership.role == Role::Manager {
             membership.managers = others;
         }
@@ -338,14 +339,15 @@ impl RoleManager {
     }
 
     fn install_certificate(&mut self, renewed: Renewed) -> Result<(), RolesError> {
-        // A running manager gets the unlock key from its own state. A new one must not write anything before
-        // the node's key is sealed.
+        // If no manager runs yet, seal the key file now, because a new manager must not write any data while
+        // the key is in plain text. A running manager reads the unlock key from the cluster state instead.
         if let Some(key) = renewed.unlock_key
             && !matches!(self.manager, ManagerState::Running(_))
         {
             self.key_lock.seal(&mut self.identity, &self.host, key)?;
         }
-        // Replace the live credentials first: this validates them before anything is stored.
+        // Replace the in-memory credentials first, because that validates them before anything is written to
+        // disk.
         self.live.replace(&renewed.credentials)?;
         self.identity.set_renewed(renewed.credentials, renewed.role);
         self.identity.save_certificate(&self.host.config.state("node"))?;

@@ -80,7 +80,8 @@ impl Roles {
             }
         } else {
             self.route.send_replace(ManagerRoute::Worker);
-            // A manager whose port was in use will listen there later.
+            // The manager could not bind its port yet. Give the worker that address anyway, since the manager
+            // will be retried there.
             if identity.membership.role == Role::Manager && host.is_prepared() {
                 listen = Some(identity.membership.listen.unwrap_or(self.config.listen));
             }
@@ -167,8 +168,8 @@ impl Roles {
 }
 
 impl RunningRoles {
-    /// Waits until the worker has a session and, if this node is a manager, until it is a voter and its
-    /// description is in the store.
+    /// Waits until the worker has a session with a manager. If this node is a manager, also waits until it is
+    /// a Raft voter and the cluster has stored its node description.
     pub(super) async fn wait_until_ready(&self, route: &watch::Sender<ManagerRoute>) {
         let mut contact = self.worker.contact();
         let in_session = contact.wait_for(|contact| matches!(contact, Contact::Manager(_)));
@@ -245,8 +246,8 @@ impl RunningRoles {
         stop_role_manager(self.role_manager, &self.stop).await;
     }
 
-    /// Stops the roles permanently. The managers are notified after `containers`, which removes the
-    /// containers, has completed.
+    /// Stops the roles for leaving the cluster. `containers` is a future that removes this node's containers;
+    /// the managers are notified after it has completed.
     pub(super) async fn leave<E>(self, containers: impl Future<Output = Result<(), E>>) -> Result<(), E> {
         let result = self.worker.leave(containers).await;
         stop_role_manager(self.role_manager, &self.stop).await;
