@@ -93,8 +93,8 @@ fn config() -> prost_build::Config {
     config
 }
 
-/// Adds the package to install if protoc's standard protos are missing; Debian packages them separately. The
-/// error for a missing protoc already names its package.
+/// Adds the name of the package to install to the error for missing standard `.proto` files, which Debian
+/// packages separately from protoc. The error for a missing protoc already names its package.
 fn add_install_hint(error: io::Error) -> Box<dyn Error> {
     if error
         .to_string()

@@ -33,7 +33,8 @@ where
     pub async fn open(mut request: LogsRequest, mut open: Open) -> Result<Self, Status> {
         let stream = open(request.clone()).await?.into_inner();
         let options = request.options.get_or_insert_default();
-        // A task without a cursor has produced no lines yet, so a later request reads its log from the start.
+        // Drop `tail` from the request used for reconnecting. A task without a cursor has sent no lines yet,
+        // so its log must then be read from the start.
         options.tail = None;
         Ok(Self {
             can_resume: options.follow,

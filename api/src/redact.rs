@@ -89,7 +89,7 @@ mod tests {
             }],
             ..v1::ImageBuildOptions::default()
         };
-        // 104 is the first byte of the content.
+        // A leaked `Vec<u8>` would print as numbers, so also check for 104, the `h` of "hunter2".
         for output in [
             format!("{stack:?}"),
             format!("{response:?}"),

@@ -184,7 +184,8 @@ impl Builder<'_> {
         drop(self.events.send(BuildEvent::Status(text)).await);
     }
 
-    /// Reports the pending steps that only changed settings, marking them as cached if `cached` is set.
+    /// Reports the pending steps that only changed image settings (such as ENV or CMD), marking them as
+    /// cached if `cached` is set.
     pub(crate) async fn report_settings_steps(&self, built: &mut BuiltStage, cached: bool) {
         let suffix = if cached { " (cached)" } else { "" };
         for text in built.unreported.drain(..) {
@@ -282,8 +283,8 @@ impl Builder<'_> {
             .map_err(|error| failed(error_chain(&error)))?;
         let layers: Vec<String> = layers.iter().map(Digest::to_string).collect();
         let key = Key::image(&layers.join(","));
-        // Create an image with the same layers and no configuration. Steps must not inherit settings such as
-        // volumes from it; the Dockerfile evaluation tracks those.
+        // Build on a copy of the base image that has its layers but no configuration, so that RUN containers
+        // do not inherit settings such as volumes. The Dockerfile evaluation tracks the settings separately.
         let plain = images.commit_image(ImageRecipe {
             base: Some(digest.clone()),
             key: Some(key.to_string()),

@@ -1,4 +1,5 @@
-//! Prepares a build context that arrived as an archive with its Dockerfile inside, unfiltered by the client.
+//! Prepares a build context that the client sent as an archive, with the Dockerfile inside and without
+//! applying `.dockerignore`.
 //!
 //! Files matched by the ignore file are deleted from the unpacked copy, so that no step sees them.
 

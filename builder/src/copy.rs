@@ -232,8 +232,9 @@ impl CopyOperation<'_> {
         all.copy_contents(&from, &to, (Path::new(""), Path::new("")), 0)
     }
 
-    /// Copies a directory's contents. `path` is its path from the source root, and `inside` its path from the
-    /// copied source.
+    /// Copies a directory's contents recursively. `path` is the directory's path in the source tree, for
+    /// error messages. `inside` is its path relative to the COPY source, which `--exclude` patterns are
+    /// matched against.
     fn copy_contents(
         &self,
         from: &OwnedFd,

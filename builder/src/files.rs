@@ -11,7 +11,7 @@ pub trait ContextFiles: Send + Sync {
     /// Returns the directory that holds the files, waiting until they are available.
     fn directory(&self) -> BoxFuture<'_, Result<PathBuf, String>>;
 
-    /// Returns the key that `paths` had in an earlier build of the same context.
+    /// Returns the cache key that the files matching `paths` had in an earlier build of the same context.
     fn cached_key(&self, paths: &[String]) -> Option<Key>;
 
     /// Caches the key of `paths` for later builds.

@@ -107,7 +107,7 @@ impl Checkout {
         if !repository.keep_git_dir {
             let removed = std::fs::remove_dir_all(root.join(".git"));
             removed.map_err(|error| format!("cannot remove the .git directory: {error}"))?;
-            // Each submodule has a `.git` file.
+            // Also exclude the `.git` file that each submodule has.
             exclude.push("**/.git".to_owned());
         }
         let step = Copy {
@@ -130,8 +130,8 @@ impl Checkout {
 struct Git<'a> {
     directory: PathBuf,
     repository: &'a Repository,
-    /// The leader of git's process group. It kills the group when its stdin closes, that is, when this value
-    /// is dropped or the daemon dies.
+    /// A shell that leads git's process group and kills the group when its stdin closes, that is, when this
+    /// value is dropped or the daemon dies.
     watchdog: Child,
 }
 
@@ -155,7 +155,7 @@ impl<'a> Git<'a> {
         // Create a repository so that git does not read the configuration of one in a parent directory.
         self.run(&["init", "--quiet", "--template="]).await?;
         let listed = self.run(&["ls-remote", "--", url, reference]).await?;
-        // In the order in which `git fetch` tries them.
+        // Try the prefixes in the same order as `git fetch`.
         let id = ["", "refs/", "refs/tags/", "refs/heads/"]
             .iter()
             .find_map(|prefix| {
@@ -234,9 +234,11 @@ impl<'a> Git<'a> {
         }
         let url = self.repository.public_url();
         self.run(&["remote", "set-url", "--", "origin", &url]).await?;
-        // Submodules with relative URLs have inherited the password.
+        // Update the submodules' URLs too: relative ones were derived from the URL that contained the
+        // password.
         self.run(&["submodule", "--quiet", "sync", "--recursive"]).await?;
-        // The index records this checkout's times and inodes, which would make the image irreproducible.
+        // Rebuild the index below: it records this checkout's times and inodes, which would make the image
+        // irreproducible.
         for file in ["FETCH_HEAD", "index"] {
             std::fs::remove_file(git_dir.join(file)).map_err(failed)?;
         }

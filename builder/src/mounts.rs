@@ -281,7 +281,8 @@ impl StageBuilder<'_> {
         })
     }
 
-    /// Returns an empty temporary directory instead of a private cache that another step is using.
+    /// Returns a mount of an empty temporary directory. It stands in for a `sharing=private` cache that
+    /// another step is using.
     fn temporary_cache(
         &self,
         owner: (u32, u32),

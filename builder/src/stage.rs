@@ -45,7 +45,7 @@ pub(crate) struct BuiltStage {
     pub(crate) history: Vec<HistoryStep>,
     /// The image whose history precedes `history`.
     pub(crate) history_base: Option<Digest>,
-    /// Status lines of settings-only steps that have not been reported yet.
+    /// Status lines not yet sent, for steps that only change image settings (such as ENV or CMD).
     pub(crate) unreported: Vec<String>,
 }
 
@@ -81,7 +81,8 @@ impl StageBuilder<'_> {
         if let Action::Copy(copy) = &mut step.action {
             self.pin_repositories(copy).await?;
         }
-        // With a checksum, the download is needed only on a cache miss.
+        // Without `--checksum`, download now, because the content is part of the cache key. With it, the
+        // download is needed only on a cache miss.
         let fetched = match &step.action {
             Action::Copy(copy) if copy.checksum.is_none() => self.fetch(copy).await?,
             _ => None,
@@ -95,7 +96,7 @@ impl StageBuilder<'_> {
                 .await
                 .map_err(|error| error_chain(&error))?,
         };
-        // If this step is cached, the settings steps before it were part of the earlier build too.
+        // Report the preceding settings-only steps (such as ENV) now: they count as cached if this step is.
         self.builder
             .report_settings_steps(&mut self.built, cached.is_some())
             .await;
@@ -309,7 +310,7 @@ impl StageBuilder<'_> {
         spec.workdir = Some(step.directory.clone());
         spec.user = Some(step.user.clone()).filter(|user| !user.is_empty());
         spec.mounts.extend(self.builder.spec.shm_bytes.map(shared_memory));
-        // These must stay alive until the program has exited.
+        // `resources` and `script` back the mounts, so they must stay alive until the program has exited.
         let resources = self.add_mounts(step, &mut spec).await?;
         let script = step
             .script
@@ -398,7 +399,7 @@ impl StageBuilder<'_> {
         };
         let mut records = std::pin::pin!(records);
         while let Some(record) = records.next().await {
-            // If the reader falls behind, only the displayed output has a gap.
+            // Skip errors: if the log rotates faster than it is read, only the displayed output has a gap.
             if let Ok(record) = record {
                 let event = match record.stream {
                     LogStream::Stderr => BuildEvent::Stderr(record.text),

@@ -101,7 +101,7 @@ pub(crate) fn resolve_owner(root: &OwnedFd, text: &str) -> Result<Owner, String>
             (user.uid, user.gid)
         }
     };
-    // `chown` treats `u32::MAX_BYTES` as "do not change".
+    // `chown` treats `u32::MAX` as "do not change".
     if uid == u32::MAX || gid == u32::MAX {
         return Err(format!("{text} is not a valid user"));
     }

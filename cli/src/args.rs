@@ -186,7 +186,8 @@ mod tests {
         Arguments::command().debug_assert();
     }
 
-    /// A `///` comment on a deferred flags struct would replace its command's description.
+    /// Checks that no flags struct has a `///` comment: when clap builds the flags (see `defer`), that
+    /// comment would replace the command's description.
     #[test]
     fn deferred_flags_keep_command_descriptions() {
         let described =
@@ -194,7 +195,8 @@ mod tests {
         let mut pending = vec![Arguments::command()];
         while let Some(mut command) = pending.pop() {
             let before = described(&command);
-            // Builds this command but, unlike `build`, not its subcommands.
+            // Rendering the usage builds this command's flags but, unlike `build`, not those of its
+            // subcommands.
             command.render_usage();
             assert_eq!(described(&command), before, "{}", command.get_name());
             pending.extend(command.get_subcommands().cloned());

@@ -34,7 +34,7 @@ fn trailing_args_start(args: &[OsString]) -> Option<usize> {
         } else if let Some(inner) = command.find_subcommand_mut(token.as_ref()) {
             command = std::mem::take(inner);
             if !command.has_subcommands() {
-                // The command's flags are deferred, so build them now.
+                // Clap adds a subcommand's flags lazily (`defer`), so build them before looking them up.
                 command.build();
             }
         } else {

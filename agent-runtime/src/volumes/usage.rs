@@ -9,7 +9,8 @@ use super::{VolumeError, Volumes};
 const BLOCK_BYTES: u64 = 512;
 
 impl Volumes {
-    /// Returns a volume's size on disk. A volume with options is stored elsewhere and counts as zero.
+    /// Returns a volume's size on disk. A volume with driver options is a mount of another file system and
+    /// counts as zero.
     ///
     /// # Errors
     /// Fails if the volume does not exist.

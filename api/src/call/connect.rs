@@ -21,13 +21,14 @@ pub(super) struct Timeouts {
 }
 
 impl Timeouts {
-    /// For calls that another manager can take over: giving up early costs only a reconnect.
+    /// Short timeouts, for calls that another manager can take over: giving up early costs only a reconnect.
     pub(super) const FAILOVER: Self = Self {
         connect: CONNECT_TIMEOUT,
         ping: Duration::from_secs(3),
     };
 
-    /// For streams that end with their connection. An overloaded or swapping machine can stall for many seconds.
+    /// Long timeouts, for streams that cannot be resumed on a new connection. An overloaded or swapping
+    /// machine can stall for many seconds.
     pub(super) const STREAM: Self = Self {
         connect: Duration::from_secs(30),
         ping: Duration::from_secs(30),

@@ -1,7 +1,8 @@
 //! Detects the loss of a manager's host sooner than the connection's keep-alive does.
 //!
-//! A host that loses power does not reset its connections. It accepts no new ones either, which distinguishes
-//! it from a manager that is only busy or behind a saturated connection.
+//! A host that loses power does not reset its connections, so they only look slow. Unlike a manager that is
+//! busy or behind a saturated connection, it also accepts no new TCP connections, which is what the probe
+//! checks.
 
 use super::{Connection, Managers, NEXT_ATTEMPT_DELAY};
 use crate::v1::{GetRootCertificateRequest, ca_client::CaClient};
@@ -34,7 +35,8 @@ impl Managers {
         }
     }
 
-    /// Waits long enough for both probes of the current manager, then connects to one of `others`.
+    /// Connects to one of `others`, after a delay that gives `probe_alive` time to try both its RPC and its
+    /// TCP connection.
     async fn connect_replacement(&self, others: &[String]) -> Option<Connection> {
         sleep(2 * NEXT_ATTEMPT_DELAY).await;
         self.connect_first(others, &mut Vec::new()).await

@@ -1,7 +1,7 @@
 //! Exceptions to a field's usual conversion, chosen in `wire_struct!` with `with`.
 //!
-//! A codec is any value with `encode` and `decode` methods. Whether a default is written or omitted is part of
-//! the stored format, so the codec of a released field must not change.
+//! A codec is any value with `encode` and `decode` methods. Whether a default is written or omitted is part
+//! of the stored format, so a field's codec must not change once it has been released.
 
 use super::{Malformed, Wire};
 
@@ -18,8 +18,8 @@ impl Plain {
     }
 }
 
-/// Omits the default value, and reads an absent field as the default. Use it for a message or enum that is added
-/// to a stored type: objects that do not use the addition then encode as before.
+/// Omits the default value, and reads an absent field as the default. Use it when adding a message or enum
+/// field to a stored type: objects that leave the new field at its default then encode as before.
 pub(super) struct OmitDefault;
 
 impl OmitDefault {
@@ -90,8 +90,8 @@ impl EmptyIsNone {
     }
 }
 
-/// Reads a number that does not fit the model's type as the given maximum, so that validation rejects it with
-/// the field's real limit.
+/// Decodes a number that is too large for the model's type as the given maximum. Validation then rejects it
+/// with a message that names the field's real limit.
 pub(super) struct Saturating<T>(pub(super) T);
 
 impl<T: Into<u32> + TryFrom<u32>> Saturating<T> {

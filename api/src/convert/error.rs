@@ -15,7 +15,7 @@ pub const HINT_RETRY: &str = "try again";
 /// Maximum number of field errors listed; the rest are counted. A status must fit in a header of 8 KiB.
 const MAX_FAULTS: usize = 16;
 
-/// Maximum number of characters in a message or hint, for the same reason.
+/// Maximum number of characters in a message or hint, so that the status fits in a header of 8 KiB.
 const MAX_TEXT_CHARS: usize = 2048;
 
 pub use v1::ErrorDetails as Details;

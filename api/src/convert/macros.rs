@@ -32,7 +32,8 @@ macro_rules! wire_struct {
 
 /// Implements `Wire` for `wire_struct!`. Both directions are struct literals, so no field can be left out.
 macro_rules! wire_fields {
-    // Appends the default after each optional part. The next rule takes the first of the two.
+    // Fills in the defaults: appends the field's own name after its optional new name, and `Plain` after its
+    // optional codec. The next rule uses the first entry of each list.
     (
         $model:ident, $wire:ident, $error:ty,
         { $($field:ident $(<=> $renamed:ident)? $(with $codec:expr)?,)+ } $($flatten:tt)*

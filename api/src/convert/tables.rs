@@ -1,4 +1,5 @@
-//! Conversions for incremental updates of the network tables sent to workers.
+//! Conversions for incremental updates of the network tables: the networks, services, endpoints and nodes
+//! from which workers configure networking.
 //!
 //! An update is split into messages together with the assignments that carry it.
 

@@ -21,13 +21,14 @@ use x509_parser::{certificate::X509Certificate, extensions::GeneralName};
 
 const ROLE_UNIT: &str = "shoal-role-";
 const ISSUED_UNIT: &str = "shoal-issued-";
-/// Replaces `ISSUED_UNIT` in a user's certificate, which is valid only while the store lists its key.
+/// Prefix that replaces `ISSUED_UNIT` in a user's certificate. It marks the certificate as revocable: it is
+/// valid only while the store lists its key.
 const RECORDED_UNIT: &str = "shoal-recorded-";
 
 const SECOND: i64 = 1_000_000_000;
 
-/// Minimum accepted lifetime. Renewal starts at 80% of the lifetime at the latest and is retried once a
-/// minute, which leaves six attempts.
+/// Minimum lifetime of a certificate from an external CA. Renewal starts at 80% of the lifetime at the latest
+/// and is retried once a minute, which leaves six attempts.
 const MIN_LIFE_MINUTES: i64 = 30;
 
 /// A signing request for an external CA.

@@ -121,7 +121,8 @@ pub(super) fn set_validity(params: &mut CertificateParams, now: WallTime, lifeti
     // Clamp a clock that is before 1970 to the epoch.
     let not_before = epoch + Duration::from_secs(u64::try_from(not_before).unwrap_or(0));
     params.not_before = not_before;
-    // The lifetime counts from now; otherwise a one-hour certificate would be expired when issued.
+    // Add `BACKDATE` back, so that the lifetime counts from now. Otherwise a one-hour certificate would
+    // already be expired when issued.
     params.not_after = not_before + super::BACKDATE + lifetime;
 }
 
@@ -140,7 +141,8 @@ pub(super) fn params(
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     params.use_authority_key_identifier_extension = true;
-    // A renewal keeps the key, so the default serial number would repeat the previous one.
+    // Use a random serial number. The default is derived from the key, which a renewal keeps, so it would
+    // repeat.
     params.serial_number = Some(SerialNumber::from(rand::random::<u64>() >> 1));
     let mut names: Vec<SanType> = Vec::new();
     for uri in identity.uris() {

@@ -12,7 +12,7 @@ const CLUSTER: &str = "shoal:cluster:";
 const NODE: &str = "shoal:node:";
 const CLIENT: &str = "shoal:client:";
 const ROLE: &str = "shoal:role:";
-/// Marks a certificate that is valid only while the store lists its key.
+/// URI SAN that marks a user's certificate as revocable: it is valid only while the store lists its key.
 const RECORDED: &str = "shoal:recorded";
 
 /// The identity stated in a certificate.
@@ -45,7 +45,8 @@ impl Identity {
         }
     }
 
-    /// Returns the identity of a legacy administrator, which belongs to no user.
+    /// Returns the identity in a legacy administrator certificate: one that belongs to no user, as older
+    /// releases issued them.
     pub fn admin(cluster: ClusterId, name: &str) -> Self {
         Self::client(cluster, name, None)
     }

@@ -109,7 +109,8 @@ pub fn server_config(credentials: &Arc<LiveCredentials>) -> Result<Arc<ServerCon
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::clone(credentials) as Arc<dyn ResolvesServerCert>);
     config.alpn_protocols = vec![ALPN.to_vec()];
-    // A resumed session would keep the identity of a certificate that has since expired.
+    // Disable session resumption: a resumed session would keep the identity of a certificate that has since
+    // expired.
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
 }

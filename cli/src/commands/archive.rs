@@ -79,7 +79,7 @@ pub(super) fn mode(metadata: &Metadata) -> u32 {
     std::os::unix::fs::PermissionsExt::mode(&metadata.permissions()) & 0o7777
 }
 
-/// Without permission bits, every file is executable, as in Docker.
+/// Returns 0o755: on a platform without permission bits, every file is archived as executable, as in Docker.
 #[cfg(not(unix))]
 pub(super) fn mode(_metadata: &Metadata) -> u32 {
     0o755
@@ -126,8 +126,8 @@ impl<T, F: Fn(Vec<u8>) -> T> ChunkWriter<T, F> {
         }
     }
 
-    /// Sends the remaining data. If the daemon stopped reading, returns `Ok`, because the daemon reports its
-    /// own error.
+    /// Sends the buffered data, or returns the error in `result`. If the daemon has stopped reading, returns
+    /// `Ok` regardless, because the daemon reports its own error.
     pub(super) fn finish(mut self, result: Result<()>) -> Result<()> {
         if !self.closed {
             result?;

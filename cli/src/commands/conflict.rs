@@ -1,7 +1,8 @@
 //! Read-modify-write with retries on version conflicts.
 //!
-//! A relative change is recomputed from the current state, so that concurrent changes are not lost. Conflicts
-//! also come from the cluster itself, for example when a rolling update records its progress.
+//! Each retry reads the object again and reapplies the change, so that concurrent changes are not lost.
+//! Conflicts come not only from other users but also from the cluster itself, for example when a rolling
+//! update records its progress.
 
 use crate::response::{is_stale, rpc_error};
 use anyhow::Result;
@@ -10,8 +11,8 @@ use tonic::{Response, Status};
 /// Maximum number of attempts. More consecutive conflicts are unlikely to be chance.
 const MAX_ATTEMPTS: usize = 10;
 
-/// Calls `attempt`, which reads, modifies and writes, until there is no conflict. The inner result is that of
-/// the write.
+/// Calls `attempt`, which reads, modifies and writes an object, until the write has no version conflict or
+/// `MAX_ATTEMPTS` is reached. `attempt` returns the result of its write as the inner `Result`.
 pub(super) async fn retry_on_conflict<T>(
     mut attempt: impl AsyncFnMut() -> Result<Result<Response<T>, Status>>,
 ) -> Result<T> {

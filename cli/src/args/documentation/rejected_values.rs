@@ -13,7 +13,8 @@ struct RejectedValues {
     description: &'static str,
     instead: &'static str,
     rejected: &'static [&'static str],
-    /// Control values, which show that the value is rejected and not the rest of the command.
+    /// Similar values that are accepted. They show that a rejection is due to the value, not to the rest of
+    /// the command.
     accepted: &'static [&'static str],
 }
 

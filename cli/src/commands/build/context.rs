@@ -28,7 +28,7 @@ use tokio_stream::wrappers::ReceiverStream;
 #[derive(Debug)]
 pub(super) enum ContextSource {
     Directory(Context),
-    /// An archive on standard input, with the bytes that were already read.
+    /// An archive on standard input. Holds the first bytes, which were already read to detect the format.
     Archive(Vec<u8>),
     None,
 }
@@ -94,8 +94,8 @@ impl Upload {
 }
 
 impl ContextSource {
-    /// Returns the key under which the node caches this context, or `None` if the context cannot be read
-    /// twice.
+    /// Returns the key under which the node caches this context. Returns `None` unless it is a directory:
+    /// standard input cannot be read twice.
     pub(super) fn key(&self) -> Result<Option<Key>> {
         match self {
             Self::Directory(context) => context.key().map(Some),
@@ -103,7 +103,8 @@ impl ContextSource {
         }
     }
 
-    /// Starts the upload. Sends `first`, waits for `requested` if given, and then sends the files.
+    /// Starts the upload. Sends the message `first`, then the files. If `requested` is given, the files are
+    /// sent only once it signals that the node needs them.
     pub(super) fn send<T: Send + 'static>(
         self,
         first: T,

@@ -241,7 +241,8 @@ async fn show_progress(
                     note_line("sending the files of the build");
                 }
                 if let Some(request_files) = request_files.take() {
-                    // The reader may have failed already; its error is reported at the end.
+                    // Tell the upload task to send the files. If it has already failed, its error is reported
+                    // when the build ends.
                     let _read = request_files.send(());
                 }
             }

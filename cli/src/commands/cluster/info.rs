@@ -37,7 +37,8 @@ pub(crate) async fn run(client: &Client, args: InfoArgs) -> Result<()> {
     }
     // Only a manager with a leader can describe the cluster; the node itself is always shown.
     let can_describe_cluster = |status: &v1::StatusResponse| {
-        // Older daemons report only `ready`, which also requires the worker.
+        // Older daemons do not set `manager_serves`, so fall back to `ready`, which also requires a connected
+        // worker.
         status.manager_serves || (status.ready && status.role() == v1::Role::Manager)
     };
     let cluster = if status.as_ref().is_none_or(can_describe_cluster) {

@@ -7,7 +7,7 @@ use crate::units::parse_duration;
 use shoal_api::v1;
 use std::{fs::File, io::Read};
 
-/// Larger than any certificate that a manager accepts.
+/// Maximum bytes read from a `cacert` file, more than any certificate that a manager accepts.
 const MAX_CACERT_BYTES: u64 = 64 * 1024;
 
 #[derive(Clone, Debug, clap::Args)]

@@ -12,7 +12,7 @@ use crate::{
 use anyhow::{Context, Result};
 use shoal_api::v1;
 
-/// Several times the length of a key.
+/// Maximum length of the input line, several times that of an unlock key.
 const MAX_LINE_BYTES: u64 = 1024;
 
 pub(crate) async fn run(client: &Client) -> Result<()> {

@@ -37,7 +37,7 @@ pub(crate) async fn run(client: &Client, args: UnlockKeyArgs) -> Result<()> {
 pub(super) fn warn_about_new_key(creates_key: bool, outcome: Result<()>) -> Result<()> {
     outcome.map_err(|error| match creates_key {
         true => Hinted {
-            // The cause may end with a hint of its own.
+            // Use the original error as the message, including any hint that it ends with.
             message: format!("{error:#}"),
             hint:
                 "There may be a new unlock key despite this error: run `shoal cluster unlock-key` before a \
