@@ -158,7 +158,7 @@ async fn multi_stage_build_succeeds_and_is_cached() {
     let changed = run(&world, context.path(), STAGES, named("app:3")).await;
     assert!(changed.output.starts_with("hello\n"), "{:?}", changed.statuses);
 
-    // Deletions and replacements in the first stage carry over to its image.
+    // The first stage deleted `/etc/group` and replaced `/root`. Its image must show both changes.
     let target = BuildSpec {
         target: Some("build".to_owned()),
         ..BuildSpec::default()

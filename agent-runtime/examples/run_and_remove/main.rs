@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// ID of the container that serves as the template for runc's bundle. No run uses it.
 const TEMPLATE_ID: usize = RUNS;
 
-/// Typical limits, so that both runtimes write to the same controllers.
+/// Typical memory and PID limits, so that both runtimes write to the same cgroup controllers.
 const MEMORY: u64 = 256 << 20;
 const PIDS: u64 = 512;
 

@@ -10,8 +10,8 @@ fn host(directory: &tempfile::TempDir, script: Option<&str>) -> AppArmor {
     if let Some(script) = script {
         let script = format!("#!/bin/sh\ncd {} || exit 9\n{script}\n", dir.display());
         fs::write(dir.join("script"), script).unwrap();
-        // Copy in a child process: a file that any thread of this process has open for writing cannot be
-        // executed.
+        // Create the executable in a child process. If this process wrote it, a fork by another test could
+        // inherit the open descriptor, and executing the file would fail with `ETXTBSY`.
         let mut install = std::process::Command::new("install");
         install.current_dir(dir).args(["-m", "755", "script", "parser"]);
         assert!(install.status().unwrap().success());

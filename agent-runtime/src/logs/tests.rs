@@ -444,7 +444,7 @@ async fn filters_lines_and_tails_matches() {
         ..LogFilter::default()
     };
     assert_eq!(read(Some(1), stderr_only).await, "error of the other\n");
-    // The last line before `until`, and nothing after it.
+    // With `until`, a tail of 1 is the last line written up to that time.
     let until = LogFilter {
         until: Some(UNIX_EPOCH + Duration::from_secs(2)),
         ..LogFilter::default()

@@ -162,8 +162,8 @@ fn handles_calls_newer_than_libseccomp_or_profile() {
         run(&filter, &call)
     };
     assert_eq!(x32(452), ALLOW);
-    // x32 has its own calls up to 547. For the gap between the shared calls and those, runc also returns
-    // EPERM.
+    // x32 has extra calls numbered up to 547, so only higher numbers return ENOSYS. Unlisted numbers below
+    // that return EPERM, as in runc.
     assert_eq!(x32(462), EPERM);
     assert_eq!(x32(548), ENOSYS);
     assert_eq!(x32(0), ALLOW);
@@ -237,7 +237,7 @@ fn resolved_rules_match_docker() {
     for (set, capabilities) in [
         ("default", CapabilitySet::DOCKER_DEFAULT),
         ("none", CapabilitySet::EMPTY),
-        // Captured where the daemon had no CAP_SYS_RESOURCE; no rule depends on it.
+        // Docker's rules were captured without `CAP_SYS_RESOURCE`, but no rule depends on that capability.
         ("all", ALL),
     ] {
         let profile = docker_default::profile();

@@ -117,7 +117,8 @@ async fn piped_stdin_is_read_to_eof() {
     assert_eq!(read_until(&mut session, "hello").await, "hello");
     write(&mut session, " and more").await;
     world.runtime.close_stdin(&id).await.unwrap();
-    // This session's end is still open, so it can keep writing.
+    // `close_stdin` closed only the shim's end of the pipe. This session's end is still open, so it can keep
+    // writing.
     write(&mut session, ".").await;
     drop(session.stdin.take());
     let (out, err) = read_to_end(session).await;
@@ -220,7 +221,7 @@ async fn attach_errors_name_the_cause() {
     let closed = world.runtime.attach(&id, WITH_STDIN).await.unwrap_err();
     assert!(matches!(closed, AttachError::NoStdin(_)), "{closed}");
     world.runtime.start(&id).await.unwrap();
-    // Reading /dev/null returns EOF.
+    // The script exits with 3 because its stdin is `/dev/null`, so `read` gets EOF.
     assert_eq!(exit_code(&world, &id).await, 3);
     let ended = world.runtime.attach(&id, FROM_NOW).await.unwrap_err();
     assert!(matches!(ended, AttachError::NotRunning(_)), "{ended}");

@@ -1,9 +1,9 @@
 //! Crash tests: at each crash point of create, start, exec, exit and remove, the process is killed with
 //! SIGKILL and the next daemon must recover.
 //!
-//! A driver process acts as the daemon for one container's lifecycle, next to a bystander container that must
-//! be unaffected. The test checks what the driver observed, what the next daemon finds, and that nothing
-//! leaks.
+//! The test runs a child process (the driver) that acts as the daemon for one container's lifecycle. A second
+//! container (the bystander) runs throughout and must be unaffected. The test checks what the driver
+//! observed, what the next daemon finds, and that nothing leaks.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,12 +18,12 @@ use shoal_run_dir::crash;
 
 use crate::world::{DEADLINE, World, clean_up, fresh_id, leftovers, read_log, run_daemon};
 
-/// Prints a counter, so that a lost line is detected. `read` on an empty pipe pauses without spawning a
-/// process.
+/// Script of the container that must survive every crash. It prints a counter, so that a lost line is
+/// detected. `read` on an empty pipe pauses without spawning a process.
 const BYSTANDER: &str = "i=0; sleep 100000 | while true; do echo line $i; i=$((i+1)); read -t 0.05; done";
-/// Exits with code 5 on SIGTERM.
+/// Script of the container under test. It exits with code 5 on SIGTERM.
 const SUBJECT: &str = "trap 'echo bye; exit 5' TERM; echo ready; while true; do sleep 0.02; done";
-/// The unusual duration identifies this process in `/proc`.
+/// Command of the exec process. The unusual duration identifies it in `/proc`.
 const EXEC: [&str; 2] = ["sleep", "43217"];
 
 /// Environment variables that configure the driver.

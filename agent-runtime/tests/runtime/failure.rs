@@ -69,8 +69,8 @@ async fn command_errors_match_docker() {
     assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
-/// A file that the daemon just wrote can stay open for writing briefly while the daemon spawns another
-/// process.
+/// Checks that a start waits briefly for an executable that is open for writing. That happens when the daemon
+/// forks just as it writes the file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn start_waits_for_busy_executable() {
     let world = World::new().await;
@@ -117,7 +117,8 @@ async fn oom_kill_is_reported() {
     assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
-/// Switching users clears the parent-death signal, so the daemon must kill the container.
+/// Includes a program that switches users. That clears its parent-death signal, so the daemon has to kill the
+/// container.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killing_shim_kills_container() {
     let world = World::new().await;
@@ -150,7 +151,7 @@ async fn killing_shim_kills_container() {
     assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
-/// Shims can be killed while no daemon is running.
+/// Kills a shim while no daemon is running. The next daemon must report the container as lost.
 #[test]
 fn next_daemon_detects_lost_shim() {
     let (config, _directory, digest) = run_daemon(async { World::new().await.into_parts() });

@@ -162,7 +162,7 @@ async fn writes_reach_mounts_but_never_escape_root() {
     let volume = world.runtime.volumes().inspect("data").await.unwrap();
     let text = fs::read_to_string(volume.mountpoint.join("new")).unwrap();
     assert_eq!(text, "in a volume");
-    // A bind-mounted file is written in place.
+    // `/etc/hosts` is a bind-mounted file, so it is written in place instead of being replaced.
     let files = [("leak", "replaced"), ("up/etc/hosts", "127.0.0.1 me\n")];
     write(&world, &id, "/", &files).await.unwrap();
     let secret = world.directory.path().join("secret");

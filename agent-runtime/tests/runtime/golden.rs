@@ -1,6 +1,6 @@
-//! Compares a probe's view of its container, line by line, with that under `docker run` and `docker exec`.
-//! See `tests/golden/README.md`. Needs root, a C compiler and a static libc. Accepted differences are listed
-//! in `tests/golden/differences.txt`.
+//! Runs a probe program that prints what it sees of its container, and compares the output line by line with
+//! that under `docker run` and `docker exec`. See `tests/golden/README.md`. Needs root, a C compiler and a
+//! static libc. Accepted differences are listed in `tests/golden/differences.txt`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

@@ -54,7 +54,7 @@ async fn init_forwards_signals() {
             "trap 'exit 5' TERM; echo ready; while true; do sleep 0.02; done",
             5,
         ),
-        // As PID 1, `sleep` would ignore SIGTERM.
+        // Without the init, `sleep` would be PID 1 and ignore SIGTERM.
         ("echo ready; exec sleep 1000", 143),
     ] {
         let spec = with_init(&world, script);
@@ -73,7 +73,7 @@ async fn init_forwards_signals() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn init_reaps_orphans() {
     let world = World::new().await;
-    // Each iteration orphans a child, and `sleep` never reaps children.
+    // Each iteration orphans a child. The final `sleep` never reaps children, so the init has to.
     let script = "i=0; while [ $i -lt 20 ]; do sh -c 'true & exec true'; i=$((i+1)); done; \
         echo left; exec sleep 1000";
     let spec = with_init(&world, script);
@@ -97,7 +97,7 @@ async fn init_reaps_orphans() {
                 ExecOutput::Stdout(bytes) | ExecOutput::Stderr(bytes) => bytes,
             });
             let output = String::from_utf8(output.collect::<Vec<_>>().await.concat()).unwrap();
-            // The header, the init, the program and `ps` itself.
+            // No zombies remain once `ps` prints only its header, the init, the program and itself.
             if output.lines().count() == 4 {
                 break;
             }

@@ -74,7 +74,8 @@ async fn interfaces_can_be_added_before_start() {
         hosts.ends_with("10.7.0.1\tgateway\n10.7.0.3\tweb\nfd00::3\tweb\n"),
         "{hosts}"
     );
-    // Loopback is up, and the runtime leaves added interfaces down.
+    // In the flags, 0x9 means that loopback is up, and 0x1002 that the runtime left the added interfaces
+    // down.
     assert_eq!(links, "later 0x1002\nlo 0x9\nother 0x1002\n0\n0\t2147483647\n1\n");
 
     let gone = world.runtime.network_namespace(&id).await.unwrap_err();

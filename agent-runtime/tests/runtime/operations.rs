@@ -80,7 +80,7 @@ async fn paused_container_can_be_stopped_killed_and_removed() {
         let id = start_ticker(&world).await;
         wait_for_output(&world, &id).await;
         world.runtime.pause(&id).await.unwrap();
-        // Other signals are delivered only after it is resumed.
+        // Any other signal, such as SIGUSR1, is delivered only after the container is resumed.
         world.runtime.kill(&id, "USR1".parse().unwrap()).await.unwrap();
         assert!(world.runtime.is_paused(&id));
         world.runtime.unpause(&id).await.unwrap();

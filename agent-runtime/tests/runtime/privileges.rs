@@ -134,8 +134,8 @@ async fn host_pid_and_ipc_are_shared() {
         let expect = format!("{}\n/proc/{me}\n{}\n", file.display(), ipc.display());
         assert_eq!(text, expect);
     }
-    // In the host's PID namespace, the kernel does not kill the processes that the main process leaves
-    // behind.
+    // In the host's PID namespace, the kernel does not kill the background `sleep` when the main process
+    // exits, so the runtime must.
     for init in [false, true] {
         let mut spec = world.spec(&["sh", "-c", "sleep 1000 & echo begun; exit 4"]);
         spec.host_pid = true;
@@ -171,7 +171,7 @@ async fn later_mounts_follow_propagation() {
     let world = World::new().await;
     let shared = SharedMount::new(world.directory.path().join("shared"));
     let later = shared.0.join("later");
-    // Mount the host's root as node-exporter does.
+    // Each case also mounts the host's root read-only with `rslave`, as node-exporter does.
     for (options, inside_sees, outside_sees) in [
         (&["ro", "rslave"][..], true, false),
         (&["rprivate"], false, false),
@@ -234,7 +234,8 @@ async fn bind_recursive_controls_submounts() {
         (&["bind-recursive=disabled"], "top\nbelow\n"),
         (&["ro", "bind-recursive=disabled"], ""),
     ] {
-        // `libcontainer` mounts a private bind, and `shoal-spawn` the others.
+        // Cover both code paths: `libcontainer` mounts a private bind, and `shoal-spawn` one with any other
+        // propagation.
         for propagation in ["rprivate", "rslave"] {
             let options = [options, &[propagation]].concat();
             let mut spec = world.spec(&["sh", "-c", script]);

@@ -1,4 +1,4 @@
-//! Test fixture: an isolated runtime per test, with its own directories, tag and busybox image, plus leak
+//! Test fixture: an isolated runtime per test, with its own directories, cgroups and busybox image, plus leak
 //! checks.
 
 use std::fs;
@@ -147,7 +147,8 @@ fn kill(pid: i32) {
     }
 }
 
-/// Returns the PIDs of a runtime's shims and helpers, identified by the tag on their command lines.
+/// Returns the PIDs of a runtime's shims and `shoal-spawn` processes, identified by the runtime's tag on
+/// their command lines.
 pub(crate) fn processes(config: &RuntimeConfig) -> Vec<i32> {
     let needle = format!("\0{}\0", config.tag);
     let ours = |pid: &i32| {
@@ -203,7 +204,7 @@ pub(crate) fn leftovers(config: &RuntimeConfig) -> Vec<String> {
 
 /// Simulates one daemon run: runs `future` on a new Tokio runtime, then drops all its tasks.
 pub(crate) fn run_daemon<T>(future: impl Future<Output = T>) -> T {
-    // Build first, so that compile time does not count against the deadline.
+    // Build the shim and `shoal-spawn` first, so that compile time does not count against the deadline.
     binaries();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)

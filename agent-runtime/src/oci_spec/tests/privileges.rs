@@ -195,7 +195,8 @@ fn lists_binds_that_libcontainer_cannot_handle() {
         "shared",
         Some((None, Some(Propagation::Shared))),
     );
-    // The host's cgroups are hidden during container setup, and setup must not modify the host's `/dev`.
+    // These binds must be attached after `libcontainer` has run: the host's cgroups are hidden from it, and
+    // it would create device nodes in the host's `/dev`.
     check(bind, "/", "/host", "", Some((None, Some(Propagation::Private))));
     check(bind, "/sys", "/sys", "", Some((None, Some(Propagation::Private))));
     check(bind, "/dev", "/dev", "", Some((None, Some(Propagation::Private))));

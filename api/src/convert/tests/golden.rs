@@ -14,7 +14,7 @@ use shoal_core::{
 };
 use std::{fmt::Write as _, fs, path::PathBuf};
 
-/// Enough seeds for every field to have a value other than its default in some sample.
+/// Number of seeds for the samples: enough for every field to have a non-default value in at least one.
 const SEEDS: u64 = 16;
 
 fn golden_path(name: &str) -> PathBuf {
@@ -65,7 +65,8 @@ where
     value
 }
 
-/// Workers store these types as JSON, and the store's digest hashes their postcard encoding.
+/// Appends the value's JSON and a hash of its postcard encoding. Both must stay stable: workers store these
+/// types as JSON, and the store's digest hashes the postcard encoding.
 fn write_serde_forms(out: &mut String, value: &impl serde::Serialize) {
     let hash = Sha256::digest(postcard::to_stdvec(value).unwrap());
     writeln!(out, "  postcard {}", hex::encode(&hash[..8])).unwrap();

@@ -234,7 +234,7 @@ impl ValueGen {
         }
     }
 
-    /// Generates the tables of a cluster with 20,000 tasks, which exceed one message.
+    /// Generates the network tables of a cluster with 20,000 tasks, which exceed one message.
     pub(in super::super) fn large_tables(&mut self) -> TablesDiff {
         let endpoints: BTreeMap<_, _> = (0..20_000)
             .map(|_| (self.task_id(), Some(self.table_endpoint())))
