@@ -1,9 +1,9 @@
 //! Finds the node that has a replica's data, since a task elsewhere would start with an empty volume or
 //! directory.
 //!
-//! Data is a named volume or a held bind directory, whose name is its path. Every node reports the data that
-//! it has, and a service records the node of each replica (`Service::volume_nodes`). Used by the slot
-//! orchestrator, the scheduler and `explain`.
+//! "Data" here is a named volume, or a bind-mounted directory that its node reports as holding data. A
+//! directory is named by its path. Every node reports the data that it has, and a service records the node of
+//! each replica (`Service::volume_nodes`). Used by the slot orchestrator, the scheduler and `explain`.
 
 mod sharing;
 
@@ -26,7 +26,8 @@ use std::{collections::BTreeSet, sync::Arc};
 /// The entry format that added `Service::volume_nodes`.
 const FORMAT_VOLUME_NODES: u32 = 5;
 
-/// The highest replica number whose node is recorded. Every write of the service rewrites all records.
+/// The highest replica number whose node is recorded. The records are part of the service object, so every
+/// write of the service rewrites all of them.
 const MAX_TRACKED_REPLICAS: u32 = 1000;
 
 /// A node that a task must run on because its data is there.
@@ -35,9 +36,11 @@ pub(crate) struct DataLocation {
     pub(crate) node: NodeId,
     /// The volume's name or the directory's path.
     pub(crate) volume: String,
-    /// The other service of the stack that has the data there, if the replica itself never had it.
+    /// If the replica never had the data itself: the name of the other service in the stack that has it
+    /// there.
     pub(crate) shared_with: Option<String>,
-    /// Whether the node has reported the data. If not, a task that is about to create it is assigned there.
+    /// Whether the node has reported the data. If false, the node has been assigned a task that will create
+    /// it.
     pub(crate) exists: bool,
 }
 
@@ -57,7 +60,7 @@ pub(crate) fn is_path(name: &str) -> bool {
     name.starts_with('/')
 }
 
-/// Returns whether placing a task of this spec has to consider data.
+/// Returns whether the spec mounts a local volume or a bind directory that can tie its tasks to a node.
 pub(crate) fn has_data(view: &StoreView, spec: &ContainerSpec) -> bool {
     raw_names(spec).any(|name| !is_path(name) || name.contains("{{") || host_paths::is_data(view, name))
 }
@@ -82,7 +85,8 @@ fn is_node_local(driver: &VolumeDriver) -> bool {
         && (driver.options.is_empty() || VolumeDriver::bound_dir(&driver.options).is_some())
 }
 
-/// Returns the data names expanded for the slot's tasks on this node.
+/// Returns the names of the spec's local volumes and bind sources, with templates expanded for this slot and
+/// node.
 pub(crate) fn names(
     view: &StoreView,
     (service, slot): (&ServiceId, &Slot),
@@ -94,7 +98,7 @@ pub(crate) fn names(
         .collect()
 }
 
-/// Returns the names of the volumes that represent project directories.
+/// Returns the names of the volumes that stand in for directories of the compose project.
 fn project_volumes(spec: &ContainerSpec) -> impl Iterator<Item = &String> {
     spec.mounts.iter().filter_map(|mount| match &mount.source {
         MountSource::Volume { name, labels, .. } if labels.contains_key(PROJECT_FOLDER_LABEL) => {
@@ -188,8 +192,9 @@ fn recorded_location(
     Some(DataLocation::at(node, volume))
 }
 
-/// Returns the location of a project directory. It exists once, and all replicas run there. A path inside one
-/// counts only on a node that meets the constraints.
+/// Returns the location of a compose project directory that the spec mounts. Such a directory exists on one
+/// node, and all replicas run there. A bind source that merely lies inside a project directory counts only on
+/// a node that meets the placement constraints.
 fn project_dir_location(view: &StoreView, spec: &TaskSpec) -> Option<DataLocation> {
     let at = |name: &String, exists: &dyn Fn(&Node) -> bool| {
         let node = view.nodes().find(|node| exists(node))?;
@@ -219,7 +224,7 @@ fn unclaimed(view: &StoreView, service: &Service, slot: &Slot, spec: &TaskSpec) 
     let names_on = |node: Option<&NodeId>| names(view, (&service.id, slot), node, spec);
     let everywhere = names_on(None);
     let is_free = |node: &Node, name: &String| {
-        // A templated name is specific to this replica.
+        // An expanded template is specific to this replica, so only literal names can be taken by another.
         let is_taken = || raw.contains(name) && is_claimed(view, (service, slot), node, name);
         has(node, name)
             && !is_taken()
@@ -247,8 +252,8 @@ fn is_claimed(view: &StoreView, (service, slot): (&Service, &Slot), node: &Node,
     view.tasks_on_node(&node.id).any(runs_there) || service.volume_nodes.iter().any(remembers)
 }
 
-/// Returns the node that replaced a down node after the machine rejoined. It has the same host name and the
-/// data.
+/// Returns the node that replaced the down `node` when its machine rejoined the cluster: one with the same
+/// host name that reports the data `name`.
 fn successor<'a>(view: &'a StoreView, node: &Node, name: &String) -> Option<&'a Arc<Node>> {
     if node.status.state != NodeState::Down {
         return None;
@@ -267,7 +272,7 @@ fn is_allowed(node: &Node, spec: &TaskSpec) -> bool {
     constraints.iter().all(|constraint| constraint.matches(node))
 }
 
-/// Returns whether the node reports the data.
+/// Returns whether the node reports the volume or directory `name`.
 fn has(node: &Node, name: &String) -> bool {
     if is_path(name) {
         return host_paths::state(node, name) >= Some(HostPath::Held);

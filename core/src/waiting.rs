@@ -1,7 +1,7 @@
-//! Computes a task's wait code.
+//! Computes a task's `Wait`: the reason why the task is not making progress, and since when.
 //!
-//! All code that writes a task uses this module, so a waiting task always has a code and a start time, and
-//! any other task has none. The scheduler chooses its own codes.
+//! All code that writes a task uses this module, so a waiting task always has a reason code and a start time,
+//! and any other task has none. The scheduler chooses its own codes.
 
 use crate::model::{DesiredState, Task, TaskState, Timestamp, Wait, WaitCode};
 
@@ -19,7 +19,8 @@ pub fn wait(task: &Task, code: WaitCode, detail: impl Into<String>, now: Timesta
     }
 }
 
-/// Returns a task's wait after a worker report: the reported one, or else the one that its state implies.
+/// Returns why a task is waiting after a worker's report: the reason in the report, or else the one that the
+/// task's state implies.
 pub fn after_report(task: &Task, reported: Option<&Wait>, now: Timestamp) -> Option<Wait> {
     if task.status.state.is_terminal() {
         return None;
@@ -50,8 +51,8 @@ pub fn after_report(task: &Task, reported: Option<&Wait>, now: Timestamp) -> Opt
     }
 }
 
-/// Returns why a ready task is not started: its restart delay, or else the slot's old task. A dependency wait
-/// is kept, since the slot orchestrator sets and clears it.
+/// Returns why a ready task is not started: its restart delay, or else that the slot's old task is still
+/// stopping. A wait for dependencies is left unchanged, since the slot orchestrator sets and clears it.
 fn held(task: &Task, now: Timestamp) -> Option<Wait> {
     let current = task.wait.as_ref();
     if let Some(dependency) = current.filter(|wait| wait.code == WaitCode::Dependency) {

@@ -25,7 +25,8 @@ use shoal_core::model::{
     PayloadKind,
 };
 
-/// `keys` are the resolved secrets and configs in the spec's order, as far as they are known.
+/// Writes a container spec. `keys` holds the resolved secrets and configs in the spec's order, or is empty if
+/// they are not known.
 pub(crate) fn write(container: &ContainerSpec, keys: &[PayloadKey], dialect: Dialect) -> Value {
     #[rustfmt::skip]
     let ContainerSpec {
@@ -71,7 +72,7 @@ pub(crate) fn write(container: &ContainerSpec, keys: &[PayloadKey], dialect: Dia
     }));
     let more = match dialect {
         Dialect::Engine => json!({"Init": init, "Isolation": "default"}),
-        // The keys are those of Docker's containers.
+        // Shoal's extra settings use the JSON keys that Docker has for them on standalone containers.
         Dialect::Shoal => omit_empty(extend(
             block_io::write(block_io),
             json!({

@@ -25,7 +25,8 @@ impl Dialect {
         Timestamp::from_nanosecond(time.0.into()).map_or_else(|_| NEVER.to_owned(), |time| time.to_string())
     }
 
-    /// Returns the labels of an object that belongs to `stack`. Shoal names the stack in a key of its own.
+    /// Returns the labels to show for an object of `stack`. `Engine` adds Docker's stack label; `Shoal` does
+    /// not, because it has a `Stack` key instead.
     pub(crate) fn labels(self, labels: &Labels, stack: &str) -> Labels {
         match self {
             Self::Engine => with_stack_label(labels.clone(), stack),

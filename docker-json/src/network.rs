@@ -60,8 +60,8 @@ pub fn read_spec(mut fields: Fields) -> Result<NetworkSpec, ReadError> {
         name: fields.take("Name")?,
         driver,
         without_ipv4,
-        // As with `shoal network create`, IPv6 addresses are always allocated, but DNS returns them only on
-        // request. macvlan and ipvlan networks get them only on request.
+        // As with `shoal network create`, IPv6 addresses are always allocated, but DNS returns them only if
+        // the user enabled IPv6. On macvlan and ipvlan networks they are also allocated only in that case.
         ipv6: wants_v6 || !driver.is_underlay(),
         ipv6_names: Some(wants_v6),
         subnets: ipam.subnets,
@@ -112,7 +112,7 @@ pub fn cidr_addresses(addresses: Addresses, network: &Network) -> Vec<String> {
     addresses.iter().filter_map(with_prefix).collect()
 }
 
-/// Writes a network in the other format that Docker uses, inside a task's attachments.
+/// Writes a network as a Swarm object, the format that Docker uses inside a task's `NetworksAttachments`.
 pub(crate) fn write_swarm_object(network: &Network, stack: &str) -> Value {
     let (spec, dialect) = (&network.spec, Dialect::Engine);
     let driver = json!({"Name": spec.driver.name()});
@@ -127,7 +127,8 @@ pub(crate) fn write_swarm_object(network: &Network, stack: &str) -> Value {
     extend(object_header(network.id.as_str(), &network.meta, dialect), more)
 }
 
-/// Containers get IPv6 addresses anyway, but Docker's clients see the subnet only if they requested IPv6.
+/// Returns the IPv6 subnet to show. Docker's clients see it only if they requested IPv6, although containers
+/// get IPv6 addresses either way.
 fn shown_v6(network: &Network, dialect: Dialect) -> Option<IpNet> {
     let is_hidden = dialect == Dialect::Engine && network.spec.ipv6_names == Some(false);
     network.status.v6.filter(|_| !is_hidden).map(IpNet::V6)
@@ -174,7 +175,7 @@ fn read_ipam(mut fields: Fields) -> Result<NetworkSpec, ReadError> {
                 spec.gateways
                     .extend(config.take_parsed::<IpAddr>("Gateway", "an IP address")?);
             }
-            // The subnet has yet to be allocated, so no gateway can be known to lie in it.
+            // Ignore a gateway without a subnet: the subnet is allocated later and might not contain it.
             None => config.ignore(&["Gateway"]),
         }
         spec.ip_ranges

@@ -10,7 +10,7 @@ use shoal_core::model::{
     host_of,
 };
 
-/// The Docker plugins whose functions every node has, as (type, name).
+/// The Docker plugins that every node is shown with, as (type, name). Shoal has their features built in.
 const PLUGINS: [(&str, &str); 5] = [
     ("Log", "json-file"),
     ("Network", "bridge"),
@@ -26,7 +26,7 @@ pub enum Reachability {
     Unreachable,
     /// The manager is catching up on the log and is not a voter yet. Docker has no such state.
     Joining,
-    /// There is no leader to report it.
+    /// Reachability is not known, because the cluster has no leader.
     Unknown,
 }
 
@@ -155,8 +155,8 @@ fn write_status(node: &Node, dialect: Dialect) -> Value {
     let mut object = omit_empty(
         json!({"State": node.status.state.name(), "Message": node.status.message, "Addr": address}),
     );
-    // A node that never connected to another has reported no address. Prometheus needs one, so use the
-    // manager's.
+    // A node that never connected to another node has reported no address. Prometheus needs one, so fall back
+    // to the host of the node's own manager address.
     if dialect == Dialect::Engine && address.is_empty() {
         object["Addr"] = node
             .manager

@@ -79,7 +79,8 @@ fn write_update_status(status: &UpdateStatus, dialect: Dialect) -> Value {
     object
 }
 
-/// Each revision of a job is one run, and only a new run updates its service.
+/// Writes `JobStatus`. Each revision of a job is one run. Only a new run updates the service, so its update
+/// time is the time of the last run.
 fn write_job_status(service: &Service, dialect: Dialect) -> Value {
     let iteration = match dialect {
         Dialect::Engine => service.revision,

@@ -1,4 +1,4 @@
-//! A task, with its status and network attachments. Tasks are never read.
+//! Writes a task, with its status and network attachments. Clients never send tasks, so there is no `read`.
 
 pub(crate) mod networks;
 pub(crate) mod template;

@@ -96,8 +96,8 @@ async fn build(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     Ok(json_lines(lines))
 }
 
-/// Returns whether the build cache may be used. Steps are cached by content; if the client lists `cachefrom`
-/// images, at least one must exist locally.
+/// Returns whether the build cache may be used: the client lists no `cachefrom` images, or at least one of
+/// them exists locally. The cache itself is keyed by content, not by those images.
 async fn has_cache(app: &App, request: &Request) -> Result<bool, ApiError> {
     let images: Vec<String> = match request.text("cachefrom") {
         "" | "null" => Vec::new(),
@@ -197,7 +197,8 @@ fn parse_options(request: &Request) -> Result<v1::ImageBuildOptions, ApiError> {
         .headers
         .get("x-registry-config")
         .map(|text| parse_logins(text.as_bytes()));
-    // An argument without a value was to come from the client's environment, where it is unset.
+    // Drop arguments without a value: they were meant to come from the client's environment, but are unset
+    // there.
     let arguments: BTreeMap<String, Option<String>> = parse_json_map(request, "buildargs")?;
     let arguments = arguments
         .into_iter()

@@ -65,7 +65,8 @@ impl Inventory {
             tasks: Vec::new(),
             networks: networks::all(app).await?,
         };
-        // A worker knows its containers and their specs, but no services or networks.
+        // No manager is available, as on a worker. Use the node's own list of containers and their specs,
+        // without services.
         let Some(standalone) = try_list_standalone(app).await? else {
             inventory.local = resolve::list_with_specs(app).await?;
             return Ok(inventory);
@@ -99,7 +100,7 @@ impl Inventory {
             .local
             .iter()
             .filter(|container| container.own == standalone.id);
-        // Containers of earlier runs are listed too, so prefer the running one.
+        // The node also lists the container's earlier runs, so prefer the running one.
         let local = local
             .clone()
             .find(|container| container.pid.is_some())

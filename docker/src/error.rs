@@ -53,7 +53,8 @@ impl From<ReadError> for ApiError {
 
 impl From<tonic::Status> for ApiError {
     fn from(status: tonic::Status) -> Self {
-        // Only a locally created status has a source, which means that the connection failed.
+        // A status with a source was created by the local gRPC client, not by `shoald`: the connection
+        // failed.
         if std::error::Error::source(&status).is_some() {
             return Self::new(
                 StatusCode::SERVICE_UNAVAILABLE,

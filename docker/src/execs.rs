@@ -182,7 +182,8 @@ async fn start(app: App, mut request: Request) -> Result<HttpResponse, ApiError>
     let mut fields = request.fields().await?;
     let detach: bool = fields.take("Detach")?;
     let size: Option<[u32; 2]> = fields.take_optional("ConsoleSize")?;
-    // The start request decides whether output is multiplexed, regardless of the process's TTY.
+    // The start request's `Tty` decides whether output is multiplexed, even if the exec was created with a
+    // different `Tty`.
     let attach = AttachOptions {
         tty: fields.take("Tty")?,
         ..exec.attach

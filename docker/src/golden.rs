@@ -90,7 +90,7 @@ fn task_json(objects: &Objects, networks: &[NetworkSummary]) -> Value {
         now: 9,
         job: spec.mode.is_job(),
     };
-    // An unassigned task covers the case without a revision.
+    // For an unassigned task, pass no template, so that the golden files also cover a missing revision.
     let template = objects.task.node.as_ref().map(|_| &spec.task);
     TaskSummary::try_from(summary)
         .unwrap()
@@ -134,7 +134,7 @@ fn local_container(objects: &Objects) -> v1::Container {
     }
 }
 
-/// Returns an image and a volume for the case that has a create request, and nothing for the others.
+/// Returns the inspect context: one volume, and an image only if the test case has a create request.
 fn context(objects: &Objects) -> InspectContext {
     let config = json!({"config": {
         "Entrypoint": ["/init"], "Cmd": ["default"], "Env": ["PATH=/bin", "A=image"], "Labels": {"image": "1"},

@@ -1,4 +1,4 @@
-//! Containers on a node that is in no cluster, as Docker runs them without a swarm.
+//! Lets Docker clients run containers on a node that is in no cluster, as Docker does without a swarm.
 //!
 //! Shoal stores containers and networks in a cluster, so creating the first one bootstraps an implicit
 //! single-node cluster. It listens on loopback and is marked with a label. Docker clients do not see it as a
@@ -16,7 +16,7 @@ const IMPLICIT_LABEL: &str = "shoal.alone";
 /// A free loopback port, so that no other host can reach the manager.
 const LISTEN: &str = "127.0.0.1:0";
 
-/// Generous: a new cluster has a leader and a node session within a second.
+/// How long to wait for a new cluster. It normally has a leader and a node session within a second.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

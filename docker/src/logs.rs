@@ -81,7 +81,8 @@ pub(crate) async fn task_logs(app: App, request: Request) -> Result<HttpResponse
     .await
 }
 
-/// Returns the log response. `origin` is the service id that `details` prints.
+/// Returns the log as a streaming response. `origin` is the service id with which lines are prefixed if the
+/// `details` parameter is set.
 pub(crate) async fn lines(
     app: &App,
     request: &Request,
@@ -167,7 +168,7 @@ pub(crate) fn frame(out: &mut BytesMut, stdio: Stdio, data: &[u8]) {
     out.put_slice(data);
 }
 
-/// Encodes log lines, prefixing each only once even if it arrives in parts.
+/// Encodes log lines. A line that arrives in several parts gets its timestamp and origin prefix only once.
 struct LineEncoder {
     timestamps: bool,
     origin: Option<String>,

@@ -56,7 +56,7 @@ fn main() -> ExitCode {
         .with_writer(io::stderr)
         .with_ansi(false)
         .with_target(false)
-        // Otherwise a failed log write is reported on the same stream, which panics when that fails too.
+        // Do not report failed log writes: the report would go to the same broken stderr and panic.
         .log_internal_errors(false)
         .init();
     match run() {

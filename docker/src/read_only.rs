@@ -87,7 +87,7 @@ fn redact(value: &mut Value) {
             for (name, value) in fields {
                 // `HostConfig` echoes the client's request, so keys may be in any letter case.
                 match name.to_ascii_lowercase().as_str() {
-                    // Label keys are user-defined, and Traefik needs the values.
+                    // Keep labels untouched, even one named `env` or `command`: Traefik needs their values.
                     "labels" => {}
                     "env" => *value = Value::Array(Vec::new()),
                     "args" | "cmd" | "command" | "entrypoint" | "test" if value.is_array() => {

@@ -70,7 +70,7 @@ pub(crate) fn parse(mut request: http::Request<Incoming>) -> Result<(&'static Ca
 }
 
 fn reject_unknown_parameters(call: &Call, query: &BTreeMap<String, Vec<String>>) -> Result<(), ApiError> {
-    // Python clients send `False` and `None`.
+    // Python clients send `False` and `None` for unset parameters.
     let is_set = |value: &String| {
         let value = value.to_ascii_lowercase();
         !matches!(value.as_str(), "" | "0" | "false" | "none" | "null" | "[]" | "{}")
@@ -79,7 +79,7 @@ fn reject_unknown_parameters(call: &Call, query: &BTreeMap<String, Vec<String>>)
         !call.query.contains(&name.as_str()) && values.iter().any(is_set)
     };
     match query.iter().find(is_unknown) {
-        // An unsupported call reports its own reason.
+        // Check only supported calls. An unsupported call fails later with its own, more useful reason.
         Some((name, _)) if matches!(call.handler, Handler::Served { .. }) => {
             let (method, path) = (call.method, call.path);
             Err(ApiError::unsupported(format!(

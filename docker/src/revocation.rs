@@ -1,5 +1,5 @@
-//! Revocation checks for TLS clients with a Shoal certificate, which is accepted if `ca.pem` holds the
-//! cluster's root.
+//! Revocation checks for TLS clients whose certificate was issued by a Shoal cluster. Such certificates pass
+//! the handshake if `ca.pem` holds the cluster's root.
 //!
 //! Such a connection is served once a manager has confirmed the certificate, and closed when one reports it
 //! as revoked. An open connection survives a restart of `shoald` and the loss of the managers.
@@ -17,7 +17,7 @@ use tokio_rustls::server::TlsStream;
 /// Time between two checks of an open connection.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Covers a restart of `shoald` and an election.
+/// Timeout of one check. It is long enough for a restart of `shoald` and a leader election.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Bytes buffered in each direction between the client and the HTTP server.
@@ -40,8 +40,9 @@ pub(crate) async fn rejection_reason(shoald: &Shoald, certificate: &[u8]) -> Opt
     })
 }
 
-/// Serves a connection until it ends or its certificate is revoked. `serve` gets a relayed stream, because an upgraded
-/// connection outlives the HTTP server's future and could not be closed otherwise.
+/// Serves a connection until it ends or its certificate is revoked. `serve` gets a relayed stream instead of
+/// the socket, so that revocation can also close an upgraded connection, which outlives the HTTP server's
+/// future.
 pub(crate) async fn serve_until_revoked(
     mut client: TlsStream<TcpStream>,
     (shoald, certificate): (&Shoald, &[u8]),

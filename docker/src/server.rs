@@ -1,7 +1,7 @@
 //! Serves HTTP on the listening socket passed as stdin, until SIGTERM.
 //!
-//! The listener stays open as stdin, where the daemon retrieves it when it starts a new build of this
-//! program. After SIGTERM, open connections are served until they close.
+//! The listening socket stays open as stdin, so that `shoald` can retrieve it and pass it to a new build of
+//! this program. After SIGTERM, open connections are served until they close.
 
 mod barrier;
 

@@ -27,7 +27,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-/// A restarted daemon serves again within a second or two.
+/// How long to retry connecting. A restarted daemon serves again within a second or two.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 

@@ -129,7 +129,8 @@ async fn init(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let current = get_cluster(&app).await?.cluster.unwrap_or_default();
     let version = current.meta.unwrap_or_default().version;
     let before = current.spec.unwrap_or_default();
-    // Go clients send `false` in the spec when only the top-level `AutoLockManagers` is set.
+    // Keep the autolock setting that `init` stored. Go clients send `false` in the spec when only the
+    // top-level `AutoLockManagers` is set.
     let spec = v1::ClusterSpec {
         autolock: before.autolock,
         ..apply_settings(settings, before.clone())?

@@ -1,4 +1,4 @@
-//! System calls of the API: ping, version, info, events, disk usage and registry login.
+//! The API's system endpoints: ping, version, info, events, disk usage and registry login.
 
 mod disk;
 mod events;
@@ -61,7 +61,8 @@ pub(crate) const CALLS: &[Call] = &[
     ),
 ];
 
-/// Clients ping before every command, so this must be fast and work while the daemon restarts.
+/// Handles `/_ping`. Clients ping before every command, so this must be fast and work while the daemon
+/// restarts.
 async fn ping(app: App, _: Request) -> Result<HttpResponse, ApiError> {
     let mut response = text("OK");
     let headers = response.headers_mut();

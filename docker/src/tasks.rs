@@ -73,7 +73,8 @@ impl TaskSummary {
         }
     }
 
-    /// Returns the task's JSON. `spec` is the task's own, or its service's current one.
+    /// Returns the task's JSON. `spec` is the template of the task's revision, or its service's current
+    /// template.
     pub(crate) fn details(&self, spec: Option<&TaskSpec>, networks: &[NetworkSummary]) -> Value {
         let networks = networks
             .iter()

@@ -11,7 +11,7 @@ const MAX_EXTERNAL_CAS: usize = 8;
 /// The longest URL that common HTTP servers accept.
 const MAX_URL_BYTES: usize = 2048;
 
-/// Several times the size of a root certificate with an RSA key of 4096 bits.
+/// Maximum size of a CA certificate: several times that of a root certificate with a 4096-bit RSA key.
 const MAX_CERTIFICATE_BYTES: usize = 16 * 1024;
 
 pub(super) fn check(errors: &mut FieldErrors, cas: &[ExternalCa]) {

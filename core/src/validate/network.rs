@@ -140,7 +140,7 @@ fn is_boolean(value: &str) -> bool {
 }
 
 pub(super) fn subnet(errors: &mut FieldErrors, field: &str, subnet: IpNet) {
-    // The smallest subnet fits five tasks and a VIP; no cluster needs more than the largest.
+    // The smallest allowed subnet fits five tasks and a VIP. The largest is more than any cluster needs.
     let (lengths, expected) = match subnet {
         IpNet::V4(_) => (8..=29, "a length of /8 to /29"),
         IpNet::V6(_) => (48..=112, "a length of /48 to /112"),

@@ -48,8 +48,8 @@ pub(super) fn content(errors: &mut FieldErrors, kind: PayloadKind, content: &Pay
     }
 }
 
-/// Validates payload mounts. Their targets must differ from each other and from `targets`, those of other
-/// mounts.
+/// Validates a container's secret and config mounts. Their targets must differ from each other and from
+/// `targets`, which are the paths of its other mounts.
 pub(super) fn uses<'a>(errors: &mut FieldErrors, used: &'a [PayloadUse], mut targets: BTreeSet<&'a str>) {
     for (n, payload) in used.iter().enumerate() {
         let field = |name: &str| format!("task.container.payloads[{n}].{name}");

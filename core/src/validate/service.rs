@@ -24,7 +24,8 @@ use std::{
 /// Maximum for any delay, window or monitor period.
 const MAX_WAIT: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Maximum size of `created_with`. It repeats the spec, whose largest parts are bounded.
+/// Maximum size of `created_with`, the stored Docker create request. That request repeats the spec, whose
+/// largest parts are bounded.
 const MAX_CREATED_WITH: usize = 256 * 1024;
 
 /// Validates a service spec.
@@ -44,7 +45,8 @@ pub(crate) fn service_of_stack(spec: &ServiceSpec, stack: Option<&str>) -> Vec<F
     errors.list
 }
 
-/// Validates only the new replica count of a stored spec, since the rest may predate a limit.
+/// Validates a scaled service. Checks only what depends on the replica count, because the rest of the stored
+/// spec may have been accepted before a limit was introduced.
 pub(crate) fn scaled(spec: &ServiceSpec) -> Vec<FieldError> {
     let mut errors = FieldErrors {
         list: limits::mode(spec.mode).into_iter().collect(),
@@ -53,7 +55,8 @@ pub(crate) fn scaled(spec: &ServiceSpec) -> Vec<FieldError> {
     errors.list
 }
 
-/// Validates everything but the name. The spec must be within `limits::service`.
+/// Validates everything but the name. The caller must already have checked the size limits in
+/// `limits::service`.
 pub(super) fn body(errors: &mut FieldErrors, spec: &ServiceSpec, stack: Option<&str>) {
     labels(errors, "labels", &spec.labels);
     match spec.mode {
@@ -143,7 +146,8 @@ fn placement(errors: &mut FieldErrors, spec: &ServiceSpec) {
         }
     }
     for (n, Preference::Spread(label)) in placement.preferences.iter().enumerate() {
-        // As in Swarm, a value that names no label has no effect. The user gets a warning.
+        // Check only the length. As in Swarm, a value that names no label is accepted and has no effect; the
+        // user gets a warning.
         if label.is_empty() || label.len() > super::MAX_NAME_BYTES {
             errors.expected(
                 format!("task.placement.preferences[{n}].spread"),

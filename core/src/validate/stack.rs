@@ -24,7 +24,8 @@ pub fn stack(spec: &StackSpec) -> Vec<FieldError> {
         let stored = format!("{}_{name}", spec.name);
         names::check_resolvable(&mut nested, "name", &stored);
         if nested.list.is_empty() {
-            // Within the stack, the service is resolved by its short name.
+            // Within the stack, DNS also resolves the service's name without the stack prefix, so check that
+            // too.
             names::check_dns(&mut nested, "name", name);
         }
         if service.name != stored && service.name != *name {
@@ -164,7 +165,7 @@ fn shared_namespaces(
     }
 }
 
-/// Returns a service's name in the compose file, given that name or its stored name.
+/// Returns a service's name in the compose file, given either that name or `<stack>_<name>`.
 fn short_name<'a>(stack: &StackSpec, name: &'a str) -> &'a str {
     let stored = name.strip_prefix(stack.name.as_str());
     let inner = stored.and_then(|rest| rest.strip_prefix('_'));
@@ -173,7 +174,8 @@ fn short_name<'a>(stack: &StackSpec, name: &'a str) -> &'a str {
         .unwrap_or(name)
 }
 
-/// Returns each service with each one that it waits for: its dependencies, and those whose namespaces it shares.
+/// Returns a pair (service, other) for each service that another must wait for: its dependencies, and the
+/// services whose namespaces it shares.
 fn wait_edges(stack: &StackSpec) -> impl Iterator<Item = (&str, &str)> {
     stack.services.iter().flat_map(move |(name, service)| {
         let container = &service.task.container;

@@ -1,7 +1,7 @@
 //! Co-locates the services of a stack that share data.
 //!
-//! Replicas with the same number run on one node, also if they are linked through a third service. If a
-//! project directory is shared, all replicas run on one node.
+//! If services share a volume or directory, directly or through a third service, their replicas with the same
+//! number run on one node. If they share a compose project directory, all their replicas run on one node.
 
 use super::{DataLocation, FORMAT_VOLUME_NODES, existing_location, is_path, names, project_volumes};
 use crate::{
@@ -12,7 +12,8 @@ use crate::{
 };
 use std::{collections::BTreeSet, sync::Arc};
 
-/// Another service of the stack, and the name of the data that links it to this one.
+/// Another service of the stack that shares data with this one, and the name of the shared volume or
+/// directory.
 pub(crate) struct Sharer<'a> {
     pub(crate) service: &'a Arc<Service>,
     name: String,
@@ -103,8 +104,8 @@ pub(super) fn location(
     })
 }
 
-/// Returns whether the sharer determines the directory's node. If neither service has it yet, the lower id
-/// wins.
+/// Returns whether `service` must follow `sharer` to the node at `location`. It must if the shared directory
+/// holds data there. If the directory does not exist there yet, the service with the lower id decides.
 fn leads(view: &StoreView, sharer: &Sharer<'_>, location: &DataLocation, service: &Service) -> bool {
     let node = view.node(&location.node);
     match node.and_then(|node| host_paths::state(node, &sharer.name)) {

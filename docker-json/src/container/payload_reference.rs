@@ -1,4 +1,5 @@
-//! `Secrets` and `Configs` of a container spec: references to payloads, with the files that they become.
+//! `Secrets` and `Configs` of a container spec: each entry names a secret or config (a payload) and the file
+//! at which it is mounted.
 
 use crate::{
     Dialect, Fields, ReadError,

@@ -41,7 +41,7 @@ pub fn write(service: &Service, stack: &str, dialect: Dialect) -> Value {
             object[key] = update_config::write(config);
         }
     }
-    // Clients older than API 1.25 expect the networks next to the template.
+    // Clients older than API 1.25 expect `Networks` at the top level of the spec.
     if let (Dialect::Engine, Some(networks)) = (dialect, object["TaskTemplate"].get("Networks")) {
         object["Networks"] = networks.clone();
     }
@@ -52,7 +52,7 @@ pub fn write(service: &Service, stack: &str, dialect: Dialect) -> Value {
 pub fn read(mut fields: Fields, network_names: &BTreeMap<String, String>) -> Result<ServiceSpec, ReadError> {
     let labels: Labels = fields.take("Labels")?;
     let mut template = fields.object("TaskTemplate")?;
-    // The template's networks take precedence over those next to it.
+    // `TaskTemplate.Networks` takes precedence over the legacy top-level `Networks`.
     let has_networks = template.has("Networks");
     let (current, legacy) = (template.objects("Networks")?, fields.objects("Networks")?);
     let mut task = template::read(template)?;

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use shoal_core::model::{NetworkMode, NetworkUse, ResolvedNetworkUse, TaskSpec};
 use std::collections::BTreeMap;
 
-/// `resolved` has the IDs of the task's networks in the same order, as far as they are known.
+/// Writes `Networks`. `resolved` holds the IDs of the task's networks in the same order, or is empty if they
+/// are not known.
 pub(super) fn write(task: &TaskSpec, resolved: &[ResolvedNetworkUse], dialect: Dialect) -> Value {
     if let (Dialect::Shoal, Some(service)) = (dialect, &task.container.network_service) {
         return json!([{"Target": format!("service:{service}")}]);
@@ -38,8 +39,9 @@ pub(crate) fn read(
             "host" => task.container.network = NetworkMode::Host,
             "none" => task.container.network = NetworkMode::None,
             id => {
-                // Clients send IDs, but names make a spec more readable. In a stack, a name without the
-                // stack's prefix would be resolved against the stack's own networks, so keep the ID.
+                // Clients send IDs; store the name instead, which makes the spec more readable. In a stack,
+                // keep the ID if the name lacks the stack's prefix, because that name would be looked up
+                // among the stack's own networks first.
                 let is_unambiguous =
                     |name: &&String| stack.is_none_or(|stack| name.starts_with(&format!("{stack}_")));
                 if let Some(name) = names.get(id).filter(is_unambiguous) {
@@ -55,7 +57,7 @@ pub(crate) fn read(
 fn write_attachment(used: &NetworkUse, id: Option<&str>, dialect: Dialect) -> Value {
     omit_empty(match dialect {
         Dialect::Engine => json!({"Target": id.unwrap_or(&used.network), "Aliases": used.aliases}),
-        // The keys for static addresses are those of Docker's containers.
+        // Static addresses use the JSON keys that Docker has for them on standalone containers.
         Dialect::Shoal => json!({
             "Target": used.network,
             "Aliases": used.aliases,

@@ -15,8 +15,8 @@ use shoal_core::model::{
 };
 use std::{collections::BTreeMap, time::Duration};
 
-/// `resolved_networks` and `payloads` are the template's references in the same order, as far as they are
-/// known.
+/// Writes a task template. `resolved_networks` and `payloads` hold the IDs of its networks, secrets and
+/// configs in the template's order, or are empty if they are not known.
 pub(crate) fn write(
     task: &TaskSpec,
     resolved_networks: &[ResolvedNetworkUse],

@@ -1,6 +1,7 @@
 //! BuildKit's `Control` service: workers, build progress and build results.
 //!
-//! A build starts here and is driven through `gateway`. Both identify it by the name that the client chose.
+//! A client starts a build through this service and runs it through the `gateway` service. Both identify the
+//! build by the name that the client chose.
 
 use super::{
     build::{Build, SolveOptions},
@@ -29,8 +30,8 @@ pub(super) struct Daemon {
 }
 
 impl Daemon {
-    /// Registers a rejected build for a while, so that the client's concurrent RPCs fail at once instead of
-    /// timing out.
+    /// Registers a rejected build for `LOOKUP_TIMEOUT`, so that the client's concurrent RPCs for it fail at
+    /// once instead of timing out.
     async fn reject(&self, name: &str, rejection: Status) {
         let builds = &self.app.buildkit.builds;
         builds.insert(name, Arc::new(Build::rejected(rejection).await));

@@ -186,8 +186,8 @@ fn key(files: &[Stat]) -> String {
     digits.concat()
 }
 
-/// Adds request metadata. Values must be ASCII, so others are percent-encoded and flagged with a `-encoded`
-/// key.
+/// Adds gRPC request metadata, which must be ASCII. If any value is not, all are percent-encoded and a
+/// `<key>-encoded` entry marks them as such.
 fn append_metadata<T>(request: &mut Request<T>, key: &'static str, values: &[String]) -> Result<(), Status> {
     let encode = values
         .iter()
@@ -248,7 +248,8 @@ impl Prefetch {
         }
     }
 
-    /// Returns the next file to request while `current` is forwarded, if the window has room.
+    /// Returns the next file to request, if the prefetch window has room. `current`, the file being
+    /// forwarded, is requested even if it has none.
     fn next(&mut self, current: u32) -> Option<u32> {
         let (id, size) = *self.pending.front()?;
         let has_room = self.in_flight < MAX_PREFETCH_FILES

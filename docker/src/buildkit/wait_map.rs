@@ -9,7 +9,7 @@ use std::{
 };
 use tokio::{sync::Notify, time::timeout};
 
-/// An entry normally appears within milliseconds, or never.
+/// How long a lookup waits. An entry normally appears within milliseconds, or never.
 pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]

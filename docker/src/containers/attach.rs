@@ -1,7 +1,8 @@
 //! Attaching clients to a container's standard streams.
 //!
-//! `docker run` attaches before it starts the container, so that no output is lost. Such a client waits here
-//! for the start, and the process in turn waits until the client is attached.
+//! `docker run` attaches before it starts the container, so that no output is lost. This module parks such a
+//! client until the start request arrives. The container's process then starts only once the client is
+//! attached.
 
 use super::resolve::ResolvedContainer;
 use crate::{
@@ -30,7 +31,7 @@ pub(crate) struct Attachments(Arc<Mutex<Inner>>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// Keyed by container id, like the other maps.
+    /// Clients waiting for a container to start. All three maps are keyed by container id.
     waiting: BTreeMap<String, Vec<WaitingClient>>,
     senders: BTreeMap<String, StdinSender>,
     /// Terminal sizes received before the process started.
@@ -118,7 +119,8 @@ pub(super) async fn attach(app: App, mut request: Request) -> Result<HttpRespons
             },
         };
         let Some(task) = task else {
-            // The start request reports the error.
+            // The container did not start. Just close the connection: the client's start request reports the
+            // error.
             return connection.close().await;
         };
         match open(&app, route, &id, task, &options).await {
@@ -161,7 +163,8 @@ async fn open(
     Ok((sender, program))
 }
 
-/// Waits until the started task is ready for its client and returns its id, or `None` if it ended first.
+/// Waits until the task created by the start request `started` is ready for a client to attach. Returns its
+/// id, or `None` if it ended first.
 pub(super) async fn wait_for_task(app: &App, started: &v1::ContainerChanged) -> Option<String> {
     let rpc = v1::WatchRequest {
         kinds: vec![v1::Kind::Task.into()],

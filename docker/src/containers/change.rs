@@ -50,7 +50,7 @@ pub(super) async fn create(app: App, request: Request) -> Result<HttpResponse, A
     };
     let inspected = inspected.into_inner();
     let image = inspected.image.unwrap_or_default();
-    // Replace an image id with one of the image's names.
+    // If the client gave an image id, replace it with one of the image's names.
     if !image.references.contains(&container.image)
         && let Some(name) = image.references.first()
         && image
@@ -365,7 +365,7 @@ pub(super) async fn update(app: App, request: Request) -> Result<HttpResponse, A
     create::limits(&mut fields, &mut container)?;
     fields.finish()?;
     if let Ok(task) = ResolvedContainer::Standalone(Box::new(resolved.clone())).running_task() {
-        // Apply the limits on the node first, which may reject them.
+        // Apply the limits to the running container before storing them, because the node may reject them.
         let rpc = v1::ContainerLimitRequest {
             container: task,
             limits: Some(container.limits.into()),
@@ -389,7 +389,7 @@ pub(super) async fn update(app: App, request: Request) -> Result<HttpResponse, A
     Ok(json(&json!({"Warnings": null})))
 }
 
-/// Sends the headers immediately and the body when the container exits.
+/// Handles `docker wait`. Sends the response headers immediately, and the body when the container exits.
 pub(super) async fn wait(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let condition = match request.text("condition") {
         "" | "not-running" => ContainerCondition::NotRunning,
@@ -404,7 +404,8 @@ pub(super) async fn wait(app: App, request: Request) -> Result<HttpResponse, Api
     };
     let mut containers = app.shoald.containers();
     let mut responses = containers.wait_container(rpc(condition)).await?.into_inner();
-    // A container that its policy restarts has also exited.
+    // For `not-running`, also wait for the next exit: a container that its policy restarts at once has exited
+    // too.
     let other = match condition {
         ContainerCondition::NotRunning => ContainerCondition::NextExit,
         condition => condition,

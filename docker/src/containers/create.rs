@@ -50,7 +50,8 @@ pub(super) struct CreateRequest {
 pub(super) fn parse(name: &str, body: Value) -> Result<CreateRequest, ApiError> {
     let mut fields = Fields::new("", body)?;
     fields.expect("Runtime", &host::RUNTIMES)?;
-    // The attach request selects the streams, and argument escaping only applies to Windows.
+    // Ignore these fields: the attach request selects the streams, and argument escaping only applies to
+    // Windows.
     fields.ignore(&[
         "AttachStdin",
         "AttachStdout",
@@ -102,7 +103,7 @@ pub(super) fn parse(name: &str, body: Value) -> Result<CreateRequest, ApiError> 
     let host = host::apply(fields.object("HostConfig")?, endpoints, &mut container, &mut spec)?;
     fields.finish()?;
     mount_anonymous(&mut container, volumes.into_keys());
-    // Events carry the service's labels.
+    // Copy the labels to the service that stores the container, because events carry the service's labels.
     spec.labels.clone_from(&container.labels);
     if host.remove_at_end {
         spec.labels.insert(REMOVE_AT_END.to_owned(), String::new());

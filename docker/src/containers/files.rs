@@ -50,7 +50,7 @@ async fn ensure_files(app: &App, reference: &str) -> Result<String, ApiError> {
     };
     let mut containers = app.shoald.containers();
     let started = containers.start_container(rpc).await?.into_inner();
-    // If preparation fails, the task reports the error.
+    // Ignore a failure here: it is recorded in the task's status.
     let _prepared = attach::wait_for_task(app, &started).await;
     let rpc = v1::StopContainerRequest {
         container,
@@ -206,7 +206,8 @@ pub(super) async fn commit(app: App, request: Request) -> Result<HttpResponse, A
             .collect(),
         without_pause: !request.flag_or("pause", true),
     };
-    // The image takes the container's configuration. Overrides must come as `changes`, not in the body.
+    // Reject any configuration in the body. The image takes the container's configuration, and overrides must
+    // be passed in the `changes` parameter.
     request.fields().await?.finish()?;
     let image = app.shoald.local().container_commit(rpc).await?.into_inner();
     Ok(created(&json!({ "Id": image.id })))

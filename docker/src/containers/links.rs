@@ -139,7 +139,7 @@ fn link_env(
         .env
         .iter()
         .map(|(key, value)| (key.as_str(), value.as_str()));
-    // Later entries take precedence.
+    // The container's variables override the image's: reverse the list and keep the first value of each name.
     let mut environment: Vec<(&str, &str)> = inherited.chain(given).collect();
     environment.reverse();
     let mut seen = std::collections::BTreeSet::new();

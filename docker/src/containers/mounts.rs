@@ -17,7 +17,8 @@ pub(super) fn all(id: &str, spec: &ContainerSpec, image: &Value) -> Vec<Mount> {
             name.get_or_insert_with(|| anonymous_volume(id, index));
         }
     }
-    // A custom shared memory size takes up a mount index too.
+    // Anonymous volumes are named by mount index, and a custom `shm_size` adds a mount that takes up one
+    // index.
     let has_shm = spec.shm_size.is_some() && spec.ipc == IpcMode::Private && spec.ipc_service.is_none();
     let spec_mounts = mounts.len() + usize::from(has_shm);
     let mut declared: Vec<&String> = image["config"]["Volumes"]
@@ -38,8 +39,9 @@ pub(super) fn all(id: &str, spec: &ContainerSpec, image: &Value) -> Vec<Mount> {
     mounts
 }
 
-/// Marks the anonymous volumes that outlive a container about to be removed; the node removes the others. As
-/// in Docker, all are kept unless `remove` is set, and those mounted by another container are always kept.
+/// Before a container is removed, tells the node which of its anonymous volumes to keep; the node removes the
+/// others. As in Docker, all are kept unless `remove` is set, and those mounted by another container are
+/// always kept.
 pub(super) async fn keep_anonymous(app: &App, id: &str, remove: bool) -> Result<(), ApiError> {
     let mut local = app.shoald.local();
     let mut volumes = local

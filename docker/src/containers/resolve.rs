@@ -189,7 +189,8 @@ pub(super) async fn list_with_specs(app: &App) -> Result<Vec<v1::Container>, Api
         .containers)
 }
 
-/// Selects a task's container by name, else the latest of a slot, else by a unique id prefix.
+/// Selects a task's container by its full name, by `SERVICE.SLOT` (the running or newest one), or else by a
+/// unique id prefix.
 fn choose(mut containers: Vec<v1::Container>, reference: &str) -> Result<v1::Container, ApiError> {
     let needle = reference.trim_start_matches('/');
     containers.retain(|container| container.own.is_empty());

@@ -274,13 +274,14 @@ fn request_and_restart_policy(standalone: &v1::OwnContainer, service: &Service) 
     )
 }
 
-/// Returns a task's endpoints, with their addresses while any are allocated.
+/// Returns a task's network endpoints. An endpoint has addresses only while the task is attached to its
+/// network.
 fn task_endpoints(
     service: &Service,
     attachments: &[Attachment],
     networks: &[NetworkSummary],
 ) -> Vec<EndpointView> {
-    // If the spec lists networks, they correspond to the resolved ones by position.
+    // Pair each resolved network with the spec's entry at the same index, if the spec lists networks.
     let named = service.spec.task.networks.iter().map(Some);
     let uses = service.endpoint.networks.iter().enumerate();
     let uses = uses.zip(named.chain(std::iter::repeat(None)));
@@ -390,7 +391,7 @@ pub(crate) fn local_summary(container: &v1::Container) -> Value {
     ContainerView::from_task(container, None, (None, &[])).summary(None, crate::time::now())
 }
 
-/// Reconstructs the container of a task that its node no longer knows.
+/// Builds a task's container from the managers' record, for a task that its node no longer lists.
 pub(crate) fn ended_container(response: &v1::GetTaskResponse) -> v1::Container {
     let summary = response.task.clone().unwrap_or_default();
     let task = summary.task.clone().unwrap_or_default();

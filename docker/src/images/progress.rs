@@ -1,6 +1,6 @@
 //! Progress of pulls, pushes and loads, in Docker's format of one JSON object per line.
 //!
-//! After the first line the HTTP status has been sent, so later errors are reported as lines too.
+//! The HTTP status is sent with the first line, so later errors are reported as JSON lines.
 
 use crate::error::ApiError;
 use futures::{Stream, StreamExt, stream};

@@ -1,9 +1,10 @@
-//! Keeps process output out of the read that returns the headers of an upgraded connection.
+//! Prevents a client from receiving the headers of an upgraded connection and process output in the same
+//! read.
 //!
-//! docker-py reads headers through a buffer and output from the underlying socket, so it loses any output
+//! docker-py reads headers through a buffer but output from the underlying socket, so it loses any output
 //! that arrives with the headers. On a Unix socket, a read ends after bytes that carry ancillary data
-//! (unix(7)), so these headers carry a descriptor of `/dev/null`, which the kernel closes on a plain read.
-//! Over TLS, a read ends with the headers' record anyway.
+//! (unix(7)). The headers are therefore sent with a file descriptor of `/dev/null` as a barrier; the kernel
+//! closes it on a plain read. TLS needs no barrier, because a read ends with the headers' record.
 
 use http::{HeaderMap, header::USER_AGENT};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
@@ -31,7 +32,7 @@ pub(super) fn is_needed(headers: &HeaderMap) -> bool {
     agent.is_some_and(|agent| agent.contains("docker-sdk-python") || agent.contains("docker-py"))
 }
 
-/// Per-connection flag that requests a barrier.
+/// Per-connection flag: if set, the next write carries a file descriptor, which ends the client's read there.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Barrier(Arc<AtomicBool>);
 

@@ -8,7 +8,8 @@ use http::StatusCode;
 use serde_json::{Map, Value};
 use shoal_core::model::ServiceSpec;
 
-/// Applies the differences between `shown` and `requested` to `stored`.
+/// Applies the client's changes to the `stored` spec. They are the differences between `shown`, the spec as
+/// the client read it, and `requested`, the spec that it sent back.
 pub(super) fn apply_changes(
     stored: &ServiceSpec,
     shown: &ServiceSpec,

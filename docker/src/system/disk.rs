@@ -48,7 +48,8 @@ fn details(usage: &v1::DiskUsageResponse) -> Value {
         let mut image = images::summary(info);
         image["Size"] = usage.bytes.into();
         image["SharedSize"] = usage.shared_bytes.into();
-        // Clients' totals only depend on whether the count is non-zero.
+        // Report at least 1 for an image in use. Clients' totals only depend on whether the count is
+        // non-zero.
         image["Containers"] = info.containers.max(usage.in_use.into()).into();
         Some(image)
     };

@@ -56,7 +56,8 @@ pub(super) async fn events(app: App, request: Request) -> Result<HttpResponse, A
     };
     let responses = app.shoald.watch().events(rpc).await?.into_inner();
     let has_until = !request.text("until").is_empty();
-    // Only a bounded stream is guaranteed to send a first message.
+    // Wait for the first message, so that an early error gets an HTTP status, but only with `until`: an
+    // unbounded stream may never send one.
     let responses = match has_until {
         true => await_first_message(responses).await?.boxed(),
         false => responses.boxed(),

@@ -20,7 +20,7 @@ use shoal_docker_json::{
 };
 use std::collections::BTreeMap;
 
-/// Template that the managers expand for each task.
+/// Template for the node's host name, used for `--uts=host`. The managers expand it for each task.
 pub(in crate::containers) const HOST_NAME: &str = "{{.Node.Hostname}}";
 
 /// Docker log drivers that Shoal does not support.
@@ -203,8 +203,8 @@ pub(crate) fn endpoint(network: &str, config: serde_json::Value) -> Result<Netwo
         "IPv6Gateway",
         "NetworkID",
     ]);
-    // Docker stores unknown options without acting on them. Only its own options have an effect, so those are
-    // rejected.
+    // Docker stores driver options that it does not know without acting on them, so ignoring those is safe.
+    // Reject `com.docker.network.*` options, which have an effect in Docker.
     let options: BTreeMap<String, String> = fields.take("DriverOpts")?;
     if let Some(name) = options
         .keys()

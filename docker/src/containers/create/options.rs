@@ -69,7 +69,8 @@ pub(super) fn cpus(fields: &mut Fields) -> Result<Option<CpuNanos>, ApiError> {
     Ok(quota.map(|quota| CpuNanos(quota.saturating_mul(1_000_000_000) / period)))
 }
 
-/// Parses a namespace mode into (shares the host's, container to share with). `private_modes` share nothing.
+/// Parses a namespace mode such as `PidMode`. Returns whether it is `host`, and the name in `container:NAME`.
+/// The modes in `private_modes` yield `(false, None)`.
 pub(super) fn namespace(
     fields: &mut Fields,
     name: &str,

@@ -19,7 +19,7 @@ pub(super) struct SpecKeys {
 }
 
 impl SpecKeys {
-    /// `id` is the container's ID, from which its default hostname is derived.
+    /// Derives the keys from `spec`. `id` is the container's ID, which provides the default hostname.
     pub(super) fn new(spec: &ContainerSpec, id: &str) -> Self {
         #[rustfmt::skip]
         let ContainerSpec {
@@ -28,7 +28,8 @@ impl SpecKeys {
             memory_swap, shm_size,
             // Written by `ContainerView`, which combines them with other data.
             labels: _, mounts: _, network: _, network_service: _,
-            // Shown only as the create request had them, and not for a task's container.
+            // Shown only by echoing the stored create request, so they are missing for a service task's
+            // container.
             groups: _, ulimits: _, sysctls: _, cap_add: _, cap_drop: _, init: _, no_new_privileges: _, dns: _,
             extra_hosts: _, devices: _, cdi: _, device_rules: _, host_pid: _, pid_service: _, ipc: _, ipc_service: _,
             seccomp_unconfined: _, system_paths_unconfined: _, apparmor: _, memory_swappiness: _, oom_kill_disable: _,
