@@ -1,8 +1,8 @@
 //! Finds and deletes the conntrack entries of stopped backends.
 //!
-//! The client's next packet is then treated as a new connection and reaches another backend, which resets it
-//! (TCP) or accepts it (UDP). An idle client would not notice, so its connections are also listed and can be
-//! closed. The engine calls this on a background thread.
+//! After the deletion, a client's next packet counts as a new connection and reaches another backend, which
+//! resets it (TCP) or accepts it (UDP). An idle client would not notice, so this module also lists the
+//! clients' connections for the caller to close. The engine calls it on a background thread.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -59,8 +59,8 @@ pub(crate) struct BackendConnections {
 /// Identifies a connection by its reply tuple, which contains the backend's address.
 ///
 /// The original tuple is not safe to use: by the time of the deletion, the client may have reused its port
-/// for a connection to another backend. The kernel's id does not distinguish the two, because it is a hash of
-/// that tuple and a reused memory address.
+/// for a connection to another backend. The kernel's entry id may be the same for both connections too,
+/// because it is a hash of that tuple and of a memory address that can be reused.
 #[derive(Debug)]
 pub(crate) struct ConntrackEntry {
     family: Family,
@@ -84,7 +84,8 @@ impl Conntrack {
         &mut self,
         backends: &BTreeSet<IpAddr>,
     ) -> Result<BackendConnections, NetlinkError> {
-        // A dump walks the machine-wide table and takes milliseconds, even if this namespace has no entries.
+        // Skip the dump if this namespace has no entries. It would still walk the machine-wide table, which
+        // takes milliseconds.
         if self.count()? == Some(0) {
             return Ok(BackendConnections::default());
         }

@@ -1,5 +1,8 @@
-//! The desired state of a node's network. The worker translates the cluster's network tables into these
-//! types.
+//! The desired state of a node's network.
+//!
+//! Most of it is in `Tables`: the networks, backends, published ports and nodes that the managers send to the
+//! worker (unrelated to nftables tables). The "router" is a network namespace on each node that connects its
+//! containers to each other, to the host and to other nodes.
 //!
 //! Large values are behind `Arc`. The worker reuses unchanged ones, so most comparisons are pointer
 //! comparisons.
@@ -21,16 +24,17 @@ pub use subinterface::{IpvlanFlag, IpvlanMode, MacvlanMode, Subinterface, Subint
 
 use crate::address::{Addresses, Mac, Prefix};
 
-/// The complete desired state of a node: the cluster's tables and the local endpoints.
+/// The complete desired state of a node's network: the state sent by the managers, plus the local endpoints.
 #[derive(Debug, Clone, Default)]
 pub struct Desired {
-    /// The tables from the cluster.
+    /// The networks, backends, published ports and nodes sent by the managers.
     pub tables: Arc<Tables>,
     /// The endpoints of the containers on this node.
     pub endpoints: BTreeMap<EndpointId, Arc<Endpoint>>,
 }
 
-/// The cluster's network tables at one revision.
+/// The cluster's network state as this node needs it, at one revision: networks, backends, published ports
+/// and other nodes.
 #[derive(Debug, Clone, Default)]
 pub struct Tables {
     /// The revision of these tables.
@@ -59,8 +63,8 @@ pub struct Revision {
 /// Network settings specific to one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeNet {
-    /// The pools from which subnets are allocated. Only the subnets of this node's networks are routed to the
-    /// router.
+    /// The address pools from which subnets are allocated. The host does not route whole pools to the router,
+    /// only the subnets of this node's networks.
     pub pools: Vec<Prefix>,
     /// The host's addresses as containers see them. They are outside every network's subnet.
     pub host: Addresses,
@@ -182,13 +186,14 @@ pub struct ResolverSpec {
     /// Upstream servers to use instead of the host's resolvers, in order. They are queried from the host's
     /// namespace.
     pub servers: Vec<IpAddr>,
-    /// Networks to search before the endpoint's own, in order. The ids need not belong to real networks:
-    /// groups with records but no addresses of their own can refer to them.
+    /// Networks whose DNS records are searched before those of the endpoint's own networks, in order. An id
+    /// need not be a real network: it may only name a set of DNS-only groups through their `network` field.
     pub first: Vec<NetworkId>,
     /// Like `first`, but searched after the endpoint's own networks.
     #[serde(default)]
     pub last: Vec<NetworkId>,
-    /// Aliases local to this endpoint. A query for a key is answered with the records of its value.
+    /// DNS aliases for this endpoint only, as with Docker's `--link`. A query for a key is answered with the
+    /// records of its value.
     #[serde(default)]
     pub links: BTreeMap<Name, Name>,
 }
@@ -307,13 +312,15 @@ impl Tables {
         networks.any(|network| network.subnets.iter().any(|subnet| subnet.contains(address)))
     }
 
-    /// Returns the network of an address, if its members reach each other across nodes.
+    /// Returns the network that contains `address`, unless that network is node-local or has `icc` disabled.
     pub(crate) fn shared_network(&self, address: IpAddr) -> Option<&Network> {
         self.network_of(address)
             .filter(|network| network.icc && !network.local)
     }
 
-    /// Returns whether other nodes may have been sending connections to an address of this node.
+    /// Returns whether other nodes may have been sending connections to this local address. They cannot if
+    /// its network is node-local or has `icc` disabled, unless it is a backend of a load-balanced published
+    /// port.
     pub(crate) fn is_reached_from_other_nodes(&self, address: IpAddr) -> bool {
         let is_isolated = |network: &Network| !network.icc || network.local;
         let published = self

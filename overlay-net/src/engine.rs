@@ -60,7 +60,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_PASSES: usize = 4;
 /// `iptables-legacy` sends no change notifications, so it is polled.
 const LEGACY_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Delay before removing leftover links. A link normally disappears within milliseconds of its namespace.
+/// Delay before removing the links of detached endpoints that still exist. A link normally disappears by
+/// itself within milliseconds of its namespace.
 const SWEEP_DELAY: Duration = Duration::from_secs(30);
 
 /// An error from configuring the kernel.
@@ -82,7 +83,7 @@ pub enum ApplyError {
     /// The kernel rejected a change. The engine retries.
     #[error("apply network tables: {0}")]
     Kernel(KernelError),
-    /// The tables are applied in the kernel but not in `shoal-net`, which receives them when it is back.
+    /// The kernel was updated, but `shoal-net` was not. It receives the tables when it is running again.
     #[error("send network tables to shoal-net: {reason}")]
     Names {
         /// The cause.
@@ -160,7 +161,8 @@ pub(crate) struct Engine {
 }
 
 impl Engine {
-    /// Adopts the kernel objects that carry this tag and reconciles them with `desired`.
+    /// Adopts the existing kernel objects that are marked with this node's `tag`, and reconciles them with
+    /// `desired`.
     pub(crate) fn open(
         tag: Tag,
         router: &Namespace,
@@ -232,7 +234,8 @@ impl Engine {
         let scope = Scope::between(&self.desired, &new);
         self.desired = new;
         if scope.nodes {
-            // The device may be new too, and there is no notification when it becomes ready.
+            // Poll the WireGuard device now: this change may create it, and no notification reports when it
+            // is ready.
             self.mesh.poll_at = Some(Instant::now());
         }
         let changes = plan(&self.kernel.tag, &self.desired, &self.observed, &scope);
@@ -275,8 +278,8 @@ impl Engine {
                     self.record_mesh_failure(error.to_string());
                 }
                 (Err(error), None) => {
-                    // Queue the remaining conntrack flushes now. They follow from changes already made, so a
-                    // later plan would not contain them.
+                    // Queue the plan's remaining conntrack flushes before giving up. They are for backends
+                    // that have already been removed, so the next plan would not contain them.
                     let later = changes.iter().skip(index + 1);
                     later.for_each(|change| self.queue_flush(change));
                     return Err(error);
@@ -319,7 +322,7 @@ impl Engine {
     }
 
     fn record_rejection(&mut self, id: &EndpointId, reason: String) {
-        // Do not warn about an exited container: its exit is reported shortly, and its links disappear with
+        // Do not warn if the container has exited. The exit is reported shortly, and its links disappear with
         // it.
         let has_ended = matches!(self.kernel.namespace_of(id), Ok(None));
         if !has_ended && self.status.lost.get(id) != Some(&reason) {
@@ -409,7 +412,7 @@ impl Engine {
         }
         if rejected {
             self.pending.endpoints.extend(self.rejected.keys().cloned());
-            // The parent link of a macvlan or ipvlan network may exist by now.
+            // Read the links again too: the missing parent of a macvlan or ipvlan network may exist by now.
             self.pending.links.extend([Side::Router, Side::Host]);
         }
         let mut selection = std::mem::take(&mut self.pending);
@@ -427,7 +430,7 @@ impl Engine {
         let mesh = self.observed.mesh.is_some();
         match self.reconcile(&selection, &scope) {
             Ok(0) => {}
-            // This is not a repair, so it does not count towards the backoff.
+            // Adapting to another program's routes is not a repair, so it does not count towards the backoff.
             Ok(changes) if self.overlapping_routes() != crossing => {
                 tracing::info!(changes, "adapted to a change in the host's routes");
             }

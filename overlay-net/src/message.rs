@@ -1,7 +1,7 @@
 //! The protocol between `shoald` and `shoal-net`.
 //!
-//! A frame is a four-byte little-endian length followed by one postcard message. The first three requests and
-//! the first reply never change, so that any version can greet, take over from and stop any other.
+//! A frame is a four-byte little-endian length followed by one postcard message. The encoding of `Hello`,
+//! `HandOver` and `End` never changes, so that any version can greet, take over from and stop any other.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,7 +15,7 @@ use crate::address::Prefix;
 use crate::desired::{EndpointId, GroupId, Name, NetworkId, PortKey, Revision};
 use crate::namespace::NamespaceId;
 
-/// The protocol version, which covers all messages except the fixed first ones.
+/// The protocol version. It covers all messages except `Hello`, `HandOver` and `End`, which never change.
 pub const VERSION: u32 = 4;
 /// Maximum frame length. A dual-stack group of 10,000 backends takes a third of it.
 pub const MAX_FRAME_LEN: usize = 4 << 20;
@@ -32,7 +32,8 @@ pub enum Request {
         /// The sender's [`VERSION`].
         version: u32,
     },
-    /// Hand all state over to the next reader of this socket; see `serve/handover.rs`.
+    /// Pass all state to a new `shoal-net`, which makes the next connection to the control socket; see
+    /// `serve/handover.rs`.
     HandOver,
     /// Stop serving and exit.
     End,
@@ -132,7 +133,8 @@ pub struct DnsClient {
     pub links: BTreeMap<Name, Name>,
     /// Upstream servers to use instead of the host's resolvers.
     pub servers: Vec<IpAddr>,
-    /// The resolver's previous port, reused so that clients already sent to it still get responses.
+    /// The port that this container's resolver had before. It is reused, so that clients whose queries are
+    /// already redirected to it still get responses.
     pub port: Option<u16>,
 }
 

@@ -51,8 +51,8 @@ pub struct NamespaceError {
 }
 
 impl NamespaceError {
-    /// Returns whether the process or machine ran out of descriptors or memory, so that the namespace may
-    /// well exist.
+    /// Returns whether the error was a lack of file descriptors or memory. In that case the namespace may
+    /// still exist.
     pub fn is_exhaustion(&self) -> bool {
         let raw = self.source.raw_os_error().map(Errno::from_raw_os_error);
         matches!(raw, Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))

@@ -131,11 +131,11 @@ impl Net {
         })
     }
 
-    /// Applies tables and returns once both the kernel and DNS use them.
+    /// Applies new network state and returns once both the kernel and DNS use it.
     ///
-    /// Tables with the applied revision replace the current ones, so that a backend known to be dead can be
-    /// removed immediately ([`Tables::without`]). Older revisions are rejected. The tables are applied even
-    /// if the caller stops waiting.
+    /// `tables` may have the same revision as the current state, so that a backend known to be dead can be
+    /// removed immediately ([`Tables::without`]). Older revisions are rejected. The change is applied even if
+    /// the caller stops waiting.
     pub async fn apply(&self, tables: Arc<Tables>) -> Result<(), ApplyError> {
         let applied = self.call_supervisor(|reply| Command::Apply(tables, reply)).await;
         applied.unwrap_or(Err(ApplyError::Closed))
@@ -159,8 +159,8 @@ impl Net {
 
     /// Sets up a container's links and DNS. Idempotent.
     ///
-    /// On return, the nodes that share a network with the container route its addresses here, unless they are
-    /// slow. A caller that stops waiting must call again.
+    /// Also waits briefly until the nodes that share a network with the container route its addresses here;
+    /// slow nodes are not waited for. A caller that drops the future must call again.
     pub async fn attach(&self, endpoint: Endpoint) -> Result<(), AttachError> {
         let attachments = endpoint.routed();
         let addresses = attachments

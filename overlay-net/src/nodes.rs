@@ -37,7 +37,8 @@ const MAX_DATAGRAM_LEN: usize = 60_000;
 /// Maximum number of addresses per request. At 17 bytes each, they fit the smallest MTU between nodes; the
 /// packets are never fragmented.
 const ADDRESSES_PER_REQUEST: usize = 60;
-/// The link's MTU is read again before a round of probes, but not for each node of the round.
+/// How long the tunnel link's MTU is cached, so that it is read once per round of probes and not once per
+/// node.
 const MTU_AGE: Duration = Duration::from_millis(200);
 
 /// A handle to the protocol tasks. Dropping it stops them.
@@ -45,7 +46,7 @@ const MTU_AGE: Duration = Duration::from_millis(200);
 pub(crate) struct Nodes {
     tables: watch::Sender<Arc<Tables>>,
     plain_requests: mpsc::Sender<NodeRequest>,
-    /// Requests for the task of the mesh path, which has no backend tables.
+    /// Requests for the task that uses the WireGuard mesh. That task knows only the nodes, not the backends.
     mesh_requests: mpsc::Sender<NodeRequest>,
 }
 
@@ -59,7 +60,7 @@ struct NodeRequest {
 /// The two paths to other nodes. Each has its own task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Transport {
-    /// The plain VXLAN tunnel. Conditions on the tables are confirmed over this path.
+    /// The plain VXLAN tunnel. Requests to confirm a container's start or stop use this path.
     Plain,
     /// The VXLAN tunnel inside the encrypted mesh.
     Mesh,
@@ -78,7 +79,8 @@ struct Task {
     waiting: BTreeMap<u64, oneshot::Sender<()>>,
     ticket: u64,
     path_mtus: watch::Sender<PathMtus>,
-    /// Receives the backends that other nodes are about to stop and that are still active in the tables.
+    /// Channel for reporting backends that another node is about to stop but that are still active on this
+    /// node.
     leaving: mpsc::Sender<Vec<IpAddr>>,
     status_tx: watch::Sender<NetStatus>,
 }
@@ -142,10 +144,11 @@ impl Nodes {
         if addresses.is_empty() {
             return;
         }
-        // Packets of earlier connections may still be waiting for encryption. A response through the mesh
-        // queues behind them.
+        // Packets of earlier connections may still be queued for encryption on another node. Flush them with
+        // an empty request through the mesh, whose response queues behind them.
         let flush_mesh = || submit_and_wait(&self.mesh_requests, Some(Condition::Unserved(Vec::new())));
-        // Both paths are tried together first, so that an absent node costs one timeout instead of two.
+        // Flush once concurrently with the confirmation, so that a dead node costs one timeout instead of
+        // two. Flush again for packets sent just before the confirmation.
         tokio::join!(self.confirm(Condition::Unserved, &addresses), flush_mesh());
         flush_mesh().await;
     }

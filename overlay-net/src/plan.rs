@@ -234,8 +234,8 @@ fn plan_tables(
             changes.push(Change::Tables { side, operations });
         }
     };
-    // The router must handle a published port before the host forwards it, and until the host has stopped
-    // doing so.
+    // Order the transactions so that the router handles a published port whenever the host forwards it: add
+    // to the router (`make`, `switch`), update the host, and only then clean up the router (`clear`).
     put(Side::Router, 0, &routers);
     put(Side::Router, 1, &routers);
     (0..3).for_each(|step| put(Side::Host, step, &hosts));

@@ -123,18 +123,19 @@ impl Process {
         }
     }
 
-    /// Sends the ports and DNS records of these tables. Afterwards, `taken` lists the ports that could not be
-    /// bound.
+    /// Sends the published ports and DNS records in `tables` to `shoal-net`. Afterwards, `taken` lists the
+    /// ports that could not be bound.
     pub(crate) async fn serve(&mut self, tables: &Arc<Tables>) -> SyncResult {
         self.desired.names = Arc::clone(tables);
         self.set_ports(tables).await
     }
 
-    /// Sends the published ports of these tables.
+    /// Sends the published ports in `tables` to `shoal-net`, and whether it must run the mesh's WireGuard
+    /// device.
     pub(crate) async fn set_ports(&mut self, tables: &Arc<Tables>) -> SyncResult {
         self.desired.ports = Arc::clone(tables);
         if let Some(socket) = &self.mesh {
-            // A single node needs no device.
+            // Run the WireGuard device only while there are peers.
             match tables.others.mesh() {
                 Some(_) => drop(self.desired.devices.insert(MESH_LINK.to_owned(), socket.clone())),
                 None => drop(self.desired.devices.remove(MESH_LINK)),
@@ -143,7 +144,7 @@ impl Process {
         self.sync().await
     }
 
-    /// Sends the DNS records of these tables.
+    /// Sends the DNS records in `tables` to `shoal-net`.
     pub(crate) async fn set_names(&mut self, tables: &Arc<Tables>) -> SyncResult {
         self.desired.names = Arc::clone(tables);
         self.sync().await
@@ -226,8 +227,8 @@ impl Process {
         let before = self.taken.clone();
         match event {
             ProcessEvent::Reply(reply) => self.record_reply(reply),
-            // Only record a failure here. The next `wait` reports it, so a supervisor that is shutting down
-            // does not restart the process.
+            // Only record a failed ping, and let the next `wait` report it. That way a supervisor that is
+            // shutting down does not restart the process.
             ProcessEvent::PingDue => self.gone = self.ping().await.err(),
             // A failure is reported in the status and retried.
             ProcessEvent::RetryDue => drop(self.sync().await),
@@ -277,7 +278,8 @@ impl Process {
         self.ping_at = Instant::now() + PING_INTERVAL;
         match reply {
             Reply::Taken(taken) => self.taken = taken.into_iter().collect(),
-            // This may be unsolicited, after the process has reopened sockets.
+            // `shoal-net` also sends `Done` without a request, after it has reopened a container's DNS
+            // sockets.
             Reply::Done { ports, .. } => self.record_ports(&ports),
             Reply::Hello { .. } | Reply::Pong { .. } => {}
         }
@@ -355,7 +357,8 @@ impl Process {
         }
     }
 
-    /// Records failed containers, so that the next sync sends them again.
+    /// Records the containers whose DNS setup failed and marks them as unacknowledged, so that the next sync
+    /// sends them again.
     fn record_failures(&mut self, failures: Vec<(EndpointId, String)>) -> BTreeMap<EndpointId, String> {
         let failures: BTreeMap<EndpointId, String> = failures.into_iter().collect();
         for (id, reason) in &failures {

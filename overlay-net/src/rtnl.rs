@@ -33,7 +33,7 @@ pub struct LinkState {
     pub name: String,
     /// The link type, such as `veth` or `vxlan`. Empty for physical devices and loopback.
     pub kind: String,
-    /// The alias, as set by [`Request::FileStamp`].
+    /// The alias, as set by [`Request::Mark`].
     pub alias: String,
     /// The MAC address.
     pub mac: Option<Mac>,
@@ -44,7 +44,7 @@ pub struct LinkState {
     /// Whether the link is operationally up. The kernel sets this shortly after both ends are up, and drops
     /// packets until then.
     pub has_carrier: bool,
-    /// The local id of the peer's namespace.
+    /// For a veth link, the id that this namespace has assigned to the namespace of the other end.
     pub peer_nsid: Option<u32>,
 }
 

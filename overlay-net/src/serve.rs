@@ -2,7 +2,8 @@
 //! loopback device.
 //!
 //! It is single-threaded, takes updates from one `shoald` at a time, and keeps serving without one. It
-//! changes the router's tables only to remove dead backends while `shoald` is not connected.
+//! changes the router's nftables only to remove dead backends while `shoald` is not connected. During an
+//! upgrade, the old process (the predecessor) hands its sockets to the new one (the successor).
 
 pub mod answer;
 mod bind;
@@ -43,11 +44,11 @@ use crate::error_chain::error_chain;
 use crate::message::{DnsClient, Reply, Request, Update, VERSION};
 use crate::process::{DRAINING_NAME, NAME};
 
-/// Interval between checks for exited containers and freed ports. Unless `shoald` reports the exit, our
-/// sockets keep a container's namespace alive this long.
+/// Interval between checks for exited containers and freed ports. If `shoald` does not report an exit, our
+/// DNS sockets keep the container's namespace alive until the next check.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of checks over which the DNS redirects of all containers are verified. Each container takes about
-/// 0.1 ms.
+/// Each periodic check verifies the DNS redirects of only some containers, so that this many checks cover
+/// all. One container takes about 0.1 ms.
 const CHECKS_PER_SWEEP: usize = 3;
 /// Maximum number of parts in one update. A cluster with 5,000 services needs about 40.
 const MAX_UPDATE_PARTS: usize = 256;
@@ -67,7 +68,7 @@ pub enum Start {
 /// Identifies the router that this process belongs to.
 #[derive(Debug)]
 pub struct Router {
-    /// The installation's tag.
+    /// The node's tag, which is part of the names of its nftables tables.
     pub tag: Tag,
     /// The file that the router's namespace is mounted on.
     pub path: PathBuf,
@@ -77,7 +78,7 @@ pub struct Router {
 struct Server {
     shared: Rc<Shared>,
     endpoints: BTreeMap<EndpointId, Endpoint>,
-    /// Sockets received from a predecessor, until an update claims them.
+    /// DNS sockets received from the previous process. They are served once an update lists their container.
     adopted: BTreeMap<EndpointId, (DnsClient, Sockets)>,
     ports: Ports,
     /// Clients whose sockets were forcibly closed and could not be reopened yet.
@@ -85,7 +86,8 @@ struct Server {
     /// The parts of an incomplete update.
     parts: Vec<Update>,
     reported_taken: BTreeMap<PortKey, String>,
-    /// Addresses of exited containers, until `shoald` removes them or this process does.
+    /// Addresses of exited containers that may still be load balancer backends. Kept until `shoald` or this
+    /// process removes them.
     gone: BTreeMap<EndpointId, Vec<IpAddr>>,
     router: Router,
     /// Userspace WireGuard devices, for kernels without WireGuard.
@@ -372,8 +374,8 @@ impl Server {
             all.push((Item::Port(key, sockets.len()), sockets));
         }
         all.extend(stopped.items());
-        // Rename before handing over. If the successor fails, `shoald` stops the serving process by name, and
-        // must not match one that is only draining.
+        // Rename this process before the handover. If the successor fails, `shoald` finds and stops it by the
+        // name `shoal-net`, which must not match this draining process.
         rustix::thread::set_name(DRAINING_NAME)?;
         match handover::send_all(&to, all).and_then(|()| handover::wait_until_read(&to)) {
             Ok(()) => Ok(Some(to)),

@@ -14,7 +14,7 @@ use crate::nft::Family;
 
 /// `SOCK_DIAG_BY_FAMILY`.
 const LIST: u16 = 20;
-/// `TCP_SYN_RECV`, as a bit.
+/// The state mask that selects `TCP_SYN_RECV` sockets.
 const HALF_OPEN: u32 = 1 << 3;
 /// Length of `struct inet_diag_req_v2`.
 const REQUEST_LENGTH: usize = 56;

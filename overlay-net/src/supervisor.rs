@@ -1,4 +1,4 @@
-//! Keeps the kernel (through the engine) and `shoal-net` on the same network tables.
+//! Applies each network update to both the kernel (through the engine) and `shoal-net`, keeping them in step.
 //!
 //! An async task that processes all queued commands as one batch and handles events from `shoal-net` between
 //! batches. Order matters: ports are bound before the kernel forwards them, and DNS records are served only
@@ -49,7 +49,7 @@ pub(crate) struct NetSupervisor {
     /// The tables as received from the caller.
     received: Arc<Tables>,
     leaving: LeavingBackends,
-    /// The received tables with leaving backends marked as draining.
+    /// `received`, with the backends that other nodes are about to stop marked as draining.
     tables: Arc<Tables>,
     /// The measured path MTUs to other nodes.
     path_mtus: watch::Receiver<PathMtus>,
@@ -58,8 +58,8 @@ pub(crate) struct NetSupervisor {
 }
 
 impl NetSupervisor {
-    /// Brings `shoal-net` and then the kernel, via `start`, to the desired state. The process comes first, so
-    /// that a running one loses no DNS records in between.
+    /// Brings `shoal-net` to the desired state, then calls `start` to start the engine, which configures the
+    /// kernel. `shoal-net` comes first, so that an already running one loses no DNS records in between.
     pub(crate) async fn open<E>(
         mut process: Process,
         desired: Desired,
@@ -98,7 +98,7 @@ impl NetSupervisor {
         self.activity.clone()
     }
 
-    /// Runs until the command queue is closed. `nodes` gets the tables once they are applied, and `leaving`
+    /// Runs until the command queue is closed. Passes each applied network state on to `nodes`. `leaving`
     /// delivers the backends that other nodes are about to stop.
     pub(crate) async fn run(
         mut self,
@@ -141,7 +141,7 @@ impl NetSupervisor {
         }
     }
 
-    /// Processes one batch. Failed replies are ignored, because callers may have stopped waiting.
+    /// Processes one batch. A reply that cannot be sent is ignored, because its caller has stopped waiting.
     async fn process_batch(&mut self, mut batch: CommandBatch, nodes: &Weak<Nodes>) {
         if let Some((tables, replies)) = batch.tables.take() {
             let applied = self.apply(tables, nodes).await;
@@ -183,7 +183,7 @@ impl NetSupervisor {
         self.received = tables;
         {
             let _busy = self.activity.begin(Component::Process);
-            // A failure here recurs below, where it is reported.
+            // Ignore a failure here: `set_names` below fails the same way and reports it.
             drop(self.process.set_ports(&self.tables).await);
         }
         let kernel_result = self.apply_to_kernel().await;

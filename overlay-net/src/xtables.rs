@@ -28,7 +28,8 @@ const FORWARD: usize = 2;
 const ENTRIES: usize = TABLE_NAME_LEN + 8;
 /// Larger tables, of about 100,000 rules, are not read.
 const MAX_TABLE_SIZE: usize = 32 << 20;
-/// The table may change between the two queries.
+/// Number of attempts to read a table. It may change between the query for its size and the query for its
+/// rules.
 const ATTEMPTS: usize = 3;
 const TARGET_NAME: usize = 29;
 const TARGET_DATA: usize = 32;
@@ -41,11 +42,12 @@ const RETURN: i32 = -5;
 
 /// Field offsets in `struct ipt_entry` or `struct ip6t_entry`.
 struct Layout {
-    /// The size of the IP match at the start of the rule. `links` is the offset of its two link names.
+    /// `conditions` is the size of the IP match at the start of the rule. `links` is the offset of the input
+    /// and output link names in it.
     conditions: usize,
     links: usize,
-    /// The size of the fixed part, after which extra matches begin. `target` is the offset of the
-    /// `target_offset` field, which the rule's length follows.
+    /// `head` is the size of the rule's fixed part, after which extra matches begin. `target` is the offset
+    /// of the `target_offset` field. The next field is the rule's length.
     head: usize,
     target: usize,
 }

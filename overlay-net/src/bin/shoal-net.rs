@@ -1,8 +1,9 @@
 //! `shoal-net`: the parts of a node's network that need a running process.
 //!
-//! `shoald` starts it with two arguments: the tag, which identifies it in process listings, and the path of
-//! the router's namespace. Standard input is a socket: either the control socket, or the one over which a
-//! predecessor hands over its state. The process outlives its parent.
+//! `shoald` starts it with two arguments: the node's tag (an ID that identifies the process in listings) and
+//! the path of the router's network namespace. Standard input is a socket: either the control socket or, if a
+//! third argument `take-over` is given, the one over which the previous `shoal-net` hands over its state. The
+//! process outlives its parent.
 
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -67,8 +68,8 @@ fn run() -> io::Result<()> {
     LocalSet::new().block_on(&runtime, serve::run(start, router))
 }
 
-/// File descriptor limit to request. Each endpoint, proxied connection and forwarded DNS query needs two;
-/// this exceeds the sum of their limits.
+/// File descriptor limit to request. Each endpoint, proxied connection and forwarded DNS query needs two
+/// descriptors, and this is enough for the maximum number of all three.
 const MAX_OPEN_FILES: u64 = 65_536;
 
 fn raise_open_file_limit() -> io::Result<()> {

@@ -1,7 +1,8 @@
 //! The cluster's other nodes: their addresses, and the container addresses located on each.
 //!
-//! Location is independent of load balancing: a container has its address before it is healthy and keeps it
-//! while it stops. Addresses in encrypted networks are reached only through the mesh, never in plaintext.
+//! An address is listed here whether or not it is a load balancer backend: a container has its address before
+//! it is healthy and keeps it while it stops. Addresses in encrypted networks are reached only through the
+//! WireGuard mesh, never in plaintext.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -38,8 +39,8 @@ pub struct OtherNodes {
 pub struct Tunnel {
     /// The node's advertised address. It must be an address of the host.
     pub address: IpAddr,
-    /// The UDP port, the same on all nodes. It is not 4789, because Docker's `external` device on that port
-    /// would conflict with ours.
+    /// The UDP port, the same on all nodes. It is not the standard 4789, because Docker's VXLAN device in
+    /// `external` mode on that port would conflict with ours.
     pub port: u16,
     /// The VXLAN network identifier (24 bits), the same on all nodes.
     pub id: u32,
@@ -86,7 +87,7 @@ impl OtherNodes {
         self.peers_with_keys(&self.keys)
     }
 
-    /// Like `peers`, but also returns each node under its next key.
+    /// Like `peers`, but a node that is rotating its key appears a second time, with its next key.
     pub(crate) fn peers_by_any_key(&self) -> impl Iterator<Item = (IpAddr, PublicKey, SocketAddr)> {
         self.peers().chain(self.peers_with_keys(&self.next_keys))
     }
@@ -113,8 +114,9 @@ impl OtherNodes {
             .flat_map(|addresses| addresses.iter().copied())
     }
 
-    /// Returns the same nodes as seen inside the mesh: with their mesh addresses and the inner VXLAN tunnel.
-    /// The result has no nodes if there is no mesh.
+    /// Returns the other nodes as the VXLAN tunnel inside the WireGuard mesh sees them: each node has its
+    /// mesh address and only its containers in encrypted networks. The result has no nodes if there is no
+    /// mesh.
     pub(crate) fn inside_mesh(&self) -> Self {
         let ends = self.tunnel.filter(|_| self.mesh().is_some());
         let tunnel = ends.map(|tunnel| Tunnel {

@@ -32,17 +32,17 @@ use crate::rtnl::{Classifiers, RouteSocket};
 /// Compiled from `bpf/fast_path.c` by `bpf/build`.
 const PROGRAMS: &[u8] = aya::include_bytes_aligned!("../../bpf/fast_path.o");
 
-/// Delay before attaching the programs, so that short-lived containers do not pay for it.
+/// Delay before attaching the programs to new links, so that the cost is avoided for short-lived containers.
 const ATTACH_DELAY: Duration = Duration::from_millis(250);
 
 /// Capacity of the programs' subnet map. Connections in further subnets take the normal path.
 const MAX_SUBNETS: usize = 4096;
 
-/// Conntrack sees only one packet per second of a fast-path connection. It must tolerate the gaps, or it
-/// would not apply NAT to those packets.
+/// Sysctl that makes conntrack accept gaps in TCP sequence numbers. It sees only one packet per second of a
+/// fast-path connection, and would otherwise not apply NAT to those packets.
 const TCP_BE_LIBERAL: &str = "nf_conntrack_tcp_be_liberal";
 
-/// Without this setting, which older kernels lack, the entry of a reset connection lingers.
+/// Sysctl without which the conntrack entry of a reset fast-path connection lingers. Older kernels lack it.
 const TCP_IGNORE_INVALID_RST: &str = "nf_conntrack_tcp_ignore_invalid_rst";
 
 /// A handle to the fast path thread.
@@ -133,7 +133,7 @@ fn run(mailbox: &Mailbox<Config>, router: &Namespace) {
             Next::Closed => return,
             Next::Item(new) => {
                 config = new;
-                // A connection needs two links.
+                // With fewer than two links there are no connections to speed up.
                 if config.links.len() > 1 {
                     attach_at.get_or_insert_with(|| Instant::now() + ATTACH_DELAY);
                 }
@@ -168,7 +168,7 @@ fn attach(programs: &mut Option<Programs>, config: &Config, router: &Namespace) 
 /// The loaded programs and their maps.
 struct Programs {
     programs: Ebpf,
-    /// The generation, the tunnel's link index and the tunnel's MTU.
+    /// The eBPF settings map: `generation`, the tunnel's link index and the tunnel's MTU.
     settings: Array<MapData, [u32; 3]>,
     networks: LpmTrie<MapData, u32, u32>,
     links: RouteSocket,
@@ -239,8 +239,8 @@ impl Programs {
                 continue;
             }
             if let Some(failure) = self.links.attach_classifiers(link.0, programs)? {
-                // The link was deleted, or an earlier version created it without a hook. Its packets take the
-                // normal path.
+                // The link was deleted, or an earlier version created it without a `clsact` qdisc. Its
+                // packets take the normal path.
                 tracing::debug!(link = link.1, %failure, "cannot attach the fast path to a link");
             }
             self.applied.links.insert(link.clone());
@@ -249,9 +249,9 @@ impl Programs {
     }
 }
 
-/// Returns a loader that has not read the kernel's BTF, which takes 14 MB and which the programs do not need.
-/// `EbpfLoader::new` reads it whenever the file exists, so it is called on a thread whose root directory has
-/// no `/sys`.
+/// Returns an eBPF loader that has not read the kernel's BTF data, which takes 14 MB and is not needed here.
+/// `EbpfLoader::new` reads it whenever the file exists, so it is called on a thread that is chrooted to a
+/// directory without `/sys`.
 fn loader() -> EbpfLoader<'static> {
     let make = || {
         if let Err(error) = unshare(CloneFlags::CLONE_FS).and_then(|()| chroot("/proc/self")) {

@@ -1,8 +1,8 @@
 //! Closes client sockets connected to stopped backends and flushes their conntrack entries.
 //!
-//! This runs on a background thread so that it does not delay table updates: its cost grows with the size of
-//! the conntrack table, which is large under load. Requests that arrive during a flush are merged into one. A
-//! released address is quarantined for longer than a flush takes.
+//! This runs on a background thread so that it does not delay network updates: its cost grows with the size
+//! of the conntrack table, which is large under load. Requests that arrive during a flush are merged into
+//! one. A flush cannot hit a new container, because a released address is not reused until long after.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -104,7 +104,8 @@ impl FlushRequest {
 }
 
 impl ConntrackSockets {
-    /// Executes a request. If this fails, clients hang until their own timeouts.
+    /// Closes the client sockets of the requested backends and deletes their conntrack entries. Failures are
+    /// only logged; the clients then hang until their own timeouts.
     fn flush(&mut self, request: &FlushRequest) {
         let found = match self.router_conntrack.find_by_backends(&request.backends) {
             Ok(found) => found,

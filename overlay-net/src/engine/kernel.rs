@@ -31,8 +31,9 @@ pub(super) struct Kernel {
     pub(super) host: Sockets,
     pub(super) router: Sockets,
     pub(super) endpoints: BTreeMap<EndpointId, NamespaceRef>,
-    /// The netlink port id used in endpoint namespaces, which identifies our own changes in notifications.
-    /// Our PID is unsuitable, because a process in a container's PID namespace may have the same one.
+    /// The netlink port id of our sockets in endpoint namespaces, by which we recognize our own changes in
+    /// notifications. The default, our PID, is unsuitable because a process in a container may have the same
+    /// PID.
     pub(super) endpoint_port_id: u32,
     /// Receives link notifications from the router.
     pub(super) carriers: Listener,
@@ -122,7 +123,8 @@ impl Sockets {
         namespace.enter(open)?.map_err(failed)
     }
 
-    /// Tries to create a timeout policy in the guard table, which is removed with this socket.
+    /// Returns whether the kernel supports conntrack timeout policies, by trying to create one. It is created
+    /// in the table `guard`, which the kernel removes when this socket closes.
     fn has_timeout_policies(&mut self, guard: &str) -> bool {
         let table = TableName {
             family: Family::V4.into(),
@@ -207,7 +209,8 @@ impl Kernel {
             return Err(ChangeError::Ended);
         };
         let (changed, kind) = (device.change(changes), device.kind());
-        // If the link was deleted meanwhile, `wireguard-control` has created one whose UDP socket is in the router.
+        // If the link was deleted during the change, `wireguard-control` has created a new one. Remove it,
+        // because its UDP socket is in the router's namespace instead of the host's.
         if kind == Kind::Kernel
             && let Some(stray) = self.mesh_link()?.filter(|now| *now != link)
         {

@@ -1,8 +1,8 @@
 //! WireGuard key rotation without breaking connections, for this node and its peers.
 //!
-//! A node announces its next key through the managers and switches to it a few seconds later. Peers accept
-//! both keys meanwhile, and send to the new one after the first handshake with it. Packets sent in the gap
-//! are lost, but the gap is shorter than TCP's retransmission timeout.
+//! A node announces its next key through the managers and switches to it a few seconds later. Its peers
+//! accept both keys meanwhile, and use the new one after the first handshake with it. Packets sent between
+//! the switch and that handshake are lost, but this is shorter than TCP's retransmission timeout.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -15,14 +15,14 @@ use crate::error_chain::error_chain;
 use crate::plan::Change;
 use crate::wireguard::{Handshakes, PeerChange, PublicKey};
 
-/// Delay between seeing our next key in the tables and using it. The other nodes receive the tables at the
-/// same time.
+/// Delay between receiving our own next key back from the managers and switching to it. The other nodes
+/// receive the key at the same time.
 const ROTATION_DELAY: Duration = Duration::from_secs(5);
 /// The shorter delay used after the clock was set back, when peers may be rejecting the old key.
 const URGENT_ROTATION_DELAY: Duration = Duration::from_secs(1);
 /// How often the device is polled while a peer is about to rotate its key.
 const ROTATION_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long that polling lasts. A later rotation is picked up from the managers' tables.
+/// Maximum duration of that fast polling. If the peer rotates later, this node learns it from the managers.
 const ROTATION_POLL_DURATION: Duration = Duration::from_secs(30);
 
 /// The state of key rotations in progress.
@@ -38,7 +38,8 @@ pub(super) struct KeyRotation {
 }
 
 impl KeyRotation {
-    /// Records the announced keys and returns the tables with confirmed keys promoted to current.
+    /// Records the next keys that other nodes have announced. Returns `tables` with each announced key that
+    /// has completed a handshake made the node's current key.
     pub(super) fn update(&mut self, tables: Arc<Tables>, now: Instant) -> Arc<Tables> {
         let announced: BTreeSet<PublicKey> = tables.others.next_keys.values().copied().collect();
         if !announced.is_subset(&self.announced) {
@@ -56,7 +57,7 @@ impl KeyRotation {
         if !nodes.is_empty() {
             let others = &mut Arc::make_mut(&mut tables).others;
             for node in nodes {
-                // Keep the old key too: packets sent with it may still be in flight.
+                // Swap the keys so that the old one is still accepted: packets sent with it may be in flight.
                 if let (Some(key), Some(next)) = (others.keys.get_mut(&node), others.next_keys.get_mut(&node))
                 {
                     std::mem::swap(key, next);
@@ -150,7 +151,8 @@ impl Engine {
                 return tracing::warn!(%error, "cannot switch to the next WireGuard key; retrying");
             }
         }
-        // A device that does not exist yet gets the key when it is created.
+        // Set the new key on the device, which `Listen` does. A device that does not exist yet gets the key
+        // when it is created.
         if let (Some(mesh), true) = (
             self.desired.tables.others.mesh().copied(),
             self.observed.mesh.is_some(),

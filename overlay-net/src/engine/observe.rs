@@ -27,7 +27,7 @@ pub(super) struct Selection {
     pub(super) settings: bool,
     /// These endpoints.
     pub(super) endpoints: BTreeSet<EndpointId>,
-    /// Skip the debounce delay, because packets are being misrouted.
+    /// Whether to repair without the debounce delay, because packets are being misrouted.
     pub(super) urgent: bool,
 }
 

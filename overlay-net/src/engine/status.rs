@@ -17,7 +17,8 @@ use crate::plan::mesh::is_mesh_address;
 use crate::rtnl::Route;
 use crate::wireguard::{Kind, PublicKey};
 
-/// Number of failed rounds, one second each, before a failure is reported. Shorter failures are transient.
+/// Number of consecutive failed reconciliations, one second apart, before a problem is reported. Shorter
+/// failures are treated as transient.
 const MIN_FAILED_ROUNDS: u32 = 3;
 
 /// The text of `EADDRINUSE`.
@@ -38,8 +39,8 @@ pub struct NetStatus {
     pub healed: u64,
     /// The state of `shoal-net`.
     pub names: NamesState,
-    /// Published ports that could not be bound, with the current owner or the error. They forward nothing and
-    /// are retried until they are bound.
+    /// Published ports that could not be bound, each with the process that uses it or the error. They forward
+    /// no traffic until a retry succeeds.
     pub ports_taken: BTreeMap<PortKey, String>,
     /// Endpoints without DNS, with the reason. They are retried.
     pub dns_failures: BTreeMap<EndpointId, String>,
@@ -49,8 +50,8 @@ pub struct NetStatus {
     pub unreachable: BTreeMap<SocketAddr, Unreachable>,
     /// Nodes with a lossy or slow path, by node address and UDP port.
     pub degraded: BTreeMap<SocketAddr, Defect>,
-    /// Nodes with a reduced path MTU, as `[measured, expected]`. Paths inside the mesh are keyed by the
-    /// node's mesh address.
+    /// The path MTU, as `[measured, expected]`, of each node for which it is lower than expected. Paths
+    /// through the WireGuard mesh are keyed by the node's mesh address.
     pub path_mtus: BTreeMap<IpAddr, [u32; 2]>,
 }
 
@@ -94,7 +95,7 @@ pub struct Problem {
     pub remedy: String,
 }
 
-/// Maximum length in bytes of a problem's texts. Managers accept slightly more.
+/// Maximum length in bytes of a problem's description or remedy. Slightly below what the managers accept.
 const MAX_TEXT_LEN: usize = 1000;
 /// Maximum length in bytes of a reason that is embedded in a description.
 pub(crate) const MAX_REASON_LEN: usize = 700;
@@ -103,7 +104,8 @@ pub(crate) const MAX_REASON_LEN: usize = 700;
 const MAX_LISTED_ROUTES: usize = 3;
 
 impl Problem {
-    /// Sanitizes both texts, because names chosen by other tools can have any content and length.
+    /// Creates a problem. Both texts are sanitized, because they may include names chosen by other tools, of
+    /// any content and length.
     pub(super) fn new(description: &str, remedy: &str) -> Self {
         Self {
             description: sanitize_line(description, MAX_TEXT_LEN),
@@ -233,7 +235,8 @@ impl NetStatus {
         self.replace_with(new)
     }
 
-    /// Sets the reduced path MTUs inside or outside the mesh. Returns whether anything changed.
+    /// Replaces the reduced path MTUs of the WireGuard mesh (if `in_mesh`) or of the plain tunnel. Returns
+    /// whether anything changed.
     pub(crate) fn update_path_mtus(
         &mut self,
         in_mesh: bool,
@@ -294,7 +297,7 @@ impl NamesState {
     }
 }
 
-/// Returns a single problem for all endpoints, because the cause is usually the same.
+/// Returns one problem that covers all endpoints without DNS, because the cause is usually the same.
 fn dns_problem(dns_failures: &BTreeMap<EndpointId, String>) -> Option<Problem> {
     let (id, reason) = dns_failures.first_key_value()?;
     let others = match dns_failures.len() - 1 {
@@ -307,7 +310,8 @@ fn dns_problem(dns_failures: &BTreeMap<EndpointId, String>) -> Option<Problem> {
     ))
 }
 
-/// Returns one problem per node. Mesh paths are skipped: they differ only by the encapsulation overhead.
+/// Returns one problem for each node with a reduced path MTU. Measurements through the mesh are skipped,
+/// because they differ only by the encapsulation overhead.
 fn path_mtu_problems(path_mtus: &BTreeMap<IpAddr, [u32; 2]>) -> impl Iterator<Item = Problem> {
     let plain = path_mtus.iter().filter(|(node, _)| !is_mesh_address(**node));
     plain.map(|(node, lengths)| path_mtu_problem(*node, *lengths))
@@ -461,7 +465,7 @@ impl Engine {
         problems
     }
 
-    /// Returns the host's other routes that overlap the subnets in use.
+    /// Returns the host routes of other programs that overlap the subnets in use.
     pub(super) fn overlapping_routes(&self) -> BTreeSet<Route> {
         let routes = plan::overlap::routes(&self.kernel.tag, &self.desired, &self.observed);
         routes.copied().collect()

@@ -90,7 +90,7 @@ fn describe_change(change: &Change) -> Vec<Difference> {
             )]
         }
         Change::Peers(changes) => changes.iter().map(describe_peer_change).collect(),
-        // A flush is a consequence of another change.
+        // A conntrack flush only follows from another change, so it is not reported.
         Change::FlushConntrack { .. } => Vec::new(),
     }
 }

@@ -1,8 +1,9 @@
 //! Watches netlink notifications about links, addresses, routes, neighbours, sysctls and nftables, and
 //! selects the state to read again.
 //!
-//! One pair of listeners covers the router and all endpoints, whose namespaces have ids in the router because
-//! of their veth links. The host has its own pair. Changes made by this process are ignored.
+//! There are two pairs of listeners (rtnetlink and nftables): one in the host and one in the router. The
+//! router's pair also receives events from all endpoint namespaces, because their veth links give them ids in
+//! the router. Changes made by this process are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd as _, BorrowedFd};
@@ -40,8 +41,8 @@ const NUD_PERMANENT: u16 = 0x80;
 pub(super) struct Watch {
     host: Listeners,
     router: Listeners,
-    /// The port ids of the engine's sockets in the host and router namespaces. No other socket there can have
-    /// them.
+    /// The netlink port ids of the engine's sockets in the host and router namespaces, used to ignore its own
+    /// changes. No other socket there can have them.
     own: BTreeSet<u32>,
     /// The port id of the engine's sockets in endpoint namespaces.
     endpoint_port_id: u32,
@@ -219,7 +220,8 @@ fn is_overlapping_route(notification: &Notification<'_>, pools: &[Prefix]) -> bo
         .then(|| read_route(notification.body))
         .flatten();
     let others = new.filter(|route| !route.ours);
-    // A default route overlaps every pool, but our routes are more specific.
+    // Count only routes that start inside a pool. A default route overlaps every pool too, but is harmless
+    // because our routes are more specific.
     others.is_some_and(|route| pools.iter().any(|pool| pool.contains(route.route.to.address())))
 }
 

@@ -110,7 +110,8 @@ impl Socket {
         if protocol == Protocol::Route {
             set_netlink_option(&descriptor, NetlinkOption::StrictCheck).map_err(call("setsockopt"))?;
         }
-        // Without the privilege to exceed the system limit, large transactions fail with an error.
+        // This fails without the privilege to exceed the system limit. Small transactions still work then,
+        // and large ones return an error.
         let _limited = rustix::net::sockopt::set_socket_send_buffer_size_force(&descriptor, SEND_BUFFER);
         Ok(Self {
             descriptor,
@@ -170,8 +171,8 @@ impl Socket {
     ) -> Result<S, NetlinkError> {
         let mut batch = Batch::new();
         batch.message(kind, DUMP, header, &fill);
-        // Each retry means that another program made a change during the dump, which takes about a
-        // millisecond.
+        // Retry an interrupted dump. A dump takes about a millisecond, and is interrupted only if another
+        // program makes a change during it.
         for _ in 0..50 {
             let mut state = start();
             self.drain()?;

@@ -194,8 +194,8 @@ impl Expression {
         })
     }
 
-    /// Sets the conntrack zone (two bytes) of the original direction; replies stay in the default zone. Must
-    /// run before connection tracking.
+    /// Sets the conntrack zone (a two-byte value) for packets from the client. Replies stay in the default
+    /// zone. Must run before connection tracking.
     pub fn set_client_zone(from: Register) -> Self {
         Self::new("ct", |m| {
             m.u32_be(2, NFT_CT_ZONE)

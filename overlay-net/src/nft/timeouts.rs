@@ -1,9 +1,9 @@
-//! The conntrack timeout policy of TCP connections within a network.
+//! Raises the conntrack timeouts of TCP connections inside an overlay network to five days.
 //!
-//! By default the kernel drops the entry of a half-closed connection after one or two minutes, and that of a connection with
-//! unacknowledged data after five. The fast path hides most acknowledgements from conntrack, so an idle connection often looks
-//! unacknowledged. Without its entry, a connection to a VIP breaks. Other connections keep the defaults, since clients on the
-//! internet vanish in these states and would fill the table.
+//! By default, conntrack forgets a half-closed connection after one or two minutes, and one with
+//! unacknowledged data after five minutes. The eBPF fast path hides most ACKs from conntrack, so it would
+//! forget idle connections, which breaks those to a VIP. External connections keep the defaults, so that dead
+//! clients do not fill the table.
 
 use super::wire;
 use crate::desired::Protocol;

@@ -36,11 +36,13 @@ impl NftSocket {
         self.0.send_all(&encode(operations))
     }
 
-    /// Creates a guard table per family, with one NAT chain that translates nothing.
+    /// Creates a guard table per family, which keeps existing connections working if another program flushes
+    /// the ruleset.
     ///
     /// The kernel keeps translating tracked connections as long as the family has any NAT chain, even if the
-    /// rules that set up the translation are deleted. The tables are owned by this socket, so they survive
-    /// `nft flush ruleset` and disappear when the socket closes.
+    /// rules that set up the translation are deleted. A guard table has one such chain, which translates
+    /// nothing. It is owned by this socket, so it survives `nft flush ruleset` and disappears when the socket
+    /// closes.
     pub fn create_guard(&mut self, name: &str) -> Result<(), NetlinkError> {
         let mut batch = Batch::new();
         wrap_transaction(&mut batch, |batch| {

@@ -154,7 +154,7 @@ impl Key {
     }
 }
 
-/// Where one interval ends and the next begins, the kernel requires the end first.
+/// Sorts an interval's end before the next interval's start at the same address, as the kernel requires.
 impl Ord for Key {
     fn cmp(&self, other: &Self) -> Ordering {
         self.word.cmp(&other.word).then_with(|| other.end.cmp(&self.end))

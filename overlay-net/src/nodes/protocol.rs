@@ -1,8 +1,9 @@
 //! The node-to-node protocol as a pure state machine. The surrounding task owns the socket and the clock.
 //!
 //! Each node periodically probes the others through the tunnel that container traffic uses. Before a
-//! container stops, its node asks the others to confirm that they send it no new connections. Before one
-//! starts, they confirm that its addresses are not routed to an older container.
+//! container stops, its node asks the others to confirm that they send it no new connections. Before a
+//! container starts, its node asks them to confirm that they do not route its addresses to an older
+//! container.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -42,24 +43,24 @@ pub(crate) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum wait before a container starts. A slower node loses the container's first packets, which TCP
 /// retransmits.
 const START_CONFIRM_TIMEOUT: Duration = Duration::from_millis(150);
-/// Maximum number of requests from other nodes that wait for new tables. Further ones are dropped and time
-/// out.
+/// Maximum number of requests from other nodes that are kept until this node can confirm them. Further ones
+/// are dropped and time out.
 const MAX_DEFERRED_REQUESTS: usize = 1024;
 
 /// One datagram.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Message {
-    /// A probe, padded to the link MTU minus this entry of [`MTU_STEPS`]. It is unpadded if `step` is `None`.
+    /// A probe, padded to the link MTU minus `MTU_STEPS[step]`. It is unpadded if `step` is `None`.
     Test { number: u64, step: Option<u8> },
     /// The acknowledgement of a probe.
     Heard { number: u64, step: Option<u8> },
-    /// A request to confirm a condition. The response is sent once the receiver's tables satisfy it.
+    /// A request to confirm a condition. The receiver responds once its applied network state satisfies it.
     Ask { number: u64, about: Condition },
     /// The confirmation.
     Agreed { number: u64 },
 }
 
-/// A condition on a node's tables.
+/// A condition on the network state that a node has applied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Condition {
     /// No new connections are sent to these addresses.
@@ -101,7 +102,8 @@ pub(super) enum Output {
     Done {
         ticket: u64,
     },
-    /// Another node is about to stop these backends, and our tables do not show that yet.
+    /// Another node is about to stop these backends, and the managers have not reported that to this node
+    /// yet.
     Leaving(Vec<IpAddr>),
     /// These nodes did not confirm the condition in time.
     TimedOut {
@@ -135,15 +137,18 @@ struct Path {
     probe_at: Instant,
     number: u64,
     missed_probes: u32,
-    /// A message received after this time shows that the node can still reach us while its acknowledgements
-    /// are missing. On a busy machine, messages sent before an outage may be read much later.
+    /// While probes go unacknowledged, a message received after this time proves that the opposite direction
+    /// still works. Earlier ones do not count: on a busy machine, messages sent before an outage may be read
+    /// much later.
     since: Instant,
     received_at: Option<Instant>,
-    /// The node let a request time out and has sent nothing since.
+    /// Whether the node failed to confirm a container's stop in time and has sent nothing since. Later
+    /// requests skip it.
     late: bool,
-    /// It did not confirm a start in time and has confirmed nothing since, so starts do not wait for it.
+    /// Whether the node failed to confirm a container's start in time and has confirmed nothing since. Later
+    /// starts do not wait for it.
     lagging: bool,
-    /// The step of the largest acknowledged probe in the last round.
+    /// The `MTU_STEPS` index of the largest probe that was acknowledged in the last round.
     largest_acked: Option<u8>,
     /// Number of consecutive rounds in which only smaller probes were acknowledged.
     reduced_rounds: u32,
@@ -166,8 +171,8 @@ impl Path {
         }
     }
 
-    /// Returns whether the node is unreachable. The count includes the latest probe, which may still be
-    /// acknowledged.
+    /// Returns whether the node is unreachable. The comparison is strict because `missed_probes` includes the
+    /// latest probe, which may still be acknowledged.
     fn is_unreachable(&self) -> bool {
         self.missed_probes > MAX_MISSED_PROBES
     }
@@ -203,7 +208,7 @@ struct OutgoingRequest {
     until: Instant,
 }
 
-/// A request from another node that the tables do not satisfy yet.
+/// A request from another node that this node cannot confirm until its network state changes.
 #[derive(Debug)]
 struct DeferredRequest {
     from: IpAddr,
@@ -292,7 +297,8 @@ impl NodeProtocol {
     }
 
     fn set_tables(&mut self, tables: Arc<Tables>, now: Instant, outputs: &mut Vec<Output>) {
-        // Probes that were lost while a node was down are no evidence against its path.
+        // Reset the path of a node that is no longer down. The probes lost while it was down say nothing
+        // about the path.
         for returned in self.tables.others.down.difference(&tables.others.down) {
             if self.nodes.get(returned).is_some_and(Path::is_unreachable) {
                 self.nodes.remove(returned);
@@ -355,7 +361,8 @@ impl NodeProtocol {
                 let waiting = self.deferred.len();
                 self.deferred
                     .retain(|known| (known.from, known.number) != (from, number));
-                // The first request usually arrives just before the tables, so act only on a retransmission.
+                // The managers' update usually arrives just after the first request. Drain the backends
+                // without that update only if the request is retransmitted.
                 if self.deferred.len() < waiting {
                     outputs.extend(self.leaving(from, &about));
                 }
@@ -376,7 +383,8 @@ impl NodeProtocol {
         }
     }
 
-    /// Returns the leaving backends in a request. A node is trusted only about its own backends.
+    /// Returns the backends that an `Unserved` request announces as stopping. Addresses that are not on the
+    /// requesting node are ignored.
     fn leaving(&self, requester: IpAddr, about: &Condition) -> Option<Output> {
         let Condition::Unserved(addresses) = about else {
             return None;
@@ -406,8 +414,8 @@ impl NodeProtocol {
                 .any(|address| self.tables.is_active_backend(*address)),
             Condition::Mine(addresses) => addresses.iter().all(|address| {
                 let node = self.tables.others.node_of(*address);
-                // In an encrypted network, packets from an address are rejected until it is known to belong
-                // to the requester.
+                // An unknown address is normally fine. In an encrypted network it is not, because WireGuard
+                // rejects its packets until it is known to belong to the requester.
                 let unknown = || !self.tables.has_backend(*address) && !self.tables.is_encrypted(*address);
                 node.map_or_else(unknown, |node| node == requester)
             }),
@@ -426,7 +434,8 @@ impl NodeProtocol {
         if let Condition::Mine(addresses) = &about {
             timeout = START_CONFIRM_TIMEOUT;
             nodes.retain(|node| self.shares_network(*node, addresses));
-            // A lagging node is asked once, so that its answer shows when it has caught up.
+            // Send the request to a lagging node once, without waiting for it. Its response shows when it has
+            // caught up.
             let is_lagging = |node: &IpAddr| self.nodes.get(node).is_some_and(|path| path.lagging);
             outputs.extend(nodes.extract_if(.., is_lagging).map(|to| Output::Send {
                 to,
@@ -449,7 +458,8 @@ impl NodeProtocol {
         self.outgoing.insert(ticket, outgoing);
     }
 
-    /// Returns whether a node has a container in the network of one of these addresses. Other nodes may never learn of them.
+    /// Returns whether `node` has a container in the same network as one of these addresses. A node without
+    /// one may never learn of the addresses, so it is not asked to confirm them.
     fn shares_network(&self, node: IpAddr, addresses: &[IpAddr]) -> bool {
         let others = &self.tables.others;
         let remote = [others.nodes.get(&node), others.encrypted.get(&node)];

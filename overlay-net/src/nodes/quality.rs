@@ -1,23 +1,25 @@
 //! Detects packet loss and high latency on the path to one node, from recent probe rounds.
 //!
-//! A round has one probe of each size. Losing the largest probes indicates a smaller MTU, not loss, so only
-//! probes no larger than an acknowledged one count. A round without any response is left to the reachability
-//! check.
+//! A round has one probe of each size. Losing the largest probes indicates a smaller MTU, not packet loss, so
+//! only probes no larger than an acknowledged one count. A round without any response is ignored here,
+//! because it indicates an unreachable node.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 /// Number of rounds kept. This covers two minutes on a healthy path.
 const MAX_ROUNDS: usize = 12;
-/// Time after which a missing response counts as lost. It is still credited if it arrives later.
+/// Time after which a missing response counts as lost. A response that arrives later corrects the count.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Minimum number of rounds for a verdict.
+/// Minimum number of rounds before a defect is reported.
 const MIN_ROUNDS: usize = 5;
-/// Minimum number of rounds with loss. Fewer may be chance or a briefly busy machine.
+/// Minimum number of rounds with loss before a path counts as lossy. Fewer may be chance or a briefly busy
+/// machine.
 const MIN_LOSSY_ROUNDS: usize = 3;
 /// Loss rate at which TCP slows down noticeably.
 const LOST_PERCENT: usize = 3;
-/// Minimum round-trip time at which programs designed for a single data center suffer.
+/// Round-trip time from which a path counts as slow. Programs designed for a single data center suffer at
+/// this latency.
 const SLOW_RTT: Duration = Duration::from_millis(100);
 
 /// A problem on a path that is otherwise reachable.

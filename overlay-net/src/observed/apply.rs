@@ -157,7 +157,8 @@ impl Observed {
         }
     }
 
-    /// Kernels before 6.13 check the index in the namespace of the request, not in that of the new link.
+    /// Fails if `index` is in use in the namespace that sends the request. Kernels before 6.13 check it
+    /// there, not in the namespace of the new link.
     fn check_index_free(&mut self, location: &Location, index: u32) -> ApplyResult {
         if self.namespace_mut(location)?.links.contains_key(&index) {
             return reject(format!(

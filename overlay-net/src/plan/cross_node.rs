@@ -1,9 +1,9 @@
 //! The router's rules for traffic between nodes. They exist only if there are other nodes.
 //!
 //! The sending node has already checked that its containers use their own addresses and stay in their
-//! networks. Clients of published ports keep their source address, which this node would route elsewhere or
-//! not at all. Their connections are therefore marked with the node they came through, and replies return
-//! that way.
+//! networks. Clients of published ports keep their source address, so normal routing would not send replies
+//! back through the node that they connected to. Their connections are therefore marked with that node, and
+//! replies are routed by the mark.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -24,9 +24,10 @@ use crate::nft::{
     Verdict, Word,
 };
 
-/// The mangle priority: after conntrack and before routing on input, before SNAT on output.
+/// The priority of the `mangle` table. It runs after conntrack and before routing for incoming packets, and
+/// before SNAT for outgoing ones.
 const MANGLE: i32 = -150;
-/// After DNAT has selected a backend, and before routing.
+/// A chain priority that runs after DNAT has selected a backend, and before routing.
 const AFTER_NAT: i32 = -90;
 /// The offset of the flags in a TCP header.
 const TCP_FLAGS_OFFSET: u32 = 13;
@@ -35,8 +36,8 @@ const SYN: u8 = 2;
 /// The chains that mark incoming packets and unmark outgoing ones.
 const MARK_CHAIN: &str = "through";
 const TO_NODES: &str = "to-nodes";
-/// The name of the chain that marks packets within encrypted networks, and the prefix of those networks'
-/// chains.
+/// The name of the chain, and of its verdict map, that marks traffic within encrypted networks. Each such
+/// network also has a chain with this prefix.
 const SEALED: &str = "sealed";
 /// The set of all subnets of encrypted networks.
 const ENCRYPTED: &str = "encrypted";
@@ -103,8 +104,9 @@ impl CrossNodeRules {
                 priority,
             })
         };
-        // The mark is the last four bytes of the sender's MAC address; see `tunnel::mark`. The mesh link has
-        // no MAC addresses and carries only the peers' own IP addresses.
+        // Mark the connection with the sending node: the last four bytes of the source MAC address; see
+        // `tunnel::mark`. The WireGuard link is excluded below, since it has no MAC addresses and carries
+        // only the peers' own IP addresses.
         let node = vec![
             Expression::link(8, 4, Register(0)),
             Expression::set_connection_mark(Register(0)),
@@ -127,7 +129,8 @@ impl CrossNodeRules {
             Expression::mask(Register(0), &[SYN]),
             Expression::compare(Register(0), Compare::NotEqual, &[0]),
         ];
-        // Clear the mark, or the kernel would route the encapsulating datagram by the same rule.
+        // Clear the mark on output. Otherwise the kernel would route the outer VXLAN datagram by the same
+        // mark.
         let unmarked = vec![
             Expression::load(Word::new(&[0; 4]), Register(0)),
             Expression::set_mark(Register(0)),
@@ -165,16 +168,17 @@ impl CrossNodeRules {
         }
     }
 
-    /// Returns the rule that accepts clients outside all networks: they came through another node's published
-    /// port, or are that node itself.
+    /// Returns the rule that accepts packets from other nodes whose source is in no container network. They
+    /// come from a client of that node's published port, or from the node itself.
     pub(super) fn accept_external(&self) -> Option<Vec<Expression>> {
         self.has_other_nodes
             .then(|| then(input_has_prefix(NODE_LINK_PREFIX), &Verdict::Accept))
     }
 }
 
-/// Returns the rules that accept packets from other nodes, except those that bypass WireGuard's source check.
-/// Datagrams of the plain tunnel can be forged, and the tunnel inside the mesh carries any source address.
+/// Returns the rules that accept packets from other nodes, except those that could have a forged source in an
+/// encrypted network. Datagrams of the plain tunnel can be forged, and the tunnel inside the mesh carries any
+/// source address, so both bypass WireGuard's source check.
 fn from_nodes(family: Family, desired: &Desired) -> Vec<Vec<Expression>> {
     let encrypted = |address| vec![address, Expression::member(ENCRYPTED, Register(0))];
     let to_member = || encrypted(Expression::destination(family, Register(0)));
@@ -196,8 +200,8 @@ fn from_nodes(family: Family, desired: &Desired) -> Vec<Vec<Expression>> {
 /// connections separate, and NAT gives the later ones another source port. Otherwise the task would see them
 /// as one.
 fn zone_by_node(family: Family, desired: &Desired) -> Vec<Expression> {
-    // Containers need no zone. A connection must keep its zone, so only the first pool, which never changes,
-    // is excluded.
+    // Traffic from containers needs no zone. Only the first pool is exempted, because it never changes and a
+    // connection must keep its zone.
     let mut pools = desired.tables.node.pools.iter().copied();
     let containers = pools.find(|pool| Family::of(pool.address()) == family);
     // The zone is the last two bytes of the sender's MAC address, which equal those of its IP address.
@@ -224,8 +228,9 @@ fn jump_by_source(family: Family) -> Vec<Expression> {
     ])
 }
 
-/// Adds the chains that send traffic between members of an encrypted network directly over the mesh link.
-/// Only in that case are both nodes sure to have each other's address as an allowed IP.
+/// Adds the chains that send traffic between members of an encrypted network directly over the WireGuard
+/// link. Other traffic needs the inner VXLAN tunnel, because its addresses may not be among WireGuard's
+/// allowed IPs.
 fn add_encrypted_chains(rules: &mut Ruleset, family: Family, desired: &Desired) {
     let is_encrypted = |network: &Network| network.encrypted && network.icc;
     let chain = |id: &NetworkId| format!("{SEALED}-{id}");

@@ -1,9 +1,10 @@
 //! The host's rules that keep containers and local users away from the UDP ports of the tunnel and the mesh.
 //!
 //! The plain tunnel trusts a datagram's source address, and containers and local users send with their node's
-//! address. The sender blocks the advertised addresses of all nodes. It does not know their other addresses,
-//! so the receiver covers those: the tunnel accepts only its advertised address, and the mesh rejects the
-//! source ports that containers are given. Hosts outside the cluster remain reachable on both ports.
+//! address. The sending host therefore drops their datagrams to any node's advertised address. It does not
+//! know the nodes' other addresses, so the receiving host protects those: the tunnel port accepts datagrams
+//! only at the advertised address, and the mesh port rejects the source ports that containers are given.
+//! Hosts outside the cluster remain reachable on both ports.
 
 use super::firewall::{all, input_is, not_to, then, to};
 use super::router::address_type;
@@ -17,8 +18,8 @@ pub(super) const NODES: &str = "nodes";
 /// The chain for packets of the host's own sockets.
 pub(super) const OUTPUT: &str = "output";
 
-/// The base and mask of the source ports (512 to 1023) that containers' datagrams to the mesh port are given.
-/// No node sends from these, even through NAT.
+/// The source ports 512 to 1023, as base and mask. Containers' datagrams to the mesh port are masqueraded to
+/// these, so that the receiver can drop them. No node sends from these ports, even through NAT.
 const CONTAINER_PORTS: (u16, u16) = (0x0200, 0xfe00);
 
 /// The rules to put first in each chain of the host's table. Empty on a single node.
@@ -66,7 +67,8 @@ impl DataPortRules {
         for unexpected in [unknown_source, not_to(own)] {
             self.input.push(dropped([udp_to(tunnel.port), unexpected]));
         }
-        // The kernel's own VXLAN datagrams have no socket of the host.
+        // Match only packets sent from a local socket. This spares the kernel's own VXLAN datagrams, which
+        // have none.
         let from_socket = vec![Expression::meta(Meta::SocketOwner, Register(0))];
         for node in [to_other_node(family), to(own)] {
             self.output

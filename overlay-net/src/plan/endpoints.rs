@@ -100,7 +100,8 @@ fn plan_endpoint(
         if pair.is_new {
             router_requests.hook(pair.router);
         } else if router_requests.set_mtu(pair.router, mtu) {
-            // Change it only when the host's MTU changes, because a privileged container may set its own.
+            // Set the container's end only when the router's end changes too, because a privileged container
+            // may set its own MTU.
             inner_requests.set_mtu(pair.inside, mtu);
         }
         router_requests.bring_up(pair.router, &alias, v6, pair.is_new);
@@ -156,7 +157,8 @@ pub(super) fn clear(
         if wanted || !(scope.whole || scope.endpoints.contains(id)) {
             continue;
         }
-        // If the endpoint still exists, the link will not disappear by itself.
+        // Remove the link during a sweep, or if the endpoint still exists. Otherwise it is about to disappear
+        // with its namespace.
         if scope.sweep || desired.endpoints.contains_key(id) {
             requests.push(Request::RemoveLink(link.index));
             continue;
@@ -337,8 +339,9 @@ fn default_attachment(endpoint: &Endpoint, family: Family) -> Option<usize> {
 
 /// Adds the addresses, neighbours and routes for the container's end of a link.
 ///
-/// Routes to the network's subnets carry the MTU between nodes, so the container fragments large datagrams
-/// itself and loses none to path MTU discovery. The link keeps the host's MTU for external traffic.
+/// Routes to the network's subnets get the path MTU between nodes, so the container fragments large datagrams
+/// itself instead of losing some to path MTU discovery. The link itself keeps the host's MTU, for external
+/// traffic.
 fn add_container_config(
     &EndpointContext {
         desired, observed, ..

@@ -76,8 +76,8 @@ fn is_open_firewalld(chain: &ForeignChain) -> bool {
     chain.table == FIREWALLD && chain.chain == FIREWALLD_FORWARD && !chain.owned
 }
 
-/// Returns whether the link is in a zone that accepts everything. firewalld forwards replies and DNAT
-/// connections anyway.
+/// Returns whether firewalld has the link in a zone that accepts everything. Only packets from the link need
+/// checking, because firewalld always forwards replies and DNAT connections.
 fn firewalld_trusts(observed: &Observed, link: &str) -> bool {
     let accepted = Some(LinkMatch::In(link.to_owned()));
     let chains = observed.foreign.iter();

@@ -65,8 +65,9 @@ pub(super) fn new_connections(family: Family) -> Vec<Vec<Expression>> {
     rules.map(|rule| all([input_is(ROUTER_LINK), rule])).collect()
 }
 
-/// Returns the rule that rejects packets which the default route would send back to the host. That happens when a backend
-/// in a network of other nodes has lost its route; the host would forward the packets unencrypted.
+/// Returns the rule that rejects packets from the host which the router's default route would send straight
+/// back. That happens when the route to a backend on another node is missing. The host would forward such
+/// packets unencrypted.
 pub(super) fn no_return(family: Family) -> Vec<Expression> {
     all([
         input_is(ROUTER_LINK),
@@ -82,7 +83,8 @@ fn published(desired: &Desired) -> impl Iterator<Item = (Protocol, SocketAddr)> 
     })
 }
 
-/// Returns the DNS servers that containers have in their own networks: `shoal-net` forwards queries from the host.
+/// Returns the upstream DNS servers that lie inside their container's own networks. The host must reach them,
+/// because `shoal-net` forwards queries from there.
 fn resolvers(desired: &Desired) -> impl Iterator<Item = (Protocol, SocketAddr)> {
     let servers = desired.endpoints.values().flat_map(|endpoint| {
         endpoint.resolver.servers.iter().filter(|server| {

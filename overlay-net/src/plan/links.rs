@@ -13,7 +13,8 @@ use crate::nft::Family;
 use crate::observed::{Location, NamespaceState, Observed, Side};
 use crate::rtnl::{LinkAddress, Neighbour, Request, Route, VethEnd, Via};
 
-/// A locally administered address. All router links can share it, because they are point-to-point.
+/// The MAC address of all router links, locally administered. They can share it because they are
+/// point-to-point.
 pub(super) const ROUTER_MAC: Mac = Mac([0x02, 0x53, 0x68, 0x6f, 0x61, 0x6c]);
 const HOST_MAC: Mac = Mac([0x02, 0x53, 0x68, 0x6f, 0x61, 0x68]);
 
@@ -209,8 +210,8 @@ fn router_config(tables: &Tables, link: u32, v6: bool) -> LinkConfig {
             });
         }
     }
-    // Unused addresses in the subnets must not be routed back to the host, and traffic for the mesh must
-    // never leave unencrypted.
+    // Add unreachable routes, so that the default route does not send unused subnet addresses back to the
+    // host, or traffic for the mesh out unencrypted.
     let mesh = Prefix::containing(super::mesh::RANGE.into(), super::mesh::RANGE_LENGTH);
     let subnets = tables.subnets().filter(|subnet| is_enabled(&subnet.address()));
     for to in subnets.chain([mesh]) {
@@ -262,12 +263,12 @@ impl<'a> RequestBuilder<'a> {
         self.links.insert(link);
     }
 
-    /// Prepares a new link for the programs of the fast path.
+    /// Adds the `clsact` qdisc to a new link, which the eBPF fast path attaches to.
     pub(super) fn hook(&mut self, link: u32) {
         self.list.push(Request::AddClsact(link));
     }
 
-    /// Sets the MTU of an existing link. Returns whether it had another one.
+    /// Sets the MTU of an existing link. Returns whether that changes it.
     pub(super) fn set_mtu(&mut self, link: u32, mtu: u32) -> bool {
         let differs = self
             .current

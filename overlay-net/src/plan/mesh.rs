@@ -1,8 +1,8 @@
 //! Plans the encrypted mesh: one WireGuard link in the router, with a peer for each node that has a key.
 //!
 //! Traffic between containers of an encrypted network uses this link directly, because both addresses are
-//! allowed IPs. Traffic with any other source address, such as that of published ports' clients, goes through
-//! a VXLAN tunnel between the nodes' mesh addresses (see `tunnel`). `cross_node` marks the first kind.
+//! WireGuard allowed IPs; `cross_node` marks it with `DIRECT_MARK`. Traffic with any other source address,
+//! such as that of published ports' clients, goes through a VXLAN tunnel inside the mesh (see `tunnel`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -29,8 +29,8 @@ pub(crate) fn is_mesh_address(address: IpAddr) -> bool {
     Prefix::containing(RANGE.into(), RANGE_LENGTH).contains(address)
 }
 
-/// The mark, and routing table number, of packets that use the mesh link directly. It is a multicast address,
-/// so it cannot equal a node's mark.
+/// The packet mark, and routing table number, of traffic that uses the mesh link directly. A node's mark is
+/// its unicast IPv4 address, so a multicast address cannot collide with one.
 pub(super) const DIRECT_MARK: u32 = u32::from_ne_bytes([224, 0x4e, 0, 1]);
 
 /// WireGuard's overhead per packet in bytes, by the family of the nodes' addresses.
@@ -48,7 +48,8 @@ pub(super) fn mtu(tunnel: &Tunnel, observed: &Observed) -> u32 {
         .max(MIN_MTU + VXLAN_OVERHEAD_V4)
 }
 
-/// Adds missing objects, and increments `new_links` for each link that it creates.
+/// Plans the missing parts of the mesh: link, peers and routes. Increments `new_links` if it creates the
+/// link.
 pub(super) fn plan(
     tag: &Tag,
     desired: &Desired,
@@ -159,7 +160,7 @@ fn push_peer_changes(changes: &mut Vec<Change>, peers: Vec<PeerChange>) {
 
 /// Creates the link from the host's namespace, where its UDP socket then lives.
 fn create_link(observed: &Observed, mtu: u32, new_links: &mut u32, changes: &mut Vec<Change>) -> u32 {
-    // The link to the host may also be planned.
+    // Skip one more index if this plan also creates the router's link to the host.
     let host = u32::from(observed.router.link_by_name(ROUTER_LINK).is_none());
     let index = observed.free_router_index(host + *new_links);
     *new_links += 1;
@@ -264,8 +265,8 @@ impl MeshRoutes {
             via: Via::Link(link),
             source: Some(own),
         });
-        // All peers share one route, so use the lowest path MTU. It was measured inside the inner tunnel, so
-        // add that overhead.
+        // All peers share one route, so use the lowest path MTU. It was measured through the inner VXLAN
+        // tunnel, which this route bypasses, so add the VXLAN overhead back.
         let narrow = desired.tables.others.path_mtus.iter();
         let narrow = narrow.filter(|(node, _)| is_mesh_address(**node));
         let narrow = narrow.map(|(_, mtu)| mtu + VXLAN_OVERHEAD_V4).min();

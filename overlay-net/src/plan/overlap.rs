@@ -1,10 +1,10 @@
-//! The host's routes to the router, and foreign routes that overlap our subnets, such as those of a VPN that
-//! starts later.
+//! Resolves conflicts between our subnets and foreign routes (those of other programs, such as a VPN that
+//! starts later).
 //!
-//! The kernel prefers the longest prefix, so addresses in use get host routes (/32 or /128). Targets of
-//! published ports always have one, so that no connection is lost before the foreign route is noticed. VIPs
-//! and containers get one once it is. All other addresses follow the foreign route, so neither network is cut
-//! off completely. The engine reports the overlap in its status.
+//! The kernel prefers the longest prefix, so the addresses in use get /32 or /128 routes to the router.
+//! Targets of published ports always have one, so that no connection is lost before a foreign route is
+//! noticed. VIPs and containers get one when an overlap is noticed. All other addresses follow the foreign
+//! route, so neither network is cut off completely. The engine reports the overlap in its status.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

@@ -140,7 +140,8 @@ impl Ruleset {
         for (name, (_, rules)) in &self.chains {
             chain_rules(name, rules, current.chains.get(name), &mut operations);
         }
-        // The policy need not be observed: the kernel refuses to remove it while a rule refers to it.
+        // Create the timeout policy along with any new rule that uses it. It needs no repair otherwise,
+        // because the kernel refuses to remove it while a rule refers to it.
         let reference = Expression::idle_timeouts();
         let needs_policy = operations.iter().any(|operation| {
             matches!(operation, Operation::AppendRule { rule, .. } if rule.expressions.contains(&reference))

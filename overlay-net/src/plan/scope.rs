@@ -16,7 +16,7 @@ use crate::desired::{Desired, EndpointId, Group, PortKey, Protocol, Published};
 pub struct Scope {
     /// Everything, including objects that exist but are not desired.
     pub whole: bool,
-    /// The nftables, except for the load balancing maps.
+    /// Whether to compare the nftables chains and sets, except for the load balancing maps.
     pub rules: bool,
     /// The links of these endpoints.
     pub endpoints: BTreeSet<EndpointId>,
@@ -26,9 +26,9 @@ pub struct Scope {
     pub ports: bool,
     /// These published ports, by VIP, protocol and port.
     pub port_keys: BTreeSet<(IpAddr, Protocol, u16)>,
-    /// The tunnels and the set of other nodes.
+    /// Whether to compare the tunnels and the set of other nodes.
     pub nodes: bool,
-    /// The location of these addresses.
+    /// Container addresses that may have appeared on, left or moved between other nodes.
     pub locations: BTreeSet<IpAddr>,
     /// Whether to remove links that belong to no endpoint. Set only once they have clearly outlived their
     /// namespace, because removing a link blocks all link operations in the kernel for tens of milliseconds.
@@ -120,7 +120,8 @@ impl Scope {
         if after.tunnel().is_none() {
             return;
         }
-        // The tables may assign the address of a new or removed local endpoint to another node.
+        // Recheck the addresses of added and removed local endpoints too. The managers may list one on
+        // another node, and a local endpoint takes precedence over that route.
         for (_, endpoints) in changed(&old.endpoints, &new.endpoints, same) {
             let attachments = endpoints
                 .into_iter()
@@ -175,7 +176,7 @@ mod tests {
         tables
             .groups
             .insert("b".parse().unwrap(), Arc::new(group("10.0.0.9")));
-        // Equal, but a different allocation.
+        // Replace `c` with an equal value in a new `Arc`, which must not count as a change.
         tables
             .groups
             .insert("c".parse().unwrap(), Arc::new(group("10.0.0.3")));

@@ -82,7 +82,8 @@ pub(super) fn plan(tag: &Tag, desired: &Desired, observed: &Observed) -> Vec<Cha
         match setting {
             Setting::Forward(_) => want(Side::Router, setting, "1"),
             Setting::ReversePath(_) | Setting::Redirects(_) => want(Side::Router, setting, "0"),
-            // Five days. Without timeout policies, the fast path needs this default for all connections.
+            // Five days. Connections on the fast path need this long timeout, and without per-connection
+            // timeout policies it must be the default for all.
             Setting::TcpTimeout(_) if !observed.timeout_policies => want(Side::Router, setting, "432000"),
             Setting::TcpTimeout(_) | Setting::AcceptRa(_) | Setting::DisableV6 => {}
         }

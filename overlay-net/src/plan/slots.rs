@@ -1,9 +1,9 @@
-//! Load balancing with two maps: one from (key, slot) to a backend, and one from key to a chain per backend
-//! count.
+//! Load balancing with two nftables maps. A "key" is a VIP, optionally with protocol and port.
 //!
-//! A key with N backends jumps to the chain that picks one of N slots at random, so changing backends only
-//! changes map elements. A new backend's slot is written before the count is raised, and the count is lowered
-//! before a slot is cleared. Each step is its own transaction, so a packet in flight always finds a backend.
+//! One map sends a key with N backends to a shared chain that picks a random slot below N. The other maps
+//! (key, slot) to a backend. Changing backends therefore only changes map elements. A new backend's slot is
+//! written before N is raised, and N is lowered before a slot is cleared. Each step is its own transaction,
+//! so a packet in flight always finds a backend.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,7 +13,8 @@ use super::firewall::reject;
 use super::ruleset::{chain_rules, push_add, push_remove};
 use crate::nft::{Data, Expression, Family, Key, Operation, Register, Rule, TableState, Verdict, Word};
 
-/// Chains for counts up to this value are kept when unused, because they are likely to be needed again.
+/// The chains for backend counts up to this value are kept when unused, because they are likely to be needed
+/// again.
 const MAX_CACHED_COUNT: u32 = 64;
 
 /// One kind of load balancer, keyed either by address or by address, protocol and port.
@@ -24,7 +25,7 @@ pub(super) struct Balancer {
     pub(super) verdicts: &'static str,
     /// The map from key and slot to backend.
     pub(super) slots: &'static str,
-    /// The prefix of the chain names, which end with the count.
+    /// The prefix of the chain names, which end with the number of backends.
     pub(super) chain: &'static str,
     /// Whether keys and backends include a port.
     pub(super) ports: bool,
@@ -50,8 +51,8 @@ impl Balancer {
     /// Returns the rules of the chain that picks one of `count` slots.
     pub(super) fn rules(&self, tag: &str, count: u32) -> Vec<Rule> {
         if count == 0 {
-            // No backends: reject immediately. This is not remembered, so the client's next packet is
-            // evaluated again.
+            // No backends: reject immediately. Conntrack keeps no entry for this, so the client's next packet
+            // is evaluated again.
             return reject(Expression::unreachable(self.family))
                 .into_iter()
                 .map(|r| Rule::new(tag, r))
@@ -230,7 +231,8 @@ impl<'a> BalancerChange<'a> {
         );
     }
 
-    /// Returns the backends in slot order: all counted slots, plus any filled slots directly after them.
+    /// Returns a key's backends in slot order: the slots that its chain picks from, plus any filled slots
+    /// directly after them.
     fn current_backends(&self, key: Word) -> Vec<Option<Word>> {
         let counted = self.current_count(key);
         let at = |slot| self.backend_at(key, slot);
@@ -328,7 +330,7 @@ impl<'a> BalancerChange<'a> {
     }
 }
 
-/// Returns all slots beyond their key's count.
+/// Returns the slots whose number is at or above their key's number of backends.
 fn stray_slots(
     balancer: &Balancer,
     slots: &BTreeMap<Key, Data>,

@@ -72,7 +72,8 @@ pub(super) fn find_or_create(
     }));
     let mut requests = Vec::new();
     link.parent = parent(tag, observed, &subinterface.parent, vlans, &mut requests);
-    // Kernels before 6.13 check the index in the host. Each of a container's links gets a different one.
+    // The index must be free in the host too, because kernels before 6.13 check it there. Adding `number`
+    // gives each of a container's links a different one.
     let free = observed.host.free_index(0).max(inside.free_index(0));
     link.index = free + RESERVED_FOR_OTHERS + RESERVED_FOR_VLANS + u32::try_from(number).unwrap_or_default();
     let index = link.index;

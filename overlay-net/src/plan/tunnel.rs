@@ -28,8 +28,9 @@ pub(super) const VXLAN_OVERHEAD_V4: u32 = 50;
 const VXLAN_OVERHEAD_V6: u32 = 70;
 /// The Ethernet MTU, used if no host link has the node's address.
 const DEFAULT_MTU: u32 = 1500;
-/// The kernel disables IPv6 on a link with a smaller MTU. If the underlay's MTU is too small for this,
-/// WireGuard's datagrams are fragmented, and probes measure the plain tunnel's path MTU.
+/// Lowest tunnel MTU: the kernel disables IPv6 on a link with a smaller one. If the host's network cannot
+/// carry this size, WireGuard's datagrams are fragmented, and the plain tunnel relies on the path MTU that
+/// its probes measure.
 pub(crate) const MIN_MTU: u32 = 1280;
 
 /// The addresses, FDB entries, neighbours, rules and routes of one tunnel link.
@@ -69,7 +70,7 @@ fn layers(desired: &Desired) -> [Layer<'_>; 2] {
     ]
 }
 
-/// Adds missing objects, and increments `new_links` for each link that it creates.
+/// Plans the missing parts of both tunnels. Increments `new_links` for each link that it creates.
 pub(super) fn plan(
     tag: &Tag,
     desired: &Desired,
@@ -88,8 +89,8 @@ pub(super) fn plan(
     }
 }
 
-/// Removes leftover objects, after traffic has been switched away from them. Returns the addresses that are
-/// on no other node now.
+/// Removes leftover objects, after traffic has been switched away from them. Returns the remote container
+/// addresses that no longer exist on any other node.
 pub(super) fn clear(
     tag: &Tag,
     desired: &Desired,
@@ -228,7 +229,7 @@ impl Layer<'_> {
         if let Some(old) = observed.router.link_by_name(self.name) {
             push(changes, vec![Request::RemoveLink(old.index)]);
         }
-        // The link to the host may also be planned.
+        // Skip one more index if this plan also creates the router's link to the host.
         let host = u32::from(observed.router.link_by_name(super::ROUTER_LINK).is_none());
         let link = TunnelLink {
             index: observed.free_router_index(host + *new_links),
@@ -276,8 +277,8 @@ pub(super) fn push(changes: &mut Vec<Change>, requests: Vec<Request<Location>>) 
     }
 }
 
-/// Returns the link's alias. It includes the settings that cannot be changed, so a link with other settings
-/// is not matched.
+/// Returns the link's alias. It includes the settings that cannot be changed on an existing link, so that a
+/// link with other settings is not found and gets replaced.
 fn alias(tag: &Tag, tunnel: &Tunnel) -> String {
     let Tunnel { address, port, id } = tunnel;
     format!(
@@ -290,7 +291,8 @@ fn alias(tag: &Tag, tunnel: &Tunnel) -> String {
 /// nodes.
 pub(super) fn path_mtu(others: &OtherNodes, observed: &Observed, encrypted: bool) -> Option<u32> {
     let tunnel = others.tunnel()?;
-    // The mesh is probed through the tunnel inside it, which members do not use.
+    // The mesh's path MTU is measured through its inner VXLAN tunnel. Traffic between members bypasses that
+    // tunnel, so add its overhead back.
     let (link, unused) = match encrypted {
         true => (super::mesh::mtu(tunnel, observed), VXLAN_OVERHEAD_V4),
         false => (plain_mtu(tunnel, observed), 0),

@@ -24,7 +24,7 @@ pub(super) struct ProcessConnection {
 }
 
 impl ProcessConnection {
-    /// Connects and exchanges hellos. Keeps waiting as long as one of `pids` is busy.
+    /// Connects and exchanges hellos. The timeout is extended while one of the processes in `pids` is busy.
     pub(super) async fn open(socket: &Path, pids: &[u32]) -> io::Result<Self> {
         let greeting = async {
             let stream = UnixStream::connect(socket).await?;
@@ -54,7 +54,8 @@ impl ProcessConnection {
         self.version
     }
 
-    /// Reads exactly the first reply. Later bytes may be meant for a successor.
+    /// Reads the hello reply and no byte more. During a handover, the bytes that follow are for the
+    /// successor, which shares this socket.
     async fn read_hello(&mut self) -> io::Result<Reply> {
         let mut header = [0; 4];
         self.stream.read_exact(&mut header).await?;

@@ -15,9 +15,9 @@ use crate::message::{DnsClient, GroupNames, PortBackends, UPDATE_PART_LEN, Updat
 /// The complete state sent to `shoal-net`.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ProcessState {
-    /// The tables whose published ports it binds.
+    /// The network state from which the published ports are taken.
     pub(crate) ports: Arc<Tables>,
-    /// The tables whose DNS records it serves.
+    /// The network state from which the DNS records are taken.
     pub(crate) names: Arc<Tables>,
     /// The DNS clients.
     pub(crate) endpoints: BTreeMap<EndpointId, DnsClient>,
@@ -41,7 +41,8 @@ impl ProcessState {
         let fresh = before.is_none();
         let before = before.unwrap_or(&empty);
         let mut parts = UpdateBuilder::new(number, fresh, self);
-        // Reverse lookups for the rest of a pool are forwarded: other hosts may have those addresses.
+        // Send the subnets in use, not the whole pools. Reverse lookups for the rest of a pool must be
+        // forwarded upstream, because other hosts may have those addresses.
         if fresh || before.names.subnets().ne(self.names.subnets()) {
             let subnets: Vec<_> = self.names.subnets().collect();
             parts.add(&subnets).pools = Some(subnets.clone());

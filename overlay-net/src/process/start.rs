@@ -94,7 +94,7 @@ fn spawn(config: &ProcessConfig, input: OwnedFd, arguments: &[&str]) -> io::Resu
         .stdin(Stdio::from(input))
         .stdout(log.try_clone()?)
         .stderr(log);
-    // The process is reaped by whichever process is its parent when it exits.
+    // The child handle is dropped without waiting. Whichever process is its parent when it exits reaps it.
     let child = command.spawn().map_err(named)?;
     child
         .id()

@@ -119,8 +119,8 @@ fn open_if_ours(config: &ProcessConfig, pid: Pid, names: &[&CStr]) -> Option<Own
     is_match().then_some(process)
 }
 
-/// Returns whether the process with this `/proc` directory runs as our user. Any user can choose a process
-/// name and arguments.
+/// Returns whether the process with this `/proc` directory runs as our user. Name and arguments alone prove
+/// nothing, because any user can choose them.
 fn is_of_this_user(dir: &str) -> bool {
     let status = fs::read_to_string(format!("{dir}/status")).unwrap_or_default();
     let ids = status.lines().find_map(|line| line.strip_prefix("Uid:"));

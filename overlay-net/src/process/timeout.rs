@@ -1,8 +1,8 @@
-//! A timeout for `shoal-net` that is long while the process is busy and short while it is idle but
-//! unresponsive.
+//! A hang timeout for requests to `shoal-net`: long while the process is using the CPU or disk, and short
+//! while it is idle but does not respond.
 //!
-//! Time is counted in timer ticks, and a late tick counts once. A suspended or overloaded machine therefore
-//! does not make the process look hung. A runnable process counts as busy.
+//! Time is counted in timer ticks, and a tick counts once however late it fires. A suspended or overloaded
+//! machine therefore does not make the process look hung.
 
 use std::fs;
 use std::io;
@@ -13,8 +13,8 @@ use tokio::time::timeout;
 const TICK: Duration = Duration::from_millis(250);
 /// Maximum number of ticks in which the process is idle. A response normally takes microseconds.
 const MAX_IDLE_TICKS: u32 = 5;
-/// Maximum number of ticks in total. Opening sockets for 1,000 containers takes a few, and CPU starvation may
-/// take many. This also bounds a busy loop.
+/// Maximum number of ticks in total, which also catches a process stuck in a busy loop. Opening sockets for
+/// 1,000 containers takes a few ticks, and many more if the process is starved of CPU.
 const MAX_TICKS: u32 = 40;
 
 /// The ticks waited so far.

@@ -38,7 +38,8 @@ const FRA_PRIORITY: u16 = 6;
 const FRA_FWMARK: u16 = 10;
 const FRA_TABLE: u16 = 15;
 const FRA_PROTOCOL: u16 = 21;
-/// Before the rule for the main table, which has priority 32,766.
+/// The priority of Shoal's policy routing rules. They run before the rule for the main table, which has
+/// 32,766.
 const RULE_PRIORITY: u32 = 1000;
 
 /// A VXLAN link. Its UDP socket stays in the namespace in which the link is created.

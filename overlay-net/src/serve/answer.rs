@@ -1,7 +1,7 @@
-//! Answers one DNS query from the tables, or decides to forward it. Pure.
+//! Answers one DNS query from the cluster's records, or decides to forward it. Does no I/O.
 //!
-//! The input comes from a container and is untrusted. Queries for other names are forwarded byte for byte, so
-//! unknown types, options and flags are preserved.
+//! The input comes from a container and is untrusted. Queries for names outside the cluster are forwarded
+//! byte for byte, so unknown types, options and flags are preserved.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -38,7 +38,8 @@ pub(super) fn bind_port(key: &PortKey) -> io::Result<Vec<OwnedFd>> {
             // The host has no IPv6.
             Err(Errno::AFNOSUPPORT | Errno::ADDRNOTAVAIL)
                 if address.is_unspecified() && address.is_ipv6() => {}
-            // No other process can bind the port either, and DNAT to containers still works.
+            // The kernel has no SCTP. That is not an error: no other process can bind the port either, and
+            // DNAT to containers still works.
             Err(Errno::PROTONOSUPPORT) if key.protocol == Protocol::Sctp => {
                 tracing::warn!(port = %key, "{WITHOUT_SCTP}");
                 return Ok(held);

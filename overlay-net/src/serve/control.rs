@@ -1,8 +1,7 @@
-//! The control socket of `shoal-net`. It serves one client at a time, the latest, and only one that runs as
-//! the same user.
+//! The control socket of `shoal-net`. Only the same user may connect, and a new client replaces the current
+//! one.
 //!
-//! A client may disconnect at any time without effect. Requests that a client sent before the next one
-//! connected are still handled.
+//! A client may disconnect at any time. Requests already sent by a replaced client are still handled.
 
 use std::future::pending;
 use std::io::{self, Write as _};
@@ -84,9 +83,9 @@ impl Control {
 
     /// Returns a request that the connected client sent before another one connected.
     ///
-    /// To replace `shoal-net`, `shoald` sends [`Request::HandOver`], closes its end and reconnects; the
-    /// successor must accept that connection. The runtime may see the new connection before it sees that the
-    /// old one is readable, so this reads the socket directly.
+    /// During an upgrade, `shoald` sends [`Request::HandOver`], disconnects and reconnects. The new
+    /// connection is for the new `shoal-net`, so `HandOver` must be read before accepting it. Tokio may
+    /// report the new connection first, so this reads the old socket directly.
     fn next_unread(&mut self) -> Option<Request> {
         self.connection.as_mut()?.next_unread()
     }
@@ -191,7 +190,7 @@ impl Connection {
 async fn wait_for_client(listener: &AsyncFd<std_net::UnixListener>) -> io::Result<()> {
     loop {
         let mut ready = listener.readable().await?;
-        // The runtime's readiness may be left over from the previous accept.
+        // Tokio's readiness flag may be stale after the last accept, so confirm it with `poll`.
         let mut queue = [PollFd::new(listener.get_ref(), PollFlags::IN)];
         match poll(&mut queue, Some(&Timespec::default())) {
             Ok(0) => ready.clear_ready(),
@@ -246,7 +245,7 @@ mod tests {
         let mut first = UnixStream::connect(&path).unwrap();
         send(&mut first, &Request::Hello { version: VERSION });
         assert_eq!(control.next().await.unwrap(), Request::Hello { version: VERSION });
-        // All of this happens while the process is still handling the hello.
+        // Send two requests and connect a second client before the server reads again.
         send(&mut first, &Request::Ping { number: 1 });
         send(&mut first, &Request::HandOver);
         let mut second = UnixStream::connect(&path).unwrap();

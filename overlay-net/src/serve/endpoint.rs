@@ -1,7 +1,8 @@
-//! The DNS server of one container: answers queries from the tables or forwards them.
+//! The DNS server of one container: answers queries from the cluster's records or forwards them.
 //!
-//! Reads are bounded per turn, so a container that floods delays only itself. Dropping an endpoint closes its
-//! sockets and cancels its tasks, which would otherwise keep its namespace alive.
+//! Each task yields after a few queries, so a container that floods its server delays only itself. Dropping
+//! an `Endpoint` closes its sockets and cancels its tasks, which would otherwise keep the container's
+//! namespace alive.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -105,7 +106,7 @@ impl Endpoint {
     /// Starts serving on these sockets.
     pub(super) fn serve(shared: &Rc<Shared>, client: DnsClient, sockets: Sockets) -> io::Result<Self> {
         let port = sockets.udp.local_addr()?.port();
-        // Without the privilege to force it, the host's limit applies.
+        // Exceeding the host's buffer size limit needs a privilege. Without it, settle for that limit.
         set_socket_recv_buffer_size_force(&sockets.udp, RECEIVE_BUFFER)
             .or_else(|_| set_socket_recv_buffer_size(&sockets.udp, RECEIVE_BUFFER))?;
         let udp = Rc::new(UdpSocket::from_std(sockets.udp)?);
@@ -297,7 +298,8 @@ async fn serve_connection(shared: Rc<Shared>, state: Rc<ClientState>, stream: Tc
         };
         let Ok(Ok(query)) = query else { break };
         while forwarded.try_join_next().is_some() {}
-        // The lock is fair, so a client that reads no answers cannot queue up more of them.
+        // Wait until earlier answers are written before handling this query. The lock is fair, so a client
+        // that reads no answers cannot make them pile up.
         drop(writer.lock().await);
         let answer = match shared.answer(&state, &query, Transport::Tcp) {
             Outcome::Answer(answer) => Some(answer),

@@ -1,6 +1,6 @@
 //! Detects exited containers before `shoald` reports them.
 //!
-//! A connected `shoald` removes them from the kernel's tables itself. While it is disconnected, this module
+//! While `shoald` is connected, it removes them from the load balancer. While it is disconnected, this module
 //! does.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,8 +22,8 @@ impl Server {
             .extract_if(.., |_, endpoint| gone(&endpoint.client()));
         let adopted = self.adopted.extract_if(.., |_, (client, _)| gone(client));
         let broken = self.broken.extract_if(.., |_, client| gone(client));
-        // Keep the namespaces until their backends are removed. A live namespace refuses connections
-        // immediately; without it, they would hang.
+        // Keep the sockets, and with them the namespaces, until the backends are removed. A namespace that
+        // still exists refuses connections immediately, whereas connections to a deleted one hang.
         let served: BTreeMap<_, _> = served.collect();
         let adopted: BTreeMap<_, _> = adopted.collect();
         let all = served

@@ -24,13 +24,15 @@ use self::race::{Lag, Race, Step};
 use super::answer::{Transport, is_response_to};
 use super::resolvers::{HostResolvers, MAX_SERVERS as MAX_RESOLVERS, PORT};
 
-/// Queries in flight for one container: 1,024 parallel lookups of both address families, each retried once by libc.
+/// Maximum number of queries in flight for one container. Enough for 1,024 parallel lookups of both address
+/// families, each retried once by libc.
 const MAX_QUERIES_PER_CONTAINER: usize = 4096;
-/// Queries in flight on the node. Each holds a few KiB, and one socket per resolver that it was sent to.
+/// Maximum number of queries in flight on the node. Each holds a few KiB, and one socket per resolver that it
+/// was sent to.
 const MAX_QUERIES: usize = 8192;
 /// Retransmission interval for UDP queries.
 const RETRANSMIT: Duration = Duration::from_millis(1500);
-/// How long a resolver's lag is remembered, unless it responds earlier.
+/// How long a resolver is remembered as slow or silent. A response from it clears that earlier.
 const LAG_MEMORY: Duration = Duration::from_secs(30);
 /// Maximum number of resolvers whose lag is remembered: more than any host has.
 const MAX_LAGGING: usize = 64;
@@ -42,7 +44,7 @@ const MAX_RESPONSE_LEN: usize = 65_535;
 pub(super) struct Forwarder {
     host: HostResolvers,
     all: Arc<Semaphore>,
-    /// Resolvers that lagged, and when.
+    /// The resolvers that were recently slow or silent, and when that was noticed.
     lagging: RefCell<BTreeMap<SocketAddr, (Lag, Instant)>>,
     scratch: RefCell<Box<[u8]>>,
 }
@@ -72,8 +74,8 @@ impl Forwarder {
         })
     }
 
-    /// Sends a query to `own`, or to the host's resolvers if that is empty. Returns `None` if none responds
-    /// in time.
+    /// Sends a query to the container's own DNS servers, `own`, or to the host's resolvers if it has none.
+    /// Returns `None` if no server responds in time.
     pub(super) async fn forward(
         self: &Rc<Self>,
         own: &[IpAddr],

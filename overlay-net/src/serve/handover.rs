@@ -1,8 +1,9 @@
-//! Passes all sockets from a process to its successor, so that no query or connection is refused during an
-//! upgrade.
+//! Passes all sockets from the old `shoal-net` (the predecessor) to the new one (the successor), so that no
+//! query or connection is refused during an upgrade.
 //!
-//! The predecessor stops reading and sends the sockets. The successor reads what is queued in them once it
-//! has the tables. Each message is a normal frame, with descriptors attached to its first byte.
+//! The predecessor stops reading and sends the sockets. The successor starts reading what is queued in them
+//! once `shoald` has sent it the network state. Each message is a normal frame, with descriptors attached to
+//! its first byte.
 
 use std::io::{self, IoSlice, IoSliceMut, Read as _, Write as _};
 use std::mem::MaybeUninit;
@@ -23,15 +24,15 @@ use crate::desired::{EndpointId, PortKey};
 use crate::message::{DnsClient, FrameDecoder, MAX_FRAME_LEN, encode_frame};
 use crate::sys::unread_bytes;
 
-/// The version of messages without devices, which every successor understands.
+/// The version of handover messages that contain no WireGuard device. Every successor understands it.
 const VERSION: u32 = 2;
-/// The version of messages with a device. A successor that does not understand it exits, and a fresh process
-/// is started instead.
+/// The version of handover messages that contain a WireGuard device. A successor that does not understand it
+/// exits, and a fresh process is started instead.
 const VERSION_WITH_DEVICES: u32 = 3;
 /// Maximum number of descriptors per message. The kernel's limit is 253.
 const MAX_DESCRIPTORS: usize = 64;
-/// Maximum number of unread replies to skip before the handover. These are `Reply::Taken` messages, sent at
-/// most once a second.
+/// Maximum number of leftover replies to `shoald` that the successor skips before the first handover message.
+/// These are `Reply::Taken` messages, sent at most once a second.
 const MAX_STALE_REPLIES: usize = 100;
 /// Timeout for each side. Neither does anything else during the handover.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -124,8 +125,8 @@ pub(super) fn wait_until_read(to: &UnixStream) -> io::Result<()> {
     Ok(socket_error(to)??)
 }
 
-/// Receives all items. Skips unread replies, which have no descriptors; the first handover message always has
-/// some.
+/// Receives all items. The connection may still hold replies that `shoald` did not read. They are skipped,
+/// and recognized by having no descriptors: the first handover message always has some.
 pub(super) fn receive_all(from: &UnixStream) -> io::Result<Vec<(Item, Vec<OwnedFd>)>> {
     from.set_nonblocking(false)?;
     from.set_read_timeout(Some(HANDOVER_TIMEOUT))?;

@@ -101,8 +101,8 @@ impl Names {
         networks: impl IntoIterator<Item = &'a NetworkId>,
         name: &str,
     ) -> Option<BTreeSet<IpAddr>> {
-        // The first network with `web` also decides `3.web`, so that tasks of a different `web` in a later
-        // network do not match.
+        // Resolve a task name such as `3.web` in the first network that has the service `web`. Otherwise it
+        // could match a task of a different `web` in a later network.
         let service = task_service(name).filter(|service| !service.contains('.'));
         let knows = |records: &&NetworkRecords| {
             let mut names = [Some(name), service].into_iter().flatten();
@@ -116,9 +116,8 @@ impl Names {
     /// Returns whether a name has the form of a task name (`9.web`, `web-9.web`) of a service in these
     /// networks.
     ///
-    /// Only these forms below a service name belong to the cluster. A service may be named like a public
-    /// domain, whose hosts must still resolve. For the same reason, nothing below an alias with dots is
-    /// claimed.
+    /// Other subdomains of a service name are not the cluster's: a service may be named like a public domain,
+    /// whose hosts must still resolve. For the same reason, a service name with dots never matches.
     pub fn is_slot<'a>(&self, networks: impl IntoIterator<Item = &'a NetworkId>, name: &str) -> bool {
         task_service(name)
             .is_some_and(|service| !service.contains('.') && self.addresses(networks, service).is_some())

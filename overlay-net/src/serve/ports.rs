@@ -23,7 +23,8 @@ use crate::message::PortBackends;
 /// Maximum number of proxied TCP connections and UDP flows in total. Each needs two descriptors and about 20
 /// KiB.
 const MAX_FLOWS: usize = 4096;
-/// Number of retries between lookups of a port's owner, which scan all processes.
+/// A failed bind looks up the process that uses the port only once in this many retries, because that scans
+/// all processes.
 const OWNER_LOOKUP_PERIOD: u32 = 30;
 
 /// All published ports.
@@ -33,7 +34,7 @@ pub(super) struct Ports {
     bound: BTreeMap<PortKey, BoundPort>,
     taken: BTreeMap<PortKey, String>,
     attempts: u32,
-    /// Sockets received from a predecessor, until an update claims or drops them.
+    /// Sockets received from the previous process. The next update keeps those of the ports that it lists.
     adopted: BTreeMap<PortKey, Vec<OwnedFd>>,
     limits: Limits,
 }
@@ -165,8 +166,9 @@ impl Ports {
     fn remove(&mut self, key: &PortKey) {
         self.wanted.remove(key);
         if let Some(bound) = self.bound.remove(key) {
-            // Shut down now, because the tasks and possibly a predecessor hold duplicates for a little
-            // longer. This fails for UDP sockets, which are not connected.
+            // Shut the sockets down to free the port now, because the proxy tasks and possibly the previous
+            // process hold duplicates for a little longer. The call fails for UDP sockets, which are not
+            // connected.
             for socket in &bound.sockets {
                 let _not_connected = rustix::net::shutdown(socket, Shutdown::Both);
             }
@@ -221,7 +223,7 @@ fn serve(
                 let socket = tokio::net::UdpSocket::from_std(UdpSocket::from(socket))?;
                 tasks.spawn_local(udp_proxy::run(socket, backends, limits.clone()));
             }
-            // Only bound, to keep other processes from using it.
+            // SCTP is not proxied. The port is bound only to keep other processes from using it.
             Protocol::Sctp => {}
         }
     }

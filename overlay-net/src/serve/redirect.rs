@@ -1,8 +1,9 @@
 //! Opens the DNS sockets in a container's namespace, on a random port of 127.0.0.11, and redirects port 53 to
 //! them.
 //!
-//! The container can still bind port 53 itself. Queries and responses are rewritten statelessly. NAT would
-//! keep a conntrack entry per query for half a minute, so a busy container could exhaust kernel memory.
+//! The container can therefore still bind port 53 itself. The redirect rewrites ports statelessly instead of
+//! using NAT, which would keep a conntrack entry per query for half a minute and let a busy container exhaust
+//! kernel memory.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, UdpSocket};

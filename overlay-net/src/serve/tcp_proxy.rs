@@ -25,9 +25,9 @@ use super::ports::{Backends, Limits};
 const MAX_CONNECTIONS: usize = 1024;
 /// Buffer size per direction and connection.
 const BUFFER: usize = 16 << 10;
-/// A local backend responds immediately. This allows one SYN retransmission for a remote one.
+/// Timeout for connecting to a backend. Long enough for one SYN retransmission to another node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Idle time, interval and count. Detects a dead peer after about two minutes.
+/// TCP keepalive idle time, probe interval and probe count. Detects a dead peer after about two minutes.
 const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(60), Duration::from_secs(15), 4);
 /// Delay after a failed accept, which means that descriptors are exhausted.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -130,7 +130,8 @@ enum CopyError {
     To(io::Error),
 }
 
-/// Waits for the other direction after one has ended, unless the other's destination has failed.
+/// After one direction ends, waits for the other. Returns at once after a read error, because the other
+/// direction writes to the same broken socket.
 async fn finish_other(
     ended: Result<(), CopyError>,
     other: impl Future<Output = Result<(), CopyError>>,

@@ -92,7 +92,7 @@ impl Flows {
         };
         match flow.socket.try_send(datagram) {
             Ok(_) => Ok(()),
-            // The error belongs to an earlier datagram, so try this one again.
+            // This error reports the ICMP response to an earlier datagram, so send the current one again.
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
                 flow.socket.try_send(datagram).map(|_length| ())
             }

@@ -1,8 +1,8 @@
-//! Drains backends that their node is about to stop while this node's tables still list them as active.
+//! Drains backends that another node is about to stop, before the managers have told this node.
 //!
-//! Tables arrive through a manager and this node's disk. Either can stall for longer than a stop waits, for
-//! example while an update pulls images. A notice from the backend's node therefore overrides the tables
-//! until they catch up.
+//! Network updates pass through a manager and this node's disk. Either can stall for longer than the other
+//! node waits before stopping a container, for example while images are pulled. That node therefore sends a
+//! notice directly, which overrides the managers' state until it catches up.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 
 use crate::desired::Tables;
 
-/// How long a notice is valid. After this time, the backend may have left and returned without the tables
-/// showing it.
+/// How long a stop notice is valid. It must expire, because the backend may have stopped and come back
+/// without any update from the managers showing that.
 const NOTICE_TTL: Duration = Duration::from_secs(60);
 
-/// The leaving addresses with their expiry, oldest first. Each is a backend in the tables, which bounds the
-/// list.
+/// The addresses of backends that are about to stop, each with its notice's expiry, oldest first. Only active
+/// backends are listed, which bounds the size.
 #[derive(Debug, Default)]
 pub(super) struct LeavingBackends(Vec<(IpAddr, Instant)>);
 
@@ -50,8 +50,8 @@ impl LeavingBackends {
     }
 }
 
-/// Marks a backend as draining unless it is the last one. Its successor may be in the delayed tables, and it
-/// keeps serving while its node waits.
+/// Marks a backend as draining, unless it is the last one of its group or port. The last one is kept because
+/// its replacement may be in the delayed update, and it still serves while its node waits to stop it.
 fn drain(tables: &mut Tables, address: IpAddr) {
     let is_another = |other: IpAddr| other != address && other.is_ipv4() == address.is_ipv4();
     for group in tables.groups.values_mut() {
@@ -143,7 +143,7 @@ mod tests {
         leaving.add(&[address(2)], &received, now);
         leaving.apply_to(&tables(&[1], &[2]), now);
         assert_same(&leaving.apply_to(&received, now), &received);
-        // The tables never show that the backend left.
+        // If no update ever shows that the backend left, the notice expires.
         leaving.add(&[address(2)], &received, now);
         let end = leaving.next_deadline().unwrap();
         assert_same(&leaving.apply_to(&received, end), &received);

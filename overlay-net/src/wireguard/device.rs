@@ -1,6 +1,7 @@
 //! A WireGuard device of either implementation: sends changes in small batches and reads its state.
 //!
-//! Remembers the configured endpoints, because a device reports the address that it last received from.
+//! Remembers each peer's configured endpoint, because the device reports the address that it last received
+//! from instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -69,7 +70,8 @@ pub(crate) struct Device {
     router: Namespace,
     /// The configured endpoints of the peers.
     endpoints: BTreeMap<PublicKey, SocketAddr>,
-    /// Peers that an earlier process configured and that have a session. They may have roamed, and keep their endpoints.
+    /// Peers that an earlier `shoald` configured and that still have a session. Their endpoints are not
+    /// overwritten, because they may have roamed to another address.
     inherited: BTreeSet<PublicKey>,
 }
 

@@ -1,7 +1,8 @@
 //! The kernel's WireGuard, through the crate `wireguard-control`.
 //!
-//! The crate opens its sockets in the calling thread's network namespace, so callers enter the router's first. It also
-//! creates a missing link there, with its UDP socket in the wrong namespace: the plan creates the link beforehand, from the host.
+//! The crate opens its sockets in the calling thread's network namespace, so callers enter the router's
+//! first. If the link is missing, the crate creates it there, which puts its UDP socket in the wrong
+//! namespace. The plan therefore creates the link beforehand, from the host's namespace.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -17,7 +18,8 @@ use crate::plan::mesh::MESH_LINK;
 
 /// Returns whether the kernel has WireGuard. The query loads its module if there is one.
 pub(super) fn is_available() -> bool {
-    // Only WireGuard itself reports that the link is missing or of another type.
+    // These errors mean that the link is missing or of another type. They come from the WireGuard module, so
+    // they prove that it is present.
     let is_about_link = |error: io::Error| {
         matches!(
             Errno::from_io_error(&error),

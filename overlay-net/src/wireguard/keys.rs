@@ -12,8 +12,8 @@ use super::{KeyError, PrivateKey, PublicKey};
 
 /// Age at which a key is rotated.
 const KEY_LIFETIME: Duration = Duration::from_secs(24 * 3600);
-/// A clock set back by less is harmless, because peers accept any handshake with a later timestamp than the
-/// last.
+/// How far the clock may be set back without forcing a key rotation. Peers accept any handshake with a later
+/// timestamp than the last one, so a small step is harmless.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(4);
 
 /// A node's keys.

@@ -13,7 +13,8 @@ use super::device::{DeviceInfo, PeerUpdate};
 use super::key::{from_hex, hex};
 use super::{PrivateKey, PublicKey};
 
-/// Read and write timeout. It blocks the engine; a response normally takes under a millisecond.
+/// Read and write timeout. Kept short because the engine's thread blocks meanwhile; a response normally takes
+/// under a millisecond.
 const IO_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum response length: twice that of a device with 100 peers of 100 addresses each.
 const MAX_RESPONSE_LEN: u64 = 2 << 20;

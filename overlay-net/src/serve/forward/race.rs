@@ -7,9 +7,11 @@ use std::time::{Duration, Instant};
 
 /// Delay before the next resolver is also queried.
 const STAGGER: Duration = Duration::from_secs(1);
-/// The delay after a resolver that lagged recently. If it has recovered, it usually still responds first.
+/// Replaces `STAGGER` after a resolver that was recently slow or silent. If that resolver has recovered, it
+/// usually still responds first.
 const SHORT_STAGGER: Duration = Duration::from_millis(50);
-/// How long a negative answer waits for a preferred resolver, which may know private names. libc retries after 5 s.
+/// How long an NXDOMAIN is held back while a resolver earlier in the list has not answered, since that one
+/// may know private names. Shorter than the 5 s after which libc retries.
 const PREFERENCE: Duration = Duration::from_secs(4);
 /// Overall timeout: just before glibc gives up, after two attempts of 5 s.
 const TIMEOUT: Duration = Duration::from_secs(9);
@@ -46,7 +48,7 @@ enum Attempt {
 
 #[derive(Debug)]
 pub(super) struct Race {
-    /// One entry per resolver.
+    /// For each resolver, whether it was recently slow or silent.
     lags: Vec<Option<Lag>>,
     /// One entry per resolver queried so far.
     attempts: Vec<Attempt>,
@@ -148,8 +150,8 @@ mod tests {
     const NOERROR: u8 = 0;
     const DEAD: (u64, u8) = (60_000, NOERROR);
 
-    /// Runs a race of resolvers that answer after so many milliseconds with a response code. Returns the resolver whose answer
-    /// is used, the milliseconds until then, and the resolvers that lagged.
+    /// Simulates a race. Each resolver is given as (delay in milliseconds, response code). Returns the index
+    /// of the resolver whose answer is used, the elapsed milliseconds, and the resolvers that lagged.
     fn run(resolvers: &[(u64, u8)], first_lag: Option<Lag>) -> (Option<u8>, u128, Vec<(usize, Lag)>) {
         let start = Instant::now();
         let lags = (0..resolvers.len()).map(|index| first_lag.filter(|_| index == 0));
