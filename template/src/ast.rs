@@ -18,7 +18,7 @@ pub(crate) enum Node {
 /// An `if` or `with` block.
 #[derive(Clone, Debug)]
 pub(crate) struct Conditional {
-    /// True for `with`.
+    /// Whether the body runs with `.` set to the condition's value: true for `with`, false for `if`.
     pub(crate) sets_dot: bool,
     /// Conditions and their bodies. The first branch with a non-empty value is taken.
     pub(crate) branches: Vec<(Pipeline, Vec<Node>)>,
@@ -67,7 +67,7 @@ pub(crate) struct Operand {
 pub(crate) enum Base {
     Literal(Literal),
     Dot,
-    /// `$`, the initial dot.
+    /// `$`: the root value that the template is rendered with.
     Root,
     /// An index into the variables in scope.
     Variable(usize),

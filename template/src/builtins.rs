@@ -70,7 +70,7 @@ fn compare<O>(left: &Value<'_, O>, right: &Value<'_, O>) -> Result<Ordering, Str
     ordering.ok_or_else(|| "cannot compare values of different types; quote strings, as in \"1\"".to_owned())
 }
 
-/// Concatenates values, with a space between two that are not strings.
+/// Concatenates values like Go's `print`: with a space between two neighbours if neither is a string.
 fn print<O: Object>(values: &[Value<'_, O>]) -> Vec<u8> {
     let mut out = Vec::new();
     let is_text = |value: &Value<'_, O>| matches!(value, Value::Text(_));

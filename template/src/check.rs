@@ -6,7 +6,7 @@ pub trait TypeCheck {
     /// A static type. The default value stands for a type that is unknown until the template is rendered.
     type Type: Copy + Default + PartialEq;
 
-    /// Returns the type of the initial dot.
+    /// Returns the type of the root value, which is `$` and the initial value of `.`.
     fn root(&self) -> Self::Type {
         Self::Type::default()
     }

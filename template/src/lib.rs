@@ -79,7 +79,8 @@ pub struct Limits {
     pub output_bytes: usize,
 }
 
-/// An error in parsing or rendering. The crate never puts data into it, only the template's own text.
+/// An error in parsing or rendering. This crate quotes only the template's own text in it, never the data
+/// being rendered.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{location}{reason}")]
 pub struct Error {

@@ -111,7 +111,8 @@ impl<'v, H: Host<'v>> Interpreter<'_, 'v, H> {
         };
         let mut entries = entries.peekable();
         if entries.peek().is_none() {
-            // In Go, a `continue` in the `else` applies to the enclosing loop, but a `break` only ends this one.
+            // As in Go, a `continue` in the `else` branch applies to the enclosing loop, but a `break` only
+            // ends this `range`.
             return Ok(match self.nodes(&block.otherwise, dot)? {
                 Flow::Continue => Flow::Continue,
                 Flow::Next | Flow::Break => Flow::Next,
@@ -119,7 +120,7 @@ impl<'v, H: Host<'v>> Interpreter<'_, 'v, H> {
         }
         for (key, item) in entries {
             self.charge(0).map_err(|reason| self.error(over, reason))?;
-            // A single variable receives the item.
+            // `range $k, $v` binds the key and the item. With one variable, only the item is bound.
             let values = [&key, &item].into_iter().skip(2 - over.variables.len());
             for (index, value) in over.variables.iter().zip(values) {
                 self.variables[*index] = value.clone();

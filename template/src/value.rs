@@ -2,11 +2,12 @@
 
 use std::{borrow::Cow, fmt::Display};
 
-/// The data and functions that a template is rendered with. Errors are reasons; the interpreter adds the action.
+/// The data and functions that a template is rendered with. Methods return only the reason for an error; the
+/// interpreter adds its location in the template.
 pub trait Host<'v> {
     type Object: Object + 'v;
 
-    /// Returns the initial dot, which is also `$`.
+    /// Returns the root value, which is `$` and the initial value of `.`.
     fn root(&self) -> Value<'v, Self::Object>;
 
     /// Follows a non-empty path of field names from `value`.

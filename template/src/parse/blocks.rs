@@ -75,7 +75,7 @@ impl<'t, C: TypeCheck> Parser<'t, C> {
             .types
             .range(kind)
             .map_err(|reason| self.error(span, reason))?;
-        // A single variable receives the item.
+        // `range $k, $v` binds the key and the item. With one variable, only the item is bound.
         let kinds = [key, item].into_iter().skip(2 - over.variables.len());
         for (index, kind) in over.variables.iter().zip(kinds) {
             self.variables[*index].1 = kind;

@@ -8,7 +8,8 @@ use crate::{
     lex::{Action, Token},
 };
 
-/// The open blocks at one nesting level, which determine the owner of an `else` or `end`.
+/// The blocks that are open at one nesting level. They decide whether an `else` or `end` belongs to this
+/// template or to another program's.
 pub(super) struct OpenBlocks {
     /// Whether the level is the body of one of this template's blocks.
     is_own_open: bool,
@@ -26,7 +27,8 @@ impl OpenBlocks {
 }
 
 impl<'t, C: TypeCheck> Parser<'t, C> {
-    /// Returns whether an action is foreign, and if so updates `blocks`. `None` is an action that cannot be lexed.
+    /// Returns whether an action is meant for another program, and if so updates `blocks`. An action that
+    /// could not be lexed is passed as `None` and always counts as foreign.
     pub(super) fn skip_foreign(
         &self,
         action: Option<&Action<'t>>,

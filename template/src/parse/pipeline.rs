@@ -151,7 +151,7 @@ impl<'t, C: TypeCheck> Parser<'t, C> {
                 let (index, kind) = self.variable(name)?;
                 (Base::Variable(index), kind, path)
             }
-            // As in Go, a function that is an argument is called without arguments.
+            // As in Go, a bare function name in argument position is a call without arguments.
             Token::Word(name) => {
                 let function = self.expect_function(name)?;
                 if self.dialect.syntax == Syntax::Basic {
