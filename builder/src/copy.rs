@@ -266,9 +266,10 @@ impl CopyOperation<'_> {
                         Err(Errno::EXIST) => false,
                         Err(errno) => return Err(file_error("make", &path)(errno)),
                     };
-                    // Follow a symlink to a directory, as a process in the container would.
-                    let created =
-                        open_directory(to, Path::new(as_os_str(&name))).map_err(file_error("open", &path))?;
+                    let created = rustix::fs::openat(to, &name, flags, Mode::empty())
+                        // Follow a symlink from the image's root, as a process in the container would.
+                        .or_else(|_| open_directory(self.target, &Path::new(&self.step.target).join(&inside)))
+                        .map_err(file_error("open", &path))?;
                     self.copy_contents(&subdir, &created, (&path, &inside), depth + 1)?;
                     if is_new {
                         self.copy_metadata(&subdir, &created, &stat, &path)?;

@@ -232,6 +232,21 @@ async fn copy_filters_files_and_add_unpacks_archives() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_resolves_destination_symlinks_from_the_image_root() {
+    let (world, context) = (World::new().await, context());
+    let dockerfile = "FROM busybox:test
+RUN mkdir /one /two /absolute /relative && ln -s /absolute /one/deep && ln -s ../relative /two/deep
+COPY src /one/
+COPY src /two/
+";
+    let outcome = run(&world, context.path(), dockerfile, BuildSpec::default()).await;
+    let built = outcome.result.unwrap();
+    let text = script_output(&world, &built.digest, "find /absolute /relative -type f").await;
+    let files: Vec<_> = text.split_whitespace().collect();
+    assert_eq!(files, ["/absolute/c.sh", "/relative/c.sh"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_step_names_line_and_leaves_nothing() {
     let (world, context) = (World::new().await, context());
     for (dockerfile, expect) in [
