@@ -194,17 +194,47 @@ fn create_dirs(config: &mut RuntimeConfig) -> Result<(), OpenError> {
 /// 13 ms to 0.3 ms on the whole machine, with no measurable cost for fork and exit.
 fn favor_dynamic_modifications(facts: &HostFacts) {
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let v2 = mounts
-        .lines()
-        .filter(|line| line.contains(" - cgroup2 "))
-        .find_map(|line| line.split(' ').nth(4));
-    let outcome = match v2 {
-        Some(mount_point) => {
-            mount_remount(mount_point, MountFlags::empty(), c"favordynmods").map_err(io::Error::from)
+    let outcome = match mounts.lines().find_map(favoring_remount) {
+        Some((mount_point, flags, options)) => {
+            mount_remount(mount_point, flags, options.as_str()).map_err(io::Error::from)
         }
         None => Err(io::ErrorKind::NotFound.into()),
     };
     if let Err(error) = outcome {
         tracing::warn!(%error, kernel = facts.kernel, "cgroup2 cannot be remounted with favordynmods");
+    }
+}
+
+/// Returns the mount point, flags and options that add `favordynmods` to a cgroup2 line of mountinfo. A remount
+/// clears whatever it does not repeat, such as `nosuid` and `nsdelegate`.
+fn favoring_remount(line: &str) -> Option<(&str, MountFlags, String)> {
+    let (mount, file_system) = line.split_once(" - cgroup2 ")?;
+    let mut fields = mount.split(' ').skip(4);
+    let mount_point = fields.next()?;
+    let flags = fields.next()?.split(',').map(|name| match name {
+        "ro" => MountFlags::RDONLY,
+        "nosuid" => MountFlags::NOSUID,
+        "nodev" => MountFlags::NODEV,
+        "noexec" => MountFlags::NOEXEC,
+        _ => MountFlags::empty(),
+    });
+    let options = file_system.rsplit(' ').next()?.split(',');
+    let kept = options.filter(|name| !["rw", "ro", "seclabel", "favordynmods"].contains(name));
+    let options: Vec<_> = kept.chain(["favordynmods"]).collect();
+    Some((mount_point, flags.collect(), options.join(",")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remount_keeps_the_hosts_flags_and_options() {
+        let line = "35 24 0:30 / /sys/fs/cgroup rw,nosuid,nodev,noexec,relatime shared:9 - cgroup2 cgroup2 \
+                    rw,nsdelegate,memory_recursiveprot";
+        let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+        let options = "nsdelegate,memory_recursiveprot,favordynmods".to_owned();
+        assert_eq!(favoring_remount(line), Some(("/sys/fs/cgroup", flags, options)));
+        assert_eq!(favoring_remount("36 24 0:31 / /run rw - tmpfs tmpfs rw"), None);
     }
 }
