@@ -80,7 +80,7 @@ impl ComposeArgs {
             project_dir,
             name: name.explicit.map(str::to_owned),
             default_name: name.fallback.map(str::to_owned),
-            // Variables that are not valid UTF-8 cannot be interpolated.
+            // Skip variables that are not valid UTF-8: they cannot be interpolated.
             environment: env::vars_os()
                 .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
                 .collect(),
@@ -111,8 +111,9 @@ impl ComposeArgs {
     }
 }
 
-/// Disables `create` for binds whose source is a file. A node can create a missing directory, but an empty
-/// directory in place of a file would mislead the program, so the task is rejected instead.
+/// Clears `create` on bind mounts whose local source is a file. Otherwise a node that lacks the file would
+/// create an empty directory in its place, which would mislead the program. Without `create`, that node
+/// rejects the task.
 fn disable_create_for_files(stack: &mut StackSpec) {
     let services = stack.services.values_mut();
     for mount in services.flat_map(|service| &mut service.task.container.mounts) {

@@ -217,7 +217,8 @@ impl Service<Request<Body>> for Transport {
     }
 }
 
-/// Marks the request as the first attempt: no earlier attempt can be in flight.
+/// Adds a header that tells the daemon that this request is not a retry, so no earlier copy of it can be in
+/// flight.
 fn mark_first_try(mut request: Request<Body>) -> Request<Body> {
     request
         .headers_mut()
@@ -420,7 +421,7 @@ mod tests {
         for (kind, expect) in [
             (io::ErrorKind::NotFound, "shoal dev up"),
             (io::ErrorKind::ConnectionRefused, "still running"),
-            // Nothing else creates this group.
+            // The hint must create the `shoal` group, because nothing else does.
             (io::ErrorKind::PermissionDenied, "groupadd -f shoal"),
         ] {
             let message = socket_error(Path::new("/run/shoal/shoal.sock"), &kind.into()).to_string();

@@ -102,7 +102,8 @@ impl Context {
 
     pub(crate) fn parse(text: &str) -> Result<Self> {
         let text = text.replace("\r\n", "\n");
-        // The parser's own message quotes the line, which may contain a key.
+        // Report only the line number and the reason. The parser's full error quotes the line, which may
+        // contain a private key.
         toml::from_str(&text).map_err(|error| {
             let before = error
                 .span()

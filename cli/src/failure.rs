@@ -12,7 +12,7 @@ pub(crate) const USAGE: u8 = 2;
 /// The exit code of `run` if the container never ran, as in Docker.
 pub(crate) const NOT_RUN: u8 = 125;
 
-/// Exits with this code without printing an error.
+/// An error that makes the program exit with this code, without printing a message.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Exit(pub(crate) u8);
 

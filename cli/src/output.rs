@@ -46,8 +46,9 @@ impl std::str::FromStr for Format {
     }
 }
 
-/// Renders objects as a JSON array, or each with a template. A null marks an optional key that is absent:
-/// JSON omits it, and templates can distinguish it from a misspelled key.
+/// Renders objects as a JSON array, or each with a template. A null top-level field stands for an optional
+/// key that is absent. JSON output omits it. A template prints `<no value>` for it, but fails on an unknown
+/// key.
 pub(crate) fn render_inspect(objects: &[Value], format: Option<&Template>) -> Result<String> {
     match format {
         None => {

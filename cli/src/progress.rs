@@ -34,7 +34,7 @@ enum Outcome {
 #[derive(Debug, Default)]
 struct Progress {
     services: BTreeMap<String, ServiceProgress>,
-    /// Whether the snapshot has ended, so that events describe new changes.
+    /// Whether the watch has delivered its initial snapshot, so that further events are new changes.
     live: bool,
 }
 
@@ -74,7 +74,8 @@ impl Progress {
             }
             WatchEvent::Task(task) => {
                 if let Some(watched) = self.services.get_mut(task.service.as_str()) {
-                    // Failures in the snapshot may have been fixed long ago.
+                    // Do not count failed tasks from the initial snapshot: their cause may have been fixed
+                    // long ago.
                     if self.live {
                         message = watched.record_failure(&task);
                     }

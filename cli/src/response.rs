@@ -20,7 +20,8 @@ use tokio_stream::StreamExt;
 pub(crate) fn rpc_error(status: tonic::Status) -> Error {
     // Only a locally created status has a source, which means that the connection broke.
     if let Some(source) = std::error::Error::source(&status) {
-        // HTTP/2 streams pass on only the text of rustls' error for a connection that was cut.
+        // Detect a cut connection by the error kind, or else by rustls' "close_notify" message: HTTP/2
+        // streams pass on only the text of that error.
         let was_closed = std::iter::successors(Some(source), |error| error.source())
             .filter_map(|error| error.downcast_ref::<std::io::Error>())
             .any(|error| error.kind() == std::io::ErrorKind::UnexpectedEof);

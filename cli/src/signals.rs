@@ -1,7 +1,7 @@
 //! Termination signals, for commands that clean up before they exit.
 //!
-//! Once a handler is installed, the signal does not terminate the process any more, so every later wait must
-//! listen for it too.
+//! Once a handler is installed, the signal no longer terminates the process. Any code that blocks after that
+//! point must therefore listen for the signal too.
 
 use crate::failure::Exit;
 use anyhow::Result;

@@ -71,7 +71,8 @@ pub(crate) async fn run(client: &Client, args: CpArgs) -> Result<()> {
     }
 }
 
-/// Parses a copy argument. A colon ends the container name, unless the path is clearly local.
+/// Parses `CONTAINER:PATH` or a local path. An argument that is absolute or starts with `.` is local even if
+/// it contains a colon.
 fn parse_location(text: &str) -> Location<'_> {
     match text.split_once(':') {
         Some((container, path))

@@ -1,7 +1,7 @@
 //! `shoal events`: streams cluster events, one per line, until interrupted or until `--until`.
 //!
-//! If the manager becomes unavailable, the stream resumes on another one. Events that no manager has any more
-//! are reported in the stream itself, so that programs can detect the gap.
+//! If the manager becomes unavailable, the stream resumes on another one. If events were missed and no
+//! manager has them any more, a synthetic `lost` event is printed, so that scripts can detect the gap.
 
 use super::{Client, now};
 use crate::{
@@ -104,8 +104,8 @@ pub(crate) async fn run(client: &Client, args: EventsArgs) -> Result<()> {
 /// The client's position in the event stream.
 struct Follower {
     request: v1::EventsRequest,
-    /// Number of events already printed after the position in `request`. They belong to a partly received log
-    /// entry.
+    /// Number of events already printed beyond the resume position in `request`. They belong to a Raft log
+    /// entry that was only partly received, so a resumed stream sends them again.
     printed: usize,
 }
 
@@ -156,7 +156,8 @@ impl Follower {
         *to_skip -= skipped;
         self.printed += batch.events.len();
         if let Some(last) = batch.events.last() {
-            // Track the time too, because positions change if the cluster is recovered meanwhile.
+            // Resume by time as well as by log position, because positions change if the cluster is recovered
+            // in the meantime.
             let next = last.wall.saturating_add(1);
             self.request.since = Some(self.request.until.map_or(next, |until| next.min(until)));
         }
@@ -211,8 +212,8 @@ fn format_line(event: &v1::ClusterEvent) -> String {
     format!("{}\n", crate::output::one_line(&text))
 }
 
-/// Returns Docker's event message. The last three keys are arguments because they differ between JSON and
-/// templates.
+/// Returns the event as Docker's JSON message. The caller supplies the key names for scope, time and
+/// nanoseconds, because Docker capitalizes them in templates but not in JSON output.
 fn to_json(event: &v1::ClusterEvent, [scope, time, nanos]: [&str; 3]) -> Value {
     let attributes: &BTreeMap<String, String> = &event.attributes;
     json!({
@@ -265,7 +266,7 @@ mod tests {
         assert!("table {{.ID}}".parse::<EventFormat>().is_err());
     }
 
-    /// A stream that breaks in the middle of an entry resends that entry's events.
+    /// If the stream breaks in the middle of a Raft log entry, the manager resends all events of that entry.
     #[test]
     fn resumed_stream_prints_no_duplicates() {
         let batch = |ids: &[&str], index: Option<u64>| v1::ClusterEvents {

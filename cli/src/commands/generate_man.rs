@@ -17,7 +17,8 @@ pub(crate) struct GenerateManArgs {
 pub(crate) fn run(args: &GenerateManArgs) -> Result<()> {
     for command in visible_commands() {
         let examples = examples::of(&command);
-        // clap_mangen would reflow the examples, in a section named EXTRA.
+        // Remove the examples here and render them below. clap_mangen would reflow them and put them in a
+        // section named EXTRA.
         let man =
             Man::new(command.after_help(None::<&str>)).source(concat!("Shoal ", env!("CARGO_PKG_VERSION")));
         let mut page = Vec::new();

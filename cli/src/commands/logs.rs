@@ -157,11 +157,11 @@ struct Writer {
     timestamps: bool,
     /// The widest prefix so far, to align the separators.
     width: usize,
-    /// The task and stream of the last line, if it is incomplete.
+    /// The task and stream (stdout or stderr) of the last line written, if that line has no line feed yet.
     partial: Option<(String, v1::Stdio)>,
 }
 
-/// Consecutive bytes for one stream.
+/// Consecutive output bytes that all go to stdout, or all to stderr.
 #[derive(Debug, PartialEq)]
 struct Segment {
     stdio: v1::Stdio,
@@ -207,7 +207,7 @@ impl Writer {
                 target.extend(format!("{name:<width$}    | ").as_bytes());
             }
             if !lines.details.is_empty() {
-                // Labels are untrusted text.
+                // Escape control characters: labels are untrusted text.
                 let details = format_labels(&lines.details);
                 target.extend(format!("{} ", one_line(&details)).as_bytes());
             }
@@ -232,7 +232,7 @@ impl Writer {
         } else {
             &lines.node_name
         };
-        // The host name is untrusted text.
+        // Escape control characters: the host name is untrusted text.
         one_line(&format!("{}.{slot}{task}@{node}", lines.service_name))
     }
 }
@@ -338,7 +338,7 @@ mod tests {
         let expect = [
             (Stdout, "asked\n".to_owned()),
             (Stderr, "failed\ntwice\n".to_owned()),
-            // The added line feed goes to the stream of the incomplete line.
+            // A line feed is added to the unfinished stdout line before the output switches to stderr.
             (Stdout, "so it\n".to_owned()),
             (Stderr, "ends\n".to_owned()),
         ];

@@ -1,6 +1,7 @@
-//! `shoal secret …` and `shoal config …`, implemented once for both kinds of payload.
+//! `shoal secret …` and `shoal config …`. "Payload" is the common term for a secret or a config.
 //!
-//! They differ only in their names and in that a secret's content is never shown.
+//! The commands are implemented once for both. They differ only in their names and in that a secret's content
+//! is never shown.
 
 mod content;
 mod create;

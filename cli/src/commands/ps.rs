@@ -58,10 +58,10 @@ pub(crate) async fn run(client: &Client, args: PsArgs) -> Result<()> {
     print(&container::listing(&containers, args.no_trunc, now()).render(&args.list)?)
 }
 
-/// Merges the node's standalone containers into the list, including those that never ran. Each appears once,
-/// however many tasks it has had.
+/// Replaces the rows of standalone containers with the managers' records, which include containers that never
+/// ran. Each container appears once, although every start of it is a separate task.
 async fn merge_standalone(connection: &Connection, node: Option<&str>, containers: &mut Vec<v1::Container>) {
-    // Without a manager, keep the node's own list.
+    // If no manager is reachable, leave the list as the node reported it.
     let Ok(standalone) = list(connection, node.unwrap_or("self")).await else {
         return;
     };

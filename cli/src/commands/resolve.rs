@@ -1,8 +1,8 @@
-//! Resolves the node of a container: the one given with `--node`, else its task's node, else the connected
-//! node.
+//! Finds the node that has a container: the one given with `--node`, else the node of the task with that
+//! name, else the connected node.
 //!
-//! Used by commands that a node executes itself. They work without a manager for containers on the connected
-//! node.
+//! Used by commands that the container's node executes, such as `cp`, `kill` and `top`. They work without a
+//! manager for containers on the connected node.
 
 use super::{Client, NodeArg};
 use crate::{connect::Connection, failure::hinted, response::rpc_error};
@@ -25,7 +25,7 @@ pub(crate) struct ContainerResolver {
 pub(crate) struct ContainerTarget {
     /// A connection whose `local()` calls go to the container's node.
     pub(crate) connection: Connection,
-    /// The node's ID, or empty for the default node.
+    /// The node's ID. Empty if it is the connected node or the one given with `--node`.
     pub(crate) node: String,
     /// The reference under which the node knows the container.
     pub(crate) container: String,
@@ -48,7 +48,7 @@ impl ContainerResolver {
         })
     }
 
-    /// Returns the connection to the default node.
+    /// Returns the connection to the node given with `--node`, or else to the connected node.
     pub(crate) fn default_connection(&self) -> &Connection {
         &self.connection
     }

@@ -139,11 +139,13 @@ async fn create_container(
         unless_stopped,
         awaits_client: start_mode == StartMode::AfterAttach,
         created_with: String::new(),
-        // Scripts use the `service` commands to find containers left by `run`.
+        // List a container from `run` as a service too, because scripts use the `service` commands to find
+        // it. One from `create` is not listed.
         listed: start_mode != StartMode::Never,
     };
     let mut response = connection.containers().create_container(request.clone()).await;
-    // Like `docker run`, pull the image with the user's credentials, which the cluster does not store.
+    // If the cluster cannot get the image, pull it with the user's credentials, as `docker run` does, and
+    // retry. The cluster does not store these credentials.
     if let Err(status) = &response
         && is_image_error(status)
         && pull_with_login(&connection, &image).await?

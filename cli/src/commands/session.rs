@@ -2,8 +2,8 @@
 //! signals.
 //!
 //! Used by `exec`, `attach` and `run`. Bytes pass through unchanged. If both ends have a terminal, the local
-//! one is in raw mode for the whole session. Repeated termination signals exit the client even if the program
-//! ignores them.
+//! one is in raw mode for the whole session. The third termination signal ends the client, even if the
+//! program ignores the forwarded signals.
 
 use crate::{
     failure::{Exit, hinted},
@@ -104,8 +104,8 @@ impl Session {
                             raw = Some(RawModeGuard::new()?);
                         }
                         if let Some(detach_tx) = detach_tx.take() {
-                            // Install the handlers before printing any output: a reader may send a signal as
-                            // soon as it sees some.
+                            // Install the signal handlers before printing any output: a process that reads
+                            // the output may send a signal as soon as it sees some.
                             let signals = signals(self.0.clone(), options.tty);
                             let forwarding =
                                 forward_input(self.0.clone(), options.clone(), detach_tx, signals);
@@ -235,7 +235,8 @@ fn signals(sender: mpsc::Sender<v1::ExecRequest>, tty: bool) -> impl Future<Outp
         });
         streams.push(Box::pin(stream));
     }
-    // The terminal may have been resized since the request was sent. Sending an unchanged size is harmless.
+    // Send the size once at the start, since the terminal may have been resized after the request was sent.
+    // Sending an unchanged size is harmless.
     let initial_resize = futures::stream::iter([SignalKind::window_change()]);
     let mut arrived = initial_resize.chain(futures::stream::select_all(streams));
     async move {
@@ -255,8 +256,8 @@ fn signals(sender: mpsc::Sender<v1::ExecRequest>, tty: bool) -> impl Future<Outp
     }
 }
 
-/// Returns the signals to forward: all except uncatchable ones, the client's own faults, those about its
-/// children, pipes and sockets, and job control.
+/// Returns the signals to forward to the container. Excluded are those that cannot be caught, job control
+/// signals, and those that concern the client itself: its faults, children, pipes and sockets.
 #[cfg(target_os = "linux")]
 fn forwarded_signals() -> impl Iterator<Item = i32> {
     use rustix::process::Signal;

@@ -55,7 +55,7 @@ pub(crate) async fn run(client: &Client, args: StatsArgs) -> Result<()> {
         if streams.is_empty() && now.is_empty() {
             return Ok(());
         }
-        // Rates need a previous reading.
+        // CPU usage is computed from two readings, so skip the first one unless no container is running.
         if !before.is_empty() || !now.values().any(|stats| stats.running) {
             let text = listing(&now, &before, args.no_trunc, args.format.as_ref())?;
             match is_drawn {

@@ -1,7 +1,8 @@
 //! Sends requests to a remote cluster, failing over between its managers.
 //!
-//! A request is retried only if it cannot take effect twice; writes carry a request ID for this. Responses
-//! list the current managers, which are saved in the context for the next command.
+//! A request is retried only if it cannot take effect twice; writes carry a request ID so that managers can
+//! detect a repeat. Responses list the current managers, which are saved in the CLI context for the next
+//! command.
 
 use super::mark_first_try;
 use crate::{context::save_managers, output::note};
@@ -25,8 +26,8 @@ use tonic::{
 };
 use tower::{BoxError, Service, ServiceExt};
 
-/// How long to keep retrying. An election takes about a second, and a follower waits for it before
-/// responding.
+/// How long to keep retrying. A leader election takes about a second, and a follower delays its response
+/// until the election is over.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(100);

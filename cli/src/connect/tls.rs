@@ -28,7 +28,8 @@ pub(super) async fn connect(
         certificate_pem: cert.read()?,
         key_pem: key.read()?.into(),
     };
-    // TLS verifies that the peer is a manager of this cluster, but not which one.
+    // The cluster ID comes from the client's certificate. TLS then verifies that the peer is a manager of
+    // that cluster, but not which manager.
     let identity = credentials
         .identity()
         .with_context(|| format!("{cert} is not a certificate of a Shoal cluster"))?;

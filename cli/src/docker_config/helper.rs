@@ -117,8 +117,8 @@ esac
     fn stores_passwords_and_tokens() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("docker-credential-test");
-        // Write it from another process: a file that any thread of this one has open for writing cannot be
-        // executed.
+        // Write the script from a child process: a file cannot be executed while any thread of this process
+        // has it open for writing.
         let mut install = Command::new("install");
         let install = install
             .args(["-m", "755", "/dev/stdin"])

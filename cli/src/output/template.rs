@@ -82,9 +82,9 @@ enum Subject {
 /// Supplies a JSON object and Docker's functions to the template engine.
 struct JsonHost<'v> {
     subject: Subject,
-    /// The object in which the fields of the initial dot are looked up.
+    /// The object in which top-level fields such as `{{.Name}}` are looked up. Includes null fields.
     fields: &'v Json,
-    /// The initial dot as a whole, as in `{{json .}}`.
+    /// The value of a top-level `.`, as in `{{json .}}`. For an inspected object, it omits null fields.
     dot: &'v Json,
 }
 
@@ -122,7 +122,7 @@ impl<'v> Host<'v> for JsonHost<'v> {
             Json::Null => Box::new(std::iter::empty()),
             Json::Array(items) => Box::new(items.into_iter().enumerate().map(entry)),
             Json::Object(map) => Box::new(map.into_iter().map(|(key, item)| (key.into(), from_json(item)))),
-            // The title of a column that holds lists.
+            // In a table header, a list column holds only its title. Range over it as a list of one item.
             title if self.subject == Subject::Header => Box::new(std::iter::once(entry((0, title)))),
             found => return Err(format!("range needs a list, found {}", show(&found))),
         })

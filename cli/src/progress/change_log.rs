@@ -1,4 +1,5 @@
-//! Selects the progress lines for a pipe or a log file: replica counts, and waits that last.
+//! Selects the progress lines to print when the output is not a terminal: replica counts, and the reasons for
+//! long waits.
 
 use super::status::{Phase, Status};
 use std::{
@@ -6,8 +7,8 @@ use std::{
     time::Duration,
 };
 
-/// How long a wait must last to be printed, and the minimum interval between a service's replica counts.
-/// The steps of a normal start take less.
+/// How long a task must wait before its reason is printed, and the minimum interval between two replica
+/// counts of a service. The steps of a normal start take less time.
 const QUIET_PERIOD: Duration = Duration::from_secs(2);
 
 /// What has been printed so far, by service name.
@@ -20,9 +21,11 @@ pub(super) struct ChangeLog {
 struct ServiceLog {
     /// The last headline printed, and when.
     headline: (String, Duration),
-    /// When each current wait was first seen, by its reason without digits.
+    /// When each current wait was first seen. The key is the reason without digits, so that a changing
+    /// counter does not make it a new wait.
     waiting_since: BTreeMap<String, Duration>,
-    /// The waits that were printed. A rolling update repeats the same ones in every slot.
+    /// The wait reasons printed so far. Each is printed once, although a rolling update repeats them in every
+    /// slot.
     printed_waits: BTreeSet<String>,
 }
 
@@ -46,7 +49,7 @@ impl ServiceLog {
         let (last, printed_at) = &self.headline;
         let headline = status.headline();
         let has_not_started = status.done == 0 && last.is_empty();
-        // The summary at the end reports converged services.
+        // Skip a converged service: the final summary reports it.
         let is_news = headline != *last && !has_not_started && status.phase != Phase::Converged;
         if !is_news || now < *printed_at + QUIET_PERIOD {
             return None;

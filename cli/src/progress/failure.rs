@@ -82,7 +82,7 @@ impl ServiceProgress {
         if let Some(reason) = self.rolled_back.as_ref().filter(|_| self.is_complete()) {
             return Some(format!("{name} runs its earlier revision again: {reason}"));
         }
-        // A job may fail up to its `max_attempts`.
+        // Skip this check for a job with `max_attempts`: it may fail as often as its restart policy allows.
         let policy = &service.spec.task.restart;
         let has_limit = service.spec.mode.is_job() && policy.max_attempts.is_some();
         for (slot, failed) in self.failures.iter().filter(|_| !has_limit) {

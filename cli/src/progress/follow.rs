@@ -44,7 +44,8 @@ pub(crate) async fn follow(connection: &Connection, follow: FollowOptions) -> Re
         ..v1::WatchRequest::default()
     };
     let watch = Watch::open(connection, request).await?;
-    // As a stream, the watch keeps its place in a reconnect when another branch of the `select!` wins.
+    // Wrap the watch in a stream, so that a reconnect in progress is not cancelled when another branch of the
+    // `select!` below wins.
     let mut batches = pin!(futures::stream::unfold(watch, |mut watch| async move {
         Some((watch.next().await, watch))
     }));
@@ -121,7 +122,8 @@ impl Display {
         }
     }
 
-    /// Prints a failure or a rollback to a pipe. A terminal shows these in the service's line.
+    /// Prints a message about a task failure or a rollback if the output is not a terminal. A terminal shows
+    /// these in the service's status line instead.
     fn report(&self, message: Option<String>) {
         if let (Self::Pipe(_), Some(message)) = (self, message) {
             note_line(&message);
@@ -129,7 +131,7 @@ impl Display {
     }
 
     fn refresh(&mut self, progress: &Progress, now: Duration) {
-        // A partial snapshot would show wrong counts.
+        // Print nothing until the watch's initial snapshot is complete: the counts would be wrong.
         if !progress.live {
             return;
         }

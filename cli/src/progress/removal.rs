@@ -13,7 +13,7 @@ use tokio::sync::watch;
 /// Interval for listing nodes while tasks remain. The watch does not include nodes.
 const NODE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-// The flag of remove commands. Like Docker's `stack rm`, they do not wait by default.
+// The `--detach` flag of `service rm` and `stack rm`. Like Docker's `stack rm`, they do not wait by default.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct RemovalArgs {
     /// Exit once the removal is stored; use --detach=false to wait until the containers have stopped (except

@@ -21,11 +21,13 @@ pub(super) struct ServiceProgress {
     pub(super) tasks: BTreeMap<TaskId, Task>,
     /// Tasks of the current revision that failed, by slot.
     pub(super) failures: BTreeMap<Slot, Vec<TaskId>>,
-    /// Consecutive failures before the watch started, by slot. They count once the slot fails again.
+    /// Consecutive failures before the watch started, by slot. They count towards the failure limit only if
+    /// the slot fails again.
     pub(super) failed_before: BTreeMap<Slot, usize>,
     /// For each running task: when it was first seen running, and its uptime at that point.
     uptimes: BTreeMap<TaskId, (Duration, Duration)>,
-    /// A rollback was seen in progress, so its monitor period applies.
+    /// Whether a rollback was seen in progress. If so, the rollback's monitor period applies instead of the
+    /// update's.
     is_rollback: bool,
     complete_since: Option<Duration>,
     /// Whether all tasks were already stable when the watch started.
@@ -64,7 +66,8 @@ impl ServiceProgress {
         let update = service.update.as_ref();
         let rollback = update.filter(|update| update.state == UpdateState::RollingBack)?;
         self.is_rollback = true;
-        // A rollback that a user requested leaves a previous revision, and is not a failure.
+        // Only an automatic rollback is a failure, and it is reported once. A rollback that a user requested
+        // can be told apart because it leaves `previous_revision` set.
         if service.previous_revision.is_some() || self.rolled_back.is_some() {
             return None;
         }
@@ -120,7 +123,8 @@ impl ServiceProgress {
         newest
     }
 
-    /// Returns whether all desired tasks, and no others, run or have completed. They may still be monitored.
+    /// Returns whether all desired tasks, and no others, are running or have completed. Their monitor period
+    /// need not be over.
     pub(super) fn is_complete(&self) -> bool {
         let Some(service) = &self.service else {
             return self.removed;

@@ -31,7 +31,7 @@ pub(super) enum Phase {
     Converged,
 }
 
-/// The slots that wait for the same kind of reason, or an update that waits.
+/// A group of slots that wait with the same wait code, or the service's update if that is waiting.
 #[derive(Debug)]
 pub(super) struct WaitGroup {
     /// For example "web.1 and 2 more".
@@ -135,7 +135,8 @@ impl ServiceProgress {
 
     /// Groups the waiting slots by wait code. The first slot of each group supplies the detail.
     fn task_waits(&self) -> Vec<WaitGroup> {
-        // A slot's newest task comes first; otherwise an older task that is stopping explains the delay.
+        // Take each slot's wait reason from its newest task. If that has none, use an older task's, such as
+        // one that is still stopping.
         let older = self.tasks.values().filter(|task| !is_on_down_node(task));
         let mut by_slot: BTreeMap<&Slot, &Wait> = BTreeMap::new();
         for task in self.newest_tasks().into_values().chain(older) {

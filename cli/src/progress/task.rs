@@ -50,7 +50,8 @@ pub(super) fn describe(task: &Task) -> String {
     state.to_owned()
 }
 
-/// Returns the wait's code and detail. Errors use this form, because scripts match the code.
+/// Formats the task's wait reason as `code: detail`. Error messages use this form, because scripts match the
+/// code.
 pub(super) fn wait_text(task: &Task) -> String {
     task.wait
         .as_ref()

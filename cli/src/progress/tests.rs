@@ -486,7 +486,7 @@ fn automatic_rollback_fails_and_manual_rollback_converges() {
         (Some(2), Outcome::Converged),
     ] {
         let mut world = World::new(1);
-        // Start-first: the old task never stopped, but the failed one is newer.
+        // Simulate a failed start-first update: the old task keeps running, and a newer task has failed.
         let mut old = world.task(1);
         world.set_state(&mut old, TaskState::Running);
         world.service.revision = 2;
@@ -553,7 +553,7 @@ fn job_waits_for_completion_or_final_failure() {
     world.set_state(&mut other, TaskState::Failed);
     let reason = "web.2 failed and is not restarted".to_owned();
     assert_eq!(world.advance(0), Some(Outcome::Failed(reason)));
-    // A new run starts from zero.
+    // A new revision runs the job again, and the count of completions restarts at zero.
     world.service.revision = 2;
     world.send_service();
     assert_eq!(world.advance(60), None);
@@ -570,7 +570,7 @@ fn global_job_ignores_lost_nodes() {
     world.set_state(&mut one, TaskState::Complete);
     world.set_state(&mut two, TaskState::Running);
     assert_eq!(world.advance(60), None);
-    // Its node was lost.
+    // The node of the second task is lost, so the task is marked for shutdown.
     two.desired = DesiredState::Shutdown;
     world.send_task(&two);
     assert_eq!(world.advance(1), Some(Outcome::Converged));

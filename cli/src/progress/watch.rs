@@ -1,4 +1,4 @@
-//! A watch for commands that wait.
+//! A watch stream of service and task changes, for commands that wait for the cluster.
 //!
 //! If the manager becomes unavailable, the watch reconnects and starts from a new snapshot.
 
@@ -57,7 +57,8 @@ impl<'c> Watch<'c> {
         })
     }
 
-    /// Returns the next events. Cancelling loses none, but restarts a reconnect's delay.
+    /// Returns the next batch of events. Cancel-safe: no events are lost, but the delay before a reconnect
+    /// starts over.
     pub(crate) async fn next(&mut self) -> Result<Vec<WatchEvent>> {
         loop {
             let status = match &mut self.events {

@@ -19,7 +19,8 @@ use shoal_core::{
 };
 use std::{fs::File, io::Read as _};
 
-/// Maximum size of a seccomp profile file, including whitespace. The limit for the profile itself is lower.
+/// Maximum size of a seccomp profile file, including whitespace. The parsed profile has a lower limit of 64
+/// KiB.
 const MAX_PROFILE_FILE_BYTES: u64 = 1 << 20;
 
 // Single-valued flags. An absent flag changes nothing.
@@ -214,7 +215,8 @@ fn parse_mac_address(text: &str) -> Result<MacArg, String> {
 fn parse_namespace(text: &str) -> Result<Namespace, String> {
     match text {
         "host" => Ok(Namespace::Host),
-        // `shareable` is Docker's mode for IPC that others may share; in Shoal that is always allowed.
+        // Docker's `shareable` is a private IPC namespace that other containers may join. Shoal always allows
+        // that.
         "private" | "shareable" => Ok(Namespace::Private),
         _ => match parse_service_ref(text) {
             Some(name) => Ok(Namespace::Service(name)),
@@ -283,7 +285,8 @@ fn read_seccomp_profile(path: &str) -> Result<Seccomp, String> {
     Seccomp::from_json(&json).map_err(|error| error.to_string())
 }
 
-/// Parses an option to remove, given by name or with its value. Returns the option's default.
+/// Parses the value of `--security-opt-rm`, which is `NAME` or `NAME=VALUE`. Returns the change that resets
+/// that option to its default.
 fn parse_security_option_name(text: &str) -> Result<SecurityOption, String> {
     match text.split_once(['=', ':']).map_or(text, |(name, _)| name) {
         "no-new-privileges" => Ok(SecurityOption::NoNewPrivileges(false)),

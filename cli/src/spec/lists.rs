@@ -311,8 +311,8 @@ impl UpdateLists {
     }
 }
 
-/// Updates the list of added or dropped capabilities. Those named by the `opposite` flag are removed, in any
-/// spelling.
+/// Updates the container's list of added capabilities, or that of dropped ones: appends `named` and removes
+/// `opposite`, the values of the other flag. Names match regardless of case and of the `CAP_` prefix.
 fn change_capabilities(list: &mut Vec<String>, named: &[String], opposite: &[String]) {
     let bare = |name: &str| name.to_ascii_uppercase().trim_start_matches("CAP_").to_owned();
     let set = |names: &[String]| -> BTreeSet<String> { names.iter().map(|name| bare(name)).collect() };

@@ -91,7 +91,7 @@ struct MountOptions {
     source: Option<String>,
     target: Option<String>,
     read_only: bool,
-    /// The types whose options were given.
+    /// The mount types for which a prefixed option was given, such as `bind` for `bind-propagation`.
     option_types: Vec<&'static str>,
     create: bool,
     propagation: Propagation,

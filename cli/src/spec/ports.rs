@@ -131,7 +131,7 @@ pub(crate) fn format_ports(ports: &[PublishedPort]) -> String {
     texts.join(", ")
 }
 
-/// Returns whether `port` directly follows the run of `first` and `more` further ports.
+/// Returns whether `port` continues the range that consists of `first` and the `more` ports after it.
 fn extends_run(first: &PublishedPort, more: u16, port: &PublishedPort) -> bool {
     let expected = PublishedPort {
         target: first.target.saturating_add(more + 1),

@@ -8,7 +8,7 @@ use clap::Args;
 use shoal_core::model::{FailureAction, ServiceSpec, UpdateConfig, UpdateOrder};
 use std::time::Duration;
 
-/// A rollback cannot be rolled back.
+/// The valid values of `--rollback-failure-action`. `rollback` is not one: a rollback cannot be rolled back.
 const ROLLBACK_ACTIONS: [FailureAction; 2] = [FailureAction::Pause, FailureAction::Continue];
 
 #[derive(Clone, Debug, Default, Args)]

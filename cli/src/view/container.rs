@@ -68,8 +68,8 @@ pub(super) fn running_for(container: &Container, now: WallTime) -> String {
     created_at(container).map_or_else(String::new, |at| ago(at, now))
 }
 
-/// Returns the sort key for newest-first order. A container without a creation time either ended before it
-/// was created, or is yet to be created and counts as the newest.
+/// Returns the sort key for newest-first order: the creation time, or the finish time if the task ended
+/// before its container was created. A container that is yet to be created counts as the newest.
 fn age_key(container: &Container) -> i64 {
     let times = [container.created_at, container.finished_at];
     times.into_iter().find(|at| *at > 0).unwrap_or(i64::MAX)
@@ -114,7 +114,8 @@ fn ports(container: &Container) -> String {
     format_ports(&ports)
 }
 
-/// Returns the user-facing ID.
+/// Returns the ID shown to users: the standalone container's ID if it is one, and otherwise the runtime
+/// container's.
 pub(crate) fn id(container: &Container) -> &str {
     match container.own.as_str() {
         "" => &container.id,

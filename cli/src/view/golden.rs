@@ -83,7 +83,7 @@ fn task_json(objects: &Objects) -> Value {
         networks: service.endpoint.networks.clone(),
         payloads: service.payloads.clone(),
     };
-    // An unassigned task covers the case without a revision.
+    // Pass no revision for an unassigned task, so that the output without one is tested too.
     task::json(&summary, task.node.as_ref().map(|_| &revision))
 }
 

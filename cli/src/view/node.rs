@@ -39,7 +39,7 @@ impl Summary {
 
 const COLUMNS: &[Column] = &[
     Column::hidden("ID", "ID"),
-    // The table marks the connected node.
+    // The ID, followed by `*` for the connected node.
     Column::new("MarkedID", "ID"),
     Column::new("Hostname", "HOSTNAME"),
     Column::new("Status", "STATUS"),
@@ -80,8 +80,9 @@ pub(crate) fn listing(nodes: &[Summary], is_shown: impl Fn(&Summary) -> bool) ->
     listing
 }
 
-/// Formats the node's path faults as `blocked: two, three; slow: four`, or an empty string if there are none.
-/// Nodes that are down are skipped: they are expected to be unreachable, and their own reports are stale.
+/// Formats the node's connectivity problems with its peers as `blocked: node2, node3; slow: node4`, or
+/// returns an empty string. Nodes that are down are skipped: they are expected to be unreachable, and their
+/// own reports are stale.
 fn format_path_faults(node: &Node, nodes: &[Summary]) -> String {
     let is_down = |node: &Node| node.status.state == NodeState::Down;
     if is_down(node) {

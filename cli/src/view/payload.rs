@@ -14,7 +14,7 @@ use shoal_core::{
 };
 use shoal_docker_json::{Dialect, payload};
 
-/// A secret or config with its users and its stack.
+/// A secret or config with its stack and the services that use it.
 #[derive(Clone, Debug)]
 pub(crate) struct Summary {
     pub(crate) payload: Payload,

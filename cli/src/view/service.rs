@@ -79,7 +79,7 @@ fn replicas(summary: &Summary) -> String {
     let total = match summary.service.spec.mode {
         Mode::Replicated { .. } | Mode::Global => None,
         Mode::ReplicatedJob { completions, .. } => Some(completions),
-        // The remaining tasks plus the completed ones.
+        // For a global job, `desired` counts only the tasks that have yet to complete.
         Mode::GlobalJob => Some(summary.desired.saturating_add(completed)),
     };
     if let Some(total) = total {

@@ -12,7 +12,8 @@ use shoal_api::v1::Volume;
 use shoal_core::model::WallTime;
 
 const COLUMNS: &[Column] = &[
-    // First because `-q` prints the first column. The table shows the name second, as Docker does.
+    // This hidden column comes first because `-q` prints the first column. The table shows the name after the
+    // driver, as Docker does.
     Column::hidden("Name", "VOLUME NAME"),
     Column::new("Driver", "DRIVER"),
     Column::new("VolumeName", "VOLUME NAME"),

@@ -1,6 +1,6 @@
 //! Resolves the destination directory and name of a copy, as `docker cp` does.
 //!
-//! Pure, and the same for both directions.
+//! Does no I/O. Used for copies both to and from a container.
 
 use crate::failure::hinted;
 use anyhow::Result;

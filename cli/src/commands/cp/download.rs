@@ -61,7 +61,7 @@ pub(super) async fn run(target: &ContainerTarget, (from, to): (&str, &str), args
     if !Path::new(&destination.directory).is_dir() {
         bail!("there is no directory {}", destination.directory);
     }
-    // The root directory has no name.
+    // When the source is `/`, there is no name to give the copy, so copy its contents (`.`).
     let name = match destination.name.as_str() {
         "/" => ".".to_owned(),
         name => name.to_owned(),

@@ -72,7 +72,7 @@ pub(super) async fn run(container: &ContainerTarget, (from, to): (&str, &str), a
 
 /// Returns the destination path and what exists there, following a symlink.
 async fn stat_destination(container: &ContainerTarget, path: &str) -> Result<(String, Existing)> {
-    // Container paths are relative to its root.
+    // A relative path is resolved against the container's root directory.
     let mut path = format!("/{}", path.trim_start_matches('/'));
     let mut stat = try_stat(container, &path).await?;
     if let Some(target) = stat.as_ref().map(|stat| stat.link_target.clone())

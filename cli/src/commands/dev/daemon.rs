@@ -104,8 +104,9 @@ fn is_daemon(pid: u32) -> bool {
     name.trim() == "shoald" && !has_exited(&stat)
 }
 
-/// Returns whether the process is a zombie with no other threads. Threads that are still exiting hold its
-/// files and locks. In the stat file of proc(5), the state is field 3 and the thread count field 20.
+/// Returns whether the process is a zombie whose threads have all exited. Until they have, its files and
+/// locks stay open. `stat` is the content of `/proc/PID/stat`: field 3 is the state, field 20 the thread
+/// count.
 fn has_exited(stat: &str) -> bool {
     let fields = stat.rsplit(") ").next().unwrap_or_default();
     let mut fields = fields.split(' ');

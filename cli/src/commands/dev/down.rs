@@ -26,12 +26,13 @@ pub(crate) async fn run(args: DownArgs) -> Result<()> {
     tear_down(&dirs, args.purge, ProcessGroup::Terminal).await
 }
 
-/// The process group of the cleanup, which decides whether terminal signals reach it.
+/// The process group in which `shoald down` runs. It decides whether signals from the terminal reach it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ProcessGroup {
     /// The terminal's foreground group: Ctrl-C interrupts the cleanup.
     Terminal,
-    /// A new group, for a cleanup that reacts to Ctrl-C or a hangup and must survive it.
+    /// A new group. Used when Ctrl-C or a hangup triggered the cleanup, which such signals must not
+    /// interrupt.
     Separate,
 }
 

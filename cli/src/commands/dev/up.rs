@@ -42,8 +42,8 @@ impl UpArgs {
     }
 }
 
-/// How long to wait for a running daemon to become ready. It first replays its log, and the machine may be
-/// busy. An exit is detected immediately.
+/// How long to wait for the daemon to become ready. It replays its Raft log first, and the machine may be
+/// busy. If the daemon exits, the wait ends immediately.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) async fn run(client: &Client, args: UpArgs) -> Result<()> {
@@ -99,8 +99,8 @@ impl Launcher<'_> {
         Ok(())
     }
 
-    /// Runs until a signal arrives, then stops the cluster as `dev down` does. Handlers are installed before
-    /// the daemon starts, since nothing else would stop it.
+    /// Runs the daemon until a signal arrives, then stops the cluster as `dev down` does. The signal handlers
+    /// are installed first: if a signal killed this process, nothing would stop the daemon.
     async fn in_foreground(&self) -> Result<()> {
         let mut signals = TerminationSignals::listen()?;
         let mut child = daemon::start(self.folders, self.args.flags(), false)?;
@@ -145,7 +145,8 @@ fn print_host_hint(client: &Client, dirs: &DevDirs) {
     }
 }
 
-/// Warns if the requested pools differ from those of the existing cluster, which cannot change.
+/// Warns if the requested address pools differ from the existing cluster's. Pools are fixed when a cluster is
+/// created.
 async fn warn_if_pools_differ(dirs: &DevDirs, requested: &PoolArgs) -> Result<()> {
     if requested.flags().is_empty() {
         return Ok(());
@@ -247,7 +248,8 @@ async fn supervise(dirs: &DevDirs, mut child: Child, mut signals: TerminationSig
     }
 }
 
-/// Stops the daemon by its child PID, since it may not have written its PID file yet, then cleans up.
+/// Stops the daemon, then the cluster's containers. Uses the PID of `child`, because the daemon may not have
+/// written its PID file yet.
 async fn shut_down(dirs: &DevDirs, mut child: Child) -> Result<()> {
     if child
         .try_wait()

@@ -102,7 +102,7 @@ impl Layers {
         let existing = self.0.iter_mut().find(|layer| layer.digest == update.digest);
         let before = existing.as_ref().map(|layer| layer.step());
         if let Some(layer) = existing {
-            // Only download updates carry the layer's size.
+            // Keep the size from earlier updates: only download updates carry it.
             update.total_bytes = update.total_bytes.max(layer.total_bytes);
             *layer = update.clone();
         } else {

@@ -62,8 +62,8 @@ async fn list_tags(connection: &Connection, repository: &str) -> Result<Vec<Stri
     Ok(tags.map(|tag| format!("{repository}:{tag}")).collect())
 }
 
-/// Pulls an image to the node if the user has credentials for its registry. Returns whether there were
-/// credentials.
+/// Pulls an image to the node, but only if the user has credentials for its registry. Returns whether it
+/// pulled.
 pub(crate) async fn pull_with_login(connection: &Connection, image: &str) -> Result<bool> {
     match registry_login::for_image(image) {
         Some(login) => fetch(connection, image, Some(login)).await.map(|()| true),

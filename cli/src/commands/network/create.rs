@@ -133,8 +133,8 @@ fn build_spec(args: CreateArgs) -> Result<NetworkSpec, String> {
         driver: args.driver,
         internal: args.internal,
         attachable: args.attachable,
-        // On a host interface, a subnet from the cluster's pool would mean nothing to the other machines on
-        // the link.
+        // On a macvlan or ipvlan network, IPv6 is off unless requested: the other machines on the physical
+        // link would not know a subnet from the cluster's pool.
         ipv6: args.ipv6.unwrap_or(!uses_host_link || with_v6 || without_ipv4),
         ipv6_names: Some(args.ipv6.unwrap_or(with_v6 || without_ipv4)),
         without_ipv4,

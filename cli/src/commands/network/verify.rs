@@ -1,8 +1,8 @@
 //! `shoal network verify`: checks that every node's networking matches the store and that packets get
 //! through.
 //!
-//! Each node compares its kernel state with its network tables and probes the other nodes. This command
-//! compares the containers' addresses with the store.
+//! Each node compares its kernel state with the configuration that the managers sent it, and probes the other
+//! nodes. This command then compares the containers' actual addresses with those in the managers' store.
 
 use super::Client;
 use crate::{
@@ -24,7 +24,7 @@ use std::time::Duration;
 
 /// Maximum number of nodes queried concurrently.
 const MAX_CONCURRENT: usize = 32;
-/// Timeout per node. A node with unreachable peers needs two seconds.
+/// Timeout per node. Probing takes two seconds if some of the node's peers are unreachable.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Debug, clap::Args)]
@@ -45,7 +45,8 @@ pub(crate) async fn run(client: &Client, _: VerifyArgs) -> Result<()> {
     let responses =
         stream::iter(&nodes).map(|node| async move { (node, verify_node(client_connection, node).await) });
     let responses: Vec<_> = responses.buffered(MAX_CONCURRENT).collect().await;
-    // Tasks that started or stopped meanwhile are not faults.
+    // List the tasks again, so that those that started or stopped during the check are not reported as
+    // faults.
     let after = tasks().await?;
     let checked = responses.into_iter().map(|(node, response)| {
         let mut faults = match response {

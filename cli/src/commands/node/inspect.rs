@@ -58,8 +58,8 @@ async fn find(connection: &Connection, reference: String) -> Result<Summary> {
     Ok(summary)
 }
 
-/// Fetches the times of the last handshakes, which only the node knows. Returns `None` if it does not
-/// respond.
+/// Asks the node for the time of its last WireGuard handshake with each peer; the managers do not have these.
+/// Returns `None` if the node does not respond.
 async fn handshakes(connection: &Connection, summary: &Summary) -> Option<BTreeMap<String, WallTime>> {
     let node = &summary.node;
     if node.status.state != NodeState::Ready {

@@ -60,7 +60,8 @@ fn matches(summary: &Summary, key: &str, value: &str) -> bool {
     match key {
         "id" => node.id.as_str().starts_with(value),
         "node.label" => label_matches(&node.spec.labels, value),
-        // In Docker, `label` matches only engine labels; scripts written for Shoal expect node labels too.
+        // Match both node labels and engine labels. Docker's `label` filter matches only engine labels, but
+        // scripts written for Shoal expect node labels too.
         "label" => {
             let mut engine = node
                 .description
@@ -68,7 +69,7 @@ fn matches(summary: &Summary, key: &str, value: &str) -> bool {
                 .map(|description| &description.engine_labels);
             label_matches(&node.spec.labels, value) || engine.any(|labels| label_matches(labels, value))
         }
-        // A valid token admits a node immediately, so none is ever pending.
+        // Every node is `accepted`: a node with a valid join token is admitted immediately.
         "membership" => value == "accepted",
         "role" => {
             value

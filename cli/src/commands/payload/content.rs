@@ -1,7 +1,7 @@
 //! Reads the content of a secret or config from a file, standard input or an environment variable.
 //!
-//! Content is never an argument, which other users of the machine could read. Reads stop at the cluster's
-//! size limit.
+//! The content cannot be passed as a command-line argument, because other users of the machine could read it
+//! there. Reading stops at the cluster's size limit.
 
 use crate::failure::hinted;
 use anyhow::{Context, Result};

@@ -1,7 +1,7 @@
 //! `shoal secret|config prune`.
 //!
-//! Payloads of a stack are kept; they are removed with the stack. The manager rejects the removal of one that
-//! a service started using meanwhile.
+//! Secrets and configs that belong to a stack are kept; they are removed with the stack. If a service starts
+//! using one during the prune, the manager rejects its removal.
 
 use super::{Client, PayloadType, ls::list_payloads, rm::remove};
 use crate::{

@@ -1,6 +1,6 @@
 //! `shoal secret|config rm`.
 //!
-//! The manager rejects the removal of a payload in use, and names the services that use it.
+//! The manager rejects the removal of a secret or config in use, and names the services that use it.
 
 use super::{Client, PayloadType};
 use crate::{

@@ -1,8 +1,8 @@
 //! Removes the container of a `run --rm`.
 //!
-//! The managers remove it when its program exits. The client also does, so that it is gone when the command
-//! returns and in case the program never ran. A failed removal is reported in addition to the run's own
-//! result.
+//! The managers remove the container when its program exits. The client removes it too, so that it is gone
+//! when the command returns, and also if the program never ran. A failed removal is reported in addition to
+//! the result of the run.
 
 use crate::{
     commands::request_id,
@@ -44,7 +44,8 @@ impl Cleanup<'_> {
         result.map_err(|error| removal_error(self.name, error))
     }
 
-    /// Handles an interrupt: tries the removal if `--rm` was given, and reports the container's fate.
+    /// Handles an interrupt: tries the removal if `--rm` was given, and prints whether the container was
+    /// removed or keeps running.
     pub(super) async fn on_interrupt(&self) {
         let removal = async {
             let removed =

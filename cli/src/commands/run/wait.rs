@@ -19,8 +19,8 @@ use tokio::time::Instant;
 const NOT_EXECUTABLE: i32 = 126;
 const NOT_FOUND: i32 = 127;
 
-/// Waits until the container's task is ready for the client to attach, and returns its ID. `first` is the
-/// sequence number of the first task of this start.
+/// Waits until the container's task is ready for the client to attach, and returns its ID. Tasks with a
+/// sequence number below `first` belong to earlier starts of the container and are ignored.
 pub(in crate::commands) async fn until_ready(
     connection: &Connection,
     service: &str,
@@ -45,7 +45,7 @@ pub(in crate::commands) async fn until_started(
         Outcome::Reached(task) if task.status.state.is_terminal() && !has_run(&task.status) => {
             Err(not_started(&task))
         }
-        // A container is only removed automatically after its program has run.
+        // `Removed` counts as started: a container is only removed automatically after its program has run.
         Outcome::Reached(_) | Outcome::Removed => Ok(()),
     }
 }
@@ -105,7 +105,8 @@ async fn wait_for_task(
     }
 }
 
-/// Whether the service exists. Unknown until the snapshot has ended.
+/// Tracks whether the container's service still exists. This is unknown until the watch has delivered its
+/// initial snapshot.
 #[derive(Debug, Default)]
 struct ServicePresence {
     exists: bool,

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep_until};
 /// How long a wait must last before it is reported.
 const NOTICE_DELAY: Duration = Duration::from_secs(1);
 
-/// The task's current wait, and when to report it.
+/// The reason why the task is currently waiting, and when to print it.
 #[derive(Debug, Default)]
 pub(super) struct WaitNotice {
     current: Option<Wait>,
@@ -24,8 +24,8 @@ pub(super) struct WaitNotice {
 }
 
 impl WaitNotice {
-    /// Records the latest wait. Returns `true` if it updates an already reported wait and should be printed
-    /// now.
+    /// Records the task's latest wait reason. Returns `true` if the reason was already printed and its detail
+    /// has changed, so that it should be printed again now.
     pub(super) fn update(&mut self, wait: Option<Wait>, now: Instant) -> bool {
         let code = |wait: &Option<Wait>| wait.as_ref().map(|wait| wait.code);
         let detail = |wait: &Option<Wait>| wait.as_ref().map(|wait| wait.detail.clone());
@@ -37,7 +37,7 @@ impl WaitNotice {
         changed && self.current.is_some() && self.due.is_none()
     }
 
-    /// Returns when the wait is due to be reported.
+    /// Sleeps until the wait reason is due to be printed. Never completes if there is none to print.
     pub(super) async fn until_due(&self) {
         match self.due {
             Some(due) => sleep_until(due).await,

@@ -25,7 +25,7 @@ pub(crate) struct PsArgs {
     show: TaskListArgs,
 }
 
-// The flags of all task lists.
+// Flags shared by all commands that list tasks.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct TaskListArgs {
     /// Do not truncate output

@@ -95,10 +95,11 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
     args.wait.wait(&connection, vec![id]).await
 }
 
-/// Returns whether any flag was given that a rollback would ignore.
+/// Returns whether any flag was given that changes the spec or forces an update. A rollback would ignore it.
 fn has_spec_flags(args: &UpdateArgs) -> Result<bool, String> {
     let unchanged = ServiceSpec::default();
-    // A removal flag finds nothing in the default spec, so it either fails or has no effect.
+    // Detect such flags by applying them to an empty spec. A `--*-rm` flag finds nothing to remove there, so
+    // it either fails or goes undetected.
     let changed = apply_flags(args.clone(), unchanged.clone(), &|_| None)?;
     Ok(args.force || changed != unchanged)
 }
@@ -127,7 +128,7 @@ fn apply_flags(
     let container = &mut spec.task.container;
     if let Some(image) = args.image {
         container.image = image;
-        // Resolve the digest again: the tag may have moved.
+        // Clear the digest, so that the manager resolves it again: the tag may point to a new image.
         container.image_digest = None;
     }
     if let Some(CommandLine(words)) = args.args {

@@ -26,7 +26,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Builds the images that are missing. With `all`, also builds those that the node has or can pull.
+/// Builds each image that the node neither has nor can pull. With `all`, builds every image.
 pub(super) async fn build_images(
     connection: &Connection,
     builds: BTreeMap<String, Build>,
@@ -36,7 +36,7 @@ pub(super) async fn build_images(
     if builds.is_empty() {
         return Ok(());
     }
-    // A worker would reject the stack, so fail before building anything.
+    // Check that the daemon is a manager before building anything: a worker would reject the stack.
     let cluster = connection.control().get_cluster(v1::GetClusterRequest {}).await;
     cluster.map_err(rpc_error)?;
     for (service, build) in builds {

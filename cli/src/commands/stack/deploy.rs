@@ -63,7 +63,7 @@ pub(crate) async fn run(client: &Client, args: DeployArgs) -> Result<()> {
     let loaded = args.compose.load(name, false)?;
     let mut spec = loaded.stack.context("the compose file gave no stack")?;
     let connection = client.connect().await?;
-    // Build for a plan too: whether a service changes depends on its image.
+    // Build even with `--plan`: whether a service changes depends on its image.
     super::build::build_images(&connection, loaded.builds, &loaded.never_pulled, args.build).await?;
     super::build::pin_never_pulled(&connection, &mut spec, &loaded.never_pulled).await?;
     let binds = project::BindOptions {
@@ -77,7 +77,7 @@ pub(crate) async fn run(client: &Client, args: DeployArgs) -> Result<()> {
         plan: args.plan,
     };
     let binds = project::prepare(&connection, &mut spec, binds).await?;
-    // A plan changes nothing, including the credentials stored in the cluster.
+    // `--plan` must change nothing, including the credentials stored in the cluster.
     if args.with_registry_auth && !args.plan {
         let services = spec.services.values();
         let images = services.flat_map(|service| service.task.container.images());

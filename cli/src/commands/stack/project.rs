@@ -1,7 +1,9 @@
 //! Makes a Compose project's files and data directories available on a cluster whose nodes lack them.
 //!
-//! `binds` decides how each relative bind is handled, `mounts` rewrites the stack's spec accordingly, and
-//! this module uploads the files and marks the data directories on their nodes.
+//! `binds` decides how each bind mount with a relative path is handled, and `mounts` rewrites the stack's
+//! spec accordingly. Files are "shipped": uploaded as an image that the tasks mount read-only. A data
+//! directory is one that containers write to. If it stays a host path, its node is marked as "holding" it, so
+//! that the scheduler places the tasks that use it there.
 
 mod binds;
 mod mounts;
@@ -36,10 +38,11 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
-/// The first log entry version in which managers store project files and track the nodes' host paths.
+/// The Raft log entry version that every manager must support before project files can be shipped and host
+/// paths tracked.
 const PROJECT_FILES_VERSION: u32 = 12;
 
-/// Timeout and poll interval for a node's report of a directory to reach the store.
+/// Timeout and poll interval for waiting until the managers have recorded which node has a data directory.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 const REPORT_POLL: Duration = Duration::from_millis(20);
 
@@ -55,7 +58,8 @@ pub(super) struct BindOptions<'a> {
     pub(super) plan: bool,
 }
 
-/// Rewrites the binds of `stack`. Returns one line per bind that describes the result.
+/// Uploads the project's files and rewrites the bind mounts of `stack`. Returns a report with one line per
+/// bind source.
 pub(super) async fn prepare(
     connection: &Connection,
     stack: &mut StackSpec,
@@ -142,8 +146,8 @@ async fn running_containers(connection: &Connection, stack: &str) -> Result<BTre
     Ok(containers)
 }
 
-/// Marks the sources that the manager sees on a network file system. A missing source counts if the project
-/// directory exists there.
+/// Sets `on_network` for each bind source that is on a network file system on the manager. A source that does
+/// not exist yet counts only if the project directory exists on a network file system there.
 async fn find_network_paths(connection: &Connection, project: &mut Project) -> Result<()> {
     let paths = [&project.dir]
         .into_iter()
@@ -177,8 +181,9 @@ async fn inspect_host_paths(
     Ok(statuses)
 }
 
-/// Marks data directories on their nodes: new ones on this node, and those of a running stack on the nodes of
-/// its tasks.
+/// Marks each data directory as held by a node, so that the tasks that use it are scheduled there. New
+/// directories are marked on the connected node, and those of a running stack on the nodes that run its
+/// tasks.
 async fn hold_data_dirs(
     connection: &Connection,
     stack: &StackSpec,
@@ -219,7 +224,8 @@ async fn hold_data_dirs(
     reported
 }
 
-/// Returns, by node, the running stack's data directories that are not marked as held yet.
+/// Returns, by node, the data directories that the running stack's tasks use but that are not yet marked as
+/// held by that node.
 async fn unheld_data_dirs(
     connection: &Connection,
     stack: &StackSpec,
@@ -260,7 +266,8 @@ async fn unheld_data_dirs(
     Ok(dirs)
 }
 
-/// Waits until the scheduler can see that each directory is held on its node.
+/// Polls the managers until they have recorded, for each pair in `held`, that the node holds the directory.
+/// The scheduler relies on that record.
 async fn await_reports(connection: &Connection, held: &[(NodeId, String)]) -> Result<()> {
     let mut pending = held.to_vec();
     while !pending.is_empty() {

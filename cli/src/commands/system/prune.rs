@@ -136,7 +136,7 @@ async fn remove_stopped(connection: &Connection, filter: &FilterArgs) -> Result<
             request_id: request_id(),
             force: false,
         };
-        // A container that was started meanwhile is kept.
+        // Ignore errors: the removal fails if the container was started in the meantime, and it is then kept.
         if connection.containers().remove_container(request).await.is_ok() {
             removed.push(spec.name);
         }

@@ -17,7 +17,7 @@ pub(super) fn call<'v>(function: &str, arguments: &[Value<'v>]) -> Result<Value<
         ("lower", [value]) => value.to_text().to_lowercase().into(),
         ("title", [value]) => capitalize(&value.to_text()).into(),
         ("split", [value, separator]) => from_json(split(&value.to_text(), &separator.to_text())),
-        // A list that is absent is an empty list in Docker.
+        // Treat a missing list as empty, as Docker does.
         ("join", [Value::Nil, _]) => "".into(),
         ("join", [Value::Object(Data::Nested(Json::Array(items))), separator]) => {
             let items: Vec<_> = items.iter().map(show).collect();
@@ -47,8 +47,9 @@ pub(super) fn call<'v>(function: &str, arguments: &[Value<'v>]) -> Result<Value<
     })
 }
 
-/// Calls a function in a table header, where each field is the title of its column. A title stays whole if the
-/// function would cut it, or expects the column's real values.
+/// Calls a function while rendering a table header, where each field's value is its column title. The title
+/// is returned unchanged if the function would shorten it, or fails because it expects the column's real
+/// values.
 pub(super) fn call_in_header<'v>(
     function: &str,
     arguments: &[Value<'v>],
@@ -120,7 +121,8 @@ fn index<'a>(json: &'a Json, path: &[Value<'_>]) -> Option<&'a Json> {
     })
 }
 
-/// Converts fractions to the engine's floats. Elsewhere they remain JSON, so that they print as in JSON.
+/// Converts JSON floating-point numbers to the template engine's floats, for comparisons and `printf`.
+/// Elsewhere they stay JSON values, so that they print as in JSON.
 fn with_floats<'v>(values: &[Value<'v>]) -> Vec<Value<'v>> {
     let convert = |value: &Value<'v>| match value {
         Value::Object(Data::Nested(json)) if json.is_f64() => json.as_f64().map_or(Value::Nil, Value::Float),

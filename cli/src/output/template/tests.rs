@@ -232,7 +232,7 @@ proptest! {
         let text = format!("{{{{{function}{arguments}}}}}");
         let template: Template = text.parse().unwrap();
         let row = template.render_row(&container());
-        // A header tolerates more than a row.
+        // If the template renders a row, it must also render the header.
         prop_assert!(template.render_header(&container()).is_ok() || row.is_err());
     }
 }

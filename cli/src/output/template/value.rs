@@ -12,7 +12,8 @@ pub(super) enum Data<'v> {
     Root(&'v Json),
     /// A list, a map, or a number that is not an `i64`.
     Nested(Json),
-    /// The result of `split` in a table header: a column title that also stands for each of its parts.
+    /// The result of `split` in a table header. It holds the column title, and indexing it returns the whole
+    /// title.
     SplitTitle(Json),
 }
 
@@ -34,7 +35,8 @@ impl shoal_template::Object for Data<'_> {
         }
     }
 
-    /// The client's limits only have to stop runaway loops, so the fixed cost of a step is enough.
+    /// Returns 0, so that an object's size does not count against the rendering limits. They only have to
+    /// stop runaway loops, and the fixed cost per step does that.
     fn size(&self) -> usize {
         0
     }

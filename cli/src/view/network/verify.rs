@@ -39,8 +39,8 @@ impl Fault {
     }
 }
 
-/// Returns a fault for each stored address that no container on the node has. Only tasks that are running in
-/// both lists count.
+/// Returns a fault for each address that the managers assigned to a task on the node but that is not in
+/// `actual`. Only tasks that were running both `before` and `after` the check count.
 pub(crate) fn missing_addresses(
     node: &NodeId,
     [before, after]: [&[Summary]; 2],
@@ -77,8 +77,9 @@ pub(crate) fn missing_addresses(
     faults.collect()
 }
 
-/// Returns a fault if another node has this node's address. Joining prevents that, but a member's address may
-/// change when it restarts, and the managers only reclaim the address of a node that is down.
+/// Returns a fault if another node has this node's address. A join with a duplicate address is rejected, but
+/// a member's address may change when it restarts, and the managers only reclaim the address of a node that
+/// is down.
 pub(crate) fn duplicate_address(node: &node::Summary, nodes: &[node::Summary]) -> Option<Fault> {
     let address = &node.node.description.as_ref()?.address;
     let mut others = nodes.iter().filter(|other| other.node.id != node.node.id);

@@ -1,7 +1,8 @@
-//! Decides how each relative bind of a project is handled.
+//! Decides how each bind mount with a relative path in a Compose file is handled.
 //!
-//! A deploy never moves data: a directory that the cluster already has, as a host path or as a volume, keeps
-//! that form.
+//! A source is uploaded with the stack ("shipped"), becomes a volume, or stays a host path. A directory that
+//! containers write to is called data. A deploy never moves data: a directory that the cluster already has,
+//! as a host path or as a volume, keeps that form.
 
 use sha2::{Digest as _, Sha256};
 use shoal_core::{
@@ -20,10 +21,10 @@ const MAX_NAME_CHARS: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Policy {
     Auto,
-    /// `--host-paths`.
+    /// `--host-paths`: every bind stays a host path on the nodes.
     Host,
-    /// `--ship-files`: also ships the files and read-only directories that a running stack has as host paths
-    /// or data.
+    /// `--ship-files`: like `Auto`, but uploads files and read-only directories even if the running stack
+    /// mounts them as host paths or volumes.
     Ship,
     /// At least one manager does not support project files yet.
     OldCluster,
@@ -72,7 +73,8 @@ pub(super) enum BindPlan {
         path: String,
         is_data: bool,
     },
-    /// Remains on this machine, which is a node, and pins its tasks there.
+    /// A data directory that stays on the client's machine, which is a node. The tasks that use it are pinned
+    /// to that node.
     LocalData,
     /// Becomes the volume for the directory `root`, or a subpath of it.
     Volume {
@@ -81,7 +83,7 @@ pub(super) enum BindPlan {
     Shipped,
 }
 
-/// The mounts of each path, with the names of their services.
+/// For each bind source path, the mounts that use it, each with its service's name and spec.
 type Uses<'a> = BTreeMap<&'a str, Vec<(&'a String, &'a ServiceSpec, &'a Mount)>>;
 
 /// Returns the plan for each source of the project.
@@ -244,7 +246,8 @@ impl Decider<'_> {
             let path = existing.to_owned();
             return BindPlan::Existing { path, is_data };
         }
-        // Data remains data after its last writer is removed, unless the user passes `--ship-files`.
+        // A directory that already has a volume keeps it even if no service writes to it any more, unless the
+        // user passes `--ship-files`.
         let was_data = may_be_dir && self.policy == Policy::Auto && !self.runs_shipped(path);
         if let Some(root) = self
             .existing_volume(path)
@@ -270,7 +273,8 @@ impl Decider<'_> {
         }
     }
 
-    /// Plans a data directory that the running stack does not use.
+    /// Decides where to put a data directory that the running stack does not use yet: on a node that already
+    /// has the path, else on this machine, else in a volume.
     fn new_data(&self, path: &str) -> BindPlan {
         let cluster = self.cluster;
         let is_local = |node: &&Node| !cluster.is_remote && cluster.local_node.as_ref() == Some(&node.id);
@@ -297,8 +301,7 @@ impl Decider<'_> {
         }
     }
 
-    /// Returns whether every service that binds the directory, or a subdirectory, can run entirely on this
-    /// node.
+    /// Returns whether `node` can run all tasks of every service that binds the directory or a subdirectory.
     fn can_run_users(&self, node: &Node, path: &str) -> bool {
         let inner =
             descendants(&self.project.sources, path).filter(|(_, source)| source.kind != PathKind::File);
@@ -344,8 +347,8 @@ impl Decider<'_> {
 
     /// Returns the host path that the running stack uses for this bind.
     ///
-    /// Data is also recognized if the stack was deployed from another checkout: the same service mounts a
-    /// path with the same suffix at the same target.
+    /// A data directory is also matched if the stack was deployed from another checkout of the project: the
+    /// same service then mounts a path with the same relative suffix at the same target.
     fn running_path(&self, path: &str, is_data: bool) -> Option<&str> {
         let mut running = self.cluster.running.values().flat_map(host_paths::binds);
         if let Some((same, _)) = running.find(|(other, _)| *other == path) {
@@ -357,7 +360,7 @@ impl Decider<'_> {
         uses.find_map(|(service, _, mount)| {
             let mounts = &self.cluster.running.get(*service)?.mounts;
             match &mounts.iter().find(|old| old.target == mount.target)?.source {
-                // A different path within this checkout means that the Compose file was edited.
+                // Ignore an old path inside this checkout: it differs because the Compose file was edited.
                 MountSource::Bind { path: old, .. } if !Path::new(old).starts_with(&self.project.dir) => {
                     (suffix == "." || Path::new(old).ends_with(suffix)).then_some(old.as_str())
                 }
@@ -366,7 +369,7 @@ impl Decider<'_> {
         })
     }
 
-    /// Returns whether the running stack mounts shipped files at this bind's target.
+    /// Returns whether the running stack mounts an image of uploaded project files at this bind's target.
     fn runs_shipped(&self, path: &str) -> bool {
         self.uses_of(path).iter().any(|(service, _, mount)| {
             let mut running = self

@@ -13,7 +13,8 @@ use std::{
     path::Path,
 };
 
-/// The project image of each shipped path, and the seed image of each volume root that has one.
+/// The uploaded images, by local path. Each holds either files to mount read-only, or the initial contents
+/// (the "seed") of the volume that replaces that directory.
 pub(super) type Images = BTreeMap<String, Image>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,7 +52,8 @@ pub(super) fn rewrite(
     }
 }
 
-/// Returns the outermost data directories in `dir` that are stored separately from it.
+/// Returns the data directories below `dir` that need their own mount because their plan differs from that of
+/// `dir`. Directories nested in one of them are omitted.
 pub(super) fn inner_data<'a>(plans: &'a BTreeMap<String, BindPlan>, dir: &str) -> Vec<&'a String> {
     let outer_plan = plans.get(dir);
     let mut nested: BTreeSet<&String> = BTreeSet::new();
@@ -68,8 +70,8 @@ pub(super) fn inner_data<'a>(plans: &'a BTreeMap<String, BindPlan>, dir: &str) -
     nested.into_iter().collect()
 }
 
-/// Returns the root directories of the volumes that a global service mounts. Each node gets its own copy of
-/// those.
+/// Returns the directories that become volumes and are mounted by a global service. Each node gets its own
+/// copy of such a volume.
 pub(super) fn per_node_volumes(stack: &StackSpec, plans: &BTreeMap<String, BindPlan>) -> BTreeSet<String> {
     let globals = stack.services.values().filter(|service| service.mode.is_global());
     let binds = globals.flat_map(|service| shoal_core::host_paths::binds(&service.task.container));

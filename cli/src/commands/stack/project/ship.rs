@@ -35,8 +35,8 @@ impl<'a> Shipper<'a> {
         }
     }
 
-    /// Returns the images of the shipped paths and of the volume seeds. The size limit is checked before
-    /// anything is uploaded.
+    /// Uploads the files to mount read-only and the initial contents ("seeds") of volumes, and returns their
+    /// images. The size limit is checked before anything is uploaded.
     pub(super) async fn send(
         &self,
         stack: &StackSpec,
@@ -66,7 +66,8 @@ impl<'a> Shipper<'a> {
         let per_node = per_node_volumes(stack, plans);
         for root in roots {
             let name = project.volume_name(&stack.name, root);
-            // Keep the running seed: a different one would needlessly replace the tasks.
+            // Reuse the seed image of the running stack: a different one would change the spec and needlessly
+            // replace the tasks.
             let running = self.cluster.mount_of_volume(&name).and_then(MountSource::seed);
             if let Some(seed) = self.available(running).await {
                 images.insert(root.clone(), seed);
@@ -109,7 +110,7 @@ impl<'a> Shipper<'a> {
         let bytes = tree.bytes;
         let digest = match stored.map_err(rpc_error)?.into_inner().digest {
             digest if !digest.is_empty() => digest,
-            // A plan only needs a digest that differs from the running one.
+            // With `--plan`, upload nothing. Any digest that differs from the running one shows the change.
             _ if self.plan => format!("sha256:{hash}"),
             _ => self.upload(&name, tree).await?,
         };
@@ -119,7 +120,7 @@ impl<'a> Shipper<'a> {
         })
     }
 
-    /// Returns the running stack's image if the cluster still has it.
+    /// Returns the image at `reference`, which the running stack uses, if the cluster still has it.
     async fn available(&self, reference: Option<&str>) -> Option<Image> {
         let reference = reference?.to_owned();
         let exists = self.plan || fetch(self.connection, &reference).await.is_ok();

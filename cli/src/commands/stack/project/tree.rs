@@ -20,8 +20,8 @@ use std::{
 };
 use tar::{Builder, EntryType, Header};
 
-/// Limits for all files of one deploy. Every manager stores the files of each revision that a rollback can
-/// return to.
+/// Limits on the total size and number of files that one deploy uploads. Every manager stores the files of
+/// each revision that is kept for rollback.
 pub(super) const MAX_BYTES: u64 = 512 << 20;
 const MAX_ENTRIES: usize = 100_000;
 
@@ -58,8 +58,9 @@ impl Budget {
 }
 
 impl Tree {
-    /// Scans `root`, following it if it is a symlink. The directories in `excluded` become empty, and those
-    /// in `dirs` are added if missing. Both are relative to `root`.
+    /// Scans `root`, following it if it is a symlink. The directories in `excluded` are recorded without
+    /// their contents, and those in `dirs` are added as empty directories if missing. Both are relative to
+    /// `root`.
     pub(super) fn scan(
         root: &str,
         (excluded, dirs): (&[&str], &[&str]),
