@@ -58,8 +58,8 @@ fn connection_errors_include_hints() {
         1,
         &["there is no such socket", "shoal dev up"],
     );
-    // A killed daemon leaves its socket behind. Use mknod, because a listener closed here could stay open in
-    // a process that another test is spawning.
+    // Simulate the socket file that a killed daemon leaves behind. Create it with mknod: a listener that is
+    // closed here could stay open in a process that another test is spawning.
     mknodat(CWD, path.join("s"), FileType::Socket, Mode::RWXU, 0).unwrap();
     check(
         &shoal(path, &["node", "ls"]),

@@ -1,6 +1,6 @@
 //! Detects cycles and overlong chains of references, such as `extends` and `include`.
 //!
-//! Every member of a cycle detects it, but only one reports it.
+//! A cycle is found once from each of its members. Only the member with the smallest name reports it.
 
 /// Maximum chain length. The longest seen in practice is 4.
 const MAX_CHAIN_LENGTH: usize = 16;

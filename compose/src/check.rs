@@ -28,7 +28,8 @@ pub(crate) fn check(report: &mut Report, stack: &StackSpec, tree: &Node) {
     }
 }
 
-/// Returns whether the field's service failed to resolve `extends`, which removes the key on success.
+/// Returns whether the field belongs to a service whose `extends` could not be resolved. Resolving removes
+/// the `extends` key, so a remaining one indicates failure.
 fn is_incomplete(tree: &Node, field: &str) -> bool {
     let service = split_service_field(tree, field).and_then(|(name, _)| tree.get("services")?.get(name));
     service.is_some_and(|service| service.get("extends").is_some())

@@ -15,7 +15,8 @@ pub struct EnvFileError {
     pub message: String,
 }
 
-/// Parses an env file. `lookup` provides external variables, which take precedence during interpolation.
+/// Parses an env file. `lookup` provides the caller's variables. During interpolation, they take precedence
+/// over those defined earlier in the file.
 pub fn parse(
     text: &str,
     raw: bool,

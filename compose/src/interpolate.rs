@@ -122,8 +122,8 @@ const HASH_METHODS: [&str; 13] = [
     "1", "2a", "2b", "2x", "2y", "5", "6", "7", "apr1", "argon2i", "argon2id", "gy", "y",
 ];
 
-/// Returns whether `text` looks like a password hash such as `$2y$05$abc…`. Like `docker stack deploy`, we
-/// use such a default verbatim.
+/// Returns whether `text` looks like a password hash such as `$2y$05$abc…`. As in `docker stack deploy`, such
+/// a default in `${VAR:-default}` is used verbatim instead of being expanded.
 fn is_password_hash(text: &str) -> bool {
     let method = text.strip_prefix('$').and_then(|rest| rest.split_once('$'));
     method.is_some_and(|(method, rest)| HASH_METHODS.contains(&method) && !rest.starts_with('{'))

@@ -41,7 +41,7 @@ pub(crate) const TOP: Keys = &[
 
 pub(crate) const SERVICE: Keys = &[
     ("annotations", Supported),
-    // A stack always runs detached.
+    // Accepted without any action: a stack always runs detached.
     ("attach", Supported),
     ("blkio_config", Supported),
     ("build", Supported),
@@ -289,7 +289,7 @@ pub(crate) const DEVICE_WEIGHT: Keys = &[("path", Supported), ("weight", Support
 pub(crate) const DEVICE_RATE: Keys = &[("path", Supported), ("rate", Supported)];
 
 pub(crate) const PORT: Keys = &[
-    // Metadata for other tools.
+    // Accepted without any action: it is only metadata for other tools.
     ("app_protocol", Supported),
     ("host_ip", Supported),
     ("mode", Supported),
@@ -354,8 +354,8 @@ pub(crate) const NETWORK: Keys = &[
     ("name", Supported),
 ];
 
-/// Keys of a network's `driver_opts`. An option is an error if ignoring it would leave a network or port more
-/// exposed than the file specifies.
+/// Keys of a network's `driver_opts`. An option is `Unsupported` rather than `Ignored` if ignoring it would
+/// leave a network or port more exposed than the file specifies.
 pub(crate) const NETWORK_OPTIONS: Keys = &[
     ("com.docker.network.bridge.default_bridge", Ignored(NO_BRIDGE)),
     (

@@ -12,7 +12,7 @@ use crate::{
 use shoal_core::model::{NetworkMode, ServiceSpec, StackSpec};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The services that own each (network, name) pair.
+/// Maps each (network, DNS name) pair to the services that have that name in that network.
 struct NameIndex(BTreeMap<(String, String), BTreeSet<String>>);
 
 impl NameIndex {

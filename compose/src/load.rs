@@ -46,8 +46,8 @@ pub const OVERRIDE_FILES: [&str; 4] = [
     "docker-compose.override.yml",
 ];
 
-/// Twice the size that a manager accepts in one transaction. Port ranges and shared env files can expand a
-/// short file considerably.
+/// Maximum total size of a stack's encoded service specs: twice what a manager accepts in one transaction.
+/// Port ranges and shared env files can make the specs much larger than the file.
 const MAX_SERVICES_BYTES: usize = 8 << 20;
 
 /// The contents of a Compose file.
@@ -105,7 +105,7 @@ pub struct Loaded {
     pub never_pulled: BTreeSet<String>,
     /// Absolute sources of the binds that were written as relative paths.
     pub project_binds: BTreeSet<String>,
-    /// `Options::project_dir`.
+    /// A copy of `Options::project_dir`.
     pub project_dir: String,
     pub diagnostics: Vec<Diagnostic>,
     /// The merged and interpolated files, as YAML.
@@ -125,7 +125,7 @@ pub fn load(options: &Options, files: &mut dyn Files) -> Loaded {
     };
     if let Some(tree) = merged {
         loaded.merged = render(&tree, !options.skip_interpolation);
-        // Without interpolation, the tree can only be displayed.
+        // Without interpolation, values still contain `${…}`, so no stack can be built from them.
         if !options.skip_interpolation {
             let outputs = (&mut *files, &mut loaded);
             loaded.stack = read_stack(options, &environment, &tree, &mut reader, outputs);

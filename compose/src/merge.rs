@@ -58,8 +58,9 @@ fn merge_at(base: Node, over: Node, path: &mut Vec<String>) -> Node {
     Node { at, directive, value }
 }
 
-/// Returns whether null overrides the earlier value. A null command selects the image's, a null variable
-/// takes the caller's value, and a null label is empty.
+/// Returns whether a null in the later file replaces the earlier value instead of keeping it. It does where
+/// null has a meaning: a null command selects the image's, a null variable takes its value from the caller's
+/// environment, and a null label is empty.
 fn null_overrides(how: &Strategy, path: &[String]) -> bool {
     let within_pairs = || {
         let above = path.split_last().map(|(_, above)| strategy(above));
@@ -73,7 +74,7 @@ fn merge_values(base: Value, over: Value, path: &mut Vec<String>) -> Value {
         (Value::Mapping(base), Value::Mapping(over)) => (base, over),
         (_, over) => return over,
     };
-    // Keys in a mapping are unique, so each slot is taken at most once.
+    // Keys in a mapping are unique, so each entry of `base` is taken out at most once below.
     let indexes: BTreeMap<String, usize> = base.iter().map(|entry| entry.key.clone()).zip(0..).collect();
     let mut entries: Vec<Option<Entry>> = base.into_iter().map(Some).collect();
     for entry in over {

@@ -83,8 +83,8 @@ pub(crate) fn read_networks(
     networks
 }
 
-/// Returns the spec of a network without keys. Unlike in Docker, members get IPv6 addresses by default; as in
-/// Docker, DNS returns them only if IPv6 is enabled explicitly.
+/// Returns the default spec of a network that the stack creates. Unlike in Docker, members get IPv6 addresses
+/// by default. As in Docker, DNS returns those addresses only if IPv6 is enabled explicitly.
 fn own() -> NetworkSpec {
     NetworkSpec {
         ipv6: true,
@@ -129,16 +129,17 @@ fn read(reader: &mut Reader<'_>, name: &str, field: &Field<'_>) -> DeclaredNetwo
             "enable_ipv4" => ipv4 = reader.boolean(&value),
             "enable_ipv6" => ipv6 = reader.boolean(&value).map(|enabled| (enabled, value)),
             "ipam" => ipam(reader, &value, &mut spec),
-            // labels
+            // The only remaining key is `labels`.
             _ => spec.labels = reader.plain_pairs(&value),
         }
     }
-    // As in Docker, the keys override the driver options.
+    // As in Docker, `enable_ipv4` and `enable_ipv6` override the equivalent driver options.
     spec.without_ipv4 = ipv4.map_or(spec.without_ipv4, |enabled| !enabled);
     let ipv6 = ipv6.or(ipv6_option);
     let with_v6 = spec.subnets.iter().any(|subnet| subnet.addr().is_ipv6());
     spec.ipv6_names = Some(with_v6 || spec.without_ipv4);
-    // On a host LAN (macvlan, ipvlan), other machines cannot use a range that the cluster allocated.
+    // IPv6 is on by default, except for macvlan and ipvlan: other machines on the host's LAN cannot use a
+    // range that the cluster allocated.
     spec.ipv6 = with_v6 || spec.without_ipv4 || !spec.driver.is_underlay();
     if let Some((enabled, value)) = ipv6 {
         spec.ipv6 = enabled;
@@ -153,8 +154,8 @@ fn read(reader: &mut Reader<'_>, name: &str, field: &Field<'_>) -> DeclaredNetwo
     };
     if let [first, ..] = config_keys.as_slice() {
         let message = format!("an external network is used as it is; {first} has no effect with external");
-        // Docker ignores all these keys, but ignoring `internal` could leave services less isolated than the
-        // file specifies.
+        // Docker ignores all configuration keys of an external network. `internal` is an error here, because
+        // ignoring it could leave services less isolated than the file specifies.
         if spec.internal {
             reader.error(
                 field,
@@ -245,8 +246,8 @@ fn driver_options(reader: &mut Reader<'_>, field: &Field<'_>) -> BTreeMap<String
     options
 }
 
-/// Reads the driver options that are equivalent to `enable_ipv4` and `enable_ipv6`. Applies the former and
-/// returns the latter.
+/// Reads the driver options that are equivalent to `enable_ipv4` and `enable_ipv6`. Applies the IPv4 option
+/// to `spec` and returns the IPv6 option.
 fn read_family_options<'a>(
     reader: &mut Reader<'_>,
     spec: &mut NetworkSpec,
@@ -317,7 +318,7 @@ fn read_range(reader: &mut Reader<'_>, item: &Field<'_>, spec: &mut NetworkSpec)
         match *key {
             "ip_range" => spec.ip_ranges.extend(read_net(reader, field)),
             "gateway" => spec.gateways.extend(reader.parsed::<IpAddr>(field, ADDRESS)),
-            // aux_addresses
+            // The only remaining key is `aux_addresses`.
             _ => {
                 for (name, address) in reader.named_entries(field) {
                     let address = reader.parsed::<IpAddr>(&address, ADDRESS);

@@ -63,7 +63,7 @@ fn paste_error(text: &str, error: &ParseError) -> Option<ParseError> {
             "this is Markdown's code fence; remove this line and the closing one",
         ));
     }
-    // The parser sometimes reports the error one line late.
+    // Search the reported line and the one before it: the parser sometimes reports the error one line late.
     let last = usize::try_from(error.at.line).unwrap_or(usize::MAX);
     let lines = text.lines().enumerate().skip(last.saturating_sub(2)).take(2);
     lines

@@ -1,4 +1,4 @@
-//! Resolves relative paths, and knows which values in a Compose file are paths.
+//! Resolves relative paths, including those in the keys of a Compose file that hold paths.
 //!
 //! Purely lexical: the file system is never accessed. Relative paths in a file that is included or extended
 //! from another directory are made absolute, so that the reader needs only one base directory.

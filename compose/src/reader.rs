@@ -296,7 +296,8 @@ impl Reader<'_> {
     }
 }
 
-/// Returns whether the value is an empty string that means "unset", which it does for all but a few keys.
+/// Returns whether the entry is an empty string that should be treated as unset. That holds for all keys
+/// except the four below, for which an empty string is a value.
 fn is_unset(entry: &Entry) -> bool {
     let is_empty = matches!(&entry.value.value, Value::Scalar(scalar) if scalar.text.is_empty());
     is_empty && !matches!(entry.key.as_str(), "command" | "content" | "entrypoint" | "image")

@@ -52,7 +52,8 @@ impl fmt::Display for Diagnostic {
     }
 }
 
-/// Limit on messages; errors may use twice as many. The rest are only counted.
+/// Maximum number of diagnostics stored. Errors are stored up to twice this number. The rest are only
+/// counted.
 const MAX_MESSAGES: usize = 200;
 
 /// Number of errors and warnings after which "did you mean" hints are skipped.
@@ -77,7 +78,8 @@ pub(crate) struct Report {
     /// Number of errors and warnings so far.
     problems: usize,
     errors: bool,
-    /// Keys whose interpolation failed. Further errors there are consequences, and are suppressed.
+    /// Key paths whose interpolation failed. Further errors at these paths follow from that failure and are
+    /// suppressed.
     failed_paths: BTreeSet<String>,
 }
 

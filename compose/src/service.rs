@@ -183,7 +183,7 @@ fn finish(
     }
     let mode = resolve_mode(reader, &draft.deploy, draft.scale.as_ref());
     if mode.is_global() {
-        // One task per node satisfies any maximum.
+        // Drop the per-node maximum: a global service has one task per node, which satisfies any maximum.
         draft.deploy.placement.max_replicas_per_node = 0;
     }
     if let Some(field) = network
@@ -222,8 +222,8 @@ fn finish(
     })
 }
 
-/// Resolves `image` and `build`. Without `image`, the name is the one that `docker compose build` uses. With
-/// both, the image is built only if it cannot be found, as in Docker.
+/// Resolves `image` and `build`. Without `image`, the image is named `<stack>-<service>`, as by `docker
+/// compose build`. With both keys, the image is built only if it cannot be found, as in Docker.
 fn resolve_image(
     reader: &mut Reader<'_>,
     draft: &mut Draft<'_>,
@@ -245,7 +245,8 @@ fn resolve_image(
             .iter()
             .all(|key| field.node.get(key).is_none())
     {
-        // An empty `image`, a failed `extends` and `provider` have already been reported.
+        // The conditions above skip an empty `image`, a failed `extends` and `provider`, which have already
+        // been reported.
         reader.error(field, "the service has no image");
     }
 }
@@ -301,7 +302,8 @@ fn resolve_restart(
     policy
 }
 
-/// Returns whether `text` contains a template, which the managers expand for each task.
+/// Returns whether `text` contains a template such as `{{.Task.Slot}}`, which the managers expand for each
+/// task.
 pub(crate) fn has_template(text: &str) -> bool {
     text.split_once("{{").is_some_and(|(_, rest)| rest.contains("}}"))
 }

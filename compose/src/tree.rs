@@ -13,7 +13,7 @@ pub(crate) struct Location {
     pub(crate) column: u32,
 }
 
-/// A tag that controls merging with earlier files.
+/// A YAML tag that controls how a value is merged with that of earlier files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Directive {
     #[default]
@@ -38,8 +38,8 @@ pub(crate) enum Value {
     Mapping(Vec<Entry>),
 }
 
-/// Text stored for a key without a value, to distinguish it from the empty text that an unset variable
-/// leaves.
+/// The text stored for a key without a value. It differs from the empty text that results from substituting
+/// an unset variable.
 pub(crate) const NULL_TEXT: &str = "~";
 
 #[derive(Clone, Debug)]

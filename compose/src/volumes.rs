@@ -42,7 +42,7 @@ pub(crate) fn volumes(
                 "external" => external = reader.boolean(&value).unwrap_or_default(),
                 "driver_opts" => volume.driver.options = reader.plain_pairs(&value),
                 "labels" => volume.labels = reader.plain_pairs(&value),
-                // driver
+                // The only remaining key is `driver`.
                 _ => {
                     let driver = reader.text(&value).unwrap_or_default();
                     volume.driver.name = if driver == "local" { String::new() } else { driver };

@@ -111,7 +111,7 @@ fn name_volumes(reader: &mut Reader<'_>, source: &Source<'_>, stack: &mut StackS
         return;
     };
     for mount in &mut spec.task.container.mounts {
-        // An anonymous volume with options is a tmpfs, which is not shared.
+        // Skip an anonymous volume with driver options: it is a tmpfs, which is not shared.
         if let MountSource::Volume {
             name: name @ None,
             driver,

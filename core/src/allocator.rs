@@ -1,8 +1,9 @@
 //! Allocates subnets to networks, addresses to tasks and services, and dynamic published ports.
 //!
-//! `request` calls it for networks and services, the orchestrators for tasks; both store the result in the
-//! same transaction. Allocated addresses are read from the store view, quarantined ones from the network's
-//! status. The allocator never revokes an allocation.
+//! `request` calls it for networks and services, and the orchestrators call it for tasks. The caller stores
+//! the result in the same transaction. Allocated addresses are read from the store view. Released addresses
+//! are quarantined, which means not reused for a while, and are listed in the network's status. The allocator
+//! never revokes an allocation.
 
 mod numbers;
 mod ports;

@@ -56,8 +56,8 @@ pub fn addresses(view: &StoreView) -> Vec<String> {
     violations
 }
 
-/// Returns whether the holders may share the number: a reserving service, at most one task that should run,
-/// and any tasks that are stopping.
+/// Returns whether these holders may share one address number: at most one service that reserved it, at most
+/// one task that should run (only with such a reservation), and any tasks that are stopping.
 fn is_valid_sharing(view: &StoreView, network: &Network, number: u32, holders: &[&AddressHolder]) -> bool {
     let (mut reserving, mut live) = (0, 0);
     for holder in holders {

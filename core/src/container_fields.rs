@@ -1,7 +1,8 @@
-//! The table of `ContainerSpec`'s fields: each one's compose key, and the entry format that added it.
+//! A table of `ContainerSpec`'s fields, with each one's Compose key and the Raft entry format version that
+//! added it.
 //!
-//! `differences` reports the keys. The format check and the scheduler use the formats, which `ENTRY_VERSION`
-//! lists. A field without a row does not compile.
+//! `differences` reports changed fields by their keys. The format check and the scheduler use the versions,
+//! which are listed at `ENTRY_VERSION`. A field without a row causes a compile error.
 
 use crate::{
     model::{
@@ -10,14 +11,15 @@ use crate::{
     store::OLDEST_VERSION,
 };
 
-/// Returns the compose keys of the options that differ, except those that `differences` describes itself.
+/// Returns the Compose keys of the fields that differ. Fields for which the `differences` module has its own
+/// wording are omitted.
 pub(crate) fn changed_keys(old: &ContainerSpec, new: &ContainerSpec) -> Vec<&'static str> {
     let mut keys: Vec<_> = changed(old, new).iter().filter_map(|field| field.key).collect();
     keys.dedup();
     keys
 }
 
-/// Returns the oldest entry format that can store the whole spec.
+/// Returns the oldest Raft entry format version that can store the whole spec.
 pub(crate) fn required_format(spec: &ContainerSpec) -> u32 {
     let used = changed(&ContainerSpec::default(), spec);
     used.iter()
@@ -27,11 +29,12 @@ pub(crate) fn required_format(spec: &ContainerSpec) -> u32 {
 
 struct Field {
     key: Option<&'static str>,
-    /// The entry format that added the field.
+    /// The Raft entry format version that added the field.
     since: u32,
 }
 
-/// A field that is reported by its compose key. Fields with the same key must be in adjacent rows.
+/// Returns the row of a field that is reported by its Compose key. Fields with the same key must be in
+/// adjacent rows.
 fn keyed(key: &'static str, since: u32) -> [Field; 1] {
     [Field {
         key: Some(key),
@@ -39,7 +42,7 @@ fn keyed(key: &'static str, since: u32) -> [Field; 1] {
     }]
 }
 
-/// A field that `differences::between_specs` describes in its own words.
+/// Returns the row of a field for which `differences::between_specs` has its own wording.
 fn described(since: u32) -> [Field; 1] {
     [Field { key: None, since }]
 }
@@ -47,7 +50,8 @@ fn described(since: u32) -> [Field; 1] {
 /// Collects the rows of the fields that differ between two values of a struct. Every field needs a row.
 macro_rules! changed_fields {
     ($type:ident, $old:ident, $new:ident, { $($field:ident => $row:expr,)+ }) => {{
-        // A literal instead of a pattern, because the compiler's error then names the missing field.
+        // Fails to compile if a field has no row. It is a struct literal rather than a pattern, because the
+        // compiler's error then names the missing field.
         let _exhaustive = |value: $type| $type { $($field: value.$field),+ };
         let mut changed = Vec::new();
         $(if $old.$field != $new.$field {

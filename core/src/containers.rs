@@ -115,7 +115,8 @@ pub fn has_run(status: &TaskStatus) -> bool {
     status.pid.is_some() || status.started.is_some() || status.state == TaskState::Running
 }
 
-/// Returns the start time on the node's clock, computed from the monotonic run duration that managers record.
+/// Returns the start time on the node's wall clock: the time of the latest status, minus the run time that
+/// the managers measured in cluster time.
 fn started_at(status: &TaskStatus) -> WallTime {
     let ran = status
         .started

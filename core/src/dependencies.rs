@@ -2,7 +2,8 @@
 //! removed stack's services stop.
 //!
 //! The planner re-evaluates a service when a dependency or its tasks change, and clears
-//! `Service.awaits_dependencies` once all are met. Until then the slot orchestrator holds the tasks.
+//! `Service.awaits_dependencies` once all are met. Until then the service's tasks stay in the desired state
+//! `ready`.
 
 pub(crate) mod recovery;
 
@@ -82,7 +83,8 @@ pub(crate) fn removals(services: &[Arc<Service>], now: Timestamp) -> BTreeMap<Se
         .filter(|service| !dependents.contains_key(&service.id))
         .collect();
     let mut removals: BTreeMap<ServiceId, Removal> = BTreeMap::new();
-    // In topological order. The members of a cycle never become ready, so they do not wait for each other.
+    // Visit dependents before their dependencies. The members of a cycle are never visited, so they do not
+    // wait for each other.
     while let Some(dependent) = ready.pop() {
         let grace = dependent
             .spec
@@ -117,8 +119,8 @@ pub(crate) fn may_be_removed(view: &StoreView, removal: &Removal, now: Timestamp
     removal.until <= now || removal.after.iter().all(has_ended)
 }
 
-/// Returns whether a task change can affect dependencies on its service. `old` is `None` on creation, `new`
-/// on deletion.
+/// Returns whether a change of a task can affect the services that depend on the task's service. `old` is
+/// `None` on creation, `new` on deletion.
 pub(crate) fn affects_dependents(old: Option<&Task>, new: Option<&Task>) -> bool {
     let has_started = |task: &Task| task.status.state >= TaskState::Running;
     match (old, new) {

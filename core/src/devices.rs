@@ -39,8 +39,8 @@ pub fn is_device_name(text: &str) -> bool {
         && is_valid_part(name, "_-.:")
 }
 
-/// Returns the deduplicated full names of the requested devices, or a description of the first one not
-/// `present`.
+/// Returns the deduplicated full names of the requested devices. The error describes the first request that
+/// the devices in `present` cannot satisfy.
 pub fn choose(requested: &CdiDevices, present: &[String]) -> Result<Vec<String>, String> {
     let mut chosen = Vec::new();
     for name in &requested.names {

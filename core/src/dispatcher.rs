@@ -1,8 +1,9 @@
-//! The manager-worker protocol: assignments go down as positioned diffs, and status reports come up.
+//! The manager-worker protocol: managers send each node its tasks and network tables, and workers report task
+//! status.
 //!
-//! `Sessions` runs on every manager and computes each node's assignments from the applied store. `report`
-//! runs on the leader and computes the effect of a report. Neither performs I/O. A worker rejects a position
-//! older than its own.
+//! `Sessions` runs on every manager and computes each node's assignments from the applied store, as diffs.
+//! Each diff carries its position in the store's history, and a worker rejects one that is older than its
+//! own. `report` runs on the leader and computes the effect of a report. Neither performs I/O.
 
 mod assignment;
 mod batch;

@@ -1,7 +1,8 @@
-//! A plan under construction: the base view with the plan's own changes applied.
+//! A plan under construction: a store view with the plan's changes so far applied.
 //!
-//! All components read and write through it, so the scheduler sees a task that an orchestrator has just
-//! created. Multiple changes to one object are merged. It makes no decisions itself.
+//! All parts of the planner read and write through the draft, so the scheduler sees a task that an
+//! orchestrator has just created. Multiple changes to one object are merged. The draft makes no decisions
+//! itself.
 
 use crate::{
     allocator::{

@@ -91,7 +91,7 @@ pub enum EventAction {
     Remove,
     /// A task's container started.
     Start,
-    /// A node without contact to any manager restarted a task's container.
+    /// The worker restarted a task's container itself, because no manager was reachable.
     Restart,
     /// The first successful health check.
     Healthy,

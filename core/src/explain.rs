@@ -79,7 +79,8 @@ pub fn counts(view: &StoreView, service: &Service) -> (u32, u32) {
     (count(running), desired)
 }
 
-/// Returns whether a slot of a global service should run. That includes one whose task failed and is not restarted.
+/// Returns whether a slot of a global service counts as desired. A slot whose task failed and is not
+/// restarted still counts.
 fn should_run(view: &StoreView, service: &Service, tasks: &[Arc<Task>]) -> bool {
     let is_missing =
         |last: &Arc<Task>| last.status.state != TaskState::Complete && is_desired(view, service, &last.slot);
@@ -105,7 +106,7 @@ pub fn service(view: &StoreView, service: &Service, now: Timestamp) -> ServiceEx
     for tasks in by_slot(view, service).values() {
         reasons.extend(slot_reason(view, tasks, now, &mut cache));
     }
-    // Completion is not a problem for a job's task.
+    // A completed task is the goal of a job, so do not list it as a reason.
     let is_job = service.spec.mode.is_job();
     reasons.retain(|reason| !is_job || reason.code != TaskState::Complete.name());
     let mut summary = summary(service, running, desired, &reasons);
@@ -146,7 +147,8 @@ fn update_reason(view: &StoreView, service: &Service, now: Timestamp) -> Vec<Wai
         UpdateState::RollingBack => ("rolling-back", WaitOwner::Updater),
         UpdateState::RollbackPaused => ("rollback-paused", WaitOwner::User),
     };
-    // The old revision's tasks keep running, so none of them reports the unmet dependencies.
+    // Show unmet dependencies on the update itself. The old revision's tasks keep running meanwhile, so no
+    // task reports them.
     let awaited = service
         .awaits_dependencies
         .then(|| dependencies::describe_unmet(view, service))
@@ -162,7 +164,8 @@ fn update_reason(view: &StoreView, service: &Service, now: Timestamp) -> Vec<Wai
     }]
 }
 
-/// Caches scheduling failures per revision, and per node for tasks that are created with one.
+/// Caches the explanations of scheduling failures by revision, and also by node for tasks that are pinned to
+/// one.
 #[derive(Default)]
 struct DiagnosisCache {
     table: Option<NodeTable>,
@@ -233,7 +236,8 @@ fn slot_reason(
     let mut detail = if is_scheduler_wait(wait.code) {
         cache.scheduling_failure(view, task, now)
     } else if wait.code == WaitCode::NoAddress && !has_static_address(view, task) {
-        // Only the leader knows which nodes are lagging; it records them in the wait's detail.
+        // If no network appears full, a lagging node is prolonging a quarantine. Only the leader knows which
+        // node, and it records that in the wait's detail.
         let quarantined = || {
             format!(
                 "{}: a quarantined address is reused once every node has dropped it",
@@ -280,7 +284,8 @@ fn with_failure<'t>(
     reason
 }
 
-/// Returns whether the service has a static address. The task's wait then already holds the detail.
+/// Returns whether the task's service has a static address. If so, a `NoAddress` wait already explains itself
+/// in its detail.
 fn has_static_address(view: &StoreView, task: &Task) -> bool {
     let service = view.service(&task.service);
     service.is_some_and(|service| !service.endpoint.reserved.is_empty())

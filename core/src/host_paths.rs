@@ -1,4 +1,4 @@
-//! Placement by bind mount sources.
+//! Places tasks on the nodes that have the host paths of their bind mounts.
 //!
 //! Nodes report the state of the paths that tasks use (`NodeDescription::host_paths`). A worker that lacks a
 //! path asks the leader before it creates the directory or rejects the task. The leader has the other nodes
@@ -46,8 +46,8 @@ pub fn alternatives(view: &StoreView, task: &Task) -> Vec<NodeId> {
         .collect()
 }
 
-/// Returns a path that is missing on the task's node and requires moving the task. Applies only before its
-/// container exists.
+/// Returns a bind source that is missing on the task's node and exists elsewhere, so that the task must move.
+/// Returns `None` once the task's container exists.
 pub fn misplaced(view: &StoreView, task: &Task) -> Option<String> {
     if task.status.state > TaskState::Preparing || !is_movable(view.service(&task.service)?) {
         return None;
@@ -73,8 +73,8 @@ pub(crate) fn is_movable(service: &Service) -> bool {
     !service.spec.mode.is_global() && service.spec.own.is_none()
 }
 
-/// Returns the paths that exist on some node that meets the constraints. The scheduler skips nodes without
-/// them.
+/// Returns the bind sources that a node must have to run the task: those that exist on some node that meets
+/// the constraints.
 ///
 /// A directory that Shoal created for one replica does not keep another replica from creating its own.
 pub(crate) fn required(view: &StoreView, spec: &ContainerSpec, constraints: &[Constraint]) -> Vec<String> {

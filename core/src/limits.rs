@@ -29,8 +29,8 @@ pub const MAX_CONSTRAINTS: usize = 1024;
 /// Maximum spread preferences per service. Each adds a level to the scheduler's tree.
 pub const MAX_PREFERENCES: usize = 64;
 
-/// Maximum services per stack, and maximum secrets and configs combined. Each counts twice against a
-/// transaction's `MAX_CHANGES`.
+/// Maximum services per stack, and maximum secrets and configs combined. Each of them takes two of the
+/// `MAX_CHANGES` changes that a transaction may contain.
 pub const MAX_STACK_OBJECTS: usize = 4096;
 
 /// Maximum networks per stack. Each subnet is compared with those of all other networks.

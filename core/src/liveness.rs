@@ -1,9 +1,9 @@
 //! Node failure detection: an in-memory table on the leader, refreshed by heartbeats and never replicated.
 //!
 //! A node that misses three heartbeats is down. A new leader, or one whose own loop stalled, resets all
-//! expiries with a grace period. If too many nodes go silent together, the leader or the network is the
-//! likelier fault: they are marked silent, keep their tasks, and are declared down only after a pause. The
-//! planner stores the verdicts.
+//! expiries with a grace period. If too many nodes miss their heartbeats together, the leader or the network
+//! is more likely at fault. Those nodes are then only marked "silent" and keep their tasks; they are declared
+//! down after an eviction pause. The planner stores the resulting node states.
 
 use crate::{
     model::{NodeId, Timestamp},
@@ -23,12 +23,12 @@ pub const GRACE_PERIODS: u32 = 2 * MAX_MISSED_HEARTBEATS;
 /// How long evictions pause when many nodes go silent together.
 pub const EVICTION_PAUSE: Duration = Duration::from_secs(60);
 
-/// Heartbeat periods left to the remaining nodes once most silent nodes are back. A failed manager silences
-/// its workers until they connect to another one.
+/// Heartbeat periods to keep waiting for the remaining silent nodes once most are back. When a manager fails,
+/// its workers are silent until they have connected to another one.
 const STRAGGLER_PERIODS: u32 = 2;
 
-/// Returns how many of `total` nodes may go silent together without pausing evictions: a third, but two of
-/// five, because a leader's host often does not fail alone.
+/// Returns how many of `total` nodes may go silent together without pausing evictions: about a third. From
+/// five nodes on it is at least two, because the leader's host often does not fail alone.
 fn max_down_together(total: usize) -> usize {
     match total {
         0 | 1 => 0,
@@ -57,7 +57,7 @@ pub struct Liveness {
     expiries: BTreeMap<NodeId, Timestamp>,
     by_expiry: BTreeSet<(Timestamp, NodeId)>,
     paused_since: Option<Timestamp>,
-    /// During a pause, when the number of silent nodes fell back within the limit.
+    /// During an eviction pause, when the number of silent nodes fell back to `max_down_together` or fewer.
     few_since: Option<Timestamp>,
     /// During a pause, when to check next whether nodes have come back.
     recheck_at: Option<Timestamp>,
@@ -87,8 +87,9 @@ impl Liveness {
         }
     }
 
-    /// Recovers from verdicts that may not have been committed. Nodes in `nodes` that are not tracked expire
-    /// when the grace period ends, and silent nodes are reported again.
+    /// Recovers after a plan with node state changes may have been dropped. Nodes in `nodes` that are no
+    /// longer tracked are tracked again and expire when the grace period ends. Silent nodes are reported
+    /// again.
     pub fn requeue(&mut self, nodes: impl Iterator<Item = NodeId>, now: Timestamp) {
         self.silent.clear();
         for node in nodes {
@@ -126,10 +127,11 @@ impl Liveness {
             self.resume_evictions();
             return LivenessVerdicts::default();
         }
-        // Nodes that went silent together expire within one period of each other.
+        // Also count nodes that expire within the next period: nodes that went silent together expire up to
+        // one period apart.
         let late = self.expiring_by(now.after(period)).len();
         let total = self.expiries.len();
-        // This also holds for the last node: no other could take over its tasks.
+        // True for the only node of a cluster too, since no other node could take over its tasks.
         let together = late > max_down_together(total);
         if together || self.paused_since.is_some() {
             let since = *self.paused_since.get_or_insert(now);
@@ -258,7 +260,7 @@ mod tests {
         let (mut liveness, nodes) = cluster(6);
         send_heartbeats(&mut liveness, &nodes[1..], 1, 6);
         assert_eq!(liveness.evaluate(at(6), PERIOD).down, nodes[..1].to_vec());
-        // The verdict is in flight when the loop detects that it stalled, and is discarded.
+        // The leader detects that its loop stalled, and the plan that marks node 0 down is dropped.
         liveness.restart(nodes[1..].iter().cloned(), at(20), PERIOD);
         liveness.requeue(nodes.iter().cloned(), at(20));
         send_heartbeats(&mut liveness, &nodes[1..], 20, 26);
@@ -293,7 +295,7 @@ mod tests {
         send_heartbeats(&mut liveness, &nodes[3..], 2, 4);
         assert_eq!(liveness.evaluate(at(4), PERIOD).silent, nodes[..3].to_vec());
         assert_eq!(liveness.next_deadline(), Some(at(5)));
-        // The other two nodes were connected to the manager on the first.
+        // Nodes 1 and 2 return, as workers do after the manager on node 0 has failed. Node 0 stays silent.
         send_heartbeats(&mut liveness, &nodes[1..], 5, 7);
         for second in 5..7 {
             assert_eq!(liveness.evaluate(at(second), PERIOD).down, []);

@@ -9,11 +9,11 @@ use crate::{
     store::StoreView,
 };
 
-/// Rejects a session if another node has its address, or has its host name and the node has no previous name
-/// to fall back on.
+/// Rejects a node's session if another node has its address. Also rejects it if another node has its host
+/// name and it has no previous name to fall back on.
 ///
-/// A live node that still has a different address in the store is admitted until `resolve` has released that
-/// one. Two nodes that swap addresses would otherwise block each other.
+/// A node that is not down and still holds a different address in the store is admitted anyway, until
+/// `resolve` has released that address. Two nodes that swap addresses would otherwise block each other.
 pub fn check(view: &StoreView, id: &NodeId, hostname: &str, address: &str) -> Result<(), Rejection> {
     let reject = |problem: NodeProblem| {
         Err(Rejection::new(RejectionCode::Conflict, problem.what).with_hint(problem.remedy))
@@ -57,7 +57,8 @@ fn address_of(description: &NodeDescription) -> &str {
     &description.address
 }
 
-/// Returns the value that a node holds. A node that is down holds none.
+/// Returns the node's host name or address, as selected by `field`. A node that is down has no claim to
+/// either.
 fn held_by(node: &Node, field: Field) -> Option<&str> {
     let value = field(node.description.as_ref()?);
     (node.status.state != NodeState::Down && !value.is_empty()).then_some(value)
@@ -67,7 +68,8 @@ fn held<'v>(view: &'v StoreView, id: &NodeId, field: Field) -> Option<&'v str> {
     held_by(view.node(id)?, field)
 }
 
-/// Returns the other node that holds `value`. Duplicates that earlier releases stored are left alone.
+/// Returns another node whose host name or address, as selected by `field`, is `value`. Returns `None` if
+/// node `id` already has that value, so duplicates that earlier releases stored are left alone.
 fn holder<'v>(view: &'v StoreView, id: &NodeId, value: &str, field: Field) -> Option<&'v NodeId> {
     if value.is_empty() || held(view, id, field) == Some(value) {
         return None;

@@ -1,11 +1,11 @@
-//! The leader's planner: runs all control-plane components over the dirty objects of one view. The state
-//! machine calls it only while it leads:
+//! The leader's planner: runs all control-plane components over the objects that need reconciling ("dirty"
+//! objects). The manager's state machine calls it only while it is the leader:
 //! - `lead` once its term's first entry is applied, and `replan` when an in-flight entry was dropped.
-//! - `observe` with the events of each user entry as it enters the overlay. The planner tracks its own plans.
+//! - `observe` with the events of each user entry when it is proposed. The planner tracks its own plans.
 //! - `handle` with input from sessions; then `turn` while `has_work`, and again at `next_deadline`.
 //!
-//! All its state can be rebuilt from a view, except node liveness, the nodes' last descriptions and applied
-//! table positions, and reports not yet planned.
+//! All its state can be rebuilt from a store view, except node liveness, the nodes' last descriptions, how
+//! far they have applied their network tables, and reports not yet planned.
 
 mod applied_tables;
 mod awaiting;
@@ -33,14 +33,14 @@ use moved_managers::MovedManagers;
 use sessions::SessionInputs;
 use std::time::Duration;
 
-/// The changes that one turn proposes.
+/// The changes that one call of `Planner::turn` proposes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// Sorted by kind and id, with at most one change per object.
     pub changes: Vec<Change>,
     /// Whether the budget ran out with work remaining, so another turn is needed.
     pub more: bool,
-    /// The `PlannerInput::ReportReader` that this plan includes or that need no change. They may be
+    /// The tickets of the `PlannerInput::Reports` that this plan includes or that need no change. They may be
     /// acknowledged once all entries in flight up to this plan are durable.
     pub reports_taken: Vec<u64>,
     /// The number of silent nodes and of all nodes, if evictions are paused.
@@ -104,7 +104,7 @@ impl Planner {
             .restart(watched_nodes(view), now, heartbeat_period(view));
     }
 
-    /// Marks the objects dirty that changes from outside the planner affect.
+    /// Marks as dirty the objects affected by changes that the planner did not make.
     pub fn observe(&mut self, view: &StoreView, events: &[Event]) {
         for event in events {
             self.dirty.observe(view, event, &mut self.scheduler);
@@ -150,9 +150,9 @@ impl Planner {
         self.period
     }
 
-    /// Plans for the dirty objects, within the budget. `view` is the overlay: the applied state plus the
-    /// entries in flight. The caller must propose the plan or call `replan`. The result is deterministic
-    /// given the view, the planner's state and the context.
+    /// Reconciles dirty objects within the budget and returns the resulting changes. `view` is the applied
+    /// state plus the entries that are proposed but not yet applied. The caller must propose the plan or call
+    /// `replan`. The result is deterministic given the view, the planner's state and the context.
     pub fn turn(&mut self, view: &StoreView, ctx: TurnContext<'_>) -> Plan {
         let allocator = AddressAllocator::new(self.table_progress(view, ctx.now));
         let mut draft = Draft::new(view, allocator, ctx.ids, ctx.now, ctx.wall);
@@ -164,7 +164,8 @@ impl Planner {
         let nodes = self.sessions.write_verdicts(&mut draft, &verdicts);
         let (changed, reports_taken, used) = self.sessions.write(&mut draft, ctx.budget);
         if !(nodes.is_empty() && changed.is_empty()) {
-            // A node that this turn declares down is no longer waited for.
+            // Recompute the progress: address quarantines no longer wait for a node that this turn declares
+            // down.
             let progress = self.table_progress(draft.view(), ctx.now);
             draft.set_table_progress(progress);
         }
@@ -249,7 +250,7 @@ impl Planner {
                 let outcome = slot::reconcile(draft, &service, slot, self.dirty.awaiting.detail(id));
                 let is_counted = match service.spec.mode {
                     Mode::Replicated { .. } => outcome.state == SlotState::Vacant,
-                    // A finished task frees capacity for the next.
+                    // A finished task lets the job start the next one within its concurrency limit.
                     Mode::ReplicatedJob { .. } => outcome.state != SlotState::Live,
                     Mode::Global | Mode::GlobalJob => false,
                 };
@@ -265,8 +266,8 @@ impl Planner {
                     if outcome.state == SlotState::Ended {
                         self.remove_ended(draft, &service, slot);
                     } else if draft.view().tasks_of_slot(id, slot).next().is_none() {
-                        // A surplus task finished last. Recheck the slots that finished earlier, which
-                        // trigger the removal.
+                        // The last task to finish was a surplus one, and its slot is now empty. Recheck the
+                        // other slots, since only a slot with a finished task triggers the service's removal.
                         let others = draft.view().tasks_of_service(id);
                         self.dirty
                             .slots
@@ -283,8 +284,8 @@ impl Planner {
         }
     }
 
-    /// Removes a `REMOVE_AT_END` service, in a later entry than its task's final status. Otherwise watchers
-    /// would see only the deletions.
+    /// Removes a service with the `REMOVE_AT_END` label. Waits until a later Raft entry than the one with its
+    /// task's final status, because watchers would otherwise see only the deletions and miss that status.
     fn remove_ended(&mut self, draft: &mut Draft<'_>, service: &Service, slot: &Slot) {
         let ends = draft
             .view()
@@ -350,7 +351,7 @@ impl Planner {
         self.scheduler.service_changed();
     }
 
-    /// Releases a service's tasks once its dependencies are met, or records the unmet ones.
+    /// Lets a service's tasks start if its dependencies are met, or else records the unmet ones.
     fn reconcile_dependencies(&mut self, draft: &mut Draft<'_>, id: &ServiceId) {
         let service = draft.view().service(id).cloned();
         let Some(service) = service.filter(|service| service.awaits_dependencies) else {
@@ -425,7 +426,7 @@ impl Planner {
         used
     }
 
-    /// Marks the objects dirty that the plan's own changes affect.
+    /// Marks as dirty the objects affected by the plan's own task changes.
     fn mark_touched(&mut self, draft: &mut Draft<'_>, source: ChangeSource) {
         for touched in draft.take_touched() {
             self.dirty
@@ -434,7 +435,7 @@ impl Planner {
     }
 }
 
-/// Whether the scheduler made a change. It has already accounted for its own placements.
+/// The component that changed a task. The scheduler need not be notified of its own placements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChangeSource {
     Scheduler,

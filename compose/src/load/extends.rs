@@ -20,7 +20,7 @@ impl FileResolver<'_, '_> {
         }
         let services_by_name = into_services(tree.clone());
         for entry in entries_mut(&mut tree, "services").into_iter().flatten() {
-            // Exceeding the size budget has already been reported.
+            // Skip the service once the size budget is exceeded. That error has already been reported.
             if extends(entry) && self.within_budget() {
                 let mut chain = vec![entry.key.clone()];
                 if let Some(service) =

@@ -168,7 +168,7 @@ impl FileResolver<'_, '_> {
     }
 }
 
-/// Fills in `environment` entries that have no value from the included file's variables.
+/// Gives each `environment` entry without a value the value of the included file's variable of that name.
 fn fill_environment(tree: &mut Node, environment: &BTreeMap<String, String>) {
     for service in entries_mut(tree, "services").into_iter().flatten() {
         let Value::Mapping(keys) = &mut service.value.value else {

@@ -81,8 +81,9 @@ impl FileResolver<'_, '_> {
         self.used.nodes <= MAX_NODES && self.used.bytes <= MAX_ALIASED_BYTES
     }
 
-    /// Charges `node` to the size budget and returns whether it fits. This stops a small file from growing by
-    /// referencing a large one repeatedly.
+    /// Adds the size of `node` to the total that `extends` and `include` have copied, and returns whether the
+    /// total is within the limits. This stops a small file from growing by referencing a large one
+    /// repeatedly.
     pub(super) fn charge(&mut self, field: &Field<'_>, node: &Node) -> bool {
         let cost = tree_size(node);
         self.used.nodes = self.used.nodes.saturating_add(cost.nodes);

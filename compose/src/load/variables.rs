@@ -106,12 +106,14 @@ struct Substitution<'a, 'r> {
     added_bytes: usize,
 }
 
-/// Mappings in which an empty string differs from null.
+/// Keys of the mappings whose values stay strings after substitution. In these, an empty string means
+/// something different from null.
 const STRING_MAPS: [&str; 5] = ["annotations", "args", "environment", "labels", "sysctls"];
 
 impl Substitution<'_, '_> {
-    /// Substitutes variables recursively. With `is_text`, the result is always a string: an empty one is not
-    /// null, and `True` is not a boolean, which the program would receive as `true`.
+    /// Substitutes variables recursively. With `is_text`, a substituted value always stays a string.
+    /// Otherwise an empty result would be read as null, and `True` as a boolean that reaches the program as
+    /// `true`.
     fn walk(&mut self, node: &mut Node, path: &str, is_text: bool) {
         match &mut node.value {
             Value::Scalar(scalar) if scalar.text.contains('$') => {

@@ -62,7 +62,7 @@ impl Scanner {
             self.min_indent = start + 1;
         }
         let mut chars = line[start..].chars().peekable();
-        // Quotes and brackets only open at the start of a value.
+        // A quote or bracket is syntax only at the start of a value. Elsewhere it is ordinary text.
         let (mut at_value_start, mut after_space) = (true, true);
         while let Some(ch) = chars.next() {
             if let Some(quote) = self.quote {
@@ -91,7 +91,7 @@ impl Scanner {
                     self.block_scalar = Some(self.min_indent - 1);
                     return;
                 }
-                // A tag or anchor precedes its value.
+                // Skip a YAML tag or anchor. The value starts after it.
                 '!' | '&' if at_value_start => while chars.next_if(|next| !next.is_whitespace()).is_some() {},
                 _ => at_value_start = false,
             }

@@ -23,7 +23,7 @@ pub(super) fn read(reader: &mut Reader<'_>, field: &Field<'_>) -> BlockIo {
                 ("device_read_bps", DeviceSetting::Rate(rate)) => device.read_bps = rate,
                 ("device_read_iops", DeviceSetting::Rate(rate)) => device.read_iops = rate,
                 ("device_write_bps", DeviceSetting::Rate(rate)) => device.write_bps = rate,
-                // device_write_iops
+                // The only remaining key is `device_write_iops`.
                 (_, DeviceSetting::Rate(rate)) => device.write_iops = rate,
             }
         }
@@ -49,7 +49,7 @@ fn read_device(reader: &mut Reader<'_>, field: &Field<'_>, list: &str) -> Option
         match key {
             "path" => path = reader.text(&inner),
             "weight" => setting = Some(DeviceSetting::Weight(weight(reader, &inner))),
-            // rate
+            // The only remaining key is `rate`.
             _ => {
                 let rate = match list.ends_with("_bps") {
                     true => reader.bytes(&inner).map(|bytes| bytes.0),

@@ -126,7 +126,7 @@ fn secrets(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Vec
                 match key {
                     "source" => source = reader.text(&inner).unwrap_or_default(),
                     "target" => target = reader.text(&inner).unwrap_or_default(),
-                    // Owner and mode are set by the mount in the Dockerfile.
+                    // Ignore `uid`, `gid` and `mode`: the Dockerfile's `RUN --mount` sets them.
                     _ => {}
                 }
             }

@@ -52,7 +52,8 @@ pub(super) fn read_key(
             }
         }
         "userns_mode" => {
-            // User namespaces are not used, so every container is in the host's.
+            // Only validate the value. Shoal does not use user namespaces, so every container is in the
+            // host's.
             uses_host_namespace(reader, field, "users", &["private"]);
         }
         "uts" => {

@@ -1,6 +1,7 @@
 //! Reads `depends_on` and applies its effects on the services that are depended on.
 //!
-//! A service that others wait to complete runs only once, unless it sets a restart policy.
+//! A service that another awaits with `service_completed_successfully` is not restarted, unless it sets a
+//! restart policy.
 
 use super::{by_name, did_you_mean};
 use crate::{
@@ -70,7 +71,7 @@ fn read<'a>(reader: &mut Reader<'_>, field: &Field<'a>) -> Vec<(Dependency, bool
     let mut all = Vec::new();
     for (name, inner) in reader.named_entries(field) {
         let (mut dependency, mut required) = (started(name), true);
-        // Merging converts the list syntax to keys with null values.
+        // An entry without settings is null. Merging files turns the list syntax into such entries.
         let keys = match &inner.node.value {
             Value::Scalar(_) if inner.node.is_null() => Vec::new(),
             Value::Scalar(_) | Value::Sequence(_) | Value::Mapping(_) => {
@@ -102,7 +103,8 @@ fn report_missing(
         reader.error(field, format!("there is no service {name:?} to wait for{hint}"));
         return;
     };
-    // A service that failed to parse has already been reported.
+    // The service is in the file but not in the stack. Report that only if it has profiles; otherwise it
+    // failed to parse, which has already been reported.
     if other
         .get("profiles")
         .is_some_and(|profiles| !profiles.is_empty_or_false())

@@ -50,13 +50,14 @@ pub(super) fn read<'a>(reader: &mut Reader<'_>, field: &Field<'a>) -> Deploy<'a>
             }
             "rollback_config" => {
                 deploy.rollback = update_config(reader, &inner);
-                // Swarm accepts `rollback` here but pauses, because a rollback cannot be rolled back.
+                // Treat `failure_action: rollback` as `pause`, as Swarm does: a rollback cannot be rolled
+                // back.
                 if deploy.rollback.failure_action == FailureAction::Rollback {
                     deploy.rollback.failure_action = FailureAction::Pause;
                 }
                 updates.push(inner);
             }
-            // endpoint_mode
+            // The only remaining key is `endpoint_mode`.
             _ => deploy.endpoint_mode = reader.keyword(&inner, &EndpointMode::NAMES).unwrap_or_default(),
         }
     }
@@ -90,8 +91,8 @@ fn placement(reader: &mut Reader<'_>, field: &Field<'_>) -> Placement {
     placement
 }
 
-/// Reads a spread preference. Like Swarm, this only supports labels. Tasks are always spread over nodes
-/// anyway.
+/// Reads a spread preference. As in Swarm, only labels are supported. `node.id` and `node.hostname` are
+/// dropped without a warning, because tasks are always spread over nodes.
 fn spread(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Preference> {
     let descriptor = reader.text(field)?;
     if descriptor.starts_with("node.labels.") || descriptor.starts_with("engine.labels.") {
@@ -108,7 +109,7 @@ fn spread(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Preference> {
 }
 
 fn restart_policy(reader: &mut Reader<'_>, field: &Field<'_>) -> RestartPolicy {
-    // Compose also accepts the values of `restart` here.
+    // Compose also accepts the values of the service-level `restart` key as `condition`.
     let alias = |mode: RestartMode| (mode.name(), mode.condition());
     let aliases = [
         alias(RestartMode::No),

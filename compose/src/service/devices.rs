@@ -31,15 +31,15 @@ pub(super) fn gpus(reader: &mut Reader<'_>, field: &Field<'_>) -> CdiDevices {
     devices
 }
 
-/// Applies `runtime` after the environment and device requests have been read. NVIDIA's runtime only adds
-/// GPUs.
+/// Applies `runtime`. Must run after the environment and device requests have been read. `runtime: nvidia` is
+/// treated as a request for GPUs.
 pub(super) fn runtime(reader: &mut Reader<'_>, field: &Field<'_>, container: &mut ContainerSpec) {
     match reader.text(field).as_deref() {
         None | Some("" | "runc" | "io.containerd.runc.v2") => {}
         Some("nvidia") if !container.cdi.is_empty() => {}
         Some("nvidia") => {
             let choice = match container.env.get("NVIDIA_VISIBLE_DEVICES").map(String::as_str) {
-                // NVIDIA's images set the variable to `all`.
+                // Treat an unset variable as `all`, which is what NVIDIA's images set.
                 None | Some("all") => GpuChoice::All,
                 Some("" | "none" | "void") => return,
                 Some(ids) => GpuChoice::Ids(ids.split(',').map(|id| id.trim().to_owned()).collect()),
@@ -93,7 +93,8 @@ fn request(reader: &mut Reader<'_>, item: &Field<'_>, devices: &mut CdiDevices) 
             item,
             "expected device_ids with names such as vendor.com/class=name, which the driver cdi needs",
         ),
-        // Capabilities are optional, since items of `gpus` may omit them.
+        // Reject a request whose capabilities include none of a GPU. An empty list is accepted, since items
+        // of `gpus` may omit it.
         _ if !capabilities.is_empty()
             && !capabilities
                 .iter()

@@ -51,7 +51,7 @@ fn hook(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Option
             }
             "privileged" => hook.privileged = reader.boolean(&inner).unwrap_or_default(),
             "user" => hook.user = user(reader, &inner),
-            // working_dir
+            // The only remaining key is `working_dir`.
             _ => hook.workdir = reader.text(&inner),
         }
     }

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 type Located<'a, T> = Option<(T, Field<'a>)>;
 
-/// Limits and reservations from one of the two places.
+/// Limits and reservations, read either from the service-level keys or from `deploy.resources`.
 #[derive(Default)]
 pub(super) struct ResourceSettings<'a> {
     cpu_limit: Located<'a, CpuNanos>,
@@ -28,7 +28,7 @@ pub(super) struct ResourceSettings<'a> {
     period: Option<u64>,
     /// Memory plus swap in bytes. -1 means unlimited swap.
     pub(super) swap: Located<'a, i64>,
-    /// Only set by `deploy`, like `generic`.
+    /// `devices` and `generic` are only set by `deploy.resources`.
     pub(super) devices: CdiDevices,
     pub(super) generic: BTreeMap<String, u64>,
 }

@@ -55,8 +55,8 @@ pub(super) fn read_key(
             scope.project_binds.borrow_mut().insert(path.clone());
         }
         let target = paths::absolute(&mount.target, "", "");
-        // Only normalize targets with `..`: changing other spellings would replace the tasks of an already
-        // deployed stack.
+        // Rewrite the target only if it contains `..`. Normalizing other spellings, such as a trailing slash,
+        // would change the spec of a deployed stack and replace its tasks.
         if mount.target.split('/').any(|part| part == "..") {
             mount.target.clone_from(&target);
         }
@@ -295,9 +295,9 @@ fn short_tmpfs(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Mount> {
     mount.map_err(|error| reader.error(field, error.to_string())).ok()
 }
 
-/// Reads a file mode. `0o1777` and `01777` are octal. Users also mean `1777` as octal, but `docker compose
-/// config` writes that mode as decimal `1023`. A plain number is therefore decimal if only that reading gives
-/// the owner all permissions.
+/// Reads a file mode. `0o1777` and `01777` are octal. A number without a prefix is ambiguous: users mean
+/// `1777` as octal, but `docker compose config` writes that mode as decimal `1023`. It is read as octal,
+/// unless only the decimal reading gives the owner `rwx`.
 fn mode(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<u32> {
     let text = reader.text(field)?;
     let digits = text.trim_start_matches("0o");

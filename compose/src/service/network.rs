@@ -32,7 +32,7 @@ pub(super) struct ResolvedNetwork<'a> {
     pub(super) shared: Option<String>,
     pub(super) networks: Vec<NetworkUse>,
     pub(super) ports: Vec<PublishedPort>,
-    /// Location of the first static address.
+    /// The field of the service's first static IP address, for diagnostics.
     pub(super) static_address: Option<Field<'a>>,
 }
 
@@ -133,7 +133,7 @@ fn network_mode(reader: &mut Reader<'_>, field: &Field<'_>) -> NetworkMode {
     if let Some(predefined) = Predefined::from_name(name) {
         return predefined_mode(reader, field, predefined);
     }
-    // An unknown container has already been reported.
+    // Skip `container:NAME`: `shared_service` has already reported the unknown container.
     if !text.starts_with("container:") {
         let message = format!("expected host, none, bridge or service:NAME, found {text:?}");
         reader.error(field, message);
@@ -184,7 +184,7 @@ fn read_attachments<'a>(reader: &mut Reader<'_>, field: &Field<'a>) -> Vec<Attac
     let mut attachments = Vec::new();
     for (name, inner) in reader.named_entries(field) {
         let mut attachment = Attachment::new(name, inner.clone());
-        // Merging converts the list syntax to keys with null values.
+        // An entry without settings is null or empty. Merging files turns the list syntax into null entries.
         let keys = match &inner.node.value {
             Value::Scalar(_) | Value::Sequence(_) if inner.node.is_empty_or_false() => Vec::new(),
             Value::Scalar(_) | Value::Sequence(_) | Value::Mapping(_) => {
@@ -210,7 +210,7 @@ fn read_attachments<'a>(reader: &mut Reader<'_>, field: &Field<'a>) -> Vec<Attac
                 "ipv4_address" | "ipv6_address" => {}
                 "mac_address" => attachment.mac_address = mac_address(reader, &value),
                 "priority" => attachment.priority = reader.parsed(&value, NUMBER).unwrap_or(0),
-                // gw_priority
+                // The only remaining key is `gw_priority`.
                 _ => attachment.gateway_priority = reader.parsed(&value, NUMBER).unwrap_or(0),
             }
         }

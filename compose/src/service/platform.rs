@@ -21,7 +21,8 @@ pub(super) fn constraints(reader: &mut Reader<'_>, field: &Field<'_>) -> Vec<Str
     }
     match architecture {
         "" => Vec::new(),
-        // 64-bit nodes can also run these, so no single constraint fits.
+        // 64-bit nodes can also run these 32-bit architectures, so no single `arch==` constraint would be
+        // right.
         "arm" | "386" | "i386" => {
             reader.warn(field, "ignored: the image for the node's own platform is used");
             Vec::new()

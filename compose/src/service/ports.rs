@@ -15,7 +15,8 @@ use shoal_core::{
 };
 use std::collections::BTreeSet;
 
-/// Limit on duplicate ports. Merged files can repeat ports, and expanding each repeated range takes time.
+/// Maximum number of duplicate ports in one service. Duplicates are dropped, but merged files can repeat a
+/// range many times, and expanding each repetition takes time.
 const MAX_REPEATED: usize = 4 * MAX_PORTS;
 
 pub(super) fn read(reader: &mut Reader<'_>, field: &Field<'_>, network: NetworkMode) -> Vec<PublishedPort> {

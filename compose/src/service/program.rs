@@ -72,7 +72,8 @@ pub(super) fn read_key<'a>(
     true
 }
 
-/// Reads `USER:GROUP`. As in Docker, either part may be empty: unset variables leave `:`, which means root.
+/// Reads `USER:GROUP`. As in Docker, either part may be empty, and an empty user means root. For example,
+/// `${UID}:${GID}` becomes `:` if both variables are unset.
 pub(super) fn user(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<String> {
     let text = reader.text(field)?;
     Some(match text.split_once(':') {

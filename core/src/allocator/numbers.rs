@@ -1,8 +1,11 @@
-//! Address allocation: hands out the next free address number of a network, and quarantines released ones.
+//! Allocates the next free address of a network, and quarantines released ones.
 //!
-//! A released number stays quarantined for a fixed period and until every live node has dropped it from its
-//! network tables. This keeps stale table entries, caches and connections from reaching the address's new
-//! owner. Used through a plan's draft or a request's transaction, which write each changed network once.
+//! Addresses are handled as numbers: number N is the network's Nth address in each IP family. A released
+//! number is not reused for a fixed period, and not until every live node has dropped it from its network
+//! tables (the endpoints and routes that managers send it). This keeps stale table entries, caches and
+//! connections from reaching the address's new owner.
+//!
+//! Used through a plan's draft or a request's transaction, which write each changed network once.
 
 use super::{
     quarantine::{QUARANTINE_PERIOD, TableProgress},
@@ -18,7 +21,8 @@ use std::{
 };
 
 /// Maximum number of quarantined ranges per network. Above it, nearby ranges are merged, which also
-/// quarantines the numbers between them. Enough for the default subnet; takes about 20 KiB of a Raft entry.
+/// quarantines the numbers between them. The limit is enough for a subnet of the default size, and that many
+/// ranges take about 20 KiB of a Raft entry.
 const MAX_QUARANTINED_RANGES: usize = 1024;
 
 /// A network has no free address.
@@ -27,7 +31,8 @@ pub(crate) struct AddressesExhausted {
     pub(crate) network: NetworkId,
     /// When the next quarantined address becomes free, if there is one.
     pub(crate) retry_at: Option<Timestamp>,
-    /// A lagging node that keeps an address in quarantine past the normal period.
+    /// A node that has not confirmed dropping a released address, and so keeps it in quarantine past the
+    /// normal period.
     pub(crate) lagging_node: Option<NodeId>,
 }
 
@@ -69,8 +74,8 @@ impl AddressAllocator {
         self.progress = progress;
     }
 
-    /// Allocates one address in each network, or none if any network is full. The caller must add their
-    /// holder to the view.
+    /// Allocates one address in each network, or none if any network is full. The caller must then add the
+    /// task or service that gets the addresses to the view.
     pub(crate) fn allocate<'a>(
         &mut self,
         view: &StoreView,
@@ -114,7 +119,7 @@ impl AddressAllocator {
         pool.is_some_and(|pool| pool.reserved.contains(&attachment.number))
     }
 
-    /// Quarantines the addresses of a holder that is gone.
+    /// Quarantines the addresses that a task or service has released.
     pub(crate) fn quarantine(&mut self, view: &StoreView, attachments: &[Attachment], now: Timestamp) {
         for attachment in attachments {
             if let Some(pool) = self.pool(view, &attachment.network) {
@@ -123,7 +128,7 @@ impl AddressAllocator {
         }
     }
 
-    /// Releases addresses that were never committed. They are free at once, without quarantine.
+    /// Releases addresses that no node ever used. They are free at once, without quarantine.
     pub(crate) fn release_unused(&mut self, attachments: &[Attachment]) {
         for attachment in attachments {
             if let Some(pool) = self.pools.get_mut(&attachment.network) {

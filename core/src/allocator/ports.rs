@@ -17,17 +17,18 @@ use std::{
 /// Range of dynamically allocated ports, the same as Swarm's.
 const DYNAMIC_PORTS: RangeInclusive<u16> = 30_000..=32_767;
 
-/// Services that this transaction has yet to write, so their current allocations may still change.
+/// The services that this transaction has yet to write. Their current ports and addresses may still change.
 pub(crate) type PendingServices = BTreeSet<ServiceId>;
 
 /// Ports that services of this transaction request explicitly, excluded from dynamic allocation.
 pub(crate) type RequestedPorts = BTreeSet<(Protocol, u16)>;
 
-/// The last port that a transaction allocated from each range. The next search continues there.
+/// The last port that a transaction allocated from each range, keyed by (protocol, first port, last port).
+/// The next search continues there.
 pub(crate) type PortCursors = BTreeMap<(Protocol, u16, u16), u16>;
 
-/// Returns the spec's ports with all dynamic ports allocated. A port allocated to `old`, the stored service,
-/// is kept unless it is now requested explicitly.
+/// Returns the spec's ports with all dynamic ports allocated. `old` is the stored version of the service. Its
+/// dynamic ports keep their numbers, unless a number is now requested explicitly.
 pub(crate) fn allocate_ports(
     view: &StoreView,
     spec: &ServiceSpec,
@@ -139,8 +140,8 @@ fn check_conflicts(
     Ok(())
 }
 
-/// Returns whether two host addresses overlap. `None` covers all addresses, an unspecified address all of its
-/// family.
+/// Returns whether two host addresses of published ports overlap. `None` stands for all addresses, and
+/// `0.0.0.0` or `::` for all addresses of that family.
 pub(crate) fn host_ips_overlap(one: Option<IpAddr>, other: Option<IpAddr>) -> bool {
     let all = |address: &IpAddr| address.is_unspecified();
     match (one, other) {

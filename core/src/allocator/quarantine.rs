@@ -1,7 +1,7 @@
-//! Quarantine of released addresses: it lasts ten seconds, and until every live node has dropped the address
-//! from its tables.
+//! Decides when a released address may be reused. Its quarantine lasts at least ten seconds, and until every
+//! live node has dropped the address from its network tables.
 //!
-//! The leader's planner tracks which tables the nodes have applied (`planner/applied_tables.rs`).
+//! The leader's planner tracks how far each node has applied its tables (`planner/applied_tables.rs`).
 
 use crate::{
     model::{NodeId, QuarantinedRange, Timestamp},
@@ -12,8 +12,8 @@ use std::time::Duration;
 /// Minimum quarantine of a released address, long enough for a client's request to time out.
 pub const QUARANTINE_PERIOD: Duration = Duration::from_secs(10);
 
-/// Maximum extension of a quarantine for a lagging node. Without a limit, one node with a full disk would
-/// eventually keep all others from starting tasks.
+/// Maximum time by which a node that is late applying its network tables can extend a quarantine. Without a
+/// limit, one node with a full disk would eventually keep all others from starting tasks.
 const MAX_QUARANTINE_EXTENSION: Duration = Duration::from_secs(600);
 
 /// Interval between checks of an extended quarantine.
@@ -23,13 +23,13 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, Default)]
 pub struct TableProgress {
     awaited: Option<(Timestamp, NodeId)>,
-    /// When confirmation was requested from the nodes, if known.
+    /// When the leader began waiting for the nodes' current confirmations, if known.
     requested_at: Option<Timestamp>,
 }
 
 impl TableProgress {
-    /// Records that all nodes have dropped the addresses released before `time`, and that `awaited` has not
-    /// confirmed later ones.
+    /// Creates the state in which all nodes have dropped the addresses released before `time`, and the node
+    /// `awaited` has yet to confirm later releases.
     pub(crate) fn confirmed_before(time: Timestamp, awaited: NodeId) -> Self {
         Self {
             awaited: Some((time, awaited)),
@@ -44,7 +44,8 @@ impl TableProgress {
         }
     }
 
-    /// Returns the awaited node if it has had time to respond. A newly elected leader reports none.
+    /// Like `awaited`, but returns `None` if the leader has only just begun waiting for the node, as it has
+    /// right after an election.
     pub(super) fn overdue(&self, range: &QuarantinedRange, now: Timestamp) -> Option<&NodeId> {
         self.awaited(range, now).filter(|_| self.requested_at < Some(now))
     }

@@ -1,16 +1,18 @@
-//! Maps a network's address numbers to IP addresses, counting through the subnets of each family in order.
+//! Converts between a network's address numbers and its IP addresses.
 //!
-//! A number maps to one address per family. Some numbers are excluded from dynamic allocation.
+//! Number N is the Nth usable address of each IP family, counting through that family's subnets in order.
+//! Gateways, auxiliary addresses and addresses outside the configured IP ranges are excluded from dynamic
+//! allocation.
 
 use crate::model::{Addresses, Network, NetworkStatus};
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Maximum count of numbers in an IPv6 subnet that is followed by another: the size of the largest IPv4
-/// subnet.
+/// Maximum number of addresses used from a subnet that is not the last of its family, so that a huge IPv6
+/// subnet leaves address numbers for the next. Equals the size of the largest IPv4 subnet.
 const MAX_NON_FINAL_SUBNET_SIZE: u32 = 1 << 24;
 
-/// A subnet that covers the numbers `before + 1` to `before + count`.
+/// A subnet whose addresses have the numbers `before + 1` to `before + count`.
 #[derive(Clone, Copy, Debug)]
 struct NumberedSubnet {
     range: IpNet,
@@ -36,7 +38,7 @@ impl NumberedSubnet {
         self.before.checked_add(offset)
     }
 
-    /// Returns the first and last number of a sub-range.
+    /// Returns the first and last address number of `part`, a range within this subnet.
     fn within(self, part: IpNet) -> Option<(u32, u32)> {
         let bound = |address| u32::try_from(offset(self.range, address)?.min(self.count.into())).ok();
         let (first, last) = (bound(part.network())?.max(1), bound(part.broadcast())?);

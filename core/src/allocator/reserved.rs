@@ -1,8 +1,8 @@
 //! Static addresses, which a user sets for the single task of a service.
 //!
-//! The service reserves them for as long as its spec lists them, so they are not reallocated between two of
-//! its tasks. Called by `request` when a service is written, and by a plan's draft when a task gets its
-//! addresses.
+//! The service reserves the addresses for as long as its spec lists them, so they are not given away while
+//! its task is being replaced. Called by `request` when a service is written, and by a plan's draft when a
+//! task gets its addresses.
 
 use super::{
     numbers::AddressAllocator,
@@ -18,7 +18,7 @@ use crate::{
 use ipnet::IpNet;
 use std::net::IpAddr;
 
-/// The services whose current addresses may be taken over by a reservation.
+/// The services that do not block a reservation, even if they currently hold the address.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Preemptible<'a> {
     /// The reserving service; `None` while it is being created.
@@ -65,7 +65,8 @@ pub(crate) fn reserve(
                 && attachment.addresses.v4.is_none()
                 && used.addresses.v4.is_none();
             if lacks_v4 {
-                // This must come first: a task is identified by the number of its IPv4 address.
+                // Add the IPv4 attachment before the IPv6 one: a task is identified by the number of its IPv4
+                // address, and `static_attachment` takes the number of the first.
                 all.extend(companion_ipv4(view, allocator, network, preemptible, now));
             }
             all.push(attachment);
@@ -74,8 +75,8 @@ pub(crate) fn reserve(
     Ok(all)
 }
 
-/// Returns an IPv4 address to go with a static IPv6 address that has no IPv4 counterpart. Reuses the
-/// service's current one if it has one.
+/// Reserves an IPv4 address for a service whose static IPv6 address has a number beyond the IPv4 subnets.
+/// Reuses the one that the service already reserved, if any.
 fn companion_ipv4(
     view: &StoreView,
     allocator: &mut AddressAllocator,
@@ -184,7 +185,8 @@ fn conflicting_service(
     Some(service.spec.name.clone())
 }
 
-/// Returns the merged static attachment for a network, if the service has one.
+/// Returns the service's static addresses in `network` as one attachment, or `None` if it has none. IPv4 and
+/// IPv6 addresses that were reserved separately are combined.
 pub(crate) fn static_attachment(reserved: &[Attachment], network: &NetworkId) -> Option<Attachment> {
     let mut matching = reserved
         .iter()

@@ -118,7 +118,8 @@ fn pools(view: &StoreView) -> Vec<IpNet> {
         .map_or_else(Vec::new, |cluster| cluster.spec.pools.iter().collect())
 }
 
-/// Returns each node's routes, except default routes, and its address, which no route covers in some clouds.
+/// Returns each node's host routes, except default routes. The node's own address is included, because in
+/// some clouds no route covers it.
 fn routes(view: &StoreView) -> impl Iterator<Item = (&NodeId, IpNet)> {
     view.nodes().flat_map(|node| {
         let described = node.description.iter();
@@ -132,9 +133,9 @@ fn routes(view: &StoreView) -> impl Iterator<Item = (&NodeId, IpNet)> {
     })
 }
 
-/// Returns whether the route strictly contains the pool. The more specific route to the pool then wins, so
-/// such a route (typically a VPN's 10.0.0.0/8, added after the cluster was created) need not block new
-/// networks.
+/// Returns whether the route covers more than the whole pool. Such a route need not block new networks,
+/// because their more specific routes take precedence. A typical one is a VPN's 10.0.0.0/8 that was added
+/// after the cluster was created.
 fn strictly_contains(route: IpNet, pool: IpNet) -> bool {
     route != pool && route.contains(&pool)
 }

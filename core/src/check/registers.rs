@@ -67,8 +67,8 @@ impl ValueHistory {
         self.last_invocation = self.last_invocation.max(invoked);
     }
 
-    /// Returns whether one operation completed before another was invoked, so the register held this value in
-    /// between.
+    /// Returns whether one operation on this value completed before another was invoked. The register must
+    /// then have held the value for the whole time in between.
     fn is_held(&self) -> bool {
         self.first_response < self.last_invocation
     }
@@ -95,7 +95,8 @@ fn check_register<V: Debug>(values: &BTreeMap<V, ValueHistory>) -> Result<(), St
             return Err(contradiction((first, one), (second, other)));
         }
     }
-    // Every other value needs an instant at which no held value was in the register.
+    // Each remaining value needs only one instant in the register. Fail if all its possible instants lie
+    // within an interval in which the register must have held another value.
     for (value, history) in values.iter().filter(|(_, history)| !history.is_held()) {
         let before = held.partition_point(|(_, other)| other.first_response < history.last_invocation);
         if let Some((other, around)) = before.checked_sub(1).map(|last| held[last])

@@ -1,8 +1,8 @@
 //! Start order after a reboot or node loss: the replacement of a lost task waits for its dependencies to run.
 //!
-//! The store may still show a dependency as running on a node that also lost power. Such a task is trusted
-//! only after its node would have reported the loss or been declared down. A task that started after the loss
-//! is trusted at once.
+//! The store may still show a dependency as running although its node lost power too. A `running` status from
+//! before the loss is therefore trusted only after enough time for that node to report otherwise or be
+//! declared down. A task that started after the loss is trusted at once.
 
 use super::{describe_wait, transitive};
 use crate::{
@@ -26,11 +26,12 @@ pub(crate) struct RecoveryWait {
     pub(crate) detail: String,
     /// Names of the services whose changes can end the wait.
     pub(crate) watched: Vec<String>,
-    /// When tasks from before the loss will be trusted.
+    /// The time from which a `running` status from before the loss is trusted.
     pub(crate) retry_at: Option<Timestamp>,
 }
 
-/// Returns whether the task that follows `previous` has to check its dependencies.
+/// Returns whether the replacement of `previous` must wait for the service's dependencies, because `previous`
+/// was lost in a reboot or with its node.
 pub(crate) fn applies(view: &StoreView, service: &Service, previous: &Task) -> bool {
     !service.spec.depends_on.is_empty() && loss(view, previous).is_some()
 }
@@ -75,9 +76,11 @@ pub(crate) fn wait(
     })
 }
 
-/// Returns when the task was lost with its node, and for how many heartbeat periods older states are in doubt.
+/// Returns when the task was lost in a reboot or with its node, and for how many heartbeat periods from then
+/// the earlier statuses of other tasks are not trusted. Returns `None` if the task was not lost.
 fn loss(view: &StoreView, task: &Task) -> Option<(Timestamp, u32)> {
-    // A worker that boots without a manager restarts tasks in place, and cannot check dependencies on other nodes.
+    // A worker that boots without a manager restarts its tasks itself (`attempt > 0`) and cannot check their
+    // dependencies on other nodes. If such a task ends, treat it as lost in the reboot.
     let failed_in_place = task.status.attempt > 0 && restart::ended_by_itself(task);
     if restart::was_lost(task) || failed_in_place {
         return Some((task.status.at, PERIODS_AFTER_REBOOT));

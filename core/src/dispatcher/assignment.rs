@@ -1,8 +1,8 @@
 //! Assignments: the tasks that one node should run, as a full set or as a diff.
 //!
-//! A task is sent to its node from assignment until deletion. Finished tasks stay, so that the worker keeps
-//! their logs for as long as the managers keep their history. Status-only changes are not sent, since they
-//! come from the worker.
+//! A node's assignments include a task from when it is scheduled there until it is deleted. Finished tasks
+//! stay, so that the worker keeps their logs for as long as the managers keep their history. Status-only
+//! changes are not sent, since they come from the worker.
 
 use super::tables::TablesDiff;
 use crate::{

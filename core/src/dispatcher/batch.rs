@@ -15,8 +15,9 @@ pub(super) struct Batch {
     services: BTreeMap<ServiceId, Option<Arc<Service>>>,
     networks: BTreeMap<NetworkId, Option<Arc<Network>>>,
     nodes: BTreeMap<NodeId, Option<Arc<Node>>>,
-    /// Whether the address pools changed. This happens when a lagging manager with open sessions applies the
-    /// cluster's creation, or on upgrade from a version without pools.
+    /// Whether the cluster's address pools changed. They are normally fixed, but appear when a lagging
+    /// manager with open sessions applies the entry that created the cluster, or on upgrade from a version
+    /// without pools.
     pub(super) pools_changed: bool,
 }
 
@@ -96,7 +97,7 @@ impl Batch {
         }
     }
 
-    /// Returns an earlier task with its service and node as they were before the events.
+    /// Returns `task`, a state from before the batch, together with its service and node as they were then.
     pub(super) fn context<'a>(&'a self, view: &'a StoreView, task: &'a Task) -> TaskContext<'a> {
         TaskContext {
             task,

@@ -12,7 +12,7 @@ use crate::{
     templates,
 };
 
-/// A task with its service and its node, all at the same position of the store.
+/// A task with its service and its node, all as of the same point in the store's history.
 #[derive(Clone, Copy)]
 pub(super) struct TaskContext<'a> {
     pub(super) task: &'a Task,
@@ -35,7 +35,8 @@ pub(super) fn table_names(view: &StoreView, context: TaskContext<'_>) -> Option<
     let (task, service) = (context.task, context.service?);
     let has_names = |attachment: &&Attachment| {
         let network = view.network(&attachment.network);
-        // The network of an earlier task may be gone, and the removal of its names must still be sent.
+        // Keep a network that no longer exists: `task` may be an earlier state, whose names are needed to
+        // send their removal.
         network.is_none_or(|network| !network.spec.ingress)
     };
     let attachments: Vec<_> = task.attachments.iter().filter(has_names).cloned().collect();
@@ -44,7 +45,8 @@ pub(super) fn table_names(view: &StoreView, context: TaskContext<'_>) -> Option<
     }
     let container = match (&service.spec.own, &task.status.container) {
         (Some(_), _) => container_id(&service.id),
-        // A worker of an earlier release reports an id of the legacy format.
+        // Prefer the reported ID: a worker of an earlier release uses the legacy format, which differs from
+        // the ID derived below.
         (None, Some(reported)) => reported.clone(),
         (None, None) => task_container_id(&task.id, 0, ContainerIdFormat::Current),
     };
@@ -65,13 +67,15 @@ pub(super) fn table_names(view: &StoreView, context: TaskContext<'_>) -> Option<
     })
 }
 
-/// Returns whether a change of a service may change the names of its tasks.
+/// Returns whether a change of a service may change the DNS names of its tasks. `sides` is the service before
+/// and after.
 pub(super) fn service_affects_names(sides: [Option<&Service>; 2]) -> bool {
     let [before, after] = sides.map(|service| service.map(|it| (&it.spec.name, &it.spec.labels)));
     before != after
 }
 
-/// Returns whether a change of a node may change the names of its tasks.
+/// Returns whether a change of a node may change the DNS names of its tasks. `sides` is the node before and
+/// after.
 pub(super) fn node_affects_names(sides: [Option<&Node>; 2]) -> bool {
     let [before, after] = sides.map(|node| node?.description.as_ref().map(|it| (&it.hostname, &it.platform)));
     before != after

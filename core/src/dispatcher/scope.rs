@@ -1,7 +1,9 @@
-//! Decides which networks, services and endpoints each node receives, and builds their table entries.
+//! Decides which networks, services and endpoints each node receives (its scope), and builds their entries in
+//! the node's network tables.
 //!
 //! A node receives the networks of its tasks with all their services and endpoints, and all services with
-//! ingress ports. Members of `ingress` cannot reach each other, so being in that network adds nothing.
+//! ingress ports. Members of `ingress` cannot reach each other, so a task in that network adds nothing to the
+//! scope.
 
 use super::{
     assignment::is_assigned,
@@ -95,7 +97,8 @@ pub(super) fn table_network(network: &Network) -> TableNetwork {
         ingress: network.spec.ingress,
         ipv6_names: network.spec.without_ipv4 || network.spec.ipv6_names.unwrap_or(true),
         encrypted: network.spec.is_encrypted(),
-        // Single-host compose files often name this driver, yet a stack's services are spread over all nodes.
+        // A stack's bridge network still spans nodes: Compose files written for one host often say `driver:
+        // bridge`, yet a stack's services are spread over all nodes.
         local: network.spec.is_local() && network.stack.is_none(),
     }
 }
@@ -124,8 +127,8 @@ pub(super) fn table_node(node: &Node) -> Option<TableNode> {
         address: described.address.parse().ok()?,
         key: described.encryption.map(|encryption| encryption.key),
         next_key: described.encryption.and_then(|encryption| encryption.next_key),
-        // Nodes that miss their heartbeats together are `Unknown` for a minute before they are
-        // `Down`.
+        // Count `Unknown` as down too: nodes that miss their heartbeats together are `Unknown` for a minute
+        // before they are `Down`.
         down: node.status.state != NodeState::Ready,
     })
 }
@@ -145,7 +148,8 @@ pub(super) fn task_node<'a>(view: &'a StoreView, task: &Task) -> Option<&'a Node
     view.node(task.node.as_ref()?).map(AsRef::as_ref)
 }
 
-/// Returns a task's addresses and names. Its own node needs them only if there are names.
+/// Returns the entry with a task's node, addresses and DNS names for the tables of the node `viewer`. A task
+/// on `viewer` itself gets an entry only if it has DNS names.
 pub(super) fn table_placement(
     view: &StoreView,
     viewer: &NodeId,
@@ -155,7 +159,8 @@ pub(super) fn table_placement(
     let has_addresses = needs_networks(task) && !task.attachments.is_empty();
     let node = task.node.clone().filter(|_| has_addresses)?;
     let names = table_names(view, context);
-    // A network's encryption setting never changes.
+    // The current view is valid for an earlier state of the task too: a network's encryption setting never
+    // changes.
     let is_encrypted = |attachment: &&Attachment| {
         let network = view.network(&attachment.network);
         network.is_some_and(|network| network.spec.is_encrypted())
@@ -185,8 +190,8 @@ fn is_underlay(view: &StoreView, attachment: &Attachment) -> bool {
     network.is_some_and(|network| network.spec.driver.is_underlay())
 }
 
-/// Returns the task's endpoint, or `None` unless it is running and healthy. `service` is its service at the
-/// same position.
+/// Returns the task's endpoint, or `None` unless it is running and healthy. `service` must be from the same
+/// point in the store's history as `task`.
 pub(super) fn table_endpoint(
     view: &StoreView,
     task: &Task,
@@ -234,7 +239,7 @@ pub(super) struct ScopeTracker {
 /// The networks and services that a node needs at one point in time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Scope {
-    /// Excludes `ingress`.
+    /// The networks of the node's tasks, except `ingress`.
     pub(super) networks: BTreeSet<NetworkId>,
     /// The services of the node's own tasks.
     pub(super) services: BTreeSet<ServiceId>,

@@ -1,7 +1,7 @@
 //! The first message of a session: the node's full state, or only the changes it has missed.
 //!
-//! Its size grows with the cluster, and many nodes need one at once after a manager fails. So the manager's
-//! loop only hands out a store snapshot, and another thread computes the message from it.
+//! Its size grows with the cluster, and many nodes need one at once after a manager fails. The manager's main
+//! loop therefore only takes a store snapshot, and another thread computes the message from it.
 
 use super::{
     assignment::{Assignments, Position, TaskAssignment, build, tasks_for},
@@ -45,7 +45,8 @@ impl SessionStart {
         let missed = &events[..events.partition_point(|event| event.index <= position.index)];
         let diff = Sessions::replay(&self.view, &self.node, held, &Batch::from_events(missed));
         let (removed, mut tables) = diff.map(|diff| (diff.removed, diff.tables)).unwrap_or_default();
-        // A freshly upgraded worker has the position, but its previous version discarded the port.
+        // Always send a non-default data path port. A worker that was just upgraded is up to date by
+        // position, but its previous version ignored the port.
         let port = data_path_port(&self.view);
         if port.is_some_and(|port| port != ClusterSpec::default().data_path_port) {
             tables.pools = Some(pools(&self.view));

@@ -1,8 +1,9 @@
 //! The worker sessions of one manager: tracks what each worker was last sent and computes the next diffs.
 //!
 //! Sessions live in memory and are rebuilt from the store when opened, so losing one loses no data. Every
-//! manager's state machine feeds in the events of its applied store. For network tables only the node's scope
-//! is kept; the entries sent earlier are reconstructed from the events' old values.
+//! manager's state machine feeds in the events of its applied store. A session keeps no copy of the network
+//! tables that it sent, only the node's scope (the networks and services that it needs). Entries sent earlier
+//! are reconstructed from the old values in the events.
 
 use super::{
     assignment::{Assignments, Position, build, is_assigned, tasks_for},
@@ -28,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Default)]
 pub struct Sessions {
     nodes: BTreeMap<NodeId, Session>,
-    /// Indexes of the sessions that need a network, and of those with tasks of a service.
+    /// The nodes with an open session, indexed by the networks and by the services that their tasks use.
     by_network: BTreeMap<NetworkId, BTreeSet<NodeId>>,
     by_service: BTreeMap<ServiceId, BTreeSet<NodeId>>,
 }
@@ -100,7 +101,7 @@ impl Sessions {
         }
     }
 
-    /// Returns the diff that a session open at `held` would have been sent for `batch`.
+    /// Returns the diff for a worker at position `held` that has missed the changes in `batch`.
     pub(super) fn replay(
         view: &StoreView,
         node: &NodeId,
@@ -144,9 +145,9 @@ impl Sessions {
         self.nodes.contains_key(node)
     }
 
-    /// Returns the position up to which a node has applied its tables, given the position it `reported`. A
-    /// node is sent only changes that concern it, so if it has applied the last one sent, it is current up to
-    /// `view`. `view` must be the last one passed to `handle`.
+    /// Returns the store position up to which a node's network tables are current, given the position that it
+    /// `reported`. A node is sent only the changes that concern it, so if it has applied the last diff sent,
+    /// it is current up to `view`. `view` must be the last one passed to `handle`.
     pub fn applied_position(&self, view: &StoreView, node: &NodeId, reported: Position) -> Position {
         match self.nodes.get(node) {
             Some(session) if reported >= session.position => Position::of(view),
@@ -193,8 +194,8 @@ impl Sessions {
         sent
     }
 
-    /// Marks changed tasks for their own nodes, and changed endpoints and placements for every node that
-    /// needs them.
+    /// Records in `touched` which nodes each changed task concerns: the task's own node, and every node whose
+    /// tables list the task's endpoint or addresses, if those changed.
     fn mark_tasks(&self, view: &StoreView, batch: &Batch, touched: &mut BTreeMap<NodeId, Touched>) {
         for (id, before) in batch.tasks() {
             let sides = [before, view.task(id).map(AsRef::as_ref)];
@@ -218,7 +219,7 @@ impl Sessions {
         }
     }
 
-    /// Marks the task's endpoint for every node that needs it.
+    /// Adds the task to `touched` for every node that has or needs its endpoint.
     fn mark_endpoint(
         &self,
         view: &StoreView,
@@ -232,7 +233,8 @@ impl Sessions {
         }
     }
 
-    /// Marks changed node entries, and the tasks of nodes that went down, came back or changed names.
+    /// Records in `touched` the changed node entries, which every node receives, and the tasks of nodes that
+    /// went down, came back or changed their host name or platform.
     fn mark_nodes(&self, view: &StoreView, batch: &Batch, touched: &mut BTreeMap<NodeId, Touched>) {
         for (id, before) in batch.nodes() {
             let sides = [before, view.node(id).map(AsRef::as_ref)];
@@ -286,8 +288,9 @@ impl Sessions {
                     .services
                     .insert(id.clone());
             }
-            // A change in publishing adds the endpoints to all nodes or removes them, and endpoints of older
-            // revisions must now list their own ports.
+            // Recheck the service's endpoints if it gained or lost ingress ports, since all nodes must then
+            // add or drop them. Also if its ports changed, since endpoints of older revisions must then list
+            // their own.
             let [ports_were, ports_are] = sides.map(|service| service.map(|service| &service.endpoint.ports));
             let affects_endpoints = was != is || ports_were != ports_are;
             for task in view.tasks_of_service(id).filter(|_| affects_endpoints) {

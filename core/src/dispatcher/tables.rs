@@ -1,8 +1,8 @@
 //! Network tables: the networks, services and endpoints that a node needs, in full or as a diff.
 //!
 //! Each endpoint has its own key, so adding or removing a task costs the same in a service of any size.
-//! Tables are sent with the assignments of the same position, and a worker applies them before it stops a
-//! task that they no longer list.
+//! Tables are sent in the same message as the task assignments. A worker applies them before it stops a task
+//! that they no longer list.
 
 use crate::model::{
     Addresses, Attachment, NetworkDriver, NetworkId, NodeId, PublicKey, PublishedPort, ServiceId, Slot,
@@ -52,8 +52,8 @@ pub struct TablePlacement {
     pub node: NodeId,
     /// One entry for each unencrypted network of the task.
     pub addresses: Vec<Addresses>,
-    /// One entry for each encrypted network. Kept separate so that a worker without encryption support never
-    /// sends them plaintext.
+    /// One entry for each encrypted network. Kept separate from `addresses`, so that a worker without
+    /// encryption support never sends plaintext traffic to them.
     #[serde(default)]
     pub encrypted: Vec<Addresses>,
     /// Absent if the task is in `ingress` only, or the manager is of an earlier release.
@@ -72,7 +72,7 @@ pub struct TableNames {
     pub short_id: String,
     /// The configured host name, and the fully qualified one if there is a domain name.
     pub hostnames: Vec<String>,
-    /// A stopping task yields its names to its successor.
+    /// Whether the task is stopping. If so, its replacement takes over its names.
     pub stopping: bool,
 }
 
@@ -96,8 +96,8 @@ pub struct TableNetwork {
     /// Whether members can reach only members on the same node.
     #[serde(default)]
     pub local: bool,
-    /// Set for macvlan and ipvlan networks. The subnet fields above are then empty, so that a worker without
-    /// support for them does not take over the hosts' subnet.
+    /// Set for macvlan and ipvlan networks. The subnet fields above are then empty, so that an older worker
+    /// without support for these drivers does not treat the hosts' LAN subnet as an overlay.
     #[serde(default)]
     pub wire: Option<TableUnderlay>,
 }

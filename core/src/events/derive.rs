@@ -122,8 +122,8 @@ impl EventBuilder<'_> {
         let plain = |action| (action, Attributes::new());
         match (kind, old) {
             (EventKind::Created, _) => vec![plain(EventAction::Create)],
-            // The entry that handles the final report also deletes the task, so its terminal status is never
-            // stored.
+            // A task that was running is deleted in the same entry that handles its final report, so its
+            // terminal status is never stored. Emit `die` here instead.
             (EventKind::Removed, _) if has_run(&task.status) && !task.status.state.is_terminal() => {
                 vec![plain(EventAction::Die), plain(EventAction::Remove)]
             }
@@ -131,7 +131,8 @@ impl EventBuilder<'_> {
             (EventKind::Updated, None) => Vec::new(),
             (EventKind::Updated, Some(old)) => {
                 let (was, is) = (&old.status, &task.status);
-                // Ignore the old status after an in-place restart.
+                // If the worker restarted the task itself, the old status belongs to the previous run. Ignore
+                // it.
                 let was = (was.attempt == is.attempt).then_some(was);
                 let mut events = Vec::new();
                 if has_run(is) && !was.is_some_and(has_run) {
@@ -158,7 +159,8 @@ impl EventBuilder<'_> {
         }
     }
 
-    /// Returns whether the task has a health check, from either its spec or its image.
+    /// Returns whether the task has a health check. One defined by the image is not in the spec, so it is
+    /// inferred from the previous status `was`: the process existed while the task was still `starting`.
     fn has_health_check(&self, task: &Task, was: Option<&TaskStatus>) -> bool {
         let waited = was.is_some_and(|was| was.state == TaskState::Starting && was.pid.is_some());
         let of_spec = || {

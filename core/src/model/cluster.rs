@@ -79,13 +79,12 @@ impl Default for ClusterSpec {
 pub struct ClusterStatus {
     /// The root certificate, PEM.
     pub root_certificate: String,
-    /// The root's private key, encrypted by the I/O layer.
+    /// The root CA's private key, encrypted by the I/O layer.
     pub sealed_root_key: Vec<u8>,
     pub join_tokens: JoinTokens,
     /// The key that unlocks managers; empty unless `autolock` is set.
     pub unlock_key: String,
-    /// Incremented by `recover` and `restore`. Together with the Raft index, it orders all messages to
-    /// workers.
+    /// Incremented by `recover` and `restore`. Messages to workers are ordered by (epoch, Raft index).
     pub epoch: u64,
     /// Removed nodes whose certificates are still valid, with their expiry times. Managers reject them even
     /// before they know the cluster's membership.

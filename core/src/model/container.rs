@@ -38,8 +38,8 @@ pub struct ContainerSpec {
     pub labels: Labels,
     pub mounts: Vec<Mount>,
     pub network: NetworkMode,
-    /// The service whose network is shared under `NetworkMode::Service`: its stored name, or in a stack spec
-    /// its name within the stack.
+    /// The service whose network namespace is shared under `NetworkMode::Service`. In a `StackSpec` this is
+    /// its name in the Compose file, and otherwise its full name in the cluster.
     pub network_service: Option<String>,
     pub limits: Limits,
     pub ulimits: BTreeMap<String, Ulimit>,
@@ -128,7 +128,7 @@ impl ContainerSpec {
     }
 
     /// Returns the images that a node needs, with their digests if known: the container's image first, then
-    /// mounted images and volume seeds.
+    /// mounted images and those that provide a volume's initial contents.
     pub fn images(&self) -> impl Iterator<Item = (&str, Option<&str>)> {
         let main = (self.image.as_str(), self.image_digest.as_deref());
         let mounts = self.mounts.iter().filter_map(|mount| match &mount.source {
@@ -260,7 +260,7 @@ impl MountSource {
         }
     }
 
-    /// Returns the project image that fills this volume when it is created.
+    /// Returns the image of uploaded project files that provides this volume's initial contents, if any.
     pub fn seed(&self) -> Option<&str> {
         let Self::Volume { labels, .. } = self else {
             return None;

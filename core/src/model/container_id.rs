@@ -1,8 +1,10 @@
-//! Container ids: 64 hexadecimal digits, derived from the id of a task or of a standalone container's service.
+//! Container ids: 64 hexadecimal digits, derived from the id of their owner, which is a task or a standalone
+//! container's service.
 //!
-//! An id can be decoded, so a container that is found on a node identifies its owner without a table. The current format
-//! looks random: a hash of the owner's id, then that id and the attempt, masked by the hash. The legacy format is the
-//! owner's id as hexadecimal ASCII; containers that were created with it keep it.
+//! An id can be decoded, so a container that is found on a node identifies its owner without a lookup table.
+//! The current format looks random: it is a hash of the owner's id, followed by the owner's id and the
+//! attempt (restart count), XORed with a mask derived from that hash. The legacy format is the owner's id as
+//! hexadecimal ASCII; containers that were created with it keep it.
 
 use super::{IdGen, ServiceId, TaskId};
 use sha2::{Digest, Sha256};
@@ -15,8 +17,9 @@ const HASH_LEN: usize = 11;
 const LEGACY_OWNER_LEN: usize = 50;
 /// The suffix of a standalone container's legacy id. It is too large to be an attempt number.
 const LEGACY_STANDALONE: &str = "c0000000000000";
-/// The suffix of a service id whose standalone container uses the current format, so the container id can be
-/// derived from the service id alone. One in 10^12 older service ids has this suffix by chance.
+/// A service id that ends with this suffix marks a standalone container whose id has the current format, so
+/// the container id can be derived from the service id alone. One in 10^12 older service ids has this suffix
+/// by chance.
 const CURRENT_FORMAT_SUFFIX: &str = "0cid0v2x";
 
 /// How a container id is derived.
@@ -73,9 +76,10 @@ pub fn short_container_id(id: &str) -> &str {
     id.get(..SHORT_LEN).unwrap_or(id)
 }
 
-/// Mints the service id of a standalone container whose id has this format, and whose short id contains a letter.
+/// Generates a service id for a standalone container, such that the container id has the given format and its
+/// short form contains a letter.
 pub(crate) fn mint_standalone(ids: &mut IdGen, format: ContainerIdFormat) -> ServiceId {
-    // Three of four legacy ids qualify, and all current ones.
+    // Retry until the short id is not all digits. Three in four legacy ids pass, and all current ones.
     loop {
         let service = match format {
             ContainerIdFormat::Legacy => ServiceId::mint(ids),
@@ -98,7 +102,7 @@ fn encode(kind: Owner, owner: &str, attempt: u32) -> String {
     if is_numeric(&to_hex(&hash)) {
         hash[0] |= 0xc0;
     }
-    // An id has 25 digits of base 36, and the last 24 fit into 128 bits.
+    // Pack the owner's id, which has 25 base-36 digits: the first as a byte, the other 24 as a `u128`.
     let (first, rest) = owner.split_at(1);
     let rest = u128::from_str_radix(rest, 36).unwrap_or_default();
     let payload = [first.as_bytes(), &rest.to_be_bytes(), &attempt.to_be_bytes()].concat();
@@ -129,7 +133,7 @@ fn decode_legacy(id: &str) -> Option<(String, &str)> {
     (rest.len() == LEGACY_STANDALONE.len()).then_some((owner, rest))
 }
 
-/// Masks or unmasks a payload.
+/// XORs `payload` with a mask derived from `hash`. Applying it twice restores the payload.
 fn mask(hash: &[u8], payload: &[u8]) -> Vec<u8> {
     let pairs = payload.iter().zip(Sha256::digest(hash));
     pairs.map(|(byte, key)| byte ^ key).collect()
@@ -187,7 +191,7 @@ mod tests {
     fn short_ids_use_every_digit_and_are_never_numeric() {
         let mut ids = IdGen::from_number(4);
         let mut seen = BTreeSet::new();
-        // Without the correction, one in 280 would be numeric.
+        // `encode` adjusts all-digit short ids. Without that, one in 280 of these would be numeric.
         for _ in 0..3000 {
             let task = TaskId::mint(&mut ids);
             let id = task_container_id(&task, 0, Current);

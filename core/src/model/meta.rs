@@ -14,7 +14,7 @@ pub type Labels = BTreeMap<String, String>;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Version(pub u64);
 
-/// An object's version and timestamps. Set by `apply`, never by a planner.
+/// An object's version and timestamps. The store sets them when it applies an entry; the planner never does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
     pub version: Version,

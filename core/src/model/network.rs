@@ -1,7 +1,8 @@
 //! Networks, and the addresses that tasks and services hold in them.
 //!
-//! Each holder gets one address number per network, which maps to one address of each family, so an
-//! endpoint's IPv4 and IPv6 addresses are allocated together. Subnets within a cluster never overlap.
+//! Each task or service ("holder") gets one address number per network. Number N maps to the Nth address of
+//! each IP family, so an endpoint's IPv4 and IPv6 addresses are allocated together. Subnets within a cluster
+//! never overlap.
 
 use super::{Labels, Meta, NetworkId, PublishedPort, StackId, Timestamp};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
@@ -39,9 +40,9 @@ pub struct NetworkSpec {
     pub attachable: bool,
     /// Whether members also get IPv6 addresses.
     pub ipv6: bool,
-    /// Whether DNS responses include the IPv6 addresses. As in Docker, clients enable it only on request: a
-    /// program that tries only the first address would not reach an IPv4-only server. `None` in networks
-    /// created before this option existed, and treated as true.
+    /// Whether DNS responses include the members' IPv6 addresses. As in Docker, this is off unless the user
+    /// asks for IPv6: a program that tries only the first address would not reach an IPv4-only server. `None`
+    /// in networks created before this option existed, and treated as true.
     #[serde(default)]
     pub ipv6_names: Option<bool>,
     /// Whether members get only IPv6 addresses.
@@ -127,9 +128,9 @@ pub struct NetworkStatus {
     /// Additional user-specified subnets.
     #[serde(default)]
     pub more: Vec<IpNet>,
-    /// The last allocated number. The next search starts after it.
+    /// The last allocated address number. The next search starts after it.
     pub last: u32,
-    /// Quarantined numbers, as sorted, disjoint ranges.
+    /// Address numbers that were released and may not be reused yet, as sorted, disjoint ranges.
     pub resting: Vec<QuarantinedRange>,
     /// Whether removal has begun: the name is free and no member can attach. The network is deleted once no
     /// address is held or quarantined.
@@ -144,7 +145,8 @@ impl NetworkStatus {
     }
 }
 
-/// A range of address numbers in quarantine. It may include numbers that were never released.
+/// A range of address numbers that may not be reused yet. When ranges are merged, it may also cover numbers
+/// that were never released.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct QuarantinedRange {
     pub first: u32,
@@ -153,7 +155,7 @@ pub struct QuarantinedRange {
     pub until: Timestamp,
 }
 
-/// The addresses of one holder in one network.
+/// The IP addresses of one task or service in one network.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Addresses {
     pub v4: Option<Ipv4Addr>,
@@ -172,7 +174,8 @@ impl Addresses {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attachment {
     pub network: NetworkId,
-    /// The address number: unique among the network's holders, and never 0.
+    /// The position of the addresses within the network's subnets, starting at 1. Unique among the network's
+    /// tasks and services.
     pub number: u32,
     /// The addresses that the number maps to.
     pub addresses: Addresses,
@@ -272,8 +275,9 @@ pub enum EndpointMode {
 pub struct ServiceEndpoint {
     /// The networks of the current revision, in which the service has DNS names.
     pub networks: Vec<ResolvedNetworkUse>,
-    /// One VIP per network in the same order, except for `ingress`, macvlan and ipvlan networks, and none in
-    /// `DnsRoundRobin` mode. A VIP in `ingress` follows if the service has ingress ports.
+    /// One VIP per network, in the order of `networks`, skipping `ingress`, macvlan and ipvlan networks.
+    /// There are none of these in `DnsRoundRobin` mode. If the service has ingress ports, a VIP in `ingress`
+    /// comes last.
     pub vips: Vec<Attachment>,
     /// The service's ports, with dynamic ports allocated.
     pub ports: Vec<PublishedPort>,

@@ -22,7 +22,7 @@ pub struct Node {
     /// Present while the node is a Raft member.
     pub manager: Option<ManagerStatus>,
     /// SHA-256 of the node's public key (its SubjectPublicKeyInfo), which authenticates the node after its
-    /// certificate has expired. `None` until a manager that records it has seen the key.
+    /// certificate has expired. `None` until the node has connected to a manager whose version records keys.
     pub key_digest: Option<[u8; 32]>,
 }
 
@@ -63,7 +63,7 @@ pub const MAX_HOST_PATH_BYTES: usize = 512;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum HostPath {
     Missing,
-    /// Exists and pins no task: it existed before, or is on a network file system.
+    /// Exists, but ties no task to this node: Shoal did not create it, or it is on a network file system.
     Present,
     /// A directory with a replica's data. It pins that replica to the node, like a named volume.
     Held,
@@ -96,7 +96,8 @@ pub struct NodeDescription {
     pub encryption: Option<NodeEncryption>,
     /// Faulty data paths to other nodes, by node address.
     pub paths: BTreeMap<IpAddr, PathFault>,
-    /// The newest entry format whose task specs the worker supports; 0 for workers of format 10 and older.
+    /// The newest Raft entry format version whose task specs the worker supports. Workers of version 10 and
+    /// older report 0.
     pub model_version: u32,
     /// The state of the bind sources that service tasks use.
     pub host_paths: BTreeMap<String, HostPath>,
@@ -174,8 +175,8 @@ pub struct ManagerStatus {
     pub raft_id: u64,
     /// `host:port` of its manager listener.
     pub address: String,
-    /// The newest entry format that the manager reads (`ENTRY_VERSION`). 0 means unreported, which implies
-    /// version 2.
+    /// The newest Raft entry format version that the manager can read (`ENTRY_VERSION`). 0 means unreported,
+    /// which implies version 2.
     pub entry_version: u32,
 }
 

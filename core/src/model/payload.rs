@@ -2,8 +2,8 @@
 //! them.
 //!
 //! Versions are immutable and an update creates the next one. Service revisions refer to specific versions,
-//! so a rollback restores the old content. `Content` does not print its bytes, so they never appear in logs
-//! or errors.
+//! so a rollback restores the old content. `PayloadContent` does not print its bytes, so they never appear in
+//! logs or errors.
 
 use super::{Labels, Meta, PayloadId, StackId};
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,8 @@
 //! How the files and data directories of a compose project are represented in a spec.
 //!
-//! Shipped files become an image that exists only on the cluster's nodes and is mounted like any other. A
-//! remote client's data directory becomes a named volume with two labels. Neither needs a field of its own,
-//! so both survive a round trip through Docker's API.
+//! Files that `stack deploy` uploads ("ships") become an image that exists only on the cluster's nodes and is
+//! mounted like any other. A writable directory of a remote client becomes a named volume with two labels.
+//! Neither needs a spec field of its own, so both survive a round trip through Docker's API.
 
 /// Repository of the images that hold project files. The tag is a hash of the content. No registry has this name.
 pub const PROJECT_REPOSITORY: &str = "shoal.invalid/project-files";

@@ -35,7 +35,8 @@ pub struct Service {
     /// Whether tasks of the current revision still wait for `spec.depends_on`. Once cleared, it stays cleared
     /// even if a dependency fails later.
     pub awaits_dependencies: bool,
-    /// The target of a rollback: the last earlier revision that ran, or the one that a user's rollback replaced.
+    /// The revision that a rollback returns to: the last earlier one that ran or, after a user's rollback,
+    /// the one that it replaced.
     pub previous_revision: Option<u64>,
     /// The node that holds each replica's named volumes, by replica number. The replica's later tasks are
     /// placed there.

@@ -1,7 +1,7 @@
 //! Standalone containers, as created by `docker run`.
 //!
-//! A standalone container is a service with at most one task, pinned to one node. Its mode says whether it
-//! should run. Its writable layer stays on that node between runs.
+//! A standalone container is stored as a service with at most one task, pinned to one node. Its replica count
+//! is 1 if it should run and 0 if it is stopped. Its writable layer stays on that node between runs.
 
 use super::{ContainerSpec, Limits, NodeId};
 use serde::{Deserialize, Serialize};
@@ -17,9 +17,10 @@ pub struct StandaloneSpec {
     /// Whether the restart policy is `unless-stopped` rather than `always`. Neither restarts a container that
     /// a user stopped.
     pub unless_stopped: bool,
-    /// Tasks up to this sequence number belong to earlier starts.
+    /// Tasks up to this sequence number belong to earlier runs, from before a user last started the
+    /// container.
     pub earlier_tasks: u64,
-    /// Whether the first task of this start waits for a client to attach before it runs its process.
+    /// Whether the first task after the latest start waits for a client to attach before it runs its process.
     pub awaits_client: bool,
     /// The original create request in the client API's format. Opaque to everything but that API.
     pub created_with: String,

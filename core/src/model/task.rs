@@ -1,9 +1,9 @@
 //! A task: one placement of a service's slot on a node, and its status.
 //!
-//! Managers write the states up to `assigned`, the worker those from `accepted` on. Within an attempt the
-//! state never moves backwards, and terminal states are final. A restart creates a new task. Only a worker
-//! without contact to any manager restarts in place, incrementing `attempt`; reports are ordered by (attempt,
-//! state).
+//! Managers write the states up to `assigned`, and the worker those from `accepted` on. A restart normally
+//! creates a new task. Only a worker that cannot reach any manager restarts the same task, which increments
+//! `attempt`. Within an attempt the state never moves backwards, and terminal states are final, so reports
+//! are ordered by (attempt, state).
 
 use super::{
     Attachment, GenericResources, Meta, NodeId, RevisionKey, ServiceId, StopOptions, TaskId, Timestamp, Wait,
@@ -104,7 +104,7 @@ pub enum DesiredState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskStatus {
     pub state: TaskState,
-    /// Starts at 0 and is incremented by each in-place restart.
+    /// Number of times the worker has restarted this task itself, while no manager was reachable.
     pub attempt: u32,
     /// A user-facing description of the current activity.
     pub message: String,

@@ -1,4 +1,5 @@
-//! Why a task is waiting: a closed set of codes, each with a start time and an owner.
+//! Why a task is waiting: a fixed set of codes, each with a start time and an owner, which is the component
+//! or person that has to act.
 //!
 //! `service ps` and `service why` show them, and the simulator verifies that each is reachable. Add a variant
 //! for each new reason; do not use free text.

@@ -46,7 +46,8 @@ pub(crate) fn reconcile(draft: &mut Draft<'_>, service: &Service, budget: usize)
             continue;
         };
         if let Some(eviction) = planned_eviction(view, service, current) {
-            // If a replacement has already failed for good, start-first would retry forever.
+            // Detect a replacement that was already tried and has ended. The replica then moves stop-first,
+            // because start-first would retry forever.
             let was_tried = tasks.iter().any(|task| {
                 task.sequence > current.sequence
                     && task.revision == service.revision
@@ -77,8 +78,8 @@ pub(crate) fn reconcile(draft: &mut Draft<'_>, service: &Service, budget: usize)
     }
 }
 
-/// Returns the eviction of a running replica that `drain` moves gradually, or `None` if the task stays or
-/// must move at once.
+/// Returns the reason why a running replica must leave its node, if it can be moved gradually. Returns `None`
+/// if the task stays or must move at once.
 pub(crate) fn planned_eviction(view: &StoreView, service: &Service, task: &Task) -> Option<Eviction> {
     let is_serving = task.status.state == TaskState::Running && task.network_container.is_none();
     if !is_serving || !is_movable(service) {
@@ -95,7 +96,8 @@ pub(super) fn is_movable(service: &Service) -> bool {
         && !spec.labels.contains_key(REMOVE_AT_END)
 }
 
-/// Returns until when a drain waits for this task to run, or `None` if it has stalled.
+/// Returns the time until which a drain waits for this starting task to run, or `None` if the task has
+/// stalled, cannot be placed or keeps failing.
 pub(super) fn awaited_until(task: &Task, now: Timestamp) -> Option<Timestamp> {
     let until = task.status.at.after(STALL_TIMEOUT);
     (until > now && !is_unplaceable(task) && task.restarts.streak < MAX_FAILURES).then_some(until)

@@ -66,8 +66,9 @@ pub(crate) fn reconcile(
     let slots = job_slots(draft.view(), service);
     let max_concurrent = usize::try_from(concurrent).unwrap_or(usize::MAX);
     let runs = slots.iter().filter(|(_, slot)| slot.is_taken && slot.is_busy);
-    // A stopping task from an earlier run holds back its slot's next task, so creating that one adds no
-    // running task. There may be more such slots than this run's concurrency allows.
+    // Fill the slots in which a task of an earlier run is still stopping. The new task waits for that one, so
+    // creating it adds no running task. Limit them, since there may be more such slots than this run's
+    // concurrency allows.
     let held = slots
         .iter()
         .filter(|(number, slot)| *number <= completions && !slot.is_taken && slot.is_busy)

@@ -1,10 +1,12 @@
 //! Reconciles one slot of a service: restarts, evictions, promotion to running, and task history.
 //!
-//! A slot has one live task, or two while a start-first update or drain replaces it.
+//! A slot has one live task (one that should run), or two while a start-first update or drain replaces it. A
+//! task is "held" while its desired state is `ready`: it is prepared but not started.
 //!
 //! - If the live task exits, the restart policy may create the next one, which is held until its delay has
 //!   passed.
-//! - If its node is lost, the next task is held until the old one has stopped. `drain` paces planned moves.
+//! - If its node is lost, the next task is held until the old one has stopped. Moves off drained nodes are
+//!   rate-limited by `drain`.
 //! - A held task with nothing left to wait for is promoted to desired state `running`.
 
 use super::{
@@ -61,7 +63,8 @@ pub(crate) struct SlotWaits {
     pub(crate) exhausted: Option<AddressesExhausted>,
     /// Whether the slot's task is waiting for its turn to leave its node.
     pub(crate) drain: bool,
-    /// Names of the services whose recovery the slot's task is waiting for.
+    /// Names of the dependencies that must run again, after a reboot or node loss, before the slot's task
+    /// starts.
     pub(crate) recovery: Vec<String>,
 }
 
@@ -99,13 +102,14 @@ pub(crate) fn reconcile(
         create(draft, service, slot, InheritedState::default());
         state = SlotState::Live;
     }
-    // Some history must survive the limit. The updater needs the old task and the failed one, an ended slot
-    // needs its last task, and a standalone container's last task keeps its files on the node.
+    // Number of finished tasks to keep even if the history limit is lower. The updater needs the old task and
+    // the failed one, an ended slot needs its last task, and a standalone container's last task keeps its
+    // files on the node.
     let keep = match state {
         _ if service.spec.own.is_some() => 1,
         _ if is_updating(service) => 2,
         SlotState::Ended => 1,
-        // Recovery is detected from the lost task.
+        // Keep the previous task: `recovery` reads it to detect a reboot or node loss.
         SlotState::Live if !service.spec.depends_on.is_empty() && is_held(draft.view(), service, slot) => 1,
         SlotState::Live | SlotState::Vacant => 0,
     };
@@ -126,8 +130,9 @@ pub(crate) fn current_task<'a>(service: &Service, tasks: &'a [Arc<Task>]) -> Opt
         .or_else(|| live().next())
 }
 
-/// Returns whether the old task keeps running for now. With start-first it runs until the new task does. With stop-first it
-/// runs until the new task has a node, which only matters where the updater did not stop it at once.
+/// Returns whether the old task keeps running next to its replacement for now. With start-first, it runs
+/// until the new task runs. With stop-first, it runs until the new task has a node, unless the updater has
+/// already stopped it.
 fn keeps_running(
     draft: &Draft<'_>,
     service: &Service,
@@ -190,8 +195,8 @@ pub(crate) fn state_of<'a>(
     }
 }
 
-/// Returns whether the managers stopped this task of a global service, as for a drain. Its node then gets a new task
-/// whatever the restart policy is.
+/// Returns whether this task of a global service was stopped by the managers, for example to drain its node.
+/// The node then gets a new task once it is eligible again, whatever the restart policy is.
 fn returns_to_node(view: &StoreView, task: &Task) -> bool {
     task.status.state == TaskState::Shutdown
         && matches!(task.slot, Slot::Node(_))
@@ -246,7 +251,8 @@ pub(super) fn relocate(draft: &mut Draft<'_>, service: &Service, task: &Task, ev
     // A standalone container's next task reuses this one's files, so it is created only after this one has
     // finished.
     let follows = service.spec.own.is_none() && is_desired(draft.view(), service, &task.slot);
-    // A planned move is not a restart, so the restart policy does not prevent it. A task that lacks a path never ran.
+    // Replace the task regardless of the restart policy if this is a move rather than a restart: a planned
+    // move, or a task that never ran because its node lacks a bind source.
     let is_move = eviction == Eviction::PathMissing || (eviction.is_planned() && drain::is_movable(service));
     if follows && (is_move || !restart::is_final(&policy, task)) {
         let inherited = inherited_on_move(draft.view(), service, task);
@@ -267,7 +273,8 @@ pub(super) fn inherited_on_move(view: &StoreView, service: &Service, task: &Task
     }
 }
 
-/// Returns the task's revision if it may run while the service's current revision still awaits dependencies.
+/// Returns the revision for the task's replacement if that should keep the task's revision: the service's
+/// current revision still waits for its dependencies, while the task's has already run in this slot.
 fn running_revision(view: &StoreView, service: &Service, task: &Task) -> Option<u64> {
     let slot = slot_tasks(view, service, &task.slot);
     let runs = service.awaits_dependencies && !awaits_dependencies(service, &slot, task.revision);
@@ -288,8 +295,8 @@ pub(crate) fn is_desired(view: &StoreView, service: &Service, slot: &Slot) -> bo
     }
 }
 
-/// Allocates the addresses that a task is waiting for, and promotes a held task to running once nothing
-/// blocks it.
+/// Allocates the addresses that a task is waiting for, and changes its desired state from `ready` to
+/// `running` once nothing blocks it.
 fn promote(
     draft: &mut Draft<'_>,
     service: &Service,

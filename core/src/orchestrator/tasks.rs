@@ -1,7 +1,7 @@
 //! Creating and stopping tasks, and the task predicates that all orchestrators share.
 //!
-//! A new task is held at `ready` while an older task of its slot may still be running, so a slot never runs
-//! twice.
+//! A new task keeps the desired state `ready` while an older task of its slot may still be running, so that a
+//! slot does not run two containers at once.
 
 use super::{sharing, slot};
 use crate::{
@@ -90,8 +90,8 @@ pub(crate) fn is_stopping(view: &StoreView, task: &Task) -> bool {
     !is_live(task) && !is_stopped(view, task)
 }
 
-/// Returns whether dependencies hold back tasks of this revision. They do not if such a task has already run
-/// in the slot. `slot` holds the slot's tasks.
+/// Returns whether a task of this revision must wait for the service's dependencies. It need not if a task of
+/// that revision has already run in the slot. `slot` lists the slot's tasks.
 pub(crate) fn awaits_dependencies(service: &Service, slot: &[Arc<Task>], revision: u64) -> bool {
     let has_run = |task: &Arc<Task>| task.revision == revision && task.status.started.is_some();
     service.awaits_dependencies && !slot.iter().any(has_run)
@@ -186,7 +186,8 @@ pub(crate) fn attach(draft: &mut Draft<'_>, task: &mut Task) -> Option<Addresses
             None
         }
         Err(exhausted) => {
-            // The exhausted network may differ on each attempt, and `explain` recomputes it anyway.
+            // Keep an existing wait, unless a lagging node must be named. The full network may differ on each
+            // attempt, and `explain` recomputes it anyway.
             if !lacks_address(task) || exhausted.lagging_node.is_some() {
                 let detail = no_address_detail(draft.view(), &exhausted);
                 task.wait = Some(waiting::wait(task, WaitCode::NoAddress, detail, draft.now));
@@ -227,8 +228,8 @@ pub(crate) fn stop(draft: &mut Draft<'_>, task: &Task, desired: DesiredState, re
     draft.put_task(next);
 }
 
-/// Calls `visit` with the number and the tasks of each replica, in order and oldest task first. A service can have 100,000
-/// replicas, so nothing is allocated for each.
+/// Calls `visit` for each replica in order, with its number and its tasks, oldest first. A service can have
+/// 100,000 replicas, so one buffer is reused for all of them.
 pub(crate) fn for_each_replica<'a>(
     view: &'a StoreView,
     service: &Service,

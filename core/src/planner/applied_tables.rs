@@ -1,8 +1,10 @@
-//! Tracks the time up to which all live nodes have applied their network tables.
+//! Tracks the time up to which all live nodes have applied their network tables, which determines when a
+//! released address can be reused.
 //!
-//! It works in rounds. A round records the store's position, and ends when every live node's heartbeat has
-//! reported tables at or after that position. The allocator reuses an address only after a round that began
-//! after its release has ended. A new leader knows nothing until its first round ends.
+//! It works in rounds. A round records the store's current position (epoch and Raft index), and ends when
+//! every live node has reported in a heartbeat that it has applied that position. The allocator reuses an
+//! address only once a round that began after its release has ended. A new leader has no confirmations until
+//! its first round ends.
 
 use super::{sessions::is_watched, watched_nodes};
 use crate::{
@@ -30,7 +32,8 @@ impl AppliedTables {
         self.awaited = watched_nodes(view).collect();
     }
 
-    /// Records a node's applied position. Nodes of older versions report none and are not waited for.
+    /// Records the store position up to which a node has applied its network tables. Nodes of older versions
+    /// report none and are not waited for.
     pub(super) fn heartbeat(
         &mut self,
         view: &StoreView,

@@ -1,7 +1,8 @@
 //! The planner's work queues, and the rules that decide which objects a change marks dirty.
 //!
-//! Marking is cheap and may be too broad, but never too narrow: reconciling a converged object changes
-//! nothing. All queues are sorted, so the order of work is deterministic.
+//! A dirty object is one that needs reconciling. Marking too many is harmless, because reconciling a
+//! converged object changes nothing, but none may be missed. All queues are sorted, so the order of work is
+//! deterministic.
 
 use super::{ChangeSource, awaiting::DependencyWaits, sessions::is_watched};
 use crate::{
@@ -29,7 +30,8 @@ pub(crate) enum Timer {
 pub(crate) struct DirtySet {
     /// Nodes whose tasks and global-service slots need reconciling.
     pub(crate) nodes: BTreeSet<NodeId>,
-    /// Services whose dependencies need checking. Processed before slots, which display the unmet ones.
+    /// Services whose dependencies need checking. Processed before `slots`, because reconciling a slot copies
+    /// the unmet dependencies into its task's wait reason.
     pub(crate) dependencies: BTreeSet<ServiceId>,
     /// Services for which every slot needs reconciling.
     pub(crate) sweeps: BTreeSet<ServiceId>,
@@ -43,7 +45,8 @@ pub(crate) struct DirtySet {
     pub(super) draining: BTreeSet<ServiceId>,
     /// Services whose update may be waiting for a node. May include finished updates.
     updating: BTreeSet<ServiceId>,
-    /// Slots that wait for a service to recover, by that service's name. An entry is removed when it is woken.
+    /// Slots that wait for a dependency to run again after a reboot or node loss, by the dependency's name.
+    /// An entry is removed when its slots are marked dirty.
     recovering: BTreeMap<String, BTreeSet<(ServiceId, Slot)>>,
     pub(crate) revisions: BTreeSet<ServiceId>,
     /// Services of removed stacks whose dependents may have stopped.
@@ -140,7 +143,8 @@ impl DirtySet {
         }
     }
 
-    /// Records the drain and the recoveries that a slot waits for. Any change of a slot may let a drain continue.
+    /// Records that a slot waits to leave its node, or for dependencies to run again. Also requeues the
+    /// service's drain if it has one, since any change of a slot may let the next replica move.
     pub(crate) fn slot_waits(&mut self, service: &ServiceId, slot: &Slot, waits: &slot::SlotWaits) {
         if waits.drain {
             self.draining.insert(service.clone());
@@ -385,8 +389,9 @@ impl DirtySet {
         {
             self.sweep_sharers(&service.spec.name);
         }
-        // The scheduler chose an eligible node, so only updates, drains and predecessors depend on the
-        // placement.
+        // After the scheduler placed a task, recheck its slot only if something may be waiting for the
+        // placement: an update, a drain or an older task of the slot. The node itself is known to be
+        // eligible.
         if source == ChangeSource::Scheduler
             && (self.updating.contains(&task.service)
                 || self.draining.contains(&task.service)
@@ -436,7 +441,8 @@ impl DirtySet {
         self.removals
             .extend(self.pending_removals.values().flatten().cloned());
         if !view.node(node).is_some_and(|node| is_watched(node)) {
-            // Quarantines no longer wait for this node.
+            // The node is no longer live, so address quarantines stop waiting for it. Recheck the networks
+            // that have any.
             let quarantined = view
                 .networks()
                 .filter(|network| !network.status.resting.is_empty());

@@ -56,8 +56,8 @@ pub(crate) fn serve(address: &str, shutdown: &Receiver<()>) -> Result<(), Box<dy
     print_line(&format!("serving on {local_addr}"));
     shutdown.recv()?;
     clients.is_draining.store(true, Ordering::SeqCst);
-    // Connections are accepted in order, so once this request completes, all earlier connections have been
-    // counted.
+    // Send a request to this server itself. Connections are accepted in order, so once it completes, all
+    // earlier connections have been counted.
     fetch(&local_addr.to_string(), "")?;
     clients.wait_until_drained();
     print_line("ended");
