@@ -63,7 +63,8 @@ fn any_value() -> impl Strategy<Value = Value> {
 }
 
 proptest! {
-    /// An update reads the stored spec's JSON, so any accepted spec must be readable after it was written.
+    /// A service update writes the stored spec as JSON and reads it back, so that must work for any accepted
+    /// spec.
     #[test]
     fn a_changed_spec_is_rejected_or_stays_readable(position: Index, value in any_value()) {
         let mut service: Service = fixture("full", "service");

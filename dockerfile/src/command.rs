@@ -355,7 +355,8 @@ fn parse_health_check(flags: &Flags, arguments: &str) -> Result<HealthCheck, Pro
     })
 }
 
-/// Validates the trigger instruction now, so that errors surface in this build, and stores it as text.
+/// Parses ONBUILD and keeps its trigger as text. The trigger is also validated now, so that an error in it
+/// fails this build rather than a later one.
 fn parse_on_build(statement: &Statement, rest: &str, escape: char) -> Result<Instruction, Problem> {
     let (keyword, _) = first_word(rest);
     if ["ONBUILD", "FROM", "MAINTAINER"]

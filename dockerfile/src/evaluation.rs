@@ -33,7 +33,7 @@ pub struct Evaluation<'p> {
     /// The base image's ONBUILD triggers, which run first.
     triggers: VecDeque<LocatedInstruction>,
     next: usize,
-    /// Whether this stage has set CMD. ENTRYPOINT only clears an inherited one.
+    /// Whether this stage has set CMD. If not, ENTRYPOINT clears the CMD inherited from the base image.
     has_cmd: bool,
     failed: bool,
 }
@@ -245,7 +245,7 @@ impl<'p> Evaluation<'p> {
                 self.settings.image.shell = Some(shell.clone());
                 format!("SHELL {shell:?}")
             }
-            // The other instructions expand variables or change files.
+            // The caller has already handled the other instructions, which expand variables or change files.
             _ => String::new(),
         }
     }
@@ -334,7 +334,7 @@ impl<'p> Evaluation<'p> {
             }),
             unpack: copy.unpack,
         };
-        // Validate the patterns now.
+        // Parse the `--exclude` patterns only to report errors early.
         IgnorePatterns::parse("--exclude", options.exclude.join("\n").as_bytes())
             .map_err(|error| error.message)?;
         let mut line = keyword.to_owned();

@@ -59,8 +59,8 @@ struct Reader<'a> {
     max_bytes: usize,
 }
 
-/// Parsing options for a section of a word: its terminator, whether to keep escapes for a pattern, and its
-/// nesting depth.
+/// How to parse one section of a word, such as the default value in `${a:-b}`: the character that ends it,
+/// whether escapes are kept (for a glob pattern), and its nesting depth.
 #[derive(Clone, Copy)]
 struct Section {
     end: Option<char>,

@@ -20,7 +20,7 @@ enum Token {
     /// `?` and `*` within one path component.
     AnyInComponent,
     ManyInComponent,
-    /// `**/`: skips or enters `Directories`, which always follows it.
+    /// The start of `**/`. The next token is always `Directories`; this one makes it optional.
     MaybeDirectories,
     /// Any characters up to and including a slash.
     Directories,
@@ -86,7 +86,8 @@ impl Glob {
     /// Returns, for each position in `text`, whether a match starts there.
     pub(crate) fn match_starts(&self, text: &[char]) -> Vec<bool> {
         let mut reversed = self.reversed();
-        // Skip the text after the match, which comes first in reverse.
+        // A match may be followed by any text. Reversed, that text comes first, so start the pattern with
+        // `*`.
         reversed.0.insert(0, Token::Many);
         let backwards: Vec<char> = text.iter().rev().copied().collect();
         let mut starts = vec![false; text.len() + 1];

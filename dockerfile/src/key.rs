@@ -76,8 +76,8 @@ impl Key {
         hasher.finish()
     }
 
-    /// Returns the key of a whole context, regardless of file order. Clients and nodes compare contexts by
-    /// it.
+    /// Returns the key of a whole build context, regardless of file order. A client and a node compare these
+    /// keys to find out whether they have the same context.
     #[must_use]
     pub fn context(mut files: Vec<FileEntry>) -> Self {
         files.sort_by(|a, b| a.path.cmp(&b.path));
@@ -107,7 +107,8 @@ impl Key {
                 .iter()
                 .flat_map(|file| [file.name.as_str(), &file.content]),
         );
-        // Hash options only if present, so that other steps keep the keys of earlier releases.
+        // Hash the options only if any is set, so that steps without them keep the cache keys of earlier
+        // releases.
         if step.options != CopyOptions::default() {
             hasher.list(step.options.exclude.iter().map(String::as_str));
             hasher.text(&format!("{:?} {:?}", step.options.parents, step.options.unpack));

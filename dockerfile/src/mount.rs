@@ -54,10 +54,10 @@ pub enum MountKind {
 /// How concurrent builds share a cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum CacheSharing {
-    /// Both use it.
+    /// Both builds use the same cache directory.
     #[default]
     Shared,
-    /// The second build gets a new one.
+    /// The second build gets a new cache directory.
     Private,
     /// The second build waits.
     Locked,

@@ -181,7 +181,7 @@ impl Platform {
             "i386" | "i686" => "386",
             other => other,
         });
-        // A platform's only variant may be omitted or spelled out.
+        // The variant is optional, and `arm64` also matches `v8`, its only variant.
         let variant = parts.get(2).copied().unwrap_or_default();
         let same_variant =
             variant.is_empty() || variant == self.variant || (variant == "v8" && self.arch == "arm64");

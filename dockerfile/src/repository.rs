@@ -105,7 +105,7 @@ impl Repository {
     }
 
     fn check(&self) -> Result<(), Problem> {
-        // Git would interpret these as an option, a pattern or a refspec.
+        // Reject a reference that Git would interpret as an option, a pattern or a refspec.
         let is_special = |c: char| c.is_control() || " ~^:?*[\\".contains(c);
         if self.reference.starts_with(['-', '+']) || self.reference.contains(is_special) {
             let found = quote(&self.reference);

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-/// Docker's default for images without a `PATH`.
+/// Docker's default `PATH`, for images that set none.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The container defaults in an image's configuration.

@@ -60,7 +60,7 @@ pub enum BuildingError {
     Stopped,
 }
 
-/// A writable mount of an image. The changes belong to the container ID that it was prepared for.
+/// A writable mount of an image. Writes go to the snapshot of the container passed to `mount_writable`.
 #[derive(Debug)]
 pub struct WritableRoot {
     root: OwnedFd,

@@ -19,7 +19,8 @@ use crate::image::Digest;
 use crate::sys::start_writeback;
 use disk::{DiskError, DiskResult};
 
-/// Writeback is started after every this many bytes of a blob, so that the commit's sync is shorter.
+/// While a blob is written, writeback is started at intervals of this many bytes, so that the sync at commit
+/// takes less time.
 const WRITEBACK_BYTES: u64 = 8 << 20;
 
 /// The blob store of a node. The metadata store's lock also protects this directory.

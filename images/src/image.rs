@@ -164,7 +164,8 @@ impl Images {
         })
     }
 
-    /// Removes an image name. Given the last tag or an ID, also removes the image and its unshared layers.
+    /// Removes an image name. If `name` is the image's last tag or its ID, also removes the image and its
+    /// unshared layers.
     ///
     /// # Errors
     /// Fails if a container uses the image, or if an ID has names in several repositories and `force` is not

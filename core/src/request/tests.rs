@@ -20,7 +20,7 @@ struct World {
     store: Store,
     ids: IdGen,
     index: u64,
-    /// The entry format that every manager understands.
+    /// The newest Raft log entry format that every manager supports.
     version: u32,
 }
 
@@ -523,12 +523,12 @@ fn redeploy_keeps_ipv6_names_unless_changed() {
         network.spec.ipv6_names
     };
     for (created, deployed, expect) in [
-        // Created by an older version.
+        // The network was created by a version without `ipv6_names`.
         (None, Some(false), None),
         (None, Some(true), Some(true)),
         (Some(true), Some(false), Some(false)),
         (Some(false), Some(true), Some(true)),
-        // Deployed by an older client.
+        // The redeploy comes from an older client, which omits `ipv6_names`.
         (Some(false), None, Some(false)),
     ] {
         let mut world = World::new();

@@ -15,8 +15,8 @@ where
     format!("{n:025}").parse().unwrap()
 }
 
-/// Returns attachments that collide with other objects'. The index must handle this although no planner
-/// produces it.
+/// Returns attachments whose address numbers collide with those of other objects. The planner never produces
+/// such collisions, but the index must handle them.
 fn attachments(flavour: usize) -> Vec<Attachment> {
     let number = |flavour: usize| u32::try_from(flavour % 5).unwrap();
     let attachment = |network: usize, number| Attachment {
@@ -208,7 +208,8 @@ fn changes() -> impl Strategy<Value = Vec<Change>> {
     proptest::collection::vec(change, 0..6)
 }
 
-/// An entry's changes, its request if any, and which fence it violates (0 is none).
+/// An entry's changes, its request id if any, and a fault: 1 is a wrong term, 2 a wrong `planned_after`, 3 a
+/// higher epoch, 4 a format that is too new. Other values mean no fault.
 type Step = (Vec<Change>, Option<usize>, u8);
 
 fn history() -> impl Strategy<Value = Vec<Step>> {
@@ -397,7 +398,8 @@ fn keeps_timed_requests_for_ten_minutes() {
     check_derived(&store);
 }
 
-/// Format 2 has no timestamps and keeps a fixed count. All members must keep the same requests.
+/// Entries of format 2 give requests no timestamp, so a fixed number of them is kept. All members must keep
+/// the same ones.
 #[test]
 fn keeps_fixed_number_of_untimed_requests() {
     let mut store = Store::new();
@@ -414,7 +416,7 @@ fn keeps_fixed_number_of_untimed_requests() {
     assert!(store.view().request_outcome(&id(extra)).is_none());
     assert!(store.view().request_outcome(&id(extra + 1)).is_some());
     check_derived(&store);
-    // Untimed requests expire together with the first timed one.
+    // After an upgrade, requests without a timestamp expire together with the first request that has one.
     let next = MAX_UNTIMED_REQUESTS + extra + 1;
     let upgraded = Duration::from_secs(3600 * 10_000);
     apply_request(&mut store, next, 3, upgraded);

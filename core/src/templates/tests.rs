@@ -1,4 +1,4 @@
-//! Tests of which actions are expanded, kept and rejected.
+//! Tests of which template actions (`{{…}}`) are expanded, kept as text, or rejected.
 
 mod language;
 
@@ -43,7 +43,7 @@ fn expands_swarm_fields_and_keeps_foreign_actions() {
         ("{{.Task.ID}} {{.Task.Name}} {{.Task.Slot}}", "t1 web.3.t1 3"),
         ("a  {{- .Task.Slot -}}  b", "a3b"),
         ("{{\"{{\"}} .Name }} {{`}}`}}", "{{ .Name }} }}"),
-        // Helm, Prometheus, Traefik.
+        // Templates of other programs (Helm, Prometheus, Traefik) are kept as text.
         ("{{ .Values.x }} {{.Task.Slot}}", "{{ .Values.x }} 3"),
         ("{{ $labels.instance }}", "{{ $labels.instance }}"),
         (
@@ -131,7 +131,7 @@ fn payload_templates_read_payloads_and_environment() {
         };
     check(b"{{secret \"key\"}}!", Ok(b"hunter\xff!"));
     check(b"{{secret \"/run/secrets/key\"}}", Ok(b"hunter\xff"));
-    // Included payloads are not expanded.
+    // Templates inside an included secret or config are not expanded.
     check(b"{{config \"app.conf\"}}", Ok(b"{{env \"SLOT\"}}"));
     check(
         b"{{env \"SLOT\"}}{{env \"HOME\"}} {{.Node.Hostname}}",

@@ -33,7 +33,8 @@ fn stored(world: &World, id: &NodeId) -> Node {
     Node::clone(world.view().node(id).unwrap())
 }
 
-/// Opens a session without the dispatcher's check, and returns the description that is stored.
+/// Opens a session that reports this host name and address, bypassing the dispatcher's conflict check.
+/// Returns the description that the planner stores.
 fn claim(world: &mut World, id: &NodeId, hostname: &str, address: &str) -> NodeDescription {
     let description = NodeDescription {
         hostname: hostname.to_owned(),

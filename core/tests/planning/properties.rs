@@ -48,7 +48,7 @@ enum Step {
         prune: bool,
     },
     RemoveStack(u8),
-    /// Delays delivery to the sessions by several entries.
+    /// Delays the delivery of events to the worker sessions by this many log entries.
     DelayDelivery(u8),
     /// Drops a plan before it is committed.
     LosePlan,
@@ -281,8 +281,7 @@ fn pick<T: Clone>(all: &[T], index: u8) -> Option<T> {
     (!all.is_empty()).then(|| all[usize::from(index) % all.len()].clone())
 }
 
-/// Returns small pools that are easy to exhaust: `ingress` has fourteen addresses, other networks six, and
-/// few networks fit.
+/// Returns easily exhausted pools: few networks fit, each with 6 addresses (`ingress` has 14).
 fn pools() -> AddressPools {
     AddressPools {
         v4: vec!["10.128.0.0/25".parse().unwrap()],
@@ -340,7 +339,7 @@ impl History {
         });
     }
 
-    /// Executes a step and drops its first plan, as fencing would.
+    /// Executes a step and drops its first plan, as if the store had rejected that entry as outdated.
     fn lose_plans_of(&mut self, step: &Step) {
         self.world.lose_next = true;
         self.take(step);
@@ -628,7 +627,7 @@ impl History {
                 .wait
                 .as_ref()
                 .is_some_and(|wait| wait.code == WaitCode::NoAddress);
-            // Its dependency may be unschedulable or never complete.
+            // A task may also wait for a dependency that is unschedulable or never completes.
             let code = task.wait.as_ref().map(|wait| wait.code);
             let awaits = code == Some(WaitCode::Dependency);
             let waits = task.status.state == TaskState::Pending || lacks_address || awaits;
@@ -652,7 +651,7 @@ impl History {
         }
     }
 
-    /// Checks that a job runs as many tasks as allowed until every slot has ended.
+    /// Checks that a job runs as many tasks as its concurrency and its remaining completions allow.
     fn check_job(&self, service: &Service, (completions, concurrent): (u32, u32)) {
         let run = self.world.view().tasks_of_service(&service.id);
         let run = run.filter(|task| task.revision == service.revision);
@@ -706,7 +705,7 @@ fn auto_remove_waits_for_surplus_task() {
         zone: 0,
         spread: false,
         max_per_node: 1,
-        // Never restarted, and labelled `REMOVE_AT_END`.
+        // `restart: 5` means never restart, and `dnsrr` also adds the `REMOVE_AT_END` label.
         restart: 5,
         dnsrr: true,
         networks: 0,
@@ -714,7 +713,7 @@ fn auto_remove_waits_for_surplus_task() {
         update: 0,
         depends: 0,
     };
-    // One of the two nodes has the surplus task, and reports its end only after healing.
+    // Silence each node in turn, so that in one run the scaled-down task ends only during `heal`.
     for silent in 0..2 {
         let mut history = History::new();
         for step in [
@@ -741,7 +740,7 @@ proptest! {
     fn a_plan_applied_leaves_nothing_to_plan(steps in prop::collection::vec(steps(), 1..60)) {
         let mut history = History::new();
         for (n, step) in steps.iter().enumerate() {
-            // The work of a lost plan must be replanned afterwards.
+            // Before `LosePlan`, drop the step's first plan. The planner must redo its work.
             if matches!(steps.get(n + 1), Some(Step::LosePlan)) {
                 history.lose_plans_of(step);
             } else {

@@ -1,6 +1,7 @@
 //! Checks that a reconnecting worker that gets a diff ends up in the same state as one that gets everything.
 //!
-//! Runs along every scenario and random history, with disconnections of varying length.
+//! `World` runs this check during every scenario and random history, simulating disconnections of varying
+//! length.
 
 use shoal_core::{
     dispatcher::{Assignments, Position, Sessions, tables_for},

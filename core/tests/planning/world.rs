@@ -29,7 +29,7 @@ pub(crate) struct World {
     pub(crate) ids: IdGen,
     pub(crate) now: Timestamp,
     pub(crate) budget: usize,
-    /// The entry format that every manager understands.
+    /// The newest Raft log entry format that every manager supports.
     pub(crate) version: u32,
     /// Every wait code seen on any task.
     pub(crate) waits_seen: BTreeSet<WaitCode>,
@@ -42,7 +42,7 @@ pub(crate) struct World {
     pub(crate) delayed_entries: u8,
     undelivered: Vec<Event>,
     absence: crate::resuming::Absence,
-    /// Unacknowledged reports by ticket, which workers resend.
+    /// Unacknowledged report batches by ticket, resent after a lost plan or a change of leader.
     unacknowledged: BTreeMap<u64, (NodeId, Vec<TaskReport>)>,
     /// When each address was last released by a service or an assigned task.
     released_at: BTreeMap<IpAddr, Timestamp>,
@@ -58,9 +58,9 @@ pub(crate) struct Worker {
     pub(crate) states: BTreeMap<TaskId, TaskState>,
     pub(crate) tables: NetworkTables,
     pub(crate) silent: bool,
-    /// The position of the last assignments received.
+    /// The log position of the last assignments received.
     position: Position,
-    /// If set, the worker applies no tables after this position.
+    /// If set, heartbeats report this position, as if the worker no longer applied network updates.
     stuck_at: Option<Position>,
     /// The volumes on the node's disk.
     pub(crate) volumes: BTreeSet<String>,
@@ -210,7 +210,7 @@ impl World {
         Ok(response)
     }
 
-    /// Runs turns until nothing is left to plan.
+    /// Runs the planner until nothing is left to plan.
     pub(crate) fn settle(&mut self) {
         // The bound suits small worlds, which need a few hundred steps, and large ones with a large budget.
         for _ in 0..50 + 20_000 / self.budget {
@@ -297,7 +297,7 @@ impl World {
             .map(|(node, worker)| (node.clone(), worker.stuck_at.unwrap_or(worker.position)))
             .collect();
         for (node, reported) in connected {
-            // The large worlds open no sessions.
+            // The large-cluster tests open no sessions, so their heartbeats carry no position.
             let is_open = self.sessions.is_open(&node);
             let in_force = is_open.then(|| self.sessions.applied_position(&view, &node, reported));
             // Heartbeats of removed nodes are rejected.
@@ -451,7 +451,7 @@ impl World {
             for allocated in was.iter().filter(|allocated| known && !is.contains(allocated)) {
                 self.released_at.insert(*allocated, now);
             }
-            // Static addresses pass directly from task to task.
+            // Static addresses pass from one task to the next without a quarantine.
             let is_static = |allocated: &&IpAddr| {
                 let services = self.store.view().services();
                 let mut reserved = services.flat_map(|service| &service.endpoint.reserved);
@@ -485,7 +485,7 @@ impl World {
             if task.desired <= DesiredState::Running {
                 let revisions: &mut Vec<u64> =
                     live.entry((task.service.clone(), task.slot.clone())).or_default();
-                // An update or a start-first drain keeps the old one running for a while.
+                // A slot may have two live tasks during an update or a start-first drain.
                 let starts_first = view.service(&task.service).is_none_or(|service| {
                     service.spec.update.order == UpdateOrder::StartFirst || service.update.is_some()
                 });
@@ -639,7 +639,6 @@ impl Worker {
     }
 }
 
-/// Returns the request that adds a node.
 pub(crate) fn add_node_request(node: Node) -> Request {
     Request::AddNode {
         node: Box::new(node),

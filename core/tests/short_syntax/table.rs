@@ -70,8 +70,9 @@ const INPUTS: [(Syntax, &[&str]); 8] = [
     ]),
 ];
 
-/// Compares the outcomes of all inputs with `FRONT_END.txt`. `parse` returns `None` for a syntax that the front
-/// end does not have. Only the fields that differ from `baseline` are listed.
+/// Parses all inputs and compares the outcomes with the golden file `<front_end>.txt`. `parse` returns `None`
+/// for a syntax that the front end does not support. The file lists only the fields that differ from
+/// `baseline`.
 pub(crate) fn check(
     front_end: &str,
     baseline: &ServiceSpec,

@@ -120,7 +120,7 @@ fn from_layout(spool: &Spool, index: &Index, saved: &[SavedImage]) -> Result<Vec
 }
 
 /// Adds the images of `manifest.json` that `index.json` does not list. Docker omits images saved by digest
-/// there.
+/// from `index.json`.
 fn with_unlisted(
     spool: &Spool,
     mut images: Vec<ArchivedImage>,
@@ -215,7 +215,8 @@ fn choose_present<'a>(spool: &Spool, index: &'a Index) -> Result<&'a Descriptor,
 fn annotated_name(entry: &Descriptor) -> Option<&str> {
     let full = entry.annotations.get("io.containerd.image.name");
     let short = entry.annotations.get("org.opencontainers.image.ref.name");
-    // OCI defines this as a tag, but skopeo and podman store full references in it.
+    // OCI defines `ref.name` as just a tag, but skopeo and podman store full references in it. Use it only if
+    // it looks like one.
     full.or(short.filter(|name| name.contains([':', '/'])))
         .map(String::as_str)
 }
@@ -291,7 +292,8 @@ fn from_saved(spool: &Spool, image: &SavedImage) -> Result<ArchivedImage, LoadEr
     })
 }
 
-/// Checks that a config file named after a digest, as `docker save` does, has that digest.
+/// If a config file is named after a digest, as `docker save` names it, checks that its content has that
+/// digest.
 fn check_name(name: &str, blob: &StagedBlob) -> Result<(), LoadError> {
     let stem = name.rsplit('/').next().unwrap_or(name).trim_end_matches(".json");
     let is_digest = stem.len() == 64 && stem.bytes().all(|byte| byte.is_ascii_hexdigit());

@@ -1,5 +1,5 @@
-//! Turns the upper directory of a finished build step into a layer by moving its files instead of copying
-//! them.
+//! Turns the overlayfs upper directory of a finished build step into a layer by moving its files instead of
+//! copying them.
 //!
 //! The files are normalised to match the result of unpacking the layer's archive on another node: no mount
 //! points, no sockets, no attributes that the archive omits, and times in whole seconds. No process may still
@@ -26,7 +26,8 @@ const MAX_LIST_BYTES: usize = 65536;
 /// `PATH_MAX`. A longer path could not be unpacked. Also bounds the recursion depth.
 const MAX_PATH_BYTES: usize = 4096;
 
-/// Overlayfs xattrs that the archive writer needs: it records the first and rejects the others.
+/// Overlayfs xattrs that must not be removed, because the archive writer reads them: it turns `opaque` into a
+/// whiteout, and fails on `redirect` and `metacopy`.
 const PRESERVED_XATTRS: [&[u8]; 3] = [
     b"trusted.overlay.opaque",
     b"trusted.overlay.redirect",
@@ -56,7 +57,8 @@ impl StepFiles<'_> {
         };
         let upper = open_directory(CWD, self.upper).on("open", self.upper)?;
         self.normalise(&upper, Path::new(""), &mut totals)?;
-        // Leave the upper directory in place: the kernel marks it as in use until the mount is torn down.
+        // Move the entries, not the upper directory itself: the kernel marks that as in use until the mount
+        // is torn down.
         std::fs::create_dir(layer).on("create", layer)?;
         let target = open_directory(CWD, layer).on("open", layer)?;
         for name in list_names(&upper).on("list", self.upper)? {

@@ -59,8 +59,8 @@ pub(super) fn write(
 
 struct Writer<'a, W: Write> {
     upper: &'a Path,
-    /// An open handle of `upper`. A running container may replace a directory with a symlink, which must not
-    /// be followed.
+    /// An open handle of `upper`, through which subdirectories are opened without following symlinks. A
+    /// running container could otherwise redirect the walk by replacing a directory with a symlink.
     root: OwnedFd,
     mounted: &'a [PathBuf],
     max_mtime: Option<i64>,
@@ -88,11 +88,11 @@ impl<W: Write> Writer<'_, W> {
         Ok(())
     }
 
-    /// Writes one entry. `fd_path` refers to the file through its parent's descriptor and is valid while that
-    /// is open.
+    /// Writes one entry. `fd_path` is `/proc/self/fd/<parent>/<name>`, so it is valid only while the parent
+    /// directory is open.
     fn write_entry(&mut self, path: &Path, (name, fd_path): (&OsStr, PathBuf)) -> Result<(), BuildingError> {
         let metadata = match fd_path.symlink_metadata() {
-            // The running container has removed it.
+            // The running container removed the file after it was listed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             metadata => metadata.on("read", &self.upper.join(path))?,
         };

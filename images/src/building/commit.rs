@@ -41,7 +41,7 @@ pub struct ImageRecipe {
     /// new layer.
     pub created: Option<i64>,
     pub clamp: bool,
-    /// The ID of the committed container and its configuration.
+    /// The ID and configuration of the container that is committed, if any.
     pub container: Option<(String, ContainerConfig)>,
     /// The image whose history precedes `history`.
     pub history_base: Option<Digest>,
@@ -167,7 +167,8 @@ fn add_layer(
         let written = layer_file::stage(staging.dir(), |writer| {
             archive::write(source, files.mounted, files.max_mtime, writer)
         });
-        // Check the result although the commit syncs again: the kernel reports a writeback error only once.
+        // Check this sync's result, although the commit syncs again: the kernel reports a writeback error
+        // only once.
         if let Some(Ok(thread)) = syncing {
             thread
                 .join()

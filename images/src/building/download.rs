@@ -76,7 +76,7 @@ impl Images {
         };
         let path: PathBuf = directory.join(&name);
         let mut options = tokio::fs::OpenOptions::new();
-        // Docker uses the same mode.
+        // Docker also creates downloaded files with mode 0600.
         let created = options.write(true).create_new(true).mode(0o600).open(&path);
         let mut file = created.await.map_err(disk)?;
         let (mut hasher, mut bytes) = (Sha256::new(), 0);

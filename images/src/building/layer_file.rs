@@ -50,7 +50,7 @@ pub(super) fn stage<T>(
         writer.finish();
         let digest = hashing.join().unwrap_or_else(|panic| resume_unwind(panic));
         let written = writing.join().unwrap_or_else(|panic| resume_unwind(panic));
-        // Report the disk error first: the producer only saw a closed channel.
+        // Report the disk error first: after one, the producer's own error is just a closed channel.
         let size = written.on("write", &path)?;
         Ok((StagedBlob { digest, size, path }, produced?))
     })
@@ -65,7 +65,8 @@ pub(super) struct BlockWriter {
 
 impl BlockWriter {
     fn finish(self) {
-        // If a thread has exited early, joining it returns the error.
+        // Ignore a failed send: it means that a thread exited early, and joining that thread returns its
+        // error.
         drop(self.to_hasher.send(self.block));
     }
 }
@@ -140,7 +141,7 @@ fn write_blocks(mut file: &File, blocks: &Receiver<Block>, recycle: &Sender<Bloc
         }
         size += block.bytes().len() as u64;
         block.memory.truncate(block.start);
-        // The producer may have finished.
+        // Return the block to the producer for reuse, unless the producer has finished.
         drop(recycle.send(block));
     }
     Ok(size)

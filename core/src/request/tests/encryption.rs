@@ -64,8 +64,8 @@ fn stack(choice: Option<&str>) -> Request {
 #[test]
 fn redeploy_keeps_encryption() {
     let older = ENCRYPTED_NETWORKS - 1;
-    // Columns: format and option at creation, option at the redeploy, and the expected encryption (`None` if
-    // rejected).
+    // Columns: the entry format at creation, the `encrypted` option at creation, the option at the redeploy,
+    // and whether the network is then encrypted (`None` if the redeploy is rejected).
     for (version, created, next, stays) in [
         (older, None, None, Some(false)),
         (older, None, Some("false"), Some(false)),

@@ -103,7 +103,7 @@ impl Script {
         lines.join("\n") + "\n"
     }
 
-    /// Formats the network tables of a node's worker.
+    /// Formats a worker's network tables: the nodes, networks, services and endpoints that it knows.
     pub(super) fn tables(&self, node: &str) -> String {
         let tables = &self.world.workers[&self.nodes[node]].tables;
         let mut lines = Vec::new();

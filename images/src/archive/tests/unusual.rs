@@ -121,7 +121,7 @@ async fn loads_image_for_other_architecture() {
         );
         let mut ours = descriptor(MANIFEST, &manifest);
         ours["platform"] = json!({"os": "linux", "architecture": architecture});
-        // Listed in the index but absent from the archive.
+        // The host platform's manifest is listed in the index but absent from the archive.
         let mut missing = descriptor(MANIFEST, b"elsewhere");
         missing["platform"] =
             json!({"os": "linux", "architecture": crate::image::platform::host().architecture});
