@@ -74,7 +74,7 @@ proptest! {
         frames(&bytes);
     }
 
-    /// Random bytes almost never start with a valid length.
+    /// Prefixes the bytes with their length, because random bytes almost never start with a valid one.
     #[test]
     fn any_bytes_in_a_frame(content in vec(any::<u8>(), 0..300)) {
         let mut bytes = u32::try_from(content.len()).unwrap().to_le_bytes().to_vec();

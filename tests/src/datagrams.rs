@@ -15,7 +15,7 @@ use std::{
 
 const PERIOD: Duration = Duration::from_millis(2);
 
-/// Holds many seconds of datagrams, in case they arrive in a burst.
+/// Receive buffer size. It holds many seconds of datagrams, in case they arrive in a burst.
 const BUFFER_BYTES: usize = 8 << 20;
 
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub struct DatagramCount {
 }
 
 impl Datagrams {
-    /// Starts counting once a first datagram has arrived.
+    /// Waits until a first datagram gets through, then starts sending and counting in the background.
     pub fn start(from: &Netns, to: &Netns) -> Result<Self> {
         let address = to.addresses()?.into_iter().find(IpAddr::is_ipv4);
         let address = address.context("no IPv4 address")?;

@@ -40,13 +40,14 @@ impl NamespaceHolder {
         Netns::from_pid(&self.id().to_string())
     }
 
-    /// Runs `work` on a thread in the network, mount and UTS namespaces.
+    /// Runs `work` on a new thread in the holder's network, mount and UTS namespaces.
     pub(crate) fn inside<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         let process = pidfd_open(Pid::from_child(&self.0), PidfdFlags::empty())?;
         let namespaces = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWUTS;
         thread::scope(|scope| {
             let entered = scope.spawn(|| {
-                // Threads share their root and working directory; one that changes its mounts needs its own.
+                // Stop sharing the root and working directory with other threads, which is required to enter
+                // a mount namespace.
                 unshare(CloneFlags::CLONE_FS)?;
                 setns(process, namespaces)?;
                 work()

@@ -1,7 +1,7 @@
 //! A simulated host with its own network, mount and UTS namespaces, root file system and boot id.
 //!
-//! Several hosts can run side by side. They are entered with setns, so /sys and its cgroups are the
-//! machine's. See `root.rs` for per-host files and `power.rs` for power cuts.
+//! Several hosts can run side by side. They are entered with setns, so they share /sys and its cgroups with
+//! the real machine. See `root.rs` for per-host files and `power.rs` for power cuts.
 //!
 //! `finish` stops the daemon and asserts that nothing leaked. A host dropped without it, as in a failed test,
 //! is cleaned up by force.
@@ -78,7 +78,8 @@ pub struct Host {
     /// Holds the namespaces of the current boot.
     pub(crate) holder: NamespaceHolder,
     pub(crate) root: RootFileSystem,
-    /// Dropped after the namespaces that mount it.
+    /// The host's temporary directory. Declared after the namespaces that mount it, so that it is dropped
+    /// later.
     dir: tempfile::TempDir,
     pub(crate) uplinks: Mutex<Vec<Uplink>>,
     pub(crate) is_off: bool,
@@ -124,7 +125,8 @@ impl Host {
         Ok(host)
     }
 
-    /// Returns the directory of the state's disk, a separate mount if `HostOptions::disk` is set.
+    /// Returns the directory that contains the state directory. It is a separate mount if `HostOptions::disk`
+    /// is set.
     fn disk(&self) -> PathBuf {
         self.dir.path().join("disk")
     }
@@ -210,8 +212,8 @@ impl Host {
         Ok(dir)
     }
 
-    /// Installs the binaries in `from` over those of the previous call, as a package upgrade does. No process
-    /// is restarted.
+    /// Copies the binaries in `from` to this host's `bin` directory, replacing any installed before, as a
+    /// package upgrade does. No process is restarted.
     pub fn install_programs(&mut self, from: &Path) -> Result<()> {
         let dir = self.dir.path().join("bin");
         fs::create_dir_all(&dir)?;

@@ -1,4 +1,5 @@
-//! Finds resources that a host leaked, by its tag and its namespaces.
+//! Finds resources that a host leaked. They are recognized by the host's namespaces, or by its node tag (the
+//! ID in Shoal's cgroup names).
 //!
 //! `find` is the check after a passed test. `clear` cleans up after a failed one, so that later tests start
 //! clean.
@@ -27,7 +28,8 @@ pub struct Leftovers {
 const NAME_MARKER: &str = "shoal";
 
 impl Leftovers {
-    /// Finds everything that has the state directory's tag or is in the holder's namespaces.
+    /// Finds the cgroups with the node tag stored in `state_dir`, and the processes, mounts and network
+    /// objects in the namespaces of the process `holder`.
     pub fn find(state_dir: &Path, holder: u32) -> Result<Self> {
         let mut found = Self {
             processes: processes(holder)?,
@@ -108,7 +110,7 @@ pub(crate) fn remove_cgroup(cgroup: &Path) {
     drop(fs::remove_dir(cgroup));
 }
 
-/// Returns the tag stored in a state directory.
+/// Returns the node tag stored in a state directory: the ID that Shoal puts in its cgroup and link names.
 pub fn read_tag(state_dir: &Path) -> Option<String> {
     let content = fs::read_to_string(state_dir.join("tag")).ok()?;
     content.split_whitespace().next().map(str::to_owned)
@@ -163,7 +165,8 @@ fn network(holder: u32) -> Result<Vec<String>> {
     Ok(found)
 }
 
-/// Returns the cgroups with the tag of this data directory. Without a tag, no daemon has run there.
+/// Returns the cgroups named after the node tag in this state directory. Returns none if it has no tag, which
+/// means that no daemon has run there.
 pub(crate) fn cgroups(state_dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     if let Some(tag) = read_tag(state_dir) {

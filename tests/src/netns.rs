@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// All traffic is local, so a response that takes longer is lost.
+/// Timeout for a response. All traffic is local, so one that takes longer is lost.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Upper bound on the size of any response in a test.

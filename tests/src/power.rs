@@ -42,7 +42,8 @@ pub(crate) struct Uplink {
 }
 
 impl Host {
-    /// Cuts the power: no process or container can react. `run` and `read_file` still reach the host's files.
+    /// Simulates a power cut: kills all processes and containers without letting any react. `run` and
+    /// `read_file` still reach the host's files afterwards.
     pub fn power_off(&mut self) -> Result<()> {
         let uplinks = self.uplinks();
         for uplink in &uplinks {
@@ -107,7 +108,7 @@ pub(crate) fn boot(root: &RootFileSystem, name: &str) -> Result<NamespaceHolder>
     NamespaceHolder::start_with(&mut command, BOOT).with_context(|| format!("host {name} did not boot"))
 }
 
-/// Stops all processes of a host before killing any, so that none observes another's exit.
+/// Kills all processes of a host. All get SIGSTOP before any is killed, so that none observes another's exit.
 fn kill_all(holder: u32, cgroups: &[PathBuf]) -> Result<()> {
     let mut stopped = BTreeMap::<u32, OwnedFd>::new();
     until("the host's processes to stop", WAIT_TIMEOUT, || {
@@ -138,7 +139,7 @@ fn kill_all(holder: u32, cgroups: &[PathBuf]) -> Result<()> {
     Ok(())
 }
 
-/// Returns `None` if the process has already exited.
+/// Sends SIGSTOP to a process and returns its pidfd, or `None` if it has already exited.
 fn stop(pid: u32) -> Option<OwnedFd> {
     let process = pidfd_open(Pid::from_raw(pid.try_into().ok()?)?, PidfdFlags::empty()).ok()?;
     pidfd_send_signal(&process, Signal::STOP).ok()?;

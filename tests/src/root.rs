@@ -1,4 +1,5 @@
-//! The root file system of a host: an overlay on the machine's, created by `scripts/private-root`.
+//! The root file system of a simulated host: an overlay on the real machine's, created by
+//! `scripts/private-root`.
 //!
 //! To put a file on one host only, write it below `host.dir()`, which the test and that host see at the same
 //! path, or call `host.write_file` with any other path. Other hosts see neither, and no host sees the
@@ -22,7 +23,8 @@ pub(crate) struct RootFileSystem {
 }
 
 impl RootFileSystem {
-    /// Creates a root with the machine's `dir` at the same path, and a tmpfs of `disk_size` on `dir/disk`.
+    /// Creates a root file system that has the real machine's `dir` at the same path. If `disk_size` is set,
+    /// a tmpfs of that size is mounted on `dir/disk`.
     pub(crate) fn new(dir: &Path, disk_size: Option<&str>) -> Result<Self> {
         let layers = tempfile::Builder::new()
             .prefix("shoal-root-")

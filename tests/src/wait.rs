@@ -12,8 +12,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(10);
 /// Maximum pause: a fifth of the shortest timeout in any test.
 const MAX_PAUSE: Duration = Duration::from_millis(200);
 
-/// A poll often spawns a process. Pausing this many times its duration leaves the CPU to the system under
-/// test.
+/// The pause lasts at least this many times as long as the last poll. A poll often spawns a process, and
+/// would otherwise take the CPU from the system under test.
 const POLL_COST_FACTOR: u32 = 4;
 
 /// Backoff: a pause is at least the time waited so far divided by this.
@@ -48,7 +48,8 @@ fn wait<T>(
         };
         let pause = (poll_start.elapsed() * POLL_COST_FACTOR).max(first.elapsed() / BACKOFF_DIVISOR);
         let pause = pause.clamp(MIN_PAUSE, max_pause);
-        // The last poll starts at the deadline. An interrupted sleep only shortens the pause.
+        // Never sleep past the deadline, so that a last poll happens then. An interrupted sleep only shortens
+        // the pause.
         let pause = Timespec::try_from(pause.min(remaining))?;
         drop(clock_nanosleep_relative(ClockId::Monotonic, &pause));
     }

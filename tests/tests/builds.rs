@@ -92,7 +92,7 @@ fn builds_runnable_image_and_caches_steps() -> Result<()> {
     // A second build is fully cached and yields the same image.
     let again = host.shoal_output(&args)?;
     let progress = expect_success(&again)?;
-    // Three steps that change files, and two that change settings.
+    // Five steps are cached: three that change files, and two that change image settings.
     ensure!(progress.matches("(cached)").count() == 5, "{progress}");
     ensure!(!progress.contains(FILES_SENT), "{progress}");
     ensure!(again.stdout == first.stdout, "{again:?}");
@@ -116,7 +116,7 @@ fn builds_runnable_image_and_caches_steps() -> Result<()> {
     ensure!(!changed.contains("COPY . /src (cached)"), "{changed}");
     fs::write(dir.join("app.txt"), "app")?;
 
-    // A context on stdin, then only a Dockerfile on stdin.
+    // Build from a context archive on stdin, and then from only a Dockerfile on stdin.
     let mut archive = host.command("tar");
     let archive = archive.args(["-C", &path, "-cz", "."]).output()?.stdout;
     let from_archive = [&args[..args.len() - 1], &["-q", "-"]].concat();
@@ -278,8 +278,8 @@ RUN chmod 750 /etc
 RUN cd /t && head -c 34000000 /dev/zero > large && chown 7:8 large && chmod 4711 large
 ";
 
-/// The building node moves a step's files into the layer, while other nodes unpack its archive. Both must
-/// yield the same files.
+/// A built image has the same files on every node, although the building node moves a step's files into the
+/// layer while other nodes unpack the layer's archive.
 #[test]
 fn a_build_is_reproducible_and_its_archive_has_the_same_files() -> Result<()> {
     let host = Host::with_busybox("same")?;

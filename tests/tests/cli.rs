@@ -156,7 +156,7 @@ fn detached_exec_runs_and_unknown_user_is_reported() -> Result<()> {
 fn removal_waits_without_detach() -> Result<()> {
     let host = Host::with_cluster("gone")?;
     host.import_busybox("busybox:1")?;
-    // It ignores the stop signal, so it runs until the grace period ends.
+    // As PID 1, `sleep` ignores SIGTERM, so it runs until the grace period ends.
     let ignores_sigterm = ["busybox:1", "sleep", "1000"];
     let create = [
         "service",
@@ -317,7 +317,7 @@ fn dev_up_waits_for_exiting_daemon() -> Result<()> {
         command
     };
     let up = shoal(&["dev", "up", "--detach"]).stderr(Stdio::piped()).spawn()?;
-    // After its first connection, `dev up` is waiting for the old daemon.
+    // Once `dev up` has connected to the socket, it is waiting for the old daemon to exit.
     let probed = until("`dev up` to probe the socket", WAIT_TIMEOUT, || {
         Ok(socket.accept().map(drop)?)
     });

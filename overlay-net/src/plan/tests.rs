@@ -45,7 +45,8 @@ fn assert_converged(desired: &Desired, observed: &Observed) {
     assert!(left.is_empty(), "left to plan: {left:#?}");
 }
 
-/// Returns the chain of each key. Its name contains the backend count.
+/// Returns the load balancer chain that each key (a VIP or published port) jumps to. The chain's name ends
+/// with the number of backends.
 fn counts<'a>(state: &'a TableState, verdicts: &str) -> BTreeMap<Word, &'a str> {
     let elements = state.sets.get(verdicts).into_iter().flat_map(|set| &set.elements);
     let chain = |(key, data): (&Key, &'a Data)| match data {
@@ -66,7 +67,8 @@ fn backends_by_key(state: &TableState, verdicts: &str, slots: &str) -> BTreeMap<
     counts(state, verdicts).into_iter().map(of).collect()
 }
 
-/// Asserts that a packet that read its count in `before` finds a backend in `after`, whichever slot it picks.
+/// Asserts that a packet finds a backend even if the table changes under it: every slot that the backend
+/// count in `before` allows must be filled in `after`.
 fn assert_finds_backend(before: &TableState, after: &TableState) {
     for (verdicts, slots) in BALANCERS {
         for (key, chain) in counts(before, verdicts) {
@@ -127,7 +129,7 @@ proptest! {
         prop_assert!(left.iter().all(only_less), "left to plan: {left:#?}");
     }
 
-    /// Removing backends using only the table gives the same result as a full plan.
+    /// `remove_backends`, which sees only the nftables state, gives the same result as a full plan.
     #[test]
     fn removes_backends_using_only_the_table(desired in desired(), every in 1_usize..4) {
         let backends = desired.tables.groups.values().flat_map(|group| &group.backends);

@@ -167,7 +167,7 @@ fn key_rotation_keeps_connections() {
             let next = cluster.nodes[node].net.change_key().await.unwrap();
             let announced = status.wait_for(|status| status.mesh.as_ref().unwrap().next_key == Some(next));
             drop(announced.await.unwrap());
-            // Announce the next key, then send no more tables.
+            // Distribute the next key once. The rotation must then complete without any further update.
             cluster.change(|_| {}).await;
             let mut slowest = Duration::ZERO;
             let mut after = 0;
@@ -178,7 +178,7 @@ fn key_rotation_keeps_connections() {
                 after += usize::from(status.borrow().mesh.as_ref().unwrap().key == next);
             }
             assert!(slowest < Duration::from_secs(2), "{slowest:?}");
-            // The tables catch up.
+            // Distribute the rotated key as the node's current one.
             cluster.change(|_| {}).await;
             open.echo().await.unwrap();
             wait_reachable(&here.namespace, there.v4()).await;

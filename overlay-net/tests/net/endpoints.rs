@@ -149,7 +149,7 @@ fn outside_cannot_route_to_containers() {
     with_host(|world| async move {
         let container = world.container(11, &["blue"]).await;
         container.serve(80, "here");
-        // A neighbour routes the container's address through this host.
+        // Make the outside machine route the containers' address pool through this host.
         let via = shoal_overlay_net::rtnl::Via::Gateway(2, ip(HOST[0]));
         let to = "10.128.0.0/12".parse().unwrap();
         let route = Request::<()>::SetRoute(shoal_overlay_net::rtnl::Route {
@@ -196,7 +196,7 @@ fn drops_spoofed_source_addresses() {
                 let socket = bad.namespace.enter(|| bind(source, 0)).unwrap();
                 socket.send_to(source.to_string().as_bytes(), (to, 90)).unwrap();
             }
-            // The spoofed datagram was sent first, so it would arrive first.
+            // The spoofed datagram was sent first, so it would be received first if it had not been dropped.
             receiver.set_read_timeout(Some(RESPONSE_TIMEOUT)).unwrap();
             let mut buffer = [0; 100];
             let (length, from) = receiver.recv_from(&mut buffer).unwrap();
@@ -360,7 +360,7 @@ fn rejected_endpoint_does_not_affect_others() {
     });
 }
 
-/// Polls a request once and drops it before it is processed.
+/// Polls a request once, so that it is queued, and then drops it like a caller that stops waiting.
 fn give_up(asked: impl Future) {
     let asked = std::pin::pin!(asked);
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
@@ -384,7 +384,7 @@ fn abandoned_requests_do_not_block_others() {
         assert_eq!(links(), before, "an abandoned attach is dropped");
         world.net().attach(left.endpoint.clone()).await.unwrap();
         assert!(request_tcp(&left.namespace, whole.v4(), 80).await.is_ok());
-        // Abandoned tables are still applied, because they are not retried.
+        // An abandoned `apply` still takes effect, because callers do not retry it.
         let mut tables = world.tables().clone();
         tables.revision.index += 1;
         give_up(world.net().apply(std::sync::Arc::new(tables.clone())));

@@ -40,7 +40,7 @@ fn containers_and_local_users_cannot_send_into_the_tunnel() {
         let packet = vxlan_packet(&cluster, member.v4(), &server);
         for sender in [&far.namespace, &near.namespace, &first.host, &second.host] {
             for address in [second.underlay, IpAddr::from([198, 51, 100, 3])] {
-                // A host's own sockets get an error.
+                // Ignore the result: for a socket of the host itself, the firewall makes the send fail.
                 let _sent = udp(sender, 0).send_to(&packet, (address, TUNNEL_PORT));
             }
         }
@@ -62,8 +62,8 @@ fn containers_cannot_reach_mesh_port_except_on_other_hosts() {
         let near = cluster.container(1, 13, &["red"]).await;
         let node = &cluster.nodes[1];
         ip(&node.host, "address add 198.51.100.3/24 dev uplink");
-        // After Shoal's rules, identify the test's datagrams by their length and redirect them to another
-        // port.
+        // Add a rule after Shoal's that redirects the test's datagrams, recognized by their length, from the
+        // mesh port to port 90. Any that Shoal lets through can be received there.
         let divert = format!("udp dport {MESH_PORT} udp length 13 udp dport set 90");
         nft(
             &node.host,

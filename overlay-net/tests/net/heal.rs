@@ -1,6 +1,7 @@
-//! Deleted objects are repaired, and existing connections survive.
+//! Objects that another program deletes are repaired, and existing connections survive.
 //!
-//! Damage is done through sockets with foreign port ids, so that it looks like another program's.
+//! The tests delete them through netlink sockets whose port ids differ from the engine's, so that the changes
+//! look like another program's.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -94,7 +95,7 @@ impl Fixture {
     }
 }
 
-/// Sends requests from a socket with a foreign port id.
+/// Sends rtnetlink requests from a socket that the engine does not recognize as its own.
 fn change_links(namespace: &Namespace, requests: impl FnOnce(&mut RouteSocket) -> Vec<Request<()>>) {
     let failures = namespace.enter(|| {
         let _takes_our_id = RouteSocket::open().unwrap();
@@ -297,12 +298,14 @@ fn remove_addresses(socket: &mut RouteSocket, mark: &str) -> Vec<Request<()>> {
     addresses.map(Request::RemoveAddress).collect()
 }
 
-/// A process in a container's PID namespace may have the same PID as this one.
+/// A process in a container may have the same PID as the daemon, and so the same default netlink port id. Its
+/// changes must still be repaired.
 #[test]
 fn repairs_changes_by_process_with_same_pid() {
     with_host(|world| async move {
         let mut fixture = Fixture::new(world).await;
-        // Make sure that this is not the first notification about the container.
+        // Trigger one repair first, so that the change below is not the first notification about the
+        // container.
         fixture
             .survives("routes in the router", |fixture| {
                 change_links(&fixture.world.router(), |socket| {

@@ -64,7 +64,7 @@ fn published_ports_work_on_loopback() {
             world
                 .publish(key(protocol, 8080), Some(100), &[(&one, 80), (&two, 80)])
                 .await;
-            // Host mode.
+            // Without a VIP, the port is published in host mode.
             world.publish(key(protocol, 8081), None, &[(&two, 80)]).await;
         }
         for address in LOOPBACK {
@@ -168,7 +168,7 @@ fn skips_dead_backend_and_resets_without_any() {
 /// Sends a datagram on `socket` and returns the response.
 async fn exchange(socket: &tokio::net::UdpSocket) -> String {
     let mut answer = [0; 100];
-    // A datagram to a backend that has just stopped is lost.
+    // Retry, because a datagram to a backend that has just stopped is lost.
     for _ in 0..3 {
         // This may return the error of an earlier datagram.
         let _sent = socket.send(b"who?").await;

@@ -100,7 +100,7 @@ fn names_are_visible_only_to_members() {
             (&both, "db", "NoError 10.128.2.2"),
             (&reversed, "web", "NoError 10.128.2.1"),
             (&preferring, "web", "NoError 10.128.3.1"),
-            // The networks in `first` do not affect forwarding.
+            // Searching the internal network `inner` first does not disable forwarding.
             (&preferring, "db", &outside),
             (&inner, "web", "NoError 10.128.3.1"),
             (&red, "db", "NoError 10.128.2.2"),
@@ -212,7 +212,8 @@ fn silent_resolver_delays_only_its_clients() {
             world.container(11, &["blue"]).await,
             world.container(12, &["blue"]).await,
         );
-        // The second resolver responds within libc's timeout, and immediately from then on.
+        // The first resolver is silent, so the second answers: within libc's timeout the first time, and
+        // immediately after that.
         let start = Instant::now();
         assert_eq!(
             lookup_a(&other.namespace, "example.com.").await,
@@ -386,7 +387,8 @@ fn query_flood_starves_no_container_and_leaks_no_memory() {
         let sent = flood.join().unwrap();
         times.sort();
         let slow = times[times.len() * 99 / 100];
-        // Compare counts, so that the check is independent of the machine's speed.
+        // Check that the flood was much heavier than the test's own queries. A ratio does not depend on the
+        // machine's speed.
         let asked = u64::try_from(times.len()).unwrap();
         assert!(
             sent > 10 * asked,

@@ -88,7 +88,7 @@ fn published_port_works_on_every_node_and_keeps_client_address() {
             let far = cluster.container(1, 12, &["inner"]).await;
             near.serve(80, "near");
             far.serve(80, "far");
-            // Nothing runs on the third.
+            // The third node has no backend.
             cluster.publish(PORT, 100, &[&near, &far], 80).await;
             for node in &cluster.nodes {
                 for address in node.addresses {
@@ -197,8 +197,8 @@ fn backend_sees_external_client_address() {
     });
 }
 
-/// A load balancer in front of the cluster does this routinely, because its kernel picks source ports per
-/// destination.
+/// A client may connect to several nodes from the same source port. A load balancer in front of the cluster
+/// does so routinely, because its kernel picks source ports per destination.
 #[test]
 fn a_client_may_use_one_port_towards_all_nodes() {
     with_cluster(3, 0, |mut cluster| async move {
@@ -208,8 +208,8 @@ fn a_client_may_use_one_port_towards_all_nodes() {
         let mut open = Vec::new();
         for node in &cluster.nodes {
             for (address, own) in node.addresses.into_iter().zip(OUTSIDE) {
-                // Resolve the node's MAC address first. NDP cannot do that for a source address from another
-                // link.
+                // Connect normally first, so that the node's MAC address is cached. NDP cannot resolve it for
+                // a source address from another link.
                 request_tcp(&cluster.outside, address, 8080).await.unwrap();
                 let own = SocketAddr::new(own.parse().unwrap(), 40_000);
                 let to = SocketAddr::new(address, 8080);
@@ -413,7 +413,8 @@ fn other_nodes_drop_a_container_before_it_is_stopped() {
     });
 }
 
-/// No node gets new tables here, as when a disk or a manager stalls.
+/// A node drains a backend when the backend's node asks, even if it gets no network update, as when a disk or
+/// a manager stalls.
 #[test]
 fn node_with_stale_tables_drains_backend_on_request() {
     with_cluster(2, 0, |mut cluster| async move {
@@ -443,7 +444,8 @@ fn node_with_stale_tables_drains_backend_on_request() {
     });
 }
 
-/// A distant client completes its handshake some time after its connection was assigned a backend.
+/// `leave` waits for a pending TCP handshake. A distant client completes its handshake some time after its
+/// connection was assigned a backend.
 #[test]
 fn a_container_is_not_stopped_during_a_handshake() {
     with_cluster(2, 0, |mut cluster| async move {
@@ -484,7 +486,7 @@ fn reports_blocked_tunnel_on_both_nodes() {
              udp dport {TUNNEL_PORT} drop; }}; }}"
         );
         nft(&cluster.nodes[1].host, &drops);
-        // A request that times out triggers an immediate probe.
+        // `leave` times out on the blocked tunnel, which makes the node probe the path immediately.
         let addresses: Vec<IpAddr> = far.addresses[0].iter().collect();
         for node in &cluster.nodes {
             node.net.leave(addresses.clone()).await;

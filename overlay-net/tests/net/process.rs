@@ -173,7 +173,7 @@ fn keeps_serving_without_shoald() {
             lookup_a(&container.namespace, "web").await,
             format!("NoError {}", container.v4())
         );
-        // State that the reopened network lacks is removed from the process too.
+        // Reopen the network without the container. `shoal-net` must stop answering its DNS queries.
         world.reopen(&[]).await;
         let asked = crate::dns::socket(&container.namespace);
         let question = crate::dns::question("web", hickory_proto::rr::RecordType::A);

@@ -124,12 +124,13 @@ fn survives_overlapping_vpn_routes() {
         assert_eq!(host_routes(&world), published);
         for prefixes in [
             &["10.128.1.0/24", "fd00:1:0:17::/64"][..],
-            // A route over both ingress and the network, then one over a part of the network.
+            // Next, routes that cover both `ingress` and `blue`, and then routes that cover only part of
+            // `blue`.
             &["10.128.0.0/15", "fd00:1::/50"],
             &["10.128.1.8/29", "fd00:1:0:17::8/125"],
         ] {
             connect_vpn(&world, prefixes);
-            // Connections made at this moment succeed without a retry.
+            // The published port must work at once, before Shoal has reacted to the new routes.
             for host in HOST {
                 let host: IpAddr = host.parse().unwrap();
                 assert!(
@@ -172,7 +173,8 @@ fn survives_overlapping_vpn_routes() {
             everything_works(&world, &client, &server).await;
             open.echo().await.unwrap();
         }
-        // Counting this as a repair would delay the reaction to the next route by a second.
+        // Adapting to the VPN must not count as a repair. Repeated repairs trigger a backoff, which would
+        // delay the reaction to the next route by a second.
         assert_eq!(world.net().status().borrow().healed, 0);
     });
 }
@@ -189,7 +191,7 @@ fn other_hosts_may_have_the_unused_addresses_of_a_pool() {
             port: 8080,
         };
         world.publish(key, Some(100), &[(&server, 80)]).await;
-        // The subnets of `red` are free once it has left the node.
+        // Remove the network `red` from this node, so that other hosts can use its subnets.
         world.change(|tables| drop(tables.networks.remove("red"))).await;
         for text in ["10.132.0.5", "fd00:1:0:99::5", "10.128.2.5"] {
             let other: IpAddr = text.parse().unwrap();

@@ -29,7 +29,8 @@ fn key(protocol: Protocol, port: u16) -> PortKey {
 fn upgrade_loses_no_queries_with_ports_in_use() {
     with_host(|mut world| async move {
         let container = web_container(&mut world).await;
-        // The reply that lists these ports is longer than the buffer for a hello.
+        // Occupy two ports, so that the `Taken` reply that lists them is longer than the buffer for the hello
+        // reply.
         let theirs = [9001, 9002].map(|port| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap());
         for port in [9001, 9002] {
             world
@@ -44,7 +45,8 @@ fn upgrade_loses_no_queries_with_ports_in_use() {
     });
 }
 
-/// Installs a program that runs `instead` in place of taking over.
+/// Installs a fake `shoal-net` that runs the shell command `instead` and exits when asked to take over.
+/// Otherwise it runs the real program.
 fn install_broken_successor(world: &mut World, instead: &str) {
     let program = world.dir().join("broken-shoal-net");
     let text = world.dir().join("script");
@@ -80,7 +82,8 @@ fn predecessor_continues_if_successor_exits_early() {
             .await
             .unwrap();
         let program = world.config.program.clone();
-        // The empty `Taken` reply has six bytes. The seventh is the start of the handover.
+        // One successor reads nothing. The other reads seven bytes: the empty `Taken` reply (six) and the
+        // first byte of the handover.
         for instead in ["true", "head -c 7 > /dev/null"] {
             world.config.program.clone_from(&program);
             install_broken_successor(&mut world, instead);

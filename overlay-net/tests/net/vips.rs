@@ -232,7 +232,8 @@ fn idle_clients_are_disconnected_when_backend_stops() {
     });
 }
 
-/// The host's tables are missing, so their change fails after the router's has succeeded.
+/// The test flushes the host's nftables, so the update fails there after it has succeeded in the router.
+/// Clients of the removed backend must be disconnected anyway.
 #[test]
 fn clients_are_disconnected_even_if_later_step_fails() {
     with_host(|mut world| async move {

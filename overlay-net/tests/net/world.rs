@@ -27,7 +27,7 @@ use tokio::task::LocalSet;
 
 /// Timeout for anything that should succeed.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
-/// Time after which no response is expected. Everything runs on one machine.
+/// How long to wait before concluding that no response will come. Everything runs on one machine.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The addresses of the outside machine, and of the host on the link to it.
@@ -88,7 +88,7 @@ pub(crate) fn with_host<F: Future<Output = ()>>(test: impl FnOnce(World) -> F) {
     clean_up(result, [directory]);
 }
 
-/// Removes the test's directories, which fails if anything is still mounted in them, and resumes a panic.
+/// Removes the test's directories, which fails if anything is still mounted, and re-raises the test's panic.
 pub(crate) fn clean_up(
     result: std::thread::Result<()>,
     dirs: impl IntoIterator<Item = Rc<tempfile::TempDir>>,
@@ -114,7 +114,7 @@ pub(crate) fn unused_tag() -> Tag {
     format!("{number:08x}").parse().unwrap()
 }
 
-/// Returns tables with empty networks.
+/// Returns the initial network state: five networks, without backends or published ports.
 pub(crate) fn tables() -> Tables {
     let mut tables = Tables {
         node: NodeNet {
@@ -208,7 +208,7 @@ impl World {
         self.net.as_ref().unwrap()
     }
 
-    /// Drops the handle, leaving the kernel unchanged.
+    /// Drops the `Net` handle, as a stopped daemon would. The kernel state and `shoal-net` stay.
     pub(crate) fn close(&mut self) {
         self.net = None;
     }

@@ -28,8 +28,8 @@ const SERVICES: usize = 6;
 /// Allowed growth in open files, for connections between the two processes that are just opening or closing.
 const MAX_EXTRA_FILES: usize = 8;
 
-/// Allowed memory growth of `shoald` and `shoal-net` in the second half: a fixed amount plus an amount per
-/// created service. Caches fill during the first half. The daemon's history and log grow by about 140 kB per
+/// Allowed memory growth of `[shoald, shoal-net]` in the second half of the test, once caches have filled: a
+/// fixed amount plus an amount per created service. The daemon's history and log grow by about 140 kB per
 /// service; 200 kB would be too much.
 const MEMORY_KB: [u64; 2] = [3_000, 1_000];
 const MEMORY_PER_SERVICE_KB: [u64; 2] = [150, 20];

@@ -32,7 +32,7 @@ fn autolock_and_key_rotation() -> Result<()> {
     expect_locked(&two, &new)?;
     ensure!(key_file(&two)? == sealed);
     two.run("test", &format!("-d /proc/{pid}"))?;
-    // It was down during the rotation, so it unlocks with the old key and then adopts the new one.
+    // `two` was locked during the rotation, so it unlocks with the old key and then adopts the new one.
     unlock(&two, &old)?;
     until("the key file to be resealed", WAIT_TIMEOUT, || {
         ensure!(key_file(&two)? != sealed);
@@ -40,8 +40,8 @@ fn autolock_and_key_rotation() -> Result<()> {
     })?;
     restart_locked(&mut two)?;
     ensure!(unlock(&two, &old).is_err());
-    // The manager starts but the worker fails. The next attempt must find the manager's port and log
-    // released.
+    // Replace the worker's directory with a file, so that unlocking starts the manager but fails to start the
+    // worker. The manager must release its port and Raft log, or the next unlock would fail too.
     let worker = two.external_path(&two.state_dir().join("worker"));
     let aside = worker.with_extension("aside");
     fs::rename(&worker, &aside)?;
@@ -62,7 +62,7 @@ fn autolock_and_key_rotation() -> Result<()> {
     ensure!(fs::read_dir(three.external_path(&three.state_dir().join("raft")))?.count() == 0);
     three.restart_daemon()?;
 
-    // Without `two` there is no quorum.
+    // Lock `two`, which costs the cluster its quorum. `one` has to recover it below.
     restart_locked(&mut two)?;
     let message = two.shoal_fails(1, &["cluster", "leave"])?;
     ensure!(

@@ -23,7 +23,7 @@ fn certificates_renew_without_disruption() -> Result<()> {
     let hosts = cluster_with_clocks(&lan, &["one", "two", "three"], &["four"])?;
     hosts[0].create("web", &["--mode", "global"], &SLEEP)?;
     let before = hosts[0].running("web", 4)?;
-    // A certificate is valid for 90 days, and renewed after 72 at the latest.
+    // A certificate is valid for 90 days, and is renewed after 72 days at the latest.
     for host in &hosts {
         host.set_clock("+75d")?;
     }
@@ -34,7 +34,7 @@ fn certificates_renew_without_disruption() -> Result<()> {
         })
         .with_context(|| host.daemon_log())?;
     }
-    // The original certificates have expired, so only renewed ones can open a session.
+    // After 100 days the original certificates have expired, so nodes can connect only with renewed ones.
     for host in &hosts {
         host.set_clock("+100d")?;
     }

@@ -47,7 +47,7 @@ fn churn_loses_no_packets_and_converges() -> Result<()> {
         let number = dice.roll(SERVICES.len());
         let name = SERVICES[number];
         match dice.roll(8) {
-            // The workers reconnect and receive the changes that they missed.
+            // Restart the manager. The workers reconnect and receive the changes that they missed.
             0 => hosts[0].restart_daemon()?,
             1 | 2 => drop(hosts[0].shoal(&["service", "update", "-q", "--force", name])?),
             _ => {

@@ -5,7 +5,8 @@ use anyhow::{Result, ensure};
 use shoal_tests::{Lan, WAIT_TIMEOUT, until};
 use std::fs;
 
-/// All hosts share one directory. The database becomes healthy once the test creates `go`.
+/// A stack whose services log their start and end to a directory that all hosts share. The database becomes
+/// healthy once the test creates the file `go` there.
 const STACK: &str = r#"
 x-all: &all
   image: busybox:1

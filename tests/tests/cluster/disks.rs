@@ -15,7 +15,8 @@ fn with_own_disk() -> HostOptions {
     }
 }
 
-/// Injects errors into a daemon's system calls on one state file, from shortly after creation until dropped.
+/// Uses strace to make one system call of a daemon fail on one state file. The injection begins shortly after
+/// `start` returns and lasts until this is dropped.
 struct FaultInjector(Child);
 
 impl FaultInjector {
@@ -75,7 +76,7 @@ fn address_is_reused_only_after_full_node_drops_it() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster_with(&lan, &["one"], &["two"], &with_own_disk())?;
     let (one, two) = (&hosts[0], &hosts[1]);
-    // Six addresses: one for each service, and four for tasks.
+    // The /29 has six usable addresses: one VIP for each of the two services, and four for tasks.
     one.shoal(&["network", "create", "--subnet=10.9.0.0/29", "tiny"])?;
     let on = |node| ["--network", "tiny", "--constraint", node];
     one.create("client", &on("node.hostname==two"), &SLEEP)?;
@@ -131,7 +132,7 @@ fn worker_recovers_from_failed_write() -> Result<()> {
     drop(fault);
     let before = host.running("web", 3)?;
 
-    // The next daemon reads what was written after the failure.
+    // Restart the daemon, to check that the writes after the failure reached the disk.
     host.kill_daemon()?;
     host.start_daemon()?;
     host.shoal(&["service", "scale", "web=4"])?;

@@ -87,7 +87,8 @@ fn encrypted_network_spans_hosts_and_hides_traffic() -> Result<()> {
     let (encrypted_tasks, plain_tasks) = (create(&hosts, "sealed")?, create(&hosts, "open")?);
     let capture = Capture::start(&lan)?;
     wait_all_reachable(&encrypted_tasks, "web-sealed")?;
-    // Every response contains this text.
+    // Every HTTP response contains `STATUS_OK`, so the capture would show it if the traffic were not
+    // encrypted.
     ensure!(
         !capture.saw(STATUS_OK),
         "encrypted traffic is readable on the wire"

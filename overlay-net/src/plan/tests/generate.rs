@@ -1,5 +1,5 @@
-//! Generators for the plan property tests: desired states from a small range of values, so that they overlap,
-//! and damage to the observed state.
+//! Generators for the plan property tests: desired states, and damage to the observed state. Values come from
+//! a small range, so that two generated states have objects in common.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -359,7 +359,7 @@ pub(super) fn base(desired: &Desired) -> Observed {
     observed
 }
 
-/// Creates and removes endpoint namespaces, which happens outside of plans.
+/// Makes the observed endpoint namespaces match `desired`, as starting and exiting containers would.
 pub(super) fn follow_endpoints(observed: &mut Observed, desired: &Desired) {
     observed
         .endpoints

@@ -110,7 +110,8 @@ fn unused_ingress_network_can_be_replaced() -> Result<()> {
         "10.11.0.0/16",
         "ingress",
     ];
-    // Recreating it with the same subnet is how a plain ingress network gets encrypted.
+    // Create a plain ingress network, then recreate it with the same subnet. This is how users switch it to
+    // encrypted.
     hosts[0].shoal(&[&create[..], &["--opt", "encrypted=false"]].concat())?;
     hosts[0].shoal(&create)?;
     ensure!(hosts[0].inspect("network", "ingress")?["Encrypted"] == true);
