@@ -60,7 +60,7 @@ fn wait_no_layers(host: &Host) -> Result<()> {
     })
 }
 
-/// Counts its own starts in a file.
+/// A command that counts its own starts in a file, prints the count and exits with 3.
 const COUNT: [&str; 3] = ["sh", "-c", "echo run >> /count; wc -l < /count; exit 3"];
 
 #[test]

@@ -1,8 +1,9 @@
-//! SIGKILL at every crash point of start, exec, update, exit and removal, in every program of a node.
+//! Kills each program of a node with SIGKILL at every crash point (a named place in its code) of start, exec,
+//! update, exit and removal.
 //!
-//! One subject service runs next to two bystander containers that count. Each point is armed in turn and
-//! reached by a user operation. Whichever process dies, the operation completes or can be retried, exit codes
-//! are correct, logs are complete, and the bystanders are unaffected.
+//! The service under test (the "subject") runs next to two bystander containers that print numbered lines.
+//! Each point is armed in turn and reached by a user operation. Whichever process dies, the operation
+//! completes or can be retried, exit codes are correct, logs are complete, and the bystanders are unaffected.
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
@@ -16,9 +17,9 @@ use std::{
 /// Prints numbered lines, so that a lost or repeated one is detected. `read -t` on an empty pipe pauses
 /// without spawning a process.
 const COUNT: &str = "i=0; sleep 100000 | while true; do echo line $i; i=$((i+1)); read -t 0.05; done";
-/// Exits with code 7 on SIGTERM.
+/// The script of the service under test. It exits with code 7 on SIGTERM.
 const SUBJECT: &str = "trap 'echo bye; exit 7' TERM; echo ready; sleep 100000 & wait";
-/// A distinctive duration that identifies this process on the machine.
+/// The command for exec tests. Its unusual duration identifies the process on the machine.
 const EXEC: [&str; 2] = ["sleep", "43218"];
 
 /// An operation that reaches crash points.
@@ -418,7 +419,7 @@ impl Harness {
         self.host.wait_replaced(&self.service, task)?;
         self.ready(&self.service)?;
         match point {
-            // Only the shim could have read the remaining output, so check only the exit code.
+            // The shim died before it logged the remaining output, so check only the task's error.
             "shim.exit.1-ended" | "shim.exit.2-noted" => {
                 let history = self.history(&self.service)?;
                 let ended = history.get(task).context("it is not in the history")?;

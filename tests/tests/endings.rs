@@ -47,7 +47,7 @@ fn exit_codes_signals_and_oom_are_reported() -> Result<()> {
         ),
     ] {
         let flags: Vec<_> = ONCE.iter().chain(flags).copied().collect();
-        // Run it in a child process, because pid 1 is protected from its own signals.
+        // Run the script in a child shell, because PID 1 is protected from its own signals.
         let script = format!("sh -c '{}'; exit $?", script.replace('\'', "'\\''"));
         host.create(name, &flags, &["sh", "-c", &script])?;
         let ended = host.wait_ended(name, state)?;
@@ -98,7 +98,7 @@ fn killed_shim_fails_only_its_own_task() -> Result<()> {
     let other = host.wait_running("other", 1)?;
     let pid = host.task_pid(&text(&other[0], "ID"))?;
     host.create("a", &AGAIN, &SLEEP)?;
-    // Once with the daemon running, and once with it down.
+    // Kill the shim once with the daemon running, and once with it down.
     for daemon_down in [false, true] {
         let task = text(&host.wait_running("a", 1)?[0], "ID");
         let shim = shim_pid(&host, &task)?;

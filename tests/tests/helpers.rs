@@ -45,7 +45,8 @@ fn interactive_shell_reports_exit_codes() -> Result<()> {
     ensure!(code == 0 && output.contains("it was spoken"), "{code} {output}");
     ensure!(shell.line("(exit 3)")?.0 == 3, "wrong exit code");
     ensure!(shell.line("test -t 0 && test -t 1")?.0 == 0, "not a terminal");
-    // The shell makes the program the foreground process group before it runs.
+    // Wait for the program's output before Ctrl-C. By then the shell has made it the foreground process
+    // group.
     shell.send_line("sh -c 'echo running-$((40 + 2)); exec sleep 1000'")?;
     shell.wait_for("running-42", 1)?;
     let (code, _) = shell.interrupt()?;

@@ -116,7 +116,7 @@ fn containers_inherit_only_standard_streams() -> Result<()> {
         .map(|(name, _)| name)
         .collect();
     names.sort_unstable();
-    // The shell sets the last two.
+    // The shell sets `PWD` and `SHLVL`.
     ensure!(names == ["HOME", "HOSTNAME", "PATH", "PWD", "SHLVL"], "{names:?}");
     host.finish()
 }

@@ -59,7 +59,7 @@ fn sighup_ends_waiting_run_unless_ignored() -> Result<()> {
         ]);
         command.args(SLEEP).stdin(Stdio::null());
         let mut client = command.stderr(Stdio::piped()).spawn()?;
-        // The signal handlers are installed by the time it prints this.
+        // Wait for the client's first line. Its signal handlers are installed by then.
         let mut line = String::new();
         let mut reader = BufReader::new(client.stderr.take().context("no standard error")?);
         reader.read_line(&mut line)?;

@@ -108,14 +108,15 @@ fn login_allows_private_images_without_leaking_password() -> Result<()> {
     fails(&host, &login, "guessed\n", "does not accept")?;
     succeeds(&host, &login, &format!("{password}\n"))?;
 
-    // A single pull sends the credentials along, and the cluster does not store them.
+    // `image pull` and `run` send the credentials with the request. The cluster does not store them, so a
+    // service still cannot pull.
     succeeds(&host, &["image", "pull", IMAGE], "")?;
     remove_images(&host)?;
     succeeds(&host, &["run", "--rm", "--network", "none", IMAGE, "about"], "")?;
     remove_images(&host)?;
     fails(&host, &create("a", &[IMAGE, "stamp"]), "", "needs a login")?;
 
-    // For a service they are stored, and its tasks pull with them.
+    // `--with-registry-auth` stores the credentials, and the service's tasks pull with them.
     let with_login = ["--with-registry-auth", IMAGE, "stamp"];
     succeeds(&host, &create("a", &with_login), "")?;
     host.wait_running("a", 1)?;

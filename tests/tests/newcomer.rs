@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use shoal_tests::{Host, HostOptions, InteractiveShell, Registry, SLEEP, WAIT_TIMEOUT, dist, until};
 use std::collections::BTreeSet;
 
-/// Sources the completion script, completes the line as bash does on Tab, and prints one candidate per line.
+/// A script that completes its arguments as bash does on Tab, and prints one candidate per line.
 const COMPLETE: &str = r#"
 source <(shoal completion bash)
 COMP_WORDS=("$@")

@@ -52,7 +52,8 @@ fn paused_task_survives_checks_and_daemon_restart() -> Result<()> {
     }
     host.kill_daemon()?;
     host.start_daemon()?;
-    // By then several health checks would have failed.
+    // Wait until the container has been up for two seconds. If health checks ran while it is paused, several
+    // would have failed by then.
     until("some time to pass", WAIT_TIMEOUT, || {
         let printed = status(&host, &task)?;
         ensure!(printed.starts_with("paused: "), "{printed}");
@@ -162,7 +163,7 @@ fn manager_operates_on_containers_of_other_nodes() -> Result<()> {
     host.shoal(&["pause", &task])?;
     let listed = host.shoal(&["ps", "--node", "two", "--format", "{{.State}} {{.ID}}"])?;
     let container = listed.trim().strip_prefix("paused ").context(listed.clone())?;
-    // By the container id from `ps`, and with `--node`.
+    // A container on another node can be addressed by its ID from `ps`, or with `--node`.
     host.shoal(&["unpause", container])?;
     let printed = host.shoal(&["stats", "--no-stream", "--node", "two", "--format", "{{.Name}}"])?;
     ensure!(printed == format!("far.1.{task}\n"), "{printed}");
@@ -255,7 +256,7 @@ fn check_piped_archives(host: &Host, task: &str) -> Result<()> {
         let command = command.stdin(Stdio::piped()).stderr(Stdio::piped());
         let mut client = command.spawn()?;
         let mut input = client.stdin.take().context("no input")?;
-        // The daemon may already have rejected the archive.
+        // Ignore write errors: the daemon may already have rejected the archive.
         drop(input.write_all(bytes));
         drop(input);
         Ok(client.wait_with_output()?)

@@ -48,7 +48,7 @@ fn service_shares_pid_and_ipc_and_follows_replacement() -> Result<()> {
     let seen = both(&helper)?;
     ensure!(seen == both(&app)?, "they have different namespaces");
 
-    // A debug container, as used for a target that has no tools.
+    // A debug container can join the namespaces too, as users do when the target's image has no tools.
     let args = "run --rm --network container:app_app --pid container:app_app --ipc container:app_app busybox:1 sh -c";
     let args: Vec<&str> = args.split(' ').chain([script]).collect();
     ensure!(host.shoal(&args)? == seen, "the run has different namespaces");
@@ -58,7 +58,8 @@ fn service_shares_pid_and_ipc_and_follows_replacement() -> Result<()> {
     )?;
     ensure!(error.contains("there is no service \"nobody\""), "{error}");
 
-    // Its processes die with the other task's, and it joins the replacement task.
+    // Replacing `app` kills the helper's processes, since they share a PID namespace. The helper's next task
+    // joins the new `app`.
     host.shoal(&["service", "update", "-q", "--force", "app_app"])?;
     let next = host.wait_replaced("app_helper", &helper)?;
     both(&next)?;

@@ -2,8 +2,8 @@
 //! containers.
 //!
 //! `tests/data/version-1.tar.gz` is from a single-node cluster at commit 390188e, and `version-11.tar.gz`
-//! from commit 78e668e8. The archives omit the images' busybox, as file and as blob; this machine's is used
-//! instead.
+//! from commit 78e668e8. The archives omit the busybox binary from their images' layers and blobs, so the
+//! test copies in this machine's.
 
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{Host, HostOptions, WAIT_TIMEOUT, install, until};

@@ -125,7 +125,7 @@ fn a_job_completes_and_runs_again_when_asked_to() -> Result<()> {
     let shared = host.dir().join("shared");
     std::fs::create_dir(&shared)?;
     let bind = format!("type=bind,source={},target=/shared", shared.display());
-    // Its second task fails once.
+    // The job's task in slot 2 fails on its first run.
     let program = "echo $SLOT >> /shared/runs; [ $SLOT != 2 ] || mkdir /shared/failed 2> /dev/null || exit 0; [ $SLOT != 2 ]";
     let flags = [
         "--mode=replicated-job",
@@ -136,7 +136,7 @@ fn a_job_completes_and_runs_again_when_asked_to() -> Result<()> {
         "--mount",
         &bind,
     ];
-    // Returns once the job has completed.
+    // `service create` returns once the job has completed.
     host.create("work", &flags, &["sh", "-c", program])?;
     let runs = || std::fs::read_to_string(shared.join("runs"));
     ensure!(runs()? == "1\n2\n2\n3\n", "{}", runs()?);
@@ -706,7 +706,7 @@ fn devices_generic_resources_and_privilege_policy() -> Result<()> {
     let script = "echo $VENDOR $DOCKER_RESOURCE_GPU; echo x > /dev/vendor0 && ls /dev/vendor0";
     let reported = host.shoal(&["exec", &task, "sh", "-c", script])?;
     ensure!(reported == "yes UUID1,UUID2\n/dev/vendor0\n", "{reported}");
-    // A task waits for a resource that no node has, and reports it.
+    // A task that requests an unavailable resource or device waits, and `service why` gives the reason.
     for (name, flags, reasons) in [
         (
             "b",
@@ -729,7 +729,7 @@ fn devices_generic_resources_and_privilege_policy() -> Result<()> {
     }
     host.shoal(&["service", "rm", "a"])?;
     host.wait_running("b", 1)?;
-    // The task reports an AppArmor profile that the kernel lacks.
+    // A task with an AppArmor profile that the kernel lacks is rejected, and the error names the profile.
     let profile = [
         "-d",
         "--restart-condition",

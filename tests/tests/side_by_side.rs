@@ -133,7 +133,7 @@ fn containers(host: &Host) -> Result<BTreeSet<String>> {
         .collect()
 }
 
-/// Returns the cgroups with this state directory's tag.
+/// Returns the container cgroups of the instance that owns this state directory.
 fn cgroups(state: &Path) -> BTreeSet<PathBuf> {
     let Some(tag) = read_tag(state) else {
         return BTreeSet::new();
@@ -152,7 +152,7 @@ fn cgroups(state: &Path) -> BTreeSet<PathBuf> {
         .collect()
 }
 
-/// Returns the pids of the `shoal-net` processes with this state directory's tag.
+/// Returns the pids of the `shoal-net` processes of the instance that owns this state directory.
 fn helpers(state: &Path) -> Result<BTreeSet<u32>> {
     let tag = read_tag(state).context("no tag")?;
     let numbers = fs::read_dir("/proc")?.flatten();
@@ -173,7 +173,7 @@ fn check_port(host: &Netns, port: u16) -> Result<()> {
 /// Containers, cgroups and `shoal-net` processes.
 type Snapshot = (BTreeSet<String>, BTreeSet<PathBuf>, BTreeSet<u32>);
 
-/// Checks the instance and returns the state that the other one must not change.
+/// Checks that the host's instance works, and returns the state that a second instance must not change.
 fn snapshot(host: &Host) -> Result<Snapshot> {
     let state = host.external_path(&host.state_dir());
     let (containers, cgroups, helpers) = (containers(host)?, cgroups(&state), helpers(&state)?);
@@ -300,7 +300,8 @@ fn run_directory_of_another_instance_is_rejected() -> Result<()> {
     host.finish()
 }
 
-/// Mounts a new sysfs, as a host that is itself a namespace does to see its own interfaces.
+/// A script that mounts a new sysfs over `/sys`, as a host in a network namespace does to see its own
+/// interfaces.
 const SYS_OVER_SYS: &str = "mkdir /run/groups && mount --rbind /sys/fs/cgroup /run/groups \
     && mount -t sysfs sysfs /sys && mount --rbind /run/groups /sys/fs/cgroup \
     && umount -l /run/groups && rmdir /run/groups";

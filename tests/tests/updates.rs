@@ -50,7 +50,7 @@ fn a_stack_starts_and_ends_in_the_order_of_its_dependencies() -> Result<()> {
     }
     ensure!(!shared.join("order").exists(), "a service started too early");
     fs::write(shared.join("go"), "")?;
-    // Waits for all services, including the one that completes.
+    // Without `-d`, the deploy waits for all services, including the migration, which must complete.
     host.shoal(&["stack", "deploy", "-c", &file, "app"])?;
     let order = fs::read_to_string(shared.join("order"))?;
     ensure!(order == "db\nbegun\nmigrated\nweb\n", "{order}");
@@ -103,7 +103,7 @@ fn an_update_that_never_becomes_healthy_is_rolled_back() -> Result<()> {
     host.finish()
 }
 
-/// A stack that uses everything a deploy compares.
+/// A stack that uses every kind of object that a deploy compares with the cluster's state.
 const VARIED: &str = "
 x-all: &all
   image: busybox:1

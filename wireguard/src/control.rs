@@ -28,8 +28,8 @@ const REKEY_ATTEMPT_TIME_MS: u64 = 90_000;
 const KEEPALIVE_MS: u64 = 10_000;
 /// Start a new handshake after sending data and receiving nothing for this long.
 const SILENCE_MS: u64 = KEEPALIVE_MS + REKEY_TIMEOUT_MS;
-/// Minimum interval between handshakes that we initiate in response to stale timestamps, as from a peer whose
-/// clock was set back.
+/// Minimum interval between the handshakes that this device initiates after receiving an initiation with a
+/// stale timestamp. A peer sends those if its clock was set back.
 const STALE_RETRY_MS: u64 = 1_000;
 /// Interval between timer checks.
 const TICK_MS: u64 = 1_000;
@@ -39,7 +39,7 @@ const MAX_SESSIONS: usize = 3;
 const STAMP_STEP: u64 = 1 << 24;
 /// Number of handshake messages per second that are processed without a cookie. Each costs about 0.3 ms.
 const MAX_HANDSHAKE_RATE: u32 = 200;
-/// Limit per source address and second, once cookies are required.
+/// Maximum number of handshake messages per second from one source address, once cookies are required.
 const MAX_RATE_PER_ADDRESS: u32 = 20;
 
 /// The current monotonic and wall clock time.
@@ -170,9 +170,9 @@ impl Control {
         let initiation = noise::read_initiation(private, message[8..].first_chunk()?).ok()?;
         let entry = self.peers.get_mut(&initiation.peer)?;
         if initiation.timestamp <= entry.latest {
-            // This is a replay, or the peer's clock was set back while it was down. A handshake that we
-            // initiate needs no timestamp from the peer. Send it to the known endpoint, not to a possible
-            // replayer.
+            // A stale timestamp means a replay, or that the peer's clock was set back while it was down. To
+            // recover from the latter, initiate a handshake from this side, which needs no timestamp from the
+            // peer. It goes to the peer's known endpoint, not to `from`, which may be an attacker.
             if entry.initiated_at == 0 || now.ms - entry.initiated_at >= STALE_RETRY_MS {
                 entry.initiate(context, now);
             }
@@ -239,14 +239,14 @@ impl Control {
 
     /// Requests a handshake with the peer at `from`, which sent packets of an unknown session.
     ///
-    /// This happens after a restart of this device; the peer would otherwise notice only after 15 seconds of
-    /// silence. Forged packets cause no more handshakes than outgoing traffic would.
+    /// This happens after this device restarts. Without it, the peer would start a new handshake only after
+    /// 15 seconds of silence. Forged packets cause no more handshakes than outgoing traffic would.
     pub(crate) fn handle_unknown_session(&mut self, from: SocketAddr, now: Now) {
         let is_sender = |entry: &&mut PeerEntry| entry.peer.endpoint() == Some(from);
         if let Some(entry) = self.peers.values_mut().find(is_sender)
             && entry.peer.session(now.ms).is_none()
         {
-            // The next tick initiates it, unless one was initiated recently.
+            // The next tick initiates the handshake, unless one was initiated recently.
             entry.peer.request_handshake();
         }
     }
@@ -262,8 +262,8 @@ impl Control {
 }
 
 impl Context {
-    /// Accepts a handshake message with a valid `mac1`. Under load it also needs a valid `mac2`; otherwise
-    /// this sends a cookie reply.
+    /// Returns `Some` if a handshake message may be processed: it needs a valid `mac1` and, under load, a
+    /// valid `mac2`. If only `mac2` is missing, this queues a cookie reply.
     fn admit(&mut self, from: SocketAddr, message: &[u8], now: u64) -> Option<()> {
         let identity = self.identity.as_ref()?;
         let mac1 = identity.marker.check(message)?;
@@ -281,7 +281,7 @@ impl Context {
             self.jar = CookieIssuer::new(random().ok()?, now);
         }
         if self.jar.check(message, from) {
-            // Only verified addresses are counted, which bounds the map.
+            // Count only addresses that a cookie has verified, so that spoofed ones cannot grow the map.
             let each = self.load.per_address.entry(from.ip()).or_default();
             *each += 1;
             return (*each <= MAX_RATE_PER_ADDRESS).then_some(());
@@ -366,8 +366,8 @@ impl PeerEntry {
         context.outputs.push(Output::Send(to, message));
     }
 
-    /// Registers a session for receiving. It evicts the oldest session, and an unconfirmed one that the peer
-    /// initiated earlier.
+    /// Registers a session for receiving, and evicts the oldest one if there are too many. If the peer
+    /// initiated the new session, it also replaces any earlier session that the peer never confirmed.
     ///
     /// If both ends initiate at the same time, both sessions are kept, because each end may regard a
     /// different one as current.

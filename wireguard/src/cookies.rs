@@ -48,7 +48,8 @@ impl MacKeys {
         }
     }
 
-    /// Writes the MACs at the end of a message to this key's owner. Returns `mac1`.
+    /// Writes the MACs into the end of a message that is addressed to the owner of this public key. Returns
+    /// `mac1`.
     pub(crate) fn sign(&self, message: &mut [u8], cookie: Option<&Cookie>) -> Cookie {
         let Some((body, macs)) = message.split_last_chunk_mut::<MACS_LEN>() else {
             return Cookie::default();
@@ -61,7 +62,8 @@ impl MacKeys {
         first
     }
 
-    /// Returns the `mac1` of a message to this key's owner, if it is valid.
+    /// Verifies the `mac1` of a message that is addressed to the owner of this public key. Returns it if it
+    /// is valid.
     pub(crate) fn check(&self, message: &[u8]) -> Option<Cookie> {
         let (body, macs) = message.split_last_chunk::<MACS_LEN>()?;
         let first = mac(&self.mac1_key, &[body]);
@@ -89,7 +91,8 @@ impl MacKeys {
         Some(message)
     }
 
-    /// Decrypts a cookie reply from this key's owner to a message with this `mac1`.
+    /// Decrypts a cookie reply from the owner of this public key. `mac1` is that of the message being replied
+    /// to.
     pub(crate) fn open(&self, message: &[u8; COOKIE_REPLY_LEN], mac1: &Cookie) -> Option<Cookie> {
         let cipher = XChaCha20Poly1305::new(&self.cookie_key.into());
         let nonce = XNonce::clone_from_slice(&message[8..32]);

@@ -288,7 +288,7 @@ impl ControlThread {
             if let Some(packet) = Outbound::parse(&read)
                 && let Some(bytes) = outgoing.push(&packet, &session, endpoint, udp)
             {
-                // The session is new, so no rekey is due.
+                // Ignore whether a rekey is due: the session is new.
                 let _due = peer.record_sent(&session, bytes, true, now);
             }
         }

@@ -17,7 +17,7 @@ use crate::socket::Burst;
 /// Length of the longest handshake message.
 const MAX_HANDSHAKE_LEN: usize = 148;
 
-/// The session of consecutive datagrams in a burst, and what was received on it.
+/// The session that the current run of datagrams in a burst belongs to, with totals for that run.
 struct ActiveSession {
     index: u32,
     session: Arc<Session>,

@@ -1,7 +1,7 @@
 //! WireGuard's Noise handshake (`Noise_IKpsk2`), using the `snow` crate.
 //!
-//! The session keys are extracted from the library, because data is encrypted in place, by several threads,
-//! and after a handover by another process.
+//! The session keys are extracted from `snow` instead of using its transport mode, because packets are
+//! encrypted in place, by several threads, and by another process after a handover.
 
 use std::fmt;
 

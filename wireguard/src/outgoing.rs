@@ -14,7 +14,7 @@ const BUFFER_LEN: usize = 160 << 10;
 /// Fill level at which the buffer is sent before reading more, so that the receiver can work in parallel.
 const FLUSH_THRESHOLD: usize = 60 << 10;
 
-/// Largest trailing run that is moved to the front of the buffer instead of being sent by itself.
+/// Size limit for a final `Run` that `flush_full` keeps in the buffer, so that later packets can extend it.
 const MAX_CARRY_OVER: usize = 16 << 10;
 
 /// Encrypted datagrams waiting to be sent.

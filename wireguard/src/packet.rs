@@ -1,7 +1,8 @@
 //! Segmentation offload (TSO) for packets from the TUN device: splits up to 64 KiB of a TCP stream into
 //! segments, with checksums and sequence numbers as the kernel would write them.
 //!
-//! A `struct virtio_net_hdr` before each packet describes the remaining work. Pure.
+//! A `struct virtio_net_hdr` before each packet says which checksums and segmentation the kernel left to this
+//! code. Does no I/O.
 
 use std::net::IpAddr;
 
@@ -114,7 +115,7 @@ impl<'a> Outbound<'a> {
             Offload::Checksum { start, at } => {
                 let packet = &mut to[..self.bytes.len()];
                 packet.copy_from_slice(self.bytes);
-                // In UDP, a zero checksum means that there is none.
+                // Send a checksum of zero as 0xffff, because in UDP zero means "no checksum".
                 let sum = match !fold(sum(&packet[start..])) {
                     0 => 0xffff,
                     sum => sum,
@@ -197,10 +198,11 @@ pub(crate) fn pseudo_header(packet: &[u8], length: usize) -> u64 {
     sum(addresses) + u64::from(TCP) + length as u64
 }
 
-/// Returns the Internet checksum sum of big-endian 16-bit words, not complemented.
+/// Returns the ones' complement sum of big-endian 16-bit words: the Internet checksum before its final
+/// inversion.
 pub(crate) fn sum(bytes: &[u8]) -> u64 {
-    // Sum four bytes at a time in independent lanes, which the compiler vectorizes. Byte order only swaps the
-    // two bytes of the result.
+    // Sum four bytes at a time in independent lanes, which the compiler vectorizes. Summing in native byte
+    // order only swaps the two bytes of the result, which the last line corrects.
     const LANES: usize = 8;
     let mut lanes = [0_u64; LANES];
     let mut chunks = bytes.chunks_exact(4 * LANES);

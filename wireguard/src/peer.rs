@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use crate::session::{Direction, Session};
 
-/// Maximum number of bytes queued for a handshake. One TUN read returns up to 64 KiB.
+/// Maximum number of bytes queued while waiting for a handshake. One TUN read returns up to 64 KiB.
 const MAX_QUEUED_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Default)]
@@ -38,9 +38,9 @@ pub(crate) struct Times {
     pub(crate) sent: AtomicU64,
     /// The last time that anything authentic was received.
     pub(crate) received: AtomicU64,
-    /// The first time that data was sent since the last receive.
+    /// When the oldest data packet that the peer has not answered was sent.
     pub(crate) unanswered: AtomicU64,
-    /// The first time that data was received since the last send.
+    /// When the oldest data packet that this device has not answered was received.
     pub(crate) reply_pending: AtomicU64,
 }
 

@@ -22,7 +22,8 @@ const DATA: [u8; 4] = [4, 0, 0, 0];
 /// Time and message limits from the WireGuard paper, section 6.
 const REKEY_AFTER_MS: u64 = 120_000;
 pub(crate) const REJECT_AFTER_MS: u64 = 180_000;
-/// The latest age at which a receive-only session can still be rekeyed before it expires.
+/// The session age at which receiving a packet triggers a rekey. It leaves just enough time to rekey a
+/// receive-only session before it expires.
 const REKEY_WHEN_RECEIVING_MS: u64 = REJECT_AFTER_MS - 10_000 - 5_000;
 const REKEY_AFTER_MESSAGES: u64 = 1 << 60;
 const REJECT_AFTER_MESSAGES: u64 = u64::MAX - (1 << 13);
@@ -37,7 +38,7 @@ const WINDOW: u64 = WORD * (WORDS as u64 - 1);
 pub(crate) struct ReplayWindow {
     /// The highest counter plus one.
     next: u64,
-    /// A ring buffer of bits.
+    /// A ring buffer with one bit per counter, set once that counter was received.
     seen: Vec<u64>,
 }
 
@@ -176,8 +177,8 @@ impl Session {
         })
     }
 
-    /// Encrypts the packet between the header and tag space of `datagram`, and fills in both. Returns false
-    /// if the session can send no more.
+    /// Encrypts `datagram` in place. It must have `HEADER` free bytes before the packet and `TAG` after it,
+    /// which this fills in. Returns false if the session can send no more.
     pub(crate) fn seal(&self, datagram: &mut [u8]) -> bool {
         let number = self.sent.fetch_add(1, Ordering::AcqRel);
         if number >= REJECT_AFTER_MESSAGES {

@@ -36,7 +36,8 @@ impl Udp {
     /// Opens `count` sockets on `port`, or on a free port if it is zero.
     pub(crate) fn open(count: usize, port: u16, mark: u32) -> io::Result<Vec<Self>> {
         if port != 0 {
-            // With SO_REUSEPORT, we would silently share the port with another device of the same user.
+            // Check that the port is free. The real sockets use SO_REUSEPORT, so they would silently share it
+            // with another device of the same user.
             Self::probe(port)?;
         }
         let first = match Self::open_one(true, port, mark) {
@@ -96,7 +97,8 @@ impl Udp {
             (libc::SO_RCVBUFFORCE, libc::SO_RCVBUF),
             (libc::SO_SNDBUFFORCE, libc::SO_SNDBUF),
         ] {
-            // Without CAP_NET_ADMIN, the host's limit applies.
+            // Forcing the size needs CAP_NET_ADMIN. Without it, fall back to the option that the host's limit
+            // caps.
             if set_option(&socket, libc::SOL_SOCKET, forced, BUFFER).is_err() {
                 set_option(&socket, libc::SOL_SOCKET, plain, BUFFER)?;
             }

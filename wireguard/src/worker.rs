@@ -107,7 +107,8 @@ impl WorkerState {
             if ready.udp {
                 self.receive(now);
             }
-            // The kernel often produces a reply during the write that delivers a packet.
+            // Also read the TUN device after receiving: the kernel often queues a reply, such as a TCP ACK,
+            // during the write that delivers a packet.
             if ready.tun || ready.udp {
                 self.send(now);
             }

@@ -48,8 +48,8 @@ pub(crate) const PROGRAMS: [&str; 6] = [
     "shoal-spawn",
 ];
 
-/// Features for tests only. They include the simulator's planted bugs, so that it shares one build with the programs. A
-/// planted bug is inactive until the simulator selects it.
+/// Cargo features for test builds. They include the bugs that are planted to test the simulator, so that it
+/// shares one build with the programs. A planted bug is inactive until the simulator selects it.
 pub(crate) const TEST_FEATURES: &str = "shoal-node/crash-points,shoal-sim/planted-bugs";
 
 /// Builds the programs and returns their directory.
@@ -69,7 +69,7 @@ pub(crate) fn run(args: &BuildArgs) -> Result<PathBuf> {
         [ordinary, build_static(&HELPERS, arch, helper_profile, None)?]
     } else if args.dev {
         let dir = build_for_tests()?;
-        // The host tests package these programs.
+        // Write the licence notices too, because the host tests build packages from these programs.
         notices::write(&dist, arch, &[])?;
         [dir.clone(), dir]
     } else {
@@ -91,7 +91,7 @@ pub(crate) fn run(args: &BuildArgs) -> Result<PathBuf> {
 
 /// Builds the demo's server statically, so that its image holds one file.
 pub(crate) fn build_hello(arch: Arch) -> Result<PathBuf> {
-    // Link-time optimisation of the standard library would be most of the work.
+    // Disable link-time optimisation: optimising the standard library would take most of the build time.
     let no_lto = ("CARGO_PROFILE_TINY_LTO", "off");
     Ok(build_static(&["hello"], arch, "tiny", Some(no_lto))?.join("hello"))
 }
@@ -110,7 +110,8 @@ fn build_for_this_machine() -> Result<PathBuf> {
     Ok(root().join("target/release"))
 }
 
-/// Uses a separate target directory, since changing `RUSTFLAGS` would rebuild everything else.
+/// Builds statically linked packages in a separate target directory, since changing `RUSTFLAGS` would rebuild
+/// everything else.
 fn build_static(
     packages: &[&str],
     arch: Arch,

@@ -11,12 +11,13 @@ use crate::{
 use anyhow::{Context, Result};
 use clap::Args;
 
-/// Simulated clusters in every run. `cargo xtask sim --seeds N` runs more.
+/// Number of simulator seeds in a normal run. `cargo xtask sim --seeds N` runs more.
 const SHORT_SEEDS: u64 = 40;
 
 const LONG_SEEDS: u64 = 300;
 
-/// The simulator must find each planted bug within this many seeds. It finds most with the first.
+/// The simulator must find each deliberately planted bug within this many seeds. It finds most with the first
+/// seed.
 const PLANTED_BUG_SEEDS: u64 = 2_000;
 
 #[derive(Args)]

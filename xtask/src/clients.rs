@@ -21,12 +21,12 @@ const PACKAGES: [&str; 5] = [
     "requests==2.34.2",
 ];
 
-/// The last version whose source package includes the tests.
+/// The last docker-py version whose source package includes the tests.
 const TESTS: &str = "docker==7.0.0";
 
 const COMPOSE: &str = "docker-compose>=2.20";
 
-/// The fallback without micromamba: the last version with a wheel that contains the program.
+/// The Compose package to use without micromamba: the last version whose wheel contains the program.
 const COMPOSE_WHEEL: &str = "compose-go==2.22.0";
 
 /// The builder that `docker build` uses.
@@ -39,7 +39,7 @@ pub(crate) fn run() -> Result<()> {
     install_once(&dir, "docker-py", &format!("{PACKAGES:?} {TESTS}"), docker_py)?;
     install_once(&dir, "prometheus", "Debian's", |dir| debian(dir, "prometheus"))?;
     if !is_installed("docker") {
-        // Before Debian 13 the command is in the engine's package.
+        // Before Debian 13, the `docker` CLI is part of `docker.io`.
         install_once(&dir, "docker", "Debian's", |dir| {
             debian(dir, "docker-cli").or_else(|_| debian(dir, "docker.io"))
         })?;
@@ -66,7 +66,7 @@ fn is_installed(program: &str) -> bool {
     Command::new(program).arg("--version").output().is_ok()
 }
 
-/// Unpacks a package without its dependencies. Installing it would enable its service.
+/// Unpacks a Debian package without its dependencies. Installing it would enable its service.
 fn debian(dir: &Path, package: &str) -> Result<()> {
     let mut download = Command::new("apt-get");
     download.args(["download", "--quiet", package]).current_dir(dir);

@@ -67,8 +67,8 @@ fn run_with_output<T>(command: Command, read: impl FnOnce(ChildStdout) -> Result
     value.context("the program has no standard output")?
 }
 
-/// Runs `cargo test` and, at the lowest priority, `background`. The latter starts at the first output of the tests, when cargo
-/// has released its lock on the target directory.
+/// Runs `tests`, and runs `background` alongside at the lowest priority. `background` starts at the first
+/// output of the tests, when cargo has released its lock on the target directory.
 pub(crate) fn run_with_background(tests: Command, background: fn() -> Result<()>) -> Result<()> {
     run_with_output(tests, |output| {
         let mut output = BufReader::new(output);
@@ -78,7 +78,7 @@ pub(crate) fn run_with_background(tests: Command, background: fn() -> Result<()>
             rustix::process::setpriority_process(None, 19)?;
             background()
         });
-        // Line by line, so that the standard output is not locked while the tests are silent.
+        // Copy the output line by line, so that stdout is not locked while the tests are silent.
         for line in output.split(b'\n') {
             println!("{}", String::from_utf8_lossy(&line?));
         }
@@ -111,7 +111,8 @@ fn children_cpu_seconds() -> Result<f64> {
     /// `USER_HZ`, the unit of these fields.
     const TICKS_A_SECOND: f64 = 100.0;
     let stat = fs::read_to_string("/proc/self/stat").context("cannot read /proc/self/stat")?;
-    // Fields 16 and 17 of proc_pid_stat(5); the second is the program's name in parentheses, which may have spaces.
+    // Read fields 16 and 17 of proc_pid_stat(5). Split after field 2, the program's name in parentheses,
+    // because it may contain spaces.
     let (_, after_name) = stat.rsplit_once(')').context("no name in /proc/self/stat")?;
     let ticks = after_name.split_whitespace().skip(13).take(2);
     let ticks: Vec<f64> = ticks.map(str::parse).collect::<Result<_, _>>()?;

@@ -10,7 +10,8 @@ use std::{collections::BTreeSet, fs, process::Command};
 
 const PACKAGES: [&str; 3] = ["ufw", "firewalld", "docker.io"];
 
-/// Some packages still have files in `/lib` and `/sbin`, which are symlinks into `/usr`.
+/// Unpacks the packages and merges `bin`, `lib` and `sbin` into `usr`. Some packages still have files there,
+/// but on the host these directories are symlinks into `/usr`.
 const UNPACK: &str = "for deb in *.deb; do dpkg-deb -x $deb .; rm $deb; done
     for old in bin lib sbin; do if [ -d $old ]; then cp -a $old usr/; rm -r $old; fi; done";
 

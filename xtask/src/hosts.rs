@@ -1,7 +1,7 @@
 //! `cargo xtask hosts`: runs the tests on real hosts and checks the machine for leaks.
 //!
-//! Each test checks for resources with its own tag. This check compares the mounts, cgroups, links, processes and system
-//! directories of the whole machine before and after the run.
+//! Each test checks only for leaks of its own nodes. This check compares the mounts, cgroups, network links,
+//! processes and system directories of the whole machine before and after the run.
 
 use crate::{
     clients,
@@ -27,7 +27,7 @@ const CGROUP_DEPTH: usize = 6;
 /// Test programs that only `--all` runs.
 const SLOW_PROGRAMS: [&str; 4] = ["churn", "install", "package", "soak"];
 
-/// Tests of the other programs that only `--all` runs, as arguments of `--skip`.
+/// Individual tests, outside `SLOW_PROGRAMS`, that only `--all` runs. Each is passed to `--skip`.
 const SLOW_TESTS: &[&str] = &[];
 
 #[derive(Args)]
@@ -41,7 +41,7 @@ pub(crate) fn run(args: &HostsArgs) -> Result<()> {
     run_beside(args, || Ok(()))
 }
 
-/// Runs the host tests. They often wait, and `background` gets the CPU time that they leave.
+/// Runs the host tests, with `background` alongside at low priority to use the CPU while the tests wait.
 pub(crate) fn run_beside(args: &HostsArgs, background: fn() -> Result<()>) -> Result<()> {
     clients::run()?;
     firewalls::run()?;

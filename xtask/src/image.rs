@@ -74,7 +74,7 @@ fn web() -> Result<(Value, Layer)> {
         "Cmd": ["httpd", "-f", "-p", "80", "-h", "/www"],
         "Env": ["PATH=/bin"],
         "ExposedPorts": { "80/tcp": {} },
-        // The server has no state, and PID 1 has no default action for SIGTERM.
+        // Stop with SIGKILL: as PID 1 the server would ignore SIGTERM, and it has no state to save.
         "StopSignal": "SIGKILL",
     });
     Ok((config, layer))
@@ -89,7 +89,7 @@ fn redis() -> Result<(Value, Layer)> {
     for program in ["usr/bin/redis-check-rdb", "usr/bin/redis-cli"] {
         debian::add_program(&mut layer, &package, program)?;
     }
-    // One program with several names; it selects its mode by `argv[0]`.
+    // `redis-server` and `redis-check-rdb` are the same binary, which selects its mode by `argv[0]`.
     layer.symlink("usr/bin/redis-server", "redis-check-rdb");
     let config = json!({
         "Entrypoint": ["redis-server"],

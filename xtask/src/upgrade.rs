@@ -30,7 +30,8 @@ pub(crate) struct UpgradeArgs {
 pub(crate) fn run(args: UpgradeArgs) -> Result<()> {
     let old = args.from.map_or_else(build_release, Ok)?;
     let new = args.to.map_or_else(build_tree, Ok)?;
-    // The last node is upgraded first: followers before the leader, and workers before their manager.
+    // Test with three managers and with one. Nodes are upgraded from last to first, so followers come before
+    // the leader, and workers before their manager.
     for managers in [3, 1] {
         let answered =
             scenario::run(&old, &new, managers).with_context(|| format!("managers: {managers}"))?;

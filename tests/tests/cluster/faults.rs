@@ -160,7 +160,7 @@ fn slow_and_lossy_paths_are_reported_with_advice() -> Result<()> {
     let hosts = cluster(&lan, &["one"], &["two"])?;
     let wait_shown = |listed: &str, remedy: &str| {
         until(listed, WAIT_TIMEOUT, || {
-            // Triggers a probe now, instead of within ten seconds.
+            // `network verify` triggers a probe now, instead of within ten seconds.
             hosts[0].shoal_output(&["network", "verify"])?;
             let nodes = hosts[0].shoal(&["node", "ls"])?;
             ensure!(nodes.contains(listed), "{nodes}");
@@ -204,7 +204,8 @@ fn partitioned_host_fails_only_its_own_requests_until_down() -> Result<()> {
         Ok(())
     })?;
     let afterwards = Hammers::start(&lan.net, &addresses[..2], 1)?;
-    // Each of the four clients times out after 2 s, and a node is marked down within 5 s.
+    // At most 12 requests may fail: there are four clients, each request times out after 2 s, and the node is
+    // marked down within 5 s.
     let (_, failures) = affected.finish();
     ensure!((1..=12).contains(&failures.len()), "{failures:#?}");
 

@@ -82,7 +82,8 @@ fn as_nobody(host: &Host) -> Command {
 fn unprivileged_user_cannot_read_run_directory() -> Result<()> {
     let host = Host::with_busybox("locks")?;
     host.create("app", &[], &SLEEP)?;
-    // `router` is a namespace file, which the daemon never locks.
+    // A user who can read a file can also lock it. `router` is exempt: it is a namespace file, which the
+    // daemon never locks.
     let find = "find /run/shoal -type f -readable ! -name router";
     let found = as_nobody(&host).args(find.split(' ')).output()?;
     ensure!(found.stdout.is_empty(), "{found:?}");
@@ -125,8 +126,8 @@ fn a_users_process_is_not_mistaken_for_a_helper() -> Result<()> {
     let mut host = Host::with_cluster("namesake")?;
     let tag = read_tag(&host.state_dir()).context("no tag")?;
     host.power_off()?;
-    // A shell that imitates a helper: the same name, the node's tag as first argument, and a listening socket
-    // as stdin.
+    // Start shells that imitate `shoal-net` and `shoal-docker`: the same name, the node's tag (its ID on this
+    // machine) as first argument, and a listening socket as stdin.
     host.write_file(format!("/srv/{tag}"), "sleep 1000 <&- & wait")?;
     let mut impostors = Vec::new();
     for name in ["shoal-net", "shoal-docker"] {

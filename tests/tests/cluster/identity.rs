@@ -1,4 +1,4 @@
-//! Nodes whose address, name, role or history changes outside the cluster's control.
+//! Nodes whose address, name or role changes unexpectedly, or whose manager is restored from a backup.
 
 use super::{cluster, finish, leader, managers::wait_manager, named, wait_nodes};
 use anyhow::{Context, Result, ensure};

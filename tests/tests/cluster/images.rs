@@ -108,7 +108,7 @@ fn check_remote_save(host: &Host) -> Result<()> {
             "skopeo",
             &format!("copy -q --insecure-policy {form}:{path} dir:{copy}"),
         )?;
-        // The file is named by its digest, which skopeo has verified.
+        // The copy must contain a file named after the image ID. skopeo names blobs by their verified digest.
         ensure!(
             host.dir().join(form).join(&id).exists(),
             "{form} has a different configuration"
@@ -182,7 +182,7 @@ fn missing_image_reports_registry_error() -> Result<()> {
     finish(hosts)
 }
 
-/// The registry also has an image of this name, but without `/built`.
+/// A stack that builds its image. The registry has an image of the same name, but without the file `/built`.
 const NEVER_PULLED: &str = r#"
 services:
   web:

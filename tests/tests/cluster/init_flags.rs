@@ -175,7 +175,7 @@ fn an_external_ca_signs_the_certificates_of_nodes_and_clients() -> Result<()> {
         &format!("cluster init {http},{other}"),
         "not signed by the cluster's root",
     )?;
-    // The first CA is not running.
+    // Only the HTTP CA is running, so signing must fall back to it from the HTTPS CA, which is listed first.
     shoal(one, &format!("cluster init {https} {http},{root}"))?;
     ensure!(info(one)?["Spec"]["ExternalCAs"][1]["URL"] == format!("http://{FIRST}:8888"));
 

@@ -29,7 +29,7 @@ fn worker_runs_its_share_of_a_service() -> Result<()> {
         output.contains("is a worker") && output.contains("node promote"),
         "{output}"
     );
-    // It fails before building the image of a stack that it cannot deploy.
+    // On a worker, `stack deploy` fails before it builds the stack's image.
     std::fs::write(two.dir().join("Dockerfile"), "FROM busybox:1\nRUN true\n")?;
     let file = two.dir().join("compose.yaml");
     std::fs::write(&file, "services: {app: {build: ., image: app:1}}\n")?;
@@ -102,7 +102,7 @@ fn rejected_join_reports_cause_and_next_step() -> Result<()> {
     hosts[0].shoal(&["cluster", "join-token", "--rotate", "-q", "worker"])?;
     let output = candidate.shoal_fails(1, &["cluster", "join", "--token", &valid, manager])?;
     ensure!(output.contains("no longer"), "a rotated token: {output}");
-    // The cluster's subnets would hide this route from containers.
+    // A host route that overlaps a cluster subnet blocks the join, because containers could not use it.
     candidate.run("ip", "route add 10.129.4.0/24 dev lan")?;
     let output = format!("{:#}", join(&candidate, &hosts[0], "worker").unwrap_err());
     ensure!(
@@ -166,7 +166,7 @@ fn duplicate_hostname_or_address_is_rejected() -> Result<()> {
     );
     let third = lan.host("three")?;
     let manager = "198.51.100.11";
-    // A worker's address conflicts just like a manager's.
+    // The address of an existing node is rejected, whether that node is a worker or a manager.
     let token = hosts[0].shoal(&["cluster", "join-token", "-q", "worker"])?;
     let joining = ["cluster", "join", "--token", token.trim_end()];
     let output = third.shoal_fails(
@@ -192,7 +192,7 @@ fn duplicate_hostname_or_address_is_rejected() -> Result<()> {
         ],
     )?;
     ensure!(output.contains("198.51.100.11:2377"), "{output}");
-    // The manager port is in use, so it cannot join as a manager.
+    // A host whose port 2377 is in use cannot join as a manager.
     third.net()?.listen("0.0.0.0:2377", drop)?;
     let output = third.shoal_fails(1, &["cluster", "join", "--token", token, manager])?;
     ensure!(

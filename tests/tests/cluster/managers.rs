@@ -99,7 +99,7 @@ fn joining_manager_receives_multi_chunk_snapshot() -> Result<()> {
     until("a snapshot with all configs", WAIT_TIMEOUT, || {
         has_large_snapshot(one)
     })?;
-    // Prevents the new manager from taking its own snapshot.
+    // Raise the interval, so that a snapshot on the new manager can only have come from the leader.
     one.shoal(&["cluster", "update", "--snapshot-interval=10000"])?;
     join(two, one, "manager")?;
     has_large_snapshot(two)?;
@@ -183,7 +183,7 @@ fn a_manager_leaves_and_comes_back() -> Result<()> {
     ensure!(three.containers()?.is_empty(), "{:?}", three.containers()?);
     let output = three.shoal_fails(1, &["cluster", "info"])?;
     ensure!(output.contains("in no cluster"), "{output}");
-    // Its task is rescheduled immediately, because the node announced its departure.
+    // The task of the node that left is rescheduled immediately, because the node announced its departure.
     let spread = super::spread(one, "web", 3)?;
     ensure!(!spread.contains_key("three"), "{spread:?}");
     let rows = nodes(one)?;
@@ -191,7 +191,7 @@ fn a_manager_leaves_and_comes_back() -> Result<()> {
     one.shoal(&["node", "rm", "three"])?;
     join(three, one, "manager")?;
     wait_manager(one, "three", &["Reachable"])?;
-    // If the last manager left, the cluster would be lost.
+    // The last manager may not leave without `--force`, since the cluster would be lost.
     one.shoal(&["node", "demote", "two", "three"])?;
     let output = one.shoal_fails(1, &["cluster", "leave"])?;
     ensure!(

@@ -193,7 +193,7 @@ fn exec_attach_and_logs_reach_a_worker_through_every_manager() -> Result<()> {
     );
     let ticks = ["sh", "-c", "while :; do echo tick; sleep 0.1; done"];
     three.create("clock", &["--constraint=node.role==worker"], &ticks)?;
-    // The worker has a session with only one of them.
+    // Both managers must reach the worker, although it has a session with only one of them.
     for manager in [one, three] {
         ensure!(manager.shoal(&["exec", "clock.1", "echo", "here"])? == "here\n");
         for args in [

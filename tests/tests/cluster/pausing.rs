@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use shoal_tests::{Host, WAIT_TIMEOUT, until};
 use std::fs;
 
-/// A task becomes healthy once the test creates the file named after its color.
+/// A stack whose tasks become healthy once the test creates a file named after their `COLOR` variable.
 const STACK: &str = "
 services:
   web:

@@ -1,4 +1,4 @@
-//! Images of other platforms and of several. All hosts have this machine's architecture.
+//! Tests of foreign-architecture and multi-platform images. All test hosts have this machine's architecture.
 
 use super::images::{empty_cluster, with_registry};
 use super::{finish, spread};
@@ -26,7 +26,8 @@ fn foreign_image_on_a_worker_is_not_scheduled() -> Result<()> {
     finish(hosts)
 }
 
-/// Only the index's digest lets each node find its own variant.
+/// The service must be pinned to the digest of the image index, so that each node can pick the manifest for
+/// its platform.
 #[test]
 fn pulled_tag_is_pinned_to_its_index() -> Result<()> {
     let lan = Lan::new()?;

@@ -1,4 +1,5 @@
-//! A Compose project on machines that lack its files: shipped files, data directories and absolute paths.
+//! Deploying a Compose project to nodes that lack its files: bind mounts of uploaded files, data directories
+//! and absolute paths.
 
 use super::{cluster, finish, spread};
 use anyhow::{Context, Result, ensure};
@@ -108,7 +109,8 @@ fn remote_project_ships_files_and_seeds_data_once() -> Result<()> {
     node_of(two, "db")?;
     ensure!(exec(two, "db", "cat /data/rows")? == "seed\norder\n");
 
-    // The first manager received the files. Pruning must keep those that a rollback needs.
+    // Power off the manager that received the upload. The others must have copies of the files that a
+    // rollback needs, and keep them when pruning.
     hosts[0].power_off()?;
     let two = &hosts[1];
     for host in &hosts[1..] {

@@ -16,7 +16,8 @@ const RETRANSMISSION: Duration = Duration::from_secs(1);
 fn no_request_is_lost_while_every_daemon_is_restarted() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one", "two", "three"], &["four"])?;
-    // A node whose daemon stays away for three heartbeats is marked down, and a busy machine restarts it slowly.
+    // Lengthen the heartbeat period. A node is marked down after three missed heartbeats, and a daemon
+    // restarts slowly on a busy machine.
     hosts[0].shoal(&["cluster", "update", "--dispatcher-heartbeat=5s"])?;
     hosts[0].shoal(&["network", "create", "blue"])?;
     let flags = ["--network", "blue", "--replicas", "3", "-p", "8080:80"];

@@ -37,7 +37,7 @@ fn neither_the_daemon_nor_the_docker_api_dumps_core() -> Result<()> {
     expect_no_dump(host.wait_daemon()?)?;
     host.start_daemon()?;
 
-    // Only the parent learns whether a process dumped core, so the test starts its own instance.
+    // Only the parent learns whether a process dumped core, so the test starts its own `shoal-docker`.
     let socket = host.dir().join("docker.sock");
     let mut api = host
         .command(dist().join("dev/shoal-docker"))

@@ -5,7 +5,8 @@ use anyhow::{Result, ensure};
 use shoal_tests::{Host, SLEEP};
 use std::fs;
 
-/// Keys of the service `web`, the rest of the file, and part of the expected error.
+/// Invalid stacks, each as: extra keys of the service `web`, the rest of the file, and part of the expected
+/// error.
 const MISTAKES: &[(&str, &str, &str)] = &[
     (
         "secrets: [a]",

@@ -93,7 +93,7 @@ fn nocopy_leaves_a_new_volume_empty() -> Result<()> {
     host.finish()
 }
 
-/// These options need an anonymous volume of the local driver.
+/// A tmpfs with options that Shoal implements as an anonymous volume of the local driver.
 const TMPFS: &str = "
 services:
   web:

@@ -98,7 +98,8 @@ fn stalled_clients_do_not_block_others() -> Result<()> {
     host.finish()
 }
 
-/// docker-py loses any output that one read returns together with the headers, however late it reads.
+/// The response headers must arrive in a read of their own, even for a slow client: docker-py discards any
+/// output that it reads together with them.
 #[test]
 fn docker_py_reads_headers_separately() -> Result<()> {
     let host = Host::with_busybox("headers")?;
@@ -152,7 +153,7 @@ fn truncated_body_changes_nothing() -> Result<()> {
     let host = Host::with_busybox("cut")?;
     let archive = busybox_root()?;
     let one_file = tar_entry("Dockerfile", b"FROM busybox:1\nLABEL a=b\n")?;
-    // Some of these look complete; only `Content-Length` shows that they are not.
+    // Each body is shorter than its `Content-Length`. Some look complete otherwise.
     for (line, body) in [
         ("POST /containers/create", &br#"{"Image":"busybox:1"}"#[..]),
         ("POST /volumes/create", br#"{"Name":"da"#),

@@ -27,7 +27,8 @@ fn with_buildx(host: &Host, directory: &str, args: &[&str]) -> Result<Output> {
 fn install(host: &Host) -> Result<()> {
     let plugins = host.dir().join("docker/cli-plugins");
     fs::create_dir_all(&plugins)?;
-    // conda-forge's build does not report its version, which Compose requires.
+    // Wrap buildx to answer the plugin metadata query: conda-forge's build does not report its version, which
+    // Compose requires.
     let metadata =
         r#"{"SchemaVersion":"0.1.0","Vendor":"Docker Inc.","Version":"v0.34.1","ShortDescription":"Buildx"}"#;
     let program = client("buildx/conda/bin/docker-buildx", "docker-buildx");

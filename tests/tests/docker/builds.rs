@@ -72,7 +72,8 @@ fn a_directory_becomes_an_image() -> Result<()> {
     )?;
     fs::write(dir.join("Broken"), "FRM busybox:1\n")?;
     docker_fails(&host, &["build", "-f", &broken, &context], "did you mean FROM?")?;
-    // The request is rejected before the client has sent all of it.
+    // With a large context, the request is rejected before the client has sent all of it. The client must
+    // still get the error.
     fs::write(dir.join("large"), vec![b'x'; 8 << 20])?;
     docker_fails(
         &host,

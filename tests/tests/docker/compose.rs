@@ -125,7 +125,7 @@ fn a_project_goes_up_changes_and_goes_down() -> Result<()> {
     host.finish()
 }
 
-/// This is how a database whose image declares a volume keeps its data.
+/// A database whose image declares a volume relies on this to keep its data.
 #[test]
 fn a_recreated_container_inherits_its_anonymous_volume() -> Result<()> {
     let host = Host::with_busybox("inherits")?;

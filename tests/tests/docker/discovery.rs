@@ -136,7 +136,7 @@ fn expect_page(host: &Host, address: &str, name: &str) -> Result<()> {
     })
 }
 
-/// Traefik before 3.6 uses API version 1.24.
+/// Replays the calls of Traefik's Docker provider. Traefik before 3.6 uses API version 1.24.
 fn replay_docker_provider(host: &Host) -> Result<()> {
     let version = get_json(host, "/v1.24/version")?;
     ensure!(version["ApiVersion"] == "1.45", "{version:#}");
@@ -269,7 +269,8 @@ fn check_prometheus(host: &Host) -> Result<()> {
         label_values("services", "__meta_dockerswarm_service_name") == ["api"],
         "{found:#?}"
     );
-    // A standalone container is not a task, and IPv6 addresses are shown only on request.
+    // Expect exactly one task target: a standalone container is not a task, and IPv6 addresses are shown only
+    // on request.
     ensure!(
         label_values("tasks", "__meta_dockerswarm_task_slot") == ["1"],
         "{found:#?}"

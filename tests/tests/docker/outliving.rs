@@ -35,7 +35,7 @@ fn mounted_socket_survives_restarts_and_upgrades() -> Result<()> {
     );
 
     host.signal("-KILL", &first.to_string())?;
-    // The daemon holds the socket too, so clients wait for the next process.
+    // The daemon also keeps the listening socket open, so clients wait until `shoal-docker` has restarted.
     from_container(&host, &pid).context("after shoal-docker was killed")?;
 
     let dir = host.reinstall()?;

@@ -35,7 +35,8 @@ fn portainer_shows_and_manages_a_node() -> Result<()> {
     host.finish()
 }
 
-/// Checks a value that Portainer reads from each response.
+/// Replays the calls of Portainer's environment snapshot, and checks one value that it reads from each
+/// response.
 fn snapshot(host: &Host) -> Result<()> {
     for (path, pointer, expected) in [
         ("/info", "/Swarm/ControlAvailable", json!(true)),

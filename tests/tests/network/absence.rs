@@ -52,7 +52,7 @@ fn node_resumes_after_suspend() -> Result<()> {
         ensure!(suspended_at.elapsed() > OVERDUE);
         Ok(())
     })?;
-    // The daemon resumes first, before the others have reported anything.
+    // Resume the daemon first (it is first in the list), before the other processes can report anything.
     for pid in &all {
         host.signal("-CONT", pid)?;
     }

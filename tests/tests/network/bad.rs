@@ -21,7 +21,7 @@ fn invalid_subnets_are_rejected() -> Result<()> {
     until("the host's own route to be known", WAIT_TIMEOUT, || {
         let message = host.shoal_fails(1, &["network", "create", "--subnet", "192.0.2.0/25", "x"]);
         if message.is_err() {
-            // The request came before the node's report.
+            // The network was created because the node had not reported its routes yet. Remove it and retry.
             host.shoal(&["network", "rm", "x"])?;
         }
         let message = message?;
@@ -89,7 +89,7 @@ fn exhausted_network_reports_and_recovers() -> Result<()> {
     let error = host.shoal_fails(1, &["network", "rm", "tiny"])?;
     ensure!(error.contains("used by service \"a\""), "{error}");
 
-    // Scale down to one task fewer than there are addresses.
+    // Wait until all addresses are in use, then scale down to release one.
     let all = ADDRESSES;
     until("the tasks with an address to run", WAIT_TIMEOUT, || {
         ensure!(running(&host)? == all);

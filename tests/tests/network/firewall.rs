@@ -29,7 +29,7 @@ fn check_traffic(host: &Host, outside: &Outside) -> Result<()> {
 #[test]
 fn forward_drop_policy_is_opened() -> Result<()> {
     let (host, outside) = setup("iptables")?;
-    // Docker's setup, in place before Shoal adds any rule.
+    // Set Docker's FORWARD DROP policy before Shoal adds any rule.
     for tool in ["iptables-nft", "ip6tables-nft"] {
         host.run(tool, "-P FORWARD DROP")?;
     }
@@ -37,7 +37,7 @@ fn forward_drop_policy_is_opened() -> Result<()> {
     until("ingress and egress to work", WAIT_TIMEOUT, || {
         check_traffic(&host, &outside)
     })?;
-    // Reloading a firewall removes Shoal's rules.
+    // Flush the chain, as a firewall reload does. This removes Shoal's rules.
     for tool in ["iptables-nft", "ip6tables-nft"] {
         host.run(tool, "-F FORWARD")?;
     }
@@ -100,7 +100,8 @@ fn unknown_firewall_is_reported_with_fix() -> Result<()> {
 fn locked_firewalld_table_is_reported_with_fix() -> Result<()> {
     let (host, outside) = setup("locked")?;
     host.create_web("web", &["--network", "blue", "-p", "8080:80"])?;
-    // Stands in for firewalld 2.2, and owns the table while it runs.
+    // An interactive `nft` stands in for firewalld 2.2. While it runs, it owns the table, so no other process
+    // can change it.
     let mut owner = host
         .command("nft")
         .arg("-i")

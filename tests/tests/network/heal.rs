@@ -90,7 +90,8 @@ impl Fixture {
             .split_once(' ')
             .context("expected a program and arguments")?;
         match net.run(program, words) {
-            // An object removed by an earlier command may have been recreated under another name.
+            // Skip the command if its target is gone. After an earlier command, it may have been recreated
+            // under another name.
             Err(error) if error.to_string().contains("No such file or directory") => return Ok(()),
             done => done.map(drop)?,
         }
@@ -144,7 +145,8 @@ fn router_network_is_repaired() -> Result<()> {
     let net = fixture.host.router()?;
     let tables = net.run("nft", "list tables")?;
     let mut commands = vec!["nft flush ruleset".to_owned()];
-    // A table owned by an open socket cannot be deleted by others.
+    // Skip the `-guard` tables. They are owned by an open netlink socket, so other processes cannot delete
+    // them.
     for table in tables.lines().filter(|table| !table.ends_with("-guard")) {
         commands.push(format!("nft delete {table}"));
     }

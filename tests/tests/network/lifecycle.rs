@@ -1,4 +1,5 @@
-//! When a task is in the network tables, and how updates, scaling and killed daemons affect clients.
+//! When a task is added to and removed from DNS and load balancing, and how updates, scaling and killed
+//! daemons affect clients.
 
 use crate::{addresses, client, load_hello, socket_addr, v4, with_blue};
 use anyhow::{Context, Result, ensure};
@@ -376,7 +377,7 @@ fn a_killed_shoal_net_is_back_within_a_second() -> Result<()> {
         let helper = host.only_process("shoal-net")?;
         host.signal("-KILL", &helper.to_string())?;
         let killed = Instant::now();
-        // Only connections that shoal-net proxies itself are lost.
+        // Open connections survive, except those from the host, which `shoal-net` proxies itself.
         all.check_open("the host")?;
         until_precise("names and ports again", WAIT_TIMEOUT, || all.check_new())?;
         let took = killed.elapsed();

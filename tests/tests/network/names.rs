@@ -15,7 +15,8 @@ const SERVER_FAILURE: u8 = 2;
 /// Duration of the query flood.
 const FLOOD_TIME: Duration = Duration::from_secs(3);
 
-/// Minimum ratio of flood queries to normal ones, independent of machine speed.
+/// The flooder must send this many times more queries than the normal client for the test to count. A ratio
+/// does not depend on the machine's speed.
 const MIN_FLOOD_RATIO: u32 = 10;
 
 #[test]

@@ -131,7 +131,8 @@ fn check_tarball(packages: &Path, version: &str) -> Result<()> {
 fn check_programs(root: &Root, version: &str) -> Result<()> {
     let output = run(Command::new(root.path("usr/bin/shoal")).arg("--version"))?;
     ensure!(output.trim() == format!("shoal {version}"), "{output}");
-    // `shoald down` locates its helpers first. With neither directory present, it does nothing else.
+    // Check that `shoald` finds its helper programs. `shoald down` locates them first, and does nothing else
+    // if its directories do not exist.
     let mut down = Command::new(root.path("usr/bin/shoald"));
     down.arg("down").arg("--state-dir").arg(root.path("none"));
     run(down.arg("--run-dir").arg(root.path("none")))?;

@@ -1,5 +1,5 @@
-//! Injects faults into members. The remaining quorum must accept writes during a fault, and every member
-//! afterwards.
+//! Injects faults into managers. The remaining quorum must accept writes during a fault, and every manager
+//! must accept them afterwards.
 //!
 //! Each kind of fault occurs once, alone and in random order. After that two members may fail at once, which
 //! loses the quorum.
@@ -12,7 +12,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The hosts' addresses without the switch's, so that partitions separate managers but not clients.
+/// A subnet that covers the managers but not the switch, where the clients run. Partitions therefore separate
+/// managers from each other but not from clients.
 const MANAGERS: &str = "198.51.100.8/29";
 
 /// Bounds on a fault's duration. An election takes one or two seconds at most.

@@ -1,8 +1,8 @@
 //! The history of client operations, and its consistency checks.
 //!
-//! A register is a service label. Every write has a unique value and records the value that it replaces; the
-//! manager rejects it if the service changed since the read. The final value therefore chains back to every
-//! write that took effect.
+//! Clients read and write registers, each stored as a service label. Every write has a unique value and
+//! records the value that it replaces; the manager rejects it if the service changed since the read.
+//! Following these links back from the final value therefore finds every write that took effect.
 
 use anyhow::{Result, bail};
 use shoal_core::check::Registers;
@@ -260,7 +260,7 @@ mod tests {
             (vec![one, two, unknown, read(3, 40)], None),
             (vec![one, two, read(1, 30), read(2, 40)], Some("not linearizable")),
             (vec![one, two, read(7, 30)], Some("never written")),
-            // Both replaced the same value, with no read in between.
+            // Two writes replaced the same value, with no read in between, so write 1 is lost.
             (vec![one, write(2, 0, 10), read(2, 40)], Some("1 over 0")),
         ] {
             let outcome = history(&operations).check().map_err(|error| error.to_string());

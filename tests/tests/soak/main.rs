@@ -86,7 +86,8 @@ fn read_everywhere(hosts: &[Host], history: &History) -> Result<()> {
     Ok(())
 }
 
-/// Waits until all managers have the same state. Digests are comparable only at the same log position.
+/// Waits until all managers report the same Raft index and the same digest of their state. Digests are
+/// comparable only at the same index.
 fn wait_for_agreement(hosts: &[Host]) -> Result<()> {
     until("the same state on all managers", WAIT_TIMEOUT, || {
         let states = hosts

@@ -28,7 +28,7 @@ use tokio::{
 };
 use tonic::{Status, transport::Channel};
 
-/// Fewer than there are clients, so that writes conflict.
+/// Number of registers. There are fewer than clients, so that writes conflict.
 pub(crate) const REGISTERS: usize = 6;
 
 /// The service label that holds a register's value.
@@ -39,7 +39,8 @@ const MANAGERS: [&str; 3] = ["198.51.100.11:2377", "198.51.100.12:2377", "198.51
 
 const USERS_PER_MANAGER: usize = 4;
 
-/// Shorter than the 10 s that managers wait for a leader, so many outcomes are unknown.
+/// Timeout for a request. It is shorter than the 10 s that managers wait for a leader, so many writes end
+/// with an unknown outcome.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Pause between a client's requests, which leaves CPU time to the managers.

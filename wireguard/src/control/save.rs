@@ -1,4 +1,5 @@
-//! Saves and restores peers and sessions, so that a successor can continue without new handshakes.
+//! Saves and restores peers and sessions, so that a new process can take over the device without new
+//! handshakes.
 //!
 //! Called while the worker threads are stopped.
 
@@ -20,7 +21,7 @@ use crate::session::{SavedSession, Session};
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct SavedControl {
     private: Key,
-    /// The latest timestamp sent.
+    /// The timestamp in the latest handshake initiation that this device sent.
     stamped: u64,
     peers: Vec<SavedPeer>,
 }

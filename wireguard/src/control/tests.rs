@@ -135,7 +135,8 @@ impl Net {
     fn next(&mut self) -> Option<(SocketAddr, SocketAddr, Vec<u8>)> {
         for node in &mut self.nodes {
             let outputs = node.control.take_outputs().into_iter();
-            // Like the device with no queued packets, send a keepalive.
+            // When a session becomes ready, send a keepalive, as the real device does if no packets are
+            // queued.
             let mut sent = outputs.filter_map(|output| match output {
                 Output::Send(..) => Some(output),
                 Output::Ready(peer) => {
@@ -314,7 +315,7 @@ fn stays_reachable_during_key_change() {
     let peer = Arc::clone(&other.control.peers[&old].peer);
     let packet = super::keepalive(&peer, &peer.session(now).unwrap(), now);
     other.control.context.outputs.extend(packet);
-    // Only transport packets arrive.
+    // Drop handshake messages and deliver only transport packets (type 4).
     net.run(100, |_, message| message[0] == 4);
     assert!(received(&net) > before, "by the old session");
     net.run(6_000, |_, _| true);
@@ -375,7 +376,8 @@ fn ignores_replays_and_unknown_peers() {
         let peer = &node.control.peers.values().next().unwrap().peer;
         assert_ne!(peer.endpoint(), Some(somewhere));
     }
-    // A replayed initiation triggers a new handshake with the peer's known endpoint only.
+    // A replayed initiation may start a new handshake, but only with the peer's known endpoint, never with
+    // the sender.
     while let Some((_, to, _)) = net.next() {
         assert_ne!(to, somewhere);
     }

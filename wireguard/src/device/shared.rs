@@ -18,7 +18,7 @@ use crate::session::Session;
 /// Capacity of the event queue. A handshake flood overflows it without delaying established sessions.
 const MAX_EVENTS: usize = 512;
 
-/// Minimum interval between reports of packets of unknown sessions.
+/// Minimum interval between `Event::Unknown` events.
 const UNKNOWN_INTERVAL_MS: u64 = 100;
 
 /// An event from a worker for the control thread.

@@ -138,7 +138,8 @@ fn pause_suspends_probes_and_ignores_interrupted_one() {
     assert_eq!(health.next_deadline(), None);
     health.resume(start + secs(100));
     assert_eq!(health.next_deadline(), Some(start + secs(110)));
-    // A probe is running and times out. Two counted timeouts would make the container unhealthy.
+    // Pause while a probe is running, so that it times out. If two such timeouts counted, the container would
+    // become unhealthy.
     for round in 1..4 {
         let now = start + secs(1000 * round);
         assert!(health.take_due(now).is_some());

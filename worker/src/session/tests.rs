@@ -245,7 +245,8 @@ async fn joins_parts_and_resyncs_after_gap() {
         Up::Resync(resync) => assert_eq!(resync.reason, gap.to_string()),
         other => panic!("expected a resync, found {other:?}"),
     }
-    // An older position ends the session. The next hello carries the current position.
+    // An update older than the worker's assignments ends the session. The next hello reports the version that
+    // the worker still has.
     manager.send(part(None, 3, &[], true)).await;
     let (_held, hello) = rig.accept().await;
     assert_eq!(hello.held, Some(v1::Position { epoch: 1, index: 7 }));

@@ -296,7 +296,7 @@ fn expired_hold_is_no_deadline() {
     harness.set_desired(DesiredState::Running);
     harness.assert_outputs("checkports");
 
-    // A new hold during the wait for a client takes precedence over the client timeout.
+    // A restart delay that is set while the task waits for a client takes precedence over the client timeout.
     let mut task = assigned(1);
     let label = (AWAITS_CLIENT.to_owned(), String::new());
     task.spec.container.labels.extend([label]);
@@ -325,7 +325,8 @@ fn preparation_failure_is_reported_after_hold() {
     let mut harness = refused(&task);
     harness.advance(Duration::from_secs(5));
     harness.assert_outputs("rejected! remove");
-    // The managers remove the hold when it expires for them, which may be slightly earlier than here.
+    // The managers clear the restart delay when it expires by their clock, which may be slightly before it
+    // does here. The failure is then reported at once.
     let mut harness = refused(&task);
     harness.set_desired(DesiredState::Running);
     harness.assert_outputs("rejected! remove");

@@ -149,7 +149,7 @@ pub(crate) fn millis(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1000.0
 }
 
-/// Measures the time from process start to the first response, on existing state after a kill.
+/// Measures how long a killed `shoald` takes to restart on its existing state and respond to a client.
 pub(crate) fn measure_start(dist: &Path, report: &mut Report) -> Result<()> {
     let mut cluster = Cluster::with_image(dist)?;
     let mut samples = Vec::new();

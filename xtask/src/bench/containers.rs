@@ -1,7 +1,7 @@
 //! Benchmarks create, start, exit and remove of one container against runc.
 //!
-//! The runtime crate's benchmark program interleaves both sides: Shoal's calls, and `runc create`, `start`,
-//! waiting for the exit and `delete` on an overlay of the same layers with the same confinement.
+//! The runtime crate's `run_and_remove` example alternates between Shoal and runc. For runc it runs `create`
+//! and `start`, waits for the exit and runs `delete`, using the same image layers and security settings.
 
 use super::report::{Better, Figure, Report};
 use crate::command::root;

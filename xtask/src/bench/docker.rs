@@ -1,4 +1,5 @@
-//! Runs Docker for comparison, through the command in `SHOAL_BENCH_DOCKER`, whose last word must be `docker`.
+//! Runs Docker for comparison. `SHOAL_BENCH_DOCKER` holds the command: `docker`, optionally preceded by a
+//! wrapper command.
 //!
 //! Without that variable the comparative figures are reported as not measured.
 

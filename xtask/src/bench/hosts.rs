@@ -141,7 +141,7 @@ impl Cluster {
     }
 
     fn memory(&self, report: &mut Report) -> Result<()> {
-        // All hosts have done the same work, and one of them is the leader.
+        // Take one sample per host. All have done the same work, and one of them is the leader.
         let mut samples = Vec::new();
         for host in &self.hosts {
             let mut daemons = pss_mb(host.daemon_pid()?)?;

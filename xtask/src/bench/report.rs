@@ -7,7 +7,7 @@ const METHOD: &str = include_str!("method.md");
 
 const TABLE_HEAD: &str = "| Figure | Median | Worst | Runs | Notes |\n|---|--:|--:|--:|---|";
 
-/// Which end of the samples is the best.
+/// Whether lower or higher values of a figure are better.
 #[derive(Clone, Copy)]
 pub(crate) enum Better {
     Less,
@@ -68,7 +68,7 @@ impl Report {
         Ok(writeln!(self.tables, "{row}")?)
     }
 
-    /// Records a figure that cannot be measured because its peer is unavailable.
+    /// Records a figure that cannot be measured because the product to compare with is not set up.
     pub(crate) fn add_unmeasured(&mut self, name: &str) -> Result<()> {
         Ok(writeln!(
             self.tables,

@@ -43,8 +43,8 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     })
 }
 
-/// Creates a service, waits for all timestamps, and removes it. Returns the milliseconds until the last
-/// timestamp.
+/// Creates a service, waits until every replica has printed its start time, and removes the service. Returns
+/// the milliseconds until the last replica started.
 fn create(cluster: &Cluster, replicas: usize) -> Result<f64> {
     let start = SystemTime::now().duration_since(UNIX_EPOCH)?.as_nanos();
     let count = replicas.to_string();

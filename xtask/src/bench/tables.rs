@@ -1,4 +1,5 @@
-//! Benchmarks a node's network tables: applying 1,000 services at once, and changing one endpoint among them.
+//! Benchmarks programming a node's network: applying 1,000 services at once, and changing one endpoint among
+//! them.
 //!
 //! The benchmark programs of the network library and the worker do this in private namespaces.
 

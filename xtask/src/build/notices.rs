@@ -121,7 +121,7 @@ fn licence_texts(package: &Package) -> Result<Vec<String>> {
     files.iter().map(|path| read(path)).collect()
 }
 
-/// Searches subdirectories too, since bundled code has licences of its own.
+/// Returns the licence files in `dir` and its subdirectories, since bundled code has licences of its own.
 fn licence_files(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir).with_context(|| format!("cannot list {}", dir.display()))? {

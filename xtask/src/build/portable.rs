@@ -19,7 +19,7 @@ use std::{
 /// The glibc version of RHEL 8. `scripts/package` rejects programs that need a later one.
 const GLIBC: &str = "2.28";
 
-/// `--no-deps` keeps pip from choosing another version of zig.
+/// The pip arguments that install zig and cargo-zigbuild. `--no-deps` keeps pip from choosing another zig.
 const TOOLS: [&str; 3] = ["--no-deps", "ziglang==0.15.2", "cargo-zigbuild==0.24.1"];
 
 /// Builds `shoal`, `shoald`, `shoal-net` and `shoal-docker`, and returns their directory.
@@ -47,7 +47,8 @@ pub(super) fn zig_licence() -> (&'static str, PathBuf) {
     ("zig's compiler_rt (MIT)", tools_dir().join("ziglang/LICENSE"))
 }
 
-/// The directory is named after the tools' versions, so other versions are installed next to it.
+/// Returns the directory of zig and cargo-zigbuild. Its name includes their versions, so other versions are
+/// installed next to it.
 fn tools_dir() -> PathBuf {
     let name = TOOLS[1..].join("-").replace("==", "-");
     root().join("target/zig").join(name)

@@ -52,7 +52,7 @@ pub(super) fn run(old: &Path, new: &Path, managers: usize) -> Result<usize> {
     }
     deploy(&hosts[0])?;
     expect_containers(&hosts, &before).context("after deploying the same stack again")?;
-    // Tasks that the old programs started are stopped and replaced by the new ones.
+    // Check that the new programs can stop and replace tasks that the old ones started.
     hosts[0].shoal(&["service", "update", "-q", "--force", "smooth_web"])?;
 
     let (counts, lost): (Vec<_>, Vec<_>) = clients.into_iter().map(Hammers::finish).unzip();
@@ -94,7 +94,7 @@ fn deploy(manager: &Host) -> Result<()> {
     manager.shoal(&args).map(drop)
 }
 
-/// Starts clients of the web server's VIP in this host's task of `app_agent`.
+/// Starts clients that send requests to the web server's VIP from inside this host's `app_agent` task.
 fn start_internal_clients(host: &Host) -> Result<Hammers> {
     let rows = host.containers()?;
     let agent = rows.iter().find(|row| row.to_string().contains("app_agent"));
@@ -106,7 +106,8 @@ fn start_internal_clients(host: &Host) -> Result<Hammers> {
     Hammers::start(&net, &[address], 1)
 }
 
-/// Replaces the programs and restarts the daemon, as the package does. Waits until the helpers are replaced too.
+/// Replaces the programs and restarts the daemon, as a package upgrade does. Waits until the new `shoal-net`
+/// and `shoal-docker` run too.
 fn upgrade(host: &mut Host, programs: &Path) -> Result<()> {
     host.install_programs(programs)?;
     host.restart_daemon()?;

@@ -81,7 +81,7 @@ pub(super) fn create(dir: &Path, debian: &Sysroot, dist: &Path, hello: &Path) ->
     for name in PROGRAMS {
         let to = format!("{REPOSITORY}/target/dist/release/{name}");
         add_program(&tree, debian, &dist.join(name), &to)?;
-        // Symbols only slow down unpacking.
+        // Strip the program, because symbols only slow down unpacking.
         let mut strip = Command::new(format!("{}-strip", debian.arch().gnu_triplet()));
         strip.arg(tree.join(to));
         run_command(strip)?;

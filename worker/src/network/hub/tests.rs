@@ -1,4 +1,4 @@
-//! Tests of the hub against a fake overlay that records calls.
+//! Tests of `NetworkHub` against a fake overlay that records calls.
 
 use super::*;
 use crate::name::container_of;
@@ -84,7 +84,7 @@ async fn detached_container_stays_out_of_tables() {
     let late = sketch.change(|sketch| sketch.endpoint(2, 1, Slot::Replica(2), node(2), false));
     hub.update(at(2), &late).await;
     assert_eq!(backends(&fake).len(), 2);
-    // A late withdrawal does not bring it back as a draining backend.
+    // Withdrawing a task that is already detached does not re-add it as a draining backend.
     hub.withdraw(&[task(1)]).await;
     assert_eq!(backends(&fake).len(), 2);
     hub.restore(&task(1)).await;
@@ -134,7 +134,7 @@ async fn stuck_network_times_out_but_gets_every_change() {
     };
     tokio::join!(hub.withdraw(&first), later);
     assert!(began.elapsed() < APPLY_TIMEOUT * 2, "the timeouts must overlap");
-    // No caller is waiting for the second change now.
+    // The second change must still be applied although its caller has timed out.
     fake.seen().stuck = false;
     fake.unblock.notify_one();
     hub.applied

@@ -113,7 +113,7 @@ fn name_without_vip_resolves_to_tasks() {
         lines.contains(&format!("agent-{here}.agent = 10.1.0.1,fd00::1")),
         "{lines:?}"
     );
-    // The name still belongs to the cluster when no task is left.
+    // Without tasks, the names still exist, with no addresses.
     sketch.remove_endpoint(1);
     check(
         &translated_from(&sketch),
@@ -139,7 +139,8 @@ fn qualified_names_are_never_ambiguous() {
         .map(|(name, _)| name)
         .collect();
     under.sort_unstable();
-    // `tasks.net1` belongs to the last service.
+    // The `tasks.net1` record lists the tasks of the service `net1`. It is not the service `tasks` qualified
+    // by its network.
     assert_eq!(under, ["net1", "net1-x", "tasks"]);
 }
 
@@ -176,7 +177,7 @@ fn stack_names_are_searched_first() {
         described.stack = Some(model::StackId::mint(&mut ids));
     }
     let translation = Translation::new(node(1), side(), &tables, at(1));
-    // The addresses that a container finds for the name in each scope.
+    // Returns the addresses of `web` in each DNS scope that a container of this service searches.
     let found = |number: u32| -> Vec<String> {
         let attachments = [attachment(NET, 1)];
         let first = translation.first_names(&service(number), &attachments);
@@ -310,7 +311,8 @@ fn a_port_on_another_nodes_address_is_left_to_that_node() {
         .keys()
         .map(PortKey::to_string)
         .collect();
-    // An address that no node is known to have is tried, so that a mistyped one is reported.
+    // The port on node 2's address is left to that node. No node has 192.0.2.3, so this node tries to bind
+    // it, which reports a mistyped address.
     assert_eq!(keys, ["192.0.2.1:8080/tcp", "192.0.2.3:8080/tcp"]);
 }
 
@@ -462,7 +464,7 @@ fn local_state_overrides_managers_tables() {
     assert!(translation.set_local_state(&task(1), Some(LocalState::Gone)));
     let gone = "vip 10.1.0.101,fd00::65 -> 10.1.0.2,fd00::2 draining ";
     assert_eq!(first(&translation), gone);
-    // The managers lag behind. Their update does not restore this task, but applies to others.
+    // An update from the managers still lists the exited task. It must add task 3 without restoring task 1.
     let diff = sketch.change(|sketch| sketch.endpoint(3, 1, Slot::Replica(3), node(1), false));
     translation.update(at(2), &diff);
     assert!(

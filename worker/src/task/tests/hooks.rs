@@ -155,7 +155,8 @@ fn next_daemon_reruns_only_interrupted_hooks() {
             "starting hooks(poststart)",
         ),
         (hooked(), found(false, HooksRun::PostStart), "running"),
-        // The task ran before its service had hooks, or was reported while the disk lost the record.
+        // A task that was already `running` does not run `post_start` hooks, even without a record of them.
+        // Its service may have had none then, or the record was lost.
         (hooked(), found(true, HooksRun::None), "running"),
         (
             stopped.clone(),

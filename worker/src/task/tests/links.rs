@@ -1,4 +1,5 @@
-//! Tests of tasks with their own links, which are attached before the start and detached before the removal.
+//! Tests of tasks with their own network interfaces, which are attached before the start and detached before
+//! the removal.
 
 use super::*;
 use crate::testing::linked;
@@ -111,7 +112,7 @@ fn unhealthy_task_is_withdrawn_before_stop() {
     harness.assert_outputs("running! signal SIGTERM");
     harness.end(exit(0));
     harness.assert_outputs("detach failed!");
-    // The process exits on its own in the meantime.
+    // The process exits on its own while the task is being taken out of load balancing.
     let mut harness = unhealthy(&task);
     harness.end(exit(1));
     harness.assert_outputs("detach failed!");

@@ -1,4 +1,5 @@
-//! Tests of tasks adopted by a restarted daemon, and of restarts in place.
+//! Tests of tasks adopted by a restarted daemon, and of tasks that the node restarts itself while no manager
+//! is reachable.
 
 use super::*;
 use shoal_core::model::{RestartCondition, RestartPolicy};

@@ -1,7 +1,7 @@
 //! Measures packet loss to and from a node with 500 tasks in an encrypted network, while tasks on it start
 //! and stop.
 //!
-//! Each task change updates the other node's routes and allowed IPs for it.
+//! Each start or stop changes the routes and WireGuard allowed IPs that the other node has for this one.
 
 use super::{Cluster, traffic::start_pair};
 use crate::bench::report::{Better, Figure, Report};

@@ -87,7 +87,7 @@ fn lose_swarm_leader(swarm: &Swarm, round: usize) -> Result<f64> {
 fn lose_worker(cluster: &mut Cluster) -> Result<f64> {
     let leader = cluster.leader()?;
     let lost = (leader + 1) % cluster.hosts.len();
-    // Rebalance, so that the host has tasks again after the previous round.
+    // Force an update to rebalance the tasks, since the previous round left one host without any.
     cluster.hosts[leader].shoal(&["service", "update", "-q", "--force", "lost"])?;
     let name = cluster.hosts[lost].name().to_owned();
     let elsewhere = |cluster: &Cluster| {

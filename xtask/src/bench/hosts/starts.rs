@@ -48,7 +48,7 @@ fn time_create(cluster: &Cluster, flags: &[&str]) -> Result<f64> {
     Ok(time)
 }
 
-/// Interleaves two measurements that return milliseconds.
+/// Alternates between Shoal's and Docker Swarm's measurement, each in milliseconds, and returns the figure.
 fn figure(
     name: &str,
     ours: impl Fn() -> Result<f64>,

@@ -220,7 +220,8 @@ impl Swarm {
         )
     }
 
-    /// Waits until `count` tasks run, none of them on `without`, and returns the seconds since `started`.
+    /// Waits until `count` tasks run on hosts other than number `without`. Returns the seconds since
+    /// `started`.
     pub(super) fn wait_running(
         &self,
         host: usize,

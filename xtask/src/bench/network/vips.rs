@@ -22,7 +22,8 @@ const CONNECTIONS: usize = 500;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Measures both figures. `location` is inserted into their names to show where the containers are.
+/// Measures the round-trip time and the connection rate. `location` is inserted into the figures' names to
+/// show where the containers are.
 pub(crate) fn measure(pair: &Pair, location: &str, report: &mut Report) -> Result<()> {
     pair.target.listen(&format!("0.0.0.0:{PORT}"), |stream| {
         // The client ends the exchange by closing the connection.

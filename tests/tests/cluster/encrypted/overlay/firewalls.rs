@@ -1,7 +1,7 @@
 //! Three hosts running ufw, firewalld, or Docker with its own swarm.
 //!
-//! The programs are Debian's (`cargo xtask firewalls`). They run in the hosts' namespaces and write to
-//! overlays.
+//! The programs come from Debian packages that `cargo xtask firewalls` unpacks. They run in the hosts'
+//! namespaces, and overlay mounts keep their writes off the machine.
 
 mod docker;
 
@@ -54,7 +54,7 @@ fn networks_work_beside_firewalld() -> Result<()> {
     on_each(&hosts, |host| host.run("firewall-cmd", "--reload"))?;
     services.check(&lan, &hosts)?;
     expect_other_ports_closed(&lan, &hosts[0])?;
-    // firewalld's tables remain, and Shoal must remove its rules from them.
+    // Stopping firewalld leaves its nftables tables in place, and Shoal must remove its rules from them.
     drop(daemons);
     finish(hosts)
 }
@@ -67,7 +67,8 @@ fn start_firewalld(host: &Host) -> Result<[Daemon; 2]> {
     until("the bus", WAIT_TIMEOUT, || {
         host.run("test", "-S /run/dbus/system_bus_socket")
     })?;
-    // An owned table, as firewalld 2.2 creates it, is tested in `tests/tests/network/firewall.rs`.
+    // Turn off table ownership, with which firewalld 2.2 locks its nftables table. That case is tested in
+    // `tests/tests/network/firewall.rs`.
     host.run(
         "sed",
         "-i s/^NftablesTableOwner=yes/NftablesTableOwner=no/ /etc/firewalld/firewalld.conf",

@@ -25,7 +25,7 @@ fn day_old_key_is_rotated() -> Result<()> {
     let old = key(&hosts[0])?;
     let file = File::open(hosts[1].external_path(&hosts[1].state_dir().join("worker/wireguard.key")))?;
     file.set_modified(SystemTime::now() - Duration::from_secs(24 * 3600))?;
-    // A running daemon checks only every ten seconds.
+    // Restart the daemon so that it checks the key's age now. A running one checks only every ten seconds.
     hosts[1].restart_daemon()?;
     until("a new key", WAIT_TIMEOUT, || {
         ensure!(key(&hosts[0])? != old);

@@ -24,13 +24,13 @@ fn tcp_and_udp_cross_a_path_of_1400_bytes_without_icmp() -> Result<()> {
         host.run("ip", "link set lan gso_max_segs 1")?;
         lan.net.run("ip", &format!("link set {port} mtu 1400"))?;
         host.run("iptables-nft", "-t mangle -A POSTROUTING -p icmp -j DROP")?;
-        // The hosts' own TCP connections are not under test.
+        // Lower the MSS of the hosts' own TCP connections, which are not under test.
         host.run("ip", "route change 198.51.100.0/24 dev lan advmss 1300")?;
     }
     until("the probes to find the MTU", WAIT_TIMEOUT, || {
-        // Triggers a probe now, instead of within ten seconds.
+        // `network verify` triggers an MTU probe now, instead of within ten seconds.
         hosts[0].shoal_output(&["network", "verify"])?;
-        // WireGuard pads 1340 bytes to 1344, which only some switches pass.
+        // Accept either MTU: WireGuard pads 1340 bytes to 1344, which only some switches pass.
         expect_mtu(&encrypted, "-4 route", 1320).or_else(|_| expect_mtu(&encrypted, "-4 route", 1340))?;
         expect_mtu(&plain, "-4 route", 1350)
     })?;
@@ -50,7 +50,7 @@ fn running_containers_follow_the_mtu_of_their_hosts() -> Result<()> {
     let hosts = cluster(&lan, &["one"], &["two"])?;
     let tasks = deploy(&hosts, "web", &[], &[])?;
     tasks.iter().try_for_each(serve_echo)?;
-    // 1280 is common for VPNs, and leaves the tunnels less than IPv6's minimum.
+    // 1280 is common for VPNs. After tunnel overhead, it is below IPv6's minimum MTU.
     for mtu in [1280, 9000] {
         for (host, port) in hosts.iter().zip(["host11", "host12"]) {
             host.run("ip", &format!("link set lan mtu {mtu}"))?;

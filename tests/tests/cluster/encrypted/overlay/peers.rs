@@ -50,7 +50,7 @@ fn node_with_clock_a_day_behind_reconnects_within_5_seconds() -> Result<()> {
     // Kernel WireGuard ignores handshakes with old timestamps, and starts its own after 15 s of silence.
     ensure!(kind == "kernel" || took < Duration::from_secs(5), "{took:?}");
 
-    // A day ago this new cluster's certificates were not yet valid.
+    // Reset the clock, because a day ago this new cluster's certificates were not yet valid.
     hosts[1].set_clock("+0")?;
     hosts[0].start_daemon()?;
     until("a new key", WAIT_TIMEOUT, || {
@@ -89,7 +89,8 @@ fn roaming_peer_keeps_its_learned_endpoint() -> Result<()> {
         })?;
     }
     hosts[1].run("nft", "reset counters")?;
-    // Verification and a restart both compare the device with the store, which has the untranslated port.
+    // Neither `network verify` nor a restart may reset the peer's endpoint, although both compare the device
+    // with the cluster's store, which has the port before NAT.
     wait_verified(&hosts[0])?;
     hosts[0].restart_daemon()?;
     tasks[0].get(&web_address(&tasks[1])?)?;
@@ -117,7 +118,7 @@ fn reused_address_of_dead_node_is_not_reported_as_blocked() -> Result<()> {
         HOSTS[0],
     ])?;
     wait_nodes(&hosts[0], 3)?;
-    // As a DHCP server might.
+    // Node three goes down and loses its address. Node two gets it below, as it might from a DHCP server.
     renumber(&mut three, "198.51.100.14")?;
     let wait_verify_output = |manager: &Host, expected: &dyn Fn(&str) -> bool| {
         until("network verify to report the fault", WAIT_TIMEOUT, || {

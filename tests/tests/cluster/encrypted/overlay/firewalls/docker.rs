@@ -49,8 +49,8 @@ fn docker(host: &Host, args: &str) -> Result<String> {
     Ok(output.trim().to_owned())
 }
 
-/// Returns the name of Docker's parent cgroup. It contains the host's tag, so it is checked for leaks and
-/// cleaned up after a failure.
+/// Returns the name of Docker's parent cgroup. It is named like the node's own cgroups, so that the test
+/// harness checks it for leaks and removes it after a failure.
 fn cgroup(host: &Host) -> Result<String> {
     Ok(format!(
         "shoal-{}-docker",
@@ -74,8 +74,8 @@ fn remove_cgroups(host: &Host) -> Result<()> {
 fn start_engine(host: &Host) -> Result<Daemon> {
     host.load_busybox()?;
     mount_packages(host)?;
-    // Docker sets the DROP policy only if it has to enable forwarding itself. A new namespace inherits the
-    // machine's setting.
+    // Turn forwarding off, since a new namespace inherits the machine's setting. Docker sets its FORWARD DROP
+    // policy only if it has to enable forwarding itself.
     host.run("sysctl", "net.ipv4.ip_forward=0")?;
     let dir = host.dir().display();
     fs::write(host.dir().join("daemon.json"), "{}")?;
