@@ -298,8 +298,8 @@ impl Pull {
                 total: descriptor.size,
             });
         }
-        // A failure cancels the other fetches. Wait for all of them, so that none is still running when the
-        // error is returned.
+        // A failed fetch cancels the others through this token. All fetches are still awaited, so that none
+        // is running when the error is returned.
         let stop = CancellationToken::new();
         // Boxed because the compiler cannot prove a stream of closure futures `Send` in a generic caller.
         let mut fetches: Vec<BoxFuture<'_, Result<(), PullError>>> = Vec::with_capacity(missing.len());
@@ -330,7 +330,8 @@ impl Pull {
         real.into_iter().chain(interrupted).next().map_or(Ok(()), Err)
     }
 
-    /// Unpacks the layers whose blob was already present or is shared with another layer of the image.
+    /// Unpacks the layers that `fetch_all` did not: those whose blob was already present, or appears more
+    /// than once in the image.
     async fn unpack_rest(&self, staging: &Arc<Staging>, plans: Vec<LayerPlan>) -> Result<(), PullError> {
         let (staging, progress) = (Arc::clone(staging), self.progress.clone());
         let work = move || {
@@ -377,7 +378,7 @@ impl Pull {
                 layers,
                 names,
             };
-            // All other references have been dropped by now.
+            // The fetches have finished and dropped their clones of the `Arc`, so unwrapping succeeds.
             match Arc::try_unwrap(staging) {
                 Ok(staging) => staging.commit(&[image]),
                 Err(_) => Err(CommitError::Missing {

@@ -19,7 +19,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Returns whether the disk has space for a write of `bytes` bytes. Check this first: sled stores a large
 /// page in a separate file, and if writing that fails, its next flush hangs forever.
 pub fn has_room(path: &Path, bytes: usize) -> bool {
-    // A page is written again when it is split.
+    // Allow twice the size, since sled writes a page again when it splits it.
     let needed = MIN_FREE_BYTES.saturating_add((bytes as u64).saturating_mul(2));
     !crate::content::disk::free_bytes(path).is_ok_and(|free| free < needed)
 }
@@ -54,7 +54,7 @@ fn remove_unfinished_snapshots(path: &Path) -> std::io::Result<()> {
 }
 
 /// Waits up to [`RELEASE_TIMEOUT`] for the database's file lock to be free. sled's threads may hold it
-/// briefly after the database is dropped. A longer holder is reported by the next open.
+/// briefly after the database is dropped. If the lock is still held after the timeout, the next `open` fails.
 pub fn wait_until_released(path: &Path) {
     let (sender, receiver) = mpsc::channel();
     let Ok(file) = File::open(path.join("db")) else {

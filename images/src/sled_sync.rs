@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 pub struct SledSync {
     log: File,
     blob_dir: PathBuf,
-    /// sled writes each blob once and does not reuse a name while the database is open.
+    /// The blob files that are already synced. Once is enough: sled writes each blob once and does not reuse
+    /// a name while the database is open.
     synced_blobs: BTreeSet<PathBuf>,
 }
 
@@ -81,7 +82,8 @@ mod tests {
         (child, database.into())
     }
 
-    /// A copy of a mounted image has only the blocks that were written to the device, as after a power failure.
+    /// Simulates a power failure by copying a mounted disk image: the copy has only the blocks that were
+    /// written to the device.
     #[test]
     fn small_and_large_values_survive_power_failure() {
         let scratch = tempfile::tempdir().unwrap();

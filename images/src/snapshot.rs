@@ -39,8 +39,8 @@ use lease::{Lease, MountedImage};
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Lock timeout for a persistent snapshot. Its next container may be created while the removal of the
-/// previous one still waits for the shim.
+/// Lock timeout for a snapshot that outlives its container. It is longer because the next container may be
+/// created while the previous one's shim is still exiting.
 const PERSISTENT_LOCK_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub use probe::ProbeError;
@@ -75,8 +75,8 @@ pub struct Rootfs {
     /// The layers of each image mounted in the container, topmost first, keyed by the requested digest. The
     /// last one is an empty directory, because overlayfs needs at least two.
     pub mounted: BTreeMap<Digest, Vec<PathBuf>>,
-    /// An exclusive `flock`, which follows the open file. Pass a duplicate to the process that lives as long
-    /// as the mount, so that `upper` cannot be mounted twice.
+    /// An exclusive `flock` on the snapshot, held until all duplicates of this descriptor are closed. Pass a
+    /// duplicate to the process that lives as long as the mount, so that `upper` cannot be mounted twice.
     pub lock: File,
 }
 
@@ -99,7 +99,7 @@ pub enum SnapshotError {
         has: Digest,
         wanted: Digest,
     },
-    /// A snapshot with this ID exists without this mounted image.
+    /// A snapshot with this ID exists, but was created without one of the images that the request mounts.
     #[error("container {container} was made without image {wanted}, which it is to mount")]
     OtherMount { container: String, wanted: Digest },
     /// The upper directory is mounted by another process.
@@ -189,7 +189,8 @@ impl Snapshots {
         if let Some(stage) = released.unwrap_or(Err(SnapshotError::Stopped))? {
             let deletion_permits = Arc::clone(&self.deletion_permits);
             self.deletions.spawn(async move {
-                // The semaphore is never closed, and the files are deleted either way.
+                // Ignore the result: acquiring fails only on a closed semaphore, and this one is never
+                // closed.
                 let _permit = deletion_permits.acquire().await;
                 blocking(move || drop(stage)).await
             });
@@ -238,7 +239,8 @@ fn prepare(store: &ImageStore, request: &SnapshotRequest) -> Result<Rootfs, Snap
         durable,
     } = request;
     check_id(id)?;
-    // Hold the lock until the lease is visible: image removal takes it before checking for leases.
+    // Hold the lock until the lease file exists. Image removal takes the same lock before it checks for
+    // leases.
     let guard = store.commit_lock();
     let record = store.image_by_digest(image)?;
     let dir = store.containers_dir().join(id);
@@ -272,8 +274,8 @@ fn prepare(store: &ImageStore, request: &SnapshotRequest) -> Result<Rootfs, Snap
     };
     drop(guard);
     if *durable {
-        // Sync the lease: a directory without a readable one is discarded, including files that the container
-        // has synced.
+        // Sync the lease file and the directories. After a power failure, a snapshot without a readable lease
+        // is discarded, even if the container had synced its files.
         Lease::sync(&dir)?;
         for directory in [&dir.join("upper"), &dir, &store.containers_dir()] {
             sync_directory(directory)?;
@@ -291,7 +293,8 @@ fn open(store: &ImageStore, lease: &Lease, dir: &Path, id: &str) -> Result<Rootf
     };
     let lock = lock(dir, id, timeout)?;
     let work = dir.join("work");
-    // An interrupted `volatile` mount leaves a marker here that makes the next mount fail.
+    // Empty the work directory: an interrupted `volatile` overlay mount leaves a marker in it that makes the
+    // next mount fail.
     clear_directory(&work)?;
     Ok(Rootfs {
         lowers: lower_dirs(store, lease),
@@ -385,7 +388,7 @@ fn create_snapshot(
     copy_attributes(&from, &to).on("set the owner, mode and time of", &upper)?;
     lease.write(staging_dir)?;
     step("prepare.1-made");
-    // An existing directory has a damaged lease, so no container runs in it.
+    // If the directory exists, its lease is missing or damaged and no container runs in it. Discard it.
     if dir.exists() {
         std::fs::rename(dir, store.content.stage()?.path()).on("remove", dir)?;
     }

@@ -54,8 +54,8 @@ impl Images {
             .unwrap_or(Err(TagError::Stopped))
     }
 
-    /// Tags an image that was pulled by `digest` with the tag that the digest was resolved from. The tag
-    /// moves from another pulled image, but not from one that was built or loaded here.
+    /// Adds the tag `tagged` to an image that was pulled by `digest`. If another image has the tag, it is
+    /// moved only if that image was also pulled, not if it was built or loaded on this node.
     ///
     /// # Errors
     /// Fails if the metadata cannot be read or written.
@@ -71,8 +71,8 @@ impl Images {
             .await
     }
 
-    /// Returns whether the image was pulled from the tag's repository by `digest` and no local image has the
-    /// tag.
+    /// Returns whether `tag_pulled` is still needed: the repository of `tagged` was pulled at `digest`, but
+    /// no local image has the tag.
     ///
     /// # Errors
     /// Fails if the metadata cannot be read.
@@ -90,8 +90,8 @@ impl Images {
         blocking(lacks).await.unwrap_or(Err(TagError::Stopped))
     }
 
-    /// Removes each (manifest digest, last use) image unless a container uses it or it has been used after
-    /// that time.
+    /// Removes the given images, except those that a container uses. Each item is a manifest digest and the
+    /// last-use time that the caller saw; an image that has been used since is kept.
     ///
     /// # Errors
     /// Fails if the metadata cannot be read or written, or files cannot be removed.

@@ -141,12 +141,14 @@ impl Records {
         self.db.apply(changes.0)
     }
 
-    /// Like `apply`, for a batch that precedes file removal. Works on a full disk.
+    /// Like `apply`, for a batch that removes images or names. Works on a full disk, so that space can be
+    /// freed.
     pub(crate) fn apply_removal(&self, changes: RecordBatch) -> Result<(), RecordError> {
         self.db.apply_removal(changes.0)
     }
 
-    /// Restores the ballast file. Call it after removing files.
+    /// Recreates the ballast file, the reserved space that `apply_removal` frees on a full disk. Call it
+    /// after removing files.
     pub(crate) fn restore_ballast(&self) {
         self.db.restore_ballast();
     }
@@ -249,7 +251,8 @@ mod tests {
         let mut rejected = RecordBatch::default();
         rejected.put_name(&name(1), &image).expect("put");
         assert!(matches!(records.apply(rejected), Err(RecordError::Disk(_))));
-        // Bypass the free space check. The ballast lasts for a while, and then sled itself fails.
+        // `apply_removal` skips the free space check. Write until the space of the deleted ballast file is
+        // used up and sled itself fails.
         let mut number = 2;
         let error = loop {
             let mut changes = RecordBatch::default();

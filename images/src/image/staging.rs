@@ -132,7 +132,7 @@ impl Staging {
         files.blobs.entry(blob.digest.clone()).or_insert(blob);
     }
 
-    /// Returns the path of a blob that is staged or in the store, and pins it.
+    /// Returns the path of a blob that is staged or in the store, and protects it from garbage collection.
     pub(crate) fn blob_path(&self, digest: &Digest) -> Option<PathBuf> {
         let mut files = self.files();
         if let Some(staged) = files.blobs.get(digest) {
@@ -145,7 +145,8 @@ impl Staging {
             .then(|| self.store.content.path(digest))
     }
 
-    /// Returns whether the layer is already unpacked, here or in the store, and pins it.
+    /// Returns whether the layer is already unpacked, in the staging area or in the store, and protects it
+    /// from garbage collection.
     pub(crate) fn has_layer(&self, chain_id: &Digest) -> bool {
         let mut files = self.files();
         files.pins.add([chain_id.clone()]);
@@ -316,7 +317,8 @@ impl Staging {
         })
     }
 
-    /// Gives the implied directories of staged layers their attributes from the lower layers, bottom first.
+    /// Copies attributes from lower layers to the directories that a staged layer's archive uses as parents
+    /// but does not list. Layers are processed bottom first.
     fn inherit_implied_dirs(&self, records: &[ImageRecord], files: &StagedFiles) -> Result<(), DiskError> {
         let path_of = |chain_id: &Digest| match files.layers.get(chain_id) {
             Some(staged) => staged.path.clone(),

@@ -47,7 +47,8 @@ impl ImageStore {
     /// Opens or creates the store in `dir` and removes leftovers of a crash.
     pub(crate) fn open(dir: &Path, limits: UnpackLimits) -> Result<Self, StoreError> {
         std::fs::create_dir_all(dir).on("create", dir)?;
-        // Open the records first: their lock also prevents cleaning up directories that another process uses.
+        // Open the database first. Its lock keeps this process from cleaning up a store that another one
+        // uses.
         let records = Records::open(&dir.join("meta"))?;
         let content = BlobStore::open(dir)?;
         probe_once(dir, &content)?;

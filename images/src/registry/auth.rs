@@ -48,15 +48,15 @@ pub(super) struct AuthContext<'a> {
     pub(super) access: Access,
     /// The URL that returned 401.
     pub(super) url: &'a Url,
-    /// False for a server that the registry redirected to or named for an upload.
+    /// Whether `url` belongs to the registry itself. False for a redirect target or a separate upload server.
     pub(super) is_registry: bool,
 }
 
 impl AuthContext<'_> {
     /// Returns the scopes to request, separated by spaces.
     ///
-    /// A push asks for both rights from its first request on, though that is a read: some registries create a repository
-    /// only when they issue a token for pushing.
+    /// A push always asks for `pull,push`, even for its first request, which is a read: some registries
+    /// create a repository only when they issue a token for pushing.
     fn scopes(&self, challenged: Option<&str>) -> String {
         let pull = format!("repository:{}:pull", self.reference.repository());
         match (self.access, challenged) {
@@ -234,7 +234,8 @@ impl TokenRequest<'_> {
         Ok((format!("Bearer {}", token.ok_or_else(no_token)?), lifetime))
     }
 
-    /// Sends the request and follows redirects. The login is sent to the realm's server only.
+    /// Sends the request and follows redirects. The login is sent to the token server itself (`realm`), never
+    /// to another server that it redirects to.
     async fn send(
         &self,
         connections: &Connections,

@@ -75,7 +75,8 @@ impl Certificates {
 
     fn add_roots(&mut self, path: &Path) -> Result<(), CertFileError> {
         let (certs, note) = read_certificates(path)?;
-        // TLS libraries ignore a root's validity period, but Docker checks it.
+        // Skip expired and not yet valid CA certificates, as Docker does. TLS libraries do not check this for
+        // roots.
         self.roots
             .extend(certs.into_iter().filter(|cert| validity_problem(cert).is_none()));
         self.root_files.push(format!("{}{note}", path.display()));

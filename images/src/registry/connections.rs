@@ -46,7 +46,7 @@ struct ClientKey {
     is_mirror: bool,
 }
 
-/// A cached client, with the stamp and contents of its certificate directory.
+/// A cached client, with the file listing of its certificate directory and the certificates read from it.
 type CachedClient = (DirStamp, Client, Arc<Certificates>);
 
 /// The HTTP client and TLS settings for one host.
@@ -72,7 +72,8 @@ pub(super) struct Connections {
 impl Connections {
     pub(super) fn new(settings: Arc<RegistrySettings>) -> Self {
         let provider = Arc::new(signatures::provider());
-        // Other HTTPS clients of the process use the default. Installing fails only if it was done before.
+        // Make this the default provider, for the process's other HTTPS clients. That fails only if a default
+        // is already installed.
         drop(CryptoProvider::install_default((*provider).clone()));
         Self {
             settings,
@@ -117,7 +118,8 @@ impl Connections {
             .http)
     }
 
-    /// Returns the client key for `host`, its certificate directory and that directory's stamp.
+    /// Returns the cache key for `host`, its certificate directory, and a listing of that directory for
+    /// detecting changes.
     async fn client_key(&self, host: &str) -> (ClientKey, PathBuf, DirStamp) {
         let is_configured_insecure = self.is_configured_insecure(host).await;
         let (certs_dir, files) = self.find_certs_dir(host);
@@ -184,8 +186,8 @@ impl Connections {
         builder.build().map_err(RegistryError::Setup)
     }
 
-    /// Returns the first existing certificate directory for `host` with its stamp, or else the recommended
-    /// path.
+    /// Returns the first existing certificate directory for `host` and its file listing. If there is none,
+    /// returns the path at which the user should create it.
     fn find_certs_dir(&self, host: &str) -> (PathBuf, Option<DirStamp>) {
         let name = match host {
             HUB_HOST => "docker.io",
@@ -193,7 +195,7 @@ impl Connections {
         };
         let dirs = &self.settings.certs_dirs;
         let recommended = dirs.first().map(|dir| dir.join(name)).unwrap_or_default();
-        // The registry chooses the token server's host name, so it must not be able to escape the directory.
+        // The name may be that of a token server, which the registry chooses. Prevent path traversal.
         if name.starts_with('.') || name.contains('/') {
             return (recommended, None);
         }

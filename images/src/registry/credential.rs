@@ -21,8 +21,8 @@ pub struct Credential {
 }
 
 impl Credential {
-    /// Parses a client's JSON. Invalid input yields an empty credential, which the registry rejects, because
-    /// a parse error could quote secrets.
+    /// Parses the JSON that a client sent. Invalid input yields an empty credential, which the registry will
+    /// reject. No parse error is returned because it could quote secrets.
     #[must_use]
     pub fn from_json(bytes: &[u8]) -> Self {
         serde_json::from_slice(bytes).unwrap_or_default()

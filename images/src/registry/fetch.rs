@@ -28,7 +28,7 @@ pub(super) struct BlobDownload<'a> {
     pub(super) descriptor: &'a Descriptor,
     /// Cancelled when another blob of the same pull fails.
     pub(super) stop: &'a CancellationToken,
-    /// Whether to report progress, which is not done for a configuration.
+    /// Whether the blob is a layer rather than the image's configuration. Only layers report progress.
     pub(super) is_layer: bool,
 }
 
@@ -46,7 +46,7 @@ enum AttemptOutcome {
     Broken(AttemptError),
 }
 
-/// The outcome of the network side.
+/// How sending the downloaded chunks to the unpacking thread ended.
 enum FeedOutcome {
     Complete,
     /// The unpacking thread stopped receiving. Its result holds the cause.

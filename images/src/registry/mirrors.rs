@@ -179,8 +179,8 @@ impl RegistryClient {
                     ..
                 }
         );
-        // The mirror is reachable and works as soon as the certificate files are fixed, so the next pull must
-        // try it again.
+        // A certificate error does not mark the whole mirror as unreachable. It works as soon as the files
+        // are fixed, so the next pull must try it again.
         let is_about_certificates = matches!(
             error,
             RegistryError::Certificate { .. } | RegistryError::CertificateFile { .. }

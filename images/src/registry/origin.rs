@@ -209,7 +209,8 @@ mod tests {
         assert_eq!(events.iter().filter(failures).count(), 1, "{events:?}");
         let documents = images.documents(&source.image).await.unwrap();
         assert_eq!(documents, source.images.documents(&source.image).await.unwrap());
-        // Manifest, configuration, the small layer, and the large one twice.
+        // Five reads: the manifest, the configuration, the small layer, and two for the interrupted large
+        // layer.
         assert_eq!(source.reads.load(Ordering::Relaxed), 5);
         images
             .copy(&pinned, source.clone(), &Progress::none())

@@ -143,8 +143,9 @@ impl Push<'_> {
         match self.registry.request(&self.request(Method::HEAD, path)).await {
             Ok(_) => return Ok(false),
             Err(attempt) if attempt.retryable => return Err(attempt),
-            // Some registries reject reads from a repository that does not exist yet. If access is really
-            // denied, the POST fails too, and its response has a message, unlike that of a HEAD.
+            // Ignore other errors and try the upload: some registries reject reads from a repository that
+            // does not exist yet. If access is really denied, the POST fails too, and unlike a HEAD it
+            // returns an error message.
             Err(_) => {}
         }
         let begin = RegistryRequest {

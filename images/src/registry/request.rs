@@ -154,7 +154,7 @@ impl RegistryClient {
         let activity = Arc::new(Notify::new());
         let (builder, timeout) = match &request.upload {
             Some(upload) => (upload.attach(builder, &activity), UPLOAD_TIMEOUT),
-            // Mirrors get the shorter timeout, since the registry is a fallback.
+            // Blob downloads get a long timeout, except from mirrors, where the registry is a fallback.
             None if request.offset.is_some() && self.mirror.is_none() => (builder, DOWNLOAD_TIMEOUT),
             None => (builder, IDLE_TIMEOUT),
         };

@@ -21,7 +21,8 @@ pub(super) fn provider() -> CryptoProvider {
     }
 }
 
-/// Leaks two small lists, since `rustls` requires static ones.
+/// Returns `ring`'s algorithms plus the additional ones. Leaks two small lists, since `rustls` requires
+/// static ones.
 fn algorithms() -> WebPkiSupportedAlgorithms {
     // TLS 1.3 uses only the first algorithm of a scheme.
     static WITH_SHA512: [Algorithm; 3] = [

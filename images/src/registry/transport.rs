@@ -60,7 +60,8 @@ pub(super) async fn read_body(mut response: Response, limit: u64) -> io::Result<
 
 /// Returns the URL at which the same request is to be repeated, if the response to `url` is a redirect.
 ///
-/// A write never turns into a `GET`, whose success would pass for that of the write.
+/// A `303 See Other` is not followed for a write. It would turn the write into a `GET`, whose success would
+/// be mistaken for that of the write.
 pub(super) fn redirect_target(method: &Method, url: &Url, response: &Response) -> Option<Url> {
     let is_redirect = matches!(response.status().as_u16(), 301 | 302 | 307 | 308)
         || (response.status() == StatusCode::SEE_OTHER && method.is_safe());
@@ -95,7 +96,7 @@ fn timed_out(timeout: Duration) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, message)
 }
 
-/// Removes the query from an error's URL: a storage server's URL has a signature there.
+/// Removes the query string from an error's URL, because a presigned storage URL carries its signature there.
 fn without_query(mut error: reqwest::Error) -> io::Error {
     if let Some(url) = error.url_mut() {
         url.set_query(None);

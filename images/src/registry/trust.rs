@@ -90,7 +90,8 @@ impl ServerCertVerifier for PinningVerifier {
     }
 }
 
-/// Accepts any server. Unlike the switch of `reqwest`, it can be combined with client certificates.
+/// A verifier that accepts any server. Unlike `reqwest`'s option to accept invalid certificates, it can be
+/// combined with client certificates.
 #[derive(Debug)]
 struct NoVerifier(Vec<SignatureScheme>);
 

@@ -1,6 +1,7 @@
 //! Request bodies of a push. Each can be sent again, after a redirect or with a new token.
 //!
-//! A blob is read by position, so that an abandoned request cannot disturb the next one.
+//! Blob files are read at explicit offsets, so that an abandoned request cannot move the file position of the
+//! next one.
 
 use std::fs::File;
 use std::io;

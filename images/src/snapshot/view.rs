@@ -15,7 +15,7 @@ use rustix::mount::{
 
 use crate::content::disk::DiskError;
 
-/// Mounts `lowers`, topmost first. With `writable`, the upper and work directories, the mount can be written.
+/// Mounts an overlay of `lowers`, topmost first. `writable` holds the upper and work directories, if any.
 pub fn mount_overlay(
     lowers: &[PathBuf],
     writable: Option<(&Path, &Path)>,
@@ -25,7 +25,8 @@ pub fn mount_overlay(
     let context = fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)
         .map_err(|errno| DiskError::new("open an overlay of", display_path, errno))?;
     match mount_with_fsconfig(&context, lowers, writable, read_only) {
-        // Kernels before 6.7 reject the new options this way. Any other cause recurs in the fallback.
+        // Kernels before 6.7 reject `lowerdir+` with these errors, so fall back to `mount(2)`. If the cause
+        // was something else, the fallback fails too.
         Err(Errno::INVAL | Errno::OPNOTSUPP) => mount_legacy(lowers, writable, read_only).map_err(|errno| {
             let cause = with_kernel_messages(&context, errno);
             DiskError::new("mount an overlay of", display_path, cause)
@@ -102,7 +103,8 @@ fn mount_in_private_namespace(
 ) -> std::io::Result<OwnedFd> {
     nix::sched::unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_FS)?;
     mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::PRIVATE)?;
-    // Name layers by descriptor so that many fit. They must be opened in this namespace.
+    // Refer to layers as `/proc/self/fd/N`, so that many fit into the one page of mount options. The
+    // descriptors must be opened in this mount namespace.
     let mut open_layers = Vec::new();
     let mut name = |path: &Path| -> Result<String, Errno> {
         let layer = open_layer(path)?;

@@ -160,7 +160,8 @@ impl<'a> EntryWriter<'a> {
                     if self.rules.is_some_and(|rules| rules.keep_kinds) {
                         return Err(self.entry_error(item, EntryProblem::ReplacesFile));
                     }
-                    // A directory that replaces its own whiteout must hide the lower directory.
+                    // If the directory replaces a whiteout, it must be opaque so that the lower directory
+                    // stays hidden.
                     is_opaque = is_whiteout(&stat);
                     rustix::fs::unlinkat(location.parent, location.name, AtFlags::empty()).map_err(fail)?;
                     self.tree.invalidate_cache();
@@ -202,8 +203,8 @@ impl<'a> EntryWriter<'a> {
                 Ok(())
             }
             Err(errno) => Err(fail(errno).into()),
-            // A whiteout applies only to lower layers. An entry of this layer stays and hides them by itself,
-            // except that a directory must be made opaque.
+            // A whiteout applies only to lower layers, so keep an entry that this layer has already written.
+            // A file hides the lower ones by itself, but a directory must be made opaque.
             Ok(existing) if FileType::from_raw_mode(existing.st_mode) == FileType::Directory => {
                 self.mark_opaque(&item.path)
             }

@@ -258,7 +258,7 @@ fn parse_owner(pax: &PaxRecords, key: &[u8], header: std::io::Result<u64>) -> Re
         Err(_) => return Err(EntryProblem::BadField("owner")),
     };
     match u32::try_from(number) {
-        // `chown` treats `u32::MAX_BYTES` as "do not change".
+        // `chown` treats `u32::MAX` as "do not change".
         Ok(number) if number != u32::MAX => Ok(number),
         _ => Err(EntryProblem::BadOwner(number)),
     }
@@ -337,7 +337,7 @@ fn convert_whiteout(path: PathBuf, kind: ItemKind) -> Result<(PathBuf, ItemKind)
     let parent = path.parent().unwrap_or(Path::new("")).to_owned();
     match hidden {
         b".wh..opq" => Ok((parent, ItemKind::Opaque)),
-        // aufs metadata, including directories.
+        // Other `.wh..wh.*` names, files or directories, are aufs metadata.
         _ if hidden.starts_with(b".wh.") => Ok((path, ItemKind::Ignored)),
         b"" | b"." | b".." => Err(EntryProblem::BadWhiteout),
         _ => Ok((parent.join(OsStr::from_bytes(hidden)), ItemKind::Whiteout)),

@@ -46,8 +46,8 @@ pub(super) fn read_ahead<T>(
         let result = work(&mut ahead);
         // Dropping the receiver unblocks the thread if it is still sending.
         drop(ahead);
-        // Report the thread's error first: to `work`, a failure to start decompressing looks like an empty
-        // archive.
+        // Prefer the decompression thread's error. If that thread fails before producing data, `work` only
+        // sees an empty archive.
         match thread.join() {
             Ok(decompressed) => decompressed.and(result),
             Err(panic) => resume_unwind(panic),

@@ -145,7 +145,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Records an implied directory. These count towards the limits because one entry can imply two thousand.
+    /// Records a directory that was created as a parent, without an entry of its own. These count towards the
+    /// limits because one deeply nested path can create two thousand of them.
     fn record_implied(&mut self, path: &Path) -> Result<(), TreeError> {
         let (directories, bytes) = self.implied_budget;
         let left = directories

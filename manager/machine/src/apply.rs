@@ -24,7 +24,8 @@ impl Digests {
         self.recent.push_back((index, digest));
     }
 
-    /// Returns the check to attach to the next entry, if there is a digest that has not been sent yet.
+    /// Returns the newest state hash, for the leader to attach to its next entry so that followers can
+    /// compare theirs. Returns `None` if it was already sent.
     pub(crate) fn next_check(&mut self) -> Option<DigestCheck> {
         let (index, digest) = *self.recent.back()?;
         if index <= self.last_sent {
@@ -153,7 +154,8 @@ impl StateMachine {
             .map_err(|error| StopReason::Raft {
                 reason: error.to_string(),
             })?;
-        // Raft ids are never reused, so a removed member never returns.
+        // Stop if this member was removed, and forget other removed members. Raft ids are never reused, so a
+        // removed member never returns.
         let removed = |single: &&ConfChangeSingle| single.get_change_type() == ConfChangeType::RemoveNode;
         for single in change.changes.iter().filter(removed) {
             if single.node_id == self.member.id() {
@@ -166,8 +168,8 @@ impl StateMachine {
 
     /// Responds to the callers waiting for an entry proposed by this leader.
     ///
-    /// A dropped entry means that the overlay is wrong, so planning pauses until all proposed entries are
-    /// applied.
+    /// If the store dropped the entry instead of applying it, the overlay (the state that the leader plans
+    /// against) is wrong. Planning then pauses until all proposed entries are applied.
     fn resolve(&mut self, index: u64, succeeded: bool) {
         let Leadership::Leading(leading) = &mut self.leadership else {
             return;

@@ -10,11 +10,11 @@ pub enum Bug {
     AcknowledgedBeforeSync,
     /// The reply is sent when the entry is proposed rather than when it is applied.
     AnsweredBeforeCommit,
-    /// An entry is applied regardless of the state it was planned against.
+    /// The store applies an entry even if the state that it was planned against is outdated.
     FenceSkipped,
     /// A session misses some events.
     EventDropped,
-    /// A new leader plans before its own term's empty entry is applied.
+    /// A new leader starts planning before it has applied all entries of earlier terms.
     PlansBeforeEmptyEntry,
     /// Request ids are not deduplicated.
     RequestNotDeduplicated,
@@ -22,7 +22,7 @@ pub enum Bug {
     SnapshotMissesTable,
     /// A new leader reuses the node liveness data from its previous term as leader.
     LivenessNotRestarted,
-    /// Nodes are not notified that a service was removed from their network tables.
+    /// Nodes are not told to remove a deleted service's VIP.
     VipOfRemovedService,
     /// A learner is promoted to voter even if it is unresponsive.
     SilentMemberPromoted,

@@ -1,7 +1,7 @@
 //! The serialization interface for entries and snapshots.
 //!
-//! `api` implements it with protobuf and the simulator with postcard. The state machine treats the bytes as
-//! opaque.
+//! `ProtobufCodec` implements it for real managers and `PostcardCodec` for the simulator. The state machine
+//! treats the bytes as opaque.
 
 use shoal_core::store::{Entry, StoreExport};
 use std::fmt;

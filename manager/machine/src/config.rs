@@ -30,33 +30,36 @@ pub(crate) const MAX_APPENDS_IN_FLIGHT: usize = 64;
 /// Maximum number of entries proposed but not yet applied. Enough to keep the disk busy during a sync.
 pub(crate) const MAX_ENTRIES_IN_FLIGHT: usize = 256;
 
-/// Maximum total size of those entries. Fits a few of the largest user transactions.
+/// Maximum total size of the entries proposed but not yet applied. Fits a few of the largest user
+/// transactions.
 pub(crate) const MAX_BYTES_IN_FLIGHT: usize = 16 << 20;
 
 /// Maximum number of queued user requests. Further requests are rejected as busy.
 pub(crate) const MAX_REQUESTS_QUEUED: usize = 1024;
 
-/// Maximum number of request ids retained for deduplication, about 100 MB. Requests beyond roughly 800 per
-/// second for ten minutes are rejected as busy.
+/// Maximum number of request ids retained for deduplication, about 100 MB. Ids are kept for ten minutes, so
+/// this allows roughly 800 requests per second. Further requests are rejected as busy.
 pub(crate) const MAX_REQUEST_IDS: usize = 500_000;
 
 /// Maximum encoded size of a user transaction. A larger one would noticeably delay the leader's other work.
 pub const MAX_USER_ENTRY_BYTES: usize = 4 << 20;
 
-/// Maximum encoded size of a system entry. A larger plan is split into several entries.
+/// Maximum encoded size of an entry created by the planner. A larger plan is split into several entries.
 pub const MAX_SYSTEM_ENTRY_BYTES: usize = 512 << 10;
 
 /// Maximum number of changes in a user transaction.
 pub const MAX_USER_CHANGES: usize = 10_000;
 
-/// Steps per planning turn. A turn takes a few milliseconds, so ticks and Raft messages are handled in time.
+/// Work budget of one planner run (a turn). A turn takes a few milliseconds, so ticks and Raft messages are
+/// handled in time.
 const TURN_STEPS: usize = 1_000;
 
-/// A leader that is never idle still plans one turn of its backlog at this interval.
+/// Maximum time for which leftover planner work is postponed in favor of other inputs. This guarantees
+/// progress on a leader that is never idle.
 pub(crate) const MAX_BACKLOG_PAUSE: Duration = Duration::from_millis(20);
 
-/// Planning turns per call of `step`. A turn can build on the previous one (create a task, then schedule it),
-/// and all of them share one sync.
+/// Maximum number of planner runs (turns) per call of `step`. A turn can build on the previous one (create a
+/// task, then schedule it), and all of them share one disk sync.
 pub(crate) const TURNS_PER_STEP: usize = 8;
 
 /// A gap of this length between steps means that the process was not running and could not receive
@@ -66,11 +69,12 @@ pub(crate) const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// How long a stopping leader waits for another member to take over.
 pub(crate) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A write normally takes milliseconds. One that takes this long on the leader stalls the whole cluster.
+/// A disk write that takes this long counts as hanging, and the leader hands over, since it would stall the
+/// whole cluster. A write normally takes milliseconds.
 pub(crate) const SLOW_WRITE_THRESHOLD: Duration = Duration::from_secs(1);
 
-/// How long to avoid a member that took over because of this member's disk and then handed leadership back.
-/// Its disk is no better.
+/// After handing leadership to a member because of a disk problem, do not choose that member again for this
+/// long. If it hands leadership back, its disk is no better.
 pub(crate) const HANDBACK_BACKOFF: Duration = Duration::from_secs(60);
 
 /// Delay before retrying a handover to a member that did not take over. It leaves time to try the others.
@@ -85,11 +89,13 @@ pub(crate) const READ_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum number of reads waiting for a read index. One request serves all of them.
 pub(crate) const MAX_READS_WAITING: usize = 10_000;
 
-/// The snapshot interval of a new cluster. The pause between snapshots is tuned for this value.
+/// The number of entries between snapshots in a new cluster. `MachineConfig::snapshot_pause` is tuned for
+/// this value.
 pub(crate) const DEFAULT_SNAPSHOT_INTERVAL: u32 = 10_000;
 
-/// Maximum number of entries retained before a snapshot's index, so that a slightly lagging follower needs no
-/// snapshot. They are also limited to half the bytes that trigger the next snapshot.
+/// Maximum number of entries that compaction keeps although a snapshot covers them, so that a slightly
+/// lagging follower needs no snapshot. Their size is also limited, to half the log size that triggers a
+/// snapshot.
 pub(crate) const MAX_RETAINED_ENTRIES: u64 = 1_000;
 
 /// Maximum size of additional entries retained for followers that are receiving a snapshot. It covers minutes
@@ -99,11 +105,11 @@ pub(crate) const MAX_CATCH_UP_BYTES: usize = 64 << 20;
 /// No entries are retained for a follower that has been silent this long, since it may never return.
 pub(crate) const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Upper bound on the log size as a multiple of its size for a small, idle state, regardless of state size
-/// and write rate.
+/// The in-memory log may grow to this multiple of `snapshot_every_bytes` before a snapshot is forced,
+/// regardless of state size and write rate.
 pub(crate) const MAX_LOG_GROWTH_FACTOR: usize = 8;
 
-/// Number of digests retained for comparison. A follower may lag by this many checks.
+/// Number of recent state hashes that a member keeps for comparison with the leader's.
 pub(crate) const MAX_DIGESTS: usize = 16;
 
 /// The configuration of a state machine.
@@ -126,7 +132,7 @@ pub struct MachineConfig {
     pub snapshot_pause: Duration,
     /// Number of entries between comparisons of the members' state hashes.
     pub digest_every: u64,
-    /// Steps per planning turn.
+    /// Work budget of one planner run (a turn).
     pub turn_steps: usize,
     /// The logger for the Raft library.
     pub logger: slog::Logger,

@@ -19,9 +19,9 @@ pub(crate) struct Handover {
     disk_full: bool,
     /// In-flight writes as (batch number, start time).
     writes: VecDeque<(u64, u64)>,
-    /// Members excluded from disk-triggered handovers, with the time at which the exclusion ends.
+    /// Members that are not chosen as successor after a disk problem, each with the time at which that ends.
     backoff_until: BTreeMap<u64, u64>,
-    /// The target of the disk-triggered handover in progress.
+    /// The member that is taking over because this member's disk is full or hanging.
     target: Option<u64>,
     /// The caller waiting for a requested transfer, and the transfer's target.
     requested: Option<(Token, u64)>,
@@ -77,7 +77,8 @@ impl Handover {
 impl StateMachine {
     pub(crate) fn set_disk_full(&mut self, full: bool) {
         if self.handover.disk_full && !full {
-            // Members that had no space this time may have some next time.
+            // The disk has space again. Clear the backoffs, so that all members are candidates if it fills up
+            // again.
             self.handover.backoff_until.clear();
         }
         self.handover.disk_full = full;

@@ -71,7 +71,8 @@ pub enum Input {
     Resync { node: NodeId },
     Heartbeat {
         node: NodeId,
-        /// The position of the network tables applied in the node's kernel. Older nodes do not report it.
+        /// The version of the cluster's network state that the node has programmed into its kernel. Older
+        /// nodes do not report it.
         applied_tables: Option<Position>,
     },
     /// Task reports. Produces `ReportsTaken` once they are durable or redundant; the worker resends them
@@ -97,7 +98,8 @@ pub enum Input {
     /// A linearizable read. Produces `Output::Read` once the local state includes every write acknowledged
     /// anywhere before this input.
     Read { token: Token },
-    /// Another manager rejected this one because the cluster was recovered without it and is now in `epoch`.
+    /// Another manager rejected this one because the cluster was force-recovered without it. Each recovery
+    /// increases the cluster's epoch, which is now `epoch`.
     NewerEpoch { epoch: u64 },
     /// Hands over leadership, then produces `Stopped`.
     Stop,
@@ -128,7 +130,7 @@ pub enum Output {
         token: Token,
         result: Result<Response, ProposeError>,
     },
-    /// On success, `StateMachine::view` may now be read for this token.
+    /// The result of `Input::Read`. On success, `StateMachine::view` is now recent enough to serve the read.
     Read {
         token: Token,
         result: Result<(), ReadError>,
@@ -162,7 +164,8 @@ pub enum Output {
         term: u64,
         /// Whether this member is the leader, has caught up and is planning.
         established: bool,
-        /// Whether this member is also the only voter, so that every acknowledged write is applied here.
+        /// Whether this member is the leader and the only voter. If so, its state includes every acknowledged
+        /// write.
         sole_voter: bool,
     },
     /// The state machine has stopped permanently.
@@ -223,7 +226,7 @@ pub enum PeerMessage {
     /// Sessions open on the sender. All of them are sent after a leader change.
     SessionsOpen(Vec<(NodeId, NodeDescription)>),
     Goodbye(NodeId),
-    /// Includes the position of the node's applied network tables, if it reported one.
+    /// A worker's heartbeat, with the version of the network state that it has applied, if it reported one.
     Heartbeat(NodeId, Option<Position>),
     Reports {
         node: NodeId,

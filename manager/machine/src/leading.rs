@@ -1,4 +1,5 @@
-//! Leader-only state: the overlay, in-flight entries and the cluster clock.
+//! Leader-only state: in-flight entries, the overlay (the applied state plus those entries) and the cluster
+//! clock.
 //!
 //! It is created when the empty entry of the leader's own term is applied, and discarded when leadership is
 //! lost.
@@ -15,7 +16,8 @@ use std::{collections::VecDeque, time::Duration};
 pub(crate) enum Leadership {
     /// This member is not the leader.
     None,
-    /// Elected, but this term's empty entry is not applied yet, so planning must wait.
+    /// Elected, but not planning yet. The state is current only once the empty entry that Raft appends at the
+    /// start of a term has been applied.
     Awaiting {
         term: u64,
     },
@@ -34,7 +36,8 @@ pub(crate) struct LeaderContext {
     /// The index of a membership change that was forced regardless of quorum.
     pub(crate) forced_change: Option<u64>,
     clock: ClusterClock,
-    /// Set after an entry was dropped. Planning pauses until all entries up to this index are applied.
+    /// Set when a proposed entry did not take effect, which makes `overlay` wrong. Planning pauses until all
+    /// entries up to this index are applied, and `overlay` is then rebuilt.
     pub(crate) drain_to: Option<u64>,
 }
 
@@ -54,8 +57,8 @@ pub(crate) enum Waiter {
         token: Token,
         response: Response,
     },
-    /// A caller whose result was computed from the overlay and must be withheld until that state is
-    /// committed.
+    /// A caller whose request added no entry, for example a rejected one. Its result was computed from
+    /// in-flight entries, so it is withheld until they are applied.
     Reader {
         token: Token,
         result: Result<Response, ProposeError>,

@@ -95,14 +95,14 @@ struct LeaderStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ShutdownState {
     No,
-    /// Handing over leadership, until this deadline.
+    /// Handing over leadership before stopping. Holds the deadline in monotonic nanoseconds.
     Until(u64),
     Done,
 }
 
 impl StateMachine {
-    /// Creates a state machine from persisted state. If there is no other state, `conf_state` lists the
-    /// initial members.
+    /// Creates a state machine from persisted state. For a new cluster, `restored` holds only the initial
+    /// members in `conf_state`.
     pub fn new(
         config: MachineConfig,
         codec: Box<dyn Codec>,
@@ -230,7 +230,7 @@ impl StateMachine {
         self.member.is_leader()
     }
 
-    /// Returns the cluster time at `now` if this member is an established leader.
+    /// Returns the cluster time at `now`, or `None` unless this member is the leader and has caught up.
     pub fn cluster_time(&self, now: Now) -> Option<Timestamp> {
         match &self.leadership {
             Leadership::Leading(leading) => Some(leading.cluster_time(now)),
@@ -256,7 +256,8 @@ impl StateMachine {
         if !self.may_propose() || self.backlog_waits_for_disk() {
             return None;
         }
-        // Requests queued behind a disk write are handled when it completes.
+        // Wake at once if there is work. Requests that wait for a disk write do not count, since
+        // `Input::Persisted` triggers them.
         if self.planning.has_work() || !(self.requests.is_empty() || self.member.is_writing()) {
             return Some(0);
         }
@@ -440,7 +441,8 @@ impl StateMachine {
         }
     }
 
-    /// Stops the member if the cluster has moved to a newer epoch. A member without state has no epoch.
+    /// Stops the member if the cluster was force-recovered without it, which a higher `epoch` indicates. A
+    /// member that has no cluster state yet keeps running.
     fn handle_newer_epoch(&mut self, epoch: u64) {
         let view = self.store.view();
         if view.cluster().is_some() && epoch > view.epoch() {

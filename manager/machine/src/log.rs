@@ -66,8 +66,8 @@ impl MemoryLog {
         }
     }
 
-    /// Returns the index to compact to, so that at most `entries` entries and `bytes` bytes remain of those
-    /// covered by the snapshot at `saved`.
+    /// Returns the index up to which the log can be compacted after a snapshot at index `saved`. The newest
+    /// entries that the snapshot covers are kept, up to `entries` entries and `bytes` bytes.
     pub(crate) fn compaction_index(&self, saved: u64, entries: u64, bytes: usize) -> u64 {
         let covered = self.entries.iter().rev().filter(|entry| entry.index <= saved);
         let mut remaining = bytes;

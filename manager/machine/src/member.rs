@@ -33,11 +33,11 @@ pub(crate) struct RaftMember {
     last_ready: u64,
     timeouts: ElectionTimeouts,
     bugs: BugSelection,
-    /// The compaction to write with the next batch.
+    /// The index up to which the on-disk log is to be compacted with the next batch.
     compact_to: Option<u64>,
-    /// An index that is applied but not yet on disk.
+    /// The index of a received snapshot that is applied in memory but not yet on disk.
     applied_early: Option<u64>,
-    /// The index of the latest membership change, or a later index.
+    /// The index of the latest membership change, or of a snapshot that includes it.
     members_since: u64,
 }
 
@@ -212,8 +212,8 @@ impl RaftMember {
             && message.term >= self.term();
         let conflicts = |index: u64| {
             let local_term = self.node.raft.raft_log.term(index);
-            // A leader of an older release omits the term, and the log may not know the term of a compacted
-            // entry.
+            // A term of 0 means unknown and is not a conflict: a leader of an older release omits the term,
+            // and the local log may have compacted the entry.
             message.log_term != 0
                 && local_term.is_ok_and(|local_term| local_term != 0 && local_term != message.log_term)
         };
@@ -395,7 +395,7 @@ impl RaftMember {
             batch.conf_state = Some(conf_state);
             batch.snapshot = Some(snapshot.clone());
             work.snapshot = Some(snapshot);
-            // The snapshot covers all of them.
+            // The snapshot covers all committed entries that were waiting to be applied.
             self.committed.clear();
         }
         self.committed.extend(committed);
@@ -407,7 +407,8 @@ impl RaftMember {
         self.node.advance_append_async(ready);
         work.committed = self.release();
         if let Some(change) = self.committed.front() {
-            // Other members must not learn of the change before its commit is durable here.
+            // A membership change is waiting for its commit index to be synced. Hold back all messages, so
+            // that other members do not learn of the commit before it is durable here.
             after_persist.append(&mut work.send);
             if change.index > self.commits.syncing {
                 let hard_state = self.node.store().hard_state.clone();
@@ -421,8 +422,8 @@ impl RaftMember {
         Some(work)
     }
 
-    /// Reports that all entries up to `index` are applied. A snapshot is applied before it is on disk; Raft
-    /// is notified only once it is.
+    /// Tells Raft that all entries up to `index` are applied. For a snapshot that is applied but not yet on
+    /// disk, this is deferred until the write completes.
     pub(crate) fn applied(&mut self, index: u64) {
         let log = &self.node.raft.raft_log;
         if index > log.persisted {
@@ -464,7 +465,7 @@ impl RaftMember {
         let raft = &self.node.raft;
         let fully_persisted = raft.raft_log.persisted == raft.raft_log.last_index();
         if self.is_sole_voter() && raft.state == StateRole::Follower && fully_persisted {
-            // Fails while a committed membership change is unapplied, and is retried after that.
+            // This fails while a committed membership change is not yet applied. `applied` then tries again.
             self.node.campaign().ok();
             self.override_election_timeout();
         }

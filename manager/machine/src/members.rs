@@ -1,9 +1,9 @@
 //! Validates and proposes membership changes, and reports each member's progress.
 //!
 //! The membership service requests changes through `Input::ChangeMembers`. A change that is already in effect
-//! is proposed again, so retries are safe. No change may leave the responsive voters without a quorum. A
-//! successful reply means that the change survives the loss of any one member that the new quorum can
-//! tolerate.
+//! is proposed again, so retries are safe. No change may leave the responsive voters without a quorum. Unless
+//! the change is forced, success is reported only once a quorum of voters knows of it, so that losing a
+//! member cannot bring back the old membership.
 
 use super::{
     Bug, Leadership, Now, ProposeError, ShutdownState, StateMachine, Token,
@@ -311,7 +311,8 @@ impl StateMachine {
         })
     }
 
-    /// Proposes a membership change. It is a separate entry type that bypasses the fence and the overlay.
+    /// Proposes a membership change. It is a Raft configuration entry, so it does not change the store and is
+    /// not checked against the state it was planned on.
     fn propose_members(&mut self, token: Token, change: MemberChange, force: bool) {
         let index = self.member.propose_members(change.into());
         let (Leadership::Leading(leading), Some(index)) = (&mut self.leadership, index) else {

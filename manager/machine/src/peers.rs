@@ -26,7 +26,8 @@ impl Peers {
             .filter(|message| message.get_msg_type() == MessageType::MsgHeartbeat);
         for message in heartbeats {
             let peer = self.0.entry(message.to).or_default();
-            // Stop waiting for a lost response; otherwise the next response would appear slow.
+            // Start a new measurement if none is running or the last response was lost. Otherwise the next
+            // response would be timed from an old heartbeat.
             let lost = peer
                 .probe_sent
                 .is_some_and(|sent| elapsed(sent, now) > PEER_TIMEOUT);

@@ -18,7 +18,8 @@ use std::fmt;
 pub type PlannedRequest = Result<(Vec<Change>, Response), Rejection>;
 
 pub trait Planning: fmt::Debug + Send {
-    /// Starts planning as a new leader. Only the store is known, and every node gets a grace period.
+    /// Starts planning as a new leader. No heartbeats have been seen yet, so every node gets a grace period
+    /// before it counts as down.
     fn lead(&mut self, view: &StoreView, now: Timestamp);
 
     /// Re-examines all objects after a plan failed to take effect. Liveness data is kept.
@@ -27,7 +28,7 @@ pub trait Planning: fmt::Debug + Send {
     /// Restarts liveness tracking after a process stall, during which no heartbeats could be received.
     fn restart_liveness(&mut self, view: &StoreView, now: Timestamp);
 
-    /// Observes a user's changes to the overlay. `view` is the state after them.
+    /// Notifies the planner of the changes made by a user's request. `view` is the state after them.
     fn observe(&mut self, view: &StoreView, events: &[Event]);
 
     /// Handles input from a session. An error means that a limit was reached and the input must be resent.
@@ -38,7 +39,8 @@ pub trait Planning: fmt::Debug + Send {
         now: Timestamp,
     ) -> Result<(), PlannerInputError>;
 
-    /// Returns which released addresses all live nodes have dropped from their network tables.
+    /// Returns how far the live nodes have applied the cluster's network state. This determines which
+    /// released addresses are no longer in use on any node.
     fn dropped(&mut self, view: &StoreView, now: Timestamp) -> TableProgress;
 
     fn request(
@@ -50,10 +52,10 @@ pub trait Planning: fmt::Debug + Send {
 
     fn has_work(&self) -> bool;
 
-    /// Runs one bounded turn of planning.
+    /// Runs the planner once, within the work budget in `ctx`, and returns its changes.
     fn turn(&mut self, view: &StoreView, ctx: TurnContext<'_>) -> Plan;
 
-    /// Returns the cluster time at which a turn is due even without new input.
+    /// Returns the cluster time at which `turn` must be called even without new input.
     fn next_deadline(&self) -> Option<Timestamp>;
 }
 
@@ -78,7 +80,7 @@ impl Planning for CorePlanning {
     }
 
     fn replan(&mut self, view: &StoreView, now: Timestamp) {
-        // The discarded plan may have been the upgrade.
+        // Repeat the upgrade of old objects, since the plan that failed may have contained it.
         self.upgrading = true;
         self.planner.replan(view, now);
     }

@@ -1,6 +1,7 @@
-//! Queues user writes, plans them against the overlay and proposes one entry for each.
+//! Queues user writes and proposes one Raft entry for each. They are planned against the overlay: the applied
+//! state plus all in-flight entries.
 //!
-//! Every token gets exactly one reply. A reply computed from in-flight entries is withheld until they are
+//! Every request gets exactly one reply. A reply computed from in-flight entries is withheld until they are
 //! applied.
 
 use super::{
@@ -67,8 +68,8 @@ impl StateMachine {
                 leader: self.member.leader(),
             }
         } else if self.handover.disk_is_full() && !self.member.is_transferring() {
-            // During a leadership transfer the request is queued instead, since the next leader may have
-            // space.
+            // Reject writes on a full disk, except during a leadership transfer: the next leader may have
+            // space, so the request is queued.
             ProposeError::DiskFull
         } else if waiting >= MAX_REQUESTS_QUEUED {
             ProposeError::Busy { waiting }
@@ -156,7 +157,8 @@ impl StateMachine {
         }
     }
 
-    /// Builds a fenced entry from `changes` and encodes it.
+    /// Builds and encodes an entry with `changes`. The entry records the term and index that it was planned
+    /// against, so that the store can drop it if they are outdated.
     pub(crate) fn encode(
         &mut self,
         request: Option<RequestId>,
@@ -197,7 +199,7 @@ impl StateMachine {
             return;
         };
         let applied = leading.overlay.apply(index, leading.term, entry);
-        // The planner already knows its own changes.
+        // Notify the planner only of users' changes. It already knows its own.
         if let (ApplyOutcome::Applied(events), Origin::User) = (applied, origin) {
             self.planning.observe(&leading.overlay, &events);
         }
@@ -232,13 +234,13 @@ impl StateMachine {
         }
     }
 
-    /// Fails a waiter whose entry this leader has lost track of, whatever the entry's outcome.
+    /// Fails a waiting caller because its entry was dropped or leadership was lost.
     pub(crate) fn fail_waiter(&mut self, waiting: Waiter) {
         let leader = self.member.leader();
         match waiting {
             Waiter::Writer { token, .. } => self.reply(token, Err(ProposeError::OutcomeUnknown)),
             Waiter::Reader { token, .. } => self.reply(token, Err(ProposeError::NotLeader { leader })),
-            // The worker resends them.
+            // No reply is needed: the worker resends unacknowledged reports.
             Waiter::Reports { .. } => {}
         }
     }
@@ -255,12 +257,14 @@ impl StateMachine {
         }
     }
 
-    /// Appends raw, unfenced bytes to the log, as a bug or a faulty member might. For the simulator only.
+    /// Appends arbitrary bytes to the log without any checks, as a bug or a faulty member might. For the
+    /// simulator only.
     pub fn propose_raw(&mut self, data: Vec<u8>) -> Option<u64> {
         self.member.propose(data)
     }
 
-    /// Returns whether this member is an established leader that has capacity and is not handing over.
+    /// Returns whether entries may be proposed: this member is a caught-up leader with room for more
+    /// in-flight entries, has disk space, and is neither handing over nor stopping.
     pub(crate) fn may_propose(&self) -> bool {
         let room = matches!(&self.leadership, Leadership::Leading(leading) if leading.has_capacity());
         room && !self.member.is_transferring()
@@ -273,8 +277,8 @@ impl StateMachine {
     }
 }
 
-/// Accepts an unknown request id as new, unless the id table is full or the id is older than the retention
-/// period plus the allowed clock skew.
+/// Checks a request id that the store has no record of. Fails if too many ids are stored, or if the id is so
+/// old that the record of an earlier attempt may have expired.
 fn check_id(id: Option<&RequestId>, id_count: usize, now: WallTime) -> Result<(), ProposeError> {
     let Some(id) = id else { return Ok(()) };
     if id_count >= MAX_REQUEST_IDS {

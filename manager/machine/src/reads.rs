@@ -15,8 +15,8 @@ use std::{collections::VecDeque, time::Duration};
 
 #[derive(Debug)]
 pub(crate) struct PendingReads {
-    /// The prefix of request contexts. It is unique to this member and process, because a response to
-    /// another's request proves nothing here.
+    /// The prefix of the contexts that identify read index requests. It is unique to this member and process,
+    /// so that a response to another request is never mistaken for one of ours.
     context_prefix: (u64, u64),
     attempts: u64,
     /// Reads that arrived after the pending request was sent, which therefore does not cover them.
@@ -109,7 +109,7 @@ impl StateMachine {
         }
     }
 
-    /// Returns whether this member is an established leader and the only voter, so that its state is current.
+    /// Returns whether this member is a caught-up leader and the only voter, so that its state is current.
     pub(crate) fn is_sole_leader(&self) -> bool {
         self.is_established() && self.member.is_sole_voter()
     }

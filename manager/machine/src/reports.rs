@@ -8,8 +8,9 @@ use super::{Now, Output, PeerMessage, StateMachine, leading::Waiter};
 use shoal_core::{dispatcher::TaskReport, model::NodeId, planner::PlannerInput};
 use std::collections::BTreeMap;
 
-/// Unacknowledged reports held by the planner, by ticket. The planner's limit on reports also bounds this
-/// map.
+/// The pending acknowledgements of report batches that were passed to the planner. Each batch has a ticket
+/// number, which the planner returns when it has processed the batch. The planner's limit on reports also
+/// bounds the map.
 #[derive(Debug, Default)]
 pub(crate) struct ReportTickets {
     issued: u64,

@@ -72,8 +72,8 @@ pub enum SnapshotError {
 /// Converts the contents of a disk into the input of `StateMachine::new`.
 ///
 /// The membership comes from the newest snapshot. Later changes are in the log, and the state machine
-/// reapplies them. `first_voters` is used only if the disk lists no members, which means that the log is
-/// still complete.
+/// reapplies them. `first_voters` is used only if the disk lists no members, in which case the log has never
+/// been compacted.
 pub fn restore(
     disk: DiskState,
     first_voters: &[u64],
@@ -102,11 +102,12 @@ pub fn restore(
     Ok(restored)
 }
 
-/// Keeps only the entries that continue the snapshot.
+/// Removes the log entries that the snapshot covers or has made stale.
 ///
-/// A log that conflicts with the snapshot's last entry may have more stale entries after it. Their terms are
-/// older, because every leader of the snapshot's term or later had that entry. Entries before the snapshot
-/// prove nothing: a crash can leave the snapshot file next to an old log, which the next start appends to.
+/// An entry after the snapshot's index is stale if its term is older than the snapshot's: every leader of
+/// that term or later had the snapshot's last entry. A conflict before the snapshot's index is no reason to
+/// drop later entries, because a crash can leave the snapshot next to an old log, which the next start
+/// appends to.
 fn drop_covered(entries: &mut Vec<Entry>, snapshot: &SavedSnapshot) {
     entries.retain(|entry| entry.index > snapshot.index && entry.term >= snapshot.term);
 }
@@ -117,7 +118,8 @@ fn read_snapshot(saved: &SavedSnapshot, codec: &dyn Codec) -> Result<RestoredSna
         .decode_snapshot(&saved.data)
         .map_err(|source| SnapshotError::Decode { index, source })?;
     let mut store = Store::import(export).map_err(|source| SnapshotError::Import { index, source })?;
-    // The state may have been exported before an entry without changes was skipped.
+    // Advance the store to the snapshot's index. The export's own index may be lower if the last entries
+    // changed nothing.
     store.skip(index);
     Ok(RestoredSnapshot {
         index,
@@ -193,8 +195,8 @@ mod tests {
             (entries(&[(4, 1), (5, 2), (6, 2)]), entries(&[(6, 2)])),
             // The log starts after the snapshot.
             (entries(&[(6, 2), (7, 2)]), entries(&[(6, 2), (7, 2)])),
-            // After a start with the snapshot and an old log, entries were appended and acknowledged. They
-            // must be kept.
+            // The member restarted with the snapshot and an old log, and then appended and acknowledged new
+            // entries. Those must be kept.
             (entries(&[(3, 1), (6, 2), (7, 3)]), entries(&[(6, 2), (7, 3)])),
             (entries(&[(4, 1), (5, 1), (6, 3)]), entries(&[(6, 3)])),
         ] {

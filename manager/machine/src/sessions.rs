@@ -113,8 +113,8 @@ impl StateMachine {
         }
     }
 
-    /// Handles a heartbeat. Also resends a description that the store lacks because it was lost on the way to
-    /// the leader or arrived before its node was known.
+    /// Handles a worker's heartbeat. If the store does not have the node's current description, also sends
+    /// that to the leader again: it may have been lost, or have arrived before the node was known.
     pub(crate) fn heartbeat(&mut self, node: NodeId, applied_tables: Option<Position>, now: Now) {
         self.sessions.mark_seen(&node, now);
         let stored = self
@@ -217,8 +217,8 @@ impl StateMachine {
         }
     }
 
-    /// Passes `input` to the planner if this member is an established leader. Returns false if it was not
-    /// accepted; the sender then resends it.
+    /// Passes `input` to the planner if this member is the leader and has caught up. Returns false if it was
+    /// not accepted; the sender then resends it.
     pub(crate) fn notify_planner(&mut self, input: PlannerInput, now: Now) -> bool {
         let Leadership::Leading(leading) = &self.leadership else {
             return false;

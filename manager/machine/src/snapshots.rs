@@ -28,7 +28,7 @@ pub(crate) struct Snapshots {
     received: Option<(u64, Store)>,
     /// Members that are being sent a snapshot, with its index. They need the log from that index onward.
     followers: BTreeMap<u64, u64>,
-    /// The size of the entries retained only for those members.
+    /// The size of the log entries that are retained only for the members in `followers`.
     catch_up_bytes: usize,
 }
 
@@ -93,8 +93,8 @@ impl StateMachine {
         self.outputs.push(Output::SaveSnapshot(Box::new(job)));
     }
 
-    /// Returns the snapshot interval and the minimum pause. An interval below the default shortens the pause
-    /// proportionally; otherwise it would have little effect.
+    /// Returns the number of entries and the minimum time between snapshots. An interval below the default
+    /// shortens the time proportionally, since the time limit would otherwise override it.
     fn snapshot_interval_and_pause(&self) -> (u64, Duration) {
         let pause = self.config.snapshot_pause;
         if let Some(interval) = self.config.snapshot_every_entries {
@@ -124,8 +124,8 @@ impl StateMachine {
         self.snapshots.clear_saving(index);
         self.snapshots.saved = self.snapshots.saved.max(index);
         self.snapshots.saved_bytes = bytes;
-        // The cluster's interval does not reduce the retained log, or slightly lagging followers would need
-        // snapshots.
+        // Only a fixed interval from the machine's configuration reduces the number of retained entries. The
+        // cluster's `snapshot_interval` does not, or slightly lagging followers would need snapshots.
         let fixed_interval = self.config.snapshot_every_entries;
         let entries = fixed_interval.map_or(MAX_RETAINED_ENTRIES, |interval| {
             MAX_RETAINED_ENTRIES.min(interval / 2)

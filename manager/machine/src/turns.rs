@@ -1,8 +1,8 @@
-//! The leader's work in one step: user requests, then bounded planning turns.
+//! The leader's work in one step: user requests, then planner runs with a bounded work budget (turns).
 //!
-//! Each turn's plan is proposed and applied to the overlay before the next turn, so a request, its tasks and
-//! their placement reach the disk together. Work that exceeds a turn is a backlog. It is planned one turn at
-//! a time while the leader is otherwise idle, so that it does not delay other requests.
+//! Each turn's changes are proposed at once and are visible to the next turn, so a request, its tasks and
+//! their placement reach the disk together. Work that does not fit into a turn is a backlog. It is planned
+//! one turn at a time while the leader is otherwise idle, so that it does not delay other requests.
 
 use super::{
     Leadership, Now, StateMachine,
@@ -45,8 +45,8 @@ impl StateMachine {
         Duration::from_nanos(paused) < MAX_BACKLOG_PAUSE
     }
 
-    /// Returns whether the backlog must wait for the current write. User requests are proposed only between
-    /// writes, so a backlog must leave gaps.
+    /// Returns whether leftover planner work must wait for the current disk write. User requests are proposed
+    /// only between writes, so back-to-back planner writes would starve them.
     pub(crate) fn backlog_waits_for_disk(&self) -> bool {
         self.backlog != Backlog::None && self.member.is_writing()
     }

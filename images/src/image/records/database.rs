@@ -17,7 +17,7 @@ use crate::sled_sync::SledSync;
 /// sled's cache size. The default is 1 GiB, but all records take only a few hundred kilobytes.
 const CACHE_BYTES: u64 = 2 << 20;
 
-/// Size of the ballast file.
+/// Size of the ballast file, which reserves disk space so that removals can be recorded on a full disk.
 const BALLAST_BYTES: u64 = 2 << 20;
 
 type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -46,7 +46,7 @@ pub(super) struct Database {
 
 #[derive(Debug)]
 struct State {
-    /// `None` from a failed write until the next write.
+    /// The open database. `None` after a failed write, until the next write reopens it.
     db: Option<(sled::Db, SledSync)>,
     /// In-memory copy of the durable records.
     contents: Contents,
@@ -102,8 +102,8 @@ impl Database {
         self.write(batch)
     }
 
-    /// Recreates the ballast file if there is enough space. On failure, only removals on a full disk are
-    /// affected.
+    /// Recreates the ballast file if there is enough space. A failure is only logged, since the file is
+    /// needed only for removals on a full disk.
     pub(super) fn restore_ballast(&self) {
         let size = std::fs::metadata(&self.ballast)
             .map(|metadata| metadata.len())
@@ -129,7 +129,7 @@ impl Database {
         if state.db.is_none() {
             wait_until_released(&self.path);
             let db = open(&self.path)?;
-            // A failed write may still have reached the disk.
+            // Reload the in-memory copy: the failed write may still have reached the disk.
             state.contents = read_all(&self.path, &db.0)?;
             state.db = Some(db);
         }
@@ -207,7 +207,8 @@ mod tests {
     use std::process::Command;
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    /// A forked child holds copies of all descriptors, and thus their locks, until it calls `exec`.
+    /// Dropping the database must release its file lock even while processes are spawned. A forked child
+    /// holds copies of all descriptors, and thus their locks, until it calls `exec`.
     #[test]
     fn reopens_while_processes_are_spawned() {
         let scratch = tempfile::tempdir().expect("temporary directory");
