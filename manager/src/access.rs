@@ -32,19 +32,22 @@ use tokio::time::timeout;
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 use tonic::Status;
 
-/// How long to wait for a newer state that may know an unknown caller. Covers one election.
+/// How long to wait for this manager to catch up with the leader before rejecting an unknown caller. Covers
+/// one election.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The resolution of a certificate's issue time: one second, in nanoseconds.
 const ISSUE_TIME_RESOLUTION_NS: i64 = 1_000_000_000;
 
-/// The path prefix of calls through which a member catches up. It may not know the caller yet.
+/// The path prefix of Raft's RPCs. A lagging member may not know their caller yet, since it catches up
+/// through them.
 const RAFT_PATH_PREFIX: &str = "/shoal.v1.Raft/";
 
 /// The path prefix of the stream that carries writes forwarded by other managers.
 const RELAY_PATH_PREFIX: &str = "/shoal.v1.Relay/";
 
-/// The metadata key for the epoch of the sending manager's state. In a rejection, it carries the newer epoch.
+/// The metadata key for the sending manager's epoch, which increases with each `cluster recover`. When an
+/// outdated manager is rejected, the response carries the current epoch under this key.
 pub(crate) const EPOCH_HEADER: &str = "shoal-epoch";
 
 /// The identity of the remote end, as established by the connection alone.
@@ -123,7 +126,8 @@ impl AccessGuard {
     /// rejection would make a node stop its tasks.
     pub async fn admit(&self, path: &str, peer: &Peer) -> Result<(), Box<Details>> {
         self.learn_revocations(path, peer).await?;
-        // Use one view for both checks: a newer view might already know the caller that this one rejected.
+        // Use one view for both `check_in` and `may_be_newer`. Otherwise a caller that the first view rejects
+        // and a newer one knows would be denied without a second check.
         let view = self.handle.view();
         let checked = self.check_in(&view, path, peer);
         if checked.is_ok() || path.starts_with(RAFT_PATH_PREFIX) || !self.may_be_newer(&view, peer) {
@@ -207,14 +211,16 @@ impl AccessGuard {
                     .to_str()
                     .ok()
                     .and_then(|text| Peer::parse(text, &self.cluster));
-                // A caller in an unknown format, from a newer manager, gets no rights.
+                // If the original caller cannot be parsed, because a newer manager encoded it, treat it as
+                // anonymous.
                 (caller.unwrap_or(Peer::Anonymous), Some(manager.clone()))
             }
             Some(_) | None => (peer, None),
         })
     }
 
-    /// Returns whether the certificate may be newer than the local state.
+    /// Returns whether the peer's certificate may grant more than `view` shows, because this manager has not
+    /// yet applied the join, promotion or user change behind it.
     fn may_be_newer(&self, view: &StoreView, peer: &Peer) -> bool {
         if let Some(identity) = self.admin_identity(peer) {
             return check_admin(view, identity).is_err();
@@ -230,9 +236,10 @@ impl AccessGuard {
 
     /// Returns whether to accept Raft messages from this peer.
     ///
-    /// A new or lagging member must accept them from managers that it does not know as such, since it learns
-    /// of them through these messages. A demoted manager participates until it is removed from Raft, which
-    /// needs its vote. After that, a certificate issued before the node's last known change grants nothing.
+    /// A new or lagging member must accept managers that its store does not list as such, since it learns of
+    /// them through these messages. A demoted manager is accepted until it is removed from Raft, because the
+    /// removal needs its vote. After that, its manager certificate is accepted only if it was issued after
+    /// the node's last known change, which suggests a new promotion.
     fn may_be_member(&self, view: &StoreView, peer: &Peer) -> bool {
         let Some((id, Role::Manager, issued)) = self.node_identity(peer) else {
             return false;
@@ -262,7 +269,8 @@ impl AccessGuard {
     fn rights(&self, view: &StoreView, peer: &Peer) -> Result<&'static [Access], Box<Details>> {
         let identity = match peer {
             Peer::Anonymous => return Ok(&[]),
-            // This is a manager's socket. A worker's socket is guarded by the node.
+            // Users of a manager's local socket are administrators. A worker's socket never gets here: the
+            // node daemon authorizes those calls.
             Peer::Socket { .. } => return Ok(&[Access::Socket, Access::Admin]),
             Peer::Certified { identity, .. } => identity,
         };

@@ -38,9 +38,9 @@ pub enum AuthorityError {
 pub struct CertificateAuthority {
     handle: DriverHandle,
     key: Arc<ClusterKey>,
-    /// Presented to an external CA that requests a client certificate.
+    /// This node's TLS credentials, presented to an external CA that requests a client certificate.
     credentials: Arc<LiveCredentials>,
-    /// The decrypted root, cached by certificate so that a rotated root is decrypted again.
+    /// The decrypted root CA. It is decrypted again when the cluster's root certificate changes.
     root: Arc<Mutex<Option<Arc<Root>>>>,
 }
 

@@ -247,7 +247,8 @@ pub(crate) fn new_raft_id() -> u64 {
     rand::random_range(1..1 << RAFT_ID_BITS)
 }
 
-/// Returns bytes from the OS random source, so that clusters that may be interconnected get different ranges.
+/// Returns 40 random bits for the IPv6 pool, so that clusters that may later be interconnected get different
+/// ranges.
 fn random_bits() -> Result<[u8; 5], BootstrapError> {
     let mut bits = [0; 5];
     let filled = OsRng.try_fill_bytes(&mut bits);

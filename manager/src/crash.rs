@@ -1,7 +1,7 @@
 //! Named crash points on the write path, at which a test build kills `shoald`.
 //!
-//! Like the worker's crash points, [`POINTS`] is the complete list that a test iterates over. The node
-//! installs the hook once, since it knows how a test selects its point. Other builds have no hook.
+//! [`POINTS`] lists them all, so that a test can iterate over them. The `node` crate installs the hook that
+//! kills the process, because it knows which point a test has selected. Other builds have no hook.
 
 /// All crash points, in the order in which a write reaches them.
 pub const POINTS: &[&str] = &[

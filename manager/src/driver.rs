@@ -270,8 +270,9 @@ impl Driver {
                     None
                 }
             }
-            // Drop reports from a replaced session. Their acknowledgement would go to the new session, whose
-            // sequence numbers restart.
+            // Drop reports from a session that a newer one has replaced. Their acknowledgement would go to
+            // the new session and confirm unrelated reports, because sequence numbers restart in each
+            // session.
             Command::Reports { node, number, .. } if !self.sessions.is_current(&node, number) => None,
             Command::Reports {
                 node,
@@ -332,7 +333,8 @@ impl Driver {
     fn check_space(&mut self) -> Option<DriverExit> {
         match self.space.check() {
             Err(error) => self.mark_disk_full(&error),
-            // If a batch is waiting for space, its completion clears the state instead.
+            // There is space again. If the writer is still retrying a batch, `DiskEvent::Written` clears
+            // `full` instead.
             Ok(()) if self.full.is_some() && !self.disk.is_waiting_for_space() => {
                 self.full = None;
                 self.step(Input::Disk { full: false })

@@ -29,7 +29,8 @@ pub(crate) fn task_needing(view: &StoreView, node: &NodeId, image: &str) -> Opti
     Some(task.id.clone())
 }
 
-/// Returns the node on which the task is still waiting for its image, so that others can wait for that node.
+/// Returns the task's node if it is ready and the task has not started yet, so that it may still be pulling
+/// the image.
 fn pulling_node<'a>(view: &'a StoreView, task: &TaskId) -> Option<&'a NodeId> {
     let task = view.task(task)?;
     let node = task.node.as_ref()?;

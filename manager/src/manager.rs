@@ -50,8 +50,8 @@ use tonic::{service::Routes, transport::Server};
 /// How long in-progress calls may continue after shutdown begins. Streams end immediately.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Maximum number of streams per connection: a node's session plus the log and exec streams that it dials
-/// back.
+/// Maximum number of HTTP/2 streams per connection: a node's session plus the log and exec streams that it
+/// opens at the manager's request.
 const MAX_STREAMS_PER_CONNECTION: u32 = 1024;
 
 /// An idle connection is pinged after this time, and dropped if no response arrives within the same time.
@@ -256,7 +256,8 @@ impl Manager {
         }
     }
 
-    /// Returns a receiver for the reason why the cluster does not accept this manager as a member, if any.
+    /// Returns a receiver for the error that keeps this manager from announcing itself to the cluster, if
+    /// any.
     pub fn problem(&self) -> watch::Receiver<Option<String>> {
         self.problem.clone()
     }
@@ -379,7 +380,8 @@ impl Components {
         Router::new(handle, addresses, (leader, self.nodes.clone()), relay)
     }
 
-    /// Creates the announcer. This manager's address takes effect immediately, before the store records it.
+    /// Creates the task that registers this manager's address in the store. This manager uses its configured
+    /// address at once, before the store has it.
     fn announcer(&self, node: NodeId, address: String, key_digest: [u8; 32]) -> Announcer {
         self.addresses.update_from_store(&self.handle.view());
         if !address.is_empty() {

@@ -28,7 +28,7 @@ use std::{
 use steps::{MembershipStep, plan_steps};
 use tokio::time::sleep;
 
-/// The retry interval while a member must catch up or come back. There is no event for that.
+/// How often to retry a step that waits for a member to catch up or reconnect. No event signals either.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The membership reconciler. Cheap to clone.
@@ -55,7 +55,8 @@ impl MembershipReconciler {
     /// Reconciles until the driver exits.
     pub(crate) async fn run(self) {
         let mut leader = self.handle.leader();
-        // After the driver exits, `wait_for` fails unless the final state already matches.
+        // The loop ends when the driver exits, which makes `wait_for` fail. If the driver exited as leader,
+        // the inner `wait_for` fails instead.
         while leader.wait_for(|leader| leader.established).await.is_ok() {
             tokio::select! {
                 () = self.lead() => {}

@@ -89,7 +89,7 @@ pub fn recover(dir: &Path, credentials: &Credentials) -> Result<RecoveryOutcome,
     };
     let recovered_state =
         build_recovered_state(opened.storage.restore()?, &node, member.raft_id, wall_now())?;
-    // Build the new directory at the path that the old one gets in the swap.
+    // Build the new directory under the backup's name. After the two are swapped, the old one is there.
     let staging = dir.with_extension(format!("before-epoch-{}", recovered_state.epoch));
     remove_dir(&staging)?;
     let wrapping = WrappingKey::from_node_key(credentials.key_pem.as_bytes());

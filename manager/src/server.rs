@@ -47,7 +47,7 @@ pub struct Connection {
     stream: TlsStream<TcpStream>,
     peer: Peer,
     expiry: ConnectionExpiry,
-    /// `MaybeDone` stays ready once it has resolved.
+    /// Resolves when the peer's certificate is revoked. `MaybeDone` allows polling it again after that.
     revoked: MaybeDone<BoxFuture<'static, ()>>,
     _slot: ConnectionSlot,
 }

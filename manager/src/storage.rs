@@ -64,7 +64,8 @@ impl Storage {
         self.space.clone()
     }
 
-    /// Sets how many snapshots besides the newest are kept after the next save. At least one always is.
+    /// Sets how many snapshots besides the newest are kept after the next save. At least one older snapshot
+    /// is always kept.
     pub fn keep_old_snapshots(&mut self, count: u32) {
         self.snapshots.keep_old(count);
     }

@@ -1,5 +1,5 @@
 //! Log and exec streams. A client calls this manager, the manager sends a request in the worker's session,
-//! and the worker dials back to carry the data.
+//! and the worker dials back: it opens a new stream to the manager for the data.
 //!
 //! The dispatcher receives each node's requests from the broker. The gRPC services `Logs`, `Exec` and
 //! `Streams` connect the two ends. Nothing is stored: a stream lasts as long as both its ends.

@@ -68,7 +68,7 @@ impl ImageResolver for FakeImages {
         })
     }
 
-    /// The tag lists the architectures, as in `app:amd64-arm64`.
+    /// Returns the architectures named in the reference: `app:amd64-arm64` has both.
     async fn registry_platforms(
         &self,
         reference: &str,

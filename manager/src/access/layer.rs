@@ -1,5 +1,5 @@
-//! The tower layer that applies the access guard to all services. It authenticates, authorizes, tags and logs
-//! each call.
+//! The tower layer that applies the access guard to all services. It authenticates, authorizes and logs each
+//! call, and gives it a request id.
 //!
 //! A rejected call never reaches a handler. Errors carry the request id in their details.
 

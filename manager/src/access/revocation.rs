@@ -1,7 +1,7 @@
 //! Revocation of client certificates: checks them against the store and closes their open connections.
 //!
-//! A user's certificate is valid while its key is one of the user's credentials. A legacy certificate is
-//! valid while the cluster accepts legacy certificates.
+//! A user's certificate is valid while its key is one of the user's credentials. A legacy certificate, which
+//! belongs to no user, is valid while the cluster's `legacy_admins` setting is on.
 
 use super::{AccessGuard, Peer};
 use shoal_api::{
@@ -14,7 +14,8 @@ use shoal_core::store::StoreView;
 use std::{future::pending, time::Duration};
 use tokio::time::timeout;
 
-/// How long a connection outlives its revocation, so that users who revoke their own certificate get the response.
+/// How long a connection stays open after its certificate is revoked, so that users who revoke their own
+/// certificate get the response.
 const REVOCATION_GRACE: Duration = Duration::from_millis(300);
 
 /// How long a connection opened with a revoked certificate stays open, so that its calls receive the reason.
@@ -57,7 +58,8 @@ impl AccessGuard {
         };
         loop {
             self.wait_for_validity(identity, false).await;
-            // A lagging manager may learn of a new certificate during the grace period.
+            // Keep the connection if the certificate becomes valid during the grace period. A lagging manager
+            // may not have known it yet.
             let restored = timeout(grace, self.wait_for_validity(identity, true)).await;
             if restored.is_err() {
                 return;
@@ -73,7 +75,7 @@ impl AccessGuard {
             Some(Route::Read) => self.handle.read_index().await.map(drop).map_err(|error| {
                 Box::new(Details::new(ErrorCode::Unavailable, error.to_string()).with_hint(HINT_RETRY))
             }),
-            // Nodes stay reachable without a quorum.
+            // Try to catch up, but ignore a failure: calls to a single node must work without a quorum.
             Some(Route::Node) => self.catch_up().await.or(Ok(())),
             Some(Route::Leader | Route::Here) | None => Ok(()),
         }

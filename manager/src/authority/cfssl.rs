@@ -71,7 +71,7 @@ pub(crate) async fn sign(
     request: &ExternalRequest,
 ) -> Result<String, ExternalCaError> {
     let root = root_pem.to_owned();
-    // Reads the system's root certificates from disk.
+    // Building the client blocks, because it reads the system's root certificates from disk.
     let client = tokio::task::spawn_blocking(move || build_client(&root, credentials)).await;
     let client = client.unwrap_or_else(|panic| Err(panic.into()));
     let client = client.map_err(|error| ExternalCaError::Client(root_cause(error.as_ref())))?;
@@ -99,7 +99,8 @@ fn build_client(
     root_pem: &str,
     credentials: Option<Arc<LiveCredentials>>,
 ) -> Result<Client, Box<dyn Error + Send + Sync>> {
-    // In the daemon, the default accepts the same signature algorithms as the registry client.
+    // Prefer the process's default provider. In the daemon, the registry client installs one that accepts
+    // additional signature algorithms.
     let provider = CryptoProvider::get_default().cloned();
     let provider = provider.unwrap_or_else(|| Arc::new(rustls::crypto::ring::default_provider()));
     let root = CertificateDer::from_pem_slice(root_pem.as_bytes())?;
@@ -112,7 +113,8 @@ fn build_client(
         Some(credentials) => tls.with_client_cert_resolver(credentials),
         None => tls.with_no_client_auth(),
     };
-    // The daemon's proxy is for registries; Swarm does not use it for CAs either.
+    // Connect directly: the daemon's proxy settings are for registries. Swarm does not use them for CAs
+    // either.
     let builder = Client::builder().no_proxy().redirect(redirect::Policy::none());
     let builder = builder.user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")));
     Ok(builder.tls_backend_preconfigured(tls).build()?)

@@ -124,8 +124,8 @@ fn overlap(one: &IpNet, other: &IpNet) -> bool {
 
 /// Returns the first private (RFC 1918) range that overlaps no route.
 ///
-/// The default comes first because it is rarely used elsewhere. The small ranges at the end are those that
-/// Docker allocates last and that few home routers use.
+/// The default, 10.128.0.0/12, comes first because it is rarely used elsewhere. The small ranges at the end
+/// are those that Docker allocates last and that few home routers use.
 fn first_free_pool(routes: &[IpNet]) -> Option<Ipv4Net> {
     let tens = [
         128, 144, 160, 176, 192, 208, 224, 240, 112, 96, 80, 64, 48, 32, 16, 0,
@@ -157,7 +157,8 @@ fn unique_local(random: [u8; 5]) -> Ipv6Net {
 
 /// Returns a host route that conflicts with `range`.
 pub(crate) fn conflicting_route(range: &IpNet, routes: &[IpNet]) -> Option<IpNet> {
-    // A range inside an aggregate route is allowed, because the more specific route wins.
+    // A range inside a broad route (/16 or shorter, as for a VPN) is allowed, because the more specific route
+    // wins.
     let is_aggregate =
         |route: &IpNet| route != range && route.contains(range) && route.prefix_len() <= MAX_AGGREGATE_PREFIX;
     let mut others = routes

@@ -52,8 +52,8 @@ pub(super) enum DiskEvent {
     Written {
         last: u64,
     },
-    /// This batch needs no sync and was deferred. It is written with the next batch, and lost if there is
-    /// none. All earlier batches that need a sync are durable.
+    /// This batch needs no sync and was deferred. It is written with the next batch that does, so a crash can
+    /// lose it. All earlier batches that need a sync are durable.
     Deferred {
         last: u64,
     },
@@ -152,7 +152,7 @@ struct WriterThread {
     done: mpsc::UnboundedSender<DiskEvent>,
     waiting_for_space: Arc<AtomicBool>,
     metrics: ManagerMetrics,
-    /// Acknowledged batches to be written before the next one.
+    /// Batches that are not written yet. Those that need no sync have already been acknowledged.
     deferred: Vec<PersistBatch>,
 }
 
@@ -201,8 +201,8 @@ impl WriterThread {
         None
     }
 
-    /// Writes the collected batches if any needs a sync, and otherwise defers them. The commit index changes
-    /// with every write, and a separate transaction for it would cost as much as the write itself.
+    /// Writes the collected batches if any needs a sync, and otherwise defers them. Most batches without a
+    /// sync only advance the commit index, and a transaction for each would double the cost of a write.
     fn write_or_defer(&mut self) -> bool {
         let last = self.deferred.last().map_or(0, |batch| batch.number);
         if self.deferred.len() < MAX_BATCHES_PER_TXN && !self.deferred.iter().any(|batch| batch.sync) {

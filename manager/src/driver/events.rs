@@ -23,8 +23,8 @@ use tokio::sync::{broadcast, watch};
 /// Maximum number of events retained for resuming clients. Covers a brief disconnect at full load.
 const MAX_EVENTS: usize = 10_000;
 
-/// Maximum memory used by retained events. An event may be the only owner of its version of an object, and a
-/// network with a full quarantine list takes 16 KiB.
+/// Maximum memory used by retained events. Each event keeps an old version of its object alive, and that can
+/// be large: a network with many recently released addresses takes 16 KiB.
 const MAX_EVENT_BYTES: usize = 4 << 20;
 
 /// The fixed memory cost of an event and its object, in addition to the object's contents.
@@ -53,7 +53,7 @@ type Batch = Option<Arc<Vec<Event>>>;
 #[derive(Debug)]
 struct Inner {
     view: StoreView,
-    /// The hash of the whole state. `published` is the time of its publication.
+    /// The hash of `view`. `published` is the time at which both were set.
     digest: [u8; 32],
     published: Instant,
     history: VecDeque<RetainedEvent>,
@@ -63,7 +63,7 @@ struct Inner {
     floor: u64,
     /// The time of the last event that was dropped from `history`, if any.
     floor_wall: Option<WallTime>,
-    /// User-facing events, which reach further back.
+    /// The events shown by `shoal events`. They are retained for longer than `history`.
     cluster_events: EventHistory,
 }
 
@@ -73,7 +73,8 @@ struct RetainedEvent {
     bytes: usize,
 }
 
-/// Estimates the memory retained for an event. Its old object is shared with the preceding event.
+/// Estimates the memory that retaining an event costs. The previous version of the object is not counted,
+/// since the preceding event already holds it.
 fn event_size(event: &Event) -> usize {
     let object = postcard::serialize_with_flavor(&event.object, Size::default());
     EVENT_OVERHEAD + object.unwrap_or_default()
@@ -97,7 +98,7 @@ impl LiveEvents {
         match self.0.recv().await {
             Ok(Some(events)) => Ok(events),
             Ok(None) | Err(broadcast::error::RecvError::Lagged(_)) => Err(NeedsResync),
-            // The manager is stopping, which also ends this receiver's owner.
+            // The manager is stopping. Wait here until the caller's task is cancelled.
             Err(broadcast::error::RecvError::Closed) => std::future::pending().await,
         }
     }
@@ -218,9 +219,9 @@ impl EventLog {
         })
     }
 
-    /// Identifies the history up to `index` by the time of its last event: the leader's clock in nanoseconds,
-    /// which is the same on every manager. A manager restored from a backup reuses indexes, but not these
-    /// times.
+    /// Returns a fingerprint of the log up to `index`: the timestamp of its last event, in nanoseconds. All
+    /// managers have the same one, since it comes from the leader's clock. A cluster restored from a backup
+    /// reuses indexes but not timestamps, so a worker can detect the restore.
     pub(super) fn history_at(&self, index: u64) -> Option<u64> {
         let inner = self.lock();
         if index < inner.floor || index > inner.view.index() {
@@ -234,8 +235,8 @@ impl EventLog {
         Some(wall.0.cast_unsigned())
     }
 
-    /// Returns the position from which to read events since `since`, and the gap if some are no longer
-    /// retained.
+    /// Returns the log position from which to read the events since the time `since`. Also returns a gap if
+    /// some of them are no longer retained.
     pub(super) fn position_since(&self, since: Option<WallTime>) -> (Position, Option<EventGap>) {
         let inner = self.lock();
         let mut position = Position::of(&inner.view);
@@ -272,7 +273,8 @@ mod tests {
         store::{ApplyOutcome, Entry, Store},
     };
 
-    /// Repeatedly changes a network with the maximum number of quarantined addresses.
+    /// Uses a network with the longest possible list of recently released addresses, so that each event is
+    /// large.
     #[test]
     fn retained_events_are_bounded_by_size() {
         let mut store = Store::new();

@@ -40,9 +40,9 @@ pub enum WriteError {
 pub struct LeaderState {
     pub leader: Option<u64>,
     pub term: u64,
-    /// Whether this manager is the leader and is planning.
+    /// Whether this manager is the leader and has applied all earlier entries, so that it can accept writes.
     pub established: bool,
-    /// Whether this manager is also the only voter.
+    /// Whether this manager is the leader and the only voter.
     pub sole_voter: bool,
 }
 
@@ -103,7 +103,7 @@ pub(super) enum Command {
 #[derive(Clone, Debug)]
 pub struct DriverHandle {
     commands: mpsc::Sender<Command>,
-    /// Messages from other members take priority over all commands.
+    /// The queue for messages from other members. The driver reads it before `commands`.
     members: mpsc::Sender<Input>,
     events: Arc<EventLog>,
     leader: watch::Receiver<LeaderState>,
@@ -153,8 +153,8 @@ impl DriverHandle {
     /// Returns a state that includes every write acknowledged by any manager before this call. A sole voter
     /// returns immediately; other managers query the leader.
     pub async fn read_index(&self) -> Result<StoreView, ReadError> {
-        // A sole voter publishes every write before acknowledging it, and a second voter cannot acknowledge
-        // anything before this manager has cleared the flag.
+        // The only voter's state is always current, since it publishes every write before acknowledging it. A
+        // second voter cannot acknowledge anything before `sole_voter` is cleared here.
         if self.leader.borrow().sole_voter {
             return Ok(self.view());
         }
@@ -208,7 +208,8 @@ impl DriverHandle {
         self.events.subscribe(after)
     }
 
-    /// Returns a value that identifies the history up to this index, if its events are still known.
+    /// Returns a fingerprint of the log up to `index`, for detecting a restore from a backup. Returns `None`
+    /// if the events at that index are not retained.
     pub fn history_at(&self, index: u64) -> Option<u64> {
         self.events.history_at(index)
     }

@@ -1,8 +1,8 @@
-//! A bounded history of user-facing events for `events`, identical on every manager that applied the same
-//! entries.
+//! A bounded history of the events shown by `shoal events`. It is identical on every manager that applied the
+//! same entries.
 //!
-//! It is guarded by the lock of the published state. Its events are smaller than store changes, so it reaches
-//! further back.
+//! `EventLog` owns it and guards it with its lock. These events are smaller than the raw store events, so
+//! more of them are retained.
 
 use shoal_core::{
     events::{ClusterEvent, RemovedOwners, from_changes},
@@ -11,7 +11,8 @@ use shoal_core::{
 };
 use std::{collections::VecDeque, sync::Arc};
 
-/// Covers several hours at one deployment per minute. `docs/watching.md` documents both limits.
+/// This limit and the next cover several hours at one deployment per minute. Both are documented in
+/// `docs/watching.md`.
 const MAX_EVENTS: usize = 20_000;
 const MAX_EVENT_BYTES: usize = 8 << 20;
 
@@ -24,7 +25,7 @@ pub(super) struct EventHistory {
     floor: u64,
     /// All events from this time onward are in `retained`.
     known_since: WallTime,
-    /// Whether no event has been recorded since `floor`.
+    /// Whether nothing has been recorded since this history was created.
     fresh: bool,
     removed: RemovedOwners,
 }
@@ -65,7 +66,8 @@ impl EventHistory {
 
     pub(super) fn record(&mut self, changes: &[Event], before: &StoreView, after: &StoreView) {
         if let Some(first) = changes.first().filter(|_| self.fresh) {
-            // A log replayed after a restart contains events from before the restart.
+            // After a restart, the replayed log has events from before this history was created, so move
+            // `known_since` back.
             self.known_since = self.known_since.min(first.wall);
             self.fresh = false;
         }
@@ -83,8 +85,8 @@ impl EventHistory {
         }
     }
 
-    /// Returns the index after which the events since `time` start, and the gap if some are no longer
-    /// retained. `applied` is the state's index.
+    /// Returns the log index after which the events since `time` start, and a gap if some are no longer
+    /// retained. `applied` is the index of the last applied entry.
     pub(super) fn since(&self, time: WallTime, applied: u64) -> (u64, Option<EventGap>) {
         let first = self
             .retained
@@ -116,7 +118,7 @@ impl EventHistory {
         let is_last = end == self.retained.len();
         let upto = match events.last() {
             Some(last) if !is_last => last.index,
-            // The reader's index may come from a manager that is ahead of this one.
+            // Never go below the reader's index, which may come from a manager that is ahead of this one.
             _ => applied.max(index),
         };
         Ok(EventPage {
@@ -206,7 +208,8 @@ mod tests {
         assert!(lost.index > 1, "{lost:?}");
         assert_eq!(history.since(WallTime(1), 30), (lost.index, Some(lost)));
         assert!(history.after(lost.index, 10, 30).is_ok());
-        // A history that starts from a state lacks earlier events, unless the log replays them.
+        // A history that starts from a snapshot reports a gap for earlier times, until the replayed log
+        // supplies those events.
         let mut later = EventHistory::new(store.view(), WallTime(100));
         assert!(later.since(WallTime(31), 30).1.is_some());
         record(&mut later, &mut store, 31..=31, 1);

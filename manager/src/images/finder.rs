@@ -30,9 +30,9 @@ const QUERY_CONCURRENCY: usize = 16;
 /// The timeout for one node. A ready node responds from memory; slower ones are skipped.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The timeout for a manager that has never responded to this leader, such as the previous leader after a
-/// power loss. It stays ready for several more seconds, during which every write that references an image
-/// would wait for it.
+/// The query timeout for a manager node that has never responded to this leader, such as the previous leader
+/// after a power loss. Its node is not marked down for several more seconds, and until then every write that
+/// references an image would wait for it.
 const ABSENT_MANAGER_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The timeout for all nodes together, since a user or a task is waiting.
@@ -135,15 +135,16 @@ impl ImageFinder {
         self.acquire_pull_lease(requester, task, image)
     }
 
-    /// Returns the nodes that currently have an image, for a manager that keeps a copy without running it.
+    /// Returns the nodes that have an image, excluding the `failed` ones. Used for a manager that stores a
+    /// copy of the image but has no task that runs it.
     pub(crate) async fn sources(&self, requester: &NodeId, image: &str, failed: &[NodeId]) -> Vec<NodeId> {
         let found = self.query_nodes(image, requester, super::MAX_HOLDERS).await;
         let nodes = found.into_iter().map(|(node, _)| node);
         nodes.filter(|node| !failed.contains(node)).collect()
     }
 
-    /// Resolves a reference on the other nodes. Loaded images take precedence over pulled ones, then the most
-    /// common digest wins.
+    /// Resolves a reference on the other nodes. Images that were built or loaded there take precedence over
+    /// pulled ones. Among those, the most common digest wins.
     pub(crate) async fn resolve_on_nodes(&self, reference: &str) -> Option<NamedImage> {
         let mut votes: BTreeMap<(bool, String), (usize, Platform)> = BTreeMap::new();
         for (_, found) in self
@@ -240,7 +241,8 @@ impl ImageFinder {
             .await
     }
 
-    /// Returns the nodes whose managers have acknowledged nothing to this leader.
+    /// Returns the manager nodes that are unresponsive and have acknowledged no entry since this leader was
+    /// elected.
     async fn absent_managers(&self, view: &StoreView) -> Vec<NodeId> {
         let mut members = self.handle.members().await.ok().flatten().unwrap_or_default();
         members.retain(|member| !member.is_responsive && member.acknowledged == 0);
@@ -257,7 +259,8 @@ impl ImageFinder {
         self.searches().get(image)?.lease_holder(&view, requester)
     }
 
-    /// Grants the pull lease to the requester, unless another node acquired it first.
+    /// Makes the requester the one node that pulls the image from its registry, unless another node already
+    /// is.
     fn acquire_pull_lease(&self, requester: &NodeId, task: TaskId, image: &str) -> ImageLocation {
         let view = self.handle.view();
         if let Some(search) = self.searches().get_mut(image) {

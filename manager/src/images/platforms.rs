@@ -11,10 +11,11 @@ pub(crate) fn is_mixed(view: &StoreView) -> bool {
     architectures(view).len() > 1
 }
 
-/// Restores the stored platforms of an unchanged image, unless the new ones select other nodes.
+/// Copies the platform list of `old` to `new` if the image is unchanged, unless the new list would select
+/// different nodes.
 ///
-/// What is known about an image's platforms depends on where it was found, and any change of the spec would
-/// replace the tasks.
+/// The same image can yield different lists, depending on whether it was found on a node or in a registry.
+/// Such a difference must not change the spec, since that would replace the tasks.
 pub(crate) fn keep_platforms(view: &StoreView, new: &mut TaskSpec, old: &TaskSpec) {
     if new.container.image_digest != old.container.image_digest {
         return;

@@ -1,4 +1,4 @@
-//! Keeps a copy of all shipped project files on this manager's node.
+//! Keeps a copy of all uploaded compose project files, which are stored as images, on this manager's node.
 //!
 //! Every manager runs this loop, so the files are available whenever the cluster is. The set includes the
 //! files of revisions that a rollback can return to.
@@ -21,7 +21,8 @@ pub(crate) async fn retain_project_files(handle: DriverHandle, nodes: NodeRouter
         sleep(SCAN_INTERVAL).await;
         applied.mark_unchanged();
         if sent.as_ref() != Some(&referenced_images(&handle.view())) {
-            // A stale view would release files that are still needed.
+            // Use a linearizable read: with a stale state, the worker would delete files that are still
+            // needed.
             let Ok(view) = handle.read_index().await else {
                 continue;
             };

@@ -58,7 +58,8 @@ pub(crate) fn open(
             expected: cluster.clone(),
         });
     }
-    // Recreating the log would yield an empty cluster that knows neither this node nor its tasks.
+    // Fail if the log is missing. Creating a new one would start an empty cluster that knows neither this
+    // node nor its tasks.
     let log = dir.join(LOG_FILE);
     if fs::metadata(&log).map_or(0, |metadata| metadata.len()) == 0 {
         let reason = "it is missing or empty, although the directory belongs to a member".to_owned();
@@ -76,7 +77,8 @@ pub(crate) fn open(
     })
 }
 
-/// Moves the staging directory into place. The identity is stored, so the cluster exists.
+/// Moves the staging directory of a bootstrap or join into place, if there is one. The node has stored its
+/// credentials by now, so that operation has succeeded.
 fn commit_staging_dir(dir: &Path) -> Result<(), StartError> {
     let staging = bootstrap::staging_dir(dir);
     if !bootstrap::is_empty(dir).map_err(io_error("read", dir))? || !staging.exists() {

@@ -22,8 +22,8 @@ use tokio::{
 /// The retry interval. Managers that start together elect a leader within a second.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A manager whose address changed may not hear from a leader until it is announced. After this time it asks
-/// the other managers to forward its announcement.
+/// How long a manager whose address has changed waits for a leader. The leader may still be using the old
+/// address, so after this time the announcement is sent through the other managers.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
@@ -52,10 +52,10 @@ impl Announcer {
                         self.problem.send_replace(Some(reason));
                     }
                 }
-                // Wait for the announcement to replicate here; otherwise it is repeated.
+                // Give a successful announcement time to reach the local store, or it would be sent again.
                 sleep(RETRY_INTERVAL).await;
             }
-            // The store is up to date, whichever attempt succeeded.
+            // The store is up to date, so clear any error: an attempt that seemed to fail may have succeeded.
             self.problem.send_if_modified(|problem| problem.take().is_some());
             tokio::select! {
                 _ = events.next() => {}
@@ -103,7 +103,8 @@ impl Announcer {
 
     async fn announce(&self, manager: ManagerStatus) -> Result<(), String> {
         while timeout(LEADER_TIMEOUT, self.await_leader()).await.is_err() && !self.has_moved() {}
-        // Propose locally, since a sole manager may not be able to reach its own address.
+        // On the leader, propose directly instead of over the network: a sole manager may not be able to
+        // reach its own address.
         if self.handle.leader().borrow().established {
             let announce = Request::Announce {
                 node: self.node.clone(),

@@ -1,7 +1,8 @@
 //! Finds the other managers when the stored addresses are outdated. It works without a leader.
 //!
-//! This manager asks each address that its node knows to identify itself. Its next Raft message to that
-//! member carries its own address, so one known address is enough for two managers to find each other.
+//! This manager asks each address that its node knows for the Raft id of the manager there. Its next Raft
+//! message to that member carries its own address, so one known address is enough for two managers to find
+//! each other.
 
 use crate::{driver::DriverHandle, transport::ManagerAddresses};
 use futures::future::join_all;

@@ -17,9 +17,9 @@ pub(super) enum MembershipStep {
     Add(u64),
     Promote(u64),
     Remove(u64),
-    /// The leader itself is no longer a manager, so another leader must remove it.
+    /// Transfers leadership, because the leader's own node was demoted and another leader must remove it.
     HandOver,
-    /// Records that the node's manager is no longer a member.
+    /// Clears the manager status of a demoted node in the store, once it has left Raft.
     Retire {
         node: NodeId,
         raft_id: u64,

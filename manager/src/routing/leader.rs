@@ -47,7 +47,7 @@ pub(crate) struct LeaderRouter {
     handle: DriverHandle,
     managers: Managers,
     addresses: ManagerAddresses,
-    /// The cached link to the last leader, used as long as it leads.
+    /// The cached connection to the current leader.
     link: Mutex<Option<LeaderLink>>,
 }
 
@@ -55,7 +55,7 @@ pub(crate) struct LeaderRouter {
 #[derive(Clone, Debug)]
 struct LeaderLink {
     connection: Connection,
-    /// The shared stream for writes. A leader of an older release has none.
+    /// The stream on which writes are forwarded in batches. `None` if the leader is too old to support it.
     relay: Option<RelaySender>,
 }
 
@@ -107,7 +107,7 @@ impl BufferedCall {
         let caller = head.extensions.remove::<Caller>();
         let peer = caller.map(|caller| caller.peer.to_text()).unwrap_or_default();
         head.headers.remove(HOST);
-        // Names contain only characters that are valid in a header.
+        // The fallback is never used: node and user names contain only characters that are valid in a header.
         let peer = HeaderValue::try_from(peer).unwrap_or(HeaderValue::from_static(""));
         head.headers.insert(ON_BEHALF_OF, peer);
         head
@@ -206,8 +206,9 @@ impl LeaderRouter {
         Ok(status(details.with_hint("check the current state before retrying")).into_http())
     }
 
-    /// Resolves once another member leads or either end's address changes. A leader that has lost power
-    /// resets no connection, so a call to it would hang until the keep-alive timeout.
+    /// Resolves once `leader` is replaced, or its address or this manager's changes. Used to abandon a call:
+    /// a leader that has lost power does not reset its connections, so the call would hang until the
+    /// keep-alive timeout.
     async fn superseded(&self, leader: u64, address: &str) -> Status {
         let mut state = self.handle.leader();
         let replaced = state.wait_for(|state| state.leader.is_some_and(|now| now != leader));

@@ -1,5 +1,5 @@
-//! Handles calls routed to a single node by forwarding them to its worker, over a stream that the worker
-//! dials back.
+//! Handles calls addressed to a single node by forwarding them to its worker. Workers do not listen, so the
+//! manager asks the worker to open a stream to it.
 //!
 //! The stream carries an HTTP/2 connection, so every kind of call works as if it were made to the node
 //! directly. The connection is cached for a while, since calls to a node tend to come in bursts.
@@ -108,7 +108,8 @@ impl NodeRouter {
         }
     }
 
-    /// Resolves a node reference. A known node needs no leader, but "not found" requires the newest state.
+    /// Resolves a node reference. Tries the local state first, which works without a leader, and catches up
+    /// with the leader before reporting that the node does not exist.
     async fn resolve_node(&self, reference: &str) -> Result<NodeId, Status> {
         if let Ok(node) = resolve::node(&self.handle.view(), reference) {
             return Ok(node.id.clone());

@@ -1,8 +1,8 @@
 //! Forwards writes from other managers to the leader, multiplexed on one stream.
 //!
-//! A separate call costs both managers more than the write itself. `RelaySender` is the forwarding manager's
-//! end. `RelayReceiver` is the leader's end, where each call passes through the same access guard and
-//! services as a direct one.
+//! A separate gRPC call per write would cost both managers more than the write itself. `RelaySender` is the
+//! forwarding manager's end. `RelayReceiver` is the leader's end, where each call passes through the same
+//! access guard and services as a direct one.
 
 mod headers;
 mod receiver;

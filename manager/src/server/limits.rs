@@ -123,7 +123,7 @@ impl ConnectionExpiry {
     pub(super) fn until(deadline: SystemTime) -> Self {
         Self {
             deadline,
-            // Expires immediately, so the first poll arms it.
+            // Start with an expired timer, so that the first `poll_expired` sets the real duration.
             timer: Box::pin(sleep_until(Instant::now())),
         }
     }

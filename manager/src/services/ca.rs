@@ -39,7 +39,8 @@ pub struct CaService {
     own_node: NodeId,
     /// Generates the ids of joining nodes.
     ids: Mutex<IdGen>,
-    /// Held until a join is in the store, so that the next join sees its claim.
+    /// The host names and addresses of machines that are joining. The lock is held until a join is in the
+    /// store, so that concurrent joins cannot take the same ones.
     claims: tokio::sync::Mutex<JoinClaims>,
 }
 
@@ -101,8 +102,8 @@ impl CaService {
         }
     }
 
-    /// Issues a certificate for a node with its stored role, records its key, and adds the other data that
-    /// the node needs.
+    /// Issues a certificate for a node with the role that the store has for it, and records its key. The
+    /// response also has the manager addresses and, for a manager, the cluster's keys.
     ///
     /// `signed` is an existing certificate for the same CSR. It is reused if its identity still matches the
     /// store.
@@ -168,7 +169,8 @@ fn authority_error_status(error: AuthorityError) -> Status {
         )
         .with_field("csr"),
         AuthorityError::NoCluster => Details::new(ErrorCode::Unavailable, error.to_string()),
-        // Not `Unavailable`: managers would repeat the call, and the caller would give up before it learns the cause.
+        // Use `Busy` rather than `Unavailable`, which managers retry. The caller would then time out before
+        // it learns the cause.
         AuthorityError::External(_) => Details::new(ErrorCode::Busy, error.to_string()).with_hint(
             "repair the CA and try again, or name another one with `shoal cluster update --external-ca`",
         ),
@@ -347,10 +349,12 @@ impl Ca for CaService {
             .node_id
             .parse()
             .map_err(|e| Malformed::new("node_id", e))?;
-        // If all managers' certificates have expired, there is no leader until each has issued itself a new
-        // one. That is safe even with stale state: a manager can get any certificate signed, and the others
-        // check a caller's node against their own state. However, stale state may predate this node's
-        // promotion, and a worker certificate would make the node stop its manager.
+        // A manager renews its own certificate from its local state, without a read index: if all managers'
+        // certificates have expired, no leader can be elected until they are renewed.
+        //
+        // Stale state is safe here, because a manager can get any certificate signed and the others check
+        // callers against their own state. But if the local state shows this node as a worker, it may predate
+        // a promotion, and a worker certificate would stop the manager. So catch up in that case.
         let local_view = self.handle.view();
         let is_manager = local_view
             .node(&id)
@@ -373,7 +377,7 @@ impl Ca for CaService {
         }
         let renewed = self.certify(&id, &message.csr, None).await?;
         tracing::info!(node = %id, "readmitted node with expired certificate");
-        // A CSR can be replayed, so it must not yield the unlock key.
+        // Omit the unlock key: the caller is authenticated only by its CSR, which could be replayed.
         Ok(Response::new(v1::RenewResponse {
             unlock_key: String::new(),
             ..renewed

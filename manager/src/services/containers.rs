@@ -1,7 +1,7 @@
 //! The `Containers` service, which manages standalone containers on the named node or the receiving node.
 //!
-//! Writes become ordinary requests. This module builds the user-facing view of a container; waiting follows
-//! the applied state.
+//! A standalone container is stored as a service, so writes become ordinary store requests. This module also
+//! builds the user-facing view of a container.
 
 mod wait;
 
@@ -81,7 +81,8 @@ impl ContainersService {
         let result = self.handle.propose(write, parse_request_id(&id)?).await;
         let (service, changed) = match result.map_err(write_error_status)? {
             WriteResponse::Container { id, changed } => (Some(id), changed),
-            // A retry. A removed container has no id anymore.
+            // A retried request that had already taken effect. Look up the container again; there is no id if
+            // it was removed.
             WriteResponse::Done => {
                 let found = resolve::container(&self.handle.view(), &scope, &container.container)
                     .map(|service| service.id.clone());
@@ -184,7 +185,7 @@ impl Containers for ContainersService {
             .propose(write, parse_request_id(&message.request_id)?)
             .await;
         match result.map_err(write_error_status)? {
-            // `Service` is the response to a retry.
+            // A retried request that had already taken effect gets `Service` instead of `Container`.
             WriteResponse::Container { id, .. } | WriteResponse::Service { id, .. } => {
                 Ok(Response::new(v1::CreateContainerResponse {
                     id: container_id(&id),

@@ -121,8 +121,8 @@ impl Control for ControlService {
     ) -> RpcResult<Self::ListServicesStream> {
         let view = self.handle.view();
         let stack = request.into_inner().stack;
-        // Standalone containers have their own list. Those created by `shoal run` appear in both, for scripts
-        // that expect them here.
+        // Omit standalone containers, which have their own list. Those created by `shoal run` appear in both,
+        // for scripts that expect them here.
         let is_listed = |service: &&Arc<Service>| service.spec.own.as_ref().is_none_or(|own| own.listed);
         let services: Vec<_> = if stack.is_empty() {
             view.services().filter(is_listed).cloned().collect()

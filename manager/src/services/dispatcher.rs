@@ -1,8 +1,8 @@
 //! `Dispatcher.Session`: a worker's single connection to the control plane.
 //!
 //! The worker sends the first message; after that both sides send independently. The state machine decides
-//! the node's assignments and the effect of its reports. This module relays both, and forwards the broker's
-//! requests to dial back streams.
+//! the node's assignments and the effect of its reports. This module relays both, and forwards requests for
+//! the worker to open log, exec and other streams.
 
 mod admission;
 mod openings;
@@ -48,8 +48,8 @@ const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// After this long without a leader, the worker is sent to another manager. An election takes about a second.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a new node's welcome waits for its description to be stored. It is also capped at two of the
-/// three heartbeats that the node may miss.
+/// How long the `Welcome` message to a new node waits for the node's description to be stored. The wait is
+/// also limited to two heartbeat periods, since a node is down after three.
 const DESCRIPTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug)]
@@ -130,8 +130,8 @@ fn unavailable(error: WriteError) -> Status {
     status(Details::new(ErrorCode::Unavailable, error.to_string()))
 }
 
-/// Waits until the store has the node's description. `cluster join` returns after the welcome, and the next
-/// command may refer to the node by host name.
+/// Waits until the store has the node's description, which includes its host name. `cluster join` returns
+/// when the node gets `Welcome`, and the user's next command may refer to the node by that name.
 async fn wait_for_description(handle: &DriverHandle, node: &NodeId) {
     let mut applied = handle.applied();
     let is_new = || {
@@ -182,13 +182,15 @@ struct Session {
     /// The last role and manager list sent to the node.
     last_membership: Option<Membership>,
     openings: OpeningQueue,
-    /// Used only once. A later opening responds to a resync request or follows a snapshot.
+    /// The log position of the assignments that the worker already has. Only the session's first assignments
+    /// may be a diff from it; after a resync request or a snapshot they are sent in full.
     resume_from: Option<Position>,
     history_changed: bool,
     /// The host name and address that the node last claimed.
     hostname: String,
     address: String,
-    /// Diffs wait for the pending opening; heartbeats and reports do not.
+    /// The initial assignments, while they are being computed. Later assignment changes wait for them; the
+    /// worker's heartbeats and reports do not.
     opening: Option<PendingOpening>,
 }
 
@@ -265,7 +267,7 @@ impl Session {
                     self.check_membership()?;
                     self.send(Down::Stream(request)).await?;
                 }
-                // Catches a removed node that has not been notified and sends nothing.
+                // Check periodically, so that the session of a removed node ends even if it is idle.
                 _ = membership_checks.tick() => self.check_membership()?,
                 message = up.message() => match message {
                     Ok(Some(SessionUp { up: Some(message) })) => self.handle_worker_message(message).await?,

@@ -25,11 +25,11 @@ use std::{
 use tokio::sync::mpsc;
 use tonic::Status;
 
-/// Number of filtered-out events after which the reader is sent its position. Far fewer than a manager
-/// retains.
+/// After this many filtered-out events, the client is sent its current position, so that it can still resume
+/// from there. Far fewer than a manager retains.
 const MAX_SKIPPED_EVENTS: usize = 1000;
-/// The time after which the position is sent for entries without events, which managers discard when they
-/// save a snapshot.
+/// How often the client is sent its position while the log advances without matching events. An old position
+/// may no longer be resumable once managers have saved a snapshot.
 const POSITION_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) type EventSender = mpsc::Sender<Result<EventsResponse, Status>>;
@@ -89,7 +89,8 @@ impl EventReader {
         loop {
             applied.mark_unchanged();
             let is_over = self.until.is_some_and(|until| until <= wall_now());
-            // Events up to that time may not have replicated here yet.
+            // Catch up with the leader before ending the stream: events up to `until` may not have replicated
+            // here yet.
             if is_over && let Err(error) = self.handle.read_index().await {
                 drop(output.send(Err(super::read_error_status(&error))).await);
                 return Err(ClientGone);

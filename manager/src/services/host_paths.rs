@@ -72,12 +72,13 @@ impl HostPathsService {
         Self { handle, nodes }
     }
 
-    /// Refreshes the stored state of the task's paths on its own node and on the alternatives.
+    /// Asks the task's node, and the other nodes that could run the task, whether its bind sources exist.
+    /// Waits until their answers are in the store.
     async fn refresh_paths(&self, view: &StoreView, task: &Task) -> Result<(), Status> {
         if view.node_count() == 1 {
             return Ok(());
         }
-        // For nodes that are down, the last report is used.
+        // Nodes that are down cannot respond, so their last stored report applies.
         let mut nodes = host_paths::alternatives(view, task);
         let mut paths = host_paths::task_paths(view, task);
         paths.retain(|path| path.len() <= MAX_HOST_PATH_BYTES);
@@ -103,7 +104,7 @@ impl HostPathsService {
         })
     }
 
-    /// Queries one node. Returns `None` if it is too slow or too old.
+    /// Asks one node which of the paths exist. Returns `None` if it times out or its version lacks the call.
     async fn query_node(&self, node: NodeId, paths: &[String]) -> Option<PathReport> {
         let request = v1::HostPathsInspectRequest {
             paths: paths.to_vec(),
@@ -117,8 +118,8 @@ impl HostPathsService {
     }
 }
 
-/// Returns whether the store reflects all reports. A node whose list is full of held directories reports no
-/// further paths.
+/// Returns whether the node descriptions in the store match all reports. A missing path is accepted if the
+/// node already lists `MAX_HOST_PATHS` others, since it cannot add more.
 fn are_stored(view: &StoreView, paths: &[String], reports: &[PathReport]) -> bool {
     reports.iter().all(|(id, exist)| {
         let Some(description) = view.node(id).and_then(|node| node.description.as_ref()) else {

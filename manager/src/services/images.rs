@@ -39,7 +39,7 @@ impl ImagesService {
     }
 
     /// Authorizes the calling node and returns it with its task that needs the image. A manager needs no
-    /// task, since it keeps all project files.
+    /// task, since it stores a copy of all uploaded compose project files.
     fn authorize<T>(&self, request: &Request<T>, image: &str) -> Result<(NodeId, Option<TaskId>), Status> {
         let refusal = |code, message: String, hint: &str| status(Details::new(code, message).with_hint(hint));
         let Some(node) = caller_node(request.extensions()) else {

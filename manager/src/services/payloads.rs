@@ -102,7 +102,7 @@ impl Payloads for PayloadsService {
         };
         let services = match self.propose(write, &message.request_id).await? {
             WriteResponse::Payload { services, .. } => services,
-            // A retry.
+            // A retried request that had already taken effect.
             WriteResponse::Done => Vec::new(),
             other => return Err(unexpected_response(&other)),
         };
@@ -160,7 +160,7 @@ impl Payloads for PayloadsService {
         };
         let id = match self.propose(write, &message.request_id).await? {
             WriteResponse::Payload { id, .. } => id.to_string(),
-            // A retry.
+            // A retried request that had already taken effect.
             WriteResponse::Done => String::new(),
             other => return Err(unexpected_response(&other)),
         };

@@ -219,7 +219,7 @@ impl Watcher {
             epoch: resume.epoch,
             index: resume.index,
         };
-        // The watcher got this position from another manager, and this one has not applied it yet. Serving
+        // If the watcher's position comes from a manager that is ahead of this one, catch up first. Serving
         // the local state would move the watcher back in time.
         if seen > Position::of(&self.handle.view())
             && let Err(error) = self.handle.read_index().await

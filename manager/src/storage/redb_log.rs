@@ -27,8 +27,8 @@ const MEMBERS: &str = "members";
 /// memory.
 const CACHE_BYTES: usize = 4 << 20;
 
-/// How long to wait for the file lock. A child process being spawned by another thread holds a copy of our
-/// previous lock until it execs. Another shoald's lock outlasts the wait.
+/// How long to wait for the file lock. After we close the file, a child forked by another thread still holds
+/// the lock until it execs. If another shoald holds it, the wait times out.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -59,8 +59,8 @@ impl RedbLog {
         self.catch_corruption(Self::try_read)
     }
 
-    /// Runs `work` and converts a panic into a `Damaged` error. After a clean close redb trusts its pages and
-    /// panics on a corrupt one.
+    /// Runs `work` and converts a panic into a `Damaged` error. redb does not verify a file that was closed
+    /// cleanly, and panics when it reads a corrupt page.
     fn catch_corruption<T>(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<T, StorageError>,
@@ -149,7 +149,7 @@ impl RedbLog {
         for batch in batches {
             self.write_entries(&mut entries, batch)?;
         }
-        // Only the last value of each state needs to be written.
+        // Write only the last hard state and the last membership of all batches.
         if let Some(state) = batches.iter().rev().find_map(|batch| batch.hard_state.as_ref()) {
             let sealed = self
                 .key

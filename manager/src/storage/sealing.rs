@@ -259,7 +259,7 @@ fn seal(key: &[u8; KEY_BYTES], owner: &StorageOwner, blob_kind: BlobKind, parts:
     let (_, body) = sealed.split_at_mut(1 + NONCE_BYTES);
     match XChaCha20Poly1305::new(key.into()).encrypt_in_place_detached(&nonce, &aad, body) {
         Ok(tag) => sealed.extend_from_slice(&tag),
-        // Encryption fails only beyond 256 GiB. An empty result cannot be decrypted.
+        // Encryption fails only for more than 256 GiB. Return an empty blob, which fails to decrypt.
         Err(_) => sealed.clear(),
     }
     sealed

@@ -14,7 +14,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The newest snapshot and the previous one.
+/// The minimum number of files to keep: the newest snapshot and the previous one.
 const MIN_RETAINED: usize = 2;
 
 const EXTENSION: &str = "snapshot";
@@ -46,8 +46,8 @@ impl SnapshotFiles {
         {
             fs::remove_file(&path).map_err(|source| StorageError::io("remove", &path, source))?;
         }
-        // Keep all existing files for now: a snapshot from the leader may arrive before the cluster's setting
-        // is known.
+        // Keep all existing files until the cluster's `max_snapshots` is known. A snapshot from the leader
+        // may be saved before that.
         files.retained = files.indexes()?.len().max(MIN_RETAINED);
         Ok(files)
     }

@@ -148,8 +148,8 @@ impl StreamBroker {
         }
     }
 
-    /// Sends the request to the node's session on any manager. Waits for a ready node that is between
-    /// sessions.
+    /// Sends the request to the node's session, on whichever manager has it. Retries while the node is
+    /// reconnecting: it has no session but is not marked down.
     async fn send_request(&self, node: &NodeId, request: &StreamRequest) -> Result<(), OpenStreamError> {
         let deadline = Instant::now() + self.dial_timeout;
         loop {
@@ -214,7 +214,8 @@ impl StreamBroker {
         up: Streaming<StreamUp>,
     ) -> Option<mpsc::Receiver<Result<StreamDown, Status>>> {
         let mut inner = self.lock();
-        // Another node that guesses the id must not evict the rightful one.
+        // Check the node before removing the entry, so that another node that guesses the id cannot cancel
+        // the stream.
         if inner
             .pending
             .get(stream)

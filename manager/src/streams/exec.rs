@@ -97,7 +97,8 @@ impl Exec for ExecService {
             let next = NextStart::new(self.handle.clone(), self.broker.clone(), found);
             return Ok(bridge_after_start(next, options.unwrap_or_default(), input));
         }
-        // A task that waits for its client has a container but is not started yet.
+        // Accept `Ready` too: a task that waits for a client to attach has a container but is not started
+        // yet.
         let (task, node) = self.resolve_task(&task, TaskState::Ready)?;
         let attach = AttachStreamRequest {
             task: task.id.to_string(),
@@ -185,7 +186,7 @@ async fn serve(
     tokio::select! {
         () = forward_output(up, &output) => {}
         () = output.closed() => {}
-        // The client may close its half long before the process exits.
+        // This completes only if the connection breaks, not when the client closes its input.
         () = forward_input(input, down) => {}
     }
     drop(cancel.try_send(Ok(StreamDown {

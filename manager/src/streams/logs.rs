@@ -122,7 +122,7 @@ struct LogReader {
     output: LogSender,
     permits: Arc<Semaphore>,
     added: BTreeSet<TaskId>,
-    /// The last task of each slot, and a signal for when its reader finishes.
+    /// The newest task of each slot, and a channel that closes when its log has been forwarded.
     last: BTreeMap<Slot, (TaskId, oneshot::Receiver<()>)>,
     /// One reader per task. Dropping the set closes their streams.
     tasks: JoinSet<()>,
@@ -133,9 +133,10 @@ impl LogReader {
         if !self.added.insert(task.id.clone()) {
             return;
         }
-        // A followed stream stays open, so it must not hold a permit.
+        // Limit concurrency only without `follow`. A followed stream stays open and would never release its
+        // permit.
         let permits = (!self.options.follow).then(|| Arc::clone(&self.permits));
-        // The lines of a terminated task come before those of its replacement.
+        // If the slot's previous task has terminated, forward its log before this one.
         let (end, ended) = oneshot::channel::<()>();
         let before = self.last.insert(task.slot.clone(), (task.id.clone(), ended));
         let has_ended = |id: &TaskId| view.task(id).is_none_or(|task| task.status.state.is_terminal());
@@ -170,7 +171,7 @@ impl LogReader {
         loop {
             let view = handle.view();
             if has_ended(&view, service) {
-                // The state may be ahead of the events.
+                // Add any remaining tasks from the state, since their events may not have been received yet.
                 for task in log_target::tasks_with_logs(&view, service) {
                     self.add_task(&view, task);
                 }
@@ -217,7 +218,8 @@ impl LogReader {
     }
 }
 
-/// Returns whether no further task will produce logs unless a user starts one.
+/// Returns whether there is nothing more to follow: the service was removed, or it is a standalone container
+/// that has stopped.
 fn has_ended(view: &StoreView, service: &ServiceId) -> bool {
     let Some(service) = view.service(service) else {
         return true;

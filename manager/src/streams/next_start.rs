@@ -21,7 +21,7 @@ pub(super) struct NextStart {
     handle: DriverHandle,
     broker: StreamBroker,
     container: ServiceId,
-    /// Tasks up to this sequence number have terminated.
+    /// The sequence number of the container's last terminated task. The attach goes to the task after it.
     ended: u64,
 }
 

@@ -23,7 +23,8 @@ const MAX_MERGED_BYTES: usize = 1 << 20;
 /// Raft sends a member one snapshot at a time, but one from an earlier term may still be queued.
 const MAX_SNAPSHOTS: usize = 2;
 
-/// The queue limit for worker heartbeats and reports. The sessions' own queue limits make more pointless.
+/// The queue limit for forwarded worker heartbeats and reports. The sessions' own queues are bounded, so a
+/// higher limit would not help.
 const MAX_PEER_MESSAGES: usize = 4096;
 
 /// The outgoing mailboxes, one per member. Cheap to clone.
@@ -71,8 +72,8 @@ impl Outbox {
             let mailbox = self.mailbox(message.to);
             let queue = match message.get_msg_type() {
                 MessageType::MsgSnapshot => &mailbox.snapshots,
-                // Empty appends go here too: one that overtook its predecessors would be rejected and cause a
-                // resend.
+                // Appends without entries use the same queue. One that overtook earlier appends would be
+                // rejected and cause a resend.
                 MessageType::MsgAppend => {
                     mailbox.entries.push_or_merge(message, merge_appends);
                     continue;

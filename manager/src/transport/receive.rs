@@ -1,7 +1,7 @@
 //! The `Raft` service: passes messages from other members to the local state machine.
 //!
-//! Each message carries its sender's Raft id, which must not belong to a different node than the
-//! certificate's, according to the local store. A removed node is cut off within a second.
+//! Each message carries its sender's Raft id. It is rejected if the local store assigns that id to a node
+//! other than the one in the certificate. A removed node is cut off within a second.
 
 use super::{ADDRESS_HEADER, ManagerAddresses, RAFT_ID_HEADER, wire::from_wire};
 use crate::{

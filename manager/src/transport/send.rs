@@ -29,7 +29,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay between connection attempts: a fraction of an election timeout.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Large enough to saturate a link, small enough to share it.
+/// The size of one snapshot message: large enough to saturate a link, small enough not to delay other
+/// traffic.
 const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
 
 /// A kind of message with its own connection.
@@ -214,7 +215,8 @@ impl MemberLink {
         }
     }
 
-    /// Reports queue overflows as unreachability. A slow connection loses messages without breaking.
+    /// Reports the member as unreachable whenever its queue overflows, so that Raft resends. A slow
+    /// connection loses messages this way without breaking.
     async fn report_losses(&self, lane: Lane) -> Infallible {
         loop {
             match lane {

@@ -31,7 +31,8 @@ pub(super) struct JoinClaim {
 }
 
 impl JoinClaims {
-    /// Rejects a name or address claimed by another machine for which `awaits_session` still holds.
+    /// Fails if another joining machine has claimed the same host name or address. A claim ends when it
+    /// expires or its node has opened a session, which `awaits_session` reports.
     pub(super) fn check(
         &mut self,
         new: &JoinClaim,
@@ -40,7 +41,7 @@ impl JoinClaims {
         self.0
             .retain(|(node, held)| awaits_session(node) && new.at.duration_since(held.at) < CLAIM_TTL);
         let host = host_of(&new.address);
-        // Every machine has the loopback addresses.
+        // Loopback addresses cannot conflict, since every machine has them.
         let is_unique = !host.is_empty() && !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
         for (_, held) in self.0.iter().filter(|(_, held)| held.key != new.key) {
             if !new.hostname.is_empty() && held.hostname == new.hostname {

@@ -46,7 +46,8 @@ impl CaService {
         };
         let certificate = match self.handle.propose(Write::ChangeUser(change), None).await {
             Ok(_) => certificate,
-            // A manager of an older release cannot store users, and accepts legacy certificates.
+            // While an older manager is in the cluster, users cannot be stored. Issue a legacy certificate,
+            // which belongs to no user.
             Err(WriteError::Propose(ProposeError::Refused(refusal)))
                 if refusal.code == RejectionCode::Unsupported =>
             {

@@ -74,8 +74,8 @@ async fn follow(
             return Ok(observed.container);
         }
         while let Ok(events) = live.next().await {
-            // The state may be ahead of the events. If the container is already gone there, its exit is in an
-            // event still to come.
+            // Check the events as well as the state, which may be ahead of them. If the container is already
+            // removed there, a later event still delivers its exit status.
             if observed.record_events(&events) || observed.check(&handle.view(), condition) {
                 return Ok(observed.container);
             }
@@ -87,7 +87,7 @@ async fn follow(
 }
 
 impl ObservedContainer {
-    /// Updates the view and returns whether the condition holds.
+    /// Updates `container` from the store and returns whether the condition holds.
     fn check(&mut self, view: &StoreView, condition: Condition) -> bool {
         let Some(service) = view.service(&self.id) else {
             return false;
@@ -115,8 +115,8 @@ impl ObservedContainer {
         }
     }
 
-    /// Records how the last task ended, which the state loses on removal. Returns whether the container was
-    /// removed.
+    /// Copies the exit status from task events, since the store no longer has it once the container is
+    /// removed. Returns whether the container was removed.
     fn record_events(&mut self, events: &[Event]) -> bool {
         for event in events {
             match &event.object {

@@ -26,7 +26,7 @@ impl ControlService {
         };
         let (id, warnings) = match self.propose(request, &message.request_id).await? {
             Response::Service { id, warnings } => (id.to_string(), warnings),
-            // A retry.
+            // A retried request that had already taken effect.
             Response::Done => (String::new(), Vec::new()),
             other => return Err(unexpected_response(&other)),
         };

@@ -95,7 +95,7 @@ impl ImagePinner {
             new.placement.platforms.clone_from(&old.placement.platforms);
             return Ok(());
         }
-        // Validation reports an empty reference together with all other errors.
+        // Skip an empty reference. Validation reports it later, together with all other errors.
         if !new.container.image.is_empty() {
             let found = self.find(&new.container.image, "task.container.image").await?;
             apply_pin(new, &found);
@@ -188,7 +188,8 @@ impl ImagePinner {
                 digest,
                 mut platforms,
             })) => {
-                // Registries count this lookup against their pull limits, so only mixed clusters make it.
+                // Look up the platforms only if the nodes have different architectures, since registries
+                // count the lookup against their pull limits.
                 if platforms.is_empty() && is_mixed(&self.others.view()) {
                     platforms = self.local.registry_platforms(reference, &digest, login).await;
                 }

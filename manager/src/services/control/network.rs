@@ -27,7 +27,8 @@ pub(super) fn stack_networks<'a>(
     view.networks().filter(is_active).filter(owned)
 }
 
-/// Returns false for a removed network, which remains only for its quarantined addresses.
+/// Returns false for a removed network. It stays in the store only so that its addresses are not reused too
+/// soon.
 #[expect(
     clippy::trivially_copy_pass_by_ref,
     reason = "signature required by `Iterator::filter`"

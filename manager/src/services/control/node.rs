@@ -52,7 +52,7 @@ impl ControlService {
         receiving: &NodeId,
     ) -> Result<v1::RemoveNodeResponse, Status> {
         let reference = node_reference(&message.reference, receiving);
-        // On a retry the node no longer exists.
+        // Ignore a failed lookup: if this is a retry, the node may already be removed.
         let removed = self.manager_raft_id(&reference).unwrap_or_default();
         let force = message.force;
         if let Some(raft_id) = removed.filter(|_| force) {
@@ -70,8 +70,8 @@ impl ControlService {
         })
     }
 
-    /// Removes the Raft member before its node is deleted. Its vote may be needed, and its messages are
-    /// rejected afterwards.
+    /// Removes a manager from Raft. This must precede deleting its node: the removal may need its vote, and
+    /// messages from a deleted node are rejected.
     async fn remove_member(&self, raft_id: u64) -> Result<(), Status> {
         let members = self
             .handle
@@ -90,14 +90,14 @@ impl ControlService {
             return removed.map_err(write_error_status);
         }
         if members.iter().filter(|member| member.is_voter).count() == 1 {
-            // The write is rejected later because this is the last manager.
+            // This is the last manager. Do nothing here; the request to remove its node is rejected next.
             return Ok(());
         }
         self.handle
             .transfer_leadership(None)
             .await
             .map_err(write_error_status)?;
-        // The call is retried on the next leader, which removes this member.
+        // `NotLeader` makes the router retry the call on the new leader, which then removes this member.
         Err(write_error_status(WriteError::Propose(ProposeError::NotLeader {
             leader: None,
         })))
@@ -112,7 +112,8 @@ impl ControlService {
     }
 
     async fn check_quorum(&self, raft_id: u64) -> Result<(), Status> {
-        // No progress means that this manager is not the leader, so the write itself is rejected.
+        // `members` is `None` if this manager is not the leader. The check then passes, and the write itself
+        // is rejected.
         let members = self.handle.members().await.map_err(write_error_status)?;
         check_quorum_after_removal(&members.unwrap_or_default(), raft_id).map_err(refusal_status)
     }

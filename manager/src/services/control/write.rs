@@ -53,7 +53,7 @@ impl Attempt {
     }
 }
 
-/// Rejects disabling legacy certificates if the caller is using one.
+/// Rejects `--legacy-admins=false` if the caller is using a legacy certificate and would be locked out.
 pub(super) fn check_lockout(request: &tonic::Request<v1::UpdateClusterRequest>) -> Result<(), Status> {
     let spec = request.get_ref().spec.as_ref();
     let peer = request.extensions().get::<Caller>().map(|caller| &caller.peer);
@@ -72,10 +72,11 @@ pub(in crate::services) fn unexpected_response(response: &Response) -> Status {
     Status::internal(format!("unexpected response {response:?}"))
 }
 
-/// Advances `version` past status-only changes made during image resolution.
+/// Returns the service's new version if only its status changed while its image was resolved, and otherwise
+/// `version`.
 ///
 /// A registry may take seconds to respond, during which a rolling update records its progress. That does not
-/// change the spec that the caller read, so the caller's update is still current.
+/// change the spec that the caller read, so the update must not fail with a version conflict.
 fn rebase_version(version: Version, old: &Service, new: &Service) -> Version {
     if version == old.meta.version && old.spec == new.spec {
         new.meta.version
@@ -272,7 +273,7 @@ impl ControlService {
                 warnings,
                 networks: networks.into_iter().map(Into::into).collect(),
             }),
-            // A retry.
+            // A retried request that had already taken effect.
             Response::Done
             | Response::Service { .. }
             | Response::Network { .. }
@@ -300,7 +301,8 @@ impl ControlService {
         let mut ctx = RequestContext {
             ids: &mut ids,
             now: self.handle.now(),
-            // Only the leader's planner knows which addresses were dropped.
+            // Only the leader's planner knows which released addresses the nodes have stopped using, so use
+            // the default.
             table_progress: TableProgress::default(),
             wall: crate::driver::wall_now(),
             version: ENTRY_VERSION,

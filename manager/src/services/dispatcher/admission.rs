@@ -1,9 +1,9 @@
-//! Validates a node's hello: its version, name and address, and whether the state it holds is part of this
-//! cluster's history.
+//! Validates the first message (`Hello`) of a node's session: its version, name and address, and whether its
+//! assignments come from this cluster's log.
 //!
-//! A lagging manager never sends a node older assignments. If the whole cluster is behind the node, or
-//! reached the same position by a different history, the managers were restored from a backup and the node
-//! starts over.
+//! A lagging manager catches up first, so that it never sends a node older assignments. If the whole cluster
+//! is behind the node, or has different entries at the same index, the managers were restored from a backup,
+//! and the node gets all its assignments again.
 
 use crate::{driver::DriverHandle, services::read_error_status};
 use shoal_api::{
@@ -26,7 +26,7 @@ const MIN_VERSION_FOR_RESTORE: u32 = 12;
 /// The parameters of an admitted session.
 pub(super) struct AdmittedSession {
     pub(super) description: NodeDescription,
-    /// The position from which a diff is sufficient.
+    /// The log position of the assignments that the node already has, if a diff from there is enough.
     pub(super) resume_from: Option<Position>,
     pub(super) history_changed: bool,
 }
@@ -52,7 +52,8 @@ pub(super) async fn admit(
             .map_err(|error| read_error_status(&error))?;
     }
     let local = Position::of(&view);
-    // Managers in an older epoch may be the ones that `cluster recover` left behind.
+    // The node has seen a newer state than the cluster has. Reject it if its epoch is newer, since `cluster
+    // recover` may have left these managers behind, or if it is too old to handle a restore.
     if local < seen && (local.epoch < seen.epoch || description.model_version < MIN_VERSION_FOR_RESTORE) {
         return Err(behind_error(local, seen));
     }

@@ -24,7 +24,8 @@ pub(super) struct OpeningQueue {
 }
 
 impl OpeningQueue {
-    /// Starts computing an opening. `held` is the position from which the worker accepts a diff.
+    /// Starts computing a session's initial assignments. `held` is the log position of those that the worker
+    /// already has, if a diff from there is enough.
     pub(super) fn compute(
         &self,
         handle: &DriverHandle,
@@ -54,7 +55,7 @@ fn compute_parts(
     })
 }
 
-/// Waits for the pending opening, or forever if there is none.
+/// Waits for the initial assignments that are being computed, or forever if there are none.
 pub(super) async fn next_opening(pending: &mut Option<PendingOpening>) -> OpeningResult {
     let Some(computing) = pending else {
         return std::future::pending().await;

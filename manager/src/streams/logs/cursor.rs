@@ -5,7 +5,7 @@
 
 use shoal_api::v1::{LogCursor, LogLine};
 
-/// The count of a cursor that is past all lines with its timestamp.
+/// The value of `LogCursor::count` that skips all lines with the cursor's timestamp.
 pub(super) const ALL_LINES: u64 = u64::MAX;
 
 /// Advances a cursor over one stream.
@@ -14,8 +14,8 @@ pub(super) struct CursorTracker {
     cursor: Option<LogCursor>,
     /// Number of already delivered lines that this stream will repeat.
     repeated: u64,
-    /// Whether the stream starts a number of lines before the end, possibly among lines with the same
-    /// timestamp.
+    /// Whether the stream was requested with `tail`. It may then start in the middle of lines that share a
+    /// timestamp, so their count is unknown.
     is_tail: bool,
 }
 

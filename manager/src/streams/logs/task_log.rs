@@ -32,7 +32,7 @@ pub(super) struct TaskLog {
     pub(super) options: LogOptions,
     pub(super) cursor: Option<LogCursor>,
     pub(super) output: LogSender,
-    /// Dropping this lets the log of the slot's next task start.
+    /// The log of the slot's next task is not forwarded until this sender is dropped.
     pub(super) end: Option<oneshot::Sender<()>>,
 }
 
@@ -113,7 +113,8 @@ impl TaskLog {
         }
         let mut tracker = CursorTracker::new(self.cursor, options.tail.is_some());
         let mut pipe = self.open(node, options).await?;
-        // If this stream has no lines, the log is empty and all lines in a later stream are new.
+        // Apply `tail` to the first stream only. If that has no lines, the log is empty, and all lines of a
+        // later stream are new.
         self.options.tail = None;
         while let Some(mut lines) = next_lines(&mut pipe).await? {
             if self.options.follow {
@@ -131,7 +132,8 @@ impl TaskLog {
         Ok(())
     }
 
-    /// Returns the position after the last line. It comes from the node, whose clock may differ from this one.
+    /// Returns a cursor after the log's last line. It uses that line's timestamp rather than the current
+    /// time, because the node's clock may differ from this one.
     async fn find_end(&self, node: &NodeId) -> Result<LogCursor, StreamError> {
         let options = LogOptions {
             tail: Some(1),
