@@ -98,7 +98,7 @@ pub struct ImageBuilder<'a> {
 
 impl std::fmt::Debug for ImageBuilder<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Builds").finish_non_exhaustive()
+        f.debug_struct("ImageBuilder").finish_non_exhaustive()
     }
 }
 

@@ -32,7 +32,7 @@ pub const FINAL_IMAGE_PREFIX: &str = "image:";
 
 /// An error from mounting, changing or committing a build's files.
 #[derive(Debug, thiserror::Error)]
-pub enum BuildingError {
+pub enum BuildStoreError {
     #[error(transparent)]
     Lookup(#[from] LookupError),
     #[error(transparent)]
@@ -92,7 +92,7 @@ impl Images {
     ///
     /// # Errors
     /// Fails if the image is missing or its layers cannot be mounted.
-    pub async fn mount_read_only(&self, image: &Digest) -> Result<OwnedFd, BuildingError> {
+    pub async fn mount_read_only(&self, image: &Digest) -> Result<OwnedFd, BuildStoreError> {
         let (store, image) = (self.store(), image.clone());
         let result = blocking(move || {
             let record = store.image_by_digest(&image)?;
@@ -109,7 +109,7 @@ impl Images {
             }
             Ok(view::mount_overlay(&lowers, None, true)?)
         });
-        result.await.unwrap_or(Err(BuildingError::Stopped))
+        result.await.unwrap_or(Err(BuildStoreError::Stopped))
     }
 
     /// Mounts an image writable. Changes go to the snapshot `container_id` and are removed with it.
@@ -120,32 +120,32 @@ impl Images {
         &self,
         image: &Digest,
         container_id: &str,
-    ) -> Result<WritableRoot, BuildingError> {
+    ) -> Result<WritableRoot, BuildStoreError> {
         let files = self.snapshots().prepare(image, container_id).await?;
         let mounted = blocking(move || {
             let above = Some((files.upper.as_path(), files.work.as_path()));
             let root = view::mount_overlay(&files.lowers, above, false)?;
             Ok(WritableRoot { root, _files: files })
         });
-        mounted.await.unwrap_or(Err(BuildingError::Stopped))
+        mounted.await.unwrap_or(Err(BuildStoreError::Stopped))
     }
 
     /// Creates an image from a base image, a container's changes and a new configuration.
     ///
     /// # Errors
     /// Fails on an I/O error, leaving nothing behind.
-    pub async fn commit_image(&self, layered: ImageRecipe) -> Result<CommittedImage, BuildingError> {
+    pub async fn commit_image(&self, layered: ImageRecipe) -> Result<CommittedImage, BuildStoreError> {
         let store = self.store();
         blocking(move || commit::commit_image(&store, layered))
             .await
-            .unwrap_or(Err(BuildingError::Stopped))
+            .unwrap_or(Err(BuildStoreError::Stopped))
     }
 
     /// Returns the cached image for a build step's key, if it still exists.
     ///
     /// # Errors
     /// Fails if the metadata cannot be read.
-    pub async fn cached_step(&self, key: &str) -> Result<Option<Digest>, BuildingError> {
+    pub async fn cached_step(&self, key: &str) -> Result<Option<Digest>, BuildStoreError> {
         let (store, key) = (self.store(), key.to_owned());
         let result = blocking(move || {
             let Some(image) = store.records.step(&key)? else {
@@ -157,28 +157,28 @@ impl Images {
             }
             Ok(exists.then_some(image))
         });
-        result.await.unwrap_or(Err(BuildingError::Stopped))
+        result.await.unwrap_or(Err(BuildStoreError::Stopped))
     }
 
     /// Returns the diff IDs of an image's layers, bottom first.
     ///
     /// # Errors
     /// Fails if the image is missing.
-    pub async fn diff_ids(&self, image: &Digest) -> Result<Vec<Digest>, BuildingError> {
+    pub async fn diff_ids(&self, image: &Digest) -> Result<Vec<Digest>, BuildStoreError> {
         let (store, image) = (self.store(), image.clone());
         let result = blocking(move || {
             let record = store.image_by_digest(&image)?;
             let record = record.ok_or(SnapshotError::NoImage { image })?;
             Ok(record.layers.into_iter().map(|layer| layer.diff_id).collect())
         });
-        result.await.unwrap_or(Err(BuildingError::Stopped))
+        result.await.unwrap_or(Err(BuildStoreError::Stopped))
     }
 
     /// Creates an empty temporary directory on the image store's file system.
     ///
     /// # Errors
     /// Fails if the directory cannot be created.
-    pub fn work_directory(&self) -> Result<WorkDirectory, BuildingError> {
+    pub fn work_directory(&self) -> Result<WorkDirectory, BuildStoreError> {
         Ok(WorkDirectory(self.store().content.stage()?))
     }
 
@@ -189,7 +189,7 @@ impl Images {
     ///
     /// # Errors
     /// Fails if the archive is corrupt or contains a forbidden entry.
-    pub fn unpack_into(&self, archive: impl Read + Send, directory: &Path) -> Result<bool, BuildingError> {
+    pub fn unpack_into(&self, archive: impl Read + Send, directory: &Path) -> Result<bool, BuildStoreError> {
         let layer = unpack_layer(archive, directory, self.store().limits)?;
         Ok(layer.unpacked.has_end_marker)
     }

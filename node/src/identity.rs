@@ -137,7 +137,7 @@ impl Membership {
 
     /// Returns whether the daemon's `advertise` setting replaces the stored address. It does if the setting
     /// changed since the last start or, for files of older versions, if no address is stored.
-    pub(crate) fn is_outdated_by(&self, setting: &str) -> bool {
+    pub(crate) fn is_advertise_overridden_by(&self, setting: &str) -> bool {
         let last = self.advertise_setting.as_ref();
         last.map_or(self.advertise.is_none(), |last| last != setting)
     }

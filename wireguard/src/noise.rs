@@ -42,7 +42,7 @@ pub(crate) struct Responder {
 
 impl fmt::Debug for Initiator {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("Begun(..)")
+        formatter.write_str("Initiator(..)")
     }
 }
 

@@ -212,7 +212,7 @@ impl Disk {
     }
 
     /// Removes the records of deleted logs.
-    pub async fn forget_logs(&self, containers: &[ContainerId]) -> Result<(), DiskError> {
+    pub async fn remove_logs(&self, containers: &[ContainerId]) -> Result<(), DiskError> {
         let ops = containers
             .iter()
             .map(|id| remove(Tree::Logs, id.as_str()))

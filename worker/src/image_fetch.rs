@@ -35,7 +35,7 @@ pub(crate) struct ImageFetcher(Arc<dyn Dial>);
 
 impl std::fmt::Debug for ImageFetcher {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("OtherNodes")
+        f.write_str("ImageFetcher")
     }
 }
 
@@ -176,7 +176,7 @@ struct Attempts {
 
 impl std::fmt::Debug for PeerSource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Holders")
+        f.debug_struct("PeerSource")
             .field("image", &self.image)
             .field("nodes", &self.nodes)
             .finish_non_exhaustive()

@@ -20,10 +20,10 @@ pub fn container_in(format: ContainerIdFormat, task: &TaskId, attempt: u32) -> O
 
 /// Returns the task and attempt of a container, or `None` if no worker created it.
 pub fn task_of(container: &ContainerId) -> Option<(TaskId, u32)> {
-    task_of_text(container.as_str())
+    parse_container_id(container.as_str())
 }
 
 /// Like `task_of`, for a string that may not be a container ID, such as part of a cgroup path.
-pub fn task_of_text(container: &str) -> Option<(TaskId, u32)> {
+pub fn parse_container_id(container: &str) -> Option<(TaskId, u32)> {
     task_of_container(container).map(|(task, attempt, _)| (task, attempt))
 }

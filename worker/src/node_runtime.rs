@@ -13,7 +13,7 @@ use crate::payloads::{self, PayloadCache, PayloadError};
 use crate::ports;
 use crate::runtime::TaskRuntime;
 use crate::storage::Storage;
-use crate::task::{ExistingContainer, Failure, ImageFacts, StartedFacts};
+use crate::task::{ExistingContainer, Failure, ImageFacts, StartedProcess};
 use crate::translate;
 use futures::StreamExt;
 use shoal_agent_runtime::{
@@ -243,7 +243,10 @@ impl TaskRuntime for NodeRuntime {
         let missing = translate::bind_sources_to_create(task).into_iter();
         for path in missing.filter(|path| !self.docker.substitutes_for(path)) {
             create_dir_if_missing(&path).await.map_err(|error| {
-                Failure::new(format!("creating the bind source {}: {error}", path.display()))
+                Failure::new(format!(
+                    "cannot create the bind source {}: {error}",
+                    path.display()
+                ))
             })?;
         }
         let resolved = self.pinned(task).await?;
@@ -294,9 +297,9 @@ impl TaskRuntime for NodeRuntime {
         }
     }
 
-    async fn start(&self, id: &ContainerId) -> Result<StartedFacts, Failure> {
+    async fn start(&self, id: &ContainerId) -> Result<StartedProcess, Failure> {
         match self.runtime.start(id).await {
-            Ok(started) => Ok(StartedFacts {
+            Ok(started) => Ok(StartedProcess {
                 pid: started.pid,
                 started: clock::to_instant(started.at),
             }),
@@ -358,7 +361,7 @@ impl TaskRuntime for NodeRuntime {
             Ok(Err(error)) => (None, Some(error_chain(&error))),
             Err(_) => (
                 None,
-                Some(format!("the check did not end within {:?}", plan.timeout)),
+                Some(format!("the health check timed out after {:?}", plan.timeout)),
             ),
         };
         let mut text = String::from_utf8_lossy(&output).into_owned();
@@ -440,7 +443,7 @@ impl TaskRuntime for NodeRuntime {
             let found = match status.state {
                 ContainerState::Created => ExistingContainer::Created,
                 ContainerState::Exited(exit) => ExistingContainer::Exited(exit),
-                ContainerState::Running => ExistingContainer::Running(StartedFacts {
+                ContainerState::Running => ExistingContainer::Running(StartedProcess {
                     pid: status.pid.unwrap_or(0),
                     started: status.started_at.map_or_else(Instant::now, clock::to_instant),
                 }),
@@ -457,8 +460,8 @@ impl TaskRuntime for NodeRuntime {
         })
     }
 
-    async fn forget_logs(&self, id: &ContainerId) {
-        if let Err(error) = self.runtime.forget_logs(id).await {
+    async fn remove_logs(&self, id: &ContainerId) {
+        if let Err(error) = self.runtime.remove_logs(id).await {
             tracing::warn!(container = %id, error = %error_chain(&error), "cannot remove an old log");
         }
     }

@@ -85,7 +85,7 @@ pub(crate) struct PayloadCache {
 
 impl std::fmt::Debug for PayloadCache {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Payloads")
+        f.write_str("PayloadCache")
     }
 }
 

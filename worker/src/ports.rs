@@ -2,7 +2,7 @@
 //!
 //! Reads `/proc/net` and, only if the port is in use, the processes' open files. The parsing is pure.
 
-use crate::name::task_of_text;
+use crate::name::parse_container_id;
 use shoal_core::model::{PortMode, Protocol, PublishedPort};
 use std::path::Path;
 
@@ -98,7 +98,7 @@ fn task_in_cgroups(groups: &str) -> Option<String> {
     groups
         .lines()
         .flat_map(|line| line.split('/'))
-        .find_map(|part| task_of_text(part.trim()))
+        .find_map(|part| parse_container_id(part.trim()))
         .map(|(task, _)| task.to_string())
 }
 

@@ -7,7 +7,7 @@ use crate::assignment::AssignedTask;
 use crate::health::{HealthPlan, ProbeResult};
 use crate::hooks::HookResult;
 use crate::payloads::PayloadError;
-use crate::task::{ExistingContainer, Failure, ImageFacts, StartedFacts};
+use crate::task::{ExistingContainer, Failure, ImageFacts, StartedProcess};
 use shoal_agent_runtime::{ContainerId, Exit, Signal};
 use shoal_core::model::{Hook, TaskId};
 use shoal_images::image::Progress;
@@ -48,7 +48,7 @@ pub trait TaskRuntime: Send + Sync + 'static {
     fn namespace(&self, id: &ContainerId) -> impl Future<Output = Result<PathBuf, Failure>> + Send;
     /// Checks that the published ports of a task on the host network are free.
     fn check_ports(&self, task: &AssignedTask) -> impl Future<Output = Result<(), Failure>> + Send;
-    fn start(&self, id: &ContainerId) -> impl Future<Output = Result<StartedFacts, Failure>> + Send;
+    fn start(&self, id: &ContainerId) -> impl Future<Output = Result<StartedProcess, Failure>> + Send;
     fn kill(&self, id: &ContainerId, signal: Signal) -> impl Future<Output = Result<(), Failure>> + Send;
     /// Unpauses a container. Does nothing if it is not paused.
     fn resume(&self, id: &ContainerId) -> impl Future<Output = ()> + Send;
@@ -76,5 +76,5 @@ pub trait TaskRuntime: Send + Sync + 'static {
     fn list(&self) -> impl Future<Output = Result<Vec<(ContainerId, ExistingContainer)>, Failure>> + Send;
     /// Returns the containers that have logs on this node.
     fn logged(&self) -> impl Future<Output = Vec<ContainerId>> + Send;
-    fn forget_logs(&self, id: &ContainerId) -> impl Future<Output = ()> + Send;
+    fn remove_logs(&self, id: &ContainerId) -> impl Future<Output = ()> + Send;
 }

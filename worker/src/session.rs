@@ -79,7 +79,7 @@ pub enum Contact {
 
 impl std::fmt::Debug for SessionContext {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("SessionParts").finish_non_exhaustive()
+        f.debug_struct("SessionContext").finish_non_exhaustive()
     }
 }
 

@@ -376,10 +376,10 @@ impl<R: TaskRuntime> Supervisor<R> {
         }
         let old = old_logs(&self.logs, clock::wall());
         for id in &old {
-            self.shared.runtime.forget_logs(id).await;
+            self.shared.runtime.remove_logs(id).await;
             self.logs.remove(id);
         }
-        if !old.is_empty() && self.shared.disk.forget_logs(&old).await.is_err() {
+        if !old.is_empty() && self.shared.disk.remove_logs(&old).await.is_err() {
             tracing::warn!("cannot remove the records of deleted logs");
         }
     }

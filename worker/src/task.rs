@@ -17,7 +17,7 @@ mod teardown;
 pub(crate) use client::requires_client as awaits_client;
 pub use hooks::HookKind;
 pub use io::{
-    AttachFailure, Connectivity, Failure, HooksRun, ImageFacts, Input, Output, Report, StartedFacts, Step,
+    AttachFailure, Connectivity, Failure, HooksRun, ImageFacts, Input, Output, Report, StartedProcess, Step,
 };
 pub use origin::{ExistingContainer, Origin, origin, pending_failure};
 pub use outcome::describe_exit;
@@ -86,7 +86,7 @@ enum Phase {
 pub struct TaskMachine {
     task: AssignedTask,
     desired: DesiredState,
-    hold_until: Option<Instant>,
+    restart_delay_until: Option<Instant>,
     phase: Phase,
     report: Report,
     image: ImageFacts,
@@ -97,7 +97,7 @@ pub struct TaskMachine {
     was_running: bool,
     /// Whether the task's networks changed while it ran. If so, it must be detached at the end, even if its
     /// spec now lists no network.
-    was_linked: bool,
+    networks_changed: bool,
     /// When to retry attaching a running container.
     attach_retry_at: Option<Instant>,
     /// The failure for which the task is being stopped, as a message for the user. `None` for a requested
@@ -114,17 +114,17 @@ pub struct TaskMachine {
 impl TaskMachine {
     /// Creates the machine in the state that `origin` describes, and returns its first outputs.
     pub fn new(task: AssignedTask, origin: Origin, link: Connectivity, now: Instant) -> (Self, Vec<Output>) {
-        let hold_until = Some(now + task.hold).filter(|_| !task.hold.is_zero());
+        let restart_delay_until = Some(now + task.hold).filter(|_| !task.hold.is_zero());
         let mut machine = Self {
             desired: task.desired,
-            hold_until,
+            restart_delay_until,
             phase: Phase::Waiting,
             report: Report::new(&origin),
             image: ImageFacts::default(),
             health: None,
             started: None,
             was_running: false,
-            was_linked: false,
+            networks_changed: false,
             attach_retry_at: None,
             failing: None,
             port_taken: None,
@@ -153,7 +153,7 @@ impl TaskMachine {
         let before = self.task.live_settings();
         let (limited, linked) = (before.limits != to.limits, before.links != to.links);
         self.task.set_live_settings(to);
-        self.was_linked |= linked;
+        self.networks_changed |= linked;
         let steps = [(limited, Step::Limit), (linked, Step::Attach)];
         let due = steps.into_iter().filter(|(is_due, _)| *is_due && self.is_up());
         due.map(|(_, step)| step).collect()
@@ -199,8 +199,8 @@ impl TaskMachine {
     pub fn next_deadline(&self) -> Option<Instant> {
         match &self.phase {
             // Wait for the restart delay first, then for the client to attach.
-            Phase::Ready => self.hold_until.or(self.client.deadline()),
-            Phase::Refused(_) => self.hold_until,
+            Phase::Ready => self.restart_delay_until.or(self.client.deadline()),
+            Phase::Refused(_) => self.restart_delay_until,
             Phase::Up => {
                 let health = self.health.as_ref().and_then(Health::next_deadline);
                 health.into_iter().chain(self.attach_retry_at).min()
@@ -253,7 +253,7 @@ impl TaskMachine {
     }
 
     fn has_links(&self) -> bool {
-        self.was_linked || crate::network::has_links(&self.task)
+        self.networks_changed || crate::network::has_links(&self.task)
     }
 
     fn should_stop(&self) -> bool {
@@ -265,7 +265,7 @@ impl TaskMachine {
         if desired > self.desired {
             self.desired = desired;
         }
-        self.hold_until = Some(now + hold).filter(|_| !hold.is_zero());
+        self.restart_delay_until = Some(now + hold).filter(|_| !hold.is_zero());
         match self.phase {
             Phase::Ready => self.leave_ready(now),
             Phase::Waiting | Phase::Refused(_) | Phase::Attaching { retry_at: Some(_) } if self.should_stop() => {
@@ -289,7 +289,7 @@ impl TaskMachine {
             }
             Phase::Gone if self.should_stop() => self.in_place.settle(),
             // The restart delay was cancelled, so no tick will follow. Report the failure now.
-            Phase::Refused(ref failure) if self.hold_until.is_none() => {
+            Phase::Refused(ref failure) if self.restart_delay_until.is_none() => {
                 let failure = failure.clone();
                 self.reject(failure, now);
             }
@@ -333,7 +333,7 @@ impl TaskMachine {
                 if killed {
                     self.set_status(
                         self.report.state,
-                        "does not end although killed",
+                        "is still running after SIGKILL",
                         Some(WaitCode::Stopping),
                     );
                 }

@@ -78,7 +78,7 @@ async fn measure(dir: &Path, programs: &Path, image: &Path) -> Result<(), Box<dy
     runtime.create(template).await?;
     let peer = Runc::from_container(&run_dir.join("containers").join(id.as_str()), dir);
     runtime.remove(&id).await?;
-    runtime.forget_logs(&id).await?;
+    runtime.remove_logs(&id).await?;
     let peer = peer?;
     for run in 0..RUNS {
         tokio::time::sleep(PAUSE).await;
@@ -117,7 +117,7 @@ async fn run_ours(runtime: &Runtime, spec: ContainerSpec) -> Result<Duration, Bo
     let exit = runtime.wait(&id).await?;
     runtime.remove(&id).await?;
     let took = started.elapsed();
-    runtime.forget_logs(&id).await?;
+    runtime.remove_logs(&id).await?;
     if exit.code == 0 {
         Ok(took)
     } else {

@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use shoal_images::building::{BuildingError, CommittedImage, HistoryStep, ImageRecipe};
+use shoal_images::building::{BuildStoreError, CommittedImage, HistoryStep, ImageRecipe};
 use shoal_images::image::{ChangeError, ContainerConfig, ImageConfig, Reference, apply_change};
 use shoal_run_dir::layout::{self, RunDir};
 use shoal_run_dir::request::Cgroup;
@@ -62,7 +62,7 @@ pub enum CommitError {
     },
     /// The image could not be built.
     #[error(transparent)]
-    Building(#[from] BuildingError),
+    Building(#[from] BuildStoreError),
 }
 
 impl Runtime {

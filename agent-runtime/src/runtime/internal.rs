@@ -58,7 +58,7 @@ impl InternalContainer {
 async fn remove_with_log(runtime: &Runtime, id: &ContainerId) -> Result<(), RemoveError> {
     runtime.remove(id).await?;
     // A leftover log is pruned later, with those of other removed containers.
-    if let Err(error) = runtime.forget_logs(id).await {
+    if let Err(error) = runtime.remove_logs(id).await {
         tracing::warn!(container = %id, error = &error as &dyn std::error::Error, "failed to delete the log of a build container");
     }
     Ok(())

@@ -35,7 +35,7 @@ impl Runtime {
     }
 
     /// Deletes a container's log. Succeeds if there is none.
-    pub async fn forget_logs(&self, id: &ContainerId) -> std::io::Result<()> {
+    pub async fn remove_logs(&self, id: &ContainerId) -> std::io::Result<()> {
         self.stored_logs().forget(id).await
     }
 

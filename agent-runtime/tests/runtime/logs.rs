@@ -48,7 +48,7 @@ async fn log_is_followed_until_exit_and_survives_removal() {
         .collect()
         .await;
     assert_eq!(kept.into_iter().map(Result::unwrap).collect::<Vec<_>>(), [second]);
-    runtime.forget_logs(&id).await.unwrap();
+    runtime.remove_logs(&id).await.unwrap();
     let gone = runtime.logs(query(&id, None, false)).await.err();
     assert!(matches!(gone, Some(LogError::NotFound(_))));
 }

@@ -292,7 +292,7 @@ fn join_networks(
 ) -> (NetworkMode, Vec<NetworkUse>) {
     let internal = |name: &str| scope.networks.get(name).is_some_and(DeclaredNetwork::is_internal);
     attachments.sort_by_key(|attachment| {
-        let priority = (-attachment.gateway_priority, -attachment.priority);
+        let priority = std::cmp::Reverse((attachment.gateway_priority, attachment.priority));
         (internal(&attachment.name), priority)
     });
     let is_only_network = attachments.len() == 1;

@@ -51,7 +51,7 @@ pub enum PlannerInput {
     Goodbye { node: NodeId },
     Reports {
         node: NodeId,
-        /// The caller's id for this batch, returned in `Plan::acknowledge_reports`.
+        /// The caller's id for this batch, returned in `Plan::reports_taken`.
         ticket: u64,
         reports: Vec<TaskReport>,
     },

@@ -17,7 +17,7 @@ use rustix::fs::OFlags;
 use rustix::io::Errno;
 use tar::{Builder, EntryType, Header};
 
-use super::{BuildingError, adopt::attribute_names};
+use super::{BuildStoreError, adopt::attribute_names};
 use crate::content::disk::{DiskError, DiskResult};
 use crate::content::tree::{list_names, open_directory, open_subdir};
 
@@ -39,7 +39,7 @@ pub(super) fn write(
     mounted: &[PathBuf],
     max_mtime: Option<i64>,
     out: impl Write,
-) -> Result<bool, BuildingError> {
+) -> Result<bool, BuildStoreError> {
     let root = open_directory(rustix::fs::CWD, upper).on("open", upper)?;
     let mut writer = Writer {
         upper,
@@ -71,7 +71,7 @@ struct Writer<'a, W: Write> {
 }
 
 impl<W: Write> Writer<'_, W> {
-    fn write_directory(&mut self, path: &Path) -> Result<(), BuildingError> {
+    fn write_directory(&mut self, path: &Path) -> Result<(), BuildStoreError> {
         let Some(directory) = open_subdir(&self.root, path)? else {
             return Ok(());
         };
@@ -90,7 +90,11 @@ impl<W: Write> Writer<'_, W> {
 
     /// Writes one entry. `fd_path` is `/proc/self/fd/<parent>/<name>`, so it is valid only while the parent
     /// directory is open.
-    fn write_entry(&mut self, path: &Path, (name, fd_path): (&OsStr, PathBuf)) -> Result<(), BuildingError> {
+    fn write_entry(
+        &mut self,
+        path: &Path,
+        (name, fd_path): (&OsStr, PathBuf),
+    ) -> Result<(), BuildStoreError> {
         let metadata = match fd_path.symlink_metadata() {
             // The running container removed the file after it was listed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -104,12 +108,12 @@ impl<W: Write> Writer<'_, W> {
         }
         if name.as_bytes().starts_with(WHITEOUT_PREFIX.as_bytes()) {
             let path = format!("/{}", path.display());
-            return Err(BuildingError::Reserved { path });
+            return Err(BuildStoreError::Reserved { path });
         }
         for unsupported in ["trusted.overlay.redirect", "trusted.overlay.metacopy"] {
             if !kind.is_symlink() && read_xattr(&fd_path, unsupported)?.is_some() {
                 let path = format!("/{}", path.display());
-                return Err(BuildingError::Redirected { path });
+                return Err(BuildStoreError::Redirected { path });
             }
         }
         self.write_xattrs(&fd_path)?;
@@ -180,7 +184,7 @@ impl<W: Write> Writer<'_, W> {
     }
 
     /// Writes a whiteout entry.
-    fn write_whiteout(&mut self, path: &Path) -> Result<(), BuildingError> {
+    fn write_whiteout(&mut self, path: &Path) -> Result<(), BuildStoreError> {
         self.entries += 1;
         let mut header = Header::new_gnu();
         header.set_entry_type(EntryType::Regular);
@@ -192,13 +196,13 @@ impl<W: Write> Writer<'_, W> {
         self.append(&mut header, path, io::empty())
     }
 
-    fn append(&mut self, header: &mut Header, path: &Path, data: impl Read) -> Result<(), BuildingError> {
+    fn append(&mut self, header: &mut Header, path: &Path, data: impl Read) -> Result<(), BuildStoreError> {
         let appended = self.builder.append_data(header, path, data);
         Ok(appended.on("write the layer of", &self.upper.join(path))?)
     }
 
     /// Writes the file's capabilities and `user.*` xattrs as PAX records.
-    fn write_xattrs(&mut self, fd_path: &Path) -> Result<(), BuildingError> {
+    fn write_xattrs(&mut self, fd_path: &Path) -> Result<(), BuildStoreError> {
         let list = attribute_names(fd_path).on("read the attributes of", fd_path)?;
         let mut xattrs = Vec::new();
         for name in list.split(|byte| *byte == 0) {
@@ -221,7 +225,7 @@ impl<W: Write> Writer<'_, W> {
     }
 }
 
-fn read_xattr(fd_path: &Path, name: &str) -> Result<Option<Vec<u8>>, BuildingError> {
+fn read_xattr(fd_path: &Path, name: &str) -> Result<Option<Vec<u8>>, BuildStoreError> {
     let mut value = vec![0; MAX_VALUE_BYTES];
     match rustix::fs::lgetxattr(fd_path, name, &mut value[..]) {
         Ok(length) => {

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{BuildingError, FINAL_IMAGE_PREFIX, adopt::StepFiles, archive, layer_file};
+use super::{BuildStoreError, FINAL_IMAGE_PREFIX, adopt::StepFiles, archive, layer_file};
 use crate::content::disk::{DiskError, DiskResult};
 use crate::image::config::{ConfigBlob, ContainerConfig, HistoryBlob, ImageConfig, RootfsBlob};
 use crate::image::manifest::{Compression, build_manifest};
@@ -73,7 +73,7 @@ pub struct CommittedImage {
 pub(super) fn commit_image(
     store: &Arc<ImageStore>,
     mut recipe: ImageRecipe,
-) -> Result<CommittedImage, BuildingError> {
+) -> Result<CommittedImage, BuildStoreError> {
     let base = match &recipe.base {
         Some(image) => {
             let record = store.image_by_digest(image)?;
@@ -108,7 +108,7 @@ pub(super) fn commit_image(
 }
 
 /// Returns whether the store has the image, and marks it as used so that a concurrent prune keeps it.
-fn reuse(store: &ImageStore, manifest: &Digest) -> Result<bool, BuildingError> {
+fn reuse(store: &ImageStore, manifest: &Digest) -> Result<bool, BuildStoreError> {
     let _guard = store.commit_lock();
     let is_stored = store.records.image(manifest)?.is_some();
     if is_stored {
@@ -117,7 +117,7 @@ fn reuse(store: &ImageStore, manifest: &Digest) -> Result<bool, BuildingError> {
     Ok(is_stored)
 }
 
-fn record_step(store: &ImageStore, key: &str, manifest: &Digest) -> Result<(), BuildingError> {
+fn record_step(store: &ImageStore, key: &str, manifest: &Digest) -> Result<(), BuildStoreError> {
     let _guard = store.commit_lock();
     if store.records.step(key)?.as_ref() == Some(manifest) {
         return Ok(());
@@ -141,7 +141,7 @@ fn add_layer(
     staging: &Staging,
     recipe: &ImageRecipe,
     layers: &mut Vec<(Digest, Digest)>,
-) -> Result<bool, BuildingError> {
+) -> Result<bool, BuildStoreError> {
     let Some(container) = &recipe.changes else {
         return Ok(false);
     };
@@ -202,7 +202,7 @@ fn stage_documents(
     staging: &Staging,
     recipe: ImageRecipe,
     layers: Vec<(Digest, Digest)>,
-) -> Result<NewImage, BuildingError> {
+) -> Result<NewImage, BuildStoreError> {
     let host = platform::host();
     let created = recipe
         .created

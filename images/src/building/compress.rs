@@ -10,7 +10,7 @@ use std::sync::Arc;
 use flate2::Compression as Level;
 use flate2::bufread::GzEncoder;
 
-use super::{BuildingError, CommitError};
+use super::{BuildStoreError, CommitError};
 use crate::content::disk::DiskResult;
 use crate::image::Digest;
 use crate::image::manifest::{Compression, build_manifest};
@@ -26,7 +26,7 @@ const READ_BYTES: usize = 256 << 10;
 
 /// Compresses the image's layers and returns the new manifest digest, or the same one if all were compressed
 /// already. Blocks.
-pub(crate) fn compress_image(store: &Arc<ImageStore>, image: &Digest) -> Result<Digest, BuildingError> {
+pub(crate) fn compress_image(store: &Arc<ImageStore>, image: &Digest) -> Result<Digest, BuildStoreError> {
     let record = store.image_by_digest(image)?;
     let record = record.ok_or_else(|| SnapshotError::NoImage { image: image.clone() })?;
     let staging = Staging::begin(store)?;
@@ -83,8 +83,8 @@ fn compressed_blob(
     store: &Arc<ImageStore>,
     staging: &Staging,
     layer: &LayerRecord,
-) -> Result<Digest, BuildingError> {
-    let is_compressed = |blob: &Digest| -> Result<bool, BuildingError> {
+) -> Result<Digest, BuildStoreError> {
+    let is_compressed = |blob: &Digest| -> Result<bool, BuildStoreError> {
         let path = staging.blob_path(blob);
         Ok(match path {
             Some(path) => Compression::detect_file(&path)? != Compression::None,

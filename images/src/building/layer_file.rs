@@ -13,7 +13,7 @@ use std::thread;
 use rustix::fs::{OFlags, fcntl_setfl};
 use sha2::{Digest as _, Sha256};
 
-use super::BuildingError;
+use super::BuildStoreError;
 use crate::content::disk::DiskResult;
 use crate::content::{StageDir, StagedBlob};
 use crate::image::Digest;
@@ -29,8 +29,8 @@ const ALIGNMENT: usize = 4096;
 /// Stages the output of `produce` as a blob.
 pub(super) fn stage<T>(
     directory: &StageDir,
-    produce: impl FnOnce(&mut BlockWriter) -> Result<T, BuildingError>,
-) -> Result<(StagedBlob, T), BuildingError> {
+    produce: impl FnOnce(&mut BlockWriter) -> Result<T, BuildStoreError>,
+) -> Result<(StagedBlob, T), BuildStoreError> {
     let path = directory.unique_path();
     let file = File::create_new(&path).on("create", &path)?;
     let (to_hasher, unhashed) = sync_channel(1);

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::*;
-use crate::building::{BuildingError, ImageRecipe};
+use crate::building::{BuildStoreError, ImageRecipe};
 use crate::fixtures::{TarBuilder, docker_save, gzip, oci_archive, oci_image, zstd};
 use crate::snapshot::SnapshotError;
 
@@ -181,7 +181,7 @@ async fn rejects_invalid_ids_and_unknown_images() {
         assert!(
             matches!(
                 result,
-                Err(BuildingError::Snapshot(SnapshotError::ContainerId { .. }))
+                Err(BuildStoreError::Snapshot(SnapshotError::ContainerId { .. }))
             ),
             "{id}"
         );

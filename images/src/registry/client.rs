@@ -47,7 +47,7 @@ pub(crate) struct RegistryClient {
 
 impl std::fmt::Debug for RegistryClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Registry").finish_non_exhaustive()
+        f.debug_struct("RegistryClient").finish_non_exhaustive()
     }
 }
 

@@ -13,7 +13,7 @@ use super::auth::Access;
 use super::client::RegistryClient;
 use super::request::RegistryRequest;
 use super::upload::{BlobFile, Upload};
-use crate::building::BuildingError;
+use crate::building::BuildStoreError;
 use crate::image::manifest::{Descriptor, Document, parse_document};
 use crate::image::store::ImageStore;
 use crate::image::{Digest, DocumentError, ImageEvent, LookupError, Progress, Reference, find};
@@ -27,7 +27,7 @@ pub enum PushError {
     Lookup(#[from] LookupError),
     /// The layers cannot be compressed.
     #[error(transparent)]
-    Building(#[from] BuildingError),
+    Building(#[from] BuildStoreError),
     /// The reference has a digest.
     #[error("cannot push to {reference}: expected a name with a tag, without a digest")]
     Digest { reference: String },

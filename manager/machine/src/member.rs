@@ -511,7 +511,7 @@ impl RaftMember {
 
 impl std::fmt::Debug for RaftMember {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Member")
+        f.debug_struct("RaftMember")
             .field("id", &self.id())
             .field("term", &self.term())
             .field("role", &self.node.raft.state)

@@ -90,7 +90,7 @@ impl Roles {
     pub(super) fn apply_advertise_setting(&self, identity: &mut Identity) -> Result<(), RolesError> {
         let before = identity.membership.clone();
         let setting = self.advertise_setting();
-        if !setting.is_empty() && before.is_outdated_by(&setting) {
+        if !setting.is_empty() && before.is_advertise_overridden_by(&setting) {
             identity.membership.advertise = Some(Interfaces::list()?.advertise(&setting)?);
         }
         identity.membership.advertise_setting = Some(setting);

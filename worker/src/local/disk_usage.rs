@@ -104,7 +104,7 @@ impl LocalService {
             if request.ended_before != 0 && clock::to_wall(log.last_write).0 >= request.ended_before {
                 continue;
             }
-            match self.runtime.forget_logs(&log.id).await {
+            match self.runtime.remove_logs(&log.id).await {
                 Ok(()) => {
                     pruned.reclaimed_bytes += log.bytes;
                     pruned.removed.push(log.id.to_string());

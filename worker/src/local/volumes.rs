@@ -202,7 +202,7 @@ fn should_prune(request: &v1::VolumePruneRequest, volume: &v1::Volume) -> bool {
 pub(crate) fn is_anonymous(volume: &Volume) -> bool {
     let of_container = volume.name.rsplit_once('-');
     let is_container =
-        |id: &str| crate::name::task_of_text(id).is_some() || service_of_container(id).is_some();
+        |id: &str| crate::name::parse_container_id(id).is_some() || service_of_container(id).is_some();
     of_container.is_some_and(|(container, _)| is_container(container))
         || volume.labels.contains_key(ANONYMOUS_LABEL)
 }

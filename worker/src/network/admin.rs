@@ -19,7 +19,7 @@ pub(crate) struct NetworkAdmin(Arc<dyn Overlay>);
 
 impl std::fmt::Debug for NetworkAdmin {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("NetworkCare").finish_non_exhaustive()
+        f.debug_struct("NetworkAdmin").finish_non_exhaustive()
     }
 }
 

@@ -57,7 +57,7 @@ pub(crate) struct BuildNetwork {
 
 impl std::fmt::Debug for BuildNetwork {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("StepPlaces").finish_non_exhaustive()
+        f.debug_struct("BuildNetwork").finish_non_exhaustive()
     }
 }
 

@@ -8,7 +8,7 @@ use crate::health::{HealthPlan, ProbeResult};
 use crate::hooks::HookResult;
 use crate::name::container_of;
 use crate::payloads::PayloadError;
-use crate::task::{Failure, ImageFacts, StartedFacts};
+use crate::task::{Failure, ImageFacts, StartedProcess};
 use crate::testing::network::{NET, TablesBuilder, node, task};
 use crate::testing::overlay::{FakeOverlay, hub_with_failing};
 use crate::testing::{assigned, linked};
@@ -109,12 +109,12 @@ impl TaskRuntime for FakeRuntime {
     async fn check_ports(&self, _: &AssignedTask) -> Result<(), Failure> {
         Ok(())
     }
-    async fn start(&self, id: &ContainerId) -> Result<StartedFacts, Failure> {
+    async fn start(&self, id: &ContainerId) -> Result<StartedProcess, Failure> {
         let started = Instant::now();
         let mut state = self.state.lock().unwrap();
         state.starts += 1;
         state.running.insert(id.clone(), started);
-        Ok(StartedFacts { pid: 1, started })
+        Ok(StartedProcess { pid: 1, started })
     }
     async fn kill(&self, id: &ContainerId, signal: Signal) -> Result<(), Failure> {
         let killed = (id.clone(), self.backends());
@@ -165,7 +165,7 @@ impl TaskRuntime for FakeRuntime {
     async fn list(&self) -> Result<Vec<(ContainerId, ExistingContainer)>, Failure> {
         let state = self.state.lock().unwrap();
         let running = state.running.iter().map(|(id, started)| {
-            let facts = StartedFacts {
+            let facts = StartedProcess {
                 pid: 1,
                 started: *started,
             };
@@ -193,7 +193,7 @@ impl TaskRuntime for FakeRuntime {
     async fn logged(&self) -> Vec<ContainerId> {
         self.state.lock().unwrap().logged.clone()
     }
-    async fn forget_logs(&self, _: &ContainerId) {}
+    async fn remove_logs(&self, _: &ContainerId) {}
 }
 
 struct Rig {

@@ -28,7 +28,7 @@ pub enum Input {
     PortsChecked(Result<(), Failure>),
     Created(Result<(), Failure>),
     Attached(Result<(), AttachFailure>),
-    Started(Result<StartedFacts, Failure>),
+    Started(Result<StartedProcess, Failure>),
     Probed(ProbeResult),
     /// The hooks of one kind have completed, or one has failed.
     HooksFinished(Result<(), Failure>),
@@ -150,7 +150,7 @@ pub struct ImageFacts {
 
 /// The PID and start time of a running process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StartedFacts {
+pub struct StartedProcess {
     pub pid: u32,
     pub started: Instant,
 }

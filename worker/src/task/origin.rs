@@ -3,7 +3,7 @@
 //! Pure. The inputs are the assignment, the last stored report, the existing container, and whether the host
 //! has rebooted.
 
-use super::io::{Connectivity, HooksRun, Output, Report, StartedFacts, Step};
+use super::io::{Connectivity, HooksRun, Output, Report, StartedProcess, Step};
 use super::{Failure, Phase, TaskMachine, TaskOutcome};
 use crate::assignment::AssignedTask;
 use shoal_agent_runtime::{Exit, ExitReason};
@@ -34,7 +34,7 @@ pub enum Origin {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ExistingContainer {
     Created,
-    Running(StartedFacts),
+    Running(StartedProcess),
     Exited(Exit),
 }
 

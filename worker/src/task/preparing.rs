@@ -3,7 +3,7 @@
 //! The desired state is checked between steps.
 
 use super::outcome::TaskOutcome;
-use super::{AttachFailure, Failure, ImageFacts, Output, Phase, StartedFacts, Step, TaskMachine};
+use super::{AttachFailure, Failure, ImageFacts, Output, Phase, StartedProcess, Step, TaskMachine};
 use shoal_core::model::{DesiredState, TaskState, WaitCode};
 use std::time::{Duration, Instant};
 
@@ -55,7 +55,7 @@ impl TaskMachine {
     }
 
     pub(super) fn reject(&mut self, failure: Failure, now: Instant) {
-        if self.hold_until.is_some_and(|until| until > now) {
+        if self.restart_delay_until.is_some_and(|until| until > now) {
             let message = format!("could not be prepared: {}", failure.message);
             self.set_status(self.report.state, &message, Some(WaitCode::RestartDelay));
             self.phase = Phase::Refused(failure);
@@ -133,8 +133,8 @@ impl TaskMachine {
         }
         // Clear an expired restart delay even if the task should not run yet, so that `next_deadline` stops
         // returning it.
-        self.hold_until = self.hold_until.filter(|until| *until > now);
-        let held = self.hold_until.is_some();
+        self.restart_delay_until = self.restart_delay_until.filter(|until| *until > now);
+        let held = self.restart_delay_until.is_some();
         if self.desired == DesiredState::Running && !held && !self.awaits_client(now) {
             self.phase = Phase::Checking;
             self.out.push(Output::Do(Step::CheckPorts));
@@ -156,7 +156,7 @@ impl TaskMachine {
         self.out.push(Output::Do(Step::Start));
     }
 
-    pub(super) fn started(&mut self, result: Result<StartedFacts, Failure>, now: Instant) {
+    pub(super) fn started(&mut self, result: Result<StartedProcess, Failure>, now: Instant) {
         if self.phase != Phase::Starting {
             return;
         }

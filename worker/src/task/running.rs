@@ -4,7 +4,7 @@
 //! unhealthy. A standalone container only reports its health, as in Docker.
 
 use super::outcome::describe_unhealthy;
-use super::{ImageFacts, Output, Phase, StartedFacts, Step, TaskMachine};
+use super::{ImageFacts, Output, Phase, StartedProcess, Step, TaskMachine};
 use crate::health::{Health, HealthPlan, HealthStatus, ProbeResult};
 use shoal_agent_runtime::Signal;
 use shoal_core::model::{TaskState, UNHEALTHY, WaitCode};
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 const DEFAULT_GRACE: Duration = Duration::from_secs(10);
 
 impl TaskMachine {
-    pub(super) fn up(&mut self, facts: StartedFacts) {
+    pub(super) fn up(&mut self, facts: StartedProcess) {
         self.phase = Phase::Up;
         self.report.pid = Some(facts.pid);
         self.started = Some(facts.started);

@@ -63,7 +63,7 @@ impl Harness {
         self.feed(Input::Created(Ok(())));
         self.feed(Input::PortsChecked(Ok(())));
         let started = self.now;
-        self.feed(Input::Started(Ok(StartedFacts { pid: 7, started })));
+        self.feed(Input::Started(Ok(StartedProcess { pid: 7, started })));
         self.outputs.clear();
     }
 
@@ -141,7 +141,7 @@ fn starts_and_completes() {
     harness.feed(Input::PortsChecked(Ok(())));
     harness.assert_outputs("starting start");
     let started = harness.now;
-    harness.feed(Input::Started(Ok(StartedFacts { pid: 7, started })));
+    harness.feed(Input::Started(Ok(StartedProcess { pid: 7, started })));
     harness.assert_outputs("watch running");
     harness.end(exit(0));
     harness.assert_outputs("complete! remove");
@@ -381,7 +381,7 @@ fn stop_cancels_fetch_but_waits_for_other_steps() {
     harness.set_desired(DesiredState::Shutdown);
     harness.assert_outputs("");
     let started = harness.now;
-    harness.feed(Input::Started(Ok(StartedFacts { pid: 7, started })));
+    harness.feed(Input::Started(Ok(StartedProcess { pid: 7, started })));
     harness.assert_outputs("watch running running signal SIGTERM");
 }
 
@@ -418,7 +418,7 @@ fn runs_when_healthy_and_fails_when_unhealthy() {
     harness.feed(Input::PortsChecked(Ok(())));
     harness.outputs.clear();
     let started = harness.now;
-    harness.feed(Input::Started(Ok(StartedFacts { pid: 7, started })));
+    harness.feed(Input::Started(Ok(StartedProcess { pid: 7, started })));
     harness.assert_outputs("watch starting");
     harness.advance(Duration::from_secs(1));
     harness.assert_outputs("probe");
@@ -447,7 +447,7 @@ fn standalone_container_keeps_running_when_unhealthy() {
     harness.feed(Input::PortsChecked(Ok(())));
     harness.outputs.clear();
     let started = harness.now;
-    harness.feed(Input::Started(Ok(StartedFacts { pid: 7, started })));
+    harness.feed(Input::Started(Ok(StartedProcess { pid: 7, started })));
     harness.assert_outputs("watch running");
     for (code, expect) in [
         (1, HealthStatus::Unhealthy),

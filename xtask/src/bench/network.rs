@@ -63,6 +63,7 @@ fn run_and_remove(cluster: &Cluster, report: &mut Report) -> Result<()> {
         samples: ours,
         remark: "the container gets a link, two addresses and DNS".to_owned(),
     })?;
+    theirs.sort_by(f64::total_cmp);
     let Some(reference) = theirs.get(theirs.len() / 2) else {
         return report.add_unmeasured("`run --rm IMAGE true` with a network, relative to Docker");
     };

@@ -39,7 +39,7 @@ pub(crate) struct ImagePinner {
 
 impl std::fmt::Debug for ImagePinner {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Images")
+        f.write_str("ImagePinner")
     }
 }
 

@@ -38,7 +38,7 @@ fn runs_post_start_and_pre_stop_hooks() {
     harness.feed(Input::PortsChecked(Ok(())));
     harness.outputs.clear();
     let started = harness.now;
-    harness.feed(Input::Started(Ok(StartedFacts { pid: 7, started })));
+    harness.feed(Input::Started(Ok(StartedProcess { pid: 7, started })));
     harness.assert_outputs("watch starting hooks(poststart)");
     assert_eq!(harness.machine.report().wait, Some(WaitCode::Hook));
     assert_eq!(harness.machine.next_deadline(), None);
@@ -135,7 +135,7 @@ fn next_daemon_reruns_only_interrupted_hooks() {
         was_running,
         failing: None,
         hooks,
-        container: ExistingContainer::Running(StartedFacts {
+        container: ExistingContainer::Running(StartedProcess {
             pid: 9,
             started: Instant::now(),
         }),
@@ -181,7 +181,7 @@ fn next_daemon_reruns_only_interrupted_hooks() {
         hooks: HooksRun::PostStart,
         ..Report::new(&Origin::Fresh)
     };
-    let container = ExistingContainer::Running(StartedFacts {
+    let container = ExistingContainer::Running(StartedProcess {
         pid: 9,
         started: Instant::now(),
     });

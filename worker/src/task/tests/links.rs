@@ -12,7 +12,7 @@ fn linked_running() -> Harness {
     harness.feed(Input::Attached(Ok(())));
     harness.feed(Input::PortsChecked(Ok(())));
     let started = harness.now;
-    harness.feed(Input::Started(Ok(StartedFacts { pid: 7, started })));
+    harness.feed(Input::Started(Ok(StartedProcess { pid: 7, started })));
     harness.outputs.clear();
     harness
 }
@@ -91,7 +91,7 @@ fn unhealthy_task_is_withdrawn_before_stop() {
         was_running: true,
         failing: None,
         hooks: HooksRun::default(),
-        container: ExistingContainer::Running(StartedFacts {
+        container: ExistingContainer::Running(StartedProcess {
             pid: 9,
             started: Instant::now(),
         }),
@@ -129,7 +129,7 @@ fn resumes_stop_of_unhealthy_task() {
         hooks: HooksRun::default(),
         container,
     };
-    let up = ExistingContainer::Running(StartedFacts {
+    let up = ExistingContainer::Running(StartedProcess {
         pid: 9,
         started: Instant::now(),
     });
@@ -205,7 +205,7 @@ fn adopted_task_is_not_reattached_but_is_detached() {
         hooks: HooksRun::default(),
         container,
     };
-    let up = ExistingContainer::Running(StartedFacts {
+    let up = ExistingContainer::Running(StartedProcess {
         pid: 9,
         started: Instant::now(),
     });
@@ -250,6 +250,6 @@ fn restarted_task_is_readmitted() {
     harness.feed(Input::PortsChecked(Ok(())));
     harness.outputs.clear();
     let started = harness.now;
-    harness.feed(Input::Started(Ok(StartedFacts { pid: 8, started })));
+    harness.feed(Input::Started(Ok(StartedProcess { pid: 8, started })));
     harness.assert_outputs("watch admit running#1");
 }

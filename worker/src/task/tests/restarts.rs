@@ -14,7 +14,7 @@ fn adopted_container_is_not_restarted() {
         container,
     };
     let up = || {
-        ExistingContainer::Running(StartedFacts {
+        ExistingContainer::Running(StartedProcess {
             pid: 9,
             started: Instant::now(),
         })
