@@ -14,6 +14,7 @@ const ZSH_AUTOLOAD: &str = "[[ $funcstack[1] != _shoal ]] || $_comps[shoal] \"$@
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct CompletionArgs {
+    /// Shell to generate the script for
     #[arg(value_parser = PossibleValuesParser::new(Shells::builtins().names()))]
     shell: String,
 }

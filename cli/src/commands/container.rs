@@ -56,6 +56,7 @@ pub(crate) struct StartArgs {
     detach_keys: DetachKeys,
     #[command(flatten)]
     of: ContainerNodeArg,
+    /// Container names or IDs
     #[arg(required = true, value_name = "CONTAINER", add = names(Names::Containers))]
     containers: Vec<String>,
 }
@@ -70,6 +71,7 @@ pub(crate) struct StopArgs {
     time: Option<u64>,
     #[command(flatten)]
     of: ContainerNodeArg,
+    /// Container names or IDs
     #[arg(required = true, value_name = "CONTAINER", add = names(Names::Containers))]
     containers: Vec<String>,
 }
@@ -78,8 +80,10 @@ pub(crate) struct StopArgs {
 pub(crate) struct RenameArgs {
     #[command(flatten)]
     of: ContainerNodeArg,
+    /// Container name or ID
     #[arg(add = names(Names::Containers))]
     container: String,
+    /// New name
     new_name: String,
 }
 
@@ -93,6 +97,7 @@ pub(crate) struct RmArgs {
     volumes: bool,
     #[command(flatten)]
     of: ContainerNodeArg,
+    /// Container names or IDs
     #[arg(required = true, value_name = "CONTAINER", add = names(Names::Containers))]
     containers: Vec<String>,
 }
@@ -101,6 +106,7 @@ pub(crate) struct RmArgs {
 pub(crate) struct WaitArgs {
     #[command(flatten)]
     of: ContainerNodeArg,
+    /// Container names or IDs
     #[arg(required = true, value_name = "CONTAINER", add = names(Names::Containers))]
     containers: Vec<String>,
 }
@@ -109,6 +115,7 @@ pub(crate) struct WaitArgs {
 pub(crate) struct PortArgs {
     #[command(flatten)]
     of: ContainerNodeArg,
+    /// Container name or ID
     #[arg(add = names(Names::Containers))]
     container: String,
     /// Only show the mappings of this container port

@@ -38,6 +38,7 @@ pub(crate) struct UpdateArgs {
     pids_limit: Option<u64>,
     #[command(flatten)]
     of: ContainerNodeArg,
+    /// Container names or IDs
     #[arg(required = true, value_name = "CONTAINER", add = names(Names::Containers))]
     containers: Vec<String>,
 }

@@ -11,6 +11,7 @@ use anyhow::Result;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct RmArgs {
+    /// Context names
     #[arg(required = true, value_name = "CONTEXT", add = names(Names::Contexts))]
     contexts: Vec<String>,
 }

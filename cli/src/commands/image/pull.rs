@@ -18,6 +18,7 @@ pub(crate) struct PullArgs {
     /// Suppress progress output
     #[arg(short, long)]
     quiet: bool,
+    /// Image to pull
     #[arg(value_name = "NAME[:TAG|@DIGEST]")]
     reference: String,
 }

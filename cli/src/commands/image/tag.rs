@@ -15,6 +15,7 @@ pub(crate) struct TagArgs {
     /// Image reference or ID
     #[arg(value_name = "SOURCE_IMAGE[:TAG]", add = names(Names::Images))]
     source: String,
+    /// New name and tag
     #[arg(value_name = "TARGET_IMAGE[:TAG]")]
     target: String,
 }

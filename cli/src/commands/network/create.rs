@@ -71,6 +71,7 @@ pub(crate) struct CreateArgs {
     scope: Option<String>,
     #[command(flatten)]
     refused: UnsupportedFlags,
+    /// Network name
     name: String,
 }
 

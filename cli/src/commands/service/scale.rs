@@ -16,6 +16,7 @@ use shoal_api::v1;
 pub(crate) struct ScaleArgs {
     #[command(flatten)]
     wait: WaitArgs,
+    /// Services with their new replica counts
     #[arg(required = true, value_name = "SERVICE=REPLICAS", value_parser = parse_scale, add = names(Names::Services))]
     scales: Vec<v1::Scale>,
 }

@@ -12,6 +12,7 @@ use shoal_api::v1;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct PsArgs {
+    /// Stack name
     #[arg(add = names(Names::Stacks))]
     stack: String,
     #[command(flatten)]

@@ -20,6 +20,7 @@ pub(crate) struct ServicesArgs {
     filter: FilterArgs,
     #[command(flatten)]
     list: ListArgs,
+    /// Stack name
     #[arg(add = names(Names::Stacks))]
     stack: String,
 }

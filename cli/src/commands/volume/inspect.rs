@@ -16,6 +16,7 @@ use shoal_api::v1;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct InspectArgs {
+    /// Volume names
     #[arg(required = true, value_name = "VOLUME", add = names(Names::Volumes))]
     volumes: Vec<String>,
     /// Output format: json, or a template such as '{{.Mountpoint}}'

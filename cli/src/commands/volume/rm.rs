@@ -16,6 +16,7 @@ pub(crate) struct RmArgs {
     /// Do not fail if the volume does not exist
     #[arg(short, long)]
     force: bool,
+    /// Volume names
     #[arg(required = true, value_name = "VOLUME", add = names(Names::Volumes))]
     volumes: Vec<String>,
 }
