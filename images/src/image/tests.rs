@@ -135,7 +135,8 @@ async fn snapshot_has_layers_topmost_first_and_own_upper() {
     assert_eq!(std::fs::read(bottom.join("bin/tool")).expect("read"), b"first");
     let whiteout = std::fs::symlink_metadata(top.join("etc/conf")).expect("whiteout");
     assert!(whiteout.file_type().is_char_device() && whiteout.rdev() == 0);
-    // The top layer only implies `bin/`, so it inherits the mode from the layer below.
+    // The top layer has a file in `bin/` but no entry for the directory, so its mode comes from the layer
+    // below.
     assert_eq!(top.join("bin").metadata().expect("bin").mode() & 0o7777, 0o750);
     assert_eq!(rootfs.upper.metadata().expect("upper").mode() & 0o7777, 0o755);
 

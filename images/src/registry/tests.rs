@@ -274,7 +274,7 @@ async fn resolves_and_pulls_from_real_registry() {
             .await
             .expect("release");
     }
-    // Pulling a present digest needs no registry.
+    // Pulling by digest succeeds without a registry if the image is already in the store.
     let image = oci_image(&layers(), gzip);
     let pinned = format!("{}/gz@{}", registry.address, Digest::of(&image.manifest));
     drop(registry);

@@ -185,7 +185,8 @@ async fn full_disk_is_reported_and_changes_nothing() {
         );
         assert_eq!(stored(disk.path()), before, "{case} left something behind");
     };
-    // The disk fills up while spooling, and then while unpacking next to the spooled archive.
+    // A 30 MiB archive fills the disk while it is being stored. A 13 MiB one fits, but not together with its
+    // unpacked files.
     let error = load(&images, docker_save(&[big(30)], &["new:1"]))
         .await
         .expect_err("full");

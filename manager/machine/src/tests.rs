@@ -231,7 +231,7 @@ fn publishes_events_before_replying() {
     harness.propose(5, create("web", 2), None);
     harness.propose(6, create("db", 2), None);
     harness.sync();
-    // Readers see only what has been published.
+    // Each reply must follow the event for its service, since readers see only published state.
     let mut published = Vec::new();
     for output in &harness.outputs {
         match output {
@@ -346,7 +346,7 @@ fn deduplicates_requests_despite_clock_skew() {
     }
 }
 
-/// Request ids are retained for ten minutes, and the client's clock may be an hour behind.
+/// An id is rejected once it is older than its retention (ten minutes) plus the allowed clock skew (an hour).
 #[test]
 fn rejects_request_id_that_may_have_expired() {
     const MINUTE: u64 = 60_000_000_000;
@@ -362,7 +362,7 @@ fn rejects_request_id_that_may_have_expired() {
     for (token, minutes) in [(7, 9), (8, 62)] {
         harness.now.mono_ns += minutes * MINUTE;
         harness.now.wall.0 += i64::try_from(minutes * MINUTE).unwrap();
-        // Old request ids expire when new requests arrive.
+        // Send another request first, because old request ids expire only when a new one is applied.
         let other = RequestId::mint(&mut harness.ids);
         harness.propose(100 + token, create(&format!("other-{token}"), 1), Some(other));
         harness.sync();
@@ -381,7 +381,7 @@ fn rejects_request_id_that_may_have_expired() {
     assert_eq!(harness.machine.view().service_count(), 4);
 }
 
-/// Report sequence numbers restart in each session.
+/// Report sequence numbers restart in each session, so an old acknowledgement could match new reports.
 #[test]
 fn late_ack_does_not_confirm_reports_of_next_session() {
     let mut harness = Harness::new();
@@ -603,7 +603,7 @@ fn busy_member_pauses_between_snapshots() {
     };
     harness.machine = machine_with(config, harness.disk.clone());
     harness.bootstrap();
-    // Enough to trigger a snapshot if there were no pause.
+    // Write enough to trigger a snapshot. None is taken until `snapshot_pause` has passed.
     for number in 0..20 {
         create_large_service(&mut harness, number);
     }
@@ -612,7 +612,7 @@ fn busy_member_pauses_between_snapshots() {
     harness.settle();
     let index = harness.disk.snapshot.as_ref().unwrap().index;
     harness.step(Input::SnapshotSaved { index, bytes: 0 });
-    // Enough for the memory limit to override the pause.
+    // Once the log reaches its size limit, a snapshot is taken even during the pause.
     for number in 20..100 {
         create_large_service(&mut harness, number);
     }

@@ -1,4 +1,5 @@
-//! Network invariants checked after every step: address and port ownership, and workers' network tables.
+//! Network invariants checked after every step: address and port ownership, and each worker's network tables
+//! (its view of networks, VIPs and endpoints).
 //!
 //! The checks read committed events with the resulting state, and a worker's tables with the state they were
 //! derived from. Invariants shared with core's tests are in `shoal_core::check`.
@@ -114,7 +115,8 @@ fn check_ports(view: &StoreView, service: &Service) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that a worker's tables equal those that a full resync would produce.
+/// Checks that the network tables that a worker built from diffs equal those that a full resync would
+/// produce.
 pub(super) fn check_tables(view: &StoreView, node: &NodeId, held: &NetworkTables) -> Result<(), String> {
     let gone = held.services.iter().find(|(id, _)| view.service(id).is_none());
     if let Some((id, service)) = gone {

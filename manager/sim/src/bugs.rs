@@ -1,4 +1,5 @@
-//! The catalog of planted bugs, and those injected between the state machine and its planner.
+//! The catalog of planted bugs: deliberate mistakes that test the simulator's checks. Planner bugs are
+//! implemented here, in a wrapper around the planner.
 //!
 //! Each is a plausible mistake that the checks must detect within a bounded number of seeds.
 
@@ -14,7 +15,7 @@ use shoal_machine::{Bug, PlannedRequest, Planning};
 
 macro_rules! planted {
     ($($name:literal => $variant:ident),* $(,)?) => {
-        /// A bug that a run may carry.
+        /// A deliberate bug that can be enabled for a run.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum PlantedBug { $($variant),* }
 
@@ -105,7 +106,7 @@ pub(super) struct BuggyPlanner<P> {
     inner: P,
     bug: Option<PlantedBug>,
     ids: IdGen,
-    /// Reports that the next plan applies without validation.
+    /// For `ReportAppliedBackwards`: task reports that the next plan applies even if they are outdated.
     reports: Vec<TaskReport>,
     turns: u64,
 }

@@ -80,7 +80,8 @@ impl Client {
         client
     }
 
-    /// Returns the next write, based on `view`. If `calm` is set, only scripted writes are issued.
+    /// Returns the next write, based on `view`. If `calm` is set, only the queued writes in `script` are
+    /// issued, and no random ones.
     pub(super) fn next(
         &mut self,
         view: &StoreView,
@@ -154,7 +155,8 @@ impl Client {
                         | Request::Bootstrap { .. }
                         | Request::DeployStack { .. }
                 );
-                // Ports and subnets can legitimately conflict with those of other users.
+                // A conflict on a unique name means that a retry was applied twice. Conflicts on ports and
+                // subnets are excluded, since other users may have taken those.
                 let shared = refusal
                     .field
                     .as_ref()

@@ -1,4 +1,5 @@
-//! Coverage counters: how often each fault was injected and each wait code was seen.
+//! Coverage counters: how often each fault was injected, and how often tasks waited for each reason
+//! (`WaitCode`).
 //!
 //! A test sums them over many seeds and requires all to be nonzero, since a fault that never occurs proves
 //! nothing.

@@ -95,7 +95,8 @@ impl Disk {
             if let Some(snapshot) = batch.snapshot.as_ref().filter(|_| rng.chance(500)) {
                 keep_newest(&mut self.durable, SavedSnapshot::from_raft(snapshot));
             } else if !batch.entries.is_empty() && rng.chance(500) {
-                // The real log detects this with checksums.
+                // The write is torn. The real log detects that with checksums, so the batch is discarded
+                // unless the planted bug is enabled.
                 counters.fault(Fault::WriteTorn);
                 if self.accepts_torn {
                     tear(&mut batch);
@@ -111,7 +112,8 @@ impl Disk {
         }
     }
 
-    /// Returns the equivalent of a copy of a running member's files.
+    /// Returns a backup of the disk, as if a running member's files were copied: it has only the durable
+    /// data.
     pub(super) fn copy(&self) -> Self {
         Self {
             durable: self.durable.clone(),

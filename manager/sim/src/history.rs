@@ -26,7 +26,7 @@ pub(super) struct History {
     pub(super) view: StoreView,
     /// The most recently observed states.
     states: BTreeMap<Position, StoreView>,
-    /// Indexes of the entries that the simulator injected into the log.
+    /// Indexes of the stale entries that the simulator injected into the log. Only these may be dropped.
     pub(super) injected: BTreeSet<u64>,
     acknowledged: BTreeSet<RequestId>,
 }
@@ -198,16 +198,18 @@ fn check_slot(view: &StoreView, service: &ServiceId, slot: &Slot) -> Result<(), 
         .map(AsRef::as_ref)
         .filter(|task| is_live(task))
         .collect();
-    // Start-first: the old task runs until the new one does. If the service was removed in the meantime, both
-    // are stopped next.
+    // A slot may have two live tasks during a start-first update, where the old task runs until the new one
+    // does. A removed service counts too, since both of its tasks are about to be stopped.
     let starts_first = view
         .service(service)
         .is_none_or(|service| service.spec.update.order == UpdateOrder::StartFirst);
-    // Stop-first on a paused node: the new task is held until another node is found.
+    // It may also have two during a stop-first update on a paused node, where the new task stays `Ready`
+    // until another node is found.
     let is_held = live
         .iter()
         .any(|task| task.desired == shoal_core::model::DesiredState::Ready);
-    // A start-first drain replaces a running task with a later one of the same revision.
+    // Two live tasks of the same revision are allowed only while a start-first service moves off a drained
+    // node.
     let is_move = |old: &Task, new: &Task| {
         starts_first && old.sequence < new.sequence && old.status.state == TaskState::Running
     };

@@ -31,7 +31,7 @@ use network::MS;
 #[derive(Clone, Debug)]
 pub struct Options {
     pub seed: u64,
-    /// The sequence of cluster sizes to go through.
+    /// The numbers of managers that the cluster grows or shrinks to during the run, in order.
     pub sizes: Vec<usize>,
     pub workers: usize,
     /// Simulated nanoseconds after which fault injection stops.
@@ -68,7 +68,7 @@ impl Options {
             duration: 40_000 * MS,
             faults: true,
             contested: cycle_index(seed, 5) == 0,
-            // One seed in four has no trial.
+            // The index is out of range for one seed in four, which therefore has no trial.
             trial: Trial::ALL.get(cycle_index(seed / 10, 4)).copied(),
             bug: None,
         }

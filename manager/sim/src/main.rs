@@ -22,7 +22,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// With at least this many seeds, every fault and every wait code must occur.
+/// A run of at least this many seeds fails unless every fault and every `WaitCode` occurred.
 const MIN_SEEDS_FOR_COVERAGE: u64 = 100;
 
 /// The number of nodes, and of tasks per sample, in the placement benchmark.
@@ -60,7 +60,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    // A member's panic is reported as a failure with its seed.
+    // Silence panic messages. A member's panic is caught and reported as a failure with its seed.
     std::panic::set_hook(Box::new(|_| {}));
     let result = match arguments.mode {
         Mode::Seeds => run_seeds(&arguments),
@@ -248,7 +248,7 @@ fn measure_placements() -> io::Result<bool> {
     Ok(true)
 }
 
-/// Measures the time from a worker's report until each of 100 nodes has the diff.
+/// Measures the time from a worker's report of a failed task until each of 100 nodes has received the change.
 fn measure_changes() -> io::Result<()> {
     let nodes = 100;
     let mut fleet = Fleet::prepare(nodes, ENDPOINTS).map_err(io::Error::other)?;

@@ -11,8 +11,8 @@ fn same_seed_is_deterministic() {
     }
 }
 
-/// With this seed the trial could start only just before faults end, when the nearly full disk gets space
-/// again.
+/// With this seed, the `DiskNearlyFull` trial could start only just before fault injection ends and frees the
+/// disk. It must be skipped rather than fail.
 #[test]
 fn skips_trial_that_would_be_cut_short() {
     assert_eq!(run(Options::from_seed(1814)).failure, None);
@@ -27,7 +27,7 @@ fn one_way_link_causes_no_election() {
     assert_eq!(outcome.failure, None);
 }
 
-/// `cargo xtask sim` checks all planted bugs.
+/// Checks one planted bug. `cargo xtask sim` checks all of them.
 #[cfg(feature = "planted-bugs")]
 #[test]
 fn detects_planted_bug() {

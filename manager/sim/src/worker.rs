@@ -37,7 +37,7 @@ pub(super) struct Worker {
     pub(super) running: bool,
     pub(super) incarnation: u64,
     pub(super) held: Option<Position>,
-    /// The network tables as of `held`.
+    /// The worker's view of networks, VIPs and endpoints, at the log position `held`.
     pub(super) tables: NetworkTables,
     pub(super) tasks: BTreeMap<TaskId, FakeTask>,
     /// Tasks that were unassigned. A correct manager never assigns them again.
@@ -66,7 +66,7 @@ pub(super) struct Session {
 #[derive(Clone, Debug)]
 pub(super) enum WorkerMessage {
     Open(Box<NodeDescription>),
-    /// Carries the position of the worker's network tables.
+    /// Carries the log position up to which the worker has applied network changes.
     Heartbeat(Position),
     Reports {
         sequence: u64,

@@ -174,7 +174,7 @@ async fn authorizes_every_rpc_by_role() {
             Identity::admin(cluster(), "ann"),
             &[Access::Admin],
         ),
-        // The store grants less than the certificate, and vice versa.
+        // In the next two cases the certificate and the store disagree on the role. The lesser role applies.
         (
             "a demoted manager",
             Identity::node(cluster(), demoted, Role::Manager),
@@ -201,8 +201,8 @@ async fn authorizes_every_rpc_by_role() {
             &[],
         ),
     ] {
-        // Issue it before the node's last change. A newer manager certificate could stem from a promotion
-        // that is not known here yet.
+        // Backdate the certificate to before the node's last change. A newer manager certificate would be
+        // allowed to send Raft messages, since it could stem from a promotion that is not known here yet.
         let credentials = issue(&root, &identity, WallTime(now().0 - 60_000_000_000));
         let channel = manager.client(&credentials).await.unwrap();
         check(caller, &channel, rights).await;
@@ -296,7 +296,8 @@ fn node_peer(cluster: &ClusterId, id: NodeId, role: Role) -> Peer {
     }
 }
 
-/// This happens while a freshly started manager applies its log. A forbidden worker would stop its tasks.
+/// A node can appear in the store during the check of its call, while a freshly started manager applies its
+/// log. It must not get `Forbidden`, which would make it stop its tasks.
 #[tokio::test]
 async fn node_added_during_its_call_is_never_forbidden() {
     let dir = tempfile::tempdir().unwrap();
@@ -345,7 +346,7 @@ async fn unknown_manager_is_not_treated_as_the_caller() {
     assert_eq!(error.code(), ErrorCode::Unavailable);
 }
 
-/// A new member learns who the managers are through these very calls.
+/// A new member learns who the managers are through Raft messages, so it must accept them from unknown ones.
 #[test]
 fn unknown_manager_may_send_raft_messages_but_not_writes() {
     let cluster = ClusterId::mint(&mut IdGen::from_number(1));

@@ -280,8 +280,8 @@ async fn subscriber_resumes_from_its_index() {
     stop(handle, task).await;
 }
 
-/// The commit index advances with every write. That alone causes no transaction, and a clean close still
-/// persists it.
+/// A batch that only advances the commit index must not cause a disk transaction of its own. It is written
+/// with the next synced batch, or when the log is closed.
 #[tokio::test]
 async fn unsynced_batch_is_written_with_next_batch_or_on_close() {
     let dir = tempfile::tempdir().unwrap();

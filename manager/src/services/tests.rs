@@ -156,7 +156,7 @@ async fn service_is_assigned_and_report_reaches_watch() {
     let state = tempfile::tempdir().unwrap();
     let manager = TestManager::bootstrap(state.path()).await;
     let mut control = ControlClient::new(admin(&manager, state.path()).await);
-    // The manager's own node acts as the worker, over TLS like any other.
+    // Open a worker session as the manager's own node, over TLS like any other.
     let own = manager.client(&manager.credentials).await.unwrap();
     let mut session = Session::open(own).await;
     assert!(matches!(session.next().await, Down::Welcome(_)));
@@ -482,7 +482,7 @@ async fn rejects_oversized_node_description() {
 async fn removed_silent_node_loses_its_session() {
     let state = tempfile::tempdir().unwrap();
     let manager = TestManager::bootstrap(state.path()).await;
-    // Keep enough nodes alive, or eviction would be paused.
+    // Keep four other nodes alive. If too many nodes were silent, the leader would pause evictions.
     let mut others = tokio::task::JoinSet::new();
     for seed in 2..6 {
         let (_, channel) = join_worker(&manager, seed).await;

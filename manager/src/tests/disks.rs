@@ -91,7 +91,7 @@ fn member_elected_with_full_disk_hands_over() {
 #[test]
 fn retries_handover_after_lost_message() {
     let mut lab = Lab::with_voters(3);
-    // Each of the others is cut off just when it is asked to take over, and returns soon after.
+    // Cut off each of the other members just when it is asked to take over, and reconnect it soon after.
     lab.cut = [3].into();
     lab.input(1, Input::Disk { full: true });
     lab.tick(5);
@@ -141,7 +141,8 @@ fn detects_longer_outdated_log_by_its_terms() {
     lab.until("member 3 leads", |lab| lab.leader() == Some(3));
     lab.kill(1);
     lab.kill(2);
-    // These entries are never committed and are later overwritten.
+    // Member 3 is alone, so these entries are never committed. They make the backup of its log longer than
+    // the log that later replaces them.
     for number in 0..20 {
         let request = Box::new(service(&format!("alone-{number}")));
         lab.submit(3, |token| Input::Propose {

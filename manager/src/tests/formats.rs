@@ -25,7 +25,8 @@ fn writes_format_of_oldest_member() {
         let mut lab = Lab::bootstrapped_with_three();
         let leader = lab.leader().unwrap();
         for (offset, version) in (0..).zip(&versions) {
-            // Start with the leader, which always knows its own version.
+            // Announce the leader's version first, so that the member left unannounced is a follower. The
+            // leader always knows its own.
             lab.announce(leader, 1 + (leader - 1 + offset) % 3, *version);
         }
         lab.fill(leader, 1);

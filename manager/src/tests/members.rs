@@ -12,7 +12,8 @@ fn expect_rejection(result: Result<Response, ProposeError>) -> MemberChangeError
     }
 }
 
-/// Member 1 bootstrapped the cluster alone, and the start of its log has been compacted.
+/// Member 1 bootstrapped the cluster alone. After its log is compacted, it must restart with all three
+/// members rather than as the sole voter.
 #[test]
 fn first_member_restarts_with_current_membership() {
     let mut lab = Lab::with_voters(3);
@@ -109,7 +110,7 @@ fn promotes_only_responsive_members() {
     lab.create(1, "web").unwrap();
 }
 
-/// A learner responds to heartbeats before it has acknowledged any entries.
+/// A learner that responds to heartbeats but is still receiving its snapshot must not be promoted.
 #[test]
 fn promotes_only_caught_up_members() {
     let mut lab = Lab::bootstrapped();

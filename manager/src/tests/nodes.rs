@@ -10,7 +10,8 @@ use shoal_machine::Input;
 /// The node heartbeat period in ticks: 1 s.
 const HEARTBEAT_TICKS: u32 = 20;
 
-/// An election plus the six heartbeats that a node has to reach a new leader.
+/// The time until a new leader marks a silent node as down: an election, plus the six heartbeat periods that
+/// a node has to reach the new leader.
 const FAILOVER_TICKS: u32 = 8 * HEARTBEAT_TICKS;
 
 /// Nodes, each with a session on one member. There are five, so that two can fail.

@@ -103,7 +103,7 @@ fn read_without_quorum_times_out() {
     }
 }
 
-/// Raft silently drops read index requests while a new leader has committed nothing.
+/// Raft silently drops read index requests while a new leader has committed nothing, so they must be retried.
 #[test]
 fn read_survives_leader_change() {
     let mut lab = Lab::with_voters(3);

@@ -185,7 +185,8 @@ async fn honours_retry_after() {
         "{error}"
     );
     assert!(later.retries.is_empty());
-    // Resolving, which creating a service waits for, fails at once.
+    // `resolve` does not wait for a 60 s `Retry-After`. It fails at once, because creating a service waits
+    // for it.
     let server = limited(60, usize::MAX).await;
     let scratch = tempfile::tempdir().expect("temporary directory");
     let reference: Reference = format!("{}/app:1", server.address).parse().expect("reference");
@@ -292,7 +293,7 @@ async fn real_registry_requires_valid_login() {
     assert_eq!(resolved.digest, image_digest());
     let pulled = pull_into(&images, &registry.address, Some(&right)).await.pulled;
     assert_eq!(pulled, Ok(image_digest()));
-    // One user's login is not reused for others.
+    // An anonymous pull into another store still fails: the login above is not reused.
     let scratch = tempfile::tempdir().expect("temporary directory");
     let others = open(scratch.path(), "none").await;
     assert!(pull_into(&others, &registry.address, None).await.pulled.is_err());

@@ -259,10 +259,10 @@ async fn accepts_ca_with_p521_or_sha512() {
         let (ca, certificate) = sign_with_openssl(curve, hash, &key);
         let registry = serve(&certificate, &key, None).await;
         let node = Node::new(&registry).await;
-        // The same name with another key.
+        // A CA with the same name but another key must be rejected.
         node.write("ca.crt", &sign_with_openssl(curve, hash, &key).0);
         node.fails(&registry, &["BadSignature"]).await;
-        // With a BOM and CRLF, as Notepad saves it.
+        // The right CA is accepted, even with a byte-order mark and CRLF, as Notepad saves it.
         node.write("ca.crt", &format!("\u{feff}{}", ca.replace('\n', "\r\n")));
         node.succeeds(&registry).await;
     }

@@ -78,8 +78,8 @@ fn take_messages(harness: &mut Harness) -> Vec<Message> {
     messages.flatten().collect()
 }
 
-/// Otherwise losing the leader would lose the cluster: the remaining members would form a quorum without
-/// knowing it.
+/// The reply must wait until a quorum knows of the change. If only the leader knew and were then lost, the
+/// remaining members would keep the old membership and might have no quorum under it.
 #[test]
 fn replies_to_member_change_once_quorum_knows() {
     let mut pair = Pair::new();
@@ -97,7 +97,8 @@ fn replies_to_member_change_once_quorum_knows() {
     assert_eq!(pair.leader.reply(11), Some(Ok(Response::Done)));
 }
 
-/// A deposed leader that has not noticed yet may be unaware of a current member.
+/// Even the removal of an unknown member must be committed before the reply. A deposed leader may not know of
+/// a member that was added since.
 #[test]
 fn isolated_leader_does_not_confirm_removal() {
     let mut pair = Pair::new();

@@ -34,7 +34,7 @@ pub(super) fn create_request(
         return None;
     }
     let octet = |number: u64| u8::try_from(number % 250).unwrap_or(0);
-    // Six addresses: fewer than a large service needs.
+    // A /29 has six addresses, fewer than a large service needs, so this network can fill up.
     let tiny = Ipv4Net::new_assert(Ipv4Addr::new(10, 99, octet(user), octet(created) & 0xf8), 29);
     let subnets = if rng.chance(500) {
         vec![IpNet::V4(tiny)]

@@ -229,7 +229,7 @@ fn members(index: u64) -> ConfState {
 }
 
 proptest! {
-    // Each step syncs a real file.
+    // Run few cases, because each step syncs a real file.
     #![proptest_config(ProptestConfig::with_cases(40))]
 
     #[test]

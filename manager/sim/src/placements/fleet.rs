@@ -20,7 +20,8 @@ pub struct Fleet {
     cluster: PlacementBench,
     leader: usize,
     nodes: Vec<(NodeId, NodeDescription)>,
-    /// The nodes' position when they lost their sessions, and the events since.
+    /// The log position of the nodes' assignments when they lost their sessions. `missed` has the events
+    /// since.
     held: Position,
     missed: Vec<Event>,
 }

@@ -1,6 +1,6 @@
 //! The lifecycle of a task on a fake worker.
 //!
-//! The worker advances it on each turn. Its reports match those of a real worker.
+//! The worker advances it periodically. Its reports match those of a real worker.
 
 use crate::{
     counters::{Counters, Fault},
@@ -69,7 +69,7 @@ impl FakeTask {
                 TaskState::Ready
             }
             TaskState::Ready if self.network_wait.take().is_some() => {
-                // The problem was reported and is now resolved.
+                // The simulated network problem lasts for one step. Report that it is resolved.
                 return true;
             }
             TaskState::Ready if self.desired == DesiredState::Running && now >= self.hold_until => {

@@ -14,7 +14,7 @@ impl World {
         if !self.faults_stopped {
             self.heal();
         }
-        // An earlier user request may still pause a node.
+        // Reactivate nodes on every poll, since a request from before the faults stopped may still pause one.
         if self.users.iter().all(Client::is_idle) {
             let view = self.history.view.clone();
             self.users[0].activate_nodes(&view);
@@ -145,7 +145,8 @@ fn check_service(view: &StoreView, service: &Service) -> Result<(), String> {
         .map(AsRef::as_ref)
         .filter(|task| task.desired < DesiredState::Shutdown && !task.status.state.is_terminal())
         .collect();
-    // A dependency may itself be waiting for the user.
+    // A task may stay pending if only the user can unblock it. Waiting for a dependency counts too, since
+    // that service may itself need the user.
     let waits_for_user = |task: &Task| {
         task.wait
             .as_ref()
@@ -155,7 +156,8 @@ fn check_service(view: &StoreView, service: &Service) -> Result<(), String> {
         .update
         .as_ref()
         .is_some_and(|update| matches!(update.state, UpdateState::Updating | UpdateState::RollingBack));
-    // While another service holds back the new revision, the running tasks have no wait code.
+    // An update may also be blocked by an unmet dependency. That is checked separately, because the old tasks
+    // keep running and report no wait.
     let held = service.awaits_dependencies && dependencies::describe_unmet(view, service).is_some();
     if updating && !held && !live.iter().any(|task| waits_for_user(task)) {
         return Err(format!(

@@ -110,7 +110,8 @@ impl World {
         self.counters.fault(Fault::MemberCrashed);
         self.stop_member(member);
         self.members[member].disk.crash(&mut self.rng, &mut self.counters);
-        // In a contested election every member restarts in time to vote again.
+        // In a run that targets elections, restart quickly so that the member can vote again in the same
+        // election.
         let down = if self.options.contested || self.rng.chance(500) {
             self.rng.between(MS, 300 * MS)
         } else {

@@ -33,7 +33,7 @@ pub(super) struct SimMember {
     pub(super) id: u64,
     /// Whether the member is in the cluster or joining it.
     pub(super) active: bool,
-    /// Whether the operator has been told that the member is a voter.
+    /// Whether the simulated operator has received confirmation that the member is a voter.
     pub(super) is_voter: bool,
     /// The time at which the member and its disk were permanently lost.
     pub(super) lost_at: Option<u64>,
@@ -45,7 +45,7 @@ pub(super) struct SimMember {
     pub(super) nearly_full: bool,
     /// A backup of the disk.
     pub(super) old_copy: Option<Disk>,
-    /// Whether the member was started from that backup.
+    /// Whether the member was restarted from the outdated backup in `old_copy`.
     pub(super) has_old_copy: bool,
     /// The initial voters of a new cluster. Empty for a member that joins.
     first_voters: Vec<u64>,
@@ -68,15 +68,16 @@ pub(super) struct SimMember {
     last_token: u64,
     /// The cluster times at which this leader recently received messages from each node.
     seen_at: BTreeMap<NodeId, VecDeque<Timestamp>>,
-    /// The cluster times at which leadership began and liveness was restarted after a stall, and the index at
-    /// which leadership began.
+    /// While this member leads: the cluster times at which it began to track node liveness (on election and
+    /// after each stall), and its applied index on election.
     leader_since: Option<(Vec<Timestamp>, u64)>,
     last_step: u64,
     /// The index of the last checked state.
     checked_at: Option<u64>,
     bug: Option<PlantedBug>,
     seed: u64,
-    /// Some runs use very short turns, so that plans are split into many pieces.
+    /// The planner's work budget per run. Some seeds use a tiny one, so that plans are split into many
+    /// pieces.
     turn_steps: usize,
 }
 
@@ -390,7 +391,8 @@ impl World {
                 member.leader_since = None;
                 self.counters.fault(Fault::LeadershipLost);
             }
-            // No heartbeats could be received during the stall.
+            // The leader could not receive heartbeats during the stall, so the timeouts of all nodes start
+            // again.
             (Some((since, _)), Some(at)) if stalled => since.push(at),
             (Some(_), Some(_)) | (None, None) => {}
         }
@@ -412,8 +414,8 @@ impl World {
                 };
                 let decided_at = new.status.at;
                 let left_ready = new.status.state != NodeState::Ready && old.status.state == NodeState::Ready;
-                // A resumed member receives all delayed messages at the same instant, possibly after its
-                // decision.
+                // Count only messages from strictly before the decision. A member that resumes after a pause
+                // receives all delayed messages at the same instant, possibly after it has decided.
                 let seen_at = member.seen_at.get(&new.id).into_iter().flatten();
                 let seen_at = seen_at.filter(|at| **at < decided_at);
                 let seen_at = seen_at

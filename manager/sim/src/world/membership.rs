@@ -183,8 +183,8 @@ impl World {
         self.counters.fault(Fault::MembershipChanged);
         let next = match step {
             MemberStep::Join(member) => {
-                // Some learners die before promotion. The promotion is delayed because the leader cannot
-                // detect a death at that very moment, which would leave a cluster of two without a quorum.
+                // Sometimes kill the learner before its promotion, and delay the promotion until the leader
+                // can notice. Promoting a dead learner would leave a cluster of two without a quorum.
                 if !self.faults_stopped && self.rng.chance(100) {
                     self.lose_permanently(member);
                     self.membership.paused_until = self.now + MAX_MESSAGE_DELAY;
@@ -212,7 +212,8 @@ impl World {
         self.membership.start_change(next);
     }
 
-    /// Crashes the leader just after its reply, when it may be the only member that knows of the change.
+    /// Sometimes crashes the leader just after it confirms a membership change, when it may be the only
+    /// member that knows of it.
     fn crash_after_change(&mut self, leader: usize) {
         if self.faults_stopped || !self.options.faults || self.is_trial_active() {
             return;

@@ -272,7 +272,8 @@ impl World {
         if *reason == StopReason::Removed {
             self.retire(index);
         } else if self.members[index].has_old_copy && matches!(reason, StopReason::OldCopy { .. }) {
-            // The member has reported the reason, and an operator removes it.
+            // As expected, the member detected its outdated disk and stopped. The simulated operator removes
+            // it.
             self.lose_permanently(index);
         } else if *reason == StopReason::Requested {
             self.end_process(index);

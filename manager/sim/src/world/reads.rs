@@ -58,7 +58,8 @@ impl World {
 
     pub(super) fn record_read(&mut self, issued_at: u64, index: u64) {
         self.counters.reads += 1;
-        // The writer is unknown here; most entries come from the system.
+        // Record a write of this index with unknown timing, so that the read has a matching write. Most
+        // entries come from the planner, not from a user.
         self.registers.write("state", index, 0, None);
         self.registers.read("state", index, issued_at, self.now);
     }

@@ -25,8 +25,8 @@ pub enum Trial {
     DiskNearlyFull,
     /// A member starts from an outdated copy of its disk.
     OldCopy,
-    /// The link between two members works in only one direction. Both still reach the rest, so no election
-    /// may occur.
+    /// The link between two members works in only one direction. Both still reach the rest, so this must not
+    /// cause an election.
     OneWayLink,
 }
 
@@ -68,7 +68,8 @@ impl World {
 
     pub(super) fn poll_trial(&mut self) {
         match self.trial {
-            // The check must come before faults stop, which also ends the trial's fault.
+            // Skip a trial that would not finish in time. The end of fault injection would undo its fault
+            // before the check.
             Some(TrialState::Pending(trial, _)) if self.now + trial.duration() >= self.options.duration => {
                 self.trial = None;
             }
@@ -91,8 +92,8 @@ impl World {
     }
 
     fn prepare_trial(&mut self) {
-        // A copy of the sole voter's disk would immediately lead a cluster of its own and never learn of the
-        // other members.
+        // Wait for a second voter before backing up the disks. Restored from a backup as the sole voter, a
+        // member would lead a cluster of its own and never learn of the others.
         let voters = self
             .active_members()
             .filter(|member| self.members[*member].is_voter);

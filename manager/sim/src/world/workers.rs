@@ -139,7 +139,8 @@ impl World {
         }
     }
 
-    /// Checks that the worker's tables match the state at the position it holds.
+    /// Checks the worker's network tables against the cluster state at the log position of its last
+    /// assignments.
     fn check_tables(&mut self, worker: usize) {
         let Worker {
             node, held, tables, ..

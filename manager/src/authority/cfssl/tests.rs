@@ -142,7 +142,8 @@ async fn falls_back_to_next_ca() {
     cas.push(serve(ca_response(&root, &sign_request, |_| {})).await);
     let certificate = sign(&cas, &root.pem(), None, &sign_request).await.unwrap();
     assert_eq!(Identity::from_pem(&certificate).unwrap(), identity);
-    // The CA backdated it by decades; renewal counts from the request.
+    // The certificate's start date is decades ago. Its issue time, from which renewal is scheduled, must be
+    // the time of the request instead.
     let issued = Validity::from_pem(&certificate).unwrap().issued();
     assert_eq!(
         format!("shoal-issued-{}", issued.0 / 1_000_000_000),

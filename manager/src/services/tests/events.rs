@@ -46,7 +46,7 @@ async fn events_since_a_time_and_from_a_position_on() {
             .into(),
     };
     control.create_service(create("web", "a")).await.unwrap();
-    // The service's task is created by the next entry.
+    // Wait for two events, since the service's task is created by a later log entry than the service.
     let mut live = watch
         .events(v1::EventsRequest {
             until: None,

@@ -211,7 +211,7 @@ async fn pools_are_shown_and_cannot_be_changed() {
         "{}",
         details.message
     );
-    // A client that predates pools omits them.
+    // An older client omits the pools, which must leave them unchanged.
     control.update_cluster(change(None, 7)).await.unwrap();
     let info = control
         .get_cluster(v1::GetClusterRequest {})

@@ -112,7 +112,7 @@ async fn removes_lost_manager_and_preserves_quorum() {
     removal.force = true;
     control.remove_node(removal).await.unwrap();
     cluster.wait_for_voters(2).await;
-    // Its certificate is valid for weeks but grants no rights.
+    // The removed manager's certificate has not expired, but grants no rights.
     let channel = cluster.managers[0].client(&lost.credentials).await.unwrap();
     let renewal = CaClient::new(channel).renew(v1::RenewRequest::default()).await;
     let error = error_text(renewal);
@@ -120,7 +120,8 @@ async fn removes_lost_manager_and_preserves_quorum() {
     cluster.stop().await;
 }
 
-/// A rejected node stops its tasks, so only a manager with current state may reject one.
+/// A node that gets `Forbidden` stops its tasks. A manager without a leader may have stale state, so it must
+/// return `Unavailable` instead.
 #[tokio::test]
 async fn leaderless_manager_rejects_no_node() {
     let mut cluster = TestCluster::start(2).await;

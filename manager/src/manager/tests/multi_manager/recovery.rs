@@ -12,7 +12,7 @@ async fn superseded_managers_stop() {
     survivor.stop().await;
     let state = cluster.states[0].path();
     recover(&state.join("raft"), &credentials).unwrap();
-    // They still form a quorum of the membership that they know.
+    // The two other managers do not know of the recovery and still form a quorum, so they accept writes.
     let mut control = cluster.control(0).await;
     control.create_service(create("old", 1)).await.unwrap();
 

@@ -93,7 +93,8 @@ async fn node_receives_its_role_and_manager_addresses() {
 
     let mut control = cluster.control(0).await;
     let reference = cluster.managers[1].node.to_string();
-    // Opening the session updates the node, so an earlier read would be stale.
+    // Wait until the node is ready before reading its version. Opening the session updates the node, which
+    // would make the demotion fail with a conflict.
     let node = wait_for("the node is ready", async || {
         let reference = reference.clone();
         let response = control.get_node(v1::GetNodeRequest { reference }).await;
