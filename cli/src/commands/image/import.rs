@@ -20,6 +20,7 @@ pub(crate) struct ImportArgs {
     platform: String,
     /// Archive file, or - for standard input
     file: String,
+    /// Name of the new image
     #[arg(
         value_name = "REPOSITORY[:TAG]",
         default_value = "",
