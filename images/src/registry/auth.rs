@@ -21,6 +21,9 @@ use crate::image::Reference;
 /// Default and minimum token lifetime, from Docker's token specification.
 const DEFAULT_TOKEN_LIFETIME: Duration = Duration::from_secs(60);
 
+/// Longest time for which a token is cached. A server may state a lifetime that overflows the clock.
+const MAX_TOKEN_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+
 /// A token is not used this close to its expiry, because it could expire in flight.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(5);
 
@@ -230,7 +233,9 @@ impl TokenRequest<'_> {
         let present = |token: Option<String>| token.filter(|token| !token.is_empty());
         let token = present(parsed.token).or_else(|| present(parsed.access_token));
         let lifetime = parsed.expires_in.map(Duration::from_secs);
-        let lifetime = lifetime.unwrap_or_default().max(DEFAULT_TOKEN_LIFETIME);
+        let lifetime = lifetime
+            .unwrap_or_default()
+            .clamp(DEFAULT_TOKEN_LIFETIME, MAX_TOKEN_LIFETIME);
         Ok((format!("Bearer {}", token.ok_or_else(no_token)?), lifetime))
     }
 

@@ -209,6 +209,22 @@ async fn resolve_falls_back_to_get() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn token_with_huge_lifetime_is_accepted() {
+    let server = MockServer::start(|address, request| {
+        if request.path.starts_with("/token") {
+            let body = format!(r#"{{"token":"sesame","expires_in":{}}}"#, u64::MAX);
+            MockResponse(200, Vec::new(), body.into_bytes())
+        } else if has_token(request, "sesame") {
+            serve_image(request)
+        } else {
+            bearer_challenge(address)
+        }
+    })
+    .await;
+    assert_eq!(pull(&server, None).await.pulled, Ok(image_digest()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn identity_token_is_exchanged_and_never_shown() {
     let server = MockServer::start(|address, request| {
         let grants = [
