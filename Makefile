@@ -1,9 +1,8 @@
-# What a newcomer types. Everything else is `cargo xtask`.
+# The common tasks. `cargo xtask --help` lists the others.
 PREFIX ?= /usr/local
-# What the demos run: the unoptimised programs of the tests, which are built soonest, or with `KIND=release` those that
-# users install.
+# The programs that the demos run: `dev` builds fastest, and `release` is what users install.
 KIND ?= dev
-# The folder of the programs that `install` puts in place.
+# The directory of the programs that `install-files` copies.
 PROGRAMS ?= target/dist/release
 CARGO ?= $(shell command -v cargo || echo $(HOME)/.cargo/bin/cargo)
 HOST_ARCH := $(if $(filter aarch64,$(shell uname -m)),arm64,amd64)
@@ -13,7 +12,7 @@ ARCH = $(HOST_ARCH)
 .PHONY: setup demo demo-dev test test-unit test-all test-upgrade test-vm check-clients bench install install-files package
 .PHONY: setup-arch deny advisories fuzz
 
-# Installs the packages that are missing.
+# Installs missing system packages.
 setup:
 	@scripts/setup
 
@@ -31,13 +30,13 @@ ifneq ($(ARCH),$(HOST_ARCH))
 	$(dir $(CARGO))rustup target add $(RUST_TARGET_$(ARCH))
 endif
 
-# Four hosts on this machine: a stack over all of them, and what becomes of it when a worker and the leader are killed.
+# Deploys a stack on four hosts on this machine, then kills a worker and the leader.
 demo: setup
 	$(CARGO) xtask build $(if $(filter dev,$(KIND)),--dev)
 	$(CARGO) xtask image
 	PROGRAMS=$(CURDIR)/target/dist/$(KIND) scripts/demo
 
-# A one-node cluster, a stack, and what becomes of it when the daemon is killed.
+# Deploys a stack on a one-node cluster, then kills the daemon.
 demo-dev: setup
 	$(CARGO) xtask build $(if $(filter dev,$(KIND)),--dev)
 	$(CARGO) xtask image
@@ -105,18 +104,18 @@ fuzz: setup
 test-upgrade: setup
 	$(CARGO) xtask upgrade
 
-# Beside runc, etcd and wireguard-go, which nothing else needs.
+# Measures Shoal beside runc, etcd and wireguard-go, and rewrites docs/benchmarks.md.
 bench:
 	@scripts/setup python3-pip runc etcd-server wireguard-go wireguard-tools
 	$(CARGO) xtask clients
 	PATH="$$PATH:$(CURDIR)/target/clients/docker/usr/bin" $(CARGO) xtask bench
 
-# For this machine alone: the programs need its glibc and libseccomp.
+# Builds and installs for this machine. The programs depend on its glibc and libseccomp.
 install: setup
 	$(CARGO) xtask build
 	@$(MAKE) --no-print-directory install-files
 
-# Puts built programs in place. shoald finds its helpers beside itself, or below libexec.
+# Installs programs that are already built. shoald looks for its helpers in its own directory and in libexec.
 install-files:
 	install -d $(addprefix $(DESTDIR)$(PREFIX)/,bin libexec/shoal lib/systemd/system)
 	install $(addprefix $(PROGRAMS)/,shoal shoald) $(DESTDIR)$(PREFIX)/bin/

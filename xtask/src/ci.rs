@@ -37,7 +37,7 @@ pub(crate) fn run(args: &CiArgs) -> Result<()> {
     // The integration tests of the runtime and the network need root, and programs with crash points.
     let mut tests = cargo_for_tests("test");
     tests
-        .args(["--exclude", "shoal-tests"])
+        .args(["--exclude", "shoal-tests", "--no-fail-fast"])
         .env("SHOAL_TEST_BINARIES", programs);
     run_command(tests).context("unit and integration tests")?;
     image::run().context("demo image")?;

@@ -71,6 +71,7 @@ pub(crate) fn run_beside(args: &HostsArgs, background: fn() -> Result<()>) -> Re
 /// Returns the command that runs these test programs of `tests/tests`.
 pub(crate) fn tests(names: &[String]) -> Command {
     let mut command = cargo_for_tests("test");
+    command.arg("--no-fail-fast");
     for name in names {
         command.args(["--test", name]);
     }
