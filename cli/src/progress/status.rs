@@ -96,6 +96,7 @@ impl ServiceProgress {
         };
         let mut waits: Vec<_> = update_wait(service)
             .into_iter()
+            .chain(self.missing_nodes_wait(service))
             .chain(self.task_waits())
             .collect();
         waits.sort_by_key(|wait| !wait.needs_user);
@@ -131,6 +132,16 @@ impl ServiceProgress {
         } else {
             format!("{new} of {desired} running")
         }
+    }
+
+    /// Explains why a global service has no tasks. With no task, there is no wait code to show.
+    fn missing_nodes_wait(&self, service: &Service) -> Option<WaitGroup> {
+        let is_global = matches!(service.spec.mode, Mode::Global | Mode::GlobalJob);
+        (is_global && self.newest_tasks().is_empty()).then(|| WaitGroup {
+            subject: service.spec.name.clone(),
+            reason: "waiting for an active node that matches the constraints and platforms".to_owned(),
+            needs_user: false,
+        })
     }
 
     /// Groups the waiting slots by wait code. The first slot of each group supplies the detail.

@@ -5,7 +5,7 @@ use crate::{
     progress::{change_log::ChangeLog, follow::terminal_lines},
     terminal::Size,
 };
-use shoal_core::model::{DesiredState, TaskState, WaitCode};
+use shoal_core::model::{DesiredState, Mode, TaskState, WaitCode};
 
 /// Refreshes the output now and after each of the next `seconds`. Returns the lines printed to a pipe.
 fn print_for(world: &mut World, log: &mut ChangeLog, seconds: u64) -> Vec<String> {
@@ -54,6 +54,18 @@ fn lasting_wait_is_printed_once() {
     world.set_state(&mut one, TaskState::Running);
     world.set_state(&mut two, TaskState::Preparing);
     assert_eq!(print_for(&mut world, &mut log, 9), ["web: 1 of 2 running"]);
+}
+
+#[test]
+fn global_service_without_nodes_explains_the_wait() {
+    let (mut world, mut log) = (World::new(1), ChangeLog::default());
+    world.service.spec.mode = Mode::Global;
+    world.send_service();
+    let expected = "web: waiting for an active node that matches the constraints and platforms";
+    assert_eq!(print_for(&mut world, &mut log, 9), [expected]);
+    let mut task = world.task(1);
+    world.set_state(&mut task, TaskState::Running);
+    assert!(world.status().waits.is_empty());
 }
 
 #[test]
