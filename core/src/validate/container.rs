@@ -492,7 +492,7 @@ fn health(errors: &mut FieldErrors, health: &HealthCheck) {
     ];
     for (name, value) in timings {
         let field = format!("task.container.health.{name}");
-        if value.is_some_and(|value| value != Duration::ZERO && value < MIN_HEALTH) {
+        if let Some(value) = value.filter(|value| *value != Duration::ZERO && *value < MIN_HEALTH) {
             errors.expected(field, "at least 1ms", format!("{value:?}"));
         }
     }
