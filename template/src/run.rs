@@ -1,6 +1,7 @@
 //! Executes the nodes of a parsed template.
 //!
-//! Both the work and the output are bounded, so a template with loops costs no more than a large literal text.
+//! Execution fails once it exceeds the work or output size in `Limits`, so loops cannot use unbounded time or
+//! memory.
 
 mod pipeline;
 
@@ -9,7 +10,7 @@ use crate::{
     ast::{Conditional, Loop, Node, Pipeline},
 };
 
-/// Fixed cost of each step, in addition to its bytes.
+/// Amount subtracted from `Limits::work` for every step, on top of the number of bytes the step processes.
 const STEP_COST: usize = 64;
 
 pub(crate) fn run<'v>(
@@ -144,7 +145,7 @@ impl<'v, H: Host<'v>> Interpreter<'_, 'v, H> {
         Ok(())
     }
 
-    /// Subtracts one step that processes `bytes` from the remaining work.
+    /// Subtracts `STEP_COST + bytes` from the work budget. Fails if too little is left.
     fn charge(&mut self, bytes: usize) -> Result<(), String> {
         let left = self.limits.work.checked_sub(STEP_COST + bytes);
         self.limits.work = left.ok_or("the template exceeds its work limit: too many loop iterations")?;

@@ -1,7 +1,7 @@
 //! Harness for the host tests: simulated hosts, test images, and polling with a deadline.
 //!
 //! Tests drive the binaries in `SHOAL_DIST` (built by `cargo xtask build --dev`) through the CLI, as a user
-//! would. Only the soak test links product crates: the API client and the simulator's history checker.
+//! would. The soak, container and payload tests also use the API client in `shoal-api`.
 
 #![cfg(target_os = "linux")]
 

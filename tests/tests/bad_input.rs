@@ -201,7 +201,8 @@ fn unreachable_daemon_error_has_next_step() -> Result<()> {
     )?;
     fs::create_dir_all(host.dir().join("s"))?;
     let refused = host.dir().join("s/refuse.sock");
-    // Use mknod rather than a closed listener, which a process forked by another test could keep open.
+    // Create a socket file that refuses connections. Binding and closing a listener would be racy: a process
+    // forked by another test could inherit it and keep it open.
     mknodat(CWD, &refused, FileType::Socket, Mode::RWXU, 0)?;
     let address = format!("unix://{}", refused.display());
     expect(

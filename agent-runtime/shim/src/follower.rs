@@ -14,7 +14,8 @@ use shoal_run_dir::log::Stream;
 /// Maximum number of followers. Each client uses two, so this allows 32 clients.
 const MAX_FOLLOWERS: usize = 64;
 
-/// Maximum unread output per follower after the container exits: the default limit for a pipe's capacity.
+/// Maximum output buffered per follower after the container exits. 1 MiB is the largest size to which Linux
+/// lets a pipe grow by default (`fs.pipe-max-size`).
 pub(crate) const MAX_BACKLOG_AT_EXIT: usize = 1024 * 1024;
 
 /// One client's copy of one stream.
@@ -102,7 +103,8 @@ impl Followers {
         self.all.iter().all(|follower| follower.pending.is_empty())
     }
 
-    /// Returns the descriptors to poll. A closed reader is reported even with empty flags.
+    /// Returns each follower's id, pipe and events to poll for. Idle followers request no events; `poll` still
+    /// reports an error when their reader closes the pipe.
     pub(crate) fn poll_fds(&self) -> impl Iterator<Item = (u64, BorrowedFd<'_>, PollFlags)> {
         self.all.iter().map(|follower| {
             let flags = if follower.pending.is_empty() {

@@ -27,8 +27,8 @@ const IGNORED_SIGNALS: [libc::c_int; 6] = [
 /// Descriptor numbers below this one are reserved for passing to `shoal-spawn`.
 const FIRST_FREE_FD: libc::c_int = 16;
 
-/// Takes the listening socket from stdin and the snapshot lock from stdout, and redirects all standard
-/// streams to `/dev/null`.
+/// The shim starts with its listening socket as stdin and the lock on the container's file system snapshot as
+/// stdout. Returns duplicates of both, and redirects all standard streams to `/dev/null`.
 pub(crate) fn take_standard_streams() -> io::Result<(OwnedFd, OwnedFd)> {
     let listener = rustix::io::fcntl_dupfd_cloexec(rustix::stdio::stdin(), FIRST_FREE_FD)?;
     let lock = rustix::io::fcntl_dupfd_cloexec(rustix::stdio::stdout(), FIRST_FREE_FD)?;

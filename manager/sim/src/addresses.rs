@@ -1,8 +1,9 @@
 //! Network invariants checked after every step: address and port ownership, and each worker's network tables
 //! (its view of networks, VIPs and endpoints).
 //!
-//! The checks read committed events with the resulting state, and a worker's tables with the state they were
-//! derived from. Invariants shared with core's tests are in `shoal_core::check`.
+//! Committed events are checked against the store after they were applied. A worker's tables are checked
+//! against the store state they were built from. Invariants shared with core's tests are in
+//! `shoal_core::check`.
 
 use ipnet::IpNet;
 use shoal_core::{
@@ -51,8 +52,8 @@ fn first_error(faults: Vec<String>) -> Result<(), String> {
     faults.into_iter().next().map_or(Ok(()), Err)
 }
 
-/// Checks that a network's subnets overlap no route of a node. Routes shorter than /8 count as egress routes
-/// and are ignored, as are routes that contain a whole pool.
+/// Checks that a network's subnets do not overlap any node's routes. Ignores very broad routes: those shorter
+/// than /8, such as the default route, and those larger than the address pool that the subnet came from.
 fn check_routes(view: &StoreView, network: &Network) -> Result<(), String> {
     let overlap = |one: &IpNet, other: &IpNet| one.contains(other) || other.contains(one);
     let pools: Vec<IpNet> = view
@@ -80,8 +81,8 @@ fn check_routes(view: &StoreView, network: &Network) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns whether two ports bind overlapping host addresses. An absent or unspecified address means all
-/// addresses.
+/// Returns whether two ports bind overlapping host addresses. No address means all addresses; `0.0.0.0` and
+/// `::` mean all addresses of their IP family.
 pub(super) fn addresses_overlap(one: &PublishedPort, other: &PublishedPort) -> bool {
     let (Some(one), Some(other)) = (one.host_ip, other.host_ip) else {
         return true;

@@ -1,6 +1,7 @@
-//! Recognises actions that are meant for another program, such as Prometheus's `{{ $labels.instance }}`.
+//! Recognises actions (`{{ ... }}`) meant for another program, such as Prometheus's `{{ $labels.instance }}`.
 //!
-//! An action is foreign unless it uses a field that the type check knows, or a variable in scope.
+//! In general, an action is ours if it uses a field of our data or a variable in scope. All others are
+//! "foreign". `is_own` has the exact rules.
 
 use super::Parser;
 use crate::{
@@ -11,7 +12,7 @@ use crate::{
 /// The blocks that are open at one nesting level. They decide whether an `else` or `end` belongs to this
 /// template or to another program's.
 pub(super) struct OpenBlocks {
-    /// Whether the level is the body of one of this template's blocks.
+    /// Whether the parser is inside one of our own `if`, `with` or `range` blocks.
     is_own_open: bool,
     /// Number of foreign blocks that are open at this level.
     foreign: usize,

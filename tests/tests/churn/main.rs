@@ -19,18 +19,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Default length, as in `make test`. Counted in steps so that a slow machine tests as much as a fast one.
+/// Number of random changes when `SHOAL_CHURN_SECONDS` is unset. A count rather than a duration, so that a slow
+/// machine tests as much as a fast one.
 const STEPS: usize = 800;
 
 /// Number of churn services.
 const SERVICES: usize = 6;
 
-/// Allowed growth in open files, for connections between the two processes that are just opening or closing.
+/// How many more open files `shoald` and `shoal-net` may each have than at the test's halfway point. Allows for
+/// connections between them that are being opened or closed.
 const MAX_EXTRA_FILES: usize = 8;
 
-/// Allowed memory growth of `[shoald, shoal-net]` in the second half of the test, once caches have filled: a
-/// fixed amount plus an amount per created service. The daemon's history and log grow by about 140 kB per
-/// service; 200 kB would be too much.
+/// Allowed memory growth of `[shoald, shoal-net]` in the second half of the test, once caches have filled:
+/// `MEMORY_KB` plus `MEMORY_PER_SERVICE_KB` for each service created. `shoald` normally grows by about 140 kB
+/// per service for its history and log.
 const MEMORY_KB: [u64; 2] = [3_000, 1_000];
 const MEMORY_PER_SERVICE_KB: [u64; 2] = [150, 20];
 

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-/// Address of the switch, from which external clients connect.
+/// Source address of the test's external client, which runs in the LAN switch's network namespace.
 const OUTSIDE: &str = "198.51.100.1";
 /// Address of the first host.
 const FIRST: &str = "198.51.100.11";

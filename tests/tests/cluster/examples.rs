@@ -1,6 +1,7 @@
 //! Deploys `compose-examples/` on three hosts.
 //!
-//! All examples are planned. Those whose programs come from this tree or from Debian packages are also run.
+//! Every example gets a dry run (`stack deploy --plan`). `hello`, `web-and-redis` and `batch` are also run,
+//! because their images can be built from this tree or from Debian packages.
 
 use super::{cluster, finish, spread};
 use anyhow::{Context, Result, ensure};

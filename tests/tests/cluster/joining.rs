@@ -102,7 +102,8 @@ fn rejected_join_reports_cause_and_next_step() -> Result<()> {
     hosts[0].shoal(&["cluster", "join-token", "--rotate", "-q", "worker"])?;
     let output = candidate.shoal_fails(1, &["cluster", "join", "--token", &valid, manager])?;
     ensure!(output.contains("no longer"), "a rotated token: {output}");
-    // A host route that overlaps a cluster subnet blocks the join, because containers could not use it.
+    // The join is rejected if a route on the host overlaps a cluster subnet, because containers could not use
+    // that route.
     candidate.run("ip", "route add 10.129.4.0/24 dev lan")?;
     let output = format!("{:#}", join(&candidate, &hosts[0], "worker").unwrap_err());
     ensure!(

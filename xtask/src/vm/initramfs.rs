@@ -17,8 +17,8 @@ use std::{
 /// The directory in the machine that mirrors part of this repository's layout.
 const REPOSITORY: &str = "opt/shoal";
 
-/// Debian's programs and their paths in the machine. The demo needs more than busybox provides, and busybox's `ip`
-/// cannot create links between namespaces. The daemon runs `apparmor_parser` to compile profiles.
+/// Programs copied from Debian, as (source, path in the machine). busybox is not enough: the demo needs the
+/// full tools, such as an `ip` that can link namespaces, and the daemon needs `apparmor_parser`.
 const DEBIAN_PROGRAMS: [(&str, &str); 7] = [
     ("bin/busybox", "bin/busybox"),
     ("sbin/apparmor_parser", "bin/apparmor_parser"),

@@ -1,7 +1,8 @@
-//! Exec processes, which `shoal-spawn` starts as children of the shim, at most one per connection.
+//! Runs extra commands in a running container, like `docker exec`. `shoal-spawn` starts each one as a child of
+//! the shim. Each connection to the shim can have one exec at a time.
 //!
-//! The daemon owns their streams; the shim only starts, signals and reaps them. An exec is killed when its
-//! connection closes.
+//! The daemon owns an exec's stdin, stdout and stderr; the shim only starts, signals and reaps it. An exec is
+//! killed when its connection closes.
 
 use std::os::fd::{AsFd, OwnedFd};
 

@@ -129,7 +129,8 @@ impl World {
         }
     }
 
-    /// Cuts the member's power during a write.
+    /// Crashes the member for a power loss that was scheduled during a write. Does nothing if that run of the
+    /// member (`incarnation`) is over or faults have stopped.
     pub(super) fn lose_power(&mut self, member: usize, incarnation: u64) {
         if self.members[member].incarnation == incarnation && !self.faults_stopped {
             self.crash(member);
