@@ -313,9 +313,10 @@ fn ended_reason(task: &Task, now: Timestamp) -> WaitReason {
         code: task.status.state.name(),
         owner: (task.status.state != TaskState::Complete).then_some(WaitOwner::User),
         age: now.since(task.status.at),
-        detail: format!("its restart policy allows no further attempt {error}")
-            .trim_end()
-            .to_owned(),
+        detail: match error.is_empty() {
+            true => "its restart policy allows no further attempt".to_owned(),
+            false => format!("its restart policy allows no further attempt: {error}"),
+        },
     }
 }
 

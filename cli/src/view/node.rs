@@ -164,7 +164,7 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
         format!(
             "{} since {}",
             capitalize(node.status.state.name()),
-            ago(node.status.since, now)
+            ago(node.status.since, now).to_lowercase()
         ),
     );
     add("Message", node.status.message.clone());
@@ -177,13 +177,13 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
         );
         if let Some(encryption) = description.encryption {
             let text = format!(
-                "WireGuard of {}, key {}",
+                "WireGuard ({}), key {}",
                 wireguard_name(encryption),
                 encryption.key
             );
             add("Encryption", text);
             for (node, at) in &summary.handshakes {
-                add("Last handshake", format!("{node}, {}", ago(*at, now)));
+                add("Handshake", format!("{node}, {}", ago(*at, now)));
             }
         }
         let cpu = |nanos: u64| {

@@ -160,7 +160,7 @@ fn placement(errors: &mut FieldErrors, spec: &ServiceSpec) {
 
 fn restart(errors: &mut FieldErrors, policy: &RestartPolicy) {
     for (field, value) in [("delay", policy.delay), ("window", policy.window)] {
-        if value.is_some_and(|value| value > MAX_WAIT) {
+        if let Some(value) = value.filter(|value| *value > MAX_WAIT) {
             errors.expected(
                 format!("task.restart.{field}"),
                 "at most 7 days",

@@ -35,8 +35,8 @@ const MAX_BODY_BYTES: usize = 64 << 10;
 pub enum RegistryError {
     /// The connection failed, or broke too often.
     #[error(
-        "registry {registry} cannot be reached; if it speaks plain HTTP, name it as an insecure registry in the \
-         settings"
+        "registry {registry} cannot be reached; check its address. A remote registry without TLS must be \
+         configured as an insecure registry"
     )]
     Unreachable {
         registry: String,

@@ -102,7 +102,7 @@ async fn report_created(
         ));
     }
     let mut text = format!(
-        "Cluster {} is made: this node ({}) is its manager.\n",
+        "Cluster {} was created: this node ({}) is its manager.\n",
         response.cluster_id, response.node_id
     );
     if let Some(pools) = response.pools {

@@ -28,7 +28,7 @@ const COLUMNS: &[Column] = &[
     Column::new("Slot", "SLOT"),
     Column::new("Code", "WAITS FOR"),
     Column::new("Age", "SINCE"),
-    Column::new("Owner", "WHO MUST MOVE"),
+    Column::new("Owner", "WHO MUST ACT"),
     Column::new("Node", "NODE"),
     Column::new("Detail", "DETAIL"),
 ];

@@ -63,14 +63,18 @@ pub(crate) fn missing_addresses(
     let actual = &actual;
     let faults = running.flat_map(|summary| {
         let attachments = summary.task.attachments.iter();
-        let addresses = attachments.flat_map(|attachment| attachment.addresses.iter().map(|address| address.to_string()));
+        let addresses =
+            attachments.flat_map(|attachment| attachment.addresses.iter().map(|address| address.to_string()));
         let missing = addresses.filter(move |address| !actual.contains(address.as_str()));
         missing.map(move |address| {
             let description = format!(
-                "a task of service {} has the address {address} by the managers' store, and no container has it",
+                "a task of service {} was assigned the address {address}, but no container has it",
                 summary.service_name
             );
-            let remedy = format!("`shoal service update --force {}` recreates its tasks", summary.service_name);
+            let remedy = format!(
+                "`shoal service update --force {}` recreates its tasks",
+                summary.service_name
+            );
             Fault::new(description, remedy)
         })
     });
@@ -109,10 +113,10 @@ pub(crate) fn report(nodes: &[NodeReport]) -> String {
     }
     if text.is_empty() {
         let count = match nodes.len() {
-            1 => "The network of 1 node is".to_owned(),
-            count => format!("The networks of {count} nodes are"),
+            1 => "The network of 1 node matches".to_owned(),
+            count => format!("The networks of {count} nodes match"),
         };
-        text = format!("{count} as the managers' store says, and packets get through.\n");
+        text = format!("{count} the cluster's configuration, and test packets arrive.\n");
     }
     text
 }
@@ -197,9 +201,7 @@ mod tests {
         let named: Vec<&str> = faults.iter().map(|fault| fault.description.as_str()).collect();
         assert_eq!(
             named,
-            [
-                "a task of service web has the address 10.0.0.2 by the managers' store, and no container has it"
-            ]
+            ["a task of service web was assigned the address 10.0.0.2, but no container has it"]
         );
     }
 
@@ -225,6 +227,6 @@ mod tests {
             report(&nodes),
             "two: links are down (put right)\ntwo: nothing goes through to the node 192.0.2.1\n    open the port\n"
         );
-        assert!(report(&nodes[..1]).starts_with("The network of 1 node is as the managers"));
+        assert!(report(&nodes[..1]).starts_with("The network of 1 node matches the cluster"));
     }
 }

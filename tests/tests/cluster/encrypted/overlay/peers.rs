@@ -137,7 +137,7 @@ fn reused_address_of_dead_node_is_not_reported_as_blocked() -> Result<()> {
 
     three.start_daemon()?;
     wait_verify_output(&hosts[0], &|output| {
-        output.starts_with("The networks of 3 nodes are")
+        output.starts_with("The networks of 3 nodes match")
     })?;
     three.finish()?;
     finish(hosts)
