@@ -349,7 +349,7 @@ fn stop_signals_then_kills_after_grace() {
     harness.assert_outputs("signal SIGKILL");
     harness.advance(KILL_RETRY_INTERVAL);
     harness.assert_outputs("running signal SIGKILL");
-    assert!(harness.machine.report().message.contains("does not end"));
+    assert!(harness.machine.report().message.contains("after SIGKILL"));
     harness.end(exit(137));
     harness.assert_outputs("shutdown! remove");
     harness.set_desired(DesiredState::Running);
