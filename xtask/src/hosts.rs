@@ -25,10 +25,10 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 const CGROUP_DEPTH: usize = 6;
 
 /// Test programs that only `--all` runs.
-const SLOW_PROGRAMS: [&str; 4] = ["churn", "install", "package", "soak"];
+const SLOW_PROGRAMS: [&str; 5] = ["churn", "crash", "install", "package", "soak"];
 
 /// Individual tests, outside `SLOW_PROGRAMS`, that only `--all` runs. Each is passed to `--skip`.
-const SLOW_TESTS: &[&str] = &[];
+const SLOW_TESTS: &[&str] = &["overlay::firewalls::"];
 
 #[derive(Args)]
 pub(crate) struct HostsArgs {
