@@ -50,9 +50,12 @@ test:
 	@scripts/setup $(TEST_PACKAGES)
 	$(CARGO) xtask ci
 
-# The tests that need neither root nor more than the build's packages.
+# Some unit tests of these crates need root, for example to mount file systems. `make test` runs them.
+ROOT_CRATES = agent-runtime images manager node overlay-net spawn wireguard
+
+# The unit tests of the other crates, which need no root.
 test-unit:
-	$(CARGO) test --workspace --lib --bins --test planning
+	$(CARGO) test --workspace $(ROOT_CRATES:%=--exclude shoal-%) --lib --bins --test planning
 
 # `make test`, plus `deny`, the slow host tests, packages, the soak, a long simulation and both emulated machines.
 test-all: deny
