@@ -1,8 +1,8 @@
 //! Consumes the fields of a JSON object one by one, so that none is dropped silently.
 //!
 //! Any remaining field with a non-zero value is rejected by its path. Go encodes absent values as null, 0,
-//! `""`, `[]` or `{}`, so these count as unset. Go also matches field names case-insensitively, and some
-//! clients rely on that.
+//! `""`, `[]` or `{}`, so these count as unset. Keys that Docker ignores have already been removed from a
+//! request body by [`schema`](crate::schema).
 
 use crate::value::non_default;
 use serde::de::DeserializeOwned;
@@ -153,9 +153,7 @@ impl Fields {
     }
 
     /// Rejects any remaining field with a non-zero value.
-    pub fn finish(mut self) -> Result<(), ReadError> {
-        // Portainer's forms leak these internal fields into requests.
-        self.ignore(&["$$hashKey", "registryId"]);
+    pub fn finish(self) -> Result<(), ReadError> {
         match self.remaining.iter().find(|(_, value)| is_non_zero(value)) {
             None => Ok(()),
             Some((name, _)) => Err(ReadError::Unsupported(self.path(name))),

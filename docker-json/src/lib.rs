@@ -4,7 +4,7 @@
 //!
 //! To add a field:
 //! 1. Add its key to `write` and `read` of the object that holds it, such as [`container`]. Both list every
-//!    field of the model type, so the compiler points to them.
+//!    field of the model type, so the compiler points to them. List a new request key in [`schema`].
 //! 2. If only one program prints the key, put it in that program's arm of the match on [`Dialect`].
 //! 3. Set the field in `golden/full.json`, run `SHOAL_BLESS=1 cargo test -p shoal-cli -p shoal-docker golden`
 //!    and review the difference.
@@ -19,6 +19,7 @@ pub mod host_config;
 pub mod network;
 pub mod node;
 pub mod payload;
+pub mod schema;
 pub mod service;
 pub mod task;
 #[cfg(test)]

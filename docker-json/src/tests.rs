@@ -12,18 +12,18 @@ use shoal_core::model::{ContainerSpec, Service, ServiceSpec};
 use std::{collections::BTreeMap, fs};
 
 /// Returns the object of one kind from a file in `golden`.
-fn fixture<T: DeserializeOwned>(name: &str, kind: &str) -> T {
+pub(crate) fn fixture<T: DeserializeOwned>(name: &str, kind: &str) -> T {
     let path = format!("{}/golden/{name}.json", env!("CARGO_MANIFEST_DIR"));
     let mut objects: Value = serde_json::from_str(&fs::read_to_string(path).unwrap()).unwrap();
     serde_json::from_value(objects[kind].take()).unwrap()
 }
 
-fn read_spec(body: Value) -> Result<ServiceSpec, ReadError> {
+pub(crate) fn read_spec(body: Value) -> Result<ServiceSpec, ReadError> {
     service::spec::read(Fields::new("", body)?, &BTreeMap::new())
 }
 
 /// Returns the JSON pointer of every value in `value`.
-fn pointers(value: &Value, prefix: &str) -> Vec<String> {
+pub(crate) fn pointers(value: &Value, prefix: &str) -> Vec<String> {
     let children: Vec<(String, &Value)> = match value {
         Value::Object(fields) => fields.iter().map(|(key, value)| (key.clone(), value)).collect(),
         Value::Array(items) => (0..).map(|index: u32| index.to_string()).zip(items).collect(),

@@ -6,9 +6,8 @@ use crate::{
     calls::{App, Call, refused, served},
     error::ApiError,
     images::progress::{await_first_message, failure},
-    request::{Request, decode_url_safe},
+    request::Request,
     response::{HttpResponse, json, json_lines},
-    system::registry_host,
 };
 use futures::{StreamExt, stream};
 use http::StatusCode;
@@ -193,10 +192,6 @@ fn parse_options(request: &Request) -> Result<v1::ImageBuildOptions, ApiError> {
     };
     let hosts = request.texts("extrahosts").into_iter();
     let hosts = hosts.flat_map(|hosts| hosts.split(',').map(str::to_owned).collect::<Vec<_>>());
-    let logins = request
-        .headers
-        .get("x-registry-config")
-        .map(|text| parse_logins(text.as_bytes()));
     // Drop arguments without a value: they were meant to come from the client's environment, but are unset
     // there.
     let arguments: BTreeMap<String, Option<String>> = parse_json_map(request, "buildargs")?;
@@ -209,7 +204,7 @@ fn parse_options(request: &Request) -> Result<v1::ImageBuildOptions, ApiError> {
         arguments: arguments.collect(),
         target: request.text("target").to_owned(),
         no_cache: request.flag("nocache"),
-        logins: logins.transpose()?.unwrap_or_default(),
+        logins: request.logins(),
         labels: parse_json_map(request, "labels")?,
         network: request.text("networkmode").to_owned(),
         platform: request.text("platform").to_owned(),
@@ -240,21 +235,6 @@ fn parse_host(text: &str) -> Result<v1::ImageBuildHost, ApiError> {
         name: name.to_owned(),
         address: address.to_owned(),
     })
-}
-
-/// Parses `X-Registry-Config`, which holds all of the client's registry credentials.
-fn parse_logins(text: &[u8]) -> Result<Vec<v1::RegistryLogin>, ApiError> {
-    let json = decode_url_safe(text).and_then(|bytes| serde_json::from_slice::<Value>(&bytes).ok());
-    let Some(Value::Object(all)) = json else {
-        return Err(ApiError::bad_request(
-            "X-Registry-Config: expected base64url-encoded JSON",
-        ));
-    };
-    let login = |(server, login): (String, Value)| v1::RegistryLogin {
-        registry: registry_host(&server).to_owned(),
-        credential: login.to_string().into_bytes(),
-    };
-    Ok(all.into_iter().map(login).collect())
 }
 
 #[cfg(test)]
@@ -296,16 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn logins_are_keyed_by_registry_host() {
-        // {"https://index.docker.io/v1/":{"username":"a"}}
-        let text = b"eyJodHRwczovL2luZGV4LmRvY2tlci5pby92MS8iOnsidXNlcm5hbWUiOiJhIn19";
-        let found = parse_logins(text).unwrap();
-        assert_eq!(
-            (found[0].registry.as_str(), found[0].credential.as_slice()),
-            ("docker.io", &br#"{"username":"a"}"#[..])
-        );
-        assert!(parse_logins(b"e30=").unwrap().is_empty());
-        assert!(parse_logins(b"!").is_err());
+    fn parses_extra_hosts() {
         assert_eq!(parse_host("db:fd00::1").unwrap().address, "fd00::1");
         assert!(parse_host("db").is_err());
     }

@@ -139,8 +139,6 @@ async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
         size: size.map(|[rows, columns]| v1::TerminalSize { rows, columns }),
         detach: false,
     };
-    // Some clients repeat the container id in the body.
-    fields.ignore(&["Container", "Detach"]);
     fields.finish()?;
     if options.command.is_empty() {
         return Err(ApiError::bad_request("No exec command specified"));

@@ -16,7 +16,7 @@ impl Filters {
         }
         let fail = || {
             ApiError::bad_request(format!(
-                "filters: expected JSON such as {{\"name\":[\"web\"]}}, found {text:?}"
+                "invalid filter: expected JSON such as {{\"name\":[\"web\"]}}, found {text:?}"
             ))
         };
         let json: Value = serde_json::from_str(text).or(Err(fail()))?;
@@ -43,6 +43,7 @@ impl Filters {
                     let texts = values.iter().map(|value| value.as_str().map(str::to_owned));
                     texts.collect::<Option<_>>().ok_or_else(fail)?
                 }
+                Value::Null => Vec::new(),
                 _ => return Err(fail()),
             };
             if !values.is_empty() {
@@ -81,7 +82,8 @@ impl Filters {
             [one] if matches!(one.as_str(), "1" | "true" | "True") => Ok(Some(true)),
             [one] if matches!(one.as_str(), "0" | "false" | "False") => Ok(Some(false)),
             others => Err(ApiError::bad_request(format!(
-                "invalid filter '{key}': expected true or false, found {others:?}"
+                "invalid filter '{key}=[{}]': expected true or false",
+                others.join(" ")
             ))),
         }
     }
@@ -107,13 +109,14 @@ mod tests {
             r#"{"name":{"web":true}}"#,
             r#"{"name":["web"]}"#,
             r#"{"name":{"db":false,"web":true},"label":{}}"#,
+            r#"{"name":["web"],"label":null}"#,
         ] {
             assert_eq!(read(text).as_ref(), Ok(&expect), "{text}");
         }
         for (text, expect) in [
             (r#"{"nmae":["web"]}"#, "invalid filter 'nmae'"),
-            (r#"{"name":7}"#, "filters: expected JSON"),
-            ("name=web", "filters: expected JSON"),
+            (r#"{"name":7}"#, "invalid filter: expected JSON"),
+            ("name=web", "invalid filter: expected JSON"),
         ] {
             let error = read(text).unwrap_err();
             assert!(error.message.starts_with(expect), "{text}: {error:?}");

@@ -21,7 +21,7 @@ pub(crate) const CALLS: &[Call] = &[
     served!(
         "GET",
         "/images/json",
-        ["all", "digests", "filters", "only_ids"],
+        ["all", "filters"],
         "lists images, except intermediate build images",
         list
     ),

@@ -1,21 +1,17 @@
 //! Parsed requests: the matched call, path parameters, query, headers and body.
 //!
-//! A path may start with an API version. An unknown query parameter with a non-zero value is rejected by
-//! name, so that no option is silently ignored.
+//! A path may start with an API version. Parameters and body keys that Docker ignores are ignored too.
 
 mod body;
+mod known;
+mod login;
 
 use crate::{
     API_VERSION, MIN_API_VERSION,
-    calls::{self, Call, Handler},
+    calls::{self, Call},
     error::ApiError,
     filters::Filters,
     time,
-};
-use base64::{
-    Engine as _,
-    alphabet::URL_SAFE,
-    engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
 };
 use body::DrainOnDrop;
 use bytes::Bytes;
@@ -25,6 +21,7 @@ use http_body_util::{BodyExt, Limited};
 use hyper::{body::Incoming, upgrade::OnUpgrade};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
+use shoal_api::v1;
 use shoal_docker_json::Fields;
 use std::{collections::BTreeMap, io};
 
@@ -33,6 +30,9 @@ const MAX_JSON_BYTES: usize = 16 << 20;
 
 #[derive(Debug)]
 pub(crate) struct Request {
+    call: &'static Call,
+    /// The API version in the path, or else the newest one.
+    version: (u32, u32),
     /// Values of the path parameters.
     parameters: Vec<String>,
     query: BTreeMap<String, Vec<String>>,
@@ -58,8 +58,10 @@ pub(crate) fn parse(mut request: http::Request<Incoming>) -> Result<(&'static Ca
     let segments = segments.map(decoded).collect::<Result<Vec<_>, _>>()?;
     let (call, parameters) = calls::find(&method, &segments)?;
     let query = query(uri.query().unwrap_or_default())?;
-    reject_unknown_parameters(call, &query)?;
+    known::check_query(call, &query)?;
     let request = Request {
+        call,
+        version: requested_version(uri.path()),
         parameters,
         query,
         headers,
@@ -69,25 +71,10 @@ pub(crate) fn parse(mut request: http::Request<Incoming>) -> Result<(&'static Ca
     Ok((call, request))
 }
 
-fn reject_unknown_parameters(call: &Call, query: &BTreeMap<String, Vec<String>>) -> Result<(), ApiError> {
-    // Python clients send `False` and `None` for unset parameters.
-    let is_set = |value: &String| {
-        let value = value.to_ascii_lowercase();
-        !matches!(value.as_str(), "" | "0" | "false" | "none" | "null" | "[]" | "{}")
-    };
-    let is_unknown = |(name, values): &(&String, &Vec<String>)| {
-        !call.query.contains(&name.as_str()) && values.iter().any(is_set)
-    };
-    match query.iter().find(is_unknown) {
-        // Check only supported calls. An unsupported call fails later with its own, more useful reason.
-        Some((name, _)) if matches!(call.handler, Handler::Served { .. }) => {
-            let (method, path) = (call.method, call.path);
-            Err(ApiError::unsupported(format!(
-                "the parameter {name:?} of {method} {path}"
-            )))
-        }
-        _ => Ok(()),
-    }
+fn requested_version(path: &str) -> (u32, u32) {
+    let prefix = path.strip_prefix("/v").and_then(|rest| rest.split_once('/'));
+    let version = prefix.and_then(|(version, _)| parse_version(version));
+    version.or_else(|| parse_version(API_VERSION)).unwrap_or_default()
 }
 
 /// Checks and strips the version prefix: `/v1.45/info` becomes `/info`.
@@ -134,6 +121,11 @@ fn query(text: &str) -> Result<BTreeMap<String, Vec<String>>, ApiError> {
 }
 
 impl Request {
+    /// Returns the API version that the client uses, such as `(1, 45)`.
+    pub(crate) fn version(&self) -> (u32, u32) {
+        self.version
+    }
+
     /// Returns the first path parameter.
     pub(crate) fn name(&self) -> String {
         self.parameters.first().cloned().unwrap_or_default()
@@ -166,10 +158,9 @@ impl Request {
 
     /// Returns a boolean parameter, or `default` if it is absent.
     pub(crate) fn flag_or(&self, name: &str, default: bool) -> bool {
-        if self.text(name).is_empty() {
-            default
-        } else {
-            self.flag(name)
+        match self.query.contains_key(name) {
+            true => self.flag(name),
+            false => default,
         }
     }
 
@@ -196,7 +187,7 @@ impl Request {
         Filters::parse(self.text("filters"), allowed_keys)
     }
 
-    /// Parses the body as JSON. An empty body yields an empty object.
+    /// Parses the body as JSON, without the keys that Docker ignores. An empty body yields an empty object.
     pub(crate) async fn json(self) -> Result<Value, ApiError> {
         let body = Limited::new(self.body, MAX_JSON_BYTES).collect().await;
         let body =
@@ -205,9 +196,9 @@ impl Request {
         if bytes.trim_ascii().is_empty() {
             return Ok(Value::Object(serde_json::Map::new()));
         }
-        serde_json::from_slice(&bytes).map_err(|error| {
-            ApiError::bad_request(format!("expected JSON as the body of the request: {error}"))
-        })
+        let body = serde_json::from_slice(&bytes)
+            .map_err(|error| ApiError::bad_request(format!("invalid JSON: {error}")))?;
+        Ok(known::normalize_body(self.call, body))
     }
 
     pub(crate) async fn fields(self) -> Result<Fields, ApiError> {
@@ -244,34 +235,15 @@ impl Request {
 
     /// Returns the credentials in `X-Registry-Auth` as Docker's `AuthConfig` JSON, or `None` if there are
     /// none.
-    pub(crate) fn login(&self) -> Result<Option<Vec<u8>>, ApiError> {
-        let Some(text) = self.headers.get("x-registry-auth") else {
-            return Ok(None);
-        };
-        let json = decode_url_safe(text.as_bytes());
-        let json = json.and_then(|bytes| serde_json::from_slice::<Value>(&bytes).ok());
-        let Some(Value::Object(login)) = json else {
-            return Err(ApiError::bad_request(
-                "X-Registry-Auth: expected base64url-encoded JSON",
-            ));
-        };
-        let is_set = |name: &str| {
-            login
-                .get(name)
-                .and_then(Value::as_str)
-                .is_some_and(|text| !text.is_empty())
-        };
-        let is_login = ["username", "identitytoken", "registrytoken"]
-            .into_iter()
-            .any(is_set);
-        Ok(is_login.then(|| Value::Object(login).to_string().into_bytes()))
+    pub(crate) fn login(&self) -> Option<Vec<u8>> {
+        login::parse_one(self.headers.get("x-registry-auth")?.as_bytes())
     }
-}
 
-/// Decodes base64url with optional padding: Docker's clients pad it, others do not.
-pub(crate) fn decode_url_safe(text: &[u8]) -> Option<Vec<u8>> {
-    let config = GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
-    GeneralPurpose::new(&URL_SAFE, config).decode(text).ok()
+    /// Returns the credentials in `X-Registry-Config`.
+    pub(crate) fn logins(&self) -> Vec<v1::RegistryLogin> {
+        let header = self.headers.get("x-registry-config");
+        header.map_or_else(Vec::new, |header| login::parse_all(header.as_bytes()))
+    }
 }
 
 /// Returns 501 for a Docker call that Shoal does not support.

@@ -164,7 +164,7 @@ async fn store_login(app: &App, login: Option<v1::RegistryLogin>) -> Result<(), 
 }
 
 async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let login = request.login()?;
+    let login = request.login();
     let networks = network_names(&app).await?;
     let mut spec = service::spec::read(request.fields().await?, &networks)?;
     clear_digest(&mut spec);
@@ -205,7 +205,7 @@ async fn update(app: App, request: Request) -> Result<HttpResponse, ApiError> {
             )));
         }
     }
-    let login = request.login()?;
+    let login = request.login();
     let (service, summary) = response(&app, reference).await?;
     let networks = network_names(&app).await?;
     let requested = service::spec::read(request.fields().await?, &networks)?;

@@ -122,7 +122,8 @@ async fn remove(app: App, request: Request) -> Result<HttpResponse, ApiError> {
 async fn prune(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let filters = request.filters(&["all", "label", "label!"])?;
     let rpc = v1::VolumePruneRequest {
-        all: filters.flag("all")?.unwrap_or(false),
+        // Before API 1.42, pruning included named volumes.
+        all: filters.flag("all")?.unwrap_or(request.version() < (1, 42)),
         labels: filters.values("label").to_vec(),
         without_labels: filters.values("label!").to_vec(),
     };

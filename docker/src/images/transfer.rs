@@ -54,7 +54,7 @@ type Lines = BoxStream<'static, Value>;
 async fn pull(app: App, request: Request, reference: String) -> Result<HttpResponse, ApiError> {
     let (_, tag) = split(&reference);
     let rpc = v1::ImagePullRequest {
-        login: login_for(request.login()?, &reference),
+        login: login_for(request.login(), &reference),
         reference: reference.clone(),
         platform: request.text("platform").to_owned(),
     };
@@ -200,7 +200,7 @@ async fn archive(app: App, references: Vec<String>) -> Result<HttpResponse, ApiE
 pub(super) async fn push(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let name = request.name();
     let reference = with_tag(&name, request.text("tag"));
-    let login = login_for(request.login()?, &reference);
+    let login = login_for(request.login(), &reference);
     let rpc = |reference: String| v1::ImagePushRequest {
         reference,
         login: login.clone(),

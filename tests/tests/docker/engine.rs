@@ -233,7 +233,7 @@ fn invalid_requests_are_rejected_by_name() -> Result<()> {
             "/images/json?filters=%7B%22nmae%22%3A%5B%22a%22%5D%7D",
             "invalid filter 'nmae'",
         ),
-        ("400", "/images/json?filters=%7B", "filters: expected JSON"),
+        ("400", "/images/json?filters=%7B", "invalid filter: expected JSON"),
         (
             "400",
             "/images/json?manifests=1",
@@ -258,7 +258,7 @@ fn invalid_requests_are_rejected_by_name() -> Result<()> {
         )
     };
     for (path, body, expect) in [
-        ("/volumes/create", "{\"Name\":", "expected JSON as the body"),
+        ("/volumes/create", "{\"Name\":", "invalid JSON"),
         ("/volumes/create", "[1]", "expected a JSON object"),
         ("/volumes/create", "{\"Name\":7}", "Name: invalid type"),
         (
