@@ -10,6 +10,7 @@ mod crash_points;
 mod datagrams;
 mod dice;
 mod dns;
+mod docker_clients;
 mod hammer;
 mod holder;
 mod host;
@@ -32,6 +33,9 @@ pub use cluster::{cluster, cluster_with, finish, join, leader, named, nodes, wai
 pub use datagrams::{DatagramCount, Datagrams};
 pub use dice::Dice;
 pub use dns::dns_query;
+pub use docker_clients::{
+    api_command, client, clients, compose_program, install_docker_plugins, is_unavailable,
+};
 pub use hammer::{Hammer, Hammers};
 pub use host::{Host, HostOptions, WAIT_TIMEOUT, dist};
 pub use image::{busybox_archive, busybox_root, hello_image, oci_arch};

@@ -1,9 +1,9 @@
 //! `docker build` and `docker compose build` with default settings, which use buildx and the BuildKit
 //! protocol.
 
-use super::{api_command, client, compose_program, docker, inspected, is_unavailable};
+use super::{api_command, docker, inspected, is_unavailable};
 use anyhow::{Result, ensure};
-use shoal_tests::{Host, script};
+use shoal_tests::{Host, install_docker_plugins};
 use std::{fs, path::PathBuf, process::Output};
 
 const DOCKERFILE: &str = "# syntax=docker/dockerfile:1
@@ -22,28 +22,6 @@ fn with_buildx(host: &Host, directory: &str, args: &[&str]) -> Result<Output> {
     let command = command.args(["--chdir", directory, "docker"]).args(args);
     // The other tests select the classic builder through this variable.
     Ok(command.env_remove("DOCKER_BUILDKIT").output()?)
-}
-
-fn install(host: &Host) -> Result<()> {
-    let plugins = host.dir().join("docker/cli-plugins");
-    fs::create_dir_all(&plugins)?;
-    // Wrap buildx to answer the plugin metadata query: conda-forge's build does not report its version, which
-    // Compose requires.
-    let metadata =
-        r#"{"SchemaVersion":"0.1.0","Vendor":"Docker Inc.","Version":"v0.34.1","ShortDescription":"Buildx"}"#;
-    let program = client("buildx/conda/bin/docker-buildx", "docker-buildx");
-    let program = program.canonicalize().unwrap_or(program);
-    let text = format!(
-        "#!/bin/sh\n[ \"$1\" = docker-cli-plugin-metadata ] && exec echo '{metadata}'\nexec {} \"$@\"\n",
-        program.display()
-    );
-    script(&text, &plugins.join("docker-buildx"))?;
-    let compose = compose_program();
-    let compose = compose.canonicalize().unwrap_or(compose);
-    script(
-        &format!("#!/bin/sh\nexec {} \"$@\"\n", compose.display()),
-        &plugins.join("docker-compose"),
-    )
 }
 
 /// Creates a build context with included and ignored files.
@@ -74,7 +52,7 @@ fn clients_build_with_default_settings() -> Result<()> {
         return Ok(());
     }
     let host = Host::with_busybox("buildkit")?;
-    install(&host)?;
+    install_docker_plugins(&host)?;
     let dir = context(&host)?;
     let token = host.dir().join("token");
     fs::write(&token, "s3cret")?;

@@ -20,63 +20,17 @@ mod suite;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
-use shoal_tests::{Host, dist, json_lines};
+use shoal_tests::{Host, api_command, client, compose_program, is_unavailable, json_lines};
 use std::{
-    ffi::OsStr,
     io::Write,
-    path::PathBuf,
     process::{Command, Output, Stdio},
 };
-
-/// Returns a command for a Docker API client, configured for this host.
-fn api_command(host: &Host, program: impl AsRef<OsStr>) -> Command {
-    let mut command = host.command(program);
-    let socket = host.run_dir().join("docker.sock");
-    // Fall back to Debian's `docker` if the machine has none.
-    let mut path = std::env::var_os("PATH").unwrap_or_default();
-    path.push(":");
-    path.push(clients().join("docker/usr/bin"));
-    command
-        .env("PATH", path)
-        .env("DOCKER_HOST", format!("unix://{}", socket.display()))
-        .env("DOCKER_CONFIG", host.dir().join("docker"))
-        // Use the classic builder regardless of installed plugins. BuildKit has its own tests.
-        .env("DOCKER_BUILDKIT", "0")
-        .stdin(Stdio::null());
-    command
-}
 
 /// Returns a `docker` command with these arguments.
 fn docker_command(host: &Host, args: &[&str]) -> Command {
     let mut command = api_command(host, "docker");
     command.args(args);
     command
-}
-
-/// Returns the program installed by `cargo xtask clients`, or else the machine's own.
-fn client(path: &str, name: &str) -> PathBuf {
-    let installed = clients().join(path);
-    match installed.exists() {
-        true => installed,
-        false => name.into(),
-    }
-}
-
-fn clients() -> PathBuf {
-    dist().join("../clients")
-}
-
-/// Returns whether `cargo xtask clients` found no package of this program for this machine.
-fn is_unavailable(name: &str) -> bool {
-    clients().join(name).join("unavailable").exists()
-}
-
-fn compose_program() -> PathBuf {
-    let wheel = clients().join("compose/packages/compose/docker-compose");
-    match wheel.exists() {
-        true => wheel,
-        false => client("compose/conda/bin/docker-compose", "docker-compose"),
-    }
 }
 
 fn docker_output(host: &Host, args: &[&str], input: &[u8]) -> Result<Output> {
