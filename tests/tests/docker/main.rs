@@ -17,6 +17,7 @@ mod portainer;
 mod remote;
 mod shapes;
 mod suite;
+mod tools;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
