@@ -5,10 +5,11 @@
 use super::{Cluster, scaling::settle, swarm::Swarm};
 use crate::bench::{
     cluster::millis,
+    docker::timed,
     report::{Better, Figure, Report},
 };
 use anyhow::{Result, ensure};
-use shoal_tests::{SLEEP, WAIT_TIMEOUT, is_running, until_precise};
+use shoal_tests::{SLEEP, WAIT_TIMEOUT, api_command, is_running, until_precise};
 use std::time::Instant;
 
 const ROUNDS: usize = 15;
@@ -23,6 +24,10 @@ pub(super) fn measure(cluster: &Cluster, swarm: Option<&Swarm>, report: &mut Rep
         Ok(millis(start.elapsed()))
     };
     let name = "`run --rm IMAGE true`";
+    report.add(figure(name, run, swarm.map(|swarm| || swarm.time_run()))?)?;
+    let name = "`docker run --rm IMAGE true` on a follower";
+    let follower = &cluster.hosts[(cluster.leader()? + 1) % cluster.hosts.len()];
+    let run = || timed(api_command(follower, "docker").args(["run", "--rm", "busybox:1", "true"]));
     report.add(figure(name, run, swarm.map(|swarm| || swarm.time_run()))?)?;
     let without_network = "`service create` of one replica, until the task runs";
     let with_port = "`service create` with a published port, until the task runs";
