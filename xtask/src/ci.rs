@@ -5,6 +5,7 @@
 use crate::{
     arch::Arch,
     build::{self, BuildArgs},
+    clients,
     command::{cargo, cargo_for_tests, run as run_command},
     hosts, image, sim, tidy, vm,
 };
@@ -58,6 +59,7 @@ pub(crate) fn run(args: &CiArgs) -> Result<()> {
 fn lint() -> Result<()> {
     tidy::run()?;
     run_command(cargo(["fmt", "--all", "--check"]))?;
+    clients::scenarios::lint()?;
     let mut clippy = cargo_for_tests("clippy");
     clippy.args(["--all-targets", "--", "--deny", "warnings"]);
     run_command(clippy)

@@ -4,8 +4,11 @@
 //! unpacked once below `target/clients`; nothing is installed. buildx and Traefik come only from conda-forge.
 //! Without micromamba their directories get a file `unavailable`, and the tests skip them.
 
+pub(crate) mod scenarios;
+
 use crate::command::{root, run as run_command};
 use anyhow::{Context, Result};
+use clap::Args;
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -34,7 +37,17 @@ const BUILDX: &str = "docker-buildx>=0.30";
 
 const TRAEFIK: &str = "traefik>=3.6";
 
-pub(crate) fn run() -> Result<()> {
+#[derive(Args)]
+pub(crate) struct ClientsArgs {
+    /// Also install dockerode, Testcontainers, Ansible and the devcontainers CLI, for the slow host tests.
+    #[arg(long)]
+    pub(crate) all: bool,
+}
+
+pub(crate) fn run(args: &ClientsArgs) -> Result<()> {
+    if args.all {
+        scenarios::install()?;
+    }
     let dir = root().join("target/clients");
     install_once(&dir, "docker-py", &format!("{PACKAGES:?} {TESTS}"), docker_py)?;
     install_once(&dir, "prometheus", "Debian's", |dir| debian(dir, "prometheus"))?;

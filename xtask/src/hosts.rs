@@ -25,7 +25,7 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 const CGROUP_DEPTH: usize = 6;
 
 /// Test programs that only `--all` runs.
-const SLOW_PROGRAMS: [&str; 5] = ["churn", "crash", "install", "package", "soak"];
+const SLOW_PROGRAMS: [&str; 6] = ["churn", "clients", "crash", "install", "package", "soak"];
 
 /// Individual tests, outside `SLOW_PROGRAMS`, that only `--all` runs. Each is passed to `--skip`.
 const SLOW_TESTS: &[&str] = &["overlay::firewalls::"];
@@ -43,7 +43,7 @@ pub(crate) fn run(args: &HostsArgs) -> Result<()> {
 
 /// Runs the host tests, with `background` alongside at low priority to use the CPU while the tests wait.
 pub(crate) fn run_beside(args: &HostsArgs, background: fn() -> Result<()>) -> Result<()> {
-    clients::run()?;
+    clients::run(&clients::ClientsArgs { all: args.all })?;
     firewalls::run()?;
     let mut programs = names()?;
     programs.retain(|name| args.all || !SLOW_PROGRAMS.contains(&name.as_str()));

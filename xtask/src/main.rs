@@ -44,7 +44,7 @@ enum Task {
     /// Simulate one cluster per seed.
     Sim(sim::SimArgs),
     /// Unpack the Docker clients that the host tests use.
-    Clients,
+    Clients(clients::ClientsArgs),
     /// Unpack ufw, firewalld and Docker's engine for the host tests, without installing them.
     Firewalls,
     /// Run the tests that need root and a real kernel, and check for leaks.
@@ -66,7 +66,7 @@ fn main() -> anyhow::Result<()> {
         Task::Build(args) => build::run(&args).map(|_| ()),
         Task::Image => image::run(),
         Task::Sim(args) => sim::run(&args),
-        Task::Clients => clients::run(),
+        Task::Clients(args) => clients::run(&args),
         Task::Firewalls => firewalls::run(),
         Task::Hosts(args) => hosts::run(&args),
         Task::Soak(args) => soak::run(&args),
