@@ -111,6 +111,7 @@ pub(crate) fn service_summary(summary: v1::ServiceSummary) -> Result<view::servi
         running: summary.running,
         desired: summary.desired,
         completed: summary.completed,
+        previous: summary.previous.map(TryInto::try_into).transpose()?,
         stack: summary.stack_name,
     })
 }

@@ -219,6 +219,7 @@ fn finish(
         // Filled in after all services are read.
         depends_on: Vec::new(),
         own: None,
+        docker_spec: String::new(),
     })
 }
 

@@ -113,6 +113,7 @@ fn changed_sections(old: &ServiceSpec, new: &ServiceSpec) -> impl Iterator<Item 
         rollback,
         depends_on,
         own: _,
+        docker_spec: _,
     } = old;
     let TaskSpec {
         container: was,

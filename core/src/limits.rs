@@ -60,7 +60,7 @@ pub fn service(spec: &ServiceSpec) -> Vec<FieldError> {
         ),
         (
             "task.placement.platforms",
-            placement.platforms.len(),
+            placement.platforms.len().max(placement.selected_platforms.len()),
             MAX_CONSTRAINTS,
         ),
         ("task.container.mounts", container.mounts.len(), MAX_ITEMS),

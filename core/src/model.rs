@@ -61,9 +61,9 @@ pub use project::{
 };
 pub use resources::{CpuNanos, Resources};
 pub use service::{
-    Dependency, FailureAction, Mode, ModeKind, Placement, PortMode, Preference, Protocol, PublishedPort,
-    REMOVE_AT_END, Removal, RestartCondition, RestartPolicy, Revision, RevisionKey, Service, ServiceSpec,
-    StartCondition, TaskSpec, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, VolumeNode,
+    Dependency, FailureAction, Mode, ModeKind, Placement, PortMode, Preference, PreviousSpec, Protocol,
+    PublishedPort, REMOVE_AT_END, Removal, RestartCondition, RestartPolicy, Revision, RevisionKey, Service,
+    ServiceSpec, StartCondition, TaskSpec, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, VolumeNode,
 };
 pub use stack::{
     STACK_IMAGE_LABEL, STACK_LABEL, Stack, StackNetwork, StackPayload, StackRevision, StackSpec,

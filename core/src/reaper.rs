@@ -102,12 +102,13 @@ pub(crate) fn reap_revisions(draft: &mut Draft<'_>, id: &ServiceId) {
     }
     let referenced = referenced_revisions(view, id);
     let current = service.map(|service| service.revision);
-    // Keep the rollback target.
+    // Keep the rollback targets.
     let previous = service.and_then(|service| service.previous_revision);
+    let of_previous_spec = service.and_then(|service| Some(service.previous_spec.as_ref()?.revision));
     let unreferenced: Vec<u64> = numbers
         .into_iter()
         .filter(|number| !referenced.contains(number))
-        .filter(|number| Some(*number) != current && Some(*number) != previous)
+        .filter(|number| ![current, previous, of_previous_spec].contains(&Some(*number)))
         .collect();
     for number in unreferenced
         .iter()

@@ -14,6 +14,7 @@ mod network;
 mod node;
 mod pause;
 mod payload;
+mod previous_spec;
 mod privileges;
 mod replicas;
 mod service;
@@ -38,6 +39,8 @@ use crate::{
 pub use cluster::{UNLOCK_KEY_DIGITS, UNLOCK_KEY_PREFIX, upgrade};
 pub use container::{ContainerChange, ContainerUpdate};
 pub use pause::UpdateTarget;
+pub use payload::check_content_unchanged;
+use service::ServiceUpdate;
 use transaction::Transaction;
 pub use user::UserChange;
 
@@ -67,6 +70,11 @@ pub enum Request {
         version: Version,
         /// Defaults to the revision before the last update.
         to: Option<u64>,
+    },
+    /// Swaps the spec with the previous one, including replicas and labels, as a rollback does in Swarm.
+    RestorePreviousSpec {
+        reference: String,
+        version: Version,
     },
     /// Pauses or resumes an update.
     PauseUpdate {
@@ -296,18 +304,16 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Reject
             version,
             spec,
             force,
-        } => service::update(
-            tx,
-            reference,
-            *version,
-            &service::ServiceUpdate { spec, force: *force },
-        ),
+        } => service::update(tx, reference, *version, &ServiceUpdate { spec, force: *force }),
         Request::RemoveService { reference } => service::remove(tx, reference),
         Request::RollbackService {
             reference,
             version,
             to,
         } => service::roll_back(tx, reference, *version, *to),
+        Request::RestorePreviousSpec { reference, version } => {
+            previous_spec::restore(tx, reference, *version)
+        }
         Request::PauseUpdate { target, resume } => pause::set(tx, target, *resume),
         Request::ScaleServices { scales } => service::scale(tx, scales),
         Request::CreateContainer { spec, any_node } => container::create(tx, spec, *any_node),

@@ -109,6 +109,7 @@ pub(crate) fn restore(
     }
     let mut next = service.clone();
     next.spec.task = revision.task.clone();
+    next.spec.docker_spec.clone_from(&revision.docker_spec);
     // A revision stores allocated port numbers. Copy them only if they differ from the current ones, so that
     // dynamic ports otherwise stay dynamic in the spec.
     if revision.ports != service.endpoint.ports {

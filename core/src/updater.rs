@@ -187,6 +187,7 @@ fn roll_back(draft: &mut Draft<'_>, service: &Service, message: String) -> Resul
     next.update = Some(status);
     // Clear the rollback target, so that another rollback cannot return to the revision that just failed.
     next.previous_revision = None;
+    next.previous_spec = None;
     Ok(next)
 }
 

@@ -1,15 +1,19 @@
 //! A service: its spec, its allocated endpoint, and the status of its update or job.
 
+mod canonical;
+pub mod notation;
 pub(crate) mod port;
 pub mod spec;
-pub mod update_config;
+mod update_config;
+
+pub use canonical::insert_defaults;
 
 use crate::{
     Dialect,
     value::{extend, list, non_default, object_header, omit_empty},
 };
 use serde_json::{Value, json};
-use shoal_core::model::{Attachment, Service, UpdateStatus};
+use shoal_core::model::{Attachment, Revision, Service, UpdateStatus};
 
 /// Writes a service. `stack` is the name of its stack, or empty.
 pub fn write(service: &Service, stack: &str, dialect: Dialect) -> Value {
@@ -29,6 +33,26 @@ pub fn write(service: &Service, stack: &str, dialect: Dialect) -> Value {
             object,
         ),
     }
+}
+
+/// Writes `PreviousSpec`, if the service has one. `revision` is the revision of that spec.
+pub fn write_previous(
+    service: &Service,
+    revision: &Revision,
+    stack: &str,
+    dialect: Dialect,
+) -> Option<Value> {
+    let previous = service
+        .previous_spec
+        .as_ref()?
+        .to_spec(&revision.task, &service.spec);
+    let resolved = (revision.networks.as_slice(), revision.payloads.as_slice());
+    Some(spec::write_resolved(&previous, resolved, stack, dialect))
+}
+
+/// Writes `JobIteration`. Each revision of a job is one run, and Swarm counts runs from 0.
+pub(crate) fn write_iteration(revision: u64) -> Value {
+    json!({"Index": revision.saturating_sub(1)})
 }
 
 /// Writes `ServiceStatus`, the task counts that the managers report next to a service.
@@ -79,12 +103,7 @@ fn write_update_status(status: &UpdateStatus, dialect: Dialect) -> Value {
     object
 }
 
-/// Writes `JobStatus`. Each revision of a job is one run. Only a new run updates the service, so its update
-/// time is the time of the last run.
+/// Writes `JobStatus`. Only a new run updates a job, so its update time is the time of the last run.
 fn write_job_status(service: &Service, dialect: Dialect) -> Value {
-    let iteration = match dialect {
-        Dialect::Engine => service.revision,
-        Dialect::Shoal => service.revision.saturating_sub(1),
-    };
-    json!({"JobIteration": {"Index": iteration}, "LastExecution": dialect.time(service.meta.updated_at)})
+    json!({"JobIteration": write_iteration(service.revision), "LastExecution": dialect.time(service.meta.updated_at)})
 }

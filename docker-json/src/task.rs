@@ -5,22 +5,20 @@ pub(crate) mod template;
 
 use crate::{
     Dialect, network,
-    service::port,
+    service::{self, port},
     value::{extend, list, non_default, object_header, omit_empty},
 };
 use serde_json::{Value, json};
 use shoal_core::model::{
-    Attachment, DesiredState, Network, PayloadKey, PortMode, PublishedPort, Slot, Task, TaskSpec, TaskState,
+    Attachment, DesiredState, Network, PortMode, PublishedPort, Revision, ServiceSpec, Slot, Task, TaskState,
     TaskStatus,
 };
 
 /// The data of other objects that a task's JSON includes.
 #[derive(Clone, Copy, Debug)]
 pub struct TaskContext<'a> {
-    /// The task's template, if it is known.
-    pub spec: Option<&'a TaskSpec>,
-    /// The resolved secrets and configs of `spec`, if they are known.
-    pub payloads: &'a [PayloadKey],
+    /// The result of [`write_spec`] for the task's revision, if that is known.
+    pub spec: Option<&'a Value>,
     pub image: &'a str,
     pub ports: &'a [PublishedPort],
     pub is_job: bool,
@@ -29,25 +27,24 @@ pub struct TaskContext<'a> {
 }
 
 pub fn write(task: &Task, context: &TaskContext<'_>, dialect: Dialect) -> Value {
-    let spec = context
-        .spec
-        .map(|spec| template::write(spec, &[], context.payloads, dialect));
     let slot = match task.slot {
         Slot::Replica(number) => Some(number),
         Slot::Node(_) => None,
     };
     let mut object = object_header(task.id.as_str(), &task.meta, dialect);
     object["ServiceID"] = json!(task.service);
-    object["DesiredState"] = desired_state(task, context.is_job, dialect).into();
+    object["DesiredState"] = desired_state(task, context.is_job).into();
+    if context.is_job {
+        object["JobIteration"] = service::write_iteration(task.revision);
+    }
     object["Status"] = write_status(&task.status, context.ports, dialect);
     let more = match dialect {
         Dialect::Engine => {
-            let mut spec = spec.unwrap_or_default();
-            spec["ContainerSpec"]["Image"] = context.image.into();
+            let only_image = || json!({"ContainerSpec": {"Image": context.image}});
             let attachments = task.attachments.iter();
             let attachments = attachments.filter_map(|attachment| write_attachment(attachment, context));
             let more = json!({
-                "Spec": spec,
+                "Spec": context.spec.cloned().unwrap_or_else(only_image),
                 "NodeID": task.node.as_ref().map_or("", |node| node.as_str()),
                 "NetworksAttachments": attachments.collect::<Value>(),
                 "Labels": {},
@@ -58,7 +55,7 @@ pub fn write(task: &Task, context: &TaskContext<'_>, dialect: Dialect) -> Value 
         Dialect::Shoal => {
             let attachments = task.attachments.iter().map(write_short_attachment);
             json!({
-                "Spec": spec,
+                "Spec": context.spec,
                 "NodeID": task.node,
                 "NetworksAttachments": non_default(attachments.collect::<Vec<_>>()),
                 "Slot": slot,
@@ -71,12 +68,28 @@ pub fn write(task: &Task, context: &TaskContext<'_>, dialect: Dialect) -> Value 
     extend(object, more)
 }
 
+/// Writes the `Spec` of a revision's tasks.
+pub fn write_spec(revision: &Revision, dialect: Dialect) -> Value {
+    let spec = ServiceSpec {
+        task: revision.task.clone(),
+        docker_spec: revision.docker_spec.clone(),
+        ..ServiceSpec::default()
+    };
+    let resolved = (revision.networks.as_slice(), revision.payloads.as_slice());
+    let mut template = service::spec::write_resolved(&spec, resolved, "", dialect)["TaskTemplate"].take();
+    // Docker names the runtime only in a service.
+    if let Value::Object(fields) = &mut template {
+        fields.remove("Runtime");
+    }
+    template
+}
+
 /// Returns the name of the desired state. As in Docker, it is `complete` for a job's task.
-pub fn desired_state(task: &Task, is_job: bool, dialect: Dialect) -> &'static str {
+pub fn desired_state(task: &Task, is_job: bool) -> &'static str {
     let has_completed = task.status.state == TaskState::Complete;
     match task.desired {
         DesiredState::Running if is_job => "complete",
-        DesiredState::Shutdown if is_job && has_completed && dialect == Dialect::Shoal => "complete",
+        DesiredState::Shutdown if is_job && has_completed => "complete",
         DesiredState::Ready => "ready",
         DesiredState::Running => "running",
         DesiredState::Shutdown => "shutdown",

@@ -1,6 +1,7 @@
 //! Tests that span several modules. The exact output is frozen by the golden tests of `cli` and `docker`.
 
 mod network;
+mod notation;
 mod read;
 mod round_trip;
 

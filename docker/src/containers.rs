@@ -13,6 +13,8 @@ pub(crate) mod resolve;
 mod stats;
 pub(crate) mod view;
 
+pub(crate) use create::random_name;
+
 use crate::{
     calls::App,
     error::ApiError,

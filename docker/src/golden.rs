@@ -12,7 +12,8 @@ use crate::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 use shoal_api::v1;
-use shoal_core::model::{Network, Node, Payload, Service, StandaloneSpec, Task};
+use shoal_core::model::{Network, Node, Payload, Revision, Service, StandaloneSpec, Task};
+use shoal_docker_json::{Dialect, task};
 use std::{fs, path::Path};
 
 /// One object of each kind, and what the managers report about them.
@@ -60,7 +61,11 @@ fn inspect_all(objects: &Objects) -> Value {
         tasks: 2,
     };
     let networks = [NetworkSummary::try_from(network).unwrap()];
-    let service = |with_defaults| services::details(&objects.service, &objects.stack, with_defaults);
+    let summary = v1::ServiceSummary {
+        stack_name: objects.stack.clone(),
+        ..v1::ServiceSummary::default()
+    };
+    let service = |with_defaults| services::details(&objects.service, &summary, with_defaults).unwrap();
     json!({
         "service": service(false),
         "service with defaults: UpdateConfig": service(true)["Spec"]["UpdateConfig"],
@@ -89,12 +94,26 @@ fn task_json(objects: &Objects, networks: &[NetworkSummary]) -> Value {
         ports: ports(objects),
         now: 9,
         job: spec.mode.is_job(),
+        revision: None,
+    };
+    let revision = Revision {
+        key: objects.task.revision_key(),
+        meta: objects.service.meta,
+        task: spec.task.clone(),
+        ports: objects.service.endpoint.ports.clone(),
+        networks: objects.service.endpoint.networks.clone(),
+        payloads: objects.service.payloads.clone(),
+        docker_spec: String::new(),
     };
     // For an unassigned task, pass no template, so that the golden files also cover a missing revision.
-    let template = objects.task.node.as_ref().map(|_| &spec.task);
+    let template = objects
+        .task
+        .node
+        .as_ref()
+        .map(|_| task::write_spec(&revision, Dialect::Engine));
     TaskSummary::try_from(summary)
         .unwrap()
-        .details(template, networks)
+        .details(template.as_ref(), networks)
 }
 
 fn node_json(objects: &Objects) -> Value {

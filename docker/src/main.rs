@@ -14,6 +14,7 @@
 mod buildkit;
 mod builds;
 mod calls;
+mod cluster_objects;
 mod containers;
 mod distribution;
 mod error;

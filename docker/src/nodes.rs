@@ -2,15 +2,17 @@
 
 use crate::{
     calls::{App, Call, served},
+    cluster_objects::{has_labels, in_use_error, swarm_error, version},
     error::ApiError,
     request::Request,
     response::{HttpResponse, empty, json},
     shoald::request_id,
+    swarm,
 };
 use http::StatusCode;
 use serde_json::Value;
 use shoal_api::v1::{self, ManagerReachability};
-use shoal_core::model::Node;
+use shoal_core::model::{Node, Role};
 use shoal_docker_json::{
     Dialect,
     node::{self, Reachability},
@@ -60,6 +62,10 @@ impl TryFrom<v1::NodeSummary> for NodeSummary {
 }
 
 impl NodeSummary {
+    pub(crate) fn id(&self) -> &str {
+        self.node.id.as_str()
+    }
+
     pub(crate) fn details(&self) -> Value {
         node::write(&self.node, self.is_leader, self.reachability, Dialect::Engine)
     }
@@ -83,54 +89,90 @@ async fn all(app: &App) -> Result<Vec<NodeSummary>, ApiError> {
 
 async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let filters = request.filters(&["id", "label", "membership", "name", "node.label", "role"])?;
-    let nodes = all(&app).await?;
-    let matching = nodes.iter().filter(|NodeSummary { node, .. }| {
+    for (key, valid) in [
+        ("role", ["manager", "worker"]),
+        ("membership", ["accepted", "pending"]),
+    ] {
+        let is_valid = |value: &str| valid.iter().any(|valid| valid.eq_ignore_ascii_case(value));
+        if let Some(other) = filters.values(key).iter().find(|value| !is_valid(value)) {
+            let message = format!("Invalid {key} filter: '{other}'");
+            return Err(ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, message));
+        }
+    }
+    let mut nodes = all(&app).await?;
+    nodes.retain(|NodeSummary { node, .. }| {
         let description = node.description.clone().unwrap_or_default();
         filters.any("id", |id| node.id.as_str().starts_with(id))
             && filters.any("name", |name| description.hostname.starts_with(name))
-            && filters.any("role", |role| role == node.spec.role.name())
-            && filters.any("membership", |state| state == "accepted")
-            && filters.labels(&description.engine_labels)
-            && filters.any("node.label", |label| {
-                crate::filters::has_label(&node.spec.labels, label)
-            })
+            && filters.any("role", |role| role.eq_ignore_ascii_case(node.spec.role.name()))
+            && filters.any("membership", |state| state.eq_ignore_ascii_case("accepted"))
+            && has_labels(&description.engine_labels, filters.values("label"))
+            && has_labels(&node.spec.labels, filters.values("node.label"))
     });
-    Ok(json(&matching.map(NodeSummary::details).collect()))
+    Ok(json(&with_tls_info(&app, &nodes).await?.into()))
+}
+
+/// Returns the JSON of the nodes. All have the cluster's `TLSInfo`, because its root certificate never changes.
+async fn with_tls_info(app: &App, nodes: &[NodeSummary]) -> Result<Vec<Value>, ApiError> {
+    let response = app.shoald.control().get_cluster(v1::GetClusterRequest {}).await?;
+    let cluster = swarm::cluster(response.get_ref());
+    let details = |summary: &NodeSummary| {
+        let mut details = summary.details();
+        details["Description"]["TLSInfo"] = cluster["TLSInfo"].clone();
+        details
+    };
+    Ok(nodes.iter().map(details).collect())
+}
+
+/// Returns the node with this ID, host name or ID prefix.
+pub(crate) async fn get(app: &App, reference: String) -> Result<NodeSummary, ApiError> {
+    let rpc = v1::GetNodeRequest {
+        reference: reference.clone(),
+    };
+    let response = app.shoald.control().get_node(rpc).await;
+    let response = response.map_err(|status| swarm_error(status, "node", &reference))?;
+    response.into_inner().node.unwrap_or_default().try_into()
 }
 
 async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let reference = request.name();
-    let response = app
-        .shoald
-        .control()
-        .get_node(v1::GetNodeRequest { reference })
-        .await?;
-    let summary = NodeSummary::try_from(response.into_inner().node.unwrap_or_default())?;
-    Ok(json(&summary.details()))
+    let summary = get(&app, request.name()).await?;
+    Ok(json(&with_tls_info(&app, &[summary]).await?.remove(0)))
 }
 
 async fn remove(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let NodeSummary { node, .. } = get(&app, request.name()).await?;
+    let id = node.id.as_str();
     let rpc = v1::RemoveNodeRequest {
-        reference: request.name(),
+        reference: id.to_owned(),
         request_id: request_id(),
         force: request.flag("force"),
     };
-    app.shoald.control().remove_node(rpc).await?;
+    let obstacle = match node.spec.role == Role::Manager || node.manager.is_some() {
+        true => format!(
+            "node {id} is a cluster manager and is a member of the raft cluster. It must be demoted to worker \
+             before removal"
+        ),
+        false => format!("node {id} is not down and can't be removed"),
+    };
+    let result = app.shoald.control().remove_node(rpc).await;
+    result.map_err(|status| in_use_error(status, "node", id, &obstacle))?;
     Ok(empty(StatusCode::OK))
 }
 
 async fn update(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let reference = request.name();
-    let version = request.number("version")?.unwrap_or(0);
+    let version = version(&request, "node")?;
     let spec = node::read_spec(request.fields().await?)?;
     let rpc = v1::UpdateNodeRequest {
-        reference,
+        reference: reference.clone(),
         version,
         spec: Some(spec.into()),
         request_id: request_id(),
         force: false,
     };
-    app.shoald.control().update_node(rpc).await?;
+    let obstacle = "attempting to demote the last manager of the swarm";
+    let result = app.shoald.control().update_node(rpc).await;
+    result.map_err(|status| in_use_error(status, "node", &reference, obstacle))?;
     Ok(empty(StatusCode::OK))
 }
 

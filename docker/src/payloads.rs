@@ -1,10 +1,12 @@
 //! `/secrets` and `/configs`, which share their handlers. A secret's data is never returned.
 //!
-//! Unlike in Docker, the data of both can be updated, which also updates the services that use them.
+//! As in Docker, an update changes only labels. `shoal secret update` and `shoal config update` change the data.
 
 use crate::{
     calls::{App, Call, served},
+    cluster_objects::{has_labels, in_use_error, swarm_error, version},
     error::ApiError,
+    filters::Filters,
     request::Request,
     response::{HttpResponse, created, empty, json},
     shoald::request_id,
@@ -46,16 +48,10 @@ pub(crate) const CALLS: &[Call] = &[
         "POST",
         "/secrets/{id}/update",
         ["version"],
-        "changes labels or `Data`; new data updates the services that use it",
+        "changes the labels",
         update_secret
     ),
-    served!(
-        "GET",
-        "/configs",
-        ["filters"],
-        "lists configs, without their `Data`",
-        list_configs
-    ),
+    served!("GET", "/configs", ["filters"], "lists configs", list_configs),
     served!("POST", "/configs/create", [], "creates a config", create_config),
     served!("GET", "/configs/{id}", [], "inspects a config", inspect_config),
     served!(
@@ -69,7 +65,7 @@ pub(crate) const CALLS: &[Call] = &[
         "POST",
         "/configs/{id}/update",
         ["version"],
-        "changes labels or `Data`; new data updates the services that use it",
+        "changes the labels",
         update_config
     ),
 ];
@@ -109,22 +105,40 @@ async fn list(app: App, request: Request, kind: PayloadKind) -> Result<HttpRespo
         .payloads
     {
         let payload = Payload::try_from(summary.payload.unwrap_or_default())?;
-        let spec = &payload.spec;
-        if login_registry(&spec.name).is_none()
-            && filters.any("id", |id| payload.id.as_str().starts_with(id))
-            && filters.any("name", |name| spec.name.starts_with(name))
-            && filters.any("names", |name| spec.name == name)
-            && filters.labels(&with_stack_label(spec.labels.clone(), &summary.stack_name))
-        {
-            listed.push(payload::write(
-                &payload,
-                &summary.stack_name,
-                None,
-                Dialect::Engine,
-            ));
+        let labels = with_stack_label(payload.spec.labels.clone(), &summary.stack_name);
+        let is_login = login_registry(&payload.spec.name).is_some();
+        if is_login || !is_selected(&filters, &payload) || !has_labels(&labels, filters.values("label")) {
+            continue;
         }
+        let content = match kind {
+            PayloadKind::Secret => None,
+            PayloadKind::Config => match get_payload(&app, payload.id.to_string(), kind).await {
+                // The config was removed after it was listed.
+                Err(error) if error.status == StatusCode::NOT_FOUND => continue,
+                response => response?.content,
+            },
+        };
+        listed.push(payload::write(
+            &payload,
+            &summary.stack_name,
+            content.as_deref(),
+            Dialect::Engine,
+        ));
     }
     Ok(json(&listed.into()))
+}
+
+/// Applies the filters `id`, `name` and `names`. In Swarm, one match among all of them is enough, and names
+/// match in any letter case.
+fn is_selected(filters: &Filters, payload: &Payload) -> bool {
+    let [ids, prefixes, names] = ["id", "name", "names"].map(|key| filters.values(key));
+    let name = payload.spec.name.to_ascii_lowercase();
+    [ids, prefixes, names].iter().all(|values| values.is_empty())
+        || ids.iter().any(|id| payload.id.as_str().starts_with(id))
+        || prefixes
+            .iter()
+            .any(|prefix| name.starts_with(&prefix.to_ascii_lowercase()))
+        || names.iter().any(|other| other.eq_ignore_ascii_case(&name))
 }
 
 pub(crate) fn details(summary: v1::PayloadSummary, content: Option<&[u8]>) -> Result<Value, ApiError> {
@@ -146,13 +160,14 @@ async fn get_payload(
     reference: String,
     kind: PayloadKind,
 ) -> Result<v1::GetPayloadResponse, ApiError> {
-    let kind = wire_kind(kind);
-    let response = app
-        .shoald
-        .payloads()
-        .get_payload(v1::GetPayloadRequest { kind, reference })
-        .await?;
-    Ok(response.into_inner())
+    let rpc = v1::GetPayloadRequest {
+        kind: wire_kind(kind),
+        reference: reference.clone(),
+    };
+    let response = app.shoald.payloads().get_payload(rpc).await;
+    Ok(response
+        .map_err(|status| swarm_error(status, kind.name(), &reference))?
+        .into_inner())
 }
 
 async fn inspect(app: App, request: Request, kind: PayloadKind) -> Result<HttpResponse, ApiError> {
@@ -163,41 +178,56 @@ async fn inspect(app: App, request: Request, kind: PayloadKind) -> Result<HttpRe
 
 async fn create(app: App, request: Request, kind: PayloadKind) -> Result<HttpResponse, ApiError> {
     let (spec, content) = payload::read_spec(request.fields().await?, kind)?;
+    let name = spec.name.clone();
     let rpc = v1::CreatePayloadRequest {
         spec: Some(spec.into()),
         content: content.unwrap_or_default(),
         request_id: request_id(),
     };
-    let response = app.shoald.payloads().create_payload(rpc).await?.into_inner();
-    Ok(created(&json!({ "ID": response.id })))
+    let response = app.shoald.payloads().create_payload(rpc).await;
+    let response = response.map_err(|status| swarm_error(status, kind.name(), &name))?;
+    Ok(created(&json!({ "ID": response.into_inner().id })))
 }
 
 async fn remove(app: App, request: Request, kind: PayloadKind) -> Result<HttpResponse, ApiError> {
-    let response = get_payload(&app, request.name(), kind)
+    let summary = get_payload(&app, request.name(), kind)
         .await?
         .payload
         .unwrap_or_default();
+    let payload = Payload::try_from(summary.payload.unwrap_or_default())?;
     let rpc = v1::RemovePayloadRequest {
         kind: wire_kind(kind),
-        reference: response.payload.unwrap_or_default().id,
+        reference: payload.id.to_string(),
         request_id: request_id(),
     };
-    app.shoald.payloads().remove_payload(rpc).await?;
-    stacks::remove_if_empty(&app, &response.stack_name).await?;
+    let plural = if summary.services.len() == 1 { "" } else { "s" };
+    let (kind, name, users) = (kind.name(), &payload.spec.name, summary.services.join(", "));
+    let obstacle = format!("{kind} '{name}' is in use by the following service{plural}: {users}");
+    let result = app.shoald.payloads().remove_payload(rpc).await;
+    result.map_err(|status| in_use_error(status, kind, payload.id.as_str(), &obstacle))?;
+    stacks::remove_if_empty(&app, &summary.stack_name).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
 async fn update(app: App, request: Request, kind: PayloadKind) -> Result<HttpResponse, ApiError> {
-    let reference = request.name();
-    let version = request.number("version")?.unwrap_or(0);
+    let version = version(&request, kind.name())?;
+    let summary = get_payload(&app, request.name(), kind)
+        .await?
+        .payload
+        .unwrap_or_default();
+    let current = Payload::try_from(summary.payload.unwrap_or_default())?;
     let (spec, content) = payload::read_spec(request.fields().await?, kind)?;
+    if spec.name != current.spec.name {
+        return Err(ApiError::bad_request("only updates to Labels are allowed"));
+    }
     let rpc = v1::UpdatePayloadRequest {
         kind: wire_kind(kind),
-        reference,
+        reference: current.id.to_string(),
         version,
         labels: spec.labels,
         content: content.filter(|content| !content.is_empty()),
         request_id: request_id(),
+        labels_only: true,
     };
     app.shoald.payloads().update_payload(rpc).await?;
     Ok(empty(StatusCode::OK))

@@ -1,30 +1,24 @@
-//! `/services`: listing, creating, updating and removing services.
-//!
-//! Docker's JSON cannot express all of Shoal's spec, so an update applies only the fields that the client
-//! changed.
+//! `/services`: listing, inspecting and removing services. `write` creates and updates them.
 
 mod merge;
+mod write;
 
 use crate::{
     calls::{App, Call, served},
+    cluster_objects::{has_labels, not_found, swarm_error},
     error::ApiError,
-    images::transfer::login_for,
-    logs, networks,
+    logs,
     request::Request,
-    response::{HttpResponse, created, empty, json},
+    response::{HttpResponse, empty, json},
     shoald::request_id,
     stacks,
 };
 use http::StatusCode;
-use serde_json::{Value, json};
+use serde_json::Value;
 use shoal_api::v1;
-use shoal_core::model::{Service, ServiceSpec};
-use shoal_docker_json::{
-    Dialect, Fields,
-    service::{self, update_config},
-    with_stack_label,
-};
-use std::collections::BTreeMap;
+use shoal_core::model::{Revision, Service};
+use shoal_docker_json::{Dialect, service, with_stack_label};
+use write::{create, update};
 
 pub(crate) const CALLS: &[Call] = &[
     served!("GET", "/services", ["filters", "status"], "lists services", list),
@@ -82,55 +76,78 @@ fn to_model(summary: &v1::ServiceSummary) -> Result<Service, ApiError> {
 
 async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let filters = request.filters(&["id", "label", "mode", "name", "runtime"])?;
-    let services = all(&app).await?;
-    let matching = services.iter().filter(|(service, summary)| {
+    let mut listed = Vec::new();
+    for (service, summary) in all(&app).await? {
         let labels = with_stack_label(service.spec.labels.clone(), &summary.stack_name);
-        filters.any("id", |id| service.id.as_str().starts_with(id))
+        let is_match = filters.any("id", |id| service.id.as_str().starts_with(id))
             && filters.any("name", |name| service.spec.name.starts_with(name))
             && filters.any("mode", |mode| mode == service.spec.mode.kind().name())
             && filters.any("runtime", |runtime| runtime == "container")
-            && filters.labels(&labels)
-    });
-    let with_status = request.flag("status");
-    let entry = |(service, summary): &(Service, v1::ServiceSummary)| {
-        let mut details = details(service, &summary.stack_name, false);
-        if with_status {
-            details["ServiceStatus"] =
-                service::write_status(summary.running, summary.desired, summary.completed);
+            && has_labels(&labels, filters.values("label"));
+        if is_match {
+            let mut details = details(&service, &summary, false)?;
+            if request.flag("status") {
+                details["ServiceStatus"] =
+                    service::write_status(summary.running, summary.desired, summary.completed);
+            }
+            listed.push(details);
         }
-        details
-    };
-    Ok(json(&matching.map(entry).collect()))
-}
-
-/// Returns a service's JSON. Default update and rollback configs appear only `with_defaults`.
-pub(crate) fn details(service: &Service, stack: &str, with_defaults: bool) -> Value {
-    let mut details = service::write(service, stack, Dialect::Engine);
-    if with_defaults && !service.spec.mode.is_job() {
-        details["Spec"]["UpdateConfig"] = update_config::write(&service.spec.update);
-        details["Spec"]["RollbackConfig"] = update_config::write(&service.spec.rollback);
     }
-    details
+    Ok(json(&listed.into()))
 }
 
-async fn response(app: &App, reference: String) -> Result<(Service, v1::ServiceSummary), ApiError> {
-    let response = app
-        .shoald
-        .control()
-        .get_service(v1::GetServiceRequest { reference })
-        .await?;
+/// Returns a service's JSON. Settings that the spec leaves unset appear only `with_defaults`.
+pub(crate) fn details(
+    service: &Service,
+    summary: &v1::ServiceSummary,
+    with_defaults: bool,
+) -> Result<Value, ApiError> {
+    let stack = &summary.stack_name;
+    let mut details = service::write(service, stack, Dialect::Engine);
+    if with_defaults {
+        service::insert_defaults(&mut details["Spec"]);
+    }
+    let revision = summary.previous.clone().map(Revision::try_from).transpose()?;
+    let previous =
+        revision.and_then(|revision| service::write_previous(service, &revision, stack, Dialect::Engine));
+    if let Some(previous) = previous {
+        details["PreviousSpec"] = previous;
+    }
+    Ok(details)
+}
+
+/// Returns the service with this ID, name or ID prefix.
+pub(crate) async fn get(app: &App, reference: String) -> Result<(Service, v1::ServiceSummary), ApiError> {
+    let rpc = v1::GetServiceRequest {
+        reference: reference.clone(),
+    };
+    let response = app.shoald.control().get_service(rpc).await;
+    let response = response.map_err(|status| swarm_error(status, "service", &reference))?;
     let summary = response.into_inner().service.unwrap_or_default();
-    Ok((to_model(&summary)?, summary))
+    let service = to_model(&summary)?;
+    // The managers also resolve the names of standalone containers.
+    match service
+        .spec
+        .own
+        .as_ref()
+        .is_some_and(|standalone| !standalone.listed)
+    {
+        true => Err(not_found("service", &reference)),
+        false => Ok((service, summary)),
+    }
 }
 
 async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let (service, summary) = response(&app, request.name()).await?;
-    let with_defaults = request.flag("insertDefaults");
-    Ok(json(&details(&service, &summary.stack_name, with_defaults)))
+    let (service, summary) = get(&app, request.name()).await?;
+    Ok(json(&details(
+        &service,
+        &summary,
+        request.flag("insertDefaults"),
+    )?))
 }
 
 async fn remove(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let (service, summary) = response(&app, request.name()).await?;
+    let (service, summary) = get(&app, request.name()).await?;
     let rpc = v1::RemoveServiceRequest {
         reference: service.id.to_string(),
         request_id: request_id(),
@@ -138,104 +155,4 @@ async fn remove(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     app.shoald.control().remove_service(rpc).await?;
     stacks::remove_if_empty(&app, &summary.stack_name).await?;
     Ok(empty(StatusCode::OK))
-}
-
-/// Returns the names of the cluster's networks by ID.
-async fn network_names(app: &App) -> Result<BTreeMap<String, String>, ApiError> {
-    let networks = networks::all(app)
-        .await?
-        .into_iter()
-        .map(|summary| summary.network);
-    Ok(networks
-        .map(|network| (network.id.into(), network.spec.name))
-        .collect())
-}
-
-/// Stores the request's registry credentials in the cluster, for the nodes that pull the image.
-async fn store_login(app: &App, login: Option<v1::RegistryLogin>) -> Result<(), ApiError> {
-    if let Some(login) = login {
-        let rpc = v1::KeepLoginRequest {
-            login: Some(login),
-            request_id: request_id(),
-        };
-        app.shoald.images().keep_login(rpc).await?;
-    }
-    Ok(())
-}
-
-async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let login = request.login();
-    let networks = network_names(&app).await?;
-    let mut spec = service::spec::read(request.fields().await?, &networks)?;
-    clear_digest(&mut spec);
-    store_login(&app, login_for(login, &spec.task.container.image)).await?;
-    let rpc = v1::CreateServiceRequest {
-        spec: Some(spec.into()),
-        request_id: request_id(),
-        no_resolve_image: false,
-    };
-    let response = app.shoald.control().create_service(rpc).await?.into_inner();
-    Ok(created(
-        &json!({"ID": response.id, "Warnings": warnings(response.warnings)}),
-    ))
-}
-
-fn warnings(warnings: Vec<String>) -> Value {
-    if warnings.is_empty() {
-        Value::Null
-    } else {
-        warnings.into()
-    }
-}
-
-/// Clears the digest so that the managers resolve the tag, which also gives them the image's platforms.
-fn clear_digest(spec: &mut ServiceSpec) {
-    spec.task.container.image_digest = None;
-}
-
-async fn update(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let reference = request.name();
-    let version = request.number("version")?.unwrap_or(0);
-    match request.text("rollback") {
-        "" => {}
-        "previous" => return roll_back(app, reference, version).await,
-        other => {
-            return Err(ApiError::bad_request(format!(
-                "rollback: expected previous, found {other:?}"
-            )));
-        }
-    }
-    let login = request.login();
-    let (service, summary) = response(&app, reference).await?;
-    let networks = network_names(&app).await?;
-    let requested = service::spec::read(request.fields().await?, &networks)?;
-    let shown = service::spec::write(&service, &summary.stack_name, Dialect::Engine);
-    let shown = service::spec::read(Fields::new("Spec", shown)?, &networks)?;
-    let mut spec = merge::apply_changes(&service.spec, &shown, &requested)?;
-    let (old, new) = (&service.spec.task.container, &spec.task.container);
-    if (&old.image, &old.image_digest) != (&new.image, &new.image_digest) {
-        clear_digest(&mut spec);
-    }
-    store_login(&app, login_for(login, &spec.task.container.image)).await?;
-    let rpc = v1::UpdateServiceRequest {
-        reference: service.id.to_string(),
-        version,
-        spec: Some(spec.into()),
-        force: false,
-        request_id: request_id(),
-        no_resolve_image: false,
-    };
-    let response = app.shoald.control().update_service(rpc).await?.into_inner();
-    Ok(json(&json!({"Warnings": warnings(response.warnings)})))
-}
-
-async fn roll_back(app: App, reference: String, version: u64) -> Result<HttpResponse, ApiError> {
-    let rpc = v1::RollbackServiceRequest {
-        reference,
-        version,
-        to: None,
-        request_id: request_id(),
-    };
-    let response = app.shoald.control().rollback_service(rpc).await?.into_inner();
-    Ok(json(&json!({"Warnings": warnings(response.warnings)})))
 }

@@ -4,23 +4,26 @@
 
 use crate::{
     calls::{App, Call, served},
+    cluster_objects::{has_labels, swarm_error},
     error::ApiError,
     filters::Filters,
     logs,
     networks::{self, NetworkSummary},
+    nodes,
     request::Request,
     response::{HttpResponse, json},
     services,
 };
-use serde_json::{Value, json};
+use http::StatusCode;
+use serde_json::Value;
 use shoal_api::v1;
-use shoal_core::model::{PublishedPort, Service, Slot, Task, TaskSpec};
+use shoal_core::model::{PublishedPort, Revision, Service, Slot, Task};
 use shoal_docker_json::{
     Dialect,
     task::{self, TaskContext},
     with_stack_label,
 };
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 pub(crate) const CALLS: &[Call] = &[
     served!("GET", "/tasks", ["filters"], "lists tasks", list),
@@ -34,12 +37,17 @@ pub(crate) const CALLS: &[Call] = &[
     ),
 ];
 
+/// The states that Docker accepts in the filter `desired-state`.
+const STATES: &str = "new pending assigned accepted preparing ready starting running complete shutdown failed \
+                      rejected remove orphaned";
+
 /// A task with the data of its service and node that the managers send along.
 #[derive(Clone, Debug)]
 pub(crate) struct TaskSummary {
     pub(crate) task: Task,
     pub(crate) service_name: String,
-    node_name: String,
+    /// The task's revision, if the list was requested `with_revisions`.
+    pub(crate) revision: Option<Arc<Revision>>,
     image: String,
     ports: Vec<PublishedPort>,
     is_job: bool,
@@ -52,7 +60,11 @@ impl TryFrom<v1::TaskSummary> for TaskSummary {
         Ok(Self {
             task: summary.task.unwrap_or_default().try_into()?,
             service_name: summary.service_name,
-            node_name: summary.node_name,
+            revision: summary
+                .revision
+                .map(Revision::try_from)
+                .transpose()?
+                .map(Arc::new),
             image: summary.image,
             ports: summary
                 .ports
@@ -73,15 +85,13 @@ impl TaskSummary {
         }
     }
 
-    /// Returns the task's JSON. `spec` is the template of the task's revision, or its service's current
-    /// template.
-    pub(crate) fn details(&self, spec: Option<&TaskSpec>, networks: &[NetworkSummary]) -> Value {
+    /// Returns the task's JSON. `spec` is the JSON of its revision, which many tasks share.
+    pub(crate) fn details(&self, spec: Option<&Value>, networks: &[NetworkSummary]) -> Value {
         let networks = networks
             .iter()
             .map(|summary| (&summary.network, summary.stack.as_str()));
         let context = TaskContext {
             spec,
-            payloads: &[],
             image: &self.image,
             ports: &self.ports,
             is_job: self.is_job,
@@ -91,23 +101,29 @@ impl TaskSummary {
     }
 
     fn desired_state(&self) -> &'static str {
-        task::desired_state(&self.task, self.is_job, Dialect::Engine)
+        task::desired_state(&self.task, self.is_job)
     }
 }
 
 pub(crate) async fn all(app: &App, rpc: v1::ListTasksRequest) -> Result<Vec<TaskSummary>, ApiError> {
     let mut batches = app.shoald.control().list_tasks(rpc).await?.into_inner();
-    let mut tasks = Vec::new();
+    let (mut tasks, mut revisions) = (Vec::new(), BTreeMap::new());
     while let Some(batch) = batches.message().await? {
         for summary in batch.tasks {
-            tasks.push(summary.try_into()?);
+            // Each revision is sent once, with its first task.
+            let mut summary = TaskSummary::try_from(summary)?;
+            let revision = revisions
+                .entry(summary.task.revision_key())
+                .or_insert(summary.revision);
+            summary.revision = revision.clone();
+            tasks.push(summary);
         }
     }
     Ok(tasks)
 }
 
 async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let filters = request.filters(&[
+    let keys = [
         "_up-to-date",
         "desired-state",
         "id",
@@ -116,85 +132,92 @@ async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
         "node",
         "runtime",
         "service",
-    ])?;
-    let services = services::all(&app).await?;
-    let services: BTreeMap<String, Owner> = services
-        .into_iter()
-        .map(|(service, summary)| {
-            let labels = with_stack_label(service.spec.labels.clone(), &summary.stack_name);
-            (service.id.to_string(), Owner { service, labels })
-        })
-        .collect();
-    // Filtering by one service is the common case, so pass it to the manager. An unknown service yields an
-    // empty list.
-    let service = match filters.values("service") {
+    ];
+    let filter = TaskFilter::resolve(&app, request.filters(&keys)?).await?;
+    // Filtering by one service is the common case, so pass it to the manager.
+    let service = match filter.filters.values("service") {
         [one] => one.clone(),
         _ => String::new(),
     };
-    let is_match =
-        |owner: &Owner| owner.service.id.as_str().starts_with(&service) || owner.service.spec.name == service;
-    if !services.values().any(is_match) {
-        return Ok(json(&json!([])));
-    }
     let rpc = v1::ListTasksRequest {
         service,
+        with_revisions: true,
         ..v1::ListTasksRequest::default()
     };
-    let filter = TaskFilter {
-        up_to_date: filters.flag("_up-to-date")?.unwrap_or(false),
-        local_node: match filters.values("node").iter().any(|node| node == "self") {
-            true => app.shoald.status().await?.node_id,
-            false => String::new(),
-        },
-        filters,
-    };
     let networks = networks::all(&app).await?;
-    let mut tasks = Vec::new();
-    for summary in all(&app, rpc).await? {
-        // Tasks of standalone containers have no listed service and are hidden.
-        let owner = services.get(summary.task.service.as_str());
-        if let Some(owner) = owner.filter(|owner| filter.matches(&summary, owner)) {
-            tasks.push(summary.details(Some(&owner.service.spec.task), &networks));
-        }
+    let (mut tasks, mut specs) = (Vec::new(), BTreeMap::new());
+    for summary in all(&app, rpc)
+        .await?
+        .iter()
+        .filter(|summary| filter.matches(summary))
+    {
+        let write = || Some(task::write_spec(summary.revision.as_ref()?, Dialect::Engine));
+        let spec = specs.entry(summary.task.revision_key()).or_insert_with(write);
+        tasks.push(summary.details(spec.as_ref(), &networks));
     }
     Ok(json(&tasks.into()))
 }
 
-/// A task's service and its labels as clients see them.
-struct Owner {
-    service: Service,
-    labels: BTreeMap<String, String>,
-}
-
+/// The filters of a task list, with their services and nodes resolved.
 struct TaskFilter {
     filters: Filters,
-    up_to_date: bool,
-    /// This node's id, if the filter `node=self` is used.
-    local_node: String,
+    /// The services that match the filters `service` and `label`, by ID. Standalone containers are not listed.
+    services: BTreeMap<String, Service>,
+    /// The IDs of the nodes in the filter `node`.
+    nodes: Vec<String>,
 }
 
 impl TaskFilter {
-    fn matches(&self, summary: &TaskSummary, owner: &Owner) -> bool {
-        let task = &summary.task;
-        let node = task.node.as_ref().map_or("", |node| node.as_str());
-        let filters = &self.filters;
-        let is_node = |value: &str| {
-            node.starts_with(value)
-                || summary.node_name == value
-                || value == "self" && node == self.local_node
+    /// Fails if a filter names an unknown service, node or state, as in Docker.
+    async fn resolve(app: &App, filters: Filters) -> Result<Self, ApiError> {
+        let is_state = |value: &&String| STATES.split(' ').any(|state| state.eq_ignore_ascii_case(value));
+        if let Some(other) = filters
+            .values("desired-state")
+            .iter()
+            .find(|value| !is_state(value))
+        {
+            let message = format!("Invalid desired-state filter: '{other}'");
+            return Err(ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, message));
+        }
+        let mut candidates = Vec::new();
+        for reference in filters.values("service") {
+            candidates.push(services::get(app, reference.clone()).await?);
+        }
+        if candidates.is_empty() {
+            candidates = services::all(app).await?;
+        }
+        let mut services = BTreeMap::new();
+        for (service, summary) in candidates {
+            let labels = with_stack_label(service.spec.labels.clone(), &summary.stack_name);
+            if has_labels(&labels, filters.values("label")) {
+                services.insert(service.id.to_string(), service);
+            }
+        }
+        let mut nodes = Vec::new();
+        for reference in filters.values("node") {
+            nodes.push(nodes::get(app, reference.clone()).await?.id().to_owned());
+        }
+        Ok(Self {
+            filters,
+            services,
+            nodes,
+        })
+    }
+
+    fn matches(&self, summary: &TaskSummary) -> bool {
+        let (task, filters) = (&summary.task, &self.filters);
+        let Some(service) = self.services.get(task.service.as_str()) else {
+            return false;
         };
-        (!self.up_to_date || owner.service.revision == task.revision)
+        let node = task.node.as_ref().map_or("", |node| node.as_str());
+        filters.any("_up-to-date", |_| service.revision == task.revision)
             && filters.any("id", |id| task.id.as_str().starts_with(id))
-            && filters.any("name", |part| {
-                summary.container_name().starts_with(part) || summary.service_name == part
-            })
-            && filters.any("desired-state", |state| state == summary.desired_state())
-            && filters.any("node", is_node)
-            && filters.any("service", |value| {
-                task.service.as_str().starts_with(value) || summary.service_name == value
+            && filters.any("name", |name| summary.container_name().starts_with(name))
+            && filters.any("desired-state", |state| {
+                state.eq_ignore_ascii_case(summary.desired_state())
             })
             && filters.any("runtime", |runtime| runtime == "container")
-            && filters.labels(&owner.labels)
+            && (self.nodes.is_empty() || self.nodes.iter().any(|id| id == node))
     }
 }
 
@@ -204,13 +227,11 @@ async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
         .shoald
         .control()
         .get_task(v1::GetTaskRequest { reference })
-        .await?
-        .into_inner();
-    let spec = response
-        .revision
-        .and_then(|revision| revision.task)
-        .map(TaskSpec::try_from)
-        .transpose()?;
+        .await;
+    let response = response.map_err(|status| swarm_error(status, "task", &request.name()))?;
+    let response = response.into_inner();
+    let revision = response.revision.map(Revision::try_from).transpose()?;
+    let spec = revision.map(|revision| task::write_spec(&revision, Dialect::Engine));
     let networks = networks::all(&app).await?;
     let summary = TaskSummary::try_from(response.task.unwrap_or_default())?;
     Ok(json(&summary.details(spec.as_ref(), &networks)))
@@ -219,6 +240,7 @@ async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn task_has_fields_for_service_ps() {
@@ -240,7 +262,7 @@ mod tests {
             ..v1::TaskSummary::default()
         };
         let summary = TaskSummary::try_from(summary).unwrap();
-        let task = summary.details(Some(&TaskSpec::default()), &[]);
+        let task = summary.details(None, &[]);
         assert_eq!(task["Spec"]["ContainerSpec"]["Image"], "app:1");
         assert_eq!(
             (&task["Slot"], &task["DesiredState"]),

@@ -8,9 +8,9 @@ use super::{
 };
 use crate::v1;
 use shoal_core::model::{
-    Dependency, EndpointMode, FailureAction, Mode, Placement, PortMode, Preference, Protocol, PublishedPort,
-    Removal, RestartCondition, RestartPolicy, Revision, RevisionKey, Service, ServiceSpec, StartCondition,
-    TaskSpec, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, VolumeNode,
+    Dependency, EndpointMode, FailureAction, Mode, Placement, PortMode, Preference, PreviousSpec, Protocol,
+    PublishedPort, Removal, RestartCondition, RestartPolicy, Revision, RevisionKey, Service, ServiceSpec,
+    StartCondition, TaskSpec, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, VolumeNode,
 };
 
 same_variants!(RestartCondition, v1::RestartCondition, None, OnFailure, Any);
@@ -44,6 +44,18 @@ wire_struct!(Service <=> v1::Service {
     previous_revision,
     volume_nodes,
     removal,
+    previous_spec,
+});
+
+wire_struct!(PreviousSpec <=> v1::PreviousSpec {
+    revision,
+    labels,
+    mode,
+    ports,
+    endpoint_mode,
+    update,
+    rollback,
+    docker_spec,
 });
 
 wire_struct!(VolumeNode <=> v1::VolumeNode {
@@ -67,6 +79,7 @@ wire_struct!(ServiceSpec <=> v1::ServiceSpec {
     rollback with OrDefault,
     depends_on,
     own,
+    docker_spec,
 });
 
 wire_struct!(Dependency <=> v1::Dependency {
@@ -90,6 +103,7 @@ wire_struct!(Placement <=> v1::Placement {
     preferences,
     max_replicas_per_node,
     platforms,
+    selected_platforms,
 });
 
 wire_struct!(RestartPolicy <=> v1::RestartPolicy {
@@ -139,43 +153,52 @@ wire_struct!(Revision <=> v1::Revision {
     ports,
     networks,
     payloads,
+    docker_spec,
 });
 
-impl Wire<Option<v1::service_spec::Mode>> for Mode {
-    type Error = Malformed;
+/// Converts the `mode` oneof of a message.
+macro_rules! wire_mode {
+    ($message:ident) => {
+        impl Wire<Option<v1::$message::Mode>> for Mode {
+            type Error = Malformed;
 
-    fn into_wire(self) -> Option<v1::service_spec::Mode> {
-        use v1::service_spec::Mode as WireMode;
-        Some(match self {
-            Self::Replicated { replicas } => WireMode::Replicated(v1::ReplicatedMode { replicas }),
-            Self::Global => WireMode::Global(v1::GlobalMode {}),
-            Self::ReplicatedJob {
-                completions,
-                concurrent,
-            } => WireMode::ReplicatedJob(v1::ReplicatedJobMode {
-                completions,
-                concurrent,
-            }),
-            Self::GlobalJob => WireMode::GlobalJob(v1::GlobalJobMode {}),
-        })
-    }
+            fn into_wire(self) -> Option<v1::$message::Mode> {
+                use v1::$message::Mode as WireMode;
+                Some(match self {
+                    Self::Replicated { replicas } => WireMode::Replicated(v1::ReplicatedMode { replicas }),
+                    Self::Global => WireMode::Global(v1::GlobalMode {}),
+                    Self::ReplicatedJob {
+                        completions,
+                        concurrent,
+                    } => WireMode::ReplicatedJob(v1::ReplicatedJobMode {
+                        completions,
+                        concurrent,
+                    }),
+                    Self::GlobalJob => WireMode::GlobalJob(v1::GlobalJobMode {}),
+                })
+            }
 
-    fn from_wire(wire: Option<v1::service_spec::Mode>) -> Result<Self, Malformed> {
-        use v1::service_spec::Mode as WireMode;
-        match wire {
-            Some(WireMode::Replicated(mode)) => Ok(Self::Replicated {
-                replicas: mode.replicas,
-            }),
-            Some(WireMode::Global(_)) => Ok(Self::Global),
-            Some(WireMode::ReplicatedJob(mode)) => Ok(Self::ReplicatedJob {
-                completions: mode.completions,
-                concurrent: mode.concurrent,
-            }),
-            Some(WireMode::GlobalJob(_)) => Ok(Self::GlobalJob),
-            None => Err(Malformed::new("", "is missing, or the sender is newer")),
+            fn from_wire(wire: Option<v1::$message::Mode>) -> Result<Self, Malformed> {
+                use v1::$message::Mode as WireMode;
+                match wire {
+                    Some(WireMode::Replicated(mode)) => Ok(Self::Replicated {
+                        replicas: mode.replicas,
+                    }),
+                    Some(WireMode::Global(_)) => Ok(Self::Global),
+                    Some(WireMode::ReplicatedJob(mode)) => Ok(Self::ReplicatedJob {
+                        completions: mode.completions,
+                        concurrent: mode.concurrent,
+                    }),
+                    Some(WireMode::GlobalJob(_)) => Ok(Self::GlobalJob),
+                    None => Err(Malformed::new("", "is missing, or the sender is newer")),
+                }
+            }
         }
-    }
+    };
 }
+
+wire_mode!(service_spec);
+wire_mode!(previous_spec);
 
 impl Wire<v1::Preference> for Preference {
     type Error = Malformed;

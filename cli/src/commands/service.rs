@@ -68,7 +68,7 @@ pub(crate) enum ServiceCommand {
 
 pub(crate) async fn run(client: &Client, command: ServiceCommand) -> Result<()> {
     match command {
-        ServiceCommand::Create(args) => create::run(client, *args).await,
+        ServiceCommand::Create(args) => Box::pin(create::run(client, *args)).await,
         ServiceCommand::Ls(args) => ls::run(client, args).await,
         ServiceCommand::Ps(args) => ps::run(client, args).await,
         ServiceCommand::Inspect(args) => inspect::run(client, args).await,

@@ -1,5 +1,6 @@
 //! The templates of `--format`: Go's text/template (`shoal-template`) over JSON, with Docker's functions.
 
+mod duration;
 mod functions;
 #[cfg(test)]
 mod tests;
@@ -113,7 +114,14 @@ impl<'v> Host<'v> for JsonHost<'v> {
                 None => return Ok(Value::Nil),
             }
         }
-        Ok(from_json(found.clone()))
+        let is_duration = found.is_u64()
+            && path
+                .last()
+                .is_some_and(|key| duration::KEYS.contains(&key.as_str()));
+        Ok(match is_duration {
+            true => Value::Object(Data::Duration(found.clone())),
+            false => from_json(found.clone()),
+        })
     }
 
     fn entries(&self, value: Value<'v>) -> Result<Entries<'v, Data<'v>>, String> {
@@ -142,6 +150,7 @@ impl<'v> Host<'v> for JsonHost<'v> {
         arguments: &[Value<'v>],
     ) -> Result<Value<'v>, String> {
         match (name, arguments) {
+            ("Label", [key]) if self.subject == Subject::Header => Ok(functions::label_title(&key.to_text())),
             ("Label", [key]) => Ok(functions::label(&to_json(receiver)["Labels"], &key.to_text())),
             _ => Err("only a function takes arguments in a template".to_owned()),
         }

@@ -63,6 +63,7 @@ impl World {
             previous_revision: None,
             volume_nodes: Default::default(),
             removal: None,
+            previous_spec: None,
         };
         let progress = Progress::new(&[service.id.to_string()]);
         let mut world = Self {

@@ -60,6 +60,7 @@ fn service_json(objects: &Objects) -> Value {
         running: 1,
         desired: 2,
         completed: 3,
+        previous: None,
         stack: objects.stack.clone(),
     })
 }
@@ -82,6 +83,7 @@ fn task_json(objects: &Objects) -> Value {
         ports: service.endpoint.ports.clone(),
         networks: service.endpoint.networks.clone(),
         payloads: service.payloads.clone(),
+        docker_spec: String::new(),
     };
     // Pass no revision for an unassigned task, so that the output without one is tested too.
     task::json(&summary, task.node.as_ref().map(|_| &revision))

@@ -51,6 +51,7 @@ const COLUMNS: &[Column] = &[
     Column::hidden("Self", "SELF"),
     Column::hidden("Tasks", "TASKS"),
     Column::hidden("Labels", "LABELS"),
+    Column::hidden("TLSStatus", "TLS STATUS"),
 ];
 
 /// Renders the nodes that pass `is_shown`. Takes all nodes, because a row may name others that are filtered
@@ -75,6 +76,8 @@ pub(crate) fn listing(nodes: &[Summary], is_shown: impl Fn(&Summary) -> bool) ->
             summary.is_self.into(),
             summary.running_tasks.into(),
             format_labels(&node.spec.labels).into(),
+            // The root certificate never changes, so a node that has connected trusts the current one.
+            description.map_or("Unknown", |_| "Ready").into(),
         ]);
     }
     listing

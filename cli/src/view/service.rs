@@ -22,6 +22,8 @@ pub(crate) struct Summary {
     pub(crate) desired: u32,
     /// Completed tasks of a job's current run.
     pub(crate) completed: u32,
+    /// The revision of the service's previous spec.
+    pub(crate) previous: Option<shoal_core::model::Revision>,
     /// The stack's name, or empty if there is none.
     pub(crate) stack: String,
 }
@@ -94,6 +96,9 @@ fn replicas(summary: &Summary) -> String {
 pub(crate) fn json(summary: &Summary) -> Value {
     let mut object = service::write(&summary.service, &summary.stack, Dialect::Shoal);
     object["ServiceStatus"] = service::write_status(summary.running, summary.desired, summary.completed);
+    let write =
+        |revision| service::write_previous(&summary.service, revision, &summary.stack, Dialect::Shoal);
+    object["PreviousSpec"] = summary.previous.as_ref().and_then(write).into();
     object
 }
 
@@ -263,10 +268,12 @@ mod tests {
                 previous_revision: None,
                 volume_nodes: Default::default(),
                 removal: None,
+                previous_spec: None,
             },
             running: 1,
             desired: 1,
             completed: 0,
+            previous: None,
             stack: String::new(),
         }
     }

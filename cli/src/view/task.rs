@@ -112,7 +112,7 @@ pub(crate) fn name(summary: &Summary) -> String {
 }
 
 pub(crate) fn desired_name(summary: &Summary) -> &'static str {
-    task::desired_state(&summary.task, summary.job, Dialect::Shoal)
+    task::desired_state(&summary.task, summary.job)
 }
 
 /// Formats the state as `Running 5 minutes ago`, followed by the wait code if there is one.
@@ -141,9 +141,9 @@ fn waits_for(summary: &Summary) -> String {
 }
 
 pub(crate) fn json(summary: &Summary, revision: Option<&Revision>) -> Value {
+    let spec = revision.map(|revision| task::write_spec(revision, Dialect::Shoal));
     let context = TaskContext {
-        spec: revision.map(|revision| &revision.task),
-        payloads: revision.map_or(&[], |revision| &revision.payloads),
+        spec: spec.as_ref(),
         image: &summary.image,
         ports: &summary.ports,
         is_job: summary.job,

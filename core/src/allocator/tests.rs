@@ -112,6 +112,7 @@ fn service(ids: &mut IdGen) -> Service {
         previous_revision: None,
         volume_nodes: Default::default(),
         removal: None,
+        previous_spec: None,
     }
 }
 

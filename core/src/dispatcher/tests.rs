@@ -35,6 +35,7 @@ impl World {
             ports: Vec::new(),
             networks: Vec::new(),
             payloads: Vec::new(),
+            docker_spec: String::new(),
         };
         let task = Task {
             id: TaskId::mint(&mut ids),

@@ -43,6 +43,57 @@ pub struct Service {
     pub volume_nodes: BTreeMap<u32, VolumeNode>,
     /// Set if the service's stack was removed and its dependents have not stopped yet.
     pub removal: Option<Removal>,
+    /// The spec before the last change by a user. An automatic rollback clears it.
+    #[serde(default)]
+    pub previous_spec: Option<PreviousSpec>,
+}
+
+/// An earlier spec of a service, which Docker's API shows and rolls back to. Its task spec is in a revision.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PreviousSpec {
+    pub revision: u64,
+    pub labels: Labels,
+    pub mode: Mode,
+    pub ports: Vec<PublishedPort>,
+    pub endpoint_mode: EndpointMode,
+    pub update: UpdateConfig,
+    pub rollback: UpdateConfig,
+    pub docker_spec: String,
+}
+
+impl PreviousSpec {
+    /// Records the current spec of a service.
+    pub fn of(service: &Service) -> Self {
+        let spec = &service.spec;
+        Self {
+            revision: service.revision,
+            labels: spec.labels.clone(),
+            mode: spec.mode,
+            ports: spec.ports.clone(),
+            endpoint_mode: spec.endpoint_mode,
+            update: spec.update,
+            rollback: spec.rollback,
+            docker_spec: spec.docker_spec.clone(),
+        }
+    }
+
+    /// Returns the whole spec. `task` is the task spec of the revision, and `current` supplies the name and the
+    /// dependencies.
+    pub fn to_spec(&self, task: &TaskSpec, current: &ServiceSpec) -> ServiceSpec {
+        ServiceSpec {
+            name: current.name.clone(),
+            labels: self.labels.clone(),
+            mode: self.mode,
+            task: task.clone(),
+            ports: self.ports.clone(),
+            endpoint_mode: self.endpoint_mode,
+            update: self.update,
+            rollback: self.rollback,
+            depends_on: current.depends_on.clone(),
+            own: None,
+            docker_spec: self.docker_spec.clone(),
+        }
+    }
 }
 
 /// The node that has a replica's data.
@@ -77,6 +128,10 @@ pub struct ServiceSpec {
     pub depends_on: Vec<Dependency>,
     /// Set if this is a standalone container.
     pub own: Option<StandaloneSpec>,
+    /// The JSON that a Docker client last sent for this spec, or empty. It only preserves the client's notation,
+    /// such as the order of variables, and the other fields take precedence.
+    #[serde(default)]
+    pub docker_spec: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -188,6 +243,9 @@ pub struct Placement {
     pub max_replicas_per_node: u32,
     /// The platforms that the image supports, from its index; empty if unknown.
     pub platforms: Vec<Platform>,
+    /// The platforms that the user selected. If there are any, they replace `platforms` for scheduling.
+    #[serde(default)]
+    pub selected_platforms: Vec<Platform>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -363,4 +421,7 @@ pub struct Revision {
     pub networks: Vec<ResolvedNetworkUse>,
     /// The versions of the secrets and configs in `task`, in the same order.
     pub payloads: Vec<PayloadKey>,
+    /// The `docker_spec` of the service when the revision was created.
+    #[serde(default)]
+    pub docker_spec: String,
 }

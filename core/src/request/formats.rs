@@ -134,6 +134,8 @@ fn service_format(spec: &ServiceSpec) -> u32 {
         rollback,
         depends_on,
         own,
+        // Dropped, not rejected, in an older format.
+        docker_spec: _,
     } = spec;
     // Before format 4, `monitor` was the only update option.
     let only_monitor = UpdateConfig {
@@ -189,7 +191,7 @@ fn task_format(task: &TaskSpec) -> u32 {
         networks,
         reservations: _,
         generic_reservations,
-        placement: _,
+        placement,
         restart: _,
         force_update: _,
     } = task;
@@ -197,6 +199,7 @@ fn task_format(task: &TaskSpec) -> u32 {
         container_fields::required_format(container),
         newest(networks.iter().map(network_use_format)),
         since(5, !generic_reservations.is_empty()),
+        since(13, !placement.selected_platforms.is_empty()),
     ])
 }
 

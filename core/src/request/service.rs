@@ -4,7 +4,7 @@
 //! Removal deletes the service at once, and the planner then stops its tasks.
 
 use super::{
-    Response, check_version, endpoint, payload, stack,
+    Response, check_version, endpoint, payload, previous_spec, stack,
     transaction::{PlanResult, Transaction},
 };
 use crate::{
@@ -133,6 +133,7 @@ pub(super) fn roll_back(
     )?;
     next.update = Some(rolling_back_status(number, tx));
     next.previous_revision = Some(service.revision);
+    previous_spec::record(tx, service, &mut next);
     let warnings = warnings(&next.spec);
     tx.put(next);
     Ok(Response::Service {
@@ -186,6 +187,7 @@ pub(super) fn scale(tx: &mut Transaction<'_>, scales: &[(String, u32)]) -> PlanR
         } else if spec != service.spec {
             let mut next = Service::clone(service);
             next.spec = spec;
+            previous_spec::record(tx, service, &mut next);
             tx.put(next);
         }
     }
@@ -205,9 +207,10 @@ fn reject_container(service: &Service, command: &str) -> PlanResult<()> {
 /// Creates a service with its first revision. The spec must be valid.
 pub(super) fn insert(
     tx: &mut Transaction<'_>,
-    spec: ServiceSpec,
+    mut spec: ServiceSpec,
     stack: Option<(&StackId, &StackSpec)>,
 ) -> PlanResult<ServiceId> {
+    previous_spec::drop_unstorable(tx, &mut spec);
     let endpoint = endpoint::build(tx, &spec, stack.map(|(_, spec)| spec), None)?;
     let payloads = payload::resolve_versions(&tx.view, &spec, stack.map(|(_, spec)| spec), &[])?;
     let awaits_dependencies = !spec.depends_on.is_empty();
@@ -231,6 +234,7 @@ pub(super) fn insert(
         previous_revision: None,
         volume_nodes: Default::default(),
         removal: None,
+        previous_spec: None,
     };
     let id = service.id.clone();
     tx.put(revision(&service));
@@ -258,8 +262,12 @@ pub(super) fn apply_update_with(
 ) -> PlanResult<bool> {
     let mut spec = desired.spec.clone();
     check_immutable(service, &spec)?;
-    let current = service.spec.task.force_update;
-    spec.task.force_update = spec.task.force_update.max(current) + u64::from(desired.force);
+    // A Docker client sets the counter to any value. A compose file has no counter, and must not reset it.
+    if spec.docker_spec.is_empty() {
+        spec.task.force_update = spec.task.force_update.max(service.spec.task.force_update);
+    }
+    spec.task.force_update = spec.task.force_update.wrapping_add(desired.force.into());
+    previous_spec::drop_unstorable(tx, &mut spec);
     let mut next = service.clone();
     next.endpoint = endpoint::build(tx, &spec, stack, Some(service))?;
     next.payloads = match payloads {
@@ -291,6 +299,7 @@ pub(super) fn apply_update_with(
         // As in Swarm, repeating an update resumes it if it is paused.
         next.update = Some(update);
     }
+    previous_spec::record(tx, service, &mut next);
     let differs = next != *service;
     if differs {
         tx.put(next);
@@ -429,6 +438,7 @@ fn revision(service: &Service) -> Revision {
         ports: service.endpoint.ports.clone(),
         networks: service.endpoint.networks.clone(),
         payloads: service.payloads.clone(),
+        docker_spec: service.spec.docker_spec.clone(),
     }
 }
 
@@ -456,7 +466,7 @@ fn updating_status(revision: u64, tx: &Transaction<'_>) -> UpdateStatus {
     }
 }
 
-fn rolling_back_status(revision: u64, tx: &Transaction<'_>) -> UpdateStatus {
+pub(super) fn rolling_back_status(revision: u64, tx: &Transaction<'_>) -> UpdateStatus {
     UpdateStatus {
         state: UpdateState::RollingBack,
         message: "requested by a user".to_owned(),

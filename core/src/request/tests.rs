@@ -6,6 +6,7 @@ mod jobs;
 mod labels;
 mod limits;
 mod nodes;
+mod previous_spec;
 mod rollbacks;
 mod sharing;
 mod stack_label;

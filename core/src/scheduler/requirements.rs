@@ -68,7 +68,10 @@ impl Requirements {
             generic: revision.task.generic_reservations.clone(),
             devices: revision.task.container.cdi.clone(),
             constraints,
-            platforms: placement.platforms.clone(),
+            platforms: match placement.selected_platforms.is_empty() {
+                true => placement.platforms.clone(),
+                false => placement.selected_platforms.clone(),
+            },
             ports: host_ports(revision).collect(),
             max_replicas: placement.max_replicas_per_node,
             preferences: placement.preferences.clone(),

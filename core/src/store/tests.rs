@@ -93,6 +93,7 @@ fn service(n: usize, flavour: usize) -> Service {
         previous_revision: None,
         volume_nodes: Default::default(),
         removal: None,
+        previous_spec: None,
     }
 }
 
@@ -171,6 +172,7 @@ fn put(kind: usize, n: usize, flavour: usize) -> Change {
             ports: Vec::new(),
             networks: Vec::new(),
             payloads: Vec::new(),
+            docker_spec: String::new(),
         }
         .into(),
         3 => Stack {

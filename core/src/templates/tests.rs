@@ -205,6 +205,7 @@ fn volume_keeps_name_from_before_stack_labels() {
             previous_revision: None,
             volume_nodes: [(1, found)].into(),
             removal: None,
+            previous_spec: None,
         };
         let context = TemplateContext {
             labels: labels(&service.spec, Some("shop")),

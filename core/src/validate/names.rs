@@ -9,16 +9,22 @@ use super::FieldErrors;
 const MAX_NAME: usize = 63;
 
 pub(super) fn check(errors: &mut FieldErrors, field: &str, name: &str) {
+    check_up_to(errors, field, name, MAX_NAME);
+}
+
+pub(super) fn check_up_to(errors: &mut FieldErrors, field: &str, name: &str, max_length: usize) {
     let edges = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
     let inside = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    let valid = name.len() <= MAX_NAME
+    let valid = name.len() <= max_length
         && edges(name.chars().next())
         && edges(name.chars().last())
         && name.chars().all(inside);
     if !valid {
         errors.expected(
             field,
-            "1 to 63 letters, digits, '-', '_' and '.', with a letter or digit at both ends",
+            &format!(
+                "1 to {max_length} letters, digits, '-', '_' and '.', with a letter or digit at both ends"
+            ),
             format!("{name:?}"),
         );
     }

@@ -13,10 +13,13 @@ use std::collections::BTreeSet;
 pub const MAX_SECRET_BYTES: usize = 500 * 1024;
 pub const MAX_CONFIG_BYTES: usize = 1000 * 1024;
 
+/// Swarm's limit for the name of a secret or config.
+const MAX_NAME: usize = 64;
+
 pub(super) fn check(errors: &mut FieldErrors, spec: &PayloadSpec, bytes: Option<&PayloadContent>) {
     match login_registry(&spec.name) {
         Some(registry) if spec.kind == PayloadKind::Secret => host(errors, registry),
-        Some(_) | None => names::check(errors, "name", &spec.name),
+        Some(_) | None => names::check_up_to(errors, "name", &spec.name, MAX_NAME),
     }
     labels(errors, "labels", &spec.labels);
     if let Some(bytes) = bytes {
@@ -53,7 +56,7 @@ pub(super) fn content(errors: &mut FieldErrors, kind: PayloadKind, content: &Pay
 pub(super) fn uses<'a>(errors: &mut FieldErrors, used: &'a [PayloadUse], mut targets: BTreeSet<&'a str>) {
     for (n, payload) in used.iter().enumerate() {
         let field = |name: &str| format!("task.container.payloads[{n}].{name}");
-        names::check(errors, &field("source"), &payload.source);
+        names::check_up_to(errors, &field("source"), &payload.source, MAX_NAME);
         names::check_absolute(errors, &field("target"), &payload.target);
         if !targets.insert(&payload.target) {
             errors.invalid(field("target"), format!("{:?} is mounted twice", payload.target));

@@ -1,6 +1,6 @@
 //! `ServiceSpec`, with its mode and endpoint. The managers validate the values that are read.
 
-use super::{port, update_config};
+use super::{notation, port, update_config};
 use crate::{
     Dialect, Fields, ReadError,
     task::{networks, template},
@@ -8,12 +8,28 @@ use crate::{
 };
 use serde_json::{Value, json};
 use shoal_core::model::{
-    EndpointMode, Labels, Mode, PublishedPort, STACK_LABEL, Service, ServiceSpec, UpdateConfig,
+    EndpointMode, Labels, Mode, PayloadKey, PublishedPort, ResolvedNetworkUse, STACK_LABEL, Service,
+    ServiceSpec, UpdateConfig,
 };
 use std::collections::BTreeMap;
 
 /// Writes a service's spec, with the IDs to which its networks, secrets and configs were resolved.
 pub fn write(service: &Service, stack: &str, dialect: Dialect) -> Value {
+    write_resolved(
+        &service.spec,
+        (&service.endpoint.networks, &service.payloads),
+        stack,
+        dialect,
+    )
+}
+
+/// Writes a spec, given its resolved networks, secrets and configs. The lists are empty if they are not known.
+pub(crate) fn write_resolved(
+    spec: &ServiceSpec,
+    (networks, payloads): (&[ResolvedNetworkUse], &[PayloadKey]),
+    stack: &str,
+    dialect: Dialect,
+) -> Value {
     let ServiceSpec {
         name,
         labels,
@@ -26,11 +42,13 @@ pub fn write(service: &Service, stack: &str, dialect: Dialect) -> Value {
         // Neither dialect shows these.
         depends_on: _,
         own: _,
-    } = &service.spec;
+        // Used by `notation::apply`.
+        docker_spec: _,
+    } = spec;
     let mut object = json!({
         "Name": name,
         "Labels": dialect.labels(labels, stack),
-        "TaskTemplate": template::write(task, &service.endpoint.networks, &service.payloads, dialect),
+        "TaskTemplate": template::write(task, networks, payloads, dialect),
         "Mode": write_mode(*mode),
         "EndpointSpec": write_endpoint(*endpoint_mode, ports, dialect),
     });
@@ -41,11 +59,10 @@ pub fn write(service: &Service, stack: &str, dialect: Dialect) -> Value {
             object[key] = update_config::write(config);
         }
     }
-    // Clients older than API 1.25 expect `Networks` at the top level of the spec.
-    if let (Dialect::Engine, Some(networks)) = (dialect, object["TaskTemplate"].get("Networks")) {
-        object["Networks"] = networks.clone();
+    match dialect {
+        Dialect::Engine => notation::apply(spec, object),
+        Dialect::Shoal => object,
     }
-    object
 }
 
 /// Reads a spec. `network_names` maps the IDs of the cluster's networks to their names.
@@ -64,17 +81,23 @@ pub fn read(mut fields: Fields, network_names: &BTreeMap<String, String>) -> Res
         &mut task,
     )?;
     let (endpoint_mode, ports) = read_endpoint(fields.object("EndpointSpec")?)?;
+    let mode = read_mode(fields.object("Mode")?)?;
+    if mode.is_job() {
+        // Swarm never uses this for a job.
+        fields.ignore(&["RollbackConfig"]);
+    }
     let spec = ServiceSpec {
         name: fields.take("Name")?,
         labels,
         task,
-        mode: read_mode(fields.object("Mode")?)?,
+        mode,
         ports,
         endpoint_mode,
         update: update_config::read(fields.object("UpdateConfig")?)?,
         rollback: update_config::read(fields.object("RollbackConfig")?)?,
         depends_on: Vec::new(),
         own: None,
+        docker_spec: String::new(),
     };
     fields.finish()?;
     Ok(spec)
@@ -111,10 +134,11 @@ fn write_mode(mode: Mode) -> Value {
 
 fn read_mode(mut fields: Fields) -> Result<Mode, ReadError> {
     let keys = ["Replicated", "Global", "ReplicatedJob", "GlobalJob"];
-    let key = keys
-        .into_iter()
-        .find(|key| fields.has(key))
-        .unwrap_or("Replicated");
+    let mut present = keys.into_iter().filter(|key| fields.has(key));
+    let key = present.next().unwrap_or("Replicated");
+    if let Some(second) = present.next() {
+        return Err(fields.invalid(second, "must specify only one service mode"));
+    }
     let mut options = fields.object(key)?;
     let mode = match key {
         "Global" => Mode::Global,

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use shoal_core::model::{FailureAction, UpdateConfig, UpdateOrder};
 use std::time::Duration;
 
-pub fn write(config: &UpdateConfig) -> Value {
+pub(super) fn write(config: &UpdateConfig) -> Value {
     json!({
         "Parallelism": config.parallelism,
         "Delay": nanos(config.delay),

@@ -10,7 +10,7 @@ use crate::{
 };
 use serde_json::{Value, json};
 use shoal_core::model::{
-    Bytes, CpuNanos, Limits, PayloadKey, Placement, Preference, ResolvedNetworkUse, Resources,
+    Bytes, CpuNanos, Limits, PayloadKey, Placement, Platform, Preference, ResolvedNetworkUse, Resources,
     RestartCondition, RestartPolicy, TaskSpec,
 };
 use std::{collections::BTreeMap, time::Duration};
@@ -160,13 +160,20 @@ fn read_placement(mut fields: Fields) -> Result<Placement, ReadError> {
         preference.finish()?;
         Ok(Preference::Spread(label))
     };
-    // The managers determine the image's platforms themselves.
-    fields.ignore(&["Platforms"]);
+    let platform = |mut fields: Fields| {
+        let platform = Platform {
+            os: fields.take("OS")?,
+            arch: fields.take("Architecture")?,
+        };
+        fields.finish().map(|()| platform)
+    };
     let placement = Placement {
         constraints: fields.take("Constraints")?,
         preferences: fields.take_list("Preferences", preference)?,
         max_replicas_per_node: fields.take("MaxReplicas")?,
+        // The managers determine the platforms of the image.
         platforms: Vec::new(),
+        selected_platforms: fields.take_list("Platforms", platform)?,
     };
     fields.finish()?;
     Ok(placement)

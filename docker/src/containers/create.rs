@@ -167,7 +167,7 @@ fn mount_anonymous(container: &mut ContainerSpec, paths: impl Iterator<Item = St
 }
 
 /// Generates a name for an unnamed container.
-pub(super) fn random_name() -> String {
+pub(crate) fn random_name() -> String {
     const ADJECTIVES: [&str; 16] = [
         "brave", "bright", "calm", "clever", "eager", "gentle", "happy", "keen", "lively", "lucid", "merry",
         "noble", "proud", "quiet", "swift", "wise",

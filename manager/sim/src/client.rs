@@ -305,6 +305,7 @@ fn service_spec(name: String, mode: Mode, rng: &mut Rng) -> ServiceSpec {
         update: update_config(rng),
         depends_on: Vec::new(),
         own: None,
+        docker_spec: String::new(),
         rollback: UpdateConfig::default(),
     }
 }

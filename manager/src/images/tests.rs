@@ -86,6 +86,7 @@ fn state(tasks: &[(NodeState, DesiredState, TaskState)]) -> StoreView {
         ports: Vec::new(),
         networks: Vec::new(),
         payloads: Vec::new(),
+        docker_spec: String::new(),
     };
     let mut changes: Vec<Change> = vec![revision.into()];
     for (number, (node_state, desired, state)) in (1..).zip(tasks) {

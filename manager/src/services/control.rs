@@ -303,9 +303,15 @@ impl Control for ControlService {
         let view = self.handle.view();
         let tasks = Self::matching_tasks(&view, &message, &node_reference(&message.node, &receiving))?;
         let (snapshot, summaries) = (view.clone(), self.summaries());
-        let items = tasks
-            .into_iter()
-            .map(move |task| summaries.task(&snapshot, &task));
+        let mut sent_revisions = std::collections::BTreeSet::new();
+        let items = tasks.into_iter().map(move |task| {
+            let mut summary = summaries.task(&snapshot, &task);
+            if message.with_revisions && sent_revisions.insert(task.revision_key()) {
+                let revision = snapshot.revision(&task.revision_key());
+                summary.revision = revision.map(|revision| revision.as_ref().clone().into());
+            }
+            summary
+        });
         let to_response = |tasks, position| v1::ListTasksResponse { tasks, position };
         Ok(Response::new(Box::pin(stream_list(&view, items, to_response))))
     }

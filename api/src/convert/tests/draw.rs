@@ -14,12 +14,12 @@ use shoal_core::{
         EndpointMode, FailureAction, GenericAmount, GpuChoice, GpuRequest, HealthCheck, HealthTest, Hook,
         HostPath, IdGen, IpcMode, JoinTokens, Limits, LogSpec, ManagerStatus, Meta, Mode, Mount, MountSource,
         NetworkMode, NetworkUse, Node, NodeDescription, NodeEncryption, NodeId, NodeProblem, NodeSpec,
-        NodeState, NodeStatus, PathFault, Placement, Platform, PortMode, Preference, Propagation, Protocol,
-        PublishedPort, Removal, RequestId, Resources, RestartCondition, RestartHistory, RestartPolicy,
-        Revision, RevisionKey, Role, Service, ServiceEndpoint, ServiceId, ServiceSpec, Slot, Stack, StackId,
-        StackNetwork, StackSpec, StandaloneSpec, StartCondition, StopOptions, Task, TaskId, TaskSpec,
-        TaskState, TaskStatus, Timestamp, Ulimit, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus,
-        Version, VolumeDriver, VolumeNode, Wait, WaitCode, WallTime,
+        NodeState, NodeStatus, PathFault, Placement, Platform, PortMode, Preference, PreviousSpec,
+        Propagation, Protocol, PublishedPort, Removal, RequestId, Resources, RestartCondition,
+        RestartHistory, RestartPolicy, Revision, RevisionKey, Role, Service, ServiceEndpoint, ServiceId,
+        ServiceSpec, Slot, Stack, StackId, StackNetwork, StackSpec, StandaloneSpec, StartCondition,
+        StopOptions, Task, TaskId, TaskSpec, TaskState, TaskStatus, Timestamp, Ulimit, UpdateConfig,
+        UpdateOrder, UpdateState, UpdateStatus, Version, VolumeDriver, VolumeNode, Wait, WaitCode, WallTime,
     },
     store::{Change, DigestCheck, ENTRY_VERSION, Entry, Object, RequestOutcome, StoreExport},
 };
@@ -450,6 +450,7 @@ impl ValueGen {
                 preferences: self.list(|d| Preference::Spread(d.text())),
                 max_replicas_per_node: self.number_u32(),
                 platforms: self.list(Self::platform),
+                selected_platforms: self.list(Self::platform),
             },
             restart: RestartPolicy {
                 condition: self.pick(&[
@@ -523,6 +524,7 @@ impl ValueGen {
                 awaits_client: d.flag(),
                 created_with: d.text(),
             }),
+            docker_spec: self.text(),
         }
     }
 
@@ -572,6 +574,21 @@ impl ValueGen {
                 after: d.list(Self::service_id).into_iter().collect(),
                 until: d.timestamp(),
             }),
+            previous_spec: self.maybe(Self::previous_spec),
+        }
+    }
+
+    fn previous_spec(&mut self) -> PreviousSpec {
+        let spec = self.service_spec();
+        PreviousSpec {
+            revision: self.number(),
+            labels: spec.labels,
+            mode: spec.mode,
+            ports: spec.ports,
+            endpoint_mode: spec.endpoint_mode,
+            update: spec.update,
+            rollback: spec.rollback,
+            docker_spec: spec.docker_spec,
         }
     }
 
@@ -590,6 +607,7 @@ impl ValueGen {
             ports: self.ports(),
             networks: self.list(Self::resolved_use),
             payloads: self.list(Self::payload_key),
+            docker_spec: self.text(),
         }
     }
 

@@ -42,6 +42,7 @@ pub(super) async fn roll_back(
             reference: id.clone(),
             version: service.meta.version.0,
             to,
+            previous_spec: false,
             request_id: request_id(),
         };
         Ok(connection.control().rollback_service(request).await)

@@ -19,7 +19,10 @@ use shoal_api::v1;
 use shoal_core::model::{Service, ServiceSpec};
 
 #[derive(Clone, Debug, clap::Args)]
-#[command(mut_arg("generic_resource", as_generic_resource_add))]
+#[command(
+    mut_arg("generic_resource", as_generic_resource_add),
+    mut_args(exclude_rollback)
+)]
 pub(crate) struct UpdateArgs {
     /// Service image
     #[arg(long)]
@@ -58,11 +61,16 @@ fn as_generic_resource_add(flag: clap::Arg) -> clap::Arg {
         .help("Add or update a reserved generic resource (0 = none)")
 }
 
+/// Makes a flag conflict with `--rollback` if a rollback would ignore it.
+fn exclude_rollback(flag: clap::Arg) -> clap::Arg {
+    match flag.get_id().as_str() {
+        "rollback" | "service" | "detach" | "quiet" | "no_resolve_image" | "with_registry_auth" => flag,
+        _ => flag.conflicts_with("rollback"),
+    }
+}
+
 pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
     if args.rollback {
-        if has_spec_flags(&args).map_err(usage)? {
-            return Err(usage("other flags may not be combined with --rollback"));
-        }
         return rollback::roll_back(client, &args.service, None, args.wait).await;
     }
     if let Some(text) = args.flags.log.note() {
@@ -93,15 +101,6 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
     print_warnings(&response.warnings);
     print(&format!("{}\n", args.service))?;
     args.wait.wait(&connection, vec![id]).await
-}
-
-/// Returns whether any flag was given that changes the spec or forces an update. A rollback would ignore it.
-fn has_spec_flags(args: &UpdateArgs) -> Result<bool, String> {
-    let unchanged = ServiceSpec::default();
-    // Detect such flags by applying them to an empty spec. A `--*-rm` flag finds nothing to remove there, so
-    // it either fails or goes undetected.
-    let changed = apply_flags(args.clone(), unchanged.clone(), &|_| None)?;
-    Ok(args.force || changed != unchanged)
 }
 
 /// Fetches the current state of a service.
@@ -272,6 +271,22 @@ mod tests {
             let args = Line::try_parse_from(words).unwrap().args;
             let error = apply_flags(args, before, &|_| None).unwrap_err();
             assert!(error.contains(expect), "{update}: {error}");
+        }
+    }
+
+    #[test]
+    fn rollback_rejects_flags_that_change_the_spec() {
+        for (flags, is_accepted) in [
+            ("-d -q", true),
+            ("--env-rm A", false),
+            ("--tty=false", false),
+            ("--force", false),
+        ] {
+            let words = ["update", "--rollback"]
+                .into_iter()
+                .chain(flags.split(' '))
+                .chain(["web"]);
+            assert_eq!(Line::try_parse_from(words).is_ok(), is_accepted, "{flags}");
         }
     }
 

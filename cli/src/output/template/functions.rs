@@ -31,17 +31,23 @@ pub(super) fn call<'v>(function: &str, arguments: &[Value<'v>]) -> Result<Value<
             value.to_text().chars().take(length).collect::<String>().into()
         }
         ("len", [value]) => Value::from_usize(len(value)),
-        ("index", [value, path @ ..]) => from_json(index(&to_json(value), path).cloned().unwrap_or_default()),
+        ("index", [value, path @ ..]) => index(&to_json(value), path),
         ("slice", [Value::Object(Data::Nested(Json::Array(items))), bounds @ ..]) => {
             from_json(slice(items, bounds).into())
         }
         ("eq", [first, others @ ..]) if !others.is_empty() => {
-            Value::Bool(others.iter().any(|other| other.to_bytes() == first.to_bytes()))
+            Value::Bool(others.iter().any(|other| is_equal(first, other)))
         }
-        ("ne", [left, right]) => Value::Bool(left.to_bytes() != right.to_bytes()),
-        ("lt" | "le" | "gt" | "ge", values) => call_builtin(function, &with_floats(values))?,
+        ("ne", [left, right]) => Value::Bool(!is_equal(left, right)),
+        ("lt" | "le" | "gt" | "ge", values) => call_builtin(function, &with_floats(&with_nanos(values)))?,
         ("printf", [Value::Text(format), values @ ..]) => {
-            Value::Text(printf(format, &with_floats(values), VerbMismatch::Print)?.into())
+            let has_integer_verb = format.windows(2).any(|verb| verb == b"%d");
+            let values = with_floats(&if has_integer_verb {
+                with_nanos(values)
+            } else {
+                values.to_vec()
+            });
+            Value::Text(printf(format, &values, VerbMismatch::Print)?.into())
         }
         _ => call_builtin(function, arguments)?,
     })
@@ -81,6 +87,15 @@ pub(super) fn label<'v>(labels: &Json, key: &str) -> Value<'v> {
     found.map_or("".into(), from_json)
 }
 
+/// Returns the column title of a label, as in Docker: the last part of its key, with spaces between words.
+pub(super) fn label_title<'v>(key: &str) -> Value<'v> {
+    key.rsplit('.')
+        .next()
+        .unwrap_or(key)
+        .replace(['-', '_'], " ")
+        .into()
+}
+
 fn capitalize(text: &str) -> String {
     let mut chars = text.chars();
     let first: String = chars.next().into_iter().flat_map(char::to_uppercase).collect();
@@ -108,17 +123,47 @@ fn pad(text: &str, before: i64, after: i64) -> Result<String, String> {
 
 fn len(value: &Value<'_>) -> usize {
     match &*to_json(value) {
+        Json::Null => 0,
         Json::Array(items) => items.len(),
         Json::Object(map) => map.len(),
         _ => value.to_bytes().len(),
     }
 }
 
-fn index<'a>(json: &'a Json, path: &[Value<'_>]) -> Option<&'a Json> {
-    path.iter().try_fold(json, |json, key| match key {
-        Value::Int(index) => json.get(usize::try_from(*index).ok()?),
-        key => json.get(key.to_text()),
-    })
+/// Follows the keys and indexes in `path`. As in Go, a missing key of a map of strings is the empty string.
+fn index<'v>(mut json: &Json, path: &[Value<'_>]) -> Value<'v> {
+    for key in path {
+        let found = match key {
+            Value::Int(index) => usize::try_from(*index).ok().and_then(|index| json.get(index)),
+            key => json.get(key.to_text()),
+        };
+        let holds_strings = || {
+            json.is_null()
+                || json
+                    .as_object()
+                    .is_some_and(|map| map.values().all(Json::is_string))
+        };
+        match found {
+            Some(inner) => json = inner,
+            None if matches!(key, Value::Text(_)) && holds_strings() => return "".into(),
+            None => return Value::Nil,
+        }
+    }
+    from_json(json.clone())
+}
+
+/// Compares values as printed. A duration also equals its number of nanoseconds.
+fn is_equal(left: &Value<'_>, right: &Value<'_>) -> bool {
+    left.to_bytes() == right.to_bytes() || to_json(left) == to_json(right)
+}
+
+/// Converts durations to their number of nanoseconds.
+fn with_nanos<'v>(values: &[Value<'v>]) -> Vec<Value<'v>> {
+    let convert = |value: &Value<'v>| match value {
+        Value::Object(Data::Duration(nanos)) => from_json(nanos.clone()),
+        _ => value.clone(),
+    };
+    values.iter().map(convert).collect()
 }
 
 /// Converts JSON floating-point numbers to the template engine's floats, for comparisons and `printf`.

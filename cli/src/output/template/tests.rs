@@ -191,6 +191,33 @@ fn has_dockers_functions() {
 }
 
 #[test]
+fn absent_values_and_durations_print_as_in_docker() {
+    let object = json!({"Labels": {"a": "b"}, "Spec": {"Delay": 90_000_000_000_u64, "Window": 0}});
+    for (text, expect) in [
+        (
+            r#"<{{index .Labels "x"}}><{{index .Spec.Labels "x"}}> {{len .Spec.Env}}"#,
+            "<><> 0",
+        ),
+        (
+            r#"{{.Spec.Delay}} {{json .Spec.Delay}} {{printf "%d" .Spec.Delay}}"#,
+            "1m30s 90000000000 90000000000",
+        ),
+        (
+            "{{eq .Spec.Window 0}} {{gt .Spec.Delay 5}} {{if .Spec.Window}}set{{end}}",
+            "true true ",
+        ),
+    ] {
+        assert_eq!(
+            text.parse::<Template>().unwrap().render(&object).unwrap(),
+            expect,
+            "{text}"
+        );
+    }
+    let header = r#"{{.Label "com.example.build-date"}}"#.parse::<Template>().unwrap();
+    assert_eq!(header.render_header(&object).unwrap(), "build date");
+}
+
+#[test]
 fn table_headers_keep_their_titles() {
     const COLUMNS: &[Column] = &[
         Column::new("Image", "IMAGE"),

@@ -15,13 +15,15 @@ pub(super) enum Data<'v> {
     /// The result of `split` in a table header. It holds the column title, and indexing it returns the whole
     /// title.
     SplitTitle(Json),
+    /// A number of nanoseconds, which prints with a unit.
+    Duration(Json),
 }
 
 impl Data<'_> {
     pub(super) fn json(&self) -> &Json {
         match self {
             Self::Root(json) => json,
-            Self::Nested(json) | Self::SplitTitle(json) => json,
+            Self::Nested(json) | Self::SplitTitle(json) | Self::Duration(json) => json,
         }
     }
 }
@@ -44,7 +46,10 @@ impl shoal_template::Object for Data<'_> {
 
 impl fmt::Display for Data<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&show(self.json()))
+        match (self, self.json().as_u64()) {
+            (Self::Duration(_), Some(nanos)) => f.write_str(&super::duration::format(nanos)),
+            _ => f.write_str(&show(self.json())),
+        }
     }
 }
 

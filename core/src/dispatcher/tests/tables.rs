@@ -123,6 +123,7 @@ impl World {
             previous_revision: None,
             volume_nodes: Default::default(),
             removal: None,
+            previous_spec: None,
         };
         self.apply(vec![revision(&service).into(), service.clone().into()]);
         service
@@ -180,6 +181,7 @@ fn revision(service: &Service) -> Revision {
         ports: service.endpoint.ports.clone(),
         networks: service.endpoint.networks.clone(),
         payloads: Vec::new(),
+        docker_spec: String::new(),
     }
 }
 

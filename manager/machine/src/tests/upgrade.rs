@@ -32,6 +32,7 @@ fn log_without_networks(ids: &mut IdGen) -> RestoredState {
         ports: Vec::new(),
         networks: Vec::new(),
         payloads: Vec::new(),
+        docker_spec: String::new(),
     };
     let service = Service {
         id: service,
@@ -46,6 +47,7 @@ fn log_without_networks(ids: &mut IdGen) -> RestoredState {
         previous_revision: None,
         volume_nodes: Default::default(),
         removal: None,
+        previous_spec: None,
     };
     let entry = Entry {
         min_version: 1,

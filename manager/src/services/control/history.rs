@@ -19,10 +19,14 @@ impl ControlService {
         &self,
         message: v1::RollbackServiceRequest,
     ) -> Result<v1::RollbackServiceResponse, Status> {
-        let request = Request::RollbackService {
-            reference: message.reference,
-            version: Version(message.version),
-            to: message.to,
+        let (reference, version, to) = (message.reference, Version(message.version), message.to);
+        let request = match message.previous_spec {
+            true => Request::RestorePreviousSpec { reference, version },
+            false => Request::RollbackService {
+                reference,
+                version,
+                to,
+            },
         };
         let (id, warnings) = match self.propose(request, &message.request_id).await? {
             Response::Service { id, warnings } => (id.to_string(), warnings),

@@ -13,7 +13,7 @@ use shoal_api::{
 use shoal_core::{
     dispatcher::Position,
     explain,
-    model::{DesiredState, Node, NodeId, Resources, Service, Stack, Task, TaskState, Timestamp},
+    model::{DesiredState, Node, NodeId, Resources, RevisionKey, Service, Stack, Task, TaskState, Timestamp},
     resolve,
     store::StoreView,
 };
@@ -25,7 +25,14 @@ use tonic::Status;
 pub(super) fn service_summary(view: &StoreView, service: &Service) -> v1::ServiceSummary {
     let (running, desired) = explain::counts(view, service);
     let stack = service.stack.as_ref().and_then(|id| view.stack(id));
+    let previous = service.previous_spec.as_ref().and_then(|previous| {
+        view.revision(&RevisionKey {
+            service: service.id.clone(),
+            number: previous.revision,
+        })
+    });
     v1::ServiceSummary {
+        previous: previous.map(|revision| revision.as_ref().clone().into()),
         service: Some(service.clone().into()),
         running,
         desired,
@@ -81,6 +88,7 @@ impl SummaryContext {
                 .unwrap_or_default(),
             now: self.now.0,
             job: service.is_some_and(|service| service.spec.mode.is_job()),
+            revision: None,
         }
     }
 

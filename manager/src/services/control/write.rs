@@ -396,6 +396,7 @@ mod tests {
             previous_revision: None,
             volume_nodes: Default::default(),
             removal: None,
+            previous_spec: None,
         }
     }
 
