@@ -18,5 +18,6 @@ pub(crate) use numbers::{AddressAllocator, AddressesExhausted, seconds_until};
 pub(crate) use ports::{PendingServices, RequestedPorts, allocate_ports, host_ips_overlap};
 pub use quarantine::{QUARANTINE_PERIOD, TableProgress};
 pub(crate) use quarantine::{lagging_node_hint, lagging_node_message};
-pub(crate) use ranges::{addresses, dynamic_ranges, gateways};
+pub use ranges::gateways;
+pub(crate) use ranges::{addresses, dynamic_ranges};
 pub(crate) use subnets::{UsedSubnets, conflicting_route, largest_route_in, overlapping_network};

@@ -25,7 +25,9 @@ pub fn addresses(view: &StoreView) -> Vec<String> {
         .collect();
     for (n, (range, network)) in ranges.iter().enumerate() {
         for (other, owner) in &ranges[..n] {
-            if range.contains(other) || other.contains(range) {
+            let node = network.spec.node.as_ref();
+            let share_node = node.is_none_or(|node| owner.is_visible_on(node));
+            if share_node && (range.contains(other) || other.contains(range)) {
                 let names = (&network.spec.name, &owner.spec.name);
                 violations.push(format!(
                     "{range} of {:?} overlaps {other} of {:?}",

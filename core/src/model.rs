@@ -43,9 +43,9 @@ pub use id::{
 pub use key::{PublicKey, PublicKeyError};
 pub use meta::{Labels, Meta, Version};
 pub use network::{
-    AddressPools, Addresses, Attachment, ENCRYPTED, EndpointMode, INGRESS, MacAddress, Network,
-    NetworkDriver, NetworkSpec, NetworkStatus, NetworkUse, QuarantinedRange, ResolvedNetworkUse,
-    ServiceEndpoint,
+    AddressPools, Addresses, Attachment, DEFAULT_BRIDGE, ENABLE_ICC, ENCRYPTED, EndpointMode, INGRESS,
+    MacAddress, Network, NetworkDriver, NetworkSpec, NetworkStatus, NetworkUse, QuarantinedRange,
+    ResolvedNetworkUse, ServiceEndpoint,
 };
 pub use node::{
     Availability, HostPath, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS, MAX_NODE_VOLUMES, ManagerStatus, Node,

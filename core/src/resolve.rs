@@ -118,21 +118,43 @@ pub fn stack<'a>(view: &'a StoreView, reference: &str) -> Result<&'a Arc<Stack>,
     )
 }
 
-/// Resolves a network. Networks pending deletion are not found.
+/// Resolves a cluster-wide network, or any network by its full id. Networks pending deletion are not found.
 pub fn network<'a>(view: &'a StoreView, reference: &str) -> Result<&'a Arc<Network>, Rejection> {
+    network_for(view, None, reference)
+}
+
+/// Resolves one of the node's own networks, or else a cluster-wide one. Other nodes' networks are not found.
+pub fn network_on<'a>(
+    view: &'a StoreView,
+    node: &NodeId,
+    reference: &str,
+) -> Result<&'a Arc<Network>, Rejection> {
+    network_for(view, Some(node), reference)
+}
+
+fn network_for<'a>(
+    view: &'a StoreView,
+    node: Option<&NodeId>,
+    reference: &str,
+) -> Result<&'a Arc<Network>, Rejection> {
     let exists = |network: &&Arc<Network>| !network.status.removed;
+    let is_visible = |network: &&Arc<Network>| {
+        let owner = network.spec.node.as_ref();
+        owner.is_none() || owner == node
+    };
     let by_id = reference.parse().ok().and_then(|id| view.network(&id));
-    if let Some(found) = by_id.filter(exists) {
-        return Ok(found);
-    }
-    if let Some(found) = view.network_by_name(reference) {
+    let by_id = by_id.filter(|network| exists(network) && (node.is_none() || is_visible(network)));
+    let found = by_id
+        .or_else(|| view.network_of_node(node?, reference))
+        .or_else(|| view.network_by_name(reference));
+    if let Some(found) = found {
         return Ok(found);
     }
     unique_match(
         "network",
         reference,
         view.networks()
-            .filter(|n| exists(n) && n.id.as_str().starts_with(reference)),
+            .filter(|n| exists(n) && is_visible(n) && n.id.as_str().starts_with(reference)),
         |n| n.spec.name.clone(),
     )
 }

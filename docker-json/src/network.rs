@@ -1,13 +1,18 @@
 //! A network, with its IP address management (IPAM) settings.
 
+mod ipam;
+
 use crate::{
     Dialect, Fields, NEVER, ReadError,
-    value::{extend, list, non_default, object_header, omit_empty},
+    value::{extend, non_default, object_header, omit_empty},
 };
 use ipnet::IpNet;
-use serde_json::{Map, Value, json};
-use shoal_core::model::{Addresses, Network, NetworkDriver, NetworkSpec};
+use serde_json::{Value, json};
+use shoal_core::model::{Addresses, Network, NetworkDriver, NetworkSpec, STACK_LABEL};
 use std::{collections::BTreeMap, net::IpAddr};
+
+/// The scope of networks that services can use.
+pub const SWARM_SCOPE: &str = "swarm";
 
 /// Writes a network. `stack` is the name of its stack, or empty.
 pub fn write(network: &Network, stack: &str, dialect: Dialect) -> Value {
@@ -16,11 +21,11 @@ pub fn write(network: &Network, stack: &str, dialect: Dialect) -> Value {
         "Name": spec.name,
         "Id": network.id,
         "Created": dialect.time(network.meta.created_at),
-        "Scope": scope(spec.driver, dialect),
+        "Scope": shown_scope(spec, dialect),
         "Driver": spec.driver.name(),
         "EnableIPv4": network.status.v4.is_some(),
         "EnableIPv6": shown_v6(network, dialect).is_some(),
-        "IPAM": {"Driver": "default", "Config": write_ipam_configs(network, dialect)},
+        "IPAM": {"Driver": "default", "Config": ipam::write_configs(network, dialect)},
         "Internal": spec.internal,
         "Attachable": spec.attachable,
         "Ingress": spec.ingress,
@@ -31,13 +36,16 @@ pub fn write(network: &Network, stack: &str, dialect: Dialect) -> Value {
     });
     match dialect {
         Dialect::Engine => {
-            object["IPAM"]["Options"] = Value::Null;
+            object["IPAM"]["Options"] = create_request(spec)["Options"].clone();
             object["Containers"] = json!({});
         }
         Dialect::Shoal => {
             object["Encrypted"] = json!(spec.is_encrypted());
             object["NodeOptions"] = json!(spec.node_options);
             object["Stack"] = json!(non_default(stack));
+            if let Some(node) = &spec.node {
+                object["Node"] = json!(node);
+            }
         }
     }
     object
@@ -50,12 +58,13 @@ pub fn read_spec(mut fields: Fields) -> Result<NetworkSpec, ReadError> {
         Some(name) => NetworkDriver::from_name(&name)
             .ok_or_else(|| ReadError::Unsupported(format!("the network driver {name:?}")))?,
     };
-    let ipam = read_ipam(fields.object("IPAM")?)?;
+    let (ipam, mut sent) = ipam::read(fields.object("IPAM")?)?;
     let has_v6_subnet = ipam.subnets.iter().any(|subnet| subnet.addr().is_ipv6());
     let without_ipv4 = fields.take_optional("EnableIPv4")? == Some(false);
     let wants_v6 = fields.take_optional("EnableIPv6")?.unwrap_or(has_v6_subnet) || without_ipv4;
     let mut config_from = fields.object("ConfigFrom")?;
-    fields.ignore(&["CheckDuplicate", "Scope"]);
+    fields.ignore(&["CheckDuplicate"]);
+    sent["Scope"] = fields.take::<String>("Scope")?.into();
     let spec = NetworkSpec {
         name: fields.take("Name")?,
         driver,
@@ -75,11 +84,35 @@ pub fn read_spec(mut fields: Fields) -> Result<NetworkSpec, ReadError> {
         config_only: fields.take("ConfigOnly")?,
         options: fields.take("Options")?,
         labels: fields.take("Labels")?,
-        node_options: BTreeMap::new(),
+        host_gateways: !driver.is_underlay(),
+        created_with: match crate::is_non_zero(&sent) {
+            true => omit_empty(sent).to_string(),
+            false => String::new(),
+        },
+        ..NetworkSpec::default()
     };
     config_from.finish()?;
     fields.finish()?;
     Ok(spec)
+}
+
+/// Reads the `DriverOpts` of an attachment. Docker stores unknown options without acting on them, so only its
+/// own are rejected.
+pub fn read_driver_options(fields: &mut Fields) -> Result<BTreeMap<String, String>, ReadError> {
+    let options: BTreeMap<String, String> = fields.take("DriverOpts")?;
+    match options
+        .keys()
+        .find(|name| name.starts_with("com.docker.network."))
+    {
+        Some(name) => Err(fields.unsupported("DriverOpts", name)),
+        None => Ok(options),
+    }
+}
+
+/// Returns whether a network that a Docker client creates belongs to the client's node.
+pub fn belongs_to_node(spec: &NetworkSpec) -> bool {
+    let is_shared = spec.config_only || spec.config_from.is_some() || spec.labels.contains_key(STACK_LABEL);
+    spec.driver == NetworkDriver::Bridge && !is_shared && shown_scope(spec, Dialect::Engine) != SWARM_SCOPE
 }
 
 /// Writes one of Docker's predefined networks, such as `host`. Its name is also its ID.
@@ -96,7 +129,7 @@ pub fn write_predefined(name: &str, driver: &str) -> Value {
 pub fn scope(driver: NetworkDriver, dialect: Dialect) -> &'static str {
     match (driver, dialect) {
         (NetworkDriver::Bridge, _) => "local",
-        (_, Dialect::Engine) => "swarm",
+        (_, Dialect::Engine) => SWARM_SCOPE,
         (_, Dialect::Shoal) => "cluster",
     }
 }
@@ -105,8 +138,9 @@ pub fn scope(driver: NetworkDriver, dialect: Dialect) -> &'static str {
 /// shows no subnet: a client using such an address would not reach an IPv4-only process.
 pub fn cidr_addresses(addresses: Addresses, network: &Network) -> Vec<String> {
     let with_prefix = |address: IpAddr| {
-        let mut subnets = shown_subnets(network, Dialect::Engine);
-        let subnet = subnets.find(|subnet| subnet.addr().is_ipv6() == address.is_ipv6())?;
+        let subnets = shown_subnets(network, Dialect::Engine);
+        let of_family = subnets.filter(|subnet| subnet.addr().is_ipv6() == address.is_ipv6());
+        let subnet = of_family.min_by_key(|subnet| !subnet.contains(&address))?;
         Some(format!("{address}/{}", subnet.prefix_len()))
     };
     addresses.iter().filter_map(with_prefix).collect()
@@ -119,12 +153,24 @@ pub(crate) fn write_swarm_object(network: &Network, stack: &str) -> Value {
     let more = json!({
         "Spec": {
             "Name": spec.name, "Labels": dialect.labels(&spec.labels, stack), "DriverConfiguration": driver,
-            "Attachable": spec.attachable, "Ingress": spec.ingress, "Scope": scope(spec.driver, dialect),
+            "Attachable": spec.attachable, "Ingress": spec.ingress, "Scope": shown_scope(spec, dialect),
         },
         "DriverState": driver,
-        "IPAMOptions": {"Driver": {"Name": "default"}, "Configs": write_ipam_configs(network, dialect)},
+        "IPAMOptions": {"Driver": {"Name": "default"}, "Configs": ipam::write_configs(network, dialect)},
     });
     extend(object_header(network.id.as_str(), &network.meta, dialect), more)
+}
+
+/// Returns the stored parts of the create request: `Scope`, and the `Config` and `Options` of `IPAM`.
+fn create_request(spec: &NetworkSpec) -> Value {
+    serde_json::from_str(&spec.created_with).unwrap_or_default()
+}
+
+fn shown_scope(spec: &NetworkSpec, dialect: Dialect) -> &'static str {
+    match dialect == Dialect::Engine && create_request(spec)["Scope"] == SWARM_SCOPE {
+        true => SWARM_SCOPE,
+        false => scope(spec.driver, dialect),
+    }
 }
 
 /// Returns the IPv6 subnet to show. Docker's clients see it only if they requested IPv6, although containers
@@ -142,49 +188,4 @@ fn shown_subnets(network: &Network, dialect: Dialect) -> impl Iterator<Item = Ip
         .into_iter()
         .chain(shown_v6(network, dialect));
     primary.chain(network.status.more.iter().copied())
-}
-
-/// Writes each subnet with the user's range, gateway and auxiliary addresses in it.
-fn write_ipam_configs(network: &Network, dialect: Dialect) -> Value {
-    let spec = &network.spec;
-    list(shown_subnets(network, dialect), |subnet| {
-        let aux = spec
-            .aux_addresses
-            .iter()
-            .filter(|(address, _)| subnet.contains(*address));
-        let aux: Map<_, _> = aux
-            .map(|(address, name)| (name.clone(), json!(address)))
-            .collect();
-        omit_empty(json!({
-            "Subnet": subnet,
-            "IPRange": spec.ip_ranges.iter().find(|range| subnet.contains(*range)),
-            "Gateway": spec.gateways.iter().find(|gateway| subnet.contains(*gateway)),
-            "AuxiliaryAddresses": aux,
-        }))
-    })
-}
-
-/// Reads `IPAM` into the address fields of an otherwise empty spec.
-fn read_ipam(mut fields: Fields) -> Result<NetworkSpec, ReadError> {
-    fields.expect("Driver", &["default"])?;
-    let mut spec = NetworkSpec::default();
-    for mut config in fields.objects("Config")? {
-        match config.take_parsed("Subnet", "a subnet such as 10.9.0.0/24")? {
-            Some(subnet) => {
-                spec.subnets.push(subnet);
-                spec.gateways
-                    .extend(config.take_parsed::<IpAddr>("Gateway", "an IP address")?);
-            }
-            // Ignore a gateway without a subnet: the subnet is allocated later and might not contain it.
-            None => config.ignore(&["Gateway"]),
-        }
-        spec.ip_ranges
-            .extend(config.take_parsed::<IpNet>("IPRange", "a range such as 10.9.0.128/25")?);
-        let aux: BTreeMap<String, IpAddr> = config.take("AuxiliaryAddresses")?;
-        spec.aux_addresses
-            .extend(aux.into_iter().map(|(name, address)| (address, name)));
-        config.finish()?;
-    }
-    fields.finish()?;
-    Ok(spec)
 }

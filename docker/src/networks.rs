@@ -136,8 +136,11 @@ async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
 }
 
 async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let spec = network::read_spec(request.fields().await?)?;
+    let mut spec = network::read_spec(request.fields().await?)?;
     implicit_cluster::ensure(&app).await?;
+    if network::belongs_to_node(&spec) {
+        spec.node = app.shoald.status().await?.node_id.parse().ok();
+    }
     let rpc = v1::CreateNetworkRequest {
         spec: Some(spec.into()),
         request_id: request_id(),

@@ -100,6 +100,7 @@ fn without_services() -> Outcome<Tables> {
         icc: true,
         local: false,
         encrypted: false,
+        host_gateways: Vec::new(),
     };
     Ok(Tables {
         node: NodeNet {

@@ -90,6 +90,8 @@ pub struct Network {
     pub local: bool,
     /// Whether traffic between nodes is encrypted.
     pub encrypted: bool,
+    /// Addresses in its subnets that stand for the host. Connections to them are forwarded to it.
+    pub host_gateways: Vec<IpAddr>,
 }
 
 /// A set of interchangeable backends in one network, with DNS names and usually a VIP.
@@ -155,6 +157,8 @@ pub struct Endpoint {
     pub attachments: Vec<Attachment>,
     /// The DNS configuration.
     pub resolver: ResolverSpec,
+    /// A network without `icc` in which the endpoint can still reach the local endpoints that name it too.
+    pub peer_network: Option<NetworkId>,
 }
 
 /// One link of an endpoint.

@@ -4,6 +4,7 @@
 //! and old ones are removed afterwards, so a packet in flight sees either the complete old state or the
 //! complete new one.
 
+mod bridging;
 mod cross_node;
 mod data_ports;
 mod endpoints;

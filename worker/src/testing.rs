@@ -113,6 +113,8 @@ pub(crate) mod network {
                 let subnet = if net == INGRESS { 1 } else { 0 };
                 let described = TableNetwork {
                     local: false,
+                    isolated: false,
+                    host_gateways: Vec::new(),
                     name: format!("net{net}"),
                     v4: Some(format!("10.{net}.0.0/16").parse().unwrap()),
                     v6: Some(format!("fd00:0:0:{subnet}::/64").parse().unwrap()),

@@ -42,6 +42,9 @@ wire_struct!(NetworkSpec <=> v1::NetworkSpec {
     config_only,
     config_from,
     ingress,
+    node,
+    host_gateways,
+    created_with,
 });
 
 wire_tuple!(v1::NetworkOptions { options } <=> BTreeMap<String, String>);
@@ -78,6 +81,7 @@ wire_struct!(NetworkUse <=> v1::NetworkUse {
     addresses with OmitDefault,
     mac_address,
     links,
+    options,
 });
 
 wire_tuple!(v1::NameLink { name, target } <=> (String, String));

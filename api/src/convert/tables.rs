@@ -44,6 +44,8 @@ wire_struct!(TableNetwork <=> v1::TableNetwork {
     encrypted,
     local,
     wire,
+    isolated,
+    host_gateways,
 });
 
 wire_struct!(TableUnderlay <=> v1::TableWire {

@@ -312,11 +312,11 @@ fn join_networks(
                 reader.error(&attachment.field, format!("{} is joined twice", attachment.name));
             }
             Some(DeclaredNetwork::Network(_)) => uses.push(NetworkUse {
-                links: Vec::new(),
                 addresses: addresses(&attachment.static_addresses),
                 network: attachment.name,
                 aliases: attachment.aliases,
                 mac_address: attachment.mac_address,
+                ..NetworkUse::default()
             }),
             None => report_undeclared(reader, &attachment, scope),
         }

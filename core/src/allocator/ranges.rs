@@ -111,12 +111,12 @@ pub(super) fn number(network: &Network, address: IpAddr) -> Option<u32> {
     numbered_subnets(&network.status, address.is_ipv4()).find_map(|part| part.number(address))
 }
 
-/// Returns the configured gateways. On a macvlan or ipvlan network that is not internal, a subnet without one
-/// defaults to its first address, as in Docker.
-pub(crate) fn gateways(network: &Network) -> Vec<IpAddr> {
+/// Returns the configured gateways. With `host_gateways`, and on a macvlan or ipvlan network that is not
+/// internal, a subnet without one defaults to its first address, as in Docker.
+pub fn gateways(network: &Network) -> Vec<IpAddr> {
     let spec = &network.spec;
     let mut gateways = spec.gateways.clone();
-    if spec.driver.is_underlay() && !spec.internal {
+    if spec.host_gateways || (spec.driver.is_underlay() && !spec.internal) {
         let is_without = |range: &IpNet| !spec.gateways.iter().any(|gateway| range.contains(gateway));
         let first = |range: IpNet| {
             NumberedSubnet {

@@ -20,10 +20,11 @@ pub(crate) struct UsedSubnets {
 }
 
 impl UsedSubnets {
-    /// Collects the subnets of all networks, including those being removed, and the routes of all nodes.
-    pub(crate) fn from_view(view: &StoreView) -> Self {
+    /// Collects the ranges that a new network of `owner` must avoid: the subnets of the networks that it
+    /// would share a node with, including those being removed, and the routes of all nodes.
+    pub(crate) fn from_view(view: &StoreView, owner: Option<&NodeId>) -> Self {
         let mut taken = Self::default();
-        for network in view.networks() {
+        for network in neighbours(view, owner) {
             for range in network.status.ranges() {
                 match range {
                     IpNet::V4(_) => taken.v4.push(span(range)),
@@ -158,9 +159,17 @@ pub(crate) fn largest_route_in<'a>(view: &'a StoreView, pools: &[IpNet]) -> Opti
     inside.min_by_key(|(_, route)| route.prefix_len())
 }
 
-/// Returns a network that overlaps the range, if any.
-pub(crate) fn overlapping_network(view: &StoreView, net: IpNet) -> Option<&Network> {
-    view.networks()
-        .find(|network| network.status.ranges().any(|range| overlaps(range, net)))
-        .map(AsRef::as_ref)
+/// Returns a network that overlaps the range and would share a node with a network of `owner`, if any.
+pub(crate) fn overlapping_network<'a>(
+    view: &'a StoreView,
+    owner: Option<&NodeId>,
+    net: IpNet,
+) -> Option<&'a Network> {
+    neighbours(view, owner).find(|network| network.status.ranges().any(|range| overlaps(range, net)))
+}
+
+/// Returns the networks that share a node with a network of `owner`. `None` stands for the whole cluster.
+fn neighbours<'a>(view: &'a StoreView, owner: Option<&NodeId>) -> impl Iterator<Item = &'a Network> {
+    let all = view.networks().map(AsRef::as_ref);
+    all.filter(move |network: &&Network| owner.is_none_or(|node| network.is_visible_on(node)))
 }

@@ -100,6 +100,11 @@ pub(super) fn table_network(network: &Network) -> TableNetwork {
         // A stack's bridge network still spans nodes: Compose files written for one host often say `driver:
         // bridge`, yet a stack's services are spread over all nodes.
         local: network.spec.is_local() && network.stack.is_none(),
+        isolated: spec.is_isolated(),
+        host_gateways: match spec.host_gateways && is_overlay && !spec.internal {
+            true => gateways(network),
+            false => Vec::new(),
+        },
     }
 }
 
@@ -168,7 +173,7 @@ pub(super) fn table_placement(
     let overlay = task
         .attachments
         .iter()
-        .filter(|attachment| !is_underlay(view, attachment));
+        .filter(|attachment| !is_underlay(view, attachment) && !is_node_owned(view, attachment));
     let (encrypted, plain): (Vec<_>, Vec<_>) = overlay.partition(is_encrypted);
     let addresses = |attachments: Vec<&Attachment>| {
         attachments
@@ -182,6 +187,13 @@ pub(super) fn table_placement(
         addresses: addresses(plain),
         encrypted: addresses(encrypted),
     })
+}
+
+/// Returns whether the attachment is to a node's own network. Other nodes must not route its addresses, which
+/// they may use themselves.
+fn is_node_owned(view: &StoreView, attachment: &Attachment) -> bool {
+    let network = view.network(&attachment.network);
+    network.is_some_and(|network| network.spec.node.is_some())
 }
 
 /// Returns whether the attachment is to a macvlan or ipvlan network.

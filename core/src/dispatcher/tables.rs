@@ -100,6 +100,12 @@ pub struct TableNetwork {
     /// without support for these drivers does not treat the hosts' LAN subnet as an overlay.
     #[serde(default)]
     pub wire: Option<TableUnderlay>,
+    /// Whether traffic between members is blocked.
+    #[serde(default)]
+    pub isolated: bool,
+    /// The addresses at which members reach their host.
+    #[serde(default)]
+    pub host_gateways: Vec<IpAddr>,
 }
 
 /// A macvlan or ipvlan network, which attaches containers directly to a host interface.

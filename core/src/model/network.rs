@@ -2,9 +2,9 @@
 //!
 //! Each task or service ("holder") gets one address number per network. Number N maps to the Nth address of
 //! each IP family, so an endpoint's IPv4 and IPv6 addresses are allocated together. Subnets within a cluster
-//! never overlap.
+//! never overlap, except those of networks that belong to different nodes.
 
-use super::{Labels, Meta, NetworkId, PublishedPort, StackId, Timestamp};
+use super::{Labels, Meta, NetworkId, NodeId, PublishedPort, StackId, Timestamp};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -14,9 +14,12 @@ use std::{
     str::FromStr,
 };
 
-/// The name of the built-in network that provides egress and published ports. Its members cannot reach each
-/// other.
+/// The name of the built-in network that provides egress and published ports. Among its members, only
+/// standalone containers on the same node can reach each other.
 pub const INGRESS: &str = "ingress";
+
+/// Docker's name for the network of containers that specify none. It refers to [`INGRESS`].
+pub const DEFAULT_BRIDGE: &str = "bridge";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Network {
@@ -28,9 +31,16 @@ pub struct Network {
     pub status: NetworkStatus,
 }
 
+impl Network {
+    /// Returns whether the network belongs to this node or to the whole cluster.
+    pub fn is_visible_on(&self, node: &NodeId) -> bool {
+        self.spec.node.as_ref().is_none_or(|owner| owner == node)
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkSpec {
-    /// Unique among networks. `host` and `none` are reserved.
+    /// Unique among the networks of the cluster, or among those of `node`. `host` and `none` are reserved.
     pub name: String,
     pub labels: Labels,
     pub driver: NetworkDriver,
@@ -73,7 +83,20 @@ pub struct NetworkSpec {
     pub config_from: Option<String>,
     /// Whether this is the built-in ingress network.
     pub ingress: bool,
+    /// The node that owns this bridge network. Only that node's standalone containers can join it. `None`
+    /// for a network of the whole cluster.
+    #[serde(default)]
+    pub node: Option<NodeId>,
+    /// Whether every subnet has a gateway, by default its first address, at which members reach their host.
+    #[serde(default)]
+    pub host_gateways: bool,
+    /// Parts of the original create request in the client API's format. Opaque to everything but that API.
+    #[serde(default)]
+    pub created_with: String,
 }
+
+/// The driver option that allows or blocks traffic between members (inter-container communication).
+pub const ENABLE_ICC: &str = "com.docker.network.bridge.enable_icc";
 
 /// The driver option that controls encryption, as in Docker.
 pub const ENCRYPTED: &str = "encrypted";
@@ -90,7 +113,13 @@ impl NetworkSpec {
     /// versions lack the `encrypted` option and span nodes; they keep doing so because running services may
     /// rely on it.
     pub fn is_local(&self) -> bool {
-        self.driver == NetworkDriver::Bridge && self.options.contains_key(ENCRYPTED)
+        self.node.is_some() || (self.driver == NetworkDriver::Bridge && self.options.contains_key(ENCRYPTED))
+    }
+
+    /// Returns whether traffic between members is blocked. Only a node's own networks support this.
+    pub fn is_isolated(&self) -> bool {
+        let value = self.options.get(ENABLE_ICC).filter(|_| self.node.is_some());
+        value.is_some_and(|value| ["false", "f", "0"].contains(&value.to_ascii_lowercase().as_str()))
     }
 }
 
@@ -198,6 +227,9 @@ pub struct NetworkUse {
     /// Aliases that only this container resolves, as (alias, target) pairs.
     #[serde(default)]
     pub links: Vec<(String, String)>,
+    /// Driver options, kept as given. They have no effect.
+    #[serde(default)]
+    pub options: BTreeMap<String, String>,
 }
 
 /// A unicast MAC address.

@@ -65,6 +65,10 @@ impl StackSpec {
 
 /// A network declared in a compose file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a stack has few networks, and most are its own"
+)]
 pub enum StackNetwork {
     /// Owned by the stack, and stored as `<stack>_<name>` unless the spec has a name.
     Own(NetworkSpec),

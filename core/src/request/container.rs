@@ -4,17 +4,17 @@
 //! record the stop's signal and timeout. A start only changes the service, and the planner creates the task.
 //! If the container is already in the requested state, the response has `changed: false`.
 
+pub(super) mod networks;
+
 use super::{
-    Response, endpoint, service,
+    Response, service,
     transaction::{PlanResult, Transaction},
 };
 use crate::{
-    allocator::reserved,
     constraint,
     model::{
-        Attachment, Availability, DesiredState, INGRESS, Limits, Mode, NetworkMode, NetworkUse, Node, NodeId,
-        NodeState, PublishedPort, RestartCondition, RestartPolicy, Service, ServiceId, ServiceSpec,
-        StandaloneSpec, StopOptions, Task, WaitCode,
+        Availability, DesiredState, Limits, Mode, NetworkUse, Node, NodeId, NodeState, PublishedPort,
+        RestartCondition, RestartPolicy, Service, ServiceSpec, StandaloneSpec, StopOptions, Task, WaitCode,
     },
     orchestrator::{
         standalone::{self, SLOT, is_up, last_task},
@@ -125,8 +125,8 @@ pub(super) fn change(
         ContainerChange::Rename(name) => rename(tx, service, standalone, name)?,
         ContainerChange::Remove { force } => remove(tx, service, *force)?,
         ContainerChange::Update(update) => self::update(tx, service, update)?,
-        ContainerChange::Connect(used) => connect(tx, service, used)?,
-        ContainerChange::Disconnect(network) => disconnect(tx, service, network)?,
+        ContainerChange::Connect(used) => networks::connect(tx, service, standalone, used)?,
+        ContainerChange::Disconnect(network) => networks::disconnect(tx, service, standalone, network)?,
     };
     Ok(Response::Container {
         id: service.id.clone(),
@@ -145,6 +145,7 @@ fn start(
     }
     check_ports(tx.base(), service, standalone)?;
     begin_run(tx, service, awaits_client);
+    networks::prepare_start(tx, &service.id)?;
     Ok(true)
 }
 
@@ -165,6 +166,7 @@ fn restart(
         "its container is restarted",
     );
     begin_run(tx, service, false);
+    networks::prepare_start(tx, &service.id)?;
     Ok(true)
 }
 
@@ -291,105 +293,19 @@ fn update(tx: &mut Transaction<'_>, service: &Service, update: &ContainerUpdate)
     update_spec(tx, service, spec)
 }
 
-fn connect(tx: &mut Transaction<'_>, service: &Service, used: &NetworkUse) -> PlanResult<bool> {
-    let name = &service.spec.name;
-    let mut spec = service.spec.clone();
-    let container = &mut spec.task.container;
-    match container.network {
-        NetworkMode::Networks => spec.task.networks = explicit_networks(service),
-        NetworkMode::None => container.network = NetworkMode::Networks,
-        NetworkMode::Host | NetworkMode::Service => {
-            let message =
-                format!("container {name:?} shares the network of the host or of another container");
-            return Err(Rejection::new(RejectionCode::Invalid, message));
-        }
-    }
-    spec.task.networks.push(used.clone());
-    let changed = update_spec(tx, service, spec)?;
-    update_attachments(tx, &service.id)?;
-    Ok(changed)
-}
-
-/// Returns the container's networks. If it is attached to `ingress` only by default, lists `ingress`
-/// explicitly, so that it stays attached when another network is added.
-fn explicit_networks(service: &Service) -> Vec<NetworkUse> {
-    if !service.spec.task.networks.is_empty() || service.endpoint.networks.is_empty() {
-        return service.spec.task.networks.clone();
-    }
-    vec![NetworkUse {
-        network: INGRESS.to_owned(),
-        ..NetworkUse::default()
-    }]
-}
-
-/// Updates the live task's attachments to match the container's networks. Existing attachments keep their
-/// order, because interfaces are numbered.
-fn update_attachments(tx: &mut Transaction<'_>, id: &ServiceId) -> PlanResult<()> {
-    let Some(service) = tx.view.service(id).cloned() else {
-        return Ok(());
-    };
-    let mut tasks = tx.base().tasks_of_slot(id, &SLOT);
-    let Some(task) = tasks.find(|task| is_live(task) && !task.status.state.is_terminal()) else {
-        return Ok(());
-    };
-    let networks = &service.endpoint.networks;
-    let is_desired = |attachment: &Attachment| networks.iter().any(|used| used.network == attachment.network);
-    let (mut attachments, gone): (Vec<_>, Vec<_>) = task.attachments.iter().cloned().partition(is_desired);
-    tx.allocator.quarantine(&tx.view, &gone, tx.now);
-    let new = networks.iter().filter(|used| {
-        !attachments
-            .iter()
-            .any(|attachment| attachment.network == used.network)
-    });
-    let new: Vec<_> = new.map(|used| used.network.clone()).collect();
-    for network in new {
-        if let Some(attachment) = reserved::static_attachment(&service.endpoint.reserved, &network) {
-            attachments.push(attachment);
-            continue;
-        }
-        let allocated = tx.allocator.allocate(&tx.view, std::iter::once(&network), tx.now);
-        attachments
-            .extend(allocated.map_err(|exhausted| endpoint::no_address_error(&tx.view, &exhausted, tx.now))?);
-    }
-    let mut next = Task::clone(task);
-    next.attachments = attachments;
-    next.revision = service.revision;
-    tx.put(next);
-    Ok(())
-}
-
-fn disconnect(tx: &mut Transaction<'_>, service: &Service, network: &str) -> PlanResult<bool> {
-    let name = &service.spec.name;
-    let found = resolve::network(tx.base(), network)?;
-    let is_other = |used: &NetworkUse| {
-        let other = resolve::network(tx.base(), &used.network);
-        other.map_or(true, |other| other.id != found.id)
-    };
-    let mut spec = service.spec.clone();
-    let before = explicit_networks(service);
-    spec.task.networks = before.iter().filter(|used| is_other(used)).cloned().collect();
-    if spec.task.networks.len() == before.len() {
-        let message = format!("container {name:?} is not in network {:?}", found.spec.name);
-        return Err(Rejection::new(RejectionCode::NotFound, message).with_field("network"));
-    }
-    if spec.task.networks.is_empty() {
-        spec.task.container.network = NetworkMode::None;
-    }
-    let changed = update_spec(tx, service, spec)?;
-    update_attachments(tx, &service.id)?;
-    Ok(changed)
-}
-
 /// Stores a new spec, which the container's next task will use.
 fn update_spec(tx: &mut Transaction<'_>, service: &Service, spec: ServiceSpec) -> PlanResult<bool> {
     if spec == service.spec {
         return Ok(false);
     }
     Rejection::from_field_errors(validate::service(&spec)).map_or(Ok(()), Err)?;
-    let update = service::ServiceUpdate {
-        spec: &spec,
-        force: false,
-    };
+    store_spec(tx, service, &spec)?;
+    Ok(true)
+}
+
+/// Stores a valid spec and rebuilds the container's endpoint.
+fn store_spec(tx: &mut Transaction<'_>, service: &Service, spec: &ServiceSpec) -> PlanResult<()> {
+    let update = service::ServiceUpdate { spec, force: false };
     service::apply_update(tx, service, &update, None)?;
     // Clear the rolling update that `apply_update` started: the container's running task is not replaced.
     if let Some(next) = tx.view.service(&service.id).cloned() {
@@ -399,7 +315,7 @@ fn update_spec(tx: &mut Transaction<'_>, service: &Service, spec: ServiceSpec) -
             ..Service::clone(&next)
         });
     }
-    Ok(true)
+    Ok(())
 }
 
 fn check_name_free(view: &StoreView, node: &NodeId, name: &str) -> PlanResult<()> {

@@ -3,6 +3,8 @@
 //! Called when a service is created or updated. Allocations that are still needed are kept, so an update
 //! changes no address that clients know. Released addresses are quarantined.
 
+pub(super) mod networks;
+
 use super::transaction::{PlanResult, Transaction};
 use crate::{
     allocator::{
@@ -10,15 +12,12 @@ use crate::{
         reserved::{self, Preemptible},
     },
     model::{
-        Addresses, Attachment, EndpointMode, INGRESS, Network, NetworkId, NetworkMode, PortMode,
-        PublishedPort, ResolvedNetworkUse, Service, ServiceEndpoint, ServiceSpec, StackNetwork, StackSpec,
-        Timestamp,
+        Addresses, Attachment, EndpointMode, INGRESS, NetworkId, PortMode, PublishedPort, ResolvedNetworkUse,
+        Service, ServiceEndpoint, ServiceSpec, StackSpec, Timestamp,
     },
     rejection::{Rejection, RejectionCode},
-    resolve,
     store::StoreView,
 };
-use std::sync::Arc;
 
 /// Returns the endpoint for a service with this spec. `stack` is the new spec of its stack, if any.
 pub(super) fn build(
@@ -27,8 +26,9 @@ pub(super) fn build(
     stack: Option<&StackSpec>,
     old: Option<&Service>,
 ) -> PlanResult<ServiceEndpoint> {
-    let networks = resolve_networks(&tx.view, spec, stack)?;
-    build_resolved(&mut AllocationContext::from_transaction(tx), spec, networks, old)
+    let networks = networks::resolve(&tx.view, spec, stack, old)?;
+    let spec = networks::with_effective_ports(&tx.view, spec, &networks);
+    build_resolved(&mut AllocationContext::from_transaction(tx), &spec, networks, old)
 }
 
 /// The context for allocating a service's addresses and ports.
@@ -76,7 +76,12 @@ pub(crate) fn build_resolved(
         pending: ctx.pending,
         stack: ctx.stack,
     };
-    let reserved = reserved::reserve(view, ctx.allocator, &networks, preemptible, ctx.now)?;
+    let is_stopped = networks::is_stopped_container(view, spec, old);
+    let reserved = match reserved::reserve(view, ctx.allocator, &networks, preemptible, ctx.now) {
+        // As in Docker, a container's static addresses need to be free only when it starts.
+        Err(rejection) if is_stopped && rejection.code == RejectionCode::Conflict => Vec::new(),
+        result => result?,
+    };
     let needed = vip_networks(view, spec.endpoint_mode, &networks, &ports);
     let before: &[Attachment] = old.map_or(&[], |old| &old.endpoint.vips);
     // Keep the VIPs that are still needed, except any that is now reserved as a task's static address.
@@ -112,7 +117,7 @@ pub(super) fn reserve_static_addresses(tx: &mut Transaction<'_>, stack: &StackSp
     let uses = stack.services.values().flat_map(|service| &service.task.networks);
     for used in uses.filter(|used| used.addresses != Addresses::default()) {
         // Errors are reported later, when the service is written.
-        let network = find(&tx.view, Some(stack), &used.network).ok();
+        let network = networks::find(&tx.view, Some(stack), &used.network).ok();
         let attachments =
             network.and_then(|network| reserved::static_attachments(network, used.addresses).ok());
         for attachment in attachments.into_iter().flatten() {
@@ -120,72 +125,6 @@ pub(super) fn reserve_static_addresses(tx: &mut Transaction<'_>, stack: &StackSp
                 .reserve(&tx.view, &attachment.network, attachment.number);
         }
     }
-}
-
-/// Resolves the spec's networks, defaulting to `ingress`.
-fn resolve_networks(
-    view: &StoreView,
-    spec: &ServiceSpec,
-    stack: Option<&StackSpec>,
-) -> PlanResult<Vec<ResolvedNetworkUse>> {
-    match spec.task.container.network {
-        NetworkMode::Networks => {}
-        NetworkMode::Host | NetworkMode::None | NetworkMode::Service => return Ok(Vec::new()),
-    }
-    let mut resolved: Vec<ResolvedNetworkUse> = Vec::new();
-    if spec.task.networks.is_empty() {
-        resolved.extend(view.network_by_name(INGRESS).map(|ingress| ResolvedNetworkUse {
-            network: ingress.id.clone(),
-            aliases: Vec::new(),
-            addresses: Addresses::default(),
-        }));
-    }
-    let in_file = stack.and_then(|stack| spec.name.strip_prefix(&format!("{}_", stack.name)));
-    for (n, used_spec) in spec.task.networks.iter().enumerate() {
-        let field = format!("task.networks[{n}].network");
-        let network =
-            find(view, stack, &used_spec.network).map_err(|rejection| rejection.with_field(&field))?;
-        let invalid = |message| Err(Rejection::new(RejectionCode::Invalid, message).with_field(&field));
-        let name = &network.spec.name;
-        // A standalone container may name `ingress`, so that it can leave and rejoin it while attached to
-        // other networks.
-        if network.spec.ingress && spec.own.is_none() {
-            return invalid(format!(
-                "network {name:?} cannot be joined by name: it is the default for services that name \
-                 no network"
-            ));
-        }
-        if network.spec.config_only {
-            return invalid(format!(
-                "network {name:?} is only a configuration (--config-only) and cannot be joined"
-            ));
-        }
-        if resolved.iter().any(|used| used.network == network.id) {
-            return invalid(format!("network {name:?} is named twice"));
-        }
-        let mut aliases: Vec<String> = Vec::new();
-        for alias in used_spec.aliases.iter().map(String::as_str).chain(in_file) {
-            if !aliases.iter().any(|known| known == alias) {
-                aliases.push(alias.to_owned());
-            }
-        }
-        resolved.push(ResolvedNetworkUse {
-            network: network.id.clone(),
-            aliases,
-            addresses: used_spec.addresses,
-        });
-    }
-    Ok(resolved)
-}
-
-/// Resolves a network name, looking first at the networks that the stack declares.
-fn find<'a>(view: &'a StoreView, stack: Option<&StackSpec>, name: &str) -> PlanResult<&'a Arc<Network>> {
-    let stored = match stack.and_then(|stack| stack.networks.get(name)) {
-        Some(StackNetwork::Own(spec)) => &spec.name,
-        Some(StackNetwork::External(stored)) => stored,
-        None => name,
-    };
-    resolve::network(view, stored)
 }
 
 /// Returns the networks in which the service needs a VIP.

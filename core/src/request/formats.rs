@@ -25,6 +25,9 @@ pub(super) const STACK_HISTORY: u32 = 10;
 /// The format that added random-looking container ids.
 const RANDOM_CONTAINER_IDS: u32 = 12;
 
+/// The format that added networks of one node, and the other network settings of the Docker API.
+pub(super) const NODE_NETWORKS: u32 = 13;
+
 /// Returns the id format of a new standalone container. All managers and the container's node must derive the same id.
 pub(super) fn container_id_format(view: &StoreView, node: &NodeId, version: u32) -> ContainerIdFormat {
     let description = view.node(node).and_then(|node| node.description.as_ref());
@@ -210,11 +213,13 @@ fn network_use_format(used: &NetworkUse) -> u32 {
         addresses,
         mac_address,
         links,
+        options,
     } = used;
     newest([
         since(6, *addresses != Addresses::default()),
         since(7, mac_address.is_some()),
         since(9, !links.is_empty()),
+        since(NODE_NETWORKS, !options.is_empty()),
     ])
 }
 
@@ -237,6 +242,9 @@ fn network_format(spec: &NetworkSpec) -> u32 {
         config_only,
         config_from,
         ingress: _,
+        node,
+        host_gateways,
+        created_with,
     } = spec;
     let v4_subnets = subnets.iter().filter(|subnet| subnet.addr().is_ipv4()).count();
     newest([
@@ -250,6 +258,10 @@ fn network_format(spec: &NetworkSpec) -> u32 {
         since(10, !node_options.is_empty()),
         since(10, *config_only),
         since(10, config_from.is_some()),
+        since(
+            NODE_NETWORKS,
+            node.is_some() || *host_gateways || !created_with.is_empty(),
+        ),
     ])
 }
 

@@ -3,11 +3,14 @@
 //! A network's subnets are fixed at creation. A removed network is deleted at once if it has no addresses in
 //! use. Otherwise its name is freed at once, and the planner deletes it after the last quarantine ends.
 
+mod owner;
 mod ranges;
 mod settings;
 
+pub(super) use owner::remove_all_on_node;
+
 use super::{
-    Response,
+    Response, container,
     formats::ENCRYPTED_NETWORKS,
     stack,
     transaction::{PlanResult, Transaction},
@@ -15,9 +18,10 @@ use super::{
 use crate::{
     allocator,
     model::{
-        DesiredState, ENCRYPTED, Labels, Meta, Network, NetworkDriver, NetworkId, NetworkSpec, NetworkStatus,
-        StackId, UNDERLAY_OPTIONS,
+        DesiredState, ENABLE_ICC, ENCRYPTED, Labels, Meta, Network, NetworkDriver, NetworkId, NetworkSpec,
+        NetworkStatus, StackId, UNDERLAY_OPTIONS,
     },
+    orchestrator::standalone::is_up,
     rejection::{Rejection, RejectionCode},
     resolve,
     store::{AddressHolder, ObjectKey, StoreView},
@@ -32,7 +36,7 @@ use std::{
 const MAX_LISTED_USERS: usize = 3;
 
 pub(super) fn create(tx: &mut Transaction<'_>, spec: &NetworkSpec) -> PlanResult<Response> {
-    let spec = &settings::resolve_spec(&tx.view, spec)?;
+    let spec = &settings::resolve_spec(&tx.view, &owner::resolve_spec(tx, spec)?)?;
     if let Some(rejection) = Rejection::from_field_errors(validate::network(spec)) {
         return Err(rejection);
     }
@@ -45,7 +49,10 @@ pub(super) fn create(tx: &mut Transaction<'_>, spec: &NetworkSpec) -> PlanResult
         let warnings = Vec::new();
         return Ok(Response::Network { id, warnings });
     }
-    let stack = stack::from_label(tx, &spec.name, &spec.labels);
+    let stack = match spec.node {
+        Some(_) => None,
+        None => stack::from_label(tx, &spec.name, &spec.labels),
+    };
     let id = insert(tx, spec.clone(), stack.as_ref().map(|stack| &stack.id))?;
     let warnings = warnings(spec);
     Ok(Response::Network { id, warnings })
@@ -114,7 +121,9 @@ pub(super) fn insert(
     spec: NetworkSpec,
     stack: Option<&StackId>,
 ) -> PlanResult<NetworkId> {
-    if tx.view.network_by_name(&spec.name).is_some() {
+    let node = spec.node.as_ref();
+    let on_node = node.and_then(|node| tx.view.network_of_node(node, &spec.name));
+    if on_node.is_some() || tx.view.network_by_name(&spec.name).is_some() {
         return Err(Rejection::new(
             RejectionCode::Conflict,
             format!("there is already a network {:?}", spec.name),
@@ -159,7 +168,7 @@ pub(super) fn insert(
 fn encrypted_by_default(mut spec: NetworkSpec, version: u32) -> NetworkSpec {
     let spans_nodes = match spec.driver {
         // Connections to published ports cross nodes in a bridge network too.
-        NetworkDriver::Overlay | NetworkDriver::Bridge => !spec.config_only,
+        NetworkDriver::Overlay | NetworkDriver::Bridge => !spec.config_only && spec.node.is_none(),
         NetworkDriver::Macvlan | NetworkDriver::Ipvlan => false,
     };
     if spans_nodes && version >= ENCRYPTED_NETWORKS {
@@ -204,7 +213,9 @@ fn find_revivable<'a>(view: &'a StoreView, spec: &NetworkSpec) -> Option<&'a Arc
     let same = |current: &NetworkSpec| {
         immutable_part(current) == immutable_part(&with_encryption_of(current, spec.clone()))
     };
-    pending.find(|network| network.spec.name == spec.name && same(&network.spec))
+    // A node's own network is revived only while tasks still hold its subnet. Otherwise it gets a new id.
+    let is_needed = |network: &Network| spec.node.is_none() || view.holders(&network.id).next().is_some();
+    pending.find(|network| network.spec.name == spec.name && same(&network.spec) && is_needed(network))
 }
 
 /// Returns the immutable part of a network spec, for comparisons.
@@ -220,6 +231,8 @@ pub(super) fn immutable_part(spec: &NetworkSpec) -> NetworkSpec {
         ip_ranges: Vec::new(),
         gateways: Vec::new(),
         aux_addresses: BTreeMap::new(),
+        host_gateways: false,
+        created_with: String::new(),
         ..spec.clone()
     }
 }
@@ -234,13 +247,15 @@ pub(super) fn redeployed(current: &NetworkSpec, requested: &NetworkSpec) -> Netw
     };
     NetworkSpec {
         ipv6_names,
+        host_gateways: current.host_gateways,
         ..with_encryption_of(current, requested.clone())
     }
 }
 
 /// Deletes a network, or only marks it as removed while any of its addresses is in use or quarantined. The
-/// caller must have checked that no service uses it.
+/// caller must have checked that it has no `users`.
 pub(super) fn delete(tx: &mut Transaction<'_>, network: &Network) {
+    container::networks::detach_stopped(tx, network);
     let held = tx.view.holders(&network.id).next().is_some();
     if held || tx.allocator.quarantined_until(network, tx.now).is_some() {
         let mut next = network.clone();
@@ -252,12 +267,16 @@ pub(super) fn delete(tx: &mut Transaction<'_>, network: &Network) {
     }
 }
 
-/// Describes the services that use a network and are not being removed.
+/// Describes the services that use a network and are not being removed. As in Docker, a stopped container
+/// does not count.
 pub(super) fn users(view: &StoreView, network: &Network) -> Vec<String> {
     let services = view.services_of_network(&network.id);
     services
         .filter(|service| service.removal.is_none())
-        .map(|service| format!("service {:?}", service.spec.name))
+        .filter_map(|service| match service.spec.own {
+            None => Some(format!("service {:?}", service.spec.name)),
+            Some(_) => is_up(view, service).then(|| format!("container {:?}", service.spec.name)),
+        })
         .collect()
 }
 
@@ -296,7 +315,7 @@ pub(super) fn warnings(spec: &NetworkSpec) -> Vec<String> {
     let is_underlay = spec.config_only || spec.driver.is_underlay();
     let is_supported = |name: &str| match is_underlay {
         true => UNDERLAY_OPTIONS.contains(&name),
-        false => name == ENCRYPTED,
+        false => name == ENCRYPTED || (name == ENABLE_ICC && spec.node.is_some()),
     };
     let names: Vec<&str> = kept.filter(|name| !is_supported(name)).collect();
     if !names.is_empty() {
@@ -305,11 +324,8 @@ pub(super) fn warnings(spec: &NetworkSpec) -> Vec<String> {
             names.join(", ")
         ));
     }
-    match spec.driver {
-        NetworkDriver::Overlay | NetworkDriver::Macvlan | NetworkDriver::Ipvlan => {}
-        NetworkDriver::Bridge => {
-            warnings.push("a bridge network connects only the tasks on one node".to_owned());
-        }
+    if spec.driver == NetworkDriver::Bridge && spec.node.is_none() {
+        warnings.push("a bridge network connects only the tasks on one node".to_owned());
     }
     warnings
 }

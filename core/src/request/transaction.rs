@@ -7,7 +7,7 @@
 use super::RequestContext;
 use crate::{
     allocator::{AddressAllocator, PendingServices, RequestedPorts, UsedSubnets},
-    model::{IdGen, Timestamp, WallTime},
+    model::{IdGen, NodeId, Timestamp, WallTime},
     rejection::Rejection,
     store::{Change, Object, ObjectKey, StoreView},
 };
@@ -76,7 +76,12 @@ impl<'a> Transaction<'a> {
     pub(super) fn used_subnets(&mut self) -> &mut UsedSubnets {
         let view = &self.view;
         self.used_subnets
-            .get_or_insert_with(|| UsedSubnets::from_view(view))
+            .get_or_insert_with(|| UsedSubnets::from_view(view, None))
+    }
+
+    /// Lets the transaction's new networks reuse the subnets of networks that other nodes own.
+    pub(super) fn limit_subnets_to(&mut self, node: &NodeId) {
+        self.used_subnets = Some(UsedSubnets::from_view(&self.view, Some(node)));
     }
 
     /// Returns whether the transaction has no changes yet.

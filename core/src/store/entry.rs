@@ -27,6 +27,8 @@ use serde::{Deserialize, Serialize};
 /// - 12: reported bind sources, failed stack revisions, users, `legacy_admins`
 /// - 13: what the Docker API needs of containers, networks and services: `docker_spec`, `previous_spec`,
 ///   `selected_platforms`
+/// - 13: what the Docker API needs of containers, networks and services
+///   - networks of one node, host gateways, driver options of attachments
 pub const ENTRY_VERSION: u32 = 13;
 
 /// The format assumed for members that report none, as those of version 2 did.

@@ -264,12 +264,22 @@ impl StoreView {
         self.networks.get(id)
     }
 
+    /// Returns the cluster-wide network with this name.
     pub fn network_by_name(&self, name: &str) -> Option<&Arc<Network>> {
+        self.network_of_owner(None, name)
+    }
+
+    /// Returns the node's own network with this name.
+    pub fn network_of_node(&self, node: &NodeId, name: &str) -> Option<&Arc<Network>> {
+        self.network_of_owner(Some(node), name)
+    }
+
+    fn network_of_owner(&self, owner: Option<&NodeId>, name: &str) -> Option<&Arc<Network>> {
         let from = (Arc::from(name), NetworkId::LOWEST);
-        let first = self.indexes.network_names.range(from..).next();
-        first
-            .filter(|((found, _), _)| **found == *name)
+        let rest = self.indexes.network_names.range(from..);
+        rest.take_while(|((found, _), _)| **found == *name)
             .map(|(_, network)| network)
+            .find(|network| network.spec.node.as_ref() == owner)
     }
 
     /// Returns all networks, including those pending deletion.

@@ -2,6 +2,7 @@
 //!
 //! Whether a subnet is free depends on the store and is checked by `request`.
 
+mod owned;
 mod ranges;
 
 use super::{FieldErrors, labels, names};
@@ -34,10 +35,16 @@ const MAX_OPTIONS: usize = 64;
 /// Maximum nodes with their own options for one network.
 const MAX_NODE_OPTIONS: usize = 1024;
 const MAX_POOLS: usize = 16;
+/// Maximum size of the stored create request, ample for the largest valid IPAM settings.
+const MAX_CREATED_WITH: usize = 64 << 10;
 
 /// Validates a network spec.
 pub fn network(spec: &NetworkSpec) -> Vec<FieldError> {
     let mut errors = FieldErrors::default();
+    if spec.node.is_some() {
+        owned::check(&mut errors, spec);
+        return errors.list;
+    }
     names::check_resolvable(&mut errors, "name", &spec.name);
     if spec.ingress {
         ingress(&mut errors, spec);
@@ -63,8 +70,9 @@ fn ingress(errors: &mut FieldErrors, spec: &NetworkSpec) {
 
 /// Validates an ordinary network's spec, except for the syntax of its name, which a stack may supply.
 pub(super) fn body(errors: &mut FieldErrors, spec: &NetworkSpec) {
-    if RESERVED_NAMES.contains(&spec.name.as_str()) {
-        errors.invalid("name", format!("{:?} is a reserved network name", spec.name));
+    reserved_name(errors, spec);
+    if spec.node.is_some() {
+        errors.invalid("node", "a stack's network cannot belong to one node");
     }
     if spec.ingress {
         errors.invalid(
@@ -75,7 +83,16 @@ pub(super) fn body(errors: &mut FieldErrors, spec: &NetworkSpec) {
     settings(errors, spec);
 }
 
+fn reserved_name(errors: &mut FieldErrors, spec: &NetworkSpec) {
+    if RESERVED_NAMES.contains(&spec.name.as_str()) {
+        errors.invalid("name", format!("{:?} is a reserved network name", spec.name));
+    }
+}
+
 fn settings(errors: &mut FieldErrors, spec: &NetworkSpec) {
+    if spec.created_with.len() > MAX_CREATED_WITH {
+        errors.expected("created_with", "at most 64 KiB", spec.created_with.len());
+    }
     labels(errors, "labels", &spec.labels);
     if spec.options.len() > MAX_OPTIONS {
         errors.expected("options", "at most 64", spec.options.len());
@@ -295,12 +312,16 @@ pub(super) fn uses(errors: &mut FieldErrors, task: &TaskSpec) {
                 format!("network {:?} is named twice", used.network),
             );
         }
-        aliases_and_links(errors, &field, used);
+        attachment(errors, &field, used);
     }
 }
 
-/// Validates a service's aliases and links in one network.
-fn aliases_and_links(errors: &mut FieldErrors, field: &str, used: &NetworkUse) {
+/// Validates a service's driver options, aliases and links in one network.
+fn attachment(errors: &mut FieldErrors, field: &str, used: &NetworkUse) {
+    if used.options.len() > MAX_OPTIONS {
+        errors.expected(format!("{field}.options"), "at most 64", used.options.len());
+    }
+    labels(errors, &format!("{field}.options"), &used.options);
     if used.aliases.len() > MAX_ALIASES {
         errors.expected(format!("{field}.aliases"), "at most 64", used.aliases.len());
     }

@@ -246,7 +246,8 @@ fn ports(errors: &mut FieldErrors, spec: &ServiceSpec) {
             format!("a container on the network of {other} has no ports of its own: publish them there"),
         );
     }
-    if !spec.ports.is_empty() && network == NetworkMode::None {
+    // A standalone container keeps its ports while it is disconnected from all networks.
+    if !spec.ports.is_empty() && network == NetworkMode::None && spec.own.is_none() {
         errors.invalid(
             "ports",
             "a container without a network cannot publish a port: use network host",

@@ -2,10 +2,11 @@
 
 use crate::{
     Dialect, Fields, ReadError,
+    network::read_driver_options,
     value::{list, omit_empty},
 };
 use serde_json::{Value, json};
-use shoal_core::model::{NetworkMode, NetworkUse, ResolvedNetworkUse, TaskSpec};
+use shoal_core::model::{DEFAULT_BRIDGE, NetworkMode, NetworkUse, ResolvedNetworkUse, TaskSpec};
 use std::collections::BTreeMap;
 
 /// Writes `Networks`. `resolved` holds the IDs of the task's networks in the same order, or is empty if they
@@ -56,7 +57,12 @@ pub(crate) fn read(
 
 fn write_attachment(used: &NetworkUse, id: Option<&str>, dialect: Dialect) -> Value {
     omit_empty(match dialect {
-        Dialect::Engine => json!({"Target": id.unwrap_or(&used.network), "Aliases": used.aliases}),
+        Dialect::Engine => json!({
+            // The name of a predefined network is also its ID.
+            "Target": id.filter(|_| used.network != DEFAULT_BRIDGE).unwrap_or(&used.network),
+            "Aliases": used.aliases,
+            "DriverOpts": used.options,
+        }),
         // Static addresses use the JSON keys that Docker has for them on standalone containers.
         Dialect::Shoal => json!({
             "Target": used.network,
@@ -71,6 +77,7 @@ fn read_attachment(mut fields: Fields) -> Result<NetworkUse, ReadError> {
     let used = NetworkUse {
         network: fields.take("Target")?,
         aliases: fields.take("Aliases")?,
+        options: read_driver_options(&mut fields)?,
         ..NetworkUse::default()
     };
     fields.finish()?;

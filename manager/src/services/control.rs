@@ -258,7 +258,9 @@ impl Control for ControlService {
         &self,
         request: Request<v1::GetNetworkRequest>,
     ) -> RpcResult<v1::GetNetworkResponse> {
-        self.network(&request.into_inner().reference).map(Response::new)
+        let node = self.receiving_node(&request);
+        self.network(&node, &request.into_inner().reference)
+            .map(Response::new)
     }
 
     type ListNetworksStream = ResponseStream<v1::ListNetworksResponse>;
@@ -268,7 +270,8 @@ impl Control for ControlService {
         request: Request<v1::ListNetworksRequest>,
     ) -> RpcResult<Self::ListNetworksStream> {
         let view = self.handle.view();
-        let items = Self::networks(&view, &request.into_inner().stack)?;
+        let node = self.receiving_node(&request);
+        let items = Self::networks(&view, &node, &request.into_inner().stack)?;
         let to_response = |networks, position| v1::ListNetworksResponse { networks, position };
         Ok(Response::new(Box::pin(stream_list(
             &view,
@@ -281,7 +284,10 @@ impl Control for ControlService {
         &self,
         request: Request<v1::RemoveNetworkRequest>,
     ) -> RpcResult<v1::RemoveNetworkResponse> {
-        self.delete_network(request.into_inner()).await.map(Response::new)
+        let node = self.receiving_node(&request);
+        self.delete_network(&node, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn get_task(&self, request: Request<v1::GetTaskRequest>) -> RpcResult<v1::GetTaskResponse> {

@@ -842,6 +842,7 @@ mod tests {
                 icc: true,
                 local: false,
                 encrypted: true,
+                host_gateways: Vec::new(),
             };
             Arc::make_mut(&mut tables)
                 .networks

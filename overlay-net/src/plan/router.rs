@@ -10,7 +10,7 @@ use super::cross_node::CrossNodeRules;
 use super::firewall::{all, established, output_has_prefix, output_is, reject, then, to};
 use super::ruleset::Ruleset;
 use super::slots::{self, Balancer, BalancerKeys};
-use super::{Phases, ROUTER_LINK, Scope, from_host, table};
+use super::{Phases, ROUTER_LINK, Scope, bridging, from_host, table};
 use crate::address::Addresses;
 use crate::desired::{Desired, Network, NetworkId, PortKey, Tag};
 use crate::nft::wire::{TYPE_IPV4, TYPE_IPV6, TYPE_MARK, TYPE_PROTOCOL, TYPE_SERVICE};
@@ -128,6 +128,7 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired, observed: &Observed) ->
     let mut rules = Ruleset::new(table(tag, family).name, others);
     sets(&mut rules, family, desired);
     from_host::sets(&mut rules, family, desired);
+    bridging::sets(&mut rules, family, desired);
     let base = |kind, hook, priority| Some(BaseChain { kind, hook, priority });
     let cross_node = CrossNodeRules::new(desired);
     cross_node.add_chains(&mut rules, family, desired);
@@ -144,7 +145,7 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired, observed: &Observed) ->
     rules.chain(
         "spread",
         base(ChainType::Nat, Hook::Prerouting, BEFORE_OTHERS_NAT),
-        spread.to_vec(),
+        [spread.to_vec(), bridging::forward_gateways(family, desired)].concat(),
     );
     rules.chain(
         "forward",
@@ -295,6 +296,7 @@ fn forward_rules(family: Family, cross_node: &CrossNodeRules) -> Vec<Vec<Express
         then(established(), &Verdict::Accept),
     ];
     rules.extend(cross_node.drop_transit());
+    rules.push(bridging::accept_peers(family));
     rules.push(networks);
     rules.extend(from_host::new_connections(family));
     rules.extend(cross_node.accept_external());

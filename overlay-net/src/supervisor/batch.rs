@@ -83,6 +83,7 @@ mod tests {
             namespace: "/nowhere".into(),
             attachments: Vec::new(),
             resolver: crate::desired::ResolverSpec::default(),
+            peer_network: None,
         };
         let (reply, response) = oneshot::channel();
         (Command::Attach(Box::new(endpoint), reply), response)

@@ -340,6 +340,7 @@ impl Container {
                 namespace: path,
                 attachments,
                 resolver: ResolverSpec::default(),
+                peer_network: None,
             },
         }
     }
@@ -375,6 +376,7 @@ fn network(number: u8, internal: bool, meet: bool) -> Network {
         icc: meet,
         local: false,
         encrypted: false,
+        host_gateways: Vec::new(),
     }
 }
 

@@ -29,6 +29,8 @@ pub(crate) fn node() -> NodeId {
 pub(crate) fn tables() -> Outcome<NetworkTables> {
     let network = TableNetwork {
         local: false,
+        isolated: false,
+        host_gateways: Vec::new(),
         name: "bench".to_owned(),
         v4: Some("10.128.0.0/16".parse()?),
         v6: Some("fd00:1:0:1::/64".parse()?),

@@ -51,6 +51,7 @@ impl LocalService {
         if let Some(worker) = worker {
             let node = &worker.facts;
             response.node_id.clone_from(&node.node_id);
+            response.host_gateway = worker.steps.host().to_string();
             response.cluster_id.clone_from(&node.cluster_id);
             response.version.clone_from(&node.version);
             response.role = v1::Role::from(*node.role.borrow()).into();

@@ -42,6 +42,7 @@ pub(super) fn network(range: Prefix) -> Option<(NetworkId, Network)> {
         icc: false,
         local: false,
         encrypted: false,
+        host_gateways: Vec::new(),
     };
     Some((NETWORK_ID.parse().ok()?, network))
 }
@@ -129,6 +130,7 @@ impl StepAddress for AddressLease {
                 namespace,
                 attachments: vec![attachment],
                 resolver: ResolverSpec::default(),
+                peer_network: None,
             });
             let problem = match tokio::time::timeout(ATTACH_TIMEOUT, attached).await {
                 Ok(Ok(())) => return Ok(()),

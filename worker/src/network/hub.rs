@@ -350,6 +350,8 @@ fn endpoint(
             last: translation.last_names(&task.service, &task.attachments),
             links: link_aliases(task),
         },
+        // Standalone containers reach each other in the default network, as on Docker's bridge.
+        peer_network: translation.ingress().filter(|_| task.own),
     })
 }
 

@@ -240,6 +240,12 @@ impl Translation {
         described.map_or(Ok(None), |described| wires::wire(&self.node, described))
     }
 
+    /// Returns the ID of the `ingress` network.
+    pub(crate) fn ingress(&self) -> Option<NetworkId> {
+        let (id, _) = self.source.networks.iter().find(|(_, network)| network.ingress)?;
+        id.as_str().parse().ok()
+    }
+
     pub(crate) fn local_state(&self, task: &TaskId) -> Option<LocalState> {
         self.local_states.get(task).copied()
     }
@@ -474,9 +480,10 @@ fn translate_network(network: &TableNetwork) -> Network {
     Network {
         subnets: ranges(network).map(|range| to_prefix(&range)).collect(),
         internal: network.internal,
-        icc: !network.ingress,
+        icc: !network.ingress && !network.isolated,
         local: network.local,
         encrypted: network.encrypted,
+        host_gateways: network.host_gateways.clone(),
     }
 }
 

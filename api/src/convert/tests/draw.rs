@@ -442,6 +442,7 @@ impl ValueGen {
                 addresses: d.addresses(),
                 mac_address: d.maybe(Self::mac_address),
                 links: d.list(|d| (d.text(), d.text())),
+                options: d.labels(),
             }),
             reservations: self.resources(),
             generic_reservations: self.map(Self::number),

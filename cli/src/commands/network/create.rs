@@ -152,6 +152,7 @@ fn build_spec(args: CreateArgs) -> Result<NetworkSpec, String> {
         config_only: args.config_only,
         config_from: args.config_from,
         ingress: args.ingress,
+        ..NetworkSpec::default()
     })
 }
 

@@ -6,7 +6,7 @@
 use super::{PlanResult, Transaction};
 use crate::{
     allocator,
-    model::{AddressPools, Network, NetworkSpec, NetworkStatus, NodeId},
+    model::{AddressPools, Network, NetworkSpec, NetworkStatus, NodeId, Timestamp},
     rejection::{Rejection, RejectionCode},
     store::{ObjectKey, StoreView},
 };
@@ -18,14 +18,17 @@ const OTHER_SUBNET_HINT: &str = "use another subnet, or omit it to get a free on
 /// Returns the status of a new network with its subnets allocated.
 pub(super) fn allocate(tx: &mut Transaction<'_>, spec: &NetworkSpec) -> PlanResult<NetworkStatus> {
     let mut status = NetworkStatus::default();
+    if let Some(node) = &spec.node {
+        tx.limit_subnets_to(node);
+    }
     for (n, subnet) in spec.subnets.iter().enumerate() {
         let at = |rejection: Rejection| rejection.with_field(format!("subnets[{n}]"));
-        while let Some(other) = allocator::overlapping_network(&tx.view, *subnet) {
+        while let Some(other) = allocator::overlapping_network(&tx.view, spec.node.as_ref(), *subnet) {
             let other = other.clone();
             check_takeover(tx, &other, *subnet, spec).map_err(at)?;
             // Inherit the removed network's quarantined addresses. At most one overlapping network can have
             // any, because `check_takeover` then requires an identical subnet.
-            if tx.allocator.quarantined_until(&other, tx.now).is_some() {
+            if quarantined_until(tx, &other).is_some() {
                 status = NetworkStatus {
                     removed: false,
                     ..other.status.clone()
@@ -119,7 +122,7 @@ fn check_takeover(
                 .with_hint(format!("try again when they have ended, or {OTHER_SUBNET_HINT}")),
         );
     }
-    match tx.allocator.quarantined_until(other, tx.now) {
+    match quarantined_until(tx, other) {
         Some(until) if !can_inherit(spec, other) => {
             let seconds = allocator::seconds_until(until, tx.now);
             let hint = match tx.allocator.lagging_node(other, tx.now) {
@@ -133,6 +136,13 @@ fn check_takeover(
         }
         Some(_) | None => Ok(()),
     }
+}
+
+/// Returns when the quarantine of a removed network ends. A node's own network has none to wait for, because
+/// no other node knew its addresses.
+fn quarantined_until(tx: &Transaction<'_>, removed: &Network) -> Option<Timestamp> {
+    let until = tx.allocator.quarantined_until(removed, tx.now);
+    until.filter(|_| removed.spec.node.is_none())
 }
 
 /// Returns whether the new network can inherit all subnets of the removed network `other`. Addresses are

@@ -17,6 +17,7 @@ use shoal_docker_json::{
     Fields,
     container::{log, mount, ulimit},
     host_config::{block_io, devices},
+    network::read_driver_options,
 };
 use std::collections::BTreeMap;
 
@@ -203,15 +204,7 @@ pub(crate) fn endpoint(network: &str, config: serde_json::Value) -> Result<Netwo
         "IPv6Gateway",
         "NetworkID",
     ]);
-    // Docker stores driver options that it does not know without acting on them, so ignoring those is safe.
-    // Reject `com.docker.network.*` options, which have an effect in Docker.
-    let options: BTreeMap<String, String> = fields.take("DriverOpts")?;
-    if let Some(name) = options
-        .keys()
-        .find(|name| name.starts_with("com.docker.network."))
-    {
-        return Err(ApiError::unsupported(format!("{path}.DriverOpts {name:?}")));
-    }
+    let options = read_driver_options(&mut fields)?;
     let mut ipam = fields.object("IPAMConfig")?;
     let addresses = Addresses {
         v4: parse_address(&ipam.take::<String>("IPv4Address")?, &path)?,
@@ -227,6 +220,7 @@ pub(crate) fn endpoint(network: &str, config: serde_json::Value) -> Result<Netwo
             .iter()
             .map(|text| parse_link(text))
             .collect(),
+        options,
     };
     ipam.finish()?;
     fields.finish()?;

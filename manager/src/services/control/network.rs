@@ -1,6 +1,7 @@
 //! Creates, inspects and removes networks. Responses include each network's usage.
 //!
-//! A network's tasks come from `ListTasks`, since they may not fit in one response.
+//! A caller sees the cluster's networks and those of the node that it called. A network's tasks come from `ListTasks`,
+//! since they may not fit in one response.
 
 use super::{
     ControlService, refusal_status,
@@ -8,9 +9,10 @@ use super::{
 };
 use shoal_api::v1;
 use shoal_core::{
+    containers,
     dispatcher::Position,
     explain,
-    model::{Network, NetworkId, Service, StackId, Task},
+    model::{Network, NetworkId, NodeId, Service, StackId, Task},
     request::{Request, Response},
     resolve,
     store::StoreView,
@@ -48,7 +50,10 @@ struct NetworkUsage(BTreeMap<NetworkId, (u32, u32)>);
 impl NetworkUsage {
     fn count(view: &StoreView) -> Self {
         let mut counts = Self::default();
-        for joined in view.services().flat_map(|service| &service.endpoint.networks) {
+        let holds_networks =
+            |service: &&Arc<Service>| service.spec.own.is_none() || containers::is_up(view, service);
+        let services = view.services().filter(holds_networks);
+        for joined in services.flat_map(|service| &service.endpoint.networks) {
             counts.0.entry(joined.network.clone()).or_default().0 += 1;
         }
         for task in view.tasks().filter(|task| !task.status.state.is_terminal()) {
@@ -87,9 +92,9 @@ fn network_service(view: &StoreView, service: &Service, network: &NetworkId) -> 
 }
 
 impl ControlService {
-    pub(super) fn network(&self, reference: &str) -> Result<v1::GetNetworkResponse, Status> {
+    pub(super) fn network(&self, node: &NodeId, reference: &str) -> Result<v1::GetNetworkResponse, Status> {
         let view = self.handle.view();
-        let network = resolve::network(&view, reference).map_err(refusal_status)?;
+        let network = resolve::network_on(&view, node, reference).map_err(refusal_status)?;
         let mut services: Vec<_> = view
             .services_of_network(&network.id)
             .map(|service| network_service(&view, service, &network.id))
@@ -102,14 +107,19 @@ impl ControlService {
         })
     }
 
-    pub(super) fn networks(view: &StoreView, stack: &str) -> Result<Vec<v1::NetworkSummary>, Status> {
+    pub(super) fn networks(
+        view: &StoreView,
+        node: &NodeId,
+        stack: &str,
+    ) -> Result<Vec<v1::NetworkSummary>, Status> {
         if !stack.is_empty() {
             let stack = resolve::stack(view, stack).map_err(refusal_status)?;
             return Ok(Self::networks_of_stack(view, &stack.id));
         }
         let counts = NetworkUsage::count(view);
         let active = view.networks().filter(is_active);
-        Ok(active.map(|network| counts.summary(view, network)).collect())
+        let visible = active.filter(|network| network.is_visible_on(node));
+        Ok(visible.map(|network| counts.summary(view, network)).collect())
     }
 
     pub(super) fn networks_of_stack(view: &StoreView, stack: &StackId) -> Vec<v1::NetworkSummary> {
@@ -138,10 +148,14 @@ impl ControlService {
 
     pub(super) async fn delete_network(
         &self,
+        node: &NodeId,
         message: v1::RemoveNetworkRequest,
     ) -> Result<v1::RemoveNetworkResponse, Status> {
+        // Pass on a reference that does not resolve: the request may be a retry of one that took effect.
+        let view = self.handle.view();
+        let found = resolve::network_on(&view, node, &message.reference);
         let request = Request::RemoveNetwork {
-            reference: message.reference,
+            reference: found.map_or(message.reference, |network| network.id.to_string()),
         };
         let id = match self.propose(request, &message.request_id).await? {
             Response::Network { id, .. } => id.to_string(),

@@ -48,6 +48,7 @@ pub(super) fn network(number: u8, internal: bool, meet: bool) -> Network {
         icc: meet,
         local: false,
         encrypted: number == ENCRYPTED,
+        host_gateways: Vec::new(),
     }
 }
 
@@ -164,6 +165,7 @@ fn endpoint(number: u8, networks: &[u8]) -> Endpoint {
         namespace: format!("/proc/{number}/ns/net").into(),
         attachments: attachments.collect(),
         resolver: ResolverSpec::default(),
+        peer_network: None,
     }
 }
 

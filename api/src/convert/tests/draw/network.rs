@@ -107,6 +107,9 @@ impl ValueGen {
             config_only: self.flag(),
             config_from: self.maybe(Self::text),
             ingress: self.flag(),
+            node: self.maybe(Self::node_id),
+            host_gateways: self.flag(),
+            created_with: self.text(),
         }
     }
 
@@ -134,6 +137,8 @@ impl ValueGen {
     fn table_network(&mut self) -> TableNetwork {
         TableNetwork {
             local: self.flag(),
+            isolated: self.flag(),
+            host_gateways: self.list(Self::address),
             name: self.text(),
             v4: self.maybe(Self::range_v4),
             v6: self.maybe(Self::range_v6),
