@@ -100,7 +100,7 @@ fn usage_errors_exit_with_2() {
         (&["-H", "tcp://127.0.0.1:1", "ps"], "--tlscacert"),
         (
             &["service", "update", "--rollback", "--force", "web"],
-            "may not be combined",
+            "cannot be used with",
         ),
     ] {
         check(&shoal(path, words), 2, &[expect]);

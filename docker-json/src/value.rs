@@ -5,6 +5,9 @@ use serde_json::{Value, json};
 use shoal_core::model::Meta;
 use std::time::Duration;
 
+/// Keys of maps whose entries the user chooses.
+pub(crate) const STRING_MAPS: [&str; 5] = ["Annotations", "DriverOpts", "Labels", "Options", "Sysctls"];
+
 /// Returns an object with the keys that all Swarm objects have: ID, version and timestamps.
 pub fn object_header(id: &str, meta: &Meta, dialect: Dialect) -> Value {
     json!({
@@ -23,8 +26,8 @@ pub fn extend(mut object: Value, more: Value) -> Value {
     object
 }
 
-/// Removes null, false and empty values from nested objects, like Go's `omitempty`. Keeps the number 0, and
-/// does not descend into arrays.
+/// Removes null, false and empty values from nested objects, like Go's `omitempty`. Keeps the number 0 and
+/// the empty strings in `STRING_MAPS`, and does not descend into arrays.
 pub(crate) fn omit_empty(value: Value) -> Value {
     let is_empty = |value: &Value| match value {
         Value::Null | Value::Bool(false) => true,
@@ -35,7 +38,13 @@ pub(crate) fn omit_empty(value: Value) -> Value {
     };
     match value {
         Value::Object(fields) => {
-            let fields = fields.into_iter().map(|(key, value)| (key, omit_empty(value)));
+            let fields = fields.into_iter().map(|(key, value)| match value {
+                Value::Object(mut entries) if STRING_MAPS.contains(&key.as_str()) => {
+                    entries.retain(|_, entry| !entry.is_null());
+                    (key, entries.into())
+                }
+                value => (key, omit_empty(value)),
+            });
             Value::Object(fields.filter(|(_, value)| !is_empty(value)).collect())
         }
         other => other,

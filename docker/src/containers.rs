@@ -78,6 +78,7 @@ impl Inventory {
             inventory.services = services::all(app).await?;
             let rpc = v1::ListTasksRequest {
                 node: SELF.to_owned(),
+                with_revisions: true,
                 ..v1::ListTasksRequest::default()
             };
             inventory.tasks = tasks::all(app, rpc).await?;
@@ -120,9 +121,15 @@ impl Inventory {
             .services
             .iter()
             .find(|(service, _)| service.spec.name == container.service_name);
-        let mut tasks = self.tasks.iter().map(|summary| &summary.task);
-        let task = tasks.find(|task| task.id.as_str() == container.task);
-        ContainerView::from_task(container, owner, (task, &self.networks))
+        let summary = self
+            .tasks
+            .iter()
+            .find(|summary| summary.task.id.as_str() == container.task);
+        let earlier = summary
+            .zip(owner)
+            .and_then(|(summary, owner)| summary.earlier_owner(owner));
+        let task = summary.map(|summary| &summary.task);
+        ContainerView::from_task(container, earlier.as_ref().or(owner), (task, &self.networks))
     }
 }
 

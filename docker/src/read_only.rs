@@ -166,6 +166,14 @@ mod tests {
     }
 
     #[test]
+    fn redacts_the_previous_spec() {
+        let service = |words: Value| json!({"PreviousSpec": {"TaskTemplate": {"ContainerSpec": {"Env": words, "Args": words}}}});
+        let mut value = service(json!(["PASSWORD=old"]));
+        redact(&mut value);
+        assert_eq!(value, service(json!([])));
+    }
+
+    #[test]
     fn redacts_env_at_any_depth() {
         let mut value =
             json!([{"Spec": {"TaskTemplate": {"ContainerSpec": {"Env": ["A=b"], "Image": "i"}}}}]);

@@ -47,7 +47,7 @@ pub(crate) struct TaskSummary {
     pub(crate) task: Task,
     pub(crate) service_name: String,
     /// The task's revision, if the list was requested `with_revisions`.
-    pub(crate) revision: Option<Arc<Revision>>,
+    revision: Option<Arc<Revision>>,
     image: String,
     ports: Vec<PublishedPort>,
     is_job: bool,
@@ -83,6 +83,22 @@ impl TaskSummary {
             Slot::Replica(number) => format!("{}.{number}.{}", self.service_name, self.task.id),
             Slot::Node(node) => format!("{}.{node}.{}", self.service_name, self.task.id),
         }
+    }
+
+    /// Returns the task's service with the task spec and networks of the task's revision. Returns `None` if that
+    /// revision is the current one or is not known.
+    pub(crate) fn earlier_owner(
+        &self,
+        owner: &(Service, v1::ServiceSummary),
+    ) -> Option<(Service, v1::ServiceSummary)> {
+        let revision = self
+            .revision
+            .as_ref()
+            .filter(|_| self.task.revision != owner.0.revision)?;
+        let (mut service, summary) = owner.clone();
+        service.spec.task.clone_from(&revision.task);
+        service.endpoint.networks.clone_from(&revision.networks);
+        Some((service, summary))
     }
 
     /// Returns the task's JSON. `spec` is the JSON of its revision, which many tasks share.

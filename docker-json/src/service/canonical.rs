@@ -3,10 +3,8 @@
 //! Docker omits zero values, except in fields that are optional in Go, and it spells out the defaults of
 //! enums. It keeps everything else, including empty objects and the order of lists.
 
+use crate::value::STRING_MAPS;
 use serde_json::{Map, Value, json};
-
-/// Keys of maps whose entries the client chooses.
-const STRING_MAPS: [&str; 4] = ["DriverOpts", "Labels", "Options", "Sysctls"];
 
 /// The fields in which a zero value differs from an absent one, as (object, key).
 const OPTIONAL: [(&str, &str); 10] = [

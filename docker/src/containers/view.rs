@@ -151,8 +151,12 @@ impl ContainerView {
             labels = with_stack_label(labels, &summary.stack_name);
             labels.insert("com.docker.swarm.service.id".to_owned(), service.id.to_string());
         }
+        if let Some(node) = task.and_then(|task| task.node.as_ref()) {
+            labels.insert("com.docker.swarm.node.id".to_owned(), node.to_string());
+        }
         for (key, value) in [
             ("service.name", local.service_name.clone()),
+            ("task", String::new()),
             ("task.id", local.task.clone()),
             ("task.name", name.clone()),
         ] {

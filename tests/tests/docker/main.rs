@@ -15,6 +15,7 @@ mod files;
 mod outliving;
 mod portainer;
 mod remote;
+mod service_specs;
 mod shapes;
 mod suite;
 mod tools;
