@@ -8,6 +8,7 @@
 mod copy;
 mod crash_point;
 mod mounting;
+mod observer;
 mod options;
 mod record;
 mod spec;
@@ -34,6 +35,7 @@ use record::VolumeRecord;
 
 pub use copy::PopulateError;
 pub use mounting::MountError;
+pub use observer::VolumeChange;
 pub use options::OptionsError;
 pub use spec::{Seed, VolumeSpec};
 
@@ -140,6 +142,7 @@ struct Shared {
     change_lock: Mutex<()>,
     /// Notified when a volume is created, changed or removed.
     changed: watch::Sender<()>,
+    observer: observer::Observer,
     /// Per-volume locks for mounting and unmounting, so that an unresponsive server blocks only its own
     /// volume.
     mount_locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
@@ -165,6 +168,7 @@ impl Volumes {
                     dir,
                     change_lock: Mutex::new(()),
                     changed: watch::Sender::new(()),
+                    observer: observer::Observer::default(),
                     mount_locks: Mutex::default(),
                 }),
             })
@@ -358,6 +362,7 @@ impl Shared {
         }
         outcome?;
         self.changed.send_replace(());
+        self.observer.notify(VolumeChange::Created, name);
         Ok(self.describe(name, record))
     }
 
@@ -462,6 +467,7 @@ impl Shared {
             .and_then(|()| std::fs::rename(&path, &temp_dir).on("remove", &path))
             .inspect(|()| {
                 self.changed.send_replace(());
+                self.observer.notify(VolumeChange::Removed, name);
                 step("volume-remove.1-hidden");
             })
             .and_then(|()| remove_tree(&temp_dir));

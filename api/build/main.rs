@@ -27,7 +27,7 @@ const REDACTED: [&str; 11] = [
     ".shoal.v1.UpdatePayloadRequest",
 ];
 
-const FILES: [&str; 18] = [
+const FILES: [&str; 19] = [
     "access",
     "bootstrap",
     "ca",
@@ -35,6 +35,7 @@ const FILES: [&str; 18] = [
     "control",
     "dispatcher",
     "errors",
+    "events",
     "host_paths",
     "images",
     "local",

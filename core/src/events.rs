@@ -6,12 +6,14 @@
 
 mod derive;
 mod filter;
+mod node;
 mod removed;
 #[cfg(test)]
 mod tests;
 
 pub use derive::from_changes;
 pub use filter::{EventFilter, FilterError};
+pub use node::{NodeChange, ObjectEvent, StandaloneChange, changes_for_node, exec_command_line};
 pub use removed::RemovedOwners;
 
 use crate::model::{Labels, WallTime};

@@ -69,6 +69,7 @@ pub use stack::{
     STACK_IMAGE_LABEL, STACK_LABEL, Stack, StackNetwork, StackPayload, StackRevision, StackSpec,
 };
 pub use standalone::{LiveLimits, StandaloneSpec, StopOptions, anonymous_volume};
+pub use task::HEALTHY;
 pub use task::{
     CONTAINER_LOST, DesiredState, NODE_DOWN, OUT_OF_MEMORY, RestartHistory, Slot, Task, TaskState,
     TaskStatus, UNHEALTHY,

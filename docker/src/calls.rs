@@ -30,6 +30,8 @@ pub(crate) struct App {
     pub(crate) execs: Execs,
     pub(crate) attachments: Attachments,
     pub(crate) buildkit: Buildkit,
+    /// Whether the client is connected to the read-only socket.
+    pub(crate) is_read_only: bool,
     /// Held while the implicit cluster is bootstrapped.
     pub(crate) bootstrap_lock: Arc<tokio::sync::Mutex<()>>,
 }
@@ -41,6 +43,7 @@ impl App {
             execs: Execs::default(),
             attachments: Attachments::default(),
             buildkit: Buildkit::default(),
+            is_read_only: false,
             bootstrap_lock: Arc::default(),
         }
     }
@@ -124,7 +127,11 @@ pub(crate) static AREAS: &[(&str, &[Call])] = &[
 impl Call {
     pub(crate) async fn handle(&'static self, app: App, request: Request) -> Result<HttpResponse, ApiError> {
         match self.handler {
-            Handler::Served { run, .. } => run(app, request).await,
+            Handler::Served { run, .. } => {
+                let events = system::events::record::CallEvents::new(self, &request);
+                let response = run(app.clone(), request).await?;
+                Ok(events.finish(&app, response).await)
+            }
             Handler::Refused(reason) => Err(not_served(self, reason)),
         }
     }

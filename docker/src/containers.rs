@@ -29,7 +29,6 @@ use crate::{
 };
 pub(crate) use attach::Attachments;
 pub(crate) use calls::CALLS;
-pub(crate) use resolve::task_container_id;
 use resolve::{ResolvedContainer, SELF, local_reference};
 use serde_json::{Value, json};
 use shoal_api::v1::{self, logs_request::Of};

@@ -10,6 +10,7 @@ use crate::{
     response::{HttpResponse, created, empty, json},
     session::{self, AttachOptions, DetachKeys, StdinSender},
     shoald::Route,
+    system::events::record,
 };
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -138,12 +139,14 @@ async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
         stdin: attach.stdin,
         size: size.map(|[rows, columns]| v1::TerminalSize { rows, columns }),
         detach: false,
+        id: new_id(),
     };
     fields.finish()?;
     if options.command.is_empty() {
         return Err(ApiError::bad_request("No exec command specified"));
     }
-    let id = new_id();
+    let id = options.id.clone();
+    let (container, command) = (resolved.id(), options.command.clone());
     let exec = Exec {
         sequence: 0,
         container: resolved.id(),
@@ -156,6 +159,7 @@ async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
         exit: None,
     };
     app.execs.insert(&id, exec);
+    record::exec_created(&app, &container, &id, &command).await;
     Ok(created(&json!({ "Id": id })))
 }
 
@@ -228,6 +232,9 @@ async fn start(app: App, mut request: Request) -> Result<HttpResponse, ApiError>
         };
         let exit = connection.relay(&sender, program, attach).await;
         execs.finish(&id, exit.as_ref());
+        if connection.has_detached {
+            record::detached(&app, &exec.container, Some(&id)).await;
+        }
         connection.close().await;
     });
     Ok(response)

@@ -38,7 +38,7 @@ const ALLOWED: [&str; 22] = [
     "/secrets/{id}",
 ];
 
-/// Streaming calls, which are not redacted. They contain no environment variables.
+/// Streaming calls, which are passed on unchanged. `/events` omits command lines itself.
 const STREAMING: [&str; 2] = ["/events", "/containers/{id}/stats"];
 
 pub(crate) fn check(call: &Call) -> Result<(), ApiError> {

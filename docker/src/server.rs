@@ -161,6 +161,7 @@ async fn serve_http(
 ) {
     // Use a separate connection to `shoald`, so that a client that stops reading blocks only itself.
     app.shoald = app.shoald.with_new_connection();
+    app.is_read_only = read_only;
     let service = service_fn(move |request: Request<Incoming>| {
         let app = app.clone();
         let barrier = barrier::is_needed(request.headers()).then(|| barrier.clone());

@@ -134,7 +134,11 @@ impl PendingUpgrade {
         let ready = async move {
             let upgraded = connection.await.ok()?;
             let (reader, writer) = split(TokioIo::new(upgraded));
-            Some(Connection { reader, writer })
+            Some(Connection {
+                reader,
+                writer,
+                has_detached: false,
+            })
         };
         (self.response, ready)
     }
@@ -144,6 +148,8 @@ impl PendingUpgrade {
 pub(crate) struct Connection {
     reader: ReadHalf<TokioIo<Upgraded>>,
     writer: WriteHalf<TokioIo<Upgraded>>,
+    /// Whether the client has typed the detach keys.
+    pub(crate) has_detached: bool,
 }
 
 impl Connection {
@@ -187,6 +193,7 @@ impl Connection {
             if !options.stdin || forward_input(&mut self.reader, sender, &options).await {
                 pending::<()>().await;
             }
+            self.has_detached = true;
         };
         tokio::select! {
             ended = output_loop => ended,

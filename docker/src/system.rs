@@ -1,7 +1,7 @@
 //! The API's system endpoints: ping, version, info, events, disk usage and registry login.
 
 mod disk;
-mod events;
+pub(crate) mod events;
 mod info;
 
 use crate::{
@@ -42,7 +42,7 @@ pub(crate) const CALLS: &[Call] = &[
         "GET",
         "/events",
         ["since", "until", "filters"],
-        "streams events, on a manager; a task's events are those of its container",
+        "streams this node's events and, on a manager, those of the swarm",
         events::events
     ),
     served!(

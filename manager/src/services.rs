@@ -11,6 +11,7 @@ mod events;
 pub(crate) mod host_paths;
 pub(crate) mod images;
 pub mod members;
+pub(crate) mod node_changes;
 pub(crate) mod payloads;
 #[cfg(test)]
 mod tests;

@@ -32,6 +32,7 @@ use shoal_manager::recover::RecoverError;
 use shoal_manager::{BootstrapError, RequestedPools, StartError};
 use shoal_overlay_net::{NetConfig, NetStatus};
 use shoal_worker::WorkerError;
+use shoal_worker::events::NodeEvents;
 use shoal_worker::local::{LocalService, WorkerView};
 use start::RunningRoles;
 use std::net::{IpAddr, SocketAddr};
@@ -157,6 +158,7 @@ pub(crate) struct Roles {
     config: Arc<NodeConfig>,
     runtime: Runtime,
     net: NetConfig,
+    events: NodeEvents,
     running: Mutex<Option<RunningRoles>>,
     route: watch::Sender<ManagerRoute>,
     worker: watch::Sender<Option<WorkerView>>,
@@ -165,6 +167,7 @@ pub(crate) struct Roles {
 impl Roles {
     pub(crate) fn new(config: Arc<NodeConfig>, runtime: Runtime, net: NetConfig) -> Self {
         Self {
+            events: NodeEvents::new(&runtime),
             config,
             runtime,
             net,
@@ -311,7 +314,7 @@ impl Roles {
         bootstrap: crate::bootstrap::BootstrapService,
         stop: CancellationToken,
     ) -> impl Future<Output = Result<(), tonic::transport::Error>> + Send + 'static {
-        let local = LocalService::new(self.runtime.clone(), self.worker.subscribe());
+        let local = LocalService::new(self.runtime.clone(), self.worker.subscribe(), self.events.clone());
         let local = LocalServer::new(local)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
@@ -354,5 +357,6 @@ impl Roles {
             running.stop().await;
         }
         self.route.send_replace(ManagerRoute::NoCluster);
+        self.events.close();
     }
 }

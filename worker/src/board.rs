@@ -5,6 +5,7 @@
 //! is durable.
 
 use crate::assignment::{AssignedTask, AssignmentSet, TaskProgress};
+use crate::events::NodeEvents;
 use crate::health::HealthStatus;
 use crate::task::Report;
 use shoal_agent_runtime::ContainerId;
@@ -40,9 +41,22 @@ struct State {
 pub struct Board {
     state: Mutex<State>,
     changed: Notify,
+    events: NodeEvents,
 }
 
 impl Board {
+    pub fn new(events: NodeEvents) -> Self {
+        Self {
+            events,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the journal for the events of the tasks' containers.
+    pub(crate) fn events(&self) -> &NodeEvents {
+        &self.events
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         // Ignoring a poisoned lock is safe: every update leaves the state consistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)

@@ -148,6 +148,7 @@ async fn collect(
     for (image, used) in removable(&usage.images, before.unwrap_or(SystemTime::UNIX_EPOCH)) {
         let pruned = images.remove_unused(vec![(image, used)]).await;
         let pruned = pruned.map_err(|error| error_chain(&error))?;
+        board.events().images_removed(&pruned.removed, None);
         if !pruned.removed.is_empty() {
             tracing::info!(
                 removed = ?pruned.removed,

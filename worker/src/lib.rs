@@ -13,6 +13,7 @@ pub mod crash;
 pub mod dial;
 pub mod disk;
 pub mod docker_socket;
+pub mod events;
 pub mod health;
 mod hooks;
 mod host_paths;

@@ -21,6 +21,7 @@ mod volumes;
 pub(crate) use volumes::is_anonymous;
 
 use crate::board::Board;
+use crate::events::{EventStream, NodeEvents};
 use crate::network::{BuildNetwork, NetworkAdmin};
 use crate::pauses::PausedContainers;
 use crate::session::Contact;
@@ -59,6 +60,7 @@ pub struct LocalService {
     /// `None` until the node is a cluster member. Images can be loaded before that.
     worker: watch::Receiver<Option<WorkerView>>,
     contexts: Arc<ContextKeyCache>,
+    events: NodeEvents,
 }
 
 /// The parts of a running worker that the local service uses.
@@ -97,11 +99,12 @@ impl std::fmt::Debug for LocalService {
 }
 
 impl LocalService {
-    pub fn new(runtime: Runtime, worker: watch::Receiver<Option<WorkerView>>) -> Self {
+    pub fn new(runtime: Runtime, worker: watch::Receiver<Option<WorkerView>>, events: NodeEvents) -> Self {
         Self {
             runtime,
             worker,
             contexts: Arc::default(),
+            events,
         }
     }
 
@@ -139,13 +142,16 @@ type Blob = BoxStream<'static, Result<v1::ImageBytes, Status>>;
 
 type Progress = ReceiverStream<Result<v1::ImageProgress, Status>>;
 
+/// The progress of an operation whose result is also recorded as an event.
+type RecordedProgress = BoxStream<'static, Result<v1::ImageProgress, Status>>;
+
 #[tonic::async_trait]
 impl Local for LocalService {
-    type ImageLoadStream = Progress;
-    type ImageImportStream = Progress;
+    type ImageLoadStream = RecordedProgress;
+    type ImageImportStream = RecordedProgress;
     type ImageBuildStream = building::BuildProgress;
-    type ImagePullStream = Progress;
-    type ImagePushStream = Progress;
+    type ImagePullStream = RecordedProgress;
+    type ImagePushStream = RecordedProgress;
     type ImageBlobStream = Blob;
     type ImageSaveStream = Blob;
     type ContainerStatsStream = stats::StatsStream;
@@ -154,6 +160,7 @@ impl Local for LocalService {
     type ContainerExportStream = Blob;
     type ContainerExecStream = direct::ExecOutput;
     type ContainerLogsStream = direct::LogOutput;
+    type EventsStream = EventStream;
 
     async fn container_exec(
         &self,
@@ -200,15 +207,17 @@ impl Local for LocalService {
     async fn image_load(
         &self,
         request: Request<Streaming<v1::ImageLoadRequest>>,
-    ) -> Result<Response<Progress>, Status> {
-        Ok(Response::new(self.load(request.into_inner())))
+    ) -> Result<Response<RecordedProgress>, Status> {
+        let progress = self.load(request.into_inner());
+        Ok(Response::new(self.events.with_image_events("load", progress)))
     }
 
     async fn image_import(
         &self,
         request: Request<Streaming<v1::ImageImportRequest>>,
-    ) -> Result<Response<Progress>, Status> {
-        self.import(request.into_inner()).await.map(Response::new)
+    ) -> Result<Response<RecordedProgress>, Status> {
+        let progress = self.import(request.into_inner()).await?;
+        Ok(Response::new(self.events.with_image_events("import", progress)))
     }
 
     async fn image_build(
@@ -218,12 +227,20 @@ impl Local for LocalService {
         self.build(request.into_inner()).await.map(Response::new)
     }
 
-    async fn image_pull(&self, request: Request<v1::ImagePullRequest>) -> Result<Response<Progress>, Status> {
-        self.pull(&request.into_inner()).map(Response::new)
+    async fn image_pull(
+        &self,
+        request: Request<v1::ImagePullRequest>,
+    ) -> Result<Response<RecordedProgress>, Status> {
+        let progress = self.pull(&request.into_inner())?;
+        Ok(Response::new(self.events.with_image_events("pull", progress)))
     }
 
-    async fn image_push(&self, request: Request<v1::ImagePushRequest>) -> Result<Response<Progress>, Status> {
-        self.push(&request.into_inner()).map(Response::new)
+    async fn image_push(
+        &self,
+        request: Request<v1::ImagePushRequest>,
+    ) -> Result<Response<RecordedProgress>, Status> {
+        let progress = self.push(&request.into_inner())?;
+        Ok(Response::new(self.events.with_image_events("push", progress)))
     }
 
     async fn check_login(
@@ -266,18 +283,31 @@ impl Local for LocalService {
         &self,
         request: Request<v1::ImageTagRequest>,
     ) -> Result<Response<v1::ImageTagResponse>, Status> {
-        self.tag_image(&request.into_inner()).await.map(Response::new)
+        let tagged = self.tag_image(request.get_ref()).await?;
+        self.events.image_tagged(&request.get_ref().target).await;
+        Ok(Response::new(tagged))
     }
 
     async fn image_prune(
         &self,
         request: Request<v1::ImagePruneRequest>,
     ) -> Result<Response<v1::ImagePruneResponse>, Status> {
-        self.prune_images(&request.into_inner()).await.map(Response::new)
+        let pruned = self.prune_images(request.get_ref()).await?;
+        let kind = if request.get_ref().steps_only {
+            "builder"
+        } else {
+            "image"
+        };
+        self.events.pruned(kind, pruned.reclaimed_bytes);
+        Ok(Response::new(pruned))
     }
 
     async fn image_save(&self, request: Request<v1::ImageSaveRequest>) -> Result<Response<Blob>, Status> {
-        self.save_images(request.into_inner()).await.map(Response::new)
+        let archive = self.save_images(request.get_ref().clone()).await?;
+        for reference in &request.get_ref().references {
+            self.events.image_event("save", reference).await;
+        }
+        Ok(Response::new(archive))
     }
 
     async fn image_resolve(
@@ -311,7 +341,9 @@ impl Local for LocalService {
         &self,
         request: Request<v1::VolumePruneRequest>,
     ) -> Result<Response<v1::VolumePruneResponse>, Status> {
-        self.prune_volumes(&request.into_inner()).await.map(Response::new)
+        let pruned = self.prune_volumes(request.get_ref()).await?;
+        self.events.pruned("volume", pruned.reclaimed_bytes);
+        Ok(Response::new(pruned))
     }
 
     async fn volume_list(
@@ -348,9 +380,9 @@ impl Local for LocalService {
         &self,
         request: Request<v1::ContainerPruneRequest>,
     ) -> Result<Response<v1::ContainerPruneResponse>, Status> {
-        self.prune_containers(&request.into_inner())
-            .await
-            .map(Response::new)
+        let pruned = self.prune_containers(request.get_ref()).await?;
+        self.events.pruned("container", pruned.reclaimed_bytes);
+        Ok(Response::new(pruned))
     }
 
     async fn container_kill(
@@ -461,6 +493,18 @@ impl Local for LocalService {
         _: Request<v1::NetworkKeyChangeRequest>,
     ) -> Result<Response<v1::NetworkKeyChangeResponse>, Status> {
         self.change_network_key().await.map(Response::new)
+    }
+
+    async fn events(&self, request: Request<v1::NodeEventsRequest>) -> Result<Response<EventStream>, Status> {
+        Ok(Response::new(self.events.read(request.into_inner())))
+    }
+
+    async fn event_record(
+        &self,
+        request: Request<v1::EventRecordRequest>,
+    ) -> Result<Response<v1::EventRecordResponse>, Status> {
+        self.events.handle_record(request.into_inner()).await;
+        Ok(Response::new(v1::EventRecordResponse {}))
     }
 
     async fn info(&self, _: Request<v1::InfoRequest>) -> Result<Response<v1::InfoResponse>, Status> {

@@ -195,7 +195,11 @@ async fn run_session(
             tracing::info!(manager = address, "in session with a manager");
             context.contact.send_replace(Contact::Manager(address.clone()));
             link.send_replace(Connectivity::Session);
-            conversation.run(context.dial.lost(&connection)).await
+            tokio::select! {
+                biased;
+                never = context.board.events().follow(connection.channel.clone()) => match never {},
+                outcome = conversation.run(context.dial.lost(&connection)) => outcome,
+            }
         }
         Err(outcome) => outcome,
     };

@@ -10,6 +10,7 @@ use crate::clients::AttachedClients;
 use crate::clock;
 use crate::crash;
 use crate::disk::Disk;
+use crate::events::TaskEvents;
 use crate::hooks;
 use crate::host_paths;
 use crate::network::{NetworkHub, PortConflicts};
@@ -80,6 +81,7 @@ struct TaskRunner<R> {
     posted: Option<(u32, shoal_core::model::TaskState, WallTime)>,
     /// The attempt number and creation time of the task's latest container.
     created: Option<(u32, WallTime)>,
+    events: TaskEvents,
 }
 
 /// Runs a task until it is unassigned and cleaned up. `created` is the attempt number and creation time of
@@ -100,24 +102,15 @@ pub(crate) async fn run_task<R: TaskRuntime>(
     let mut clients = shared.clients.watch();
     let mut needs_client = awaits_client(&task);
     let current = *link.borrow_and_update();
-    let (machine, outputs) = TaskMachine::new(task.clone(), origin, current, Instant::now());
-    let Some(container) = task.container(machine.attempt()) else {
+    let (machine, outputs) = TaskMachine::new(task, origin.clone(), current, Instant::now());
+    let Some(container) = machine.task().container(machine.attempt()) else {
         return id;
     };
     let (updates, mut update_rx) = mpsc::channel(1);
-    let mut runner = TaskRunner {
-        shared,
-        machine,
-        task: Arc::new(task),
-        container,
-        steps: JoinSet::new(),
-        updates,
-        cancellable: None,
-        posted: None,
-        created,
-    };
+    let mut runner = TaskRunner::new(shared, machine, container, updates, &origin, created);
     crash::reached("worker.take.1-keeper-up");
     runner.perform(outputs).await;
+    runner.events.resume(&runner.task, runner.machine.attempt()).await;
     crash::reached("worker.take.2-begun");
     let mut is_released = false;
     while !(is_released && runner.machine.is_gone()) {
@@ -190,6 +183,30 @@ pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> String {
 }
 
 impl<R: TaskRuntime> TaskRunner<R> {
+    fn new(
+        shared: RunnerContext<R>,
+        machine: TaskMachine,
+        container: ContainerId,
+        updates: mpsc::Sender<Input>,
+        origin: &Origin,
+        created: Option<(u32, WallTime)>,
+    ) -> Self {
+        let task = Arc::new(machine.task().clone());
+        let sinks = (shared.board.events().clone(), Arc::clone(&shared.network));
+        Self {
+            events: TaskEvents::new(sinks, (&task, &container), origin, created.map(|(_, wall)| wall)),
+            shared,
+            machine,
+            task,
+            container,
+            steps: JoinSet::new(),
+            updates,
+            cancellable: None,
+            posted: None,
+            created,
+        }
+    }
+
     async fn handle(&mut self, mut input: Input) {
         if matches!(input, Input::Tick)
             && self.machine.is_recovering()
@@ -207,6 +224,9 @@ impl<R: TaskRuntime> TaskRunner<R> {
         if matches!(input, Input::Created(Ok(()))) {
             self.record_created();
         }
+        self.events
+            .input(&input, &self.task, self.machine.attempt())
+            .await;
         let outputs = self.machine.handle(input, Instant::now());
         if self.machine.is_over() {
             self.shared.runtime.forget_payloads(&self.task.id);
@@ -254,6 +274,7 @@ impl<R: TaskRuntime> TaskRunner<R> {
             wall,
             health: self.machine.health(),
         });
+        self.events.health(self.machine.health(), &self.container);
         crash::reached(if durable {
             "worker.end.3-posted"
         } else {
@@ -310,6 +331,7 @@ impl<R: TaskRuntime> TaskRunner<R> {
 
     fn spawn_step(&mut self, step: Step) {
         tracing::debug!(task = %self.task.id, ?step, "starting step");
+        self.events.step(&step, &self.container);
         let runtime = Arc::clone(&self.shared.runtime);
         let network = Arc::clone(&self.shared.network);
         let updates = self.updates.clone();

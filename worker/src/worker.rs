@@ -6,6 +6,7 @@ use crate::crash;
 use crate::dial::Dial;
 use crate::disk::{Disk, DiskError, StoredState};
 use crate::docker_socket::DockerSocket;
+use crate::events::NodeEvents;
 use crate::image_fetch::ImageFetcher;
 use crate::image_gc::ImageLimits;
 use crate::local::{LocalService, NodeFacts, WorkerView};
@@ -65,6 +66,7 @@ pub struct WorkerConfig {
     pub net: NetConfig,
     /// Thresholds for image garbage collection.
     pub images: ImageLimits,
+    pub events: NodeEvents,
 }
 
 /// A failure to start the worker.
@@ -142,7 +144,7 @@ impl Worker {
         let network = Arc::new(open_network(&config, &stored, &found, &node_runtime).await?);
         description.send_modify(|described| described.encryption = encryption(&network.status().borrow()));
         crash::reached("worker.open.3-network-open");
-        let (board, clients) = (Arc::new(Board::default()), Arc::new(AttachedClients::default()));
+        let (board, clients) = (open_board(&config), Arc::new(AttachedClients::default()));
         let pauses = paused(&runtime, &found);
         let (disk_problem, maintenance) = storage.maintain(&runtime, &board, &stored, config.images);
         let disk_state = (disk_problem.clone(), maintenance);
@@ -176,7 +178,7 @@ impl Worker {
             storage,
             disk: disk_problem,
         };
-        let local = LocalService::new(runtime.clone(), watch::channel(Some(view.clone())).1);
+        let local = local_service(&runtime, &view);
         let streams = Streams::new(Arc::clone(&dial), Arc::clone(&board), clients, runtime, local);
         let session_context = SessionContext {
             streams: Arc::new(streams),
@@ -252,6 +254,17 @@ impl Worker {
         drop(self.session.await);
         drop(self.supervisor.await);
     }
+}
+
+fn open_board(config: &WorkerConfig) -> Arc<Board> {
+    config.events.set_node(&config.node);
+    Arc::new(Board::new(config.events.clone()))
+}
+
+/// Returns the local service for the calls that managers forward.
+fn local_service(runtime: &Runtime, view: &WorkerView) -> LocalService {
+    let worker = watch::channel(Some(view.clone())).1;
+    LocalService::new(runtime.clone(), worker, view.board.events().clone())
 }
 
 async fn boot_id() -> Result<String, WorkerError> {

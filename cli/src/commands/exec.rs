@@ -63,6 +63,7 @@ pub(crate) async fn run(client: &Client, args: ExecArgs) -> Result<()> {
     let start = v1::ExecStart {
         task: args.task.clone(),
         options: Some(v1::ExecOptions {
+            id: String::new(),
             command: args.command.clone(),
             env: env.into_iter().collect(),
             user: args.user.clone(),

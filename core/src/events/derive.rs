@@ -6,14 +6,14 @@
 use super::{ClusterEvent, EventAction, EventSubject, ObjectRef, RemovedOwners};
 use crate::{
     model::{
-        Cluster, HealthTest, Labels, Mode, Network, Node, NodeId, OUT_OF_MEMORY, Payload, PayloadKind,
-        Service, ServiceId, Slot, Stack, StackId, Task, TaskState, TaskStatus, UNHEALTHY,
+        Cluster, HEALTHY, HealthTest, Labels, Mode, Network, Node, NodeId, OUT_OF_MEMORY, Payload,
+        PayloadKind, Service, ServiceId, Slot, Stack, StackId, Task, TaskState, TaskStatus, UNHEALTHY,
     },
     store::{Event, EventKind, Object, StoreView},
 };
 use std::{cell::RefCell, collections::BTreeMap, sync::Arc};
 
-type Attributes = BTreeMap<&'static str, String>;
+pub(super) type Attributes = BTreeMap<&'static str, String>;
 
 /// Returns the events for `changes`, in order. `before` and `after` are the store states around all of them.
 pub fn from_changes(
@@ -141,10 +141,7 @@ impl EventBuilder<'_> {
                         _ => EventAction::Restart,
                     }));
                 }
-                let was_running = was.is_some_and(|was| was.state >= TaskState::Running);
-                if is.state == TaskState::Running && !was_running && self.has_health_check(task, was) {
-                    events.push(plain(EventAction::Healthy));
-                }
+                events.extend(self.running_health(task, was).map(plain));
                 if is_unhealthy(is) && !was.is_some_and(is_unhealthy) {
                     events.push((EventAction::Unhealthy, error_attributes(is)));
                 }
@@ -157,6 +154,23 @@ impl EventBuilder<'_> {
                 events
             }
         }
+    }
+
+    /// Returns the change of health that a running task's status shows. A service's task is `running` only
+    /// once it is healthy. A standalone container runs regardless, and reports its health as its message.
+    fn running_health(&self, task: &Task, was: Option<&TaskStatus>) -> Option<EventAction> {
+        let is = Some(&task.status).filter(|is| is.state == TaskState::Running)?;
+        let service = self.service(&task.service);
+        if service.is_some_and(|(service, _)| service.spec.own.is_some()) {
+            return match is.message.as_str() {
+                message if was.is_some_and(|was| was.message == message) => None,
+                HEALTHY => Some(EventAction::Healthy),
+                UNHEALTHY => Some(EventAction::Unhealthy),
+                _ => None,
+            };
+        }
+        let was_running = was.is_some_and(|was| was.state >= TaskState::Running);
+        (!was_running && self.has_health_check(task, was)).then_some(EventAction::Healthy)
     }
 
     /// Returns whether the task has a health check. One defined by the image is not in the spec, so it is
@@ -300,7 +314,7 @@ fn reference(subject: EventSubject, id: &str, name: &str) -> ObjectRef {
     }
 }
 
-fn hostname(node: &Node) -> &str {
+pub(super) fn hostname(node: &Node) -> &str {
     let description = node.description.as_ref();
     description.map_or("", |description| description.hostname.as_str())
 }
@@ -338,7 +352,7 @@ fn exit_attributes(status: &TaskStatus) -> Attributes {
 }
 
 /// Returns the attributes of an update event, or `None` if the change does not warrant one.
-fn update_attributes(old: &Object, new: &Object) -> Option<Attributes> {
+pub(super) fn update_attributes(old: &Object, new: &Object) -> Option<Attributes> {
     match (old, new) {
         (Object::Service(old), Object::Service(new)) => service_updated(old, new),
         (Object::Node(old), Object::Node(new)) => node_updated(old, new),

@@ -4,10 +4,10 @@ use super::*;
 use crate::{
     model::{
         DesiredState, IdGen, Meta, Mode, Node, NodeId, NodeSpec, NodeState, NodeStatus, RestartHistory, Role,
-        Service, ServiceEndpoint, ServiceId, ServiceSpec, Slot, Task, TaskId, TaskState, TaskStatus,
-        Timestamp,
+        Service, ServiceEndpoint, ServiceId, ServiceSpec, Slot, StandaloneSpec, Task, TaskId, TaskState,
+        TaskStatus, Timestamp,
     },
-    store::{ApplyOutcome, Change, Entry, ObjectKey, Store},
+    store::{ApplyOutcome, Change, Entry, Event, ObjectKey, Store},
 };
 
 /// A store that derives events from its changes.
@@ -19,6 +19,12 @@ struct World {
 
 impl World {
     fn apply(&mut self, changes: Vec<Change>) -> Vec<ClusterEvent> {
+        let before = self.store.snapshot();
+        let changes = self.commit(changes);
+        from_changes(&changes, &before, &self.store.snapshot(), &mut self.removed)
+    }
+
+    fn commit(&mut self, changes: Vec<Change>) -> Vec<Event> {
         let before = self.store.snapshot();
         self.index += 1;
         let entry = Entry {
@@ -32,7 +38,7 @@ impl World {
         let ApplyOutcome::Applied(changes) = self.store.apply(self.index, 1, entry) else {
             panic!("dropped");
         };
-        from_changes(&changes, &before, &self.store.snapshot(), &mut self.removed)
+        changes
     }
 
     /// Applies a change and returns one line per event: `TYPE NAME ACTION (attributes)`.
@@ -265,4 +271,97 @@ fn filters() {
     }
     let many = vec![("type".to_owned(), "task".to_owned()); 101];
     assert_eq!(EventFilter::new(many), Err(FilterError::TooMany { found: 101 }));
+}
+
+fn standalone(service: &mut Service, node: &Node) {
+    service.spec.own = Some(StandaloneSpec {
+        node: node.id.clone(),
+        listed: false,
+        unless_stopped: false,
+        earlier_tasks: 0,
+        awaits_client: false,
+        created_with: String::new(),
+    });
+}
+
+#[test]
+fn standalone_container_is_healthy_only_when_it_says_so() {
+    let (mut world, mut service, node, mut task) = world();
+    standalone(&mut service, &node);
+    world.event_lines(service);
+    task.status.pid = Some(9);
+    for (state, message, expect) in [
+        (TaskState::Starting, "starting", &["task web.2 start ()"][..]),
+        (TaskState::Running, "started", &[]),
+        (
+            TaskState::Running,
+            "unhealthy",
+            &["task web.2 health_status: unhealthy ()"],
+        ),
+        (
+            TaskState::Running,
+            "healthy",
+            &["task web.2 health_status: healthy ()"],
+        ),
+        (TaskState::Running, "paused", &[]),
+    ] {
+        (task.status.state, task.status.message) = (state, message.to_owned());
+        assert_eq!(world.event_lines(task.clone()), expect, "{message}");
+    }
+}
+
+impl World {
+    /// Applies changes and describes those that concern each of the nodes.
+    fn node_changes(&mut self, changes: Vec<Change>, nodes: [&Node; 2]) -> [String; 2] {
+        let (entry, view) = (self.commit(changes), self.store.snapshot());
+        let line = |change: NodeChange| match change {
+            NodeChange::Container(what, service) => format!("{what:?} {}", service.spec.name),
+            NodeChange::Object(event) => format!("{} {} {:?}", event.kind, event.action, event.attributes),
+        };
+        nodes.map(|node| {
+            changes_for_node(&entry, &view, &node.id)
+                .into_iter()
+                .map(line)
+                .collect()
+        })
+    }
+}
+
+#[test]
+fn nodes_get_their_own_containers_and_only_managers_get_services() {
+    let (mut world, mut web, worker, _) = world();
+    let ids = &mut IdGen::from_number(2);
+    let (mut manager, mut own) = (node(ids), service(ids));
+    manager.spec.role = Role::Manager;
+    own.spec.name = "own".to_owned();
+    standalone(&mut own, &worker);
+    let mut run = task(ids, &own, &worker);
+    let mut apply = |changes: Vec<Change>| world.node_changes(changes, [&worker, &manager]);
+    assert_eq!(
+        apply(vec![manager.clone().into()]),
+        ["", r#"node create {"name": "host"}"#]
+    );
+    web.spec.mode = Mode::Replicated { replicas: 3 };
+    let scaled = r#"service update {"name": "web", "replicas.new": "3", "replicas.old": "1"}"#;
+    assert_eq!(apply(vec![web.into()]), ["", scaled]);
+    assert_eq!(
+        apply(vec![own.clone().into(), run.clone().into()]),
+        ["Created own", ""]
+    );
+    own.spec.name = "new".to_owned();
+    assert_eq!(apply(vec![own.clone().into()]), ["Renamed new", ""]);
+    own.spec.task.container.cpu_shares = Some(2);
+    assert_eq!(apply(vec![own.clone().into()]), ["Updated new", ""]);
+    own.spec.own.as_mut().unwrap().earlier_tasks = 1;
+    assert_eq!(apply(vec![own.clone().into()]), ["", ""], "a start stops no task");
+    own.spec.own.as_mut().unwrap().earlier_tasks = 2;
+    run.desired = DesiredState::Shutdown;
+    assert_eq!(
+        apply(vec![own.clone().into(), run.into()]),
+        ["Restarting new", ""]
+    );
+    assert_eq!(
+        apply(vec![Change::Delete(ObjectKey::Service(own.id))]),
+        ["Removed new", ""]
+    );
 }

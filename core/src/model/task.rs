@@ -16,6 +16,10 @@ use serde::{Deserialize, Serialize};
 pub const UNHEALTHY: &str = "unhealthy";
 pub const OUT_OF_MEMORY: &str = "out of memory";
 
+/// Status message of a running standalone container that passes its health check. If it fails the check, the
+/// message is `UNHEALTHY`.
+pub const HEALTHY: &str = "healthy";
+
 /// Prefix of the error of a task whose container did not survive a reboot or `shoald down`.
 pub const CONTAINER_LOST: &str = "its container is gone";
 

@@ -14,6 +14,7 @@ use crate::{
     response::{HttpResponse, empty},
     session::{self, AttachOptions, DetachKeys, StdinSender},
     shoald::Route,
+    system::events::record,
 };
 use http::StatusCode;
 use shoal_api::v1::{
@@ -127,6 +128,9 @@ pub(super) async fn attach(app: App, mut request: Request) -> Result<HttpRespons
             Ok((sender, program)) => {
                 connection.relay(&sender, program, options).await;
                 app.attachments.inner().senders.remove(&id);
+                if connection.has_detached {
+                    record::detached(&app, &id, None).await;
+                }
                 connection.close().await;
             }
             Err(error) => connection.fail(&error, options.tty).await,

@@ -1,274 +1,262 @@
-//! `/events`: cluster events in Docker's format.
+//! `/events`: streams the node's event journal in Docker's JSON format.
 //!
-//! Task events are reported as container events. Filters apply to the translated events, except that the
-//! manager applies label filters, because events carry no labels.
+//! The journal belongs to `shoald`. When the daemon restarts, the stream continues with the new daemon's first
+//! event, so that the client does not notice.
+
+mod filter;
+pub(crate) mod record;
 
 use crate::{
     calls::App,
-    containers::task_container_id,
     error::ApiError,
-    filters::Filters,
-    images::progress::await_first_message,
     request::Request,
-    response::{HttpResponse, json_lines},
-    tasks,
-    time::seconds,
+    response::{HttpResponse, JSON, stream},
+    time,
 };
-use futures::{StreamExt, stream};
-use serde_json::{Map, Value, json};
-use shoal_api::v1::{self, events_response::Response};
-use shoal_core::model::container_id;
-use std::{
-    collections::BTreeMap,
-    future::ready,
-    sync::{Arc, Mutex, PoisonError},
-};
+use bytes::Bytes;
+use filter::EventFilter;
+use futures::StreamExt;
+use http::StatusCode;
+use serde_json::{Value, json};
+use shoal_api::v1::{self, NodeEvent};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use tonic::Streaming;
 
-/// Filter keys that Docker accepts.
-const FILTER_KEYS: [&str; 14] = [
-    "config",
-    "container",
-    "daemon",
-    "event",
-    "image",
-    "label",
-    "network",
-    "node",
-    "plugin",
-    "scope",
-    "secret",
-    "service",
-    "type",
-    "volume",
-];
+/// How long a stream waits for a stopped daemon. Long enough for an upgrade.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(120);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn events(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let filters = request.filters(&FILTER_KEYS)?;
-    let labels = filters.values("label").iter().map(|value| v1::EventFilter {
-        key: "label".to_owned(),
-        value: value.clone(),
-    });
-    let rpc = v1::EventsRequest {
+    let (since, until) = time_range(request.text("since"), request.text("until"))?;
+    let filter = EventFilter::parse(request.text("filters"))?;
+    let rpc = v1::NodeEventsRequest {
+        since,
+        until,
         resume: None,
-        since: request.time("since")?,
-        until: request.time("until")?,
-        filters: labels.collect(),
     };
-    let responses = app.shoald.watch().events(rpc).await?.into_inner();
-    let has_until = !request.text("until").is_empty();
-    // Wait for the first message, so that an early error gets an HTTP status, but only with `until`: an
-    // unbounded stream may never send one.
-    let responses = match has_until {
-        true => await_first_message(responses).await?.boxed(),
-        false => responses.boxed(),
-    };
-    let cache = ContainerCache::default();
-    let events = responses
-        .take_while(|response| {
-            ready(matches!(response, Ok(response) if !matches!(response.response, Some(Response::End(_)))))
-        })
-        .flat_map(|response| {
-            stream::iter(match response.ok().and_then(|response| response.response) {
-                Some(Response::Events(events)) => events.events,
-                _ => Vec::new(),
-            })
-        })
-        .then(move |event| {
-            let (app, cache) = (app.clone(), cache.clone());
-            async move {
-                let container = cache.container(&app, &event).await;
-                to_docker_event(&event, container)
-            }
-        })
-        .filter_map(ready)
-        .filter(move |event| ready(matches_filters(event, &filters)));
-    Ok(json_lines(events))
-}
-
-/// Container details by task id, for events about tasks that have already been removed.
-#[derive(Clone, Debug, Default)]
-struct ContainerCache(Arc<Mutex<BTreeMap<String, Container>>>);
-
-#[derive(Clone, Debug, Default)]
-struct Container {
-    id: String,
-    /// Event attributes: image, name and labels.
-    attributes: BTreeMap<String, String>,
-}
-
-impl ContainerCache {
-    /// The cache is cleared when it exceeds this many entries.
-    const MAX_ENTRIES: usize = 4096;
-
-    async fn container(&self, app: &App, event: &v1::ClusterEvent) -> Option<Container> {
-        if event.r#type != "task" {
-            return None;
-        }
-        let fetched = Self::find(app, &event.id).await;
-        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if cache.len() > Self::MAX_ENTRIES {
-            cache.clear();
-        }
-        match fetched {
-            Some(fetched) => {
-                cache.insert(event.id.clone(), fetched.clone());
-                Some(fetched)
-            }
-            None => cache.get(&event.id).cloned(),
-        }
-    }
-
-    async fn find(app: &App, task: &str) -> Option<Container> {
-        let mut control = app.shoald.control();
-        let reference = task.to_owned();
-        let fetched = control
-            .get_task(v1::GetTaskRequest { reference })
-            .await
-            .ok()?
-            .into_inner();
-        let spec = fetched.revision?.task?.container?;
-        let summary = fetched.task?;
-        let name = tasks::TaskSummary::try_from(summary.clone())
-            .ok()?
-            .container_name();
-        let task = summary.task?;
-        let reference = task.service.clone();
-        let service = control
-            .get_service(v1::GetServiceRequest { reference })
-            .await
-            .ok();
-        let service = service.and_then(|fetched| fetched.into_inner().service?.service);
-        let standalone = service.and_then(|service| {
-            let spec = service.spec?;
-            spec.own.as_ref()?;
-            Some((container_id(&service.id.parse().ok()?), spec.name))
-        });
-        let (id, name) = standalone.unwrap_or_else(|| (task_container_id(&task), name));
-        let mut attributes: BTreeMap<String, String> = spec.labels.into_iter().collect();
-        attributes.extend([("image".to_owned(), spec.image), ("name".to_owned(), name)]);
-        Some(Container { id, attributes })
-    }
-}
-
-/// Converts an event to Docker's format, or returns `None` if Docker has no such event type.
-fn to_docker_event(event: &v1::ClusterEvent, container: Option<Container>) -> Option<Value> {
-    let mut attributes = event.attributes.clone();
-    let is_task = event.r#type == "task";
-    let kind = match event.r#type.as_str() {
-        "task" => "container",
-        "cluster" | "stack" | "user" => return None,
-        other => other,
-    };
-    let action = match (kind, event.action.as_str()) {
-        ("container", "remove") => "destroy",
-        (_, action) => action,
-    };
-    let container = container.unwrap_or_else(|| Container {
-        id: event.id.clone(),
-        ..Container::default()
+    let hides_commands = app.is_read_only;
+    // Subscribe before responding: clients rely on receiving every event after the headers.
+    let reader = JournalReader::open(app, rpc).await?;
+    let pages = futures::stream::unfold(reader, |mut reader| async move {
+        let events = reader.next().await?;
+        Some((futures::stream::iter(events), reader))
     });
-    let id = container.id;
-    attributes.extend(container.attributes);
-    if is_task {
-        attributes.insert("com.docker.swarm.task.id".to_owned(), event.id.clone());
-        if let Some(service) = event.attributes.get("service") {
-            attributes.insert("com.docker.swarm.service.name".to_owned(), service.clone());
+    let lines = pages.flatten().filter_map(move |mut event| {
+        // Redact first, or a filter could be used to guess a command line.
+        if hides_commands {
+            hide_command(&mut event);
+        }
+        let line = filter.matches(&event).then(|| format!("{}\n", to_json(&event)));
+        std::future::ready(line.map(|line| Ok(Bytes::from(line))))
+    });
+    Ok(stream(JSON, lines))
+}
+
+/// A subscription to the journal that outlives its connection.
+struct JournalReader {
+    app: App,
+    /// The request that continues the subscription.
+    request: v1::NodeEventsRequest,
+    /// `None` once all events up to `until` were received.
+    responses: Option<Streaming<v1::NodeEventsResponse>>,
+}
+
+impl JournalReader {
+    async fn open(app: App, mut request: v1::NodeEventsRequest) -> Result<Self, ApiError> {
+        let mut responses = app.shoald.local().events(request).await?.into_inner();
+        request.resume = responses.message().await?.and_then(|first| first.cursor);
+        Ok(Self {
+            app,
+            request,
+            responses: Some(responses),
+        })
+    }
+
+    async fn next(&mut self) -> Option<Vec<NodeEvent>> {
+        loop {
+            let Ok(Some(response)) = self.responses.as_mut()?.message().await else {
+                self.responses = self.reconnect().await;
+                continue;
+            };
+            self.request.resume = response.cursor;
+            if response.end {
+                self.responses = None;
+            }
+            return Some(response.events);
         }
     }
-    let attributes: Map<String, Value> = attributes
-        .into_iter()
-        .map(|(key, value)| (key, value.into()))
-        .collect();
-    let mut translated = json!({
-        "Type": kind,
-        "Action": action,
-        "Actor": {"ID": id, "Attributes": attributes},
-        "scope": if is_task { "local" } else { "swarm" },
-        "time": seconds(event.wall),
+
+    async fn reconnect(&mut self) -> Option<Streaming<v1::NodeEventsResponse>> {
+        let deadline = Instant::now() + RECONNECT_TIMEOUT;
+        while Instant::now() < deadline {
+            // A stopping daemon still accepts the call and ends it at once.
+            sleep(RECONNECT_INTERVAL).await;
+            match self.app.shoald.local().events(self.request).await {
+                Ok(responses) => return Some(responses.into_inner()),
+                Err(_) if self.request.until.is_some_and(|until| until < time::now()) => return None,
+                Err(_) => {}
+            }
+        }
+        None
+    }
+}
+
+/// Parses `since` and `until` into Unix nanoseconds.
+fn time_range(since: &str, until: &str) -> Result<(Option<i64>, Option<i64>), ApiError> {
+    match (parse_time(since)?, parse_time(until)?) {
+        (Some(start), Some(end)) if start > end => Err(ApiError::bad_request(format!(
+            "`since` time ({since}) cannot be after `until` time ({until})"
+        ))),
+        range => Ok(range),
+    }
+}
+
+fn parse_time(text: &str) -> Result<Option<i64>, ApiError> {
+    // Docker uses -1 for an absent time.
+    if matches!(text, "" | "-1") {
+        return Ok(None);
+    }
+    if let Ok(time) = time::parse("time", text) {
+        return Ok(Some(time));
+    }
+    // Docker accepts any 64-bit number of seconds, and any number of decimal places.
+    let (seconds, fraction) = text.split_once('.').unwrap_or((text, "0"));
+    let number = |part: &str| {
+        part.parse::<i64>().map_err(|_invalid| {
+            let message = format!("strconv.ParseInt: parsing {part:?}: invalid syntax; expected a Unix time");
+            ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, message)
+        })
+    };
+    let seconds = number(seconds)?.saturating_mul(1_000_000_000);
+    number(fraction)?;
+    Ok(Some(
+        seconds.saturating_add(number(&format!("{fraction:0<9.9}"))?),
+    ))
+}
+
+/// Removes the command line from an exec event, because it may contain a password.
+fn hide_command(event: &mut NodeEvent) {
+    if let Some((action @ ("exec_create" | "exec_start"), _)) = event.action.split_once(':') {
+        event.action = format!("{action}: ");
+    }
+}
+
+fn to_json(event: &NodeEvent) -> Value {
+    let mut value = json!({
+        "Type": event.r#type,
+        "Action": event.action,
+        "Actor": {"ID": event.id, "Attributes": event.attributes},
+        "scope": scope(event),
+        "time": time::seconds(event.wall),
         "timeNano": event.wall,
     });
-    if is_task {
-        // Legacy fields for clients older than API 1.22.
-        translated["status"] = action.into();
-        translated["id"] = id.into();
+    // Fields from before API 1.22, which many clients still read.
+    let from = match event.r#type.as_str() {
+        "container" => event.attributes.get("image").map_or("", String::as_str),
+        "image" => "",
+        _ => return value,
+    };
+    for (key, text) in [
+        ("status", event.action.as_str()),
+        ("id", &event.id),
+        ("from", from),
+    ] {
+        if !text.is_empty() {
+            value[key] = text.into();
+        }
     }
-    Some(translated)
+    value
 }
 
-fn matches_filters(event: &Value, filters: &Filters) -> bool {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let (kind, action, actor) = (text(&event["Type"]), text(&event["Action"]), &event["Actor"]);
-    let is_actor = |pattern: &str| {
-        text(&actor["ID"]).starts_with(pattern) || actor["Attributes"]["name"].as_str() == Some(pattern)
-    };
-    filters.any("type", |pattern| pattern == kind)
-        && filters.any("scope", |pattern| event["scope"] == pattern)
-        && filters.any("event", |pattern| {
-            action == pattern || action.split(':').next() == Some(pattern)
-        })
-        && [
-            "config",
-            "container",
-            "daemon",
-            "image",
-            "network",
-            "node",
-            "plugin",
-            "secret",
-            "service",
-            "volume",
-        ]
-        .iter()
-        .all(|key| filters.any(key, |pattern| *key == kind && is_actor(pattern)))
+fn scope(event: &NodeEvent) -> &'static str {
+    if event.cluster_scope { "swarm" } else { "local" }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn maps_tasks_to_containers_and_skips_stacks() {
-        let event = |kind: &str, action: &str| v1::ClusterEvent {
+    pub(super) fn event(kind: &str, action: &str, id: &str, attributes: &[(&str, &str)]) -> NodeEvent {
+        let attributes = attributes
+            .iter()
+            .map(|(key, value)| ((*key).into(), (*value).into()));
+        NodeEvent {
             wall: 1_500_000_000,
             r#type: kind.to_owned(),
             action: action.to_owned(),
-            id: "t1".to_owned(),
-            attributes: [("name", "web.1"), ("service", "web")]
-                .map(|(key, value)| (key.to_owned(), value.to_owned()))
-                .into(),
-        };
-        let start = to_docker_event(
-            &event("task", "start"),
-            Some(Container {
-                id: "c1".to_owned(),
-                ..Container::default()
-            }),
-        )
-        .unwrap();
-        assert_eq!(start["Type"], "container");
+            id: id.to_owned(),
+            attributes: attributes.collect(),
+            cluster_scope: kind == "service",
+        }
+    }
+
+    #[test]
+    fn only_containers_and_images_have_legacy_fields() {
+        let start = json!({
+            "status": "start", "id": "c1", "from": "web:1", "Type": "container", "Action": "start",
+            "Actor": {"ID": "c1", "Attributes": {"image": "web:1"}}, "scope": "local", "time": 1,
+            "timeNano": 1_500_000_000,
+        });
         assert_eq!(
-            (&start["id"], &start["Actor"]["ID"]),
-            (&json!("c1"), &json!("c1"))
+            to_json(&event("container", "start", "c1", &[("image", "web:1")])),
+            start
         );
-        assert_eq!(
-            (&start["time"], &start["timeNano"]),
-            (&json!(1), &json!(1_500_000_000))
-        );
-        assert_eq!(
-            to_docker_event(&event("task", "remove"), None).unwrap()["Action"],
-            "destroy"
-        );
-        assert_eq!(to_docker_event(&event("stack", "create"), None), None);
-        for (filters, expect) in [
-            (r#"{"type":["container"]}"#, true),
-            (r#"{"type":["service"]}"#, false),
-            (r#"{"event":["start","die"]}"#, true),
-            (r#"{"container":["web.1"]}"#, true),
-            (r#"{"container":["c"],"event":["die"]}"#, false),
-            (r#"{"service":["web"]}"#, false),
+        for (event, expect) in [
+            (
+                event("image", "tag", "sha256:1", &[("image", "x")]),
+                [true, true, false],
+            ),
+            (event("container", "prune", "", &[]), [true, false, false]),
+            (event("service", "create", "s1", &[]), [false; 3]),
         ] {
-            let filters = Filters::parse(filters, &FILTER_KEYS).unwrap();
-            assert_eq!(matches_filters(&start, &filters), expect, "{filters:?}");
+            let value = to_json(&event);
+            assert_eq!(
+                ["status", "id", "from"].map(|key| value.get(key).is_some()),
+                expect,
+                "{value}"
+            );
+        }
+    }
+
+    #[test]
+    fn parses_time_ranges_like_docker() {
+        assert_eq!(time_range("", "-1"), Ok((None, None)));
+        let range = time_range("1.1234567891", "99999999999");
+        assert_eq!(range, Ok((Some(1_123_456_789), Some(i64::MAX))));
+        for (since, until, status, message) in [
+            (
+                "9",
+                "8.5",
+                400,
+                "`since` time (9) cannot be after `until` time (8.5)",
+            ),
+            (
+                "soon",
+                "",
+                500,
+                "strconv.ParseInt: parsing \"soon\": invalid syntax",
+            ),
+            ("", "1.é", 500, "strconv.ParseInt: parsing \"é\": invalid syntax"),
+        ] {
+            let error = time_range(since, until).unwrap_err();
+            assert!(
+                error.status == status && error.message.starts_with(message),
+                "{error:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn hides_only_command_lines() {
+        for (action, expect) in [
+            ("exec_create: mysql -psecret", "exec_create: "),
+            ("exec_start: sh -c a:b", "exec_start: "),
+            ("health_status: healthy", "health_status: healthy"),
+        ] {
+            let mut event = event("container", action, "c1", &[]);
+            hide_command(&mut event);
+            assert_eq!(event.action, expect);
         }
     }
 }

@@ -16,6 +16,7 @@ use crate::{
         host_paths::HostPathsService,
         images::ImagesService,
         members::MembersService,
+        node_changes::NodeChangesService,
         payloads::PayloadsService,
         users::UsersService,
         watch::WatchService,
@@ -29,8 +30,8 @@ use shoal_api::{
         ca_server::CaServer, containers_server::ContainersServer, control_server::ControlServer,
         dispatcher_server::DispatcherServer, exec_server::ExecServer, host_paths_server::HostPathsServer,
         images_server::ImagesServer, logs_server::LogsServer, members_server::MembersServer,
-        payloads_server::PayloadsServer, raft_server::RaftServer, streams_server::StreamsServer,
-        users_server::UsersServer, watch_server::WatchServer,
+        node_changes_server::NodeChangesServer, payloads_server::PayloadsServer, raft_server::RaftServer,
+        streams_server::StreamsServer, users_server::UsersServer, watch_server::WatchServer,
     },
 };
 use shoal_core::model::IdGen;
@@ -60,27 +61,23 @@ pub(super) struct ServiceDeps {
 pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps: ServiceDeps) -> Routes {
     let handle = || components.handle.clone();
     let broker = components.broker.clone();
-    let ServiceDeps {
-        authority,
-        resolver,
-        facts,
-        roster,
-    } = deps;
+    let facts = deps.facts;
     let finder = ImageFinder::new(handle(), components.nodes.clone());
     let images = ImagesService::new(handle(), components.nodes.clone(), finder.clone());
     let host_paths = HostPathsService::new(handle(), components.nodes.clone());
-    let resolver = Arc::new(Resolver::new(resolver, finder));
+    let resolver = Arc::new(Resolver::new(deps.resolver, finder));
     let containers = ContainersService::new(handle(), Arc::clone(&resolver), facts.node.clone());
     let ca = CaService::new(
         handle(),
-        authority,
+        deps.authority,
         facts.node.clone(),
         IdGen::new(rand::random()),
     );
     let control = ControlService::new(handle(), resolver, facts, components.membership.clone());
     let watch = WatchService::new(handle(), components.streams_shutdown.clone());
     let streaming = components.streams_shutdown.clone();
-    let dispatcher = DispatcherService::new(handle(), broker.clone(), caller_node, roster, streaming);
+    let changes = NodeChangesService::new(handle(), streaming.clone());
+    let dispatcher = DispatcherService::new(handle(), broker.clone(), caller_node, deps.roster, streaming);
     let raft = RaftService {
         cluster: components.cluster.clone(),
         handle: handle(),
@@ -98,6 +95,7 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
         .add_service(bounded!(ContainersServer::new(containers)))
         .add_service(bounded!(WatchServer::new(watch)))
         .add_service(bounded!(DispatcherServer::new(dispatcher)))
+        .add_service(bounded!(NodeChangesServer::new(changes)))
         .add_service(bounded!(ImagesServer::new(images)))
         .add_service(bounded!(HostPathsServer::new(host_paths)))
         .add_service(bounded!(PayloadsServer::new(PayloadsService::new(handle()))))

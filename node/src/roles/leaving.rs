@@ -47,7 +47,10 @@ impl Roles {
         }
         let network = self.worker.borrow().as_ref().map(WorkerView::watch_network);
         if let Some(member) = running.take() {
-            member.leave(remove_containers(&self.runtime)).await?;
+            let removal = remove_containers(&self.runtime);
+            member
+                .leave(self.events.removing_all(&self.runtime, removal))
+                .await?;
         } else {
             remove_containers(&self.runtime).await?;
         }

@@ -161,6 +161,7 @@ impl Roles {
             },
             net: self.net.clone(),
             images: self.config.images,
+            events: self.events.clone(),
         };
         let dial: Arc<dyn Dial> = Arc::new(managers);
         Ok(Worker::start(config, self.runtime.clone(), dial).await?)

@@ -79,6 +79,9 @@ impl LocalService {
             built = self.build_once(&spec, &context, responses).await;
         }
         let built = built?;
+        for name in &spec.names {
+            self.events.image_tagged(&name.familiar()).await;
+        }
         Ok(v1::ImageDone {
             reference: spec.names.first().map(Reference::familiar).unwrap_or_default(),
             digest: built.digest.to_string(),

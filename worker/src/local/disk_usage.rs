@@ -67,6 +67,9 @@ impl LocalService {
         let chosen = chosen.map(|image| (image.digest, image.last_use)).collect();
         let pruned = images.remove_unused(chosen).await;
         let pruned = pruned.map_err(|error| error_status(ErrorCode::Internal, &error))?;
+        if !request.steps_only {
+            self.events.images_removed(&pruned.removed, None);
+        }
         let removed = pruned.removed.into_iter().map(|removed| v1::ImageRemoval {
             removal: Some(match removed {
                 RemovalEvent::Untagged(name) => Removal::Untagged(name),

@@ -48,6 +48,7 @@ impl LocalService {
             .or(root_name);
         let read = self.runtime.read_path(at, &path, name).await;
         let (stat, archive) = read.map_err(|error| to_status(&error))?;
+        self.events.container(&target.container, "archive-path", &[]);
         let first = Ok(Response::Stat(stat_to_proto(stat)));
         let messages =
             stream::once(async { first }).chain(chunks(archive).map(|chunk| chunk.map(Response::Data)));
@@ -84,6 +85,7 @@ impl LocalService {
         });
         let written = self.runtime.write_path(at, put, archive).await;
         written.map_err(|error| to_status(&error))?;
+        self.events.container(&target.container, "extract-to-dir", &[]);
         Ok(v1::ContainerPathWriteResponse {})
     }
 
@@ -97,6 +99,7 @@ impl LocalService {
             archive = self.runtime.export(&files).await;
         }
         let archive = chunks(archive.map_err(|error| to_status(&error))?);
+        self.events.container(&target.container, "export", &[]);
         Ok(archive
             .map(|chunk| chunk.map(|data| v1::ImageBytes { data }))
             .boxed())
@@ -140,6 +143,7 @@ impl LocalService {
             "" => None,
             text => Some(parse_reference(text)?),
         };
+        let (container, comment) = (target.container.clone(), request.message.clone());
         let spec = CommitSpec {
             name,
             author: request.author,
@@ -172,6 +176,9 @@ impl LocalService {
             };
             error_status(code, &error)
         })?;
+        self.events
+            .committed(&container, &committed.id, &request.reference, &comment)
+            .await;
         Ok(v1::ContainerCommitResponse {
             id: committed.id.to_string(),
             digest: committed.digest.to_string(),

@@ -178,6 +178,7 @@ impl LocalService {
         &self,
         request: &v1::ImageRemoveRequest,
     ) -> Result<v1::ImageRemoveResponse, Status> {
+        let image = self.events.inspect_image(&request.reference).await;
         let removed = self
             .runtime
             .images()
@@ -191,6 +192,7 @@ impl LocalService {
             };
             error_status(code, &error)
         })?;
+        self.events.images_removed(&removed, image.as_ref());
         let mut response = v1::ImageRemoveResponse::default();
         for effect in removed {
             match effect {

@@ -25,6 +25,7 @@ impl LocalService {
             })?,
         };
         let target = self.resolve_target(&request.container).await?;
+        self.events.signalling(&target.container, signal);
         let killed = self.runtime.kill(&target.container, signal).await;
         self.sync_pause_state(&target);
         killed.map_err(|error| match error {
@@ -62,14 +63,18 @@ impl LocalService {
         self.mark_pausing(&target);
         let paused = self.runtime.pause(&target.container).await;
         self.sync_pause_state(&target);
-        paused.map_err(|error| pause_error_status(&target, &error))
+        paused.map_err(|error| pause_error_status(&target, &error))?;
+        self.events.container(&target.container, "pause", &[]);
+        Ok(())
     }
 
     pub(super) async fn unpause_container(&self, reference: &str) -> Result<(), Status> {
         let target = self.resolve_target(reference).await?;
         let resumed = self.runtime.unpause(&target.container).await;
         self.sync_pause_state(&target);
-        resumed.map_err(|error| pause_error_status(&target, &error))
+        resumed.map_err(|error| pause_error_status(&target, &error))?;
+        self.events.container(&target.container, "unpause", &[]);
+        Ok(())
     }
 
     pub(super) async fn list_processes(
@@ -83,6 +88,7 @@ impl LocalService {
             TopError::Options(_) | TopError::PsFailed(_) => error_status(ErrorCode::Invalid, &error),
             TopError::Run(_) => error_status(ErrorCode::Internal, &error),
         })?;
+        self.events.container(&target.container, "top", &[]);
         let processes = table.processes.into_iter();
         Ok(v1::ContainerTopResponse {
             titles: table.titles,

@@ -15,9 +15,9 @@ use crate::assignment::{AssignedTask, Position};
 use crate::task::{AttachFailure, Failure};
 use futures::future::BoxFuture;
 use shoal_agent_runtime::ContainerId;
-use shoal_core::dispatcher::{NetworkTables, TablesDiff};
+use shoal_core::dispatcher::{NetworkTables, TableNetwork, TablesDiff};
 use shoal_core::error_chain;
-use shoal_core::model::{NodeId, TaskId};
+use shoal_core::model::{NetworkId, NodeId, TaskId};
 use shoal_overlay_net::address::Mac;
 use shoal_overlay_net::desired::{Attachment, Desired, Endpoint, EndpointId, Name, ResolverSpec};
 use shoal_overlay_net::{AttachError, NetStatus, OpenError};
@@ -117,6 +117,10 @@ impl NetworkHub {
     pub(crate) fn applied_position(&self) -> Position {
         let in_kernel = self.overlay.status().borrow().revision;
         self.state().position(in_kernel)
+    }
+
+    pub(crate) fn table_network(&self, id: &NetworkId) -> Option<TableNetwork> {
+        self.state().source().networks.get(id).cloned()
     }
 
     /// Returns the network for build steps.

@@ -10,6 +10,7 @@ use crate::convert;
 use crate::crash;
 use crate::membership::Membership;
 use crate::supervisor::{ApplyUpdateError, SupervisorMessage};
+use crate::task::Report;
 use shoal_api::convert::{AssignmentsJoiner, error_details};
 use shoal_api::limits::{API_VERSION, MAX_MESSAGE_BYTES};
 use shoal_api::v1::{self, session_down::Down, session_up::Up};
@@ -71,7 +72,7 @@ type Applying = oneshot::Receiver<Result<(), ApplyUpdateError>>;
 /// The report message that awaits acknowledgement.
 struct InFlightReports {
     sequence: u64,
-    tasks: Vec<TaskId>,
+    tasks: Vec<(TaskId, Report)>,
     resend_at: Instant,
 }
 
@@ -181,7 +182,9 @@ impl<'a> Session<'a> {
 
     fn requeue_in_flight(&mut self) {
         if let Some(reports) = self.in_flight.take() {
-            self.context.board.requeue(reports.tasks);
+            self.context
+                .board
+                .requeue(reports.tasks.into_iter().map(|(id, _)| id));
         }
     }
 
@@ -249,7 +252,10 @@ impl<'a> Session<'a> {
             .collect();
         self.in_flight = Some(InFlightReports {
             sequence: self.sequence,
-            tasks: batch.into_iter().map(|(id, _)| id).collect(),
+            tasks: batch
+                .into_iter()
+                .map(|(id, posted)| (id, posted.report))
+                .collect(),
             resend_at: Instant::now() + REPORT_ACK_TIMEOUT,
         });
         let message = v1::Reports {
@@ -267,12 +273,11 @@ impl<'a> Session<'a> {
             Some(Down::Assignments(_)) if *self.context.leaving.borrow() != LeaveState::No => Ok(()),
             Some(Down::Assignments(part)) => self.handle_assignments(part).await,
             Some(Down::ReportsTaken(taken)) => {
-                if self
+                if let Some(stored) = self
                     .in_flight
-                    .as_ref()
-                    .is_some_and(|reports| reports.sequence <= taken.sequence)
+                    .take_if(|reports| reports.sequence <= taken.sequence)
                 {
-                    self.in_flight = None;
+                    self.context.board.events().reports_stored(&stored.tasks);
                     crash::reached("worker.report.4-taken");
                     // More reports may have been posted in the meantime.
                     return self.send_reports().await;

@@ -6,6 +6,7 @@
 use super::exec::{RUNTIME_FAILED, send_chunk, send_exit, terminal_size};
 use super::{Disconnected, Incoming, OpenStream, TaskStreams};
 use crate::board::PostedReport;
+use crate::events::NodeEvents;
 use futures::StreamExt;
 use shoal_agent_runtime::{
     AttachControl, AttachError, AttachSession, AttachSpec, AttachStream, ContainerId, ExecStdin, Runtime,
@@ -41,6 +42,7 @@ impl TaskStreams {
             task: request.task,
             pid: 0,
         };
+        self.board.events().container(&posted.container, "attach", &[]);
         stream.send(Up::ExecStarted(started)).await?;
         if let Some(clients) = &self.clients {
             clients.mark_attached(&posted.task.id);
@@ -48,6 +50,7 @@ impl TaskStreams {
         let OpenStream { up, down } = stream;
         let input = Input {
             runtime: &self.runtime,
+            events: self.board.events(),
             container: &posted.container,
             stdin,
             control,
@@ -105,6 +108,7 @@ impl TaskStreams {
 /// The destination of the client's input.
 struct Input<'a> {
     runtime: &'a Runtime,
+    events: &'a NodeEvents,
     container: &'a ContainerId,
     stdin: Option<ExecStdin>,
     control: AttachControl,
@@ -146,7 +150,8 @@ impl Input<'_> {
     }
 
     async fn signal(&self, number: i32) {
-        let sent = match Signal::try_from(number) {
+        let signal = Signal::try_from(number);
+        let sent = match signal.inspect(|signal| self.events.signalling(self.container, *signal)) {
             Ok(signal) => self
                 .runtime
                 .kill(self.container, signal)

@@ -5,6 +5,7 @@
 
 use super::{Disconnected, Incoming, OpenStream, TaskStreams};
 use crate::clock;
+use crate::events::ExecEvents;
 use futures::StreamExt;
 use shoal_agent_runtime::{
     ExecControl, ExecError, ExecExit, ExecOutput, ExecSpec, ExecStdin, ExecStream, Signal, TerminalSize,
@@ -40,10 +41,15 @@ impl TaskStreams {
         };
         let options = request.options.unwrap_or_default();
         let detach = options.detach;
+        let events = self.board.events();
+        let command = events.exec_starting(&posted.container, &options.id, &options.command);
         let spec = spec(options);
         let session = match self.runtime.exec(&posted.container, spec).await {
             Ok(session) => session,
-            Err(error) => return send_error(stream, &request.task, &error).await,
+            Err(error) => {
+                command.exited(Some(RUNTIME_FAILED));
+                return send_error(stream, &request.task, &error).await;
+            }
         };
         let started = v1::ExecStarted {
             task: request.task,
@@ -55,13 +61,13 @@ impl TaskStreams {
             // Hold the session until the command exits, since dropping it would kill the command. Until then
             // the stream counts towards `MAX_STREAMS`.
             let (_stdin, _control) = (session.stdin, session.control);
-            discard_output(session.output, session.exit).await;
+            command.exited(discard_output(session.output, session.exit).await);
             return Ok(());
         }
         let OpenStream { up, down } = stream;
         tokio::select! {
             () = pump_down(down, session.stdin, session.control) => Err(Disconnected),
-            sent = pump_up(up, session.output, session.exit) => sent,
+            sent = pump_up(up, session.output, session.exit, command) => sent,
         }
     }
 }
@@ -152,6 +158,7 @@ async fn pump_up(
     up: &mpsc::Sender<v1::StreamUp>,
     mut output: ExecStream,
     mut exit: ExecExit,
+    command: ExecEvents,
 ) -> Result<(), Disconnected> {
     let mut code = None;
     let mut drain_deadline = None;
@@ -173,18 +180,19 @@ async fn pump_up(
         Some(ended) => ended,
         None => exit.wait().await,
     };
+    command.exited(ended.as_ref().ok().copied());
     match ended {
         Ok(code) => send_exit(up, code, "").await,
         Err(error) => send_exit(up, RUNTIME_FAILED, &error_chain(&error)).await,
     }
 }
 
-/// Discards the output until the command exits. An unread pipe would block it.
-async fn discard_output(mut output: ExecStream, mut exit: ExecExit) {
+/// Discards the output until the command exits, and returns its exit code. An unread pipe would block it.
+async fn discard_output(mut output: ExecStream, mut exit: ExecExit) -> Option<i32> {
     while let Some(Ok(_)) = output.next().await {}
-    if let Err(error) = exit.wait().await {
-        tracing::debug!(error = %error_chain(&error), "a detached command was lost");
-    }
+    let lost =
+        |error: &ExecError| tracing::debug!(error = %error_chain(error), "a detached command was lost");
+    exit.wait().await.inspect_err(lost).ok()
 }
 
 pub(super) async fn send_chunk(

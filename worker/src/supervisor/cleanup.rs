@@ -30,9 +30,11 @@ impl<R: TaskRuntime> Supervisor<R> {
             tracing::warn!(task = %id, error = %error_chain(&error), "cannot record a task's removal");
         }
         crash::reached("worker.forget.2-on-disk");
-        self.logs
-            .extend(containers.into_iter().map(|container| (container, now)));
         self.shared.board.forget(id);
+        for container in containers {
+            self.shared.board.events().destroyed(&container);
+            self.logs.insert(container, now);
+        }
         self.shared.network.forget(id);
         self.shared.clients.forget(id);
         self.shared.pauses.forget(id);
@@ -41,6 +43,7 @@ impl<R: TaskRuntime> Supervisor<R> {
         if let Some(layer) = layer
             && !self.layers_in_use().contains(&layer)
         {
+            self.shared.board.events().destroyed(&layer);
             self.remove_layers(vec![layer]);
         }
     }

@@ -7,7 +7,7 @@ use super::outcome::describe_unhealthy;
 use super::{ImageFacts, Output, Phase, StartedProcess, Step, TaskMachine};
 use crate::health::{Health, HealthPlan, HealthStatus, ProbeResult};
 use shoal_agent_runtime::Signal;
-use shoal_core::model::{TaskState, UNHEALTHY, WaitCode};
+use shoal_core::model::{HEALTHY, TaskState, UNHEALTHY, WaitCode};
 use std::time::{Duration, Instant};
 
 /// Docker's default, used if the service specifies none.
@@ -125,8 +125,14 @@ impl TaskMachine {
             self.failing = Some(describe_unhealthy(health.last_output()));
             return self.fail(now);
         }
-        if before != after {
-            self.report_up();
+        match after {
+            _ if before == after => {}
+            _ if !self.task.own || self.port_taken.is_some() => self.report_up(),
+            // The managers derive a standalone container's health events from this message.
+            HealthStatus::Unhealthy => self.set_status(TaskState::Running, UNHEALTHY, None),
+            HealthStatus::Healthy | HealthStatus::Starting => {
+                self.set_status(TaskState::Running, HEALTHY, None);
+            }
         }
     }
 
