@@ -71,8 +71,8 @@ pub use stack::{
 pub use standalone::{LiveLimits, StandaloneSpec, StopOptions, anonymous_volume};
 pub use task::HEALTHY;
 pub use task::{
-    CONTAINER_LOST, DesiredState, NODE_DOWN, OUT_OF_MEMORY, RestartHistory, Slot, Task, TaskState,
-    TaskStatus, UNHEALTHY,
+    CONTAINER_LOST, DesiredState, KILLED_BY_USER, NODE_DOWN, OUT_OF_MEMORY, RestartHistory, Slot, Task,
+    TaskState, TaskStatus, UNHEALTHY,
 };
 pub use time::{Timestamp, WallTime};
 pub use underlay::{

@@ -83,11 +83,12 @@ pub(crate) fn should_auto_remove(view: &StoreView, service: &Service) -> bool {
     let is_one = service.spec.mode == Mode::Replicated { replicas: 1 } || service.spec.own.is_some();
     let alone = is_one && service.spec.task.restart.condition == RestartCondition::None;
     requested && alone && {
-        let mut tasks = view.tasks_of_service(&service.id).peekable();
+        let tasks = || view.tasks_of_service(&service.id);
         // Keep a standalone container that failed to start, so that its client can read the error and then
-        // remove it.
+        // remove it. Earlier tasks may only have prepared its files.
         let has_run = |task: &Task| service.spec.own.is_none() || containers::has_run(&task.status);
-        tasks.peek().is_some() && tasks.all(|task| task.status.state.is_terminal() && has_run(task))
+        let newest = tasks().max_by_key(|task| task.sequence);
+        newest.is_some_and(|task| has_run(task)) && tasks().all(|task| task.status.state.is_terminal())
     }
 }
 

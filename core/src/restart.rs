@@ -4,7 +4,8 @@
 //! leader decides the same way. Called by the slot orchestrator.
 
 use crate::model::{
-    CONTAINER_LOST, RestartCondition, RestartHistory, RestartPolicy, Task, TaskState, Timestamp,
+    CONTAINER_LOST, KILLED_BY_USER, RestartCondition, RestartHistory, RestartPolicy, Task, TaskState,
+    Timestamp,
 };
 use std::time::Duration;
 
@@ -78,7 +79,8 @@ pub fn is_final(policy: &RestartPolicy, task: &Task) -> bool {
         RestartCondition::OnFailure => task.status.state == TaskState::Complete,
         RestartCondition::Any => false,
     };
-    done || (ended_by_itself(task) && !was_lost(task) && exhausted(policy, task))
+    done || task.status.message == KILLED_BY_USER
+        || (ended_by_itself(task) && !was_lost(task) && exhausted(policy, task))
 }
 
 /// Returns whether the task ended without the managers requesting it.

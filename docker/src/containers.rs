@@ -1,6 +1,6 @@
 //! `/containers`: this node's standalone containers and service tasks.
 //!
-//! A task's container is managed by its service. Here it can only be inspected, attached to and signalled.
+//! A task's container is managed by its service, which replaces it if it is stopped here.
 
 mod attach;
 mod calls;
@@ -11,6 +11,8 @@ mod links;
 mod mounts;
 pub(crate) mod resolve;
 mod stats;
+mod task_lifecycle;
+pub(crate) mod users;
 pub(crate) mod view;
 
 pub(crate) use create::random_name;
@@ -147,6 +149,19 @@ async fn try_list_standalone(app: &App) -> Result<Option<Vec<v1::OwnContainer>>,
         standalone.extend(batch.containers);
     }
     Ok(Some(standalone))
+}
+
+/// Returns whether the container of a task on this node is paused.
+pub(crate) async fn is_paused(app: &App, task: &str) -> Result<bool, ApiError> {
+    let running = app
+        .shoald
+        .local()
+        .container_list(v1::ContainerListRequest::default())
+        .await?;
+    let running = running.into_inner().containers;
+    Ok(running
+        .iter()
+        .any(|container| container.task == task && container.paused))
 }
 
 pub(crate) async fn list_standalone(app: &App) -> Result<Vec<v1::OwnContainer>, ApiError> {
@@ -325,6 +340,7 @@ fn add_size(
 
 async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let resolved = ResolvedContainer::get(&app, &request.name()).await?;
+    task_lifecycle::reject_task_id(&resolved, &request.name())?;
     let inventory = Inventory::gather(&app).await?;
     let view = match &resolved {
         ResolvedContainer::Standalone(standalone) => inventory.standalone_view(standalone)?,

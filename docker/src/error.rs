@@ -1,6 +1,8 @@
 //! API errors: an HTTP status and a `{"message"}` body, which Docker clients print.
 //!
-//! Errors from `shoald` keep their message, followed by the hint.
+//! Errors from `shoald` get Docker's phrase if it has one, and otherwise keep their message and hint.
+
+mod phrases;
 
 use crate::response::{HttpResponse, json_with};
 use http::StatusCode;
@@ -35,6 +37,15 @@ impl ApiError {
         Self::new(StatusCode::NOT_FOUND, message)
     }
 
+    pub(crate) fn conflict(message: impl Display) -> Self {
+        Self::new(StatusCode::CONFLICT, message)
+    }
+
+    /// Returns Docker's error for a message of `shoald`, if Docker has its own wording for it.
+    pub(crate) fn rephrased(message: &str) -> Option<Self> {
+        phrases::translate(message).map(|(status, text)| Self::new(status, text))
+    }
+
     /// Returns the error for a Docker option that Shoal does not support.
     pub(crate) fn unsupported(option: impl Display) -> Self {
         ReadError::Unsupported(option.to_string()).into()
@@ -66,6 +77,9 @@ impl From<tonic::Status> for ApiError {
         if code == ErrorCode::Stale {
             // Docker's exact message, which clients match.
             return Self::new(StatusCode::INTERNAL_SERVER_ERROR, "update out of sequence");
+        }
+        if let Some(error) = Self::rephrased(&details.message) {
+            return error;
         }
         let mut message = match details.message.as_str() {
             "" => format!("shoald rejected the request ({:?})", status.code()),

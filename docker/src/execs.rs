@@ -4,14 +4,16 @@
 
 use crate::{
     calls::{App, Call, served},
-    containers::resolve::ResolvedContainer,
+    containers::{is_paused, resolve::ResolvedContainer},
     error::ApiError,
+    logs::{RAW, frame},
     request::Request,
-    response::{HttpResponse, created, empty, json},
-    session::{self, AttachOptions, DetachKeys, StdinSender},
+    response::{HttpResponse, created, empty, json, stream},
+    session::{self, AttachOptions, DetachKeys, Program, StdinSender},
     shoald::Route,
     system::events::record,
 };
+use futures::StreamExt;
 use http::StatusCode;
 use serde_json::{Value, json};
 use shoal_api::v1::{
@@ -22,6 +24,8 @@ use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 
 pub(crate) const CALLS: &[Call] = &[
     served!(
@@ -105,6 +109,15 @@ impl Execs {
         }
     }
 
+    /// Marks an exec as running. Returns false if it was started before.
+    fn claim(&self, id: &str, sender: &StdinSender) -> bool {
+        let mut execs = self.lock();
+        let unstarted = execs
+            .get_mut(id)
+            .filter(|exec| exec.sender.is_none() && exec.exit.is_none());
+        unstarted.map(|exec| exec.sender = Some(sender.clone())).is_some()
+    }
+
     fn finish(&self, id: &str, exit: Option<&ExecExit>) {
         self.update(id, |exec| {
             exec.sender = None;
@@ -117,6 +130,12 @@ impl Execs {
 async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let resolved = ResolvedContainer::get(&app, &request.name()).await?;
     let task = resolved.running_task()?;
+    if is_paused(&app, &task).await? {
+        return Err(ApiError::conflict(format!(
+            "Container {} is paused, unpause the container before exec",
+            request.name()
+        )));
+    }
     let mut fields = request.fields().await?;
     let tty = fields.take("Tty")?;
     let mut attach = AttachOptions {
@@ -125,6 +144,7 @@ async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
         stderr: fields.take("AttachStderr")?,
         tty,
         detach: DetachKeys::parse(&fields.take::<String>("DetachKeys")?)?,
+        ..AttachOptions::default()
     };
     // A TTY merges stdout and stderr.
     attach.stderr |= tty && attach.stdout;
@@ -140,6 +160,7 @@ async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
         size: size.map(|[rows, columns]| v1::TerminalSize { rows, columns }),
         detach: false,
         id: new_id(),
+        privileged: fields.take("Privileged")?,
     };
     fields.finish()?;
     if options.command.is_empty() {
@@ -174,14 +195,7 @@ fn new_id() -> String {
 async fn start(app: App, mut request: Request) -> Result<HttpResponse, ApiError> {
     let id = request.name();
     let exec = app.execs.get(&id)?;
-    if exec.sender.is_some() || exec.exit.is_some() {
-        return Err(ApiError::new(
-            StatusCode::CONFLICT,
-            format!("exec {id} was already started"),
-        ));
-    }
-    let upgrade = request.upgrade.take();
-    let mut fields = request.fields().await?;
+    let mut fields = shoal_docker_json::Fields::new("", request.take_json())?;
     let detach: bool = fields.take("Detach")?;
     let size: Option<[u32; 2]> = fields.take_optional("ConsoleSize")?;
     // The start request's `Tty` decides whether output is multiplexed, even if the exec was created with a
@@ -191,9 +205,9 @@ async fn start(app: App, mut request: Request) -> Result<HttpResponse, ApiError>
         ..exec.attach
     };
     fields.finish()?;
-    let upgraded = upgrade.map(|upgrade| session::PendingUpgrade::new(upgrade, attach.tty));
+    let upgrade = session::take_upgrade(&mut request, attach.tty);
     let mut options = exec.options.clone();
-    options.detach = detach;
+    options.stdin &= !detach;
     options.size = size
         .map(|[rows, columns]| v1::TerminalSize { rows, columns })
         .or(options.size);
@@ -202,42 +216,97 @@ async fn start(app: App, mut request: Request) -> Result<HttpResponse, ApiError>
         options: Some(options),
     });
     let (sender, outgoing) = session::open(first).await;
-    let mut program = match exec.route {
-        Route::Manager => app.shoald.exec().run(outgoing).await?.into_inner(),
-        Route::Node => app.shoald.local().container_exec(outgoing).await?.into_inner(),
-    };
-    if detach {
-        let mut exit = None;
-        while let Some(message) = program.message().await? {
-            match message.response {
-                Some(ExecOutput::Started(started)) => app.execs.update(&id, |exec| exec.pid = started.pid),
-                Some(ExecOutput::Exit(ended)) => exit = Some(ended),
-                _ => {}
-            }
-        }
-        app.execs.finish(&id, exit.as_ref());
-        return Ok(empty(StatusCode::OK));
+    if !app.execs.claim(&id, &sender) {
+        return already_started(&id, (detach, attach.tty), upgrade);
     }
-    let execs = app.execs.clone();
-    execs.update(&id, |exec| exec.sender = Some(sender.clone()));
-    let Some(upgraded) = upgraded else {
-        return Ok(session::output_response(program, attach, move |exit| {
-            execs.finish(&id, exit.as_ref());
-        }));
+    let program = match exec.route {
+        Route::Manager => app.shoald.exec().run(outgoing).await,
+        Route::Node => app.shoald.local().container_exec(outgoing).await,
     };
-    let (response, connection) = upgraded.split();
-    tokio::spawn(async move {
-        let Some(mut connection) = connection.await else {
-            return execs.finish(&id, None);
+    let program = program.inspect_err(|_| app.execs.finish(&id, None))?;
+    let mut program = supervise(
+        app.clone(),
+        id.clone(),
+        program.into_inner().boxed(),
+        sender.clone(),
+    );
+    if detach {
+        return match program.next().await.transpose()?.and_then(|first| first.response) {
+            Some(ExecOutput::Exit(exit)) if !exit.message.is_empty() => {
+                Err(ApiError::bad_request(exit.message))
+            }
+            _ => Ok(empty(StatusCode::OK)),
         };
-        let exit = connection.relay(&sender, program, attach).await;
-        execs.finish(&id, exit.as_ref());
-        if connection.has_detached {
-            record::detached(&app, &exec.container, Some(&id)).await;
+    }
+    let Some(upgrade) = upgrade else {
+        return Ok(stream(RAW, session::output_chunks(program, attach)));
+    };
+    let (response, connection) = upgrade.split();
+    tokio::spawn(async move {
+        if let Some(mut connection) = connection.await {
+            connection.relay(&sender, program, attach).await;
+            if connection.has_detached {
+                record::detached(&app, &exec.container, Some(&id)).await;
+            }
+            connection.close().await;
         }
-        connection.close().await;
     });
     Ok(response)
+}
+
+/// Reports a second start. For an attached one Docker does so in the output, and some clients rely on that.
+fn already_started(
+    id: &str,
+    (detach, tty): (bool, bool),
+    upgrade: Option<session::PendingUpgrade>,
+) -> Result<HttpResponse, ApiError> {
+    let message = format!("exec command {id} has already run");
+    if detach {
+        return Err(ApiError::conflict(message));
+    }
+    let (mut output, line) = (bytes::BytesMut::new(), format!("{message}\r\n"));
+    match tty {
+        true => output.extend_from_slice(line.as_bytes()),
+        false => frame(&mut output, v1::Stdio::Stdout, line.as_bytes()),
+    }
+    Ok(session::replay_response(
+        upgrade,
+        futures::stream::iter([Ok(output.freeze())]),
+    ))
+}
+
+/// Follows a command to its exit and returns its messages. As in Docker, the command outlives its client: once
+/// the returned stream is dropped, stdin is closed and the output is discarded.
+fn supervise(app: App, id: String, mut program: Program, input: StdinSender) -> Program {
+    let (client, messages) = mpsc::channel(1);
+    tokio::spawn(async move {
+        let mut is_attached = true;
+        loop {
+            let message = tokio::select! {
+                message = program.next() => message,
+                () = client.closed(), if is_attached => {
+                    is_attached = false;
+                    let input = input.clone();
+                    // The input may be blocked until the command's output is read.
+                    tokio::spawn(async move { session::send(&input, ExecInput::StdinClose(v1::StdinClose {})).await });
+                    continue;
+                }
+            };
+            let Some(message) = message else {
+                return app.execs.finish(&id, None);
+            };
+            // Record the exit before the client sees it, because it inspects the exec next.
+            match message.as_ref().map(|message| &message.response) {
+                Ok(Some(ExecOutput::Started(started))) => {
+                    app.execs.update(&id, |exec| exec.pid = started.pid);
+                }
+                Ok(Some(ExecOutput::Exit(exit))) => app.execs.finish(&id, Some(exit)),
+                _ => {}
+            }
+            drop(client.send(message).await);
+        }
+    });
+    ReceiverStream::new(messages).boxed()
 }
 
 async fn resize(app: App, request: Request) -> Result<HttpResponse, ApiError> {
@@ -271,7 +340,7 @@ fn details(id: &str, exec: &Exec) -> Value {
         "Running": exec.sender.is_some(),
         "ExitCode": exec.exit,
         "ProcessConfig": {
-            "tty": exec.options.tty, "entrypoint": program, "arguments": arguments, "privileged": false,
+            "tty": exec.options.tty, "entrypoint": program, "arguments": arguments, "privileged": exec.options.privileged,
             "user": exec.options.user.clone().unwrap_or_default(),
         },
         "OpenStdin": exec.attach.stdin, "OpenStdout": exec.attach.stdout, "OpenStderr": exec.attach.stderr,

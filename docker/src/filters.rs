@@ -53,6 +53,10 @@ impl Filters {
         Ok(Self(filters))
     }
 
+    pub(crate) fn add(&mut self, key: &str, value: &str) {
+        self.0.entry(key.to_owned()).or_default().push(value.to_owned());
+    }
+
     pub(crate) fn values(&self, key: &str) -> &[String] {
         self.0.get(key).map_or(&[], Vec::as_slice)
     }

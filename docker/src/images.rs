@@ -2,18 +2,22 @@
 //!
 //! As in Docker, an image is named by a reference or an id prefix.
 
+mod platform;
 pub(crate) mod progress;
+mod remove;
+mod search;
 pub(crate) mod transfer;
 
 use crate::{
-    calls::{App, Call, refused, served},
+    calls::{App, Call, served},
+    containers::users,
     error::ApiError,
     filters::Filters,
     request::Request,
-    response::{HttpResponse, created, json},
+    response::{HttpResponse, empty, json},
     time::{rfc3339, seconds},
 };
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use shoal_api::v1;
 use shoal_docker_json::container::image::split;
 
@@ -21,7 +25,7 @@ pub(crate) const CALLS: &[Call] = &[
     served!(
         "GET",
         "/images/json",
-        ["all", "filters"],
+        ["all", "filters", "shared-size"],
         "lists images, except intermediate build images",
         list
     ),
@@ -95,31 +99,50 @@ pub(crate) const CALLS: &[Call] = &[
         "/images/{image}",
         ["force", "noprune"],
         "removes a name, and the image with its last one",
-        remove
+        remove::remove
     ),
-    refused!(
+    served!(
         "GET",
         "/images/search",
-        "search on the registry's website instead"
+        ["filters", "limit", "term"],
+        "searches Docker Hub, or the registry that the term starts with",
+        search::search
     ),
 ];
 
 async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let filters = request.filters(&["before", "dangling", "label", "reference", "since", "until"])?;
+    let mut filters = request.filters(&["before", "dangling", "label", "reference", "since", "until"])?;
     let mut local = app.shoald.local();
     let listed = local.image_list(v1::ImageListRequest::default()).await?;
-    let mut bounds = [None, None];
-    for (bound, key) in bounds.iter_mut().zip(["before", "since"]) {
-        if let Some(reference) = filters.values(key).first() {
-            let reference = reference.clone();
-            let response = local.image_inspect(v1::ImageInspectRequest { reference }).await?;
-            *bound = response.into_inner().image.map(|image| image.created_at);
+    let (mut before, mut since) = (Vec::new(), Vec::new());
+    for (bounds, key) in [(&mut before, "before"), (&mut since, "since")] {
+        for reference in filters.values(key) {
+            bounds.extend(
+                inspect_image(&app, reference.clone())
+                    .await?
+                    .image
+                    .map(|image| image.created_at),
+            );
         }
     }
-    let until = filters.values("until").first();
-    let until = until.map(|text| crate::time::parse("until", text)).transpose()?;
+    for text in filters.values("until") {
+        before.push(crate::time::parse("until", text)?);
+    }
     let dangling = filters.flag("dangling")?;
     let mut images = listed.into_inner().images;
+    if !before.is_empty() || !since.is_empty() {
+        // The list has creation times only in seconds.
+        for image in &mut images {
+            let exact = inspect_image(&app, image.digest.clone())
+                .await
+                .ok()
+                .and_then(|found| found.image);
+            image.created_at = exact.map_or(image.created_at, |exact| exact.created_at);
+        }
+    }
+    if request.version() < (1, 41) && !request.text("filter").is_empty() {
+        filters.add("reference", request.text("filter"));
+    }
     images.retain_mut(|image| {
         let created = image.created_at;
         let is_dangling = image.references.is_empty();
@@ -128,14 +151,40 @@ async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
             .references
             .retain(|reference| matches_reference(&filters, reference));
         dangling.is_none_or(|dangling| dangling == is_dangling)
-            && bounds[0].is_none_or(|before| created < before)
-            && bounds[1].is_none_or(|since| created > since)
-            && until.is_none_or(|until| created < until)
+            && before.iter().all(|before| created < *before)
+            && since.iter().all(|since| created > *since)
             && filters.labels(&image.labels)
             && (filters.values("reference").is_empty() || !image.references.is_empty())
     });
     images.sort_by_key(|image| std::cmp::Reverse(image.created_at));
-    Ok(json(&images.iter().map(summary).collect()))
+    let usage = match request.flag("shared-size") {
+        true => {
+            local
+                .disk_usage(v1::DiskUsageRequest {})
+                .await?
+                .into_inner()
+                .images
+        }
+        false => Vec::new(),
+    };
+    let row = |image: &v1::Image| {
+        let mut row = summary(image);
+        let is_same =
+            |usage: &&v1::ImageUsage| usage.image.as_ref().is_some_and(|other| other.id == image.id);
+        if let Some(usage) = usage.iter().find(is_same) {
+            row["SharedSize"] = usage.shared_bytes.min(image.size_bytes).into();
+        }
+        with_virtual_size(row, &request)
+    };
+    Ok(json(&images.iter().map(row).collect()))
+}
+
+/// Adds the field that clients before API 1.44 expect.
+fn with_virtual_size(mut image: Value, request: &Request) -> Value {
+    if request.version() < (1, 44) {
+        image["VirtualSize"] = image["Size"].clone();
+    }
+    image
 }
 
 /// Applies the `reference` filter: a name, a name with a tag, or a glob for either.
@@ -190,28 +239,15 @@ fn digests(image: &v1::Image) -> Vec<String> {
 }
 
 async fn inspect_image(app: &App, reference: String) -> Result<v1::ImageInspectResponse, ApiError> {
-    let request = v1::ImageInspectRequest {
-        reference: reference.clone(),
-    };
-    let response = app.shoald.local().image_inspect(request).await;
-    Ok(response
-        .map_err(|status| map_not_found(&reference, status))?
-        .into_inner())
-}
-
-/// Converts `NotFound` to the "No such image" message that clients match.
-fn map_not_found(reference: &str, status: tonic::Status) -> ApiError {
-    match status.code() {
-        tonic::Code::NotFound => ApiError::not_found(format!("No such image: {reference}")),
-        _ => status.into(),
-    }
+    let rpc = v1::ImageInspectRequest { reference };
+    Ok(app.shoald.local().image_inspect(rpc).await?.into_inner())
 }
 
 async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let response = inspect_image(&app, request.name()).await?;
     let mut details = details(&response);
     details["Parent"] = parent(&app, &response).await?.into();
-    Ok(json(&details))
+    Ok(json(&with_virtual_size(details, &request)))
 }
 
 /// Returns the id of the local image whose layers are the longest proper prefix of this image's.
@@ -321,36 +357,39 @@ fn steps(response: &v1::ImageInspectResponse) -> Value {
 
 async fn tag(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let target = with_tag(request.text("repo"), request.text("tag"));
+    if split(&target).0 == "sha256" {
+        return Err(ApiError::bad_request(
+            "refusing to create an ambiguous tag using digest algorithm as name",
+        ));
+    }
     let source = request.name();
     app.shoald
         .local()
         .image_tag(v1::ImageTagRequest { source, target })
         .await?;
-    Ok(created(&Value::Object(Map::new())))
+    Ok(empty(http::StatusCode::CREATED))
 }
 
-/// Joins a name and a tag or digest into a reference.
+/// Joins a name and a tag or digest into a reference. A tag replaces the one that the name has.
 pub(crate) fn with_tag(name: &str, tag: &str) -> String {
-    match tag {
-        "" => name.to_owned(),
-        digest if digest.contains(':') => format!("{name}@{digest}"),
-        tag => format!("{name}:{tag}"),
+    let (repository, _) = split(name);
+    match (tag, name.split_once('@')) {
+        ("", _) => name.to_owned(),
+        _ if name.is_empty() => String::new(),
+        (digest, _) if digest.contains(':') => format!("{repository}@{digest}"),
+        (tag, Some((_, digest))) => format!("{repository}:{tag}@{digest}"),
+        (tag, None) => format!("{repository}:{tag}"),
     }
 }
 
-async fn remove(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let reference = request.name();
-    let rpc = v1::ImageRemoveRequest {
-        reference: reference.clone(),
-        force: request.flag("force"),
-    };
-    let removed = app.shoald.local().image_remove(rpc).await;
-    let removed = removed
-        .map_err(|status| map_not_found(&reference, status))?
-        .into_inner();
-    let untagged = removed.untagged.iter().map(|name| json!({"Untagged": name}));
-    let deleted = removed.deleted.iter().map(|id| json!({"Deleted": id}));
-    Ok(json(&untagged.chain(deleted).collect()))
+/// Returns the Dockerfile instructions of a commit or an import. One value may have several lines.
+pub(crate) fn changes_parameter(request: &Request) -> Vec<String> {
+    let values = request.texts("changes");
+    let lines = values.iter().flat_map(|value| value.lines()).map(str::trim);
+    lines
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .map(str::to_owned)
+        .collect()
 }
 
 async fn prune(app: App, request: Request) -> Result<HttpResponse, ApiError> {
@@ -362,7 +401,12 @@ async fn prune(app: App, request: Request) -> Result<HttpResponse, ApiError> {
         labels: filters.values("label").to_vec(),
         without_labels: filters.values("label!").to_vec(),
         created_before: until.unwrap_or(0),
-        steps_only: false,
+        except: users::all(&app)
+            .await?
+            .into_iter()
+            .map(|container| container.image)
+            .collect(),
+        ..v1::ImagePruneRequest::default()
     };
     let pruned = app.shoald.local().image_prune(rpc).await?.into_inner();
     let removed = pruned.removed.into_iter().filter_map(|removal| removal.removal);
@@ -408,6 +452,8 @@ mod tests {
         assert_eq!(with_tag("a", "1"), "a:1");
         assert_eq!(with_tag("a", "sha256:00"), "a@sha256:00");
         assert_eq!(with_tag("a:1", ""), "a:1");
+        assert_eq!(with_tag("h:5/a:1", "2"), "h:5/a:2");
+        assert_eq!(with_tag("", "latest"), "");
     }
 
     #[test]

@@ -2,7 +2,9 @@
 //!
 //! A path may start with an API version. Parameters and body keys that Docker ignores are ignored too.
 
+mod archive;
 mod body;
+mod json;
 mod known;
 mod login;
 
@@ -38,6 +40,8 @@ pub(crate) struct Request {
     query: BTreeMap<String, Vec<String>>,
     pub(crate) headers: HeaderMap,
     body: DrainOnDrop,
+    /// The decoded body, if the call has a JSON body.
+    json: Value,
     /// Set if the client requested a connection upgrade.
     pub(crate) upgrade: Option<OnUpgrade>,
 }
@@ -66,6 +70,7 @@ pub(crate) fn parse(mut request: http::Request<Incoming>) -> Result<(&'static Ca
         query,
         headers,
         body,
+        json: Value::Null,
         upgrade,
     };
     Ok((call, request))
@@ -187,18 +192,38 @@ impl Request {
         Filters::parse(self.text("filters"), allowed_keys)
     }
 
-    /// Parses the body as JSON, without the keys that Docker ignores. An empty body yields an empty object.
-    pub(crate) async fn json(self) -> Result<Value, ApiError> {
-        let body = Limited::new(self.body, MAX_JSON_BYTES).collect().await;
+    /// Reads the body of a call that takes JSON. As in Docker, a malformed body is reported before anything is
+    /// looked up.
+    pub(crate) async fn read_json(&mut self) -> Result<(), ApiError> {
+        if known::has_json_body(self.call) {
+            self.json = self.decode_body().await?;
+        }
+        Ok(())
+    }
+
+    async fn decode_body(&mut self) -> Result<Value, ApiError> {
+        let body = Limited::new(&mut self.body, MAX_JSON_BYTES).collect().await;
         let body =
             body.map_err(|error| ApiError::bad_request(format!("cannot read the request body: {error}")))?;
-        let bytes = body.to_bytes();
-        if bytes.trim_ascii().is_empty() {
-            return Ok(Value::Object(serde_json::Map::new()));
-        }
-        let body = serde_json::from_slice(&bytes)
-            .map_err(|error| ApiError::bad_request(format!("invalid JSON: {error}")))?;
+        let content_type = self.headers.get(http::header::CONTENT_TYPE);
+        let content_type = content_type
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default();
+        let body = json::parse(content_type, &body.to_bytes())?;
         Ok(known::normalize_body(self.call, body))
+    }
+
+    /// Returns the body as JSON, without the keys that Docker ignores. An empty body yields an empty object.
+    pub(crate) async fn json(mut self) -> Result<Value, ApiError> {
+        match self.json.take() {
+            Value::Null => self.decode_body().await,
+            json => Ok(json),
+        }
+    }
+
+    /// Takes the body that `read_json` has read, for a handler that still needs the request.
+    pub(crate) fn take_json(&mut self) -> Value {
+        self.json.take()
     }
 
     pub(crate) async fn fields(self) -> Result<Fields, ApiError> {
@@ -231,6 +256,11 @@ impl Request {
         self.chunks(max_bytes)
             .take_while(|chunk| std::future::ready(chunk.is_ok()))
             .filter_map(|chunk| std::future::ready(chunk.ok().map(Vec::from)))
+    }
+
+    /// Like `archive_chunks`, for an archive that may lack its end marker.
+    pub(crate) fn terminated_archive(self, max_bytes: usize) -> impl Stream<Item = Vec<u8>> + Send + 'static {
+        archive::terminated(self.chunks(max_bytes))
     }
 
     /// Returns the credentials in `X-Registry-Auth` as Docker's `AuthConfig` JSON, or `None` if there are

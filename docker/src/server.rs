@@ -184,8 +184,9 @@ async fn serve_http(
 
 async fn respond(app: App, request: Request<Incoming>, read_only: bool) -> http::Response<Body> {
     let result = async {
-        let (call, request) = request::parse(request)?;
+        let (call, mut request) = request::parse(request)?;
         if !read_only {
+            request.read_json().await?;
             return call.handle(app, request).await;
         }
         read_only::check(call)?;

@@ -4,6 +4,7 @@
 //! stdin. A client that does not upgrade gets an output-only response.
 
 mod detach;
+mod websocket;
 
 use crate::{
     error::ApiError,
@@ -16,7 +17,7 @@ pub(crate) use detach::DetachKeys;
 use futures::{Stream, StreamExt};
 use http::{HeaderValue, Response, StatusCode, header};
 use http_body_util::{BodyExt, Empty};
-use hyper::upgrade::{OnUpgrade, Upgraded};
+use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use shoal_api::{
     limits::{CHUNK_BYTES, STREAM_CHUNKS},
@@ -24,11 +25,11 @@ use shoal_api::{
 };
 use std::{future::pending, io};
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split},
     sync::mpsc,
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
+use tonic::Status;
 
 /// Streams and terminal settings that a client requests.
 #[derive(Clone, Debug, Default)]
@@ -40,10 +41,17 @@ pub(crate) struct AttachOptions {
     pub(crate) tty: bool,
     /// Key sequence that detaches from the process. Applies only with a TTY.
     pub(crate) detach: DetachKeys,
+    /// Whether the end of the client's input detaches the client and leaves the process's stdin open.
+    pub(crate) keeps_stdin: bool,
+    /// Whether output is not framed, even without a TTY.
+    pub(crate) unframed: bool,
 }
 
 /// Sender of input and control messages to the process.
 pub(crate) type StdinSender = mpsc::Sender<v1::ExecRequest>;
+
+/// The output and exit status of a process.
+pub(crate) type Program = futures::stream::BoxStream<'static, Result<v1::ExecResponse, Status>>;
 
 /// Creates the request stream of an RPC, with `first` as its first message.
 pub(crate) async fn open(first: ExecInput) -> (StdinSender, ReceiverStream<v1::ExecRequest>) {
@@ -65,18 +73,37 @@ pub(crate) async fn send(sender: &StdinSender, input: ExecInput) -> bool {
 pub(crate) struct PendingUpgrade {
     pub(crate) response: HttpResponse,
     connection: OnUpgrade,
+    is_websocket: bool,
 }
 
 /// Takes over the connection if the client requested an upgrade.
 pub(crate) fn take_upgrade(request: &mut Request, tty: bool) -> Option<PendingUpgrade> {
-    request
-        .upgrade
-        .take()
-        .map(|connection| PendingUpgrade::new(connection, tty))
+    let connection = request.upgrade.take()?;
+    // Before API 1.42, the content type did not tell framed from unframed output.
+    let is_raw = tty || request.version() < (1, 42);
+    Some(PendingUpgrade {
+        response: switching_protocols("tcp", Some(if is_raw { RAW } else { MULTIPLEXED })),
+        connection,
+        is_websocket: false,
+    })
 }
 
-fn upgrade_response(tty: bool) -> HttpResponse {
-    switching_protocols("tcp", Some(content_type(tty)))
+/// Accepts a WebSocket handshake.
+pub(crate) fn take_websocket(request: &mut Request) -> Result<PendingUpgrade, ApiError> {
+    let key = request.headers.get(header::SEC_WEBSOCKET_KEY);
+    let accept = key.and_then(|key| HeaderValue::try_from(websocket::accept_key(key.as_bytes())).ok());
+    let (Some(accept), Some(connection)) = (accept, request.upgrade.take()) else {
+        return Err(ApiError::bad_request("expected a WebSocket handshake"));
+    };
+    let mut response = switching_protocols("websocket", None);
+    response
+        .headers_mut()
+        .insert(header::SEC_WEBSOCKET_ACCEPT, accept);
+    Ok(PendingUpgrade {
+        response,
+        connection,
+        is_websocket: true,
+    })
 }
 
 /// Returns a 101 response that switches to `protocol`.
@@ -99,12 +126,11 @@ pub(crate) fn switching_protocols(
 /// Sends `chunks` over the upgraded connection and closes it, or as a response body if the client did not
 /// upgrade.
 pub(crate) fn replay_response(
-    request: &mut Request,
-    tty: bool,
+    upgrade: Option<PendingUpgrade>,
     chunks: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
 ) -> HttpResponse {
-    let Some(upgrade) = take_upgrade(request, tty) else {
-        return stream(content_type(tty), chunks);
+    let Some(upgrade) = upgrade else {
+        return stream(RAW, chunks);
     };
     let (response, connection) = upgrade.split();
     tokio::spawn(async move {
@@ -116,28 +142,15 @@ pub(crate) fn replay_response(
     response
 }
 
-fn content_type(tty: bool) -> &'static str {
-    if tty { RAW } else { MULTIPLEXED }
-}
-
 impl PendingUpgrade {
-    pub(crate) fn new(connection: OnUpgrade, tty: bool) -> Self {
-        Self {
-            response: upgrade_response(tty),
-            connection,
-        }
-    }
-
     /// Returns the response and a future that yields the connection once the response is sent.
     pub(crate) fn split(self) -> (HttpResponse, impl Future<Output = Option<Connection>> + Send) {
-        let connection = self.connection;
+        let (connection, is_websocket) = (self.connection, self.is_websocket);
         let ready = async move {
-            let upgraded = connection.await.ok()?;
-            let (reader, writer) = split(TokioIo::new(upgraded));
-            Some(Connection {
-                reader,
-                writer,
-                has_detached: false,
+            let upgraded = TokioIo::new(connection.await.ok()?);
+            Some(match is_websocket {
+                true => Connection::new(websocket::unwrap(upgraded)),
+                false => Connection::new(upgraded),
             })
         };
         (self.response, ready)
@@ -146,22 +159,28 @@ impl PendingUpgrade {
 
 /// Both halves of an upgraded connection.
 pub(crate) struct Connection {
-    reader: ReadHalf<TokioIo<Upgraded>>,
-    writer: WriteHalf<TokioIo<Upgraded>>,
+    reader: Box<dyn AsyncRead + Send + Unpin>,
+    writer: Box<dyn AsyncWrite + Send + Unpin>,
     /// Whether the client has typed the detach keys.
     pub(crate) has_detached: bool,
 }
 
 impl Connection {
+    fn new(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> Self {
+        let (reader, writer) = split(stream);
+        Self {
+            reader: Box::new(reader),
+            writer: Box::new(writer),
+            has_detached: false,
+        }
+    }
+
     /// Relays between client and process until the process exits. Returns `None` if the client or the session
     /// ends first.
-    ///
-    /// The connection stays open, so that the caller can record the exit code: clients request it as soon as
-    /// the connection closes.
     pub(crate) async fn relay(
         &mut self,
         sender: &StdinSender,
-        mut program: Streaming<v1::ExecResponse>,
+        mut program: Program,
         options: AttachOptions,
     ) -> Option<ExecExit> {
         let mut output = BytesMut::new();
@@ -231,7 +250,7 @@ impl Connection {
 
 /// Forwards the client's input. Returns `true` when the input ends and `false` if the client detached.
 async fn forward_input(
-    reader: &mut ReadHalf<TokioIo<Upgraded>>,
+    reader: &mut (impl AsyncRead + Unpin),
     sender: &StdinSender,
     options: &AttachOptions,
 ) -> bool {
@@ -240,6 +259,9 @@ async fn forward_input(
         let mut chunk = vec![0; CHUNK_BYTES];
         // Treat an error as EOF. The writing side detects a broken connection.
         let length = reader.read(&mut chunk).await.unwrap_or(0);
+        if length == 0 && options.keeps_stdin {
+            return false;
+        }
         if length == 0 {
             send(sender, ExecInput::StdinClose(v1::StdinClose {})).await;
             return true;
@@ -264,7 +286,7 @@ fn encode_output(out: &mut BytesMut, event: &ExecOutput, options: &AttachOptions
         ExecOutput::Stderr(data) => (Stdio::Stderr, data, options.stderr),
         ExecOutput::Started(_) | ExecOutput::Exit(_) => return,
     };
-    match options.tty {
+    match options.tty || options.unframed {
         _ if !is_wanted || data.is_empty() => {}
         true => out.extend_from_slice(data),
         false => frame(out, stdio, data),
@@ -279,27 +301,20 @@ fn encode_exit_message(out: &mut BytesMut, exit: &ExecExit, options: &AttachOpti
     }
 }
 
-/// Returns the process's output as a response body, for a client that did not upgrade. Calls `on_exit` with
-/// the exit status.
-pub(crate) fn output_response(
-    program: Streaming<v1::ExecResponse>,
+/// Encodes the process's output, for a client that did not upgrade.
+pub(crate) fn output_chunks(
+    program: Program,
     options: AttachOptions,
-    on_exit: impl Fn(Option<ExecExit>) + Send + 'static,
-) -> HttpResponse {
-    let tty = options.tty;
-    let chunks = program.map(move |message| {
+) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
+    program.map(move |message| {
         let mut out = BytesMut::new();
         match message.map_err(io::Error::other)?.response {
-            Some(ExecOutput::Exit(exit)) => {
-                encode_exit_message(&mut out, &exit, &options);
-                on_exit(Some(exit));
-            }
+            Some(ExecOutput::Exit(exit)) => encode_exit_message(&mut out, &exit, &options),
             Some(event) => encode_output(&mut out, &event, &options),
             None => {}
         }
         Ok(out.freeze())
-    });
-    stream(content_type(tty), chunks)
+    })
 }
 
 #[cfg(test)]

@@ -34,7 +34,11 @@ pub(crate) fn parse(name: &str, text: &str) -> Result<i64, ApiError> {
     if let Some(nanoseconds) = unix(text) {
         return Ok(nanoseconds);
     }
-    if let Ok(time) = text.parse::<Timestamp>() {
+    let in_utc = |_| {
+        text.parse::<jiff::civil::DateTime>()
+            .and_then(|time| jiff::tz::Offset::UTC.to_timestamp(time))
+    };
+    if let Ok(time) = text.parse::<Timestamp>().or_else(in_utc) {
         return i64::try_from(time.as_nanosecond()).map_err(|_overflow| fail());
     }
     duration(text)
@@ -72,6 +76,8 @@ mod tests {
             ("1797558193", Some(1_797_558_193_000_000_000)),
             ("1.000000002", Some(1_000_000_002)),
             ("1970-01-01T00:00:01Z", Some(SECOND)),
+            ("1970-01-01T00:00:01", Some(SECOND)),
+            ("1970-01-02", Some(86_400 * SECOND)),
             ("1.x", None),
             ("soon", None),
             ("", None),

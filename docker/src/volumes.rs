@@ -4,6 +4,7 @@
 
 use crate::{
     calls::{App, Call, refused, served},
+    containers::users,
     error::ApiError,
     request::Request,
     response::{HttpResponse, created, empty, json},
@@ -47,17 +48,36 @@ pub(crate) const CALLS: &[Call] = &[
 async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let filters = request.filters(&["dangling", "driver", "label", "name"])?;
     let dangling = filters.flag("dangling")?;
-    let listed = app.shoald.local().volume_list(v1::VolumeListRequest {}).await?;
-    let mut volumes = listed.into_inner().volumes;
+    let mut volumes = list_with_users(&app).await?;
     volumes.retain(|volume| {
         dangling.is_none_or(|dangling| dangling == is_unused(volume))
             && filters.any("driver", |driver| driver == self::driver(volume))
             && filters.any("name", |part| volume.name.contains(part))
-            && filters.labels(&volume.labels)
+            && filters.labels(&labels(volume))
     });
     volumes.sort_by(|a, b| a.name.cmp(&b.name));
     let volumes: Vec<Value> = volumes.iter().map(details).collect();
     Ok(json(&json!({"Volumes": volumes, "Warnings": null})))
+}
+
+/// Lists the volumes, counting stopped and never started containers among their users.
+async fn list_with_users(app: &App) -> Result<Vec<v1::Volume>, ApiError> {
+    let listed = app.shoald.local().volume_list(v1::VolumeListRequest {}).await?;
+    let mut volumes = listed.into_inner().volumes;
+    let containers = users::all(app).await?;
+    for volume in &mut volumes {
+        count_users(volume, &containers);
+    }
+    Ok(volumes)
+}
+
+/// Raises a volume's count of containers to the number of `containers` that refer to it.
+pub(crate) fn count_users(volume: &mut v1::Volume, containers: &[users::ContainerUse]) {
+    let count = containers
+        .iter()
+        .filter(|container| container.uses_volume(&volume.name))
+        .count();
+    volume.containers = volume.containers.max(u32::try_from(count).unwrap_or(u32::MAX));
 }
 
 fn is_unused(volume: &v1::Volume) -> bool {
@@ -72,14 +92,23 @@ fn driver(volume: &v1::Volume) -> &str {
     }
 }
 
+/// Returns a volume's labels, including the one by which Docker marks anonymous volumes.
+fn labels(volume: &v1::Volume) -> std::collections::BTreeMap<String, String> {
+    let mut labels = volume.labels.clone();
+    if volume.anonymous {
+        labels.insert("com.docker.volume.anonymous".to_owned(), String::new());
+    }
+    labels
+}
+
 pub(crate) fn details(volume: &v1::Volume) -> Value {
     json!({
         "CreatedAt": rfc3339(volume.created_at),
         "Driver": driver(volume),
-        "Labels": volume.labels,
+        "Labels": Some(labels(volume)).filter(|labels| !labels.is_empty()),
         "Mountpoint": volume.path,
         "Name": volume.name,
-        "Options": volume.options,
+        "Options": Some(&volume.options).filter(|options| !options.is_empty()),
         "Scope": "local",
     })
 }
@@ -111,17 +140,28 @@ async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
 }
 
 async fn remove(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let rpc = v1::VolumeRemoveRequest {
-        name: request.name(),
-        force: request.flag("force"),
-    };
-    app.shoald.local().volume_remove(rpc).await?;
+    let name = request.name();
+    let containers = users::all(&app).await?;
+    let containers = containers.iter().filter(|container| container.uses_volume(&name));
+    let ids: Vec<&str> = containers.map(|container| container.id.as_str()).collect();
+    if !ids.is_empty() {
+        return Err(ApiError::conflict(format!(
+            "remove {name}: volume is in use - [{}]",
+            ids.join(", ")
+        )));
+    }
+    users::remove_volume(&app, &name, request.flag("force")).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
 async fn prune(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let filters = request.filters(&["all", "label", "label!"])?;
+    let used = list_with_users(&app)
+        .await?
+        .into_iter()
+        .filter(|volume| !is_unused(volume));
     let rpc = v1::VolumePruneRequest {
+        except: used.map(|volume| volume.name).collect(),
         // Before API 1.42, pruning included named volumes.
         all: filters.flag("all")?.unwrap_or(request.version() < (1, 42)),
         labels: filters.values("label").to_vec(),

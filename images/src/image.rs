@@ -12,6 +12,7 @@ mod digest;
 pub(crate) mod find;
 pub(crate) mod go_json;
 pub(crate) mod manifest;
+mod overrides;
 pub(crate) mod platform;
 mod progress;
 mod prune;
@@ -30,7 +31,7 @@ pub(crate) mod tests;
 
 pub use crate::content::BlobError;
 pub use changes::ChangeError;
-pub use changes::apply as apply_change;
+pub use changes::apply_all as apply_changes;
 pub use config::{ContainerConfig, ImageConfig, ImageHealthcheck};
 pub use digest::{Digest, DigestError};
 pub use find::{LocalImage, LookupError};
@@ -41,6 +42,7 @@ pub use records::RecordError;
 pub use reference::{Reference, ReferenceError};
 pub use remote::ResolveError;
 pub use remove::ImageRemoveError;
+use remove::RemoveMode;
 pub use staging::CommitError;
 pub use store::StoreError;
 pub use types::{
@@ -165,14 +167,31 @@ impl Images {
     }
 
     /// Removes an image name. If `name` is the image's last tag or its ID, also removes the image and its
-    /// unshared layers.
+    /// unshared layers. With `force`, the last tag of an image in use is removed and the image stays.
     ///
     /// # Errors
     /// Fails if a container uses the image, or if an ID has names in several repositories and `force` is not
     /// set.
     pub async fn remove(&self, name: &str, force: bool) -> Result<Vec<RemovalEvent>, ImageRemoveError> {
+        let mode = if force {
+            RemoveMode::Force
+        } else {
+            RemoveMode::Checked
+        };
+        self.remove_with(name, mode).await
+    }
+
+    /// Removes the names that `remove` would, but keeps the image.
+    ///
+    /// # Errors
+    /// Fails if the image is missing.
+    pub async fn remove_names(&self, name: &str) -> Result<Vec<RemovalEvent>, ImageRemoveError> {
+        self.remove_with(name, RemoveMode::NamesOnly).await
+    }
+
+    async fn remove_with(&self, name: &str, mode: RemoveMode) -> Result<Vec<RemovalEvent>, ImageRemoveError> {
         let (store, name) = (Arc::clone(&self.store), name.to_owned());
-        let removed = blocking(move || remove::remove(&store, &name, force)).await;
+        let removed = blocking(move || remove::remove(&store, &name, mode)).await;
         removed.unwrap_or(Err(ImageRemoveError::Stopped))
     }
 
@@ -318,6 +337,23 @@ impl Images {
     pub async fn check_login(&self, registry: &str, credential: &Credential) -> Result<(), RegistryError> {
         let client = self.remote.registry_for(Some(credential));
         client.check_login(registry).await
+    }
+
+    /// Searches a registry for repositories and returns its JSON response.
+    ///
+    /// # Errors
+    /// Fails on a registry error, also if the registry has no search.
+    pub async fn search(
+        &self,
+        registry: &str,
+        term: &str,
+        limit: u32,
+        credential: Option<&Credential>,
+    ) -> Result<Vec<u8>, RegistryError> {
+        self.remote
+            .registry_for(credential)
+            .search(registry, term, limit)
+            .await
     }
 
     /// Lists the tags of the repository of `reference` at its registry.

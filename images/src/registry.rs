@@ -17,6 +17,7 @@ mod proxy;
 mod push;
 mod request;
 mod scheme;
+mod search;
 mod settings;
 mod signatures;
 mod tags;

@@ -34,6 +34,8 @@ pub struct PostedReport {
 struct State {
     tasks: BTreeMap<TaskId, PostedReport>,
     unsent: BTreeSet<TaskId>,
+    /// Tasks that a user has sent a terminating signal.
+    killed: BTreeSet<TaskId>,
 }
 
 /// The latest report of each task.
@@ -82,10 +84,23 @@ impl Board {
         }
     }
 
+    /// Records that a user has sent a terminating signal to a task's container.
+    pub(crate) fn mark_killed(&self, id: &TaskId) {
+        let mut state = self.state();
+        if state.tasks.contains_key(id) {
+            state.killed.insert(id.clone());
+        }
+    }
+
+    pub(crate) fn was_killed(&self, id: &TaskId) -> bool {
+        self.state().killed.contains(id)
+    }
+
     /// Removes a task's report.
     pub fn forget(&self, id: &TaskId) {
         let mut state = self.state();
         state.tasks.remove(id);
+        state.killed.remove(id);
         state.unsent.remove(id);
     }
 

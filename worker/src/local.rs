@@ -15,6 +15,7 @@ mod operations;
 mod progress;
 mod project;
 mod stats;
+mod stopping;
 mod target;
 mod volumes;
 
@@ -258,6 +259,13 @@ impl Local for LocalService {
         self.tags(request.into_inner()).await.map(Response::new)
     }
 
+    async fn image_search(
+        &self,
+        request: Request<v1::ImageSearchRequest>,
+    ) -> Result<Response<v1::ImageSearchResponse>, Status> {
+        self.search(request.into_inner()).await.map(Response::new)
+    }
+
     async fn image_list(
         &self,
         request: Request<v1::ImageListRequest>,
@@ -390,6 +398,22 @@ impl Local for LocalService {
         request: Request<v1::ContainerKillRequest>,
     ) -> Result<Response<v1::ContainerKillResponse>, Status> {
         self.kill_container(request.get_ref()).await.map(Response::new)
+    }
+
+    async fn container_stop(
+        &self,
+        request: Request<v1::ContainerStopRequest>,
+    ) -> Result<Response<v1::ContainerExit>, Status> {
+        self.stop_container(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn container_wait(
+        &self,
+        request: Request<v1::ContainerWaitRequest>,
+    ) -> Result<Response<v1::ContainerExit>, Status> {
+        self.wait_container(&request.get_ref().container)
+            .await
+            .map(Response::new)
     }
 
     async fn container_limit(

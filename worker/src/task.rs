@@ -27,6 +27,7 @@ use crate::health::{Health, HealthStatus};
 use client::ClientWait;
 use outcome::TaskOutcome;
 use restart::InPlaceRestart;
+pub(crate) use running::DEFAULT_GRACE;
 use shoal_agent_runtime::Signal;
 use shoal_core::model::{DesiredState, TaskState, WaitCode};
 use std::time::{Duration, Instant};
@@ -106,6 +107,8 @@ pub struct TaskMachine {
     /// A message about a published port that another process holds.
     port_taken: Option<String>,
     paused: bool,
+    /// Whether a user has sent a terminating signal, which exempts the exit from the restart policy.
+    killed_by_user: bool,
     client: ClientWait,
     in_place: InPlaceRestart,
     out: Vec<Output>,
@@ -129,6 +132,7 @@ impl TaskMachine {
             failing: None,
             port_taken: None,
             paused: false,
+            killed_by_user: false,
             client: ClientWait::new(&task),
             in_place: InPlaceRestart::new(task.spec.restart, link),
             out: Vec::new(),

@@ -221,6 +221,9 @@ impl<R: TaskRuntime> TaskRunner<R> {
         if matches!(input, Input::SetDesired { .. }) {
             self.shared.network.wait_for_departure(&self.task.id).await;
         }
+        if matches!(input, Input::Ended { .. }) && self.shared.board.was_killed(&self.task.id) {
+            self.machine.mark_killed();
+        }
         if matches!(input, Input::Created(Ok(()))) {
             self.record_created();
         }

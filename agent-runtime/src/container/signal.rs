@@ -59,6 +59,10 @@ const RTMAX: i32 = 64;
 impl Signal {
     /// SIGTERM.
     pub const TERM: Signal = Signal(libc::SIGTERM);
+    /// SIGINT.
+    pub const INT: Signal = Signal(libc::SIGINT);
+    /// SIGQUIT.
+    pub const QUIT: Signal = Signal(libc::SIGQUIT);
     /// SIGKILL.
     pub const KILL: Signal = Signal(libc::SIGKILL);
 

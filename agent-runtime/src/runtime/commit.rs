@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use shoal_images::building::{BuildStoreError, CommittedImage, HistoryStep, ImageRecipe};
-use shoal_images::image::{ChangeError, ContainerConfig, ImageConfig, Reference, apply_change};
+use shoal_images::image::{ChangeError, ContainerConfig, ImageConfig, Reference, apply_changes};
 use shoal_run_dir::layout::{self, RunDir};
 use shoal_run_dir::request::Cgroup;
 
@@ -30,6 +30,8 @@ pub struct CommitSpec {
     pub author: String,
     /// Comment for the image's history.
     pub message: String,
+    /// Settings to merge into the image's config in order, before `changes`.
+    pub configs: Vec<ImageConfig>,
     /// Dockerfile instructions to apply to the image's config, as in `docker commit --change`.
     pub changes: Vec<String>,
     /// The container's spec. Needed for a stopped container, whose files remain but whose stored spec is
@@ -94,9 +96,11 @@ impl Runtime {
             image: name.unwrap_or_default(),
             config: config.clone(),
         };
-        for change in &options.changes {
-            apply_change(&mut config, change)?;
+        for overrides in options.configs {
+            config.apply_overrides(overrides);
         }
+        apply_changes(&mut config, &options.changes)?;
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let layered = ImageRecipe {
             base: Some(base.clone()),
             container: Some((layer.to_string(), container_config)),
@@ -109,7 +113,8 @@ impl Runtime {
             config,
             author: options.author,
             comment: Some(options.message).filter(|message| !message.is_empty()),
-            created: now(),
+            created: i64::try_from(now.as_secs()).ok(),
+            created_nanos: i32::try_from(now.subsec_nanos()).unwrap_or(0),
             history_base: Some(base),
             names: options.name.into_iter().collect(),
             ..ImageRecipe::default()
@@ -216,11 +221,6 @@ fn merge_config(spec: &ContainerSpec, image: ImageConfig) -> ImageConfig {
 fn command(config: &ImageConfig) -> String {
     let words = config.entrypoint.iter().chain(&config.cmd).flatten();
     words.cloned().collect::<Vec<_>>().join(" ")
-}
-
-fn now() -> Option<i64> {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).ok()?;
-    i64::try_from(since.as_secs()).ok()
 }
 
 #[cfg(test)]

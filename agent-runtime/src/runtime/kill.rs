@@ -32,6 +32,11 @@ pub enum KillError {
 }
 
 impl Runtime {
+    /// Returns the stop signal that a container's spec or image sets.
+    pub fn stop_signal(&self, id: &ContainerId) -> Option<Signal> {
+        list::stop_signal(&self.inner.run_dir(id))
+    }
+
     /// Sends a signal to the container's main process. Uses a pidfd, so it works even if the shim hangs and
     /// never hits a reused PID. SIGKILL and the container's stop signal also resume a paused container; other
     /// signals are delivered when it is resumed.

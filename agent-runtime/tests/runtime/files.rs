@@ -281,6 +281,7 @@ async fn check_commit(world: &World, id: &ContainerId) {
         author: "Ada".to_owned(),
         message: "as it was".to_owned(),
         changes: vec!["CMD [\"cat\", \"/etc/new\"]".to_owned()],
+        configs: Vec::new(),
         container_spec: None,
         without_pause: false,
     };

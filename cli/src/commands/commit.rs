@@ -59,6 +59,7 @@ pub(crate) async fn run(client: &Client, args: CommitArgs) -> Result<()> {
         reference: args.reference,
         author: args.author,
         message: args.message,
+        configs: Vec::new(),
         changes: args.change,
         without_pause: !args.pause,
     };

@@ -23,6 +23,10 @@ pub const HEALTHY: &str = "healthy";
 /// Prefix of the error of a task whose container did not survive a reboot or `shoald down`.
 pub const CONTAINER_LOST: &str = "its container is gone";
 
+/// Status message of a standalone container's task that exited after a user sent it a terminating signal. The
+/// restart policy does not apply to it.
+pub const KILLED_BY_USER: &str = "ended by a user's signal";
+
 /// Wait detail of a task that cannot be stopped because its node is down.
 pub const NODE_DOWN: &str = "its node is down";
 

@@ -227,6 +227,26 @@ fn live_update_does_not_restart_container() {
 }
 
 #[test]
+fn auto_remove_ignores_a_task_that_only_prepared_the_files() {
+    let (mut world, nodes) = with_nodes(&["a"]);
+    let mut spec = container("box", &nodes[0], RestartCondition::None);
+    spec.labels.insert(REMOVE_AT_END.to_owned(), String::new());
+    let id = create(&mut world, spec);
+    change(&mut world, &id, START);
+    world.settle();
+    change(&mut world, &id, Change::Stop(StopOptions::default()));
+    world.run_workers();
+    assert_eq!(phase(&world, &id), ContainerPhase::Created);
+    assert_eq!(tasks(&world, &id).len(), 1);
+    change(&mut world, &id, START);
+    world.run_workers();
+    let task = tasks(&world, &id).pop().unwrap();
+    world.end(&task.id, TaskState::Complete);
+    world.pass(Duration::from_secs(5));
+    assert!(world.view().service(&id).is_none());
+}
+
+#[test]
 fn container_stays_on_node_and_is_removed_with_it() {
     let (mut world, nodes) = with_nodes(&["a", "b"]);
     let id = create(&mut world, container("box", &nodes[0], RestartCondition::Any));

@@ -4,27 +4,30 @@
 //! client until the start request arrives. The container's process then starts only once the client is
 //! attached.
 
-use super::resolve::ResolvedContainer;
+use super::{is_paused, resolve::ResolvedContainer};
 use crate::{
     calls::App,
     error::ApiError,
     execs::terminal_size,
     logs,
     request::Request,
-    response::{HttpResponse, empty},
-    session::{self, AttachOptions, DetachKeys, StdinSender},
+    response::{HttpResponse, empty, stream},
+    session::{self, AttachOptions, DetachKeys, PendingUpgrade, Program, StdinSender},
     shoald::Route,
     system::events::record,
 };
+use bytes::Bytes;
+use futures::{StreamExt, stream::BoxStream};
 use http::StatusCode;
 use shoal_api::v1::{
     self, exec_request::Request as ExecInput, logs_request::Of, object::Object, watch_response::Response,
 };
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    io,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedMutexGuard, oneshot};
 
 /// Clients that are attached to a container or waiting for it to start.
 #[derive(Clone, Debug, Default)]
@@ -32,11 +35,12 @@ pub(crate) struct Attachments(Arc<Mutex<Inner>>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// Clients waiting for a container to start. All three maps are keyed by container id.
+    /// Clients waiting for a container to start. All maps are keyed by container id.
     waiting: BTreeMap<String, Vec<WaitingClient>>,
-    senders: BTreeMap<String, StdinSender>,
+    senders: BTreeMap<String, tokio::sync::mpsc::WeakSender<v1::ExecRequest>>,
     /// Terminal sizes received before the process started.
     sizes: BTreeMap<String, v1::TerminalSize>,
+    start_locks: BTreeMap<String, Weak<tokio::sync::Mutex<()>>>,
 }
 
 /// A client waiting for a container to start.
@@ -63,6 +67,18 @@ impl Attachments {
         clients
     }
 
+    /// Excludes other starts of a container, including the one that only prepares its files.
+    pub(super) async fn lock_start(&self, id: &str) -> OwnedMutexGuard<()> {
+        let lock = {
+            let locks = &mut self.inner().start_locks;
+            locks.retain(|_, lock| lock.strong_count() > 0);
+            let lock = locks.get(id).and_then(Weak::upgrade).unwrap_or_default();
+            locks.insert(id.to_owned(), Arc::downgrade(&lock));
+            lock
+        };
+        lock.lock_owned().await
+    }
+
     fn wait(&self, id: &str) -> oneshot::Receiver<v1::ContainerChanged> {
         let (sender, receiver) = oneshot::channel();
         let mut inner = self.inner();
@@ -75,96 +91,175 @@ impl Attachments {
 
 pub(super) async fn attach(app: App, mut request: Request) -> Result<HttpResponse, ApiError> {
     let resolved = ResolvedContainer::get(&app, &request.name()).await?;
-    let (spec, route) = (resolved.spec(), resolved.route());
-    let replay = request.flag("logs");
-    if !request.flag("stream") {
-        let source = resolved.task_id().map(Of::Task);
-        let source = source
-            .ok_or_else(|| ApiError::bad_request("the container has no output: it was never started"))?;
-        let chunks = logs::byte_stream(&app, &request, (source, route), (spec.tty, None)).await?;
-        return Ok(session::replay_response(&mut request, spec.tty, chunks));
-    }
+    let upgrade = session::take_upgrade(&mut request, resolved.spec().tty);
+    serve(app, request, resolved, (upgrade, false)).await
+}
+
+pub(super) async fn attach_websocket(app: App, mut request: Request) -> Result<HttpResponse, ApiError> {
+    let resolved = ResolvedContainer::get(&app, &request.name()).await?;
+    let upgrade = session::take_websocket(&mut request)?;
+    serve(app, request, resolved, (Some(upgrade), true)).await
+}
+
+async fn serve(
+    app: App,
+    request: Request,
+    resolved: ResolvedContainer,
+    (upgrade, is_websocket): (Option<PendingUpgrade>, bool),
+) -> Result<HttpResponse, ApiError> {
+    let (spec, route, id) = (resolved.spec(), resolved.route(), resolved.id());
+    // Before API 1.42, a WebSocket carried all streams.
+    let wants = |name| request.flag(name) || is_websocket && request.version() < (1, 42);
     let options = AttachOptions {
-        stdin: request.flag("stdin") && spec.stdin_open,
-        stdout: request.flag("stdout"),
-        stderr: request.flag("stderr"),
+        stdin: wants("stdin") && spec.stdin_open && upgrade.is_some(),
+        stdout: wants("stdout"),
+        stderr: wants("stderr"),
         tty: spec.tty,
         detach: DetachKeys::parse(request.text("detachKeys"))?,
+        keeps_stdin: keeps_stdin(&resolved),
+        unframed: is_websocket,
     };
-    let id = resolved.id();
-    let task = resolved.running_task().ok();
-    if task.is_none() && !matches!(resolved, ResolvedContainer::Standalone(_)) {
-        return Err(ApiError::new(
-            StatusCode::CONFLICT,
-            format!("container {id} is not running"),
-        ));
+    let task = resolved.running_task();
+    let (replay, follow) = (request.flag("logs"), request.flag("stream"));
+    if let Ok(task) = &task
+        && is_paused(&app, task).await?
+    {
+        let name = request.name();
+        return Err(ApiError::conflict(format!(
+            "container {name} is paused, unpause the container before attach"
+        )));
     }
-    let Some(upgrade) = session::take_upgrade(&mut request, spec.tty) else {
-        let task = task
-            .ok_or_else(|| ApiError::new(StatusCode::CONFLICT, format!("container {id} is not running")))?;
-        let (_, program) = open(&app, route, &id, (task, replay), &options).await?;
-        return Ok(session::output_response(program, options, |_| {}));
+    // A running container's session replays its own output.
+    let has_log = replay && (request.flag("stdout") || request.flag("stderr")) && !(follow && task.is_ok());
+    let log: BoxStream<'static, io::Result<Bytes>> = match resolved.task_id().filter(|_| has_log) {
+        Some(last) => {
+            let format = (spec.tty || is_websocket, None);
+            logs::byte_stream(&app, &request, (Of::Task(last), route), format)
+                .await?
+                .boxed()
+        }
+        None => futures::stream::empty().boxed(),
     };
-    // Register before responding, because the client starts the container as soon as it is attached.
-    let start = task.is_none().then(|| app.attachments.wait(&id));
+    if !follow {
+        return Ok(session::replay_response(upgrade, log));
+    }
+    let source = match task {
+        Ok(task) => Source::Running(task, replay),
+        // Register before responding, because the client starts the container as soon as it is attached.
+        Err(_) if matches!(resolved, ResolvedContainer::Standalone(_)) => {
+            Source::NextRun(app.attachments.wait(&id))
+        }
+        Err(error) => return Err(error),
+    };
+    let Some(upgrade) = upgrade else {
+        let output = async move {
+            match connect(&app, (route, &id), source, &options).await {
+                Ok(Some((sender, program))) => {
+                    // The session lasts as long as its sender.
+                    let program = program.inspect(move |_| drop(sender.clone())).boxed();
+                    session::output_chunks(program, options).boxed()
+                }
+                Ok(None) => futures::stream::empty().boxed(),
+                Err(error) => futures::stream::iter([Err(io::Error::other(error.message))]).boxed(),
+            }
+        };
+        return Ok(stream(
+            logs::RAW,
+            log.chain(futures::stream::once(output).flatten()),
+        ));
+    };
     let (response, connection) = upgrade.split();
     tokio::spawn(async move {
-        let Some(mut connection) = connection.await else {
-            return;
-        };
-        let task = match start {
-            None => task.map(|task| (task, replay)),
-            Some(start) => match start.await {
-                Ok(started) => wait_for_task(&app, &started).await.map(|task| (task, true)),
-                Err(_) => None,
-            },
-        };
-        let Some(task) = task else {
-            // The container did not start. Just close the connection: the client's start request reports the
-            // error.
-            return connection.close().await;
-        };
-        match open(&app, route, &id, task, &options).await {
-            Ok((sender, program)) => {
-                connection.relay(&sender, program, options).await;
-                app.attachments.inner().senders.remove(&id);
-                if connection.has_detached {
-                    record::detached(&app, &id, None).await;
-                }
-                connection.close().await;
-            }
-            Err(error) => connection.fail(&error, options.tty).await,
+        if let Some(mut connection) = connection.await {
+            connection.write_stream(log).await;
+            relay(&app, connection, (route, &id), source, options).await;
         }
     });
     Ok(response)
 }
 
-/// Attaches to a task. With `replay`, its earlier output is sent first.
+/// The run that a client attaches to.
+enum Source {
+    /// A task, and whether its earlier output is sent first.
+    Running(String, bool),
+    NextRun(oneshot::Receiver<v1::ContainerChanged>),
+}
+
+/// Returns whether the container was created through this API without `StdinOnce`.
+fn keeps_stdin(resolved: &ResolvedContainer) -> bool {
+    resolved
+        .created_with()
+        .is_some_and(|body| body["StdinOnce"] != true)
+}
+
+async fn relay(
+    app: &App,
+    mut connection: session::Connection,
+    container: (Route, &str),
+    source: Source,
+    options: AttachOptions,
+) {
+    match connect(app, container, source, &options).await {
+        Ok(Some((sender, program))) => {
+            connection.relay(&sender, program, options).await;
+            if connection.has_detached {
+                record::detached(app, container.1, None).await;
+            }
+            connection.close().await;
+        }
+        // The client's start request reports why the container did not start.
+        Ok(None) => connection.close().await,
+        Err(error) => connection.fail(&error, options.tty || options.unframed).await,
+    }
+}
+
+/// Attaches to a run once it exists. Returns `None` if the container is removed or fails to start.
+async fn connect(
+    app: &App,
+    (route, id): (Route, &str),
+    source: Source,
+    options: &AttachOptions,
+) -> Result<Option<(StdinSender, Program)>, ApiError> {
+    let (task, replay) = match source {
+        Source::Running(task, replay) => (Some(task), replay),
+        Source::NextRun(start) => match start.await {
+            Ok(started) => (wait_for_task(app, &started).await, true),
+            Err(_removed) => (None, false),
+        },
+    };
+    let Some(task) = task else {
+        return Ok(None);
+    };
+    let size = app.attachments.inner().sizes.remove(id);
+    let options = v1::AttachOptions {
+        stdin: options.stdin,
+        replay,
+        size: size.filter(|_| options.tty),
+    };
+    let (sender, program) = open(app, route, task, options).await?;
+    let senders = &mut app.attachments.inner().senders;
+    senders.retain(|_, sender| sender.strong_count() > 0);
+    senders.insert(id.to_owned(), sender.downgrade());
+    Ok(Some((sender, program)))
+}
+
 async fn open(
     app: &App,
     route: Route,
-    id: &str,
-    (task, replay): (String, bool),
-    options: &AttachOptions,
-) -> Result<(StdinSender, tonic::Streaming<v1::ExecResponse>), ApiError> {
-    let size = app.attachments.inner().sizes.remove(id);
+    task: String,
+    options: v1::AttachOptions,
+) -> Result<(StdinSender, Program), ApiError> {
     let first = ExecInput::Attach(v1::AttachStart {
         task,
         container: String::new(),
-        options: Some(v1::AttachOptions {
-            stdin: options.stdin,
-            replay,
-            size: size.filter(|_| options.tty),
-        }),
+        options: Some(options),
     });
     let (sender, outgoing) = session::open(first).await;
     let program = match route {
-        Route::Manager => app.shoald.exec().attach(outgoing).await?.into_inner(),
-        Route::Node => app.shoald.local().container_exec(outgoing).await?.into_inner(),
+        Route::Manager => app.shoald.exec().attach(outgoing).await?,
+        Route::Node => app.shoald.local().container_exec(outgoing).await?,
     };
-    let mut inner = app.attachments.inner();
-    inner.senders.insert(id.to_owned(), sender.clone());
-    Ok((sender, program))
+    Ok((sender, program.into_inner().boxed()))
 }
 
 /// Waits until the task created by the start request `started` is ready for a client to attach. Returns its
@@ -207,12 +302,30 @@ pub(super) async fn wait_for_task(app: &App, started: &v1::ContainerChanged) -> 
 }
 
 pub(super) async fn resize(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let id = ResolvedContainer::get(&app, &request.name()).await?.id();
     let size = terminal_size(&request)?;
-    let sender = app.attachments.inner().senders.get(&id).cloned();
-    match sender {
-        Some(sender) => drop(session::send(&sender, ExecInput::Resize(size)).await),
-        None => drop(app.attachments.inner().sizes.insert(id, size)),
+    let resolved = ResolvedContainer::get(&app, &request.name()).await?;
+    let id = resolved.id();
+    let sender = app
+        .attachments
+        .inner()
+        .senders
+        .get(&id)
+        .and_then(|sender| sender.upgrade());
+    let is_awaited = app.attachments.inner().waiting.contains_key(&id);
+    match (sender, resolved.running_task()) {
+        (Some(sender), _) => drop(session::send(&sender, ExecInput::Resize(size)).await),
+        (None, Ok(task)) if resolved.spec().tty => {
+            let options = v1::AttachOptions {
+                size: Some(size),
+                ..v1::AttachOptions::default()
+            };
+            // The first message confirms the size.
+            let (_sender, mut program) = open(&app, resolved.route(), task, options).await?;
+            program.next().await.transpose()?;
+        }
+        (None, Ok(_)) => {}
+        (None, Err(_)) if is_awaited => drop(app.attachments.inner().sizes.insert(id, size)),
+        (None, Err(error)) => return Err(error),
     }
     Ok(empty(StatusCode::OK))
 }

@@ -213,10 +213,12 @@ pub(crate) const CALLS: &[Call] = &[
         "disconnects a container from a network",
         change::disconnect
     ),
-    refused!(
+    served!(
         "GET",
         "/containers/{id}/attach/ws",
-        "`POST /containers/{id}/attach` does the same"
+        ["detachKeys", "logs", "stderr", "stdin", "stdout", "stream"],
+        "attaches over a WebSocket",
+        attach::attach_websocket
     ),
     refused!(
         "GET",

@@ -7,6 +7,8 @@ use super::{
     create::{self, parse, restart_policy},
     links, mounts,
     resolve::{ResolvedContainer, local_reference},
+    task_lifecycle::{self, Owner},
+    users,
     view::DEFAULT_NETWORK,
 };
 use crate::{
@@ -156,7 +158,17 @@ pub(super) async fn wait_for(
         container: Some(local_reference(id)),
         condition: condition.into(),
     };
-    let mut responses = app.shoald.containers().wait_container(rpc).await?.into_inner();
+    let mut responses = match app.shoald.containers().wait_container(rpc).await {
+        Ok(responses) => responses.into_inner(),
+        // A container with `AutoRemove` may already be gone.
+        Err(status) if status.code() == tonic::Code::NotFound => {
+            return Ok(v1::OwnContainer {
+                removed: true,
+                ..v1::OwnContainer::default()
+            });
+        }
+        Err(status) => return Err(status.into()),
+    };
     let response = responses.message().await?;
     response.ok_or_else(|| {
         ApiError::new(
@@ -167,7 +179,11 @@ pub(super) async fn wait_for(
 }
 
 pub(super) async fn start(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let resolved = ResolvedContainer::get_standalone(&app, &request.name()).await?;
+    let resolved = match task_lifecycle::resolve(&app, &request).await? {
+        Owner::User(standalone) => *standalone,
+        Owner::Service(task) => return task_lifecycle::start(&task),
+    };
+    let lock = app.attachments.lock_start(&resolved.id).await;
     let clients = app.attachments.take(&resolved.id);
     let rpc = v1::StartContainerRequest {
         container: Some(local_reference(&resolved.id)),
@@ -175,6 +191,7 @@ pub(super) async fn start(app: App, request: Request) -> Result<HttpResponse, Ap
         awaits_client: !clients.is_empty(),
     };
     let started = app.shoald.containers().start_container(rpc).await?.into_inner();
+    drop(lock);
     if !started.changed {
         return Ok(empty(StatusCode::NOT_MODIFIED));
     }
@@ -192,7 +209,7 @@ pub(super) async fn start(app: App, request: Request) -> Result<HttpResponse, Ap
             if spec.labels.contains_key(REMOVE_AT_END) {
                 force_remove(&app, &resolved.id).await;
             }
-            Err(ApiError::bad_request(reason))
+            Err(start_failure(&reason))
         }
     }
 }
@@ -214,6 +231,11 @@ fn start_error(container: &v1::OwnContainer) -> Option<String> {
         true => reason,
         false => format!("{reason}: {phrase}"),
     })
+}
+
+fn start_failure(reason: &str) -> ApiError {
+    let error = ApiError::rephrased(reason).filter(|error| error.status != StatusCode::NOT_FOUND);
+    error.unwrap_or_else(|| ApiError::bad_request(reason))
 }
 
 async fn force_remove(app: &App, id: &str) {
@@ -239,7 +261,10 @@ fn stop_options(request: &Request) -> Result<v1::StopOptions, ApiError> {
 }
 
 pub(super) async fn stop(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let resolved = ResolvedContainer::get_standalone(&app, &request.name()).await?;
+    let resolved = match task_lifecycle::resolve(&app, &request).await? {
+        Owner::User(standalone) => *standalone,
+        Owner::Service(task) => return task_lifecycle::stop(&app, &task, stop_options(&request)?).await,
+    };
     let rpc = v1::StopContainerRequest {
         container: Some(local_reference(&resolved.id)),
         request_id: request_id(),
@@ -247,52 +272,86 @@ pub(super) async fn stop(app: App, request: Request) -> Result<HttpResponse, Api
     };
     let stopped = app.shoald.containers().stop_container(rpc).await?.into_inner();
     if !stopped.changed {
-        return Ok(empty(StatusCode::NOT_MODIFIED));
+        // An earlier stop may still be waiting for the process, with a longer timeout.
+        let container = ResolvedContainer::Standalone(Box::new(resolved.clone()));
+        if container.running_task().is_err() {
+            return Ok(empty(StatusCode::NOT_MODIFIED));
+        }
+        // This fails only if the process has exited meanwhile.
+        drop(task_lifecycle::stop(&app, &container, stop_options(&request)?).await);
     }
     wait_for(&app, &resolved.id, ContainerCondition::NotRunning).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
 pub(super) async fn restart(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let resolved = ResolvedContainer::get_standalone(&app, &request.name()).await?;
+    let resolved = match task_lifecycle::resolve(&app, &request).await? {
+        Owner::User(standalone) => *standalone,
+        Owner::Service(task) => return task_lifecycle::restart(&app, &task, stop_options(&request)?).await,
+    };
     let rpc = v1::StopContainerRequest {
         container: Some(local_reference(&resolved.id)),
         request_id: request_id(),
         options: Some(stop_options(&request)?),
     };
-    app.shoald.containers().restart_container(rpc).await?;
+    let started = app.shoald.containers().restart_container(rpc).await?.into_inner();
+    for client in app.attachments.take(&resolved.id) {
+        client.notify_started(&started);
+    }
     let ran = wait_for(&app, &resolved.id, ContainerCondition::Started).await?;
     start_error(&ran).map_or_else(
         || Ok(empty(StatusCode::NO_CONTENT)),
-        |reason| Err(ApiError::bad_request(reason)),
+        |reason| Err(start_failure(&reason)),
     )
 }
 
 pub(super) async fn kill(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let resolved = ResolvedContainer::get(&app, &request.name()).await?;
-    let container = resolved.running_task()?;
     let signal = request.text("signal").to_owned();
     let is_kill = matches!(
         signal.to_ascii_uppercase().as_str(),
         "" | "9" | "KILL" | "SIGKILL"
     );
-    if let (true, ResolvedContainer::Standalone(resolved)) = (is_kill, &resolved) {
-        // Stop through the managers, so that the restart policy does not restart it.
+    let standalone = match &resolved {
+        ResolvedContainer::Standalone(standalone) => Some(standalone),
+        ResolvedContainer::Task(_) | ResolvedContainer::Local(_) => None,
+    };
+    let is_restarting = standalone.is_some_and(|found| found.phase() == v1::ContainerPhase::Restarting);
+    let container = match resolved.running_task() {
+        Ok(container) => container,
+        Err(_) if is_restarting && is_kill => String::new(),
+        Err(error) => {
+            let name = request.name();
+            return Err(ApiError::conflict(format!(
+                "cannot kill container: {name}: {}",
+                error.message
+            )));
+        }
+    };
+    if !is_kill {
+        let rpc = v1::ContainerKillRequest { container, signal };
+        app.shoald.local().container_kill(rpc).await?;
+    } else if let Some(standalone) = standalone {
+        // Stop through the managers, which also cancels a restart that is due.
         let rpc = v1::StopContainerRequest {
-            container: Some(local_reference(&resolved.id)),
+            container: Some(local_reference(&standalone.id)),
             request_id: request_id(),
-            options: Some(v1::StopOptions {
-                signal: Some("KILL".to_owned()),
-                ..v1::StopOptions::default()
-            }),
+            options: Some(task_lifecycle::killing()),
         };
-        app.shoald.containers().stop_container(rpc).await?;
-        wait_for(&app, &resolved.id, ContainerCondition::NotRunning).await?;
+        if !app
+            .shoald
+            .containers()
+            .stop_container(rpc)
+            .await?
+            .into_inner()
+            .changed
+        {
+            // An earlier stop is still waiting for the process. This fails only if it has exited meanwhile.
+            drop(task_lifecycle::stop(&app, &resolved, task_lifecycle::killing()).await);
+        }
+        wait_for(&app, &standalone.id, ContainerCondition::NotRunning).await?;
     } else {
-        app.shoald
-            .local()
-            .container_kill(v1::ContainerKillRequest { container, signal })
-            .await?;
+        task_lifecycle::stop(&app, &resolved, task_lifecycle::killing()).await?;
     }
     Ok(empty(StatusCode::NO_CONTENT))
 }
@@ -331,7 +390,10 @@ pub(super) async fn rename(app: App, request: Request) -> Result<HttpResponse, A
 }
 
 pub(super) async fn remove(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let resolved = ResolvedContainer::get_standalone(&app, &request.name()).await?;
+    let resolved = match task_lifecycle::resolve(&app, &request).await? {
+        Owner::User(standalone) => *standalone,
+        Owner::Service(task) => return task_lifecycle::remove(&app, &task, request.flag("force")).await,
+    };
     mounts::keep_anonymous(&app, &resolved.id, request.flag("v")).await?;
     let rpc = v1::RemoveContainerRequest {
         container: Some(local_reference(&resolved.id)),
@@ -339,16 +401,26 @@ pub(super) async fn remove(app: App, request: Request) -> Result<HttpResponse, A
         force: request.flag("force"),
     };
     let removed = app.shoald.containers().remove_container(rpc).await;
+    let id = resolved.id.clone();
+    let container = ResolvedContainer::Standalone(Box::new(resolved));
     removed.map_err(|status| match error_details(&status).code() {
-        v1::ErrorCode::InUse => {
-            let name = resolved.service.and_then(|service| service.spec).unwrap_or_default().name;
-            let message = format!(
-                "cannot remove container \"/{name}\": container is running: stop the container before removing or force remove"
-            );
-            ApiError::new(StatusCode::CONFLICT, message)
-        }
+        v1::ErrorCode::InUse => task_lifecycle::running_conflict(&container.name()),
         _ => status.into(),
     })?;
+    // Disconnect the clients that wait for a start.
+    drop(app.attachments.take(&id));
+    if let Ok(container) = container.running_task() {
+        // Clients reuse the container's ports at once. This fails only if the process is already gone.
+        drop(
+            app.shoald
+                .local()
+                .container_wait(v1::ContainerWaitRequest { container })
+                .await,
+        );
+    }
+    if request.flag("v") {
+        users::remove_anonymous_volumes(&app, &id).await?;
+    }
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
@@ -397,7 +469,10 @@ pub(super) async fn wait(app: App, request: Request) -> Result<HttpResponse, Api
         "removed" => ContainerCondition::Removed,
         other => return Err(ApiError::bad_request(format!("invalid condition: {other:?}"))),
     };
-    let resolved = ResolvedContainer::get_standalone(&app, &request.name()).await?;
+    let resolved = match task_lifecycle::resolve(&app, &request).await? {
+        Owner::User(standalone) => *standalone,
+        Owner::Service(task) => return Ok(task_lifecycle::wait(&app, &task)),
+    };
     let rpc = |condition: ContainerCondition| v1::WaitContainerRequest {
         container: Some(local_reference(&resolved.id)),
         condition: condition.into(),

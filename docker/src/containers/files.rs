@@ -9,7 +9,7 @@ use super::{
 use crate::{
     calls::App,
     error::ApiError,
-    images::{progress::await_first_message, with_tag},
+    images::{changes_parameter, progress::await_first_message, with_tag},
     request::Request,
     response::{HttpResponse, created, empty, json, stream},
     shoald::request_id,
@@ -39,10 +39,24 @@ async fn ensure_files(app: &App, reference: &str) -> Result<String, ApiError> {
     let ResolvedContainer::Standalone(standalone) = &resolved else {
         return resolved.files_task_id();
     };
-    if standalone.task.is_some() {
-        return resolved.files_task_id();
+    // Wait for a concurrent preparation, whose task exists before its files do.
+    let lock = app.attachments.lock_start(&standalone.id).await;
+    let current = ResolvedContainer::get(app, &standalone.id).await?;
+    if current.task_id().is_some() {
+        return current.files_task_id();
     }
-    let container = Some(resolve::local_reference(&standalone.id));
+    // Finish even if the client disconnects, or the container would be left half started.
+    let (app, id) = (app.clone(), standalone.id.clone());
+    let preparing = tokio::spawn(async move {
+        let _lock = lock;
+        prepare_files(&app, &id).await
+    });
+    let prepared = preparing.await;
+    prepared.map_err(|error| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, error))?
+}
+
+async fn prepare_files(app: &App, id: &str) -> Result<String, ApiError> {
+    let container = Some(resolve::local_reference(id));
     let rpc = v1::StartContainerRequest {
         container: container.clone(),
         request_id: request_id(),
@@ -58,8 +72,24 @@ async fn ensure_files(app: &App, reference: &str) -> Result<String, ApiError> {
         options: None,
     };
     containers.stop_container(rpc).await?;
-    change::wait_for(app, &standalone.id, v1::ContainerCondition::NotRunning).await?;
-    ResolvedContainer::get(app, &standalone.id).await?.files_task_id()
+    change::wait_for(app, id, v1::ContainerCondition::NotRunning).await?;
+    ResolvedContainer::get(app, id).await?.files_task_id()
+}
+
+/// Returns a function that gives errors about the request's path Docker's wording.
+fn path_error(request: &Request) -> impl Fn(tonic::Status) -> ApiError + use<> {
+    let missing = format!(
+        "Could not find the file {} in container {}",
+        request.text("path"),
+        request.name()
+    );
+    move |status| {
+        let details = shoal_api::convert::error_details(&status);
+        match (details.code(), details.field.as_str()) {
+            (v1::ErrorCode::NotFound, "path") => ApiError::not_found(&missing),
+            _ => status.into(),
+        }
+    }
 }
 
 fn path(request: &Request) -> Result<String, ApiError> {
@@ -75,7 +105,13 @@ pub(super) async fn stat(app: App, request: Request) -> Result<HttpResponse, Api
         container,
         path: path(&request)?,
     };
-    let path_stat = app.shoald.local().container_path_stat(rpc).await?.into_inner();
+    let path_stat = app
+        .shoald
+        .local()
+        .container_path_stat(rpc)
+        .await
+        .map_err(path_error(&request))?
+        .into_inner();
     let mut response = empty(StatusCode::OK);
     set_stat_header(&mut response, &path_stat);
     Ok(response)
@@ -115,7 +151,13 @@ pub(super) async fn read(app: App, request: Request) -> Result<HttpResponse, Api
         path: path(&request)?,
         name: String::new(),
     };
-    let mut chunks = app.shoald.local().container_path_read(rpc).await?.into_inner();
+    let mut chunks = app
+        .shoald
+        .local()
+        .container_path_read(rpc)
+        .await
+        .map_err(path_error(&request))?
+        .into_inner();
     let first = chunks.message().await?.and_then(|first| first.response);
     let Some(Read::Stat(path_stat)) = first else {
         return Err(ApiError::new(
@@ -142,10 +184,15 @@ pub(super) async fn write(app: App, request: Request) -> Result<HttpResponse, Ap
     };
     let message = |sent| v1::ContainerPathWriteRequest { request: Some(sent) };
     let first = futures::stream::iter([message(WriteInput::Options(options))]);
+    let error = path_error(&request);
     let data = request
-        .archive_chunks(CHUNK_BYTES)
+        .terminated_archive(CHUNK_BYTES)
         .map(move |data| message(WriteInput::Data(data)));
-    app.shoald.local().container_path_write(first.chain(data)).await?;
+    app.shoald
+        .local()
+        .container_path_write(first.chain(data))
+        .await
+        .map_err(error)?;
     Ok(empty(StatusCode::OK))
 }
 
@@ -191,24 +238,28 @@ pub(super) async fn export(app: App, request: Request) -> Result<HttpResponse, A
     ))
 }
 
-pub(super) async fn commit(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+pub(super) async fn commit(app: App, mut request: Request) -> Result<HttpResponse, ApiError> {
     let container = ensure_files(&app, request.text("container")).await?;
+    let created_with = ResolvedContainer::get(&app, request.text("container"))
+        .await?
+        .created_with();
+    // The node knows the container's other settings.
+    let own = created_with.map(|body| {
+        json!({"ExposedPorts": body["ExposedPorts"], "Healthcheck": body["Healthcheck"], "Volumes": body["Volumes"]})
+    });
+    let configs = own
+        .into_iter()
+        .chain([request.take_json()])
+        .filter(|config| !config.is_null());
     let rpc = v1::ContainerCommitRequest {
         container,
         reference: with_tag(request.text("repo"), request.text("tag")),
         author: request.text("author").to_owned(),
         message: request.text("comment").to_owned(),
-        changes: request
-            .texts("changes")
-            .iter()
-            .flat_map(|changes| changes.lines())
-            .map(str::to_owned)
-            .collect(),
+        configs: configs.map(|config| config.to_string()).collect(),
+        changes: changes_parameter(&request),
         without_pause: !request.flag_or("pause", true),
     };
-    // Reject any configuration in the body. The image takes the container's configuration, and overrides must
-    // be passed in the `changes` parameter.
-    request.fields().await?.finish()?;
     let image = app.shoald.local().container_commit(rpc).await?.into_inner();
     Ok(created(&json!({ "Id": image.id })))
 }

@@ -154,6 +154,15 @@ impl ResolvedContainer {
         self.task_id().ok_or_else(never_started)
     }
 
+    /// Returns the request that created a standalone container through this API.
+    pub(crate) fn created_with(&self) -> Option<serde_json::Value> {
+        let Self::Standalone(standalone) = self else {
+            return None;
+        };
+        let own = standalone.service.as_ref()?.spec.as_ref()?.own.as_ref()?;
+        serde_json::from_str(&own.created_with).ok()
+    }
+
     /// Returns the id of the running task, or 409 if there is none.
     pub(crate) fn running_task(&self) -> Result<String, ApiError> {
         let running = |task: &&v1::Task| {

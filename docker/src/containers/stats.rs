@@ -111,7 +111,7 @@ fn sample_json((id, name): (&str, &str), now: &ContainerStats, previous: Option<
 fn cpu(stats: &CpuStats) -> Value {
     json!({
         "cpu_usage": {
-            "total_usage": stats.total, "percpu_usage": stats.each, "usage_in_kernelmode": stats.kernel,
+            "total_usage": stats.total, "percpu_usage": (!stats.each.is_empty()).then_some(&stats.each), "usage_in_kernelmode": stats.kernel,
             "usage_in_usermode": stats.user,
         },
         "system_cpu_usage": stats.host,

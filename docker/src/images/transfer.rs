@@ -3,7 +3,7 @@
 //! Registry credentials come with each request and are never stored.
 
 use super::{
-    inspect_image,
+    changes_parameter, inspect_image, platform,
     progress::{Transfer, await_first_message, failure, lines},
     with_tag,
 };
@@ -56,7 +56,10 @@ async fn pull(app: App, request: Request, reference: String) -> Result<HttpRespo
     let rpc = v1::ImagePullRequest {
         login: login_for(request.login(), &reference),
         reference: reference.clone(),
-        platform: request.text("platform").to_owned(),
+        platform: match platform::architecture(request.text("platform"))?.as_str() {
+            "" => String::new(),
+            architecture => format!("linux/{architecture}"),
+        },
     };
     if tag.is_some() || reference.contains('@') {
         return Ok(json_lines(pull_one(&app, rpc).await?));
@@ -125,20 +128,19 @@ async fn pull_one(app: &App, rpc: v1::ImagePullRequest) -> Result<Lines, ApiErro
 }
 
 async fn import(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let mut platform = request.text("platform").split('/').map(str::to_owned);
     let options = v1::ImageImportOptions {
         reference: with_tag(request.text("repo"), request.text("tag")),
-        changes: request.texts("changes"),
+        changes: changes_parameter(&request),
         message: request.text("message").to_owned(),
-        os: platform.next().unwrap_or_default(),
-        arch: platform.next().unwrap_or_default(),
+        os: String::new(),
+        arch: platform::architecture(request.text("platform"))?,
     };
     let message = |request| v1::ImageImportRequest {
         request: Some(request),
     };
     let first = message(image_import_request::Request::Options(options));
     let data = request
-        .archive_chunks(CHUNK_BYTES)
+        .terminated_archive(CHUNK_BYTES)
         .map(move |data| message(image_import_request::Request::Data(data)));
     let messages = futures::stream::iter([first]).chain(data);
     let messages = app.shoald.local().image_import(messages).await?;
@@ -206,6 +208,12 @@ pub(super) async fn push(app: App, request: Request) -> Result<HttpResponse, Api
         login: login.clone(),
     };
     if split(&reference).1.is_some() {
+        if inspect_image(&app, reference.clone())
+            .await
+            .is_err_and(|error| error.status == StatusCode::NOT_FOUND)
+        {
+            return Ok(missing_locally(split(&name).0));
+        }
         return Ok(json_lines(push_one(&app, rpc(reference)).await?));
     }
     // As in Docker, pushing without a tag pushes all local tags.
@@ -224,11 +232,17 @@ pub(super) async fn push(app: App, request: Request) -> Result<HttpResponse, Api
         .map(rpc)
         .collect();
     if names.is_empty() {
-        return Err(ApiError::not_found(format!("No such image: {name}")));
+        return Ok(missing_locally(&name));
     }
     Ok(json_lines(run_in_sequence(app, names, |app, rpc| {
         async move { push_one(&app, rpc).await }.boxed()
     })))
+}
+
+/// Reports a missing image in the progress stream, as Docker does.
+fn missing_locally(name: &str) -> HttpResponse {
+    let error = ApiError::not_found(format!("An image does not exist locally with the tag: {name}"));
+    json_lines(futures::stream::iter([failure(&error)]))
 }
 
 async fn push_one(app: &App, rpc: v1::ImagePushRequest) -> Result<Lines, ApiError> {

@@ -11,6 +11,8 @@ use serde_json::Value;
 use shoal_docker_json::schema;
 use std::collections::BTreeMap;
 
+const CREATE_CONTAINER: &str = "/containers/create";
+
 /// Rejects a query parameter that Docker acts on, unless it is unset or the call lists it as supported.
 pub(super) fn check_query(call: &Call, query: &BTreeMap<String, Vec<String>>) -> Result<(), ApiError> {
     // An unsupported call fails later with its own, more useful reason.
@@ -55,8 +57,19 @@ fn docker_only_parameters(call: &Call) -> &'static str {
 
 /// Removes the keys that Docker ignores from the JSON body of a call.
 pub(super) fn normalize_body(call: &Call, body: Value) -> Value {
-    let schema = match call.path {
-        "/containers/create" => return schema::normalize_container_create(body),
+    match body_schema(call) {
+        Some(schema) => schema.normalize(body),
+        None if call.path == CREATE_CONTAINER => schema::normalize_container_create(body),
+        None => body,
+    }
+}
+
+pub(super) fn has_json_body(call: &Call) -> bool {
+    call.path == CREATE_CONTAINER || body_schema(call).is_some()
+}
+
+fn body_schema(call: &Call) -> Option<&'static schema::Schema> {
+    Some(match call.path {
         "/auth" => &schema::AUTH,
         "/commit" => &schema::COMMIT,
         "/configs/create" | "/configs/{id}/update" => &schema::CONFIG,
@@ -74,9 +87,8 @@ pub(super) fn normalize_body(call: &Call, body: Value) -> Value {
         "/swarm/unlock" => &schema::SWARM_UNLOCK,
         "/swarm/update" => &schema::SWARM,
         "/volumes/create" => &schema::VOLUME_CREATE,
-        _ => return body,
-    };
-    schema.normalize(body)
+        _ => return None,
+    })
 }
 
 #[cfg(test)]

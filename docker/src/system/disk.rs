@@ -21,12 +21,23 @@ pub(super) async fn usage(app: App, request: Request) -> Result<HttpResponse, Ap
     if let Some(other) = types.iter().find(|text| !TYPES.contains(&text.as_str())) {
         return Err(ApiError::bad_request(format!("unknown object type: {other}")));
     }
-    let usage = app
+    let mut usage = app
         .shoald
         .local()
         .disk_usage(v1::DiskUsageRequest {})
         .await?
         .into_inner();
+    let containers = containers::users::all(&app).await?;
+    for volume in usage.volumes.iter_mut().filter_map(|usage| usage.volume.as_mut()) {
+        volumes::count_users(volume, &containers);
+    }
+    for image in usage.images.iter_mut().filter_map(|usage| usage.image.as_mut()) {
+        let count = containers
+            .iter()
+            .filter(|container| container.image == image.digest)
+            .count();
+        image.containers = image.containers.max(u32::try_from(count).unwrap_or(u32::MAX));
+    }
     let mut details = details(&usage);
     let keys = [
         ("container", "Containers"),
@@ -38,6 +49,9 @@ pub(super) async fn usage(app: App, request: Request) -> Result<HttpResponse, Ap
         if !types.is_empty() && !types.iter().any(|requested| requested == kind) {
             details[key] = Value::Null;
         }
+    }
+    if details["Images"].is_null() {
+        details["LayersSize"] = 0.into();
     }
     Ok(json(&details))
 }

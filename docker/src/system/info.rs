@@ -14,7 +14,10 @@ use crate::{
 use serde_json::{Value, json};
 use shoal_api::v1;
 
-pub(super) async fn info(app: App, _: Request) -> Result<HttpResponse, ApiError> {
+/// How long to wait for a manager's list of containers.
+const MANAGER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
+
+pub(super) async fn info(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let info = app.shoald.local().info(v1::InfoRequest {}).await?.into_inner();
     let cluster = match info.role() {
         v1::Role::Manager => app
@@ -31,6 +34,10 @@ pub(super) async fn info(app: App, _: Request) -> Result<HttpResponse, ApiError>
         info.cluster_id.clear();
     }
     let mut details = details(&info, cluster.as_ref());
+    count_containers(&app, &mut details).await?;
+    if request.version() < (1, 25) {
+        details["ExecutionDriver"] = "<not supported>".into();
+    }
     // A locked node runs no worker, so no node id is reported.
     if info.node_id.is_empty() {
         let status = app.shoald.status().await?;
@@ -40,6 +47,33 @@ pub(super) async fn info(app: App, _: Request) -> Result<HttpResponse, ApiError>
         }
     }
     Ok(json(&details))
+}
+
+/// Counts the containers that `docker ps -a` lists. The node itself only counts those in its runtime.
+async fn count_containers(app: &App, details: &mut Value) -> Result<(), ApiError> {
+    let rpc = v1::ContainerListRequest {
+        all: true,
+        mounts: false,
+    };
+    let local = app
+        .shoald
+        .local()
+        .container_list(rpc)
+        .await?
+        .into_inner()
+        .containers;
+    let paused = local.iter().filter(|container| container.paused).count();
+    let up = local.iter().filter(|container| container.pid.is_some()).count();
+    let tasks = local.iter().filter(|container| container.own.is_empty()).count();
+    // `info` must also work while no manager does.
+    let standalone = tokio::time::timeout(MANAGER_TIMEOUT, crate::containers::list_standalone(app)).await;
+    let standalone = standalone.ok().and_then(Result::ok).unwrap_or_default();
+    let all = up.max(tasks + standalone.len());
+    details["Containers"] = all.into();
+    details["ContainersRunning"] = up.saturating_sub(paused).into();
+    details["ContainersPaused"] = paused.into();
+    details["ContainersStopped"] = (all - up).into();
+    Ok(())
 }
 
 fn details(info: &v1::InfoResponse, cluster: Option<&v1::GetClusterResponse>) -> Value {

@@ -28,7 +28,7 @@ pub enum ImportError {
     /// The archive is corrupt, malicious or too large.
     #[error("cannot import the root file system")]
     Unpack(#[source] UnpackError),
-    /// The archive has no entries.
+    /// The input is empty, without even an end-of-archive marker.
     #[error("cannot import the root file system: the archive is empty")]
     Empty,
     /// A file could not be written.
@@ -53,9 +53,7 @@ pub(crate) fn import(
     progress: &Progress,
 ) -> Result<ImageRecord, ImportError> {
     let mut config = ImageConfig::default();
-    for change in &spec.changes {
-        changes::apply(&mut config, change)?;
-    }
+    changes::apply_all(&mut config, &spec.changes)?;
     if let Some(name) = spec.reference.as_ref().filter(|name| name.digest().is_some()) {
         return Err(ImportError::Digest {
             name: name.to_string(),
@@ -67,7 +65,7 @@ pub(crate) fn import(
         ReceiveError::Unpack(error) => ImportError::Unpack(error),
     })?;
     let unpacked = &received.layer.unpacked;
-    if unpacked.entries == 0 {
+    if unpacked.entries == 0 && !unpacked.has_end_marker {
         return Err(ImportError::Empty);
     }
     if !unpacked.has_end_marker {
@@ -94,7 +92,12 @@ fn stage_documents(
     config: ImageConfig,
     spec: &ImportSpec,
 ) -> Result<NewImage, ImportError> {
-    let host = platform::host();
+    let mut host = platform::host();
+    if let Some(other) = spec.architecture.as_deref() {
+        let (architecture, variant) = other.split_once('/').unzip();
+        architecture.unwrap_or(other).clone_into(&mut host.architecture);
+        host.variant = variant.map(str::to_owned);
+    }
     let diff_id = received.layer.diff_id.clone();
     let newest = jiff::Timestamp::from_second(received.layer.unpacked.newest_mtime).ok();
     let created = newest.map(|time| time.to_string());

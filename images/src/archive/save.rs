@@ -83,6 +83,8 @@ enum ArchiveFile {
         digest: Digest,
         path: PathBuf,
         size: u64,
+        /// Modification time in Unix seconds.
+        mtime: u64,
     },
 }
 
@@ -165,6 +167,8 @@ struct IndexFiles {
     saved: Vec<serde_json::Value>,
     /// Every blob with its size.
     blobs: BTreeMap<Digest, u64>,
+    /// The creation time of each configuration, in Unix seconds.
+    created: BTreeMap<Digest, u64>,
 }
 
 impl IndexFiles {
@@ -215,6 +219,9 @@ impl IndexFiles {
             "RepoTags": (!names.is_empty()).then_some(names),
             "Layers": layers,
         }));
+        let created = find::unix_seconds(find::config_blob(store, record)?.created.as_deref());
+        self.created
+            .insert(record.config.clone(), u64::try_from(created).unwrap_or(0));
         let parts = [entry, manifest.config].into_iter().chain(manifest.layers);
         self.blobs.extend(parts.map(|part| (part.digest, part.size)));
         Ok(())
@@ -236,7 +243,15 @@ impl IndexFiles {
             if path.metadata().on("read", &path)?.len() != size {
                 return Err(BlobError::Changed { digest }.into());
             }
-            parts.push(ArchiveFile::Blob { digest, path, size });
+            // As in Docker, a configuration has its image's creation time. Other files have a fixed time, so
+            // that the archive is reproducible.
+            let mtime = self.created.get(&digest).copied().unwrap_or(0);
+            parts.push(ArchiveFile::Blob {
+                digest,
+                path,
+                size,
+                mtime,
+            });
         }
         Ok(parts)
     }
@@ -249,27 +264,31 @@ fn blob_entry_name(digest: &Digest) -> String {
 
 impl ArchiveFile {
     fn stream(self) -> BoxStream<'static, io::Result<Bytes>> {
-        let (name, size, contents) = match self {
+        let (name, size, mtime, contents) = match self {
             Self::Document(name, bytes) => {
                 let size = bytes.len() as u64;
-                (name.to_owned(), size, stream::iter([Ok(bytes)]).boxed())
+                (name.to_owned(), size, 0, stream::iter([Ok(bytes)]).boxed())
             }
-            Self::Blob { digest, path, size } => (blob_entry_name(&digest), size, stream_blob(path, size)),
+            Self::Blob {
+                digest,
+                path,
+                size,
+                mtime,
+            } => (blob_entry_name(&digest), size, mtime, stream_blob(path, size)),
         };
-        let header = stream::iter([header(&name, size)]);
+        let header = stream::iter([header(&name, size, mtime)]);
         let padding = usize::try_from(size.next_multiple_of(BLOCK_SIZE) - size).unwrap_or_default();
         let padding = stream::iter([Ok(Bytes::from(vec![0; padding]))]);
         header.chain(contents).chain(padding).boxed()
     }
 }
 
-fn header(name: &str, size: u64) -> io::Result<Bytes> {
+fn header(name: &str, size: u64, mtime: u64) -> io::Result<Bytes> {
     let mut header = tar::Header::new_gnu();
     header.set_path(name)?;
     header.set_size(size);
     header.set_mode(0o644);
-    // A fixed time makes the archive reproducible.
-    header.set_mtime(0);
+    header.set_mtime(mtime);
     header.set_cksum();
     Ok(Bytes::copy_from_slice(header.as_bytes()))
 }

@@ -343,7 +343,7 @@ async fn import(images: &crate::image::Images, rootfs: Vec<u8>, changes: &[&str]
     let spec = ImportSpec {
         reference: Some("made:1".parse().expect("reference")),
         changes: changes.iter().map(|change| (*change).to_owned()).collect(),
-        message: None,
+        ..ImportSpec::default()
     };
     let imported = images
         .import(std::io::Cursor::new(rootfs), spec, &Progress::none())

@@ -40,6 +40,8 @@ pub struct ImageRecipe {
     /// Creation time in Unix seconds. If `clamp` is set, also the upper limit for modification times in the
     /// new layer.
     pub created: Option<i64>,
+    /// Fraction of the creation time, which orders images that are committed within one second.
+    pub created_nanos: i32,
     pub clamp: bool,
     /// The ID and configuration of the container that is committed, if any.
     pub container: Option<(String, ContainerConfig)>,
@@ -206,7 +208,7 @@ fn stage_documents(
     let host = platform::host();
     let created = recipe
         .created
-        .and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
+        .and_then(|seconds| jiff::Timestamp::new(seconds, recipe.created_nanos).ok());
     let created = created.map(|time| time.to_string());
     let mut history = match &recipe.history_base {
         Some(image) => find::history(store, image)?,

@@ -2,6 +2,8 @@
 //!
 //! Instructions that need a build (`RUN`, `COPY`, `FROM`, …) are rejected.
 
+mod variables;
+
 use std::time::Duration;
 
 use super::config::{ImageConfig, ImageHealthcheck};
@@ -18,8 +20,18 @@ pub struct ChangeError {
 /// Maximum width of an `EXPOSE` range. A wider one is most likely a mistake.
 const MAX_PORT_RANGE: u16 = 1000;
 
-/// Applies one instruction.
-pub fn apply(config: &mut ImageConfig, change: &str) -> Result<(), ChangeError> {
+/// Applies instructions in order. As in a Dockerfile, `ENTRYPOINT` discards an inherited command.
+pub fn apply_all(config: &mut ImageConfig, changes: &[String]) -> Result<(), ChangeError> {
+    let mut keywords = changes
+        .iter()
+        .filter_map(|change| change.split_whitespace().next());
+    if keywords.any(|keyword| keyword.eq_ignore_ascii_case("ENTRYPOINT")) {
+        config.cmd = None;
+    }
+    changes.iter().try_for_each(|change| apply(config, change))
+}
+
+fn apply(config: &mut ImageConfig, change: &str) -> Result<(), ChangeError> {
     let (keyword, rest) = change
         .trim()
         .split_once(char::is_whitespace)
@@ -37,14 +49,22 @@ pub fn apply(config: &mut ImageConfig, change: &str) -> Result<(), ChangeError> 
 }
 
 fn apply_instruction(config: &mut ImageConfig, keyword: &str, rest: &str) -> Result<(), String> {
+    let substituted;
+    let rest = match keyword {
+        "ENV" | "LABEL" | "EXPOSE" | "VOLUME" | "USER" | "WORKDIR" | "STOPSIGNAL"
+            if !rest.starts_with('[') =>
+        {
+            substituted = variables::substitute(rest, &config.env)?;
+            &substituted
+        }
+        _ => rest,
+    };
     match keyword {
         "CMD" => config.cmd = Some(parse_command(rest)),
         "ENTRYPOINT" => config.entrypoint = Some(parse_command(rest)),
         "ENV" => {
             for (name, value) in parse_pairs(rest)? {
-                let prefix = format!("{name}=");
-                config.env.retain(|entry| !entry.starts_with(&prefix));
-                config.env.push(format!("{name}={value}"));
+                config.set_env(&name, &value);
             }
         }
         "LABEL" => config.labels.extend(parse_pairs(rest)?),
@@ -104,7 +124,7 @@ fn parse_pairs(rest: &str) -> Result<Vec<(String, String)>, String> {
         let (name, value) = rest
             .split_once(char::is_whitespace)
             .ok_or("expected name=value")?;
-        return Ok(vec![(name.to_owned(), value.trim().to_owned())]);
+        return Ok(vec![(name.to_owned(), split_words(value)?.join(" "))]);
     }
     words
         .iter()

@@ -193,7 +193,7 @@ pub(crate) fn open_blob(store: &ImageStore, image: &Digest, blob: &Digest) -> Re
     Ok(File::open(&path).on("open", &path)?)
 }
 
-pub(super) fn config_blob(store: &ImageStore, image: &ImageRecord) -> Result<ConfigBlob, LookupError> {
+pub(crate) fn config_blob(store: &ImageStore, image: &ImageRecord) -> Result<ConfigBlob, LookupError> {
     let bytes = store.content.read(&image.config, MAX_DOCUMENT_BYTES)?;
     Ok(parse_config(
         &bytes,
@@ -315,7 +315,7 @@ pub(crate) fn inspect(store: &Arc<ImageStore>, name: &str) -> Result<ImageDetail
 }
 
 /// Converts an RFC 3339 time to Unix seconds. Returns 0 if it is missing or invalid.
-fn unix_seconds(created: Option<&str>) -> i64 {
+pub(crate) fn unix_seconds(created: Option<&str>) -> i64 {
     let parsed: Option<jiff::Timestamp> = created.and_then(|text| text.parse().ok());
     parsed.map_or(0, |time| time.as_second())
 }

@@ -66,11 +66,20 @@ fn short_ids(containers: &[String]) -> String {
     shown.join(", ")
 }
 
+/// How a removal treats an image that is in use or has several names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RemoveMode {
+    Checked,
+    Force,
+    /// Keep the image, even if it is unused.
+    NamesOnly,
+}
+
 /// Removes the name or image that `text` refers to.
 pub(crate) fn remove(
     store: &ImageStore,
     text: &str,
-    force: bool,
+    mode: RemoveMode,
 ) -> Result<Vec<RemovalEvent>, ImageRemoveError> {
     let guard = store.commit_lock();
     let found = find::find(store, text)?;
@@ -85,7 +94,7 @@ pub(crate) fn remove(
     let tags: Vec<&Reference> = names.iter().filter(|name| name.digest().is_none()).collect();
     let delete_image = match &found {
         ImageMatch::Name(name, _) => !tags.iter().any(|tag| *tag != name),
-        ImageMatch::Id(_) if !force && count_repositories(&tags) > 1 => {
+        ImageMatch::Id(_) if mode == RemoveMode::Checked && count_repositories(&tags) > 1 => {
             let names = tags.iter().map(|tag| tag.familiar()).collect();
             return Err(ImageRemoveError::SeveralNames {
                 id: text.to_owned(),
@@ -102,11 +111,24 @@ pub(crate) fn remove(
         store.records.apply_removal(changes)?;
         return Ok(removed);
     }
-    check_unused(store, text, &image)?;
+    let keeps_image = mode == RemoveMode::NamesOnly
+        || match check_unused(store, text, &image) {
+            Ok(()) => false,
+            Err(ImageRemoveError::InUse { .. })
+                if mode == RemoveMode::Force && matches!(found, ImageMatch::Name(..)) =>
+            {
+                true
+            }
+            Err(error) => return Err(error),
+        };
     step("remove.1-found");
     for name in &names {
         changes.remove_name(name);
         removed.push(RemovalEvent::Untagged(name.familiar()));
+    }
+    if keeps_image {
+        store.records.apply_removal(changes)?;
+        return Ok(removed);
     }
     changes.remove_image(&image);
     let id = store.records.image(&image)?.map_or(image, |record| record.config);
@@ -206,8 +228,10 @@ mod tests {
                 .await
                 .expect("prepare"),
         );
-        let error = images.remove("one:1", true).await.expect_err("in use");
+        let error = images.remove("one:1", false).await.expect_err("in use");
         assert!(error.to_string().contains(&container[..12]), "{error}");
+        let forced = images.remove("one:1", true).await.expect("untag");
+        assert_eq!(forced, [RemovalEvent::Untagged("one:1".to_owned())]);
         images.remove("two:1", false).await.expect("remove");
         let rootfs = images
             .snapshots()
@@ -217,7 +241,10 @@ mod tests {
         assert!(rootfs.lowers.iter().all(|lower| lower.is_dir()));
         drop(rootfs);
         images.snapshots().release(&container).await.expect("release");
-        images.remove("one:1", false).await.expect("remove");
+        images
+            .remove(&one[0].id.to_string(), false)
+            .await
+            .expect("remove");
         assert!(images.list().await.expect("list").is_empty());
         assert!(
             !stored(scratch.path())

@@ -27,6 +27,8 @@ pub struct ImportSpec {
     pub changes: Vec<String>,
     /// Comment for the image's history.
     pub message: Option<String>,
+    /// `arch[/variant]`, if the image is not for this node's architecture.
+    pub architecture: Option<String>,
 }
 
 /// The result of resolving a reference.

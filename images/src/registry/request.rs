@@ -121,7 +121,10 @@ impl RegistryClient {
     }
 
     /// Returns the connection to the registry or mirror, and the URL of the request's path there.
-    async fn locate(&self, request: &RegistryRequest<'_>) -> Result<(Connection, Url), AttemptError> {
+    pub(super) async fn locate(
+        &self,
+        request: &RegistryRequest<'_>,
+    ) -> Result<(Connection, Url), AttemptError> {
         let host = api_host(request.reference);
         let connection = self.connections.for_registry(host, self.mirror.is_some()).await;
         let connection = connection.map_err(AttemptError::permanent)?;

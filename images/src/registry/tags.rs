@@ -69,11 +69,11 @@ impl RegistryClient {
     }
 }
 
-async fn read_page(reference: &Reference, response: Response) -> Result<Vec<u8>, AttemptError> {
+pub(super) async fn read_page(reference: &Reference, response: Response) -> Result<Vec<u8>, AttemptError> {
     let body = read_body(response, MAX_DOCUMENT_BYTES).await;
     body.map_err(|source| unreachable(reference, source))?
         .ok_or_else(|| {
-            let problem = format!("a page of its tag list has more than {MAX_DOCUMENT_BYTES} bytes");
+            let problem = format!("a page of its response has more than {MAX_DOCUMENT_BYTES} bytes");
             AttemptError::unusable(reference, problem)
         })
 }

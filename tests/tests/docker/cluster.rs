@@ -303,7 +303,7 @@ fn check_worker_serves_its_containers(worker: &Host) -> Result<()> {
         );
     }
     docker_fails(worker, &["logs", "nosuch"], "No such container: nosuch")?;
-    docker_fails(worker, &["stop", &id], "is a task of a service")?;
+    docker_fails(worker, &["rm", &id], "container is running")?;
     let output = docker_output(
         worker,
         &["exec", "-i", &id, "sh", "-c", "cat; echo err >&2; exit 4"],

@@ -73,7 +73,7 @@ fn run_returns_exit_code_and_leaves_nothing() -> Result<()> {
     docker_fails(
         &host,
         &["run", "--pull=never", "--network", "nosuch", "busybox:1", "true"],
-        "there is no network \"nosuch\"",
+        "network nosuch not found",
     )?;
     check_links(&host)?;
     // `wait` returns even if the restart policy restarts the container.
@@ -130,7 +130,7 @@ fn container_keeps_its_writable_layer() -> Result<()> {
     docker_fails(
         &host,
         &["create", "--pull=never", "--name", "web", "busybox:1"],
-        "the name \"web\" is in use",
+        "The container name \"/web\" is already in use",
     )?;
     let again = json!({"Image": "busybox:1", "Cmd": ["true"]});
     call(&host, "409", "POST /containers/create?name=web", &again)?;
@@ -265,7 +265,7 @@ fn service_containers_are_visible_but_not_removable() -> Result<()> {
         found["Config"]["Labels"]["com.docker.swarm.service.name"] == "web",
         "{found:#}"
     );
-    docker_fails(&host, &["rm", "-f", "web.1"], "is a task of a service")?;
+    docker_fails(&host, &["rename", "web.1", "other"], "is a task of a service")?;
     host.finish()
 }
 

@@ -128,7 +128,11 @@ fn networks(host: &Host) -> Result<()> {
         &["network", "create", "-d", "weave", "x"],
         "the network driver \"weave\" is not supported",
     )?;
-    docker_fails(host, &["network", "create", "back"], "already a network")?;
+    docker_fails(
+        host,
+        &["network", "create", "back"],
+        "network with name back already exists",
+    )?;
     let pruned = docker(host, &["network", "prune", "-f"])?;
     ensure!(pruned.contains("back"), "{pruned}");
     docker_fails(host, &["network", "rm", "host"], "cannot be removed")
@@ -234,13 +238,8 @@ fn invalid_requests_are_rejected_by_name() -> Result<()> {
             "invalid filter 'nmae'",
         ),
         ("400", "/images/json?filters=%7B", "invalid filter: expected JSON"),
-        (
-            "400",
-            "/images/json?manifests=1",
-            "the parameter \\\"manifests\\\"",
-        ),
-        ("501", "/images/search?term=a", "is not supported by Shoal"),
-        ("404", "/volumes/nosuch", "no volume"),
+        ("400", "/images/search?term=a&limit=101", "outside the range"),
+        ("404", "/volumes/nosuch?unknown=1", "no such volume"),
         ("404", "/plugins/team/sshfs/json", "not found"),
         ("501", "/plugins/privileges?remote=a", "there are no plugins"),
     ] {

@@ -12,6 +12,7 @@ mod containers;
 mod discovery;
 mod engine;
 mod files;
+mod lifecycles;
 mod outliving;
 mod portainer;
 mod remote;

@@ -214,6 +214,7 @@ fn should_prune(request: &v1::ImagePruneRequest, image: &ImageSummary) -> bool {
     let is_old =
         request.created_before == 0 || image.created.saturating_mul(1_000_000_000) < request.created_before;
     (request.all || image.repo_tags.is_empty())
+        && !request.except.contains(&image.digest.to_string())
         && is_old
         && request.labels.iter().all(has)
         && !request.without_labels.iter().any(has)
@@ -245,7 +246,7 @@ mod tests {
                 labels: words(labels),
                 without_labels: words(without_labels),
                 created_before: created_before * 1_000_000_000,
-                steps_only: false,
+                ..v1::ImagePruneRequest::default()
             };
             let images = [image(&[], 100, "a"), image(&["app:1"], 200, "b")];
             let pruned = images.map(|image| should_prune(&request, &image));

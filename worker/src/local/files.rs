@@ -30,14 +30,14 @@ impl LocalService {
         &self,
         request: &v1::ContainerPathStatRequest,
     ) -> Result<v1::ContainerPathStatResponse, Status> {
-        let target = self.resolve_target(&request.container).await?;
+        let target = self.resolve_settled(&request.container).await?;
         let (at, path) = self.resolve_path(&target, &request.path).await;
         let stat = self.runtime.stat_path(at, &path).await;
         stat.map(stat_to_proto).map_err(|error| to_status(&error))
     }
 
     pub(super) async fn read_path(&self, request: v1::ContainerPathReadRequest) -> Result<PathRead, Status> {
-        let target = self.resolve_target(&request.container).await?;
+        let target = self.resolve_settled(&request.container).await?;
         let (at, path) = self.resolve_path(&target, &request.path).await;
         // The root of a volume has no name, so use the last component of the requested path.
         let last = || request.path.rsplit('/').find(|part| !part.is_empty());
@@ -72,7 +72,7 @@ impl LocalService {
             );
             return Err(status(details));
         };
-        let target = self.resolve_target(&options.container).await?;
+        let target = self.resolve_settled(&options.container).await?;
         let (at, path) = self.resolve_path(&target, &options.path).await;
         let put = PutFiles {
             path,
@@ -144,7 +144,10 @@ impl LocalService {
             text => Some(parse_reference(text)?),
         };
         let (container, comment) = (target.container.clone(), request.message.clone());
+        let configs = request.configs.iter().map(|json| serde_json::from_str(json));
+        let configs: Result<_, _> = configs.collect();
         let spec = CommitSpec {
+            configs: configs.map_err(|error| error_status(ErrorCode::Invalid, &error))?,
             name,
             author: request.author,
             message: request.message,
@@ -211,7 +214,7 @@ impl LocalService {
 
     /// Returns the latest report of the task that has or had the container, matching by container ID or by
     /// layer ID.
-    fn last_posted(&self, target: &Target) -> Option<PostedReport> {
+    pub(super) fn last_posted(&self, target: &Target) -> Option<PostedReport> {
         let of_target = |posted: &PostedReport| {
             posted.container == target.container || posted.task.layer().as_ref() == Some(&target.container)
         };

@@ -42,11 +42,11 @@ impl LocalService {
             );
             return Err(status(details));
         };
-        let arch = &self.runtime.facts().architecture;
-        if !matches!(options.os.as_str(), "" | "linux")
-            || !(options.arch.is_empty() || without_default_variant(&options.arch) == arch)
-        {
-            let message = format!("images can only be imported for this node's platform, linux/{arch}");
+        let arch = without_default_variant(&options.arch);
+        let is_native = arch.is_empty() || arch == self.runtime.facts().architecture;
+        let architecture = (!is_native).then(|| arch.to_owned());
+        if !matches!(options.os.as_str(), "" | "linux") {
+            let message = format!("expected the operating system linux, found {:?}", options.os);
             return Err(status(
                 Details::new(ErrorCode::Unsupported, message).with_field("platform"),
             ));
@@ -57,6 +57,7 @@ impl LocalService {
         };
         let spec = ImportSpec {
             reference,
+            architecture,
             changes: options.changes,
             message: Some(options.message).filter(|message| !message.is_empty()),
         };
@@ -133,6 +134,22 @@ impl LocalService {
         })
     }
 
+    pub(super) async fn search(
+        &self,
+        request: v1::ImageSearchRequest,
+    ) -> Result<v1::ImageSearchResponse, Status> {
+        let login = request
+            .login
+            .map(|login| Credential::from_json(&login.credential));
+        let images = self.runtime.images();
+        let found = images.search(&request.registry, &request.term, request.limit, login.as_ref());
+        Ok(v1::ImageSearchResponse {
+            results_json: found
+                .await
+                .map_err(|error| error_status(ErrorCode::Image, &error))?,
+        })
+    }
+
     pub(super) async fn list_images(
         &self,
         request: &v1::ImageListRequest,
@@ -179,11 +196,11 @@ impl LocalService {
         request: &v1::ImageRemoveRequest,
     ) -> Result<v1::ImageRemoveResponse, Status> {
         let image = self.events.inspect_image(&request.reference).await;
-        let removed = self
-            .runtime
-            .images()
-            .remove(&request.reference, request.force)
-            .await;
+        let images = self.runtime.images();
+        let removed = match request.names_only {
+            true => images.remove_names(&request.reference).await,
+            false => images.remove(&request.reference, request.force).await,
+        };
         let removed = removed.map_err(|error| {
             let code = match &error {
                 ImageRemoveError::Lookup(lookup) => lookup_code(lookup),

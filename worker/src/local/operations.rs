@@ -20,12 +20,11 @@ impl LocalService {
     ) -> Result<v1::ContainerKillResponse, Status> {
         let signal = match request.signal.as_str() {
             "" => Signal::KILL,
-            text => text.parse().map_err(|error: shoal_agent_runtime::SignalError| {
-                status(Details::new(ErrorCode::Invalid, error.to_string()).with_field("signal"))
-            })?,
+            text => parse_signal(text)?,
         };
         let target = self.resolve_target(&request.container).await?;
         self.events.signalling(&target.container, signal);
+        self.record_signal(&target, signal);
         let killed = self.runtime.kill(&target.container, signal).await;
         self.sync_pause_state(&target);
         killed.map_err(|error| match error {
@@ -117,6 +116,12 @@ impl LocalService {
         let worker = self.worker.borrow();
         worker.as_ref().map(|worker| Arc::clone(&worker.pauses))
     }
+}
+
+pub(super) fn parse_signal(text: &str) -> Result<Signal, Status> {
+    text.parse().map_err(|error: shoal_agent_runtime::SignalError| {
+        status(Details::new(ErrorCode::Invalid, error.to_string()).with_field("signal"))
+    })
 }
 
 pub(super) fn not_running(target: &Target) -> Status {

@@ -12,7 +12,13 @@ use shoal_api::convert::{Details, status};
 use shoal_api::v1::ErrorCode;
 use shoal_core::model::{TaskState, WallTime};
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 use tonic::Status;
+
+/// How long a file operation waits for the removal of a container that has exited, which normally takes
+/// milliseconds.
+const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+const TEARDOWN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Maximum number of candidates listed in the error for an ambiguous reference.
 const MAX_LISTED: usize = 5;
@@ -28,6 +34,8 @@ pub(super) struct Target {
     /// `SERVICE.SLOT` for a task's container, otherwise the container ID.
     pub(super) name: String,
     pub(super) is_running: bool,
+    /// Whether this is a standalone container whose run has ended and is still being removed from the runtime.
+    is_in_teardown: bool,
     /// Whether the task is running, whether it is unfinished, and when it reached its state. Among tasks with
     /// the same name, the one with the highest rank is chosen.
     rank: (bool, bool, WallTime),
@@ -56,6 +64,19 @@ impl Target {
 impl LocalService {
     pub(super) async fn resolve_target(&self, reference: &str) -> Result<Target, Status> {
         choose(self.targets().await?, reference)
+    }
+
+    /// Resolves a reference for access to files. After a run, these move from the runtime's container to the
+    /// writable layer, so this waits until that container is gone.
+    pub(super) async fn resolve_settled(&self, reference: &str) -> Result<Target, Status> {
+        let deadline = Instant::now() + TEARDOWN_TIMEOUT;
+        loop {
+            let target = self.resolve_target(reference).await?;
+            if !target.is_in_teardown || Instant::now() >= deadline {
+                return Ok(target);
+            }
+            tokio::time::sleep(TEARDOWN_POLL_INTERVAL).await;
+        }
     }
 
     pub(super) async fn targets(&self) -> Result<Vec<Target>, Status> {
@@ -89,7 +110,10 @@ fn task_target(posted: &PostedReport, status: Option<&ContainerStatus>) -> Targe
     let layer = posted.task.layer();
     // An exited standalone container no longer exists in the runtime, so use the ID of its writable layer.
     let files = layer.clone().filter(|_| status.is_none());
+    let has_ended =
+        |status: &ContainerStatus| state.is_terminal() || matches!(status.state, ContainerState::Exited(_));
     Target {
+        is_in_teardown: layer.is_some() && status.is_some_and(has_ended),
         container: files.unwrap_or_else(|| posted.container.clone()),
         standalone_id: layer.map(|id| id.to_string()).unwrap_or_default(),
         task: posted.task.id.to_string(),
@@ -107,6 +131,7 @@ fn orphan_target(status: &ContainerStatus) -> Target {
         standalone_id: String::new(),
         name: status.id.to_string(),
         is_running: is_running(status),
+        is_in_teardown: false,
         rank: (false, false, WallTime(0)),
     }
 }
@@ -168,6 +193,7 @@ mod tests {
             task: task.to_owned(),
             name: name.to_owned(),
             is_running: true,
+            is_in_teardown: false,
             rank: (age == 0, age == 0, WallTime(-age)),
         }
     }

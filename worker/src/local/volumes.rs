@@ -193,6 +193,7 @@ fn should_prune(request: &v1::VolumePruneRequest, volume: &v1::Volume) -> bool {
         None => volume.labels.contains_key(filter),
     };
     (request.all || volume.anonymous)
+        && !request.except.contains(&volume.name)
         && request.labels.iter().all(has)
         && !request.without_labels.iter().any(has)
 }
@@ -224,6 +225,7 @@ mod tests {
                 all,
                 labels: words(with),
                 without_labels: words(without),
+                except: Vec::new(),
             };
             let pruned =
                 [volume(true, "a"), volume(false, "b")].map(|volume| should_prune(&request, &volume));

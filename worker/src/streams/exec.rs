@@ -105,7 +105,7 @@ fn spec(options: v1::ExecOptions) -> ExecSpec {
         env: options.env.into_iter().collect(),
         workdir: options.workdir,
         user: options.user,
-        privileged: false,
+        privileged: options.privileged,
         tty: options.tty.then_some(size),
         stdin: options.stdin,
     }

@@ -5,7 +5,7 @@
 use super::io::{Failure, Report};
 use crate::clock::to_wall;
 use shoal_agent_runtime::{Exit, ExitReason, Signal};
-use shoal_core::model::{Bytes, OUT_OF_MEMORY, TaskState, UNHEALTHY, WallTime};
+use shoal_core::model::{Bytes, KILLED_BY_USER, OUT_OF_MEMORY, TaskState, UNHEALTHY, WallTime};
 
 /// Maximum number of characters of a failed health check's output in the task's error.
 const MAX_OUTPUT_CHARS: usize = 512;
@@ -93,12 +93,21 @@ impl TaskOutcome {
         }
     }
 
+    /// Marks the exit as the result of a user's signal.
+    pub(super) fn killed_by_user(self) -> Self {
+        Self {
+            message: KILLED_BY_USER,
+            ..self
+        }
+    }
+
     /// Returns whether the task ended without being asked to stop.
     pub(super) fn is_unrequested(&self) -> bool {
-        matches!(
-            self.state,
-            TaskState::Complete | TaskState::Failed | TaskState::Rejected
-        )
+        self.message != KILLED_BY_USER
+            && matches!(
+                self.state,
+                TaskState::Complete | TaskState::Failed | TaskState::Rejected
+            )
     }
 
     pub(super) fn success(&self) -> bool {

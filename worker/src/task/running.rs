@@ -11,7 +11,7 @@ use shoal_core::model::{HEALTHY, TaskState, UNHEALTHY, WaitCode};
 use std::time::{Duration, Instant};
 
 /// Docker's default, used if the service specifies none.
-const DEFAULT_GRACE: Duration = Duration::from_secs(10);
+pub(crate) const DEFAULT_GRACE: Duration = Duration::from_secs(10);
 
 impl TaskMachine {
     pub(super) fn up(&mut self, facts: StartedProcess) {

@@ -15,6 +15,11 @@ pub(super) const MAX_REMOVE_ATTEMPTS: u32 = 8;
 const REMOVE_BACKOFF: Duration = Duration::from_millis(250);
 
 impl TaskMachine {
+    /// Exempts the coming exit from the restart policy.
+    pub(crate) fn mark_killed(&mut self) {
+        self.killed_by_user = true;
+    }
+
     pub(super) fn exited(&mut self, exit: &Exit, hint: Option<&str>, now: Instant) {
         match &self.phase {
             Phase::PostStart
@@ -38,6 +43,9 @@ impl TaskMachine {
         let outcome = match (&self.failing, self.should_stop()) {
             (Some(why), _) => TaskOutcome::stopped_for(exit, why),
             (None, true) => TaskOutcome::shutdown(Some(exit)),
+            (None, false) if self.killed_by_user => {
+                TaskOutcome::from_exit(exit, memory, None).killed_by_user()
+            }
             (None, false) => TaskOutcome::from_exit(exit, memory, hint),
         };
         self.end(outcome, now);

@@ -52,7 +52,7 @@ pub(crate) async fn prune(connection: &Connection, all: bool, filter: &FilterArg
         labels: filter.values("label"),
         without_labels: filter.values("label!"),
         created_before: parse_until(filter)?,
-        steps_only: false,
+        ..v1::ImagePruneRequest::default()
     };
     let response = connection.local().image_prune(request).await;
     let pruned = response.map_err(rpc_error)?.into_inner();

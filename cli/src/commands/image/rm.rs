@@ -29,6 +29,7 @@ pub(crate) async fn run(client: &Client, args: RmArgs) -> Result<()> {
         let request = v1::ImageRemoveRequest {
             reference,
             force: args.force,
+            names_only: false,
         };
         let response = connection.local().image_remove(request).await;
         let Some(removed) = failures.record(response.map_err(rpc_error)) else {

@@ -90,6 +90,7 @@ async fn prune_volumes(connection: &Connection, filter: &FilterArgs) -> Result<(
         all: false,
         labels: filter.values("label"),
         without_labels: filter.values("label!"),
+        except: Vec::new(),
     };
     let response = connection.local().volume_prune(request).await;
     let pruned = response.map_err(rpc_error)?.into_inner();

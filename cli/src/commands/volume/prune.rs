@@ -45,6 +45,7 @@ pub(super) async fn run(client: &Client, args: PruneArgs) -> Result<()> {
         all,
         labels: filter.values("label"),
         without_labels: filter.values("label!"),
+        except: Vec::new(),
     };
     let connection = client.connect().await?;
     let result = connection.local().volume_prune(request).await;

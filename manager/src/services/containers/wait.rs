@@ -10,7 +10,7 @@ use shoal_api::{
 };
 use shoal_core::{
     containers::{ContainerPhase, has_run, state},
-    model::{Service, ServiceId},
+    model::{Service, ServiceId, TaskState, TaskStatus},
     store::{Event, EventKind, Object, StoreView},
 };
 use std::sync::Arc;
@@ -86,6 +86,12 @@ async fn follow(
     }
 }
 
+/// Returns whether a task's process has exited or failed to start. A task that was stopped before its start
+/// only prepared the container's files.
+fn has_exited(status: &TaskStatus) -> bool {
+    status.state.is_terminal() && (has_run(status) || status.state != TaskState::Shutdown)
+}
+
 impl ObservedContainer {
     /// Updates `container` from the store and returns whether the condition holds.
     fn check(&mut self, view: &StoreView, condition: Condition) -> bool {
@@ -109,7 +115,7 @@ impl ObservedContainer {
             }
             Condition::NextExit => {
                 let mut tasks = view.tasks_of_service(&self.id);
-                tasks.any(|task| task.sequence >= self.from_task && task.status.state.is_terminal())
+                tasks.any(|task| task.sequence >= self.from_task && has_exited(&task.status))
             }
             Condition::Removed | Condition::Unspecified => false,
         }
