@@ -174,6 +174,7 @@ fn allowed_roles(
             Some(3) => Ok("Access::Manager".to_owned()),
             Some(4) => Ok("Access::Admin".to_owned()),
             Some(5) => Ok("Access::Socket".to_owned()),
+            Some(6) => Ok("Access::Owner".to_owned()),
             other => Err(format!("{} allows an unknown role {other:?}", method.full_name()).into()),
         })
         .collect()

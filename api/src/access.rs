@@ -18,6 +18,8 @@ pub enum Access {
     Admin,
     /// Any client that can open a node's local socket.
     Socket,
+    /// A node, limited to its own standalone containers and to the networks that they may join.
+    Owner,
 }
 
 /// The node that handles an RPC sent to a manager. Mirrors the protobuf `Route`.

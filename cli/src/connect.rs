@@ -239,6 +239,12 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
+    /// Returns whether this is the local socket of a worker, which manages only its own containers.
+    pub(crate) async fn is_worker(&self) -> bool {
+        let status = self.bootstrap().status(shoal_api::v1::StatusRequest {}).await;
+        status.is_ok_and(|status| status.get_ref().role() == shoal_api::v1::Role::Worker)
+    }
+
     pub(crate) async fn open(host: &Host) -> Result<Self> {
         let (transport, daemon) = match host {
             Host::Socket(path) => (Transport::Socket(socket(path).await?), path.display().to_string()),

@@ -42,6 +42,18 @@ pub const MAX_USERS: usize = 4096;
 /// Maximum valid certificates per user. Every change rewrites all of them.
 pub const MAX_CERTIFICATES: usize = 1024;
 
+/// Maximum standalone containers of a worker, beyond which it cannot create more itself.
+pub const MAX_NODE_CONTAINERS: usize = 1024;
+
+/// Maximum published ports of a worker's standalone containers. Fewer than the cluster has dynamic ports.
+pub const MAX_NODE_PORTS: usize = 2 * MAX_PORTS;
+
+/// Maximum total size of the specs of a worker's standalone containers: 16 KiB each on average.
+pub const MAX_NODE_BYTES: usize = 16 << 20;
+
+/// Maximum bridge networks of a worker. Docker's default address pools allow about 30.
+pub const MAX_NODE_NETWORKS: usize = 64;
+
 /// Returns the limits that a service or a standalone container exceeds.
 pub fn service(spec: &ServiceSpec) -> Vec<FieldError> {
     let (container, placement) = (&spec.task.container, &spec.task.placement);

@@ -27,7 +27,7 @@ pub mod user;
 pub mod wait;
 
 pub use bytes::Bytes;
-pub use cluster::{Cluster, ClusterSpec, ClusterStatus, ExternalCa, JoinTokens};
+pub use cluster::{Cluster, ClusterSpec, ClusterStatus, ExternalCa, IMPLICIT_LABEL, JoinTokens};
 pub use container::{
     AWAITS_CLIENT, BindRecursive, BlockIo, ContainerSpec, Device, DeviceIo, DnsSpec, HealthCheck, HealthTest,
     Hook, IpcMode, Limits, LogSpec, Mount, MountSource, NetworkMode, Propagation, Ulimit, VolumeDriver,

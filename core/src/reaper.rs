@@ -82,7 +82,13 @@ pub(crate) fn should_auto_remove(view: &StoreView, service: &Service) -> bool {
     let requested = service.spec.labels.contains_key(REMOVE_AT_END) && service.stack.is_none();
     let is_one = service.spec.mode == Mode::Replicated { replicas: 1 } || service.spec.own.is_some();
     let alone = is_one && service.spec.task.restart.condition == RestartCondition::None;
-    requested && alone && {
+    // A container that was started again has a new run ahead of it, although its earlier tasks have finished.
+    let awaits_task = || {
+        let mut tasks = view.tasks_of_service(&service.id);
+        let is_started = service.spec.own.is_some() && service.spec.mode == Mode::Replicated { replicas: 1 };
+        is_started && !tasks.any(|task| crate::orchestrator::job::in_current_run(service, task))
+    };
+    requested && alone && !awaits_task() && {
         let tasks = || view.tasks_of_service(&service.id);
         // Keep a standalone container that failed to start, so that its client can read the error and then
         // remove it. Earlier tasks may only have prepared its files.

@@ -5,10 +5,12 @@
 //! name or an unambiguous id prefix. A payload is a secret or a config. Image digests are resolved before a
 //! request gets here.
 
+mod as_node;
 mod cluster;
 mod container;
 pub(crate) mod endpoint;
 mod formats;
+mod implicit;
 mod manager;
 mod network;
 mod node;
@@ -28,13 +30,14 @@ mod volumes;
 use crate::{
     allocator::TableProgress,
     model::{
-        Cluster, ClusterSpec, IdGen, Labels, ManagerStatus, NetworkId, NetworkSpec, Node, NodeId, NodeSpec,
-        PayloadContent, PayloadId, PayloadKind, PayloadSpec, Role, ServiceId, ServiceSpec, StackId,
-        StackSpec, Timestamp, Version, WallTime,
+        Availability, Cluster, ClusterSpec, IdGen, Labels, ManagerStatus, NetworkId, NetworkSpec, Node,
+        NodeId, NodeSpec, PayloadContent, PayloadId, PayloadKind, PayloadSpec, Role, ServiceId, ServiceSpec,
+        StackId, StackSpec, Timestamp, Version, WallTime,
     },
     rejection::{Rejection, RejectionCode},
     resolve::ContainerScope,
     store::{Change, StoreView},
+    transfer::NodeContainers,
 };
 pub use cluster::{UNLOCK_KEY_DIGITS, UNLOCK_KEY_PREFIX, upgrade};
 pub use container::{ContainerChange, ContainerUpdate};
@@ -190,6 +193,32 @@ pub enum Request {
     /// Replaces the unlock key. Rejected while autolock is off.
     RotateUnlockKey,
     ChangeUser(UserChange),
+    /// A request that a node makes with its node certificate. It is limited to that node's standalone
+    /// containers and bridge networks.
+    AsNode {
+        node: NodeId,
+        request: Box<Request>,
+    },
+    /// Adds the containers that a node brings from its previous cluster. Valid only inside `AsNode`.
+    ImportContainers(NodeContainers),
+    /// Changes the kind of a cluster whose only manager is `node`.
+    ConvertCluster {
+        node: NodeId,
+        to: ClusterKind,
+    },
+}
+
+/// The target of `Request::ConvertCluster`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ClusterKind {
+    /// Removes everything but the node's standalone containers and local networks. Each request takes one
+    /// step; repeat it until the cluster is implicit.
+    Implicit,
+    /// Turns an implicit cluster into an ordinary one with these settings.
+    Ordinary {
+        spec: Box<ClusterSpec>,
+        availability: Availability,
+    },
 }
 
 /// The result of a successful request.
@@ -363,6 +392,9 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Reject
         Request::RotateJoinToken { role } => cluster::rotate_join_token(tx, *role),
         Request::RotateUnlockKey => cluster::rotate_unlock_key(tx),
         Request::ChangeUser(change) => user::change(tx, change),
+        Request::AsNode { node, request } => as_node::write(tx, node, request),
+        Request::ImportContainers(_) => Err(as_node::import_needs_node()),
+        Request::ConvertCluster { node, to } => implicit::convert(tx, node, to),
     }
 }
 

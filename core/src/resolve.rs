@@ -5,8 +5,8 @@
 
 use crate::{
     model::{
-        Network, Node, NodeId, NodeState, Payload, PayloadKind, Service, Slot, Stack, Task, TaskState,
-        container_id, service_of_container,
+        Network, Node, NodeId, NodeState, Payload, PayloadKind, Service, Slot, Stack, StandaloneSpec, Task,
+        TaskState, container_id, service_of_container,
     },
     orchestrator::standalone::last_task,
     rejection::{Rejection, RejectionCode},
@@ -61,23 +61,23 @@ pub fn container<'a>(
 ) -> Result<&'a Arc<Service>, Rejection> {
     let id = service_of_container(reference).or_else(|| reference.parse().ok());
     let by_id = id.and_then(|id| view.service(&id));
-    if let Some(found) = by_id.filter(|service| service.spec.own.is_some()) {
+    let is_in_scope = |standalone: &StandaloneSpec| match scope {
+        ContainerScope::Node(node) => standalone.node == *node,
+        ContainerScope::NodeFirst(_) | ContainerScope::Cluster => true,
+    };
+    if let Some(found) = by_id.filter(|service| service.spec.own.as_ref().is_some_and(is_in_scope)) {
         return Ok(found);
     }
     // Docker's clients prefix names with a slash.
     let name = reference.strip_prefix('/').unwrap_or(reference);
-    let (first, others) = match scope {
-        ContainerScope::Node(node) => (Some(node), false),
-        ContainerScope::NodeFirst(node) => (Some(node), true),
-        ContainerScope::Cluster => (None, true),
+    let first = match scope {
+        ContainerScope::Node(node) | ContainerScope::NodeFirst(node) => Some(node),
+        ContainerScope::Cluster => None,
     };
     if let Some(found) = first.and_then(|node| view.container_by_name(node, name)) {
         return Ok(found);
     }
-    let in_scope = |container: &&Arc<Service>| {
-        let standalone = container.spec.own.as_ref();
-        others || standalone.is_some_and(|standalone| Some(&standalone.node) == first)
-    };
+    let in_scope = |container: &&Arc<Service>| container.spec.own.as_ref().is_some_and(is_in_scope);
     let is_named = |container: &&Arc<Service>| container.spec.name == name && in_scope(container);
     if view.containers().any(|container| is_named(&container)) {
         return unique_match(

@@ -14,6 +14,12 @@ mod identity;
 #[path = "planning/large.rs"]
 mod large;
 #[cfg(test)]
+#[path = "planning/node_containers.rs"]
+mod node_containers;
+#[cfg(test)]
+#[path = "planning/node_scope.rs"]
+mod node_scope;
+#[cfg(test)]
 #[path = "planning/powers.rs"]
 mod powers;
 #[cfg(test)]

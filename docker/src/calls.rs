@@ -128,6 +128,9 @@ impl Call {
     pub(crate) async fn handle(&'static self, app: App, request: Request) -> Result<HttpResponse, ApiError> {
         match self.handler {
             Handler::Served { run, .. } => {
+                if swarm::needs_manager(self.path) {
+                    swarm::require_manager(&app).await?;
+                }
                 let events = system::events::record::CallEvents::new(self, &request);
                 let response = run(app.clone(), request).await?;
                 Ok(events.finish(&app, response).await)

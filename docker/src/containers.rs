@@ -46,6 +46,8 @@ struct Inventory {
     services: Vec<(Service, v1::ServiceSummary)>,
     tasks: Vec<TaskSummary>,
     networks: Vec<NetworkSummary>,
+    /// Whether no manager was available, so that `local` also stands for the standalone containers.
+    is_offline: bool,
 }
 
 impl Inventory {
@@ -67,15 +69,22 @@ impl Inventory {
             services: Vec::new(),
             tasks: Vec::new(),
             networks: networks::all(app).await?,
+            is_offline: false,
         };
-        // No manager is available, as on a worker. Use the node's own list of containers and their specs,
-        // without services.
+        // No manager is available. Use the node's own list of containers and their specs.
         let Some(standalone) = try_list_standalone(app).await? else {
-            inventory.local = resolve::list_with_specs(app).await?;
+            inventory.local = resolve::list_with_specs(app, true).await?;
+            inventory.is_offline = true;
             return Ok(inventory);
         };
         inventory.standalone = standalone;
-        if inventory.local.iter().any(|container| container.own.is_empty()) {
+        let has_tasks = inventory.local.iter().any(|container| container.own.is_empty());
+        if has_tasks && app.shoald.is_worker().await? {
+            inventory.local.retain(|container| !container.own.is_empty());
+            inventory
+                .local
+                .extend(resolve::list_with_specs(app, false).await?);
+        } else if has_tasks {
             inventory.services = services::all(app).await?;
             let rpc = v1::ListTasksRequest {
                 node: SELF.to_owned(),
@@ -92,7 +101,10 @@ impl Inventory {
         for standalone in &self.standalone {
             views.push(self.standalone_view(standalone)?);
         }
-        let tasks = self.local.iter().filter(|container| container.own.is_empty());
+        let tasks = self
+            .local
+            .iter()
+            .filter(|container| self.is_offline || container.own.is_empty());
         views.extend(tasks.map(|container| self.task_view(container)));
         views.sort_by_key(|view| std::cmp::Reverse(view.created_at));
         Ok(views)
@@ -130,7 +142,15 @@ impl Inventory {
             .zip(owner)
             .and_then(|(summary, owner)| summary.earlier_owner(owner));
         let task = summary.map(|summary| &summary.task);
-        ContainerView::from_task(container, earlier.as_ref().or(owner), (task, &self.networks))
+        let mut view =
+            ContainerView::from_task(container, earlier.as_ref().or(owner), (task, &self.networks));
+        if !container.own.is_empty() {
+            view.id = resolve::local_id(container).to_owned();
+            view.name = resolve::local_name(container);
+            view.is_task = false;
+            view.labels.retain(|key, _| !key.starts_with("com.docker.swarm."));
+        }
+        view
     }
 }
 

@@ -24,6 +24,7 @@ pub(crate) const CALLS: &[Call] = &[served!(
 
 async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let reference = request.name();
+    crate::implicit_cluster::ensure(&app).await?;
     // The managers query the registry, so they need the client's credentials.
     if let Some(login) = login_for(request.login(), &reference) {
         let rpc = v1::KeepLoginRequest {

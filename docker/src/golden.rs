@@ -181,6 +181,7 @@ fn standalone_json(objects: &Objects, networks: &[NetworkSummary]) -> Value {
         earlier_tasks: 0,
         awaits_client: false,
         created_with: objects.created_with.iter().map(Value::to_string).collect(),
+        node_scoped: false,
     });
     let phase = match objects.task.status.pid {
         Some(_) => v1::ContainerPhase::Running,

@@ -122,6 +122,12 @@ pub(crate) async fn byte_stream(
         grep: None,
         details: false,
     };
+    // Only the managers know all tasks of a service or all runs of a container.
+    let route = if matches!(source, Of::Service(_)) {
+        Route::Manager
+    } else {
+        route
+    };
     let rpc = v1::LogsRequest {
         of: Some(source),
         options: Some(options),

@@ -137,6 +137,9 @@ async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
 
 async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let mut spec = network::read_spec(request.fields().await?)?;
+    if spec.driver == shoal_core::model::NetworkDriver::Overlay && !spec.config_only {
+        crate::swarm::require_manager(&app).await?;
+    }
     implicit_cluster::ensure(&app).await?;
     if network::belongs_to_node(&spec) {
         spec.node = app.shoald.status().await?.node_id.parse().ok();

@@ -92,7 +92,7 @@ impl Shoald {
         watch: WatchClient,
     );
 
-    /// Returns whether the node is a worker in a cluster, and therefore knows only its own containers.
+    /// Returns whether the node is a worker in a cluster, and therefore sees only its own containers.
     pub(crate) async fn is_worker(&self) -> Result<bool, ApiError> {
         let status = self.status().await?;
         Ok(!status.cluster_id.is_empty() && status.role() == v1::Role::Worker)

@@ -2,8 +2,10 @@
 //!
 //! `settings` converts the cluster spec.
 
+mod membership;
 mod settings;
 
+pub(crate) use membership::{needs_manager, require_manager};
 pub(crate) use settings::cluster;
 
 use crate::{
@@ -36,7 +38,13 @@ pub(crate) const CALLS: &[Call] = &[
         init
     ),
     served!("POST", "/swarm/join", [], "joins a cluster", join),
-    served!("POST", "/swarm/leave", ["force"], "leaves the cluster", leave),
+    served!(
+        "POST",
+        "/swarm/leave",
+        ["force"],
+        "leaves the cluster, and keeps the standalone containers",
+        leave
+    ),
     served!(
         "POST",
         "/swarm/update",
@@ -74,17 +82,18 @@ async fn get_cluster(app: &App) -> Result<v1::GetClusterResponse, ApiError> {
         .into_inner())
 }
 
-/// Returns Docker's error for a node outside a swarm.
-fn not_in_a_swarm() -> ApiError {
-    let message = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm and try again.";
-    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message)
+/// Rejects `init` and `join` on a member of a swarm, with Docker's status and phrase.
+async fn reject_member(app: &App) -> Result<(), ApiError> {
+    if !membership::is_in_swarm(&app.shoald.status().await?) {
+        return Ok(());
+    }
+    let message = "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join \
+        another one.";
+    Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message))
 }
 
 async fn inspect(app: App, _: Request) -> Result<HttpResponse, ApiError> {
     let response = get_cluster(&app).await?;
-    if implicit_cluster::is_implicit(&response) {
-        return Err(not_in_a_swarm());
-    }
     let mut swarm = cluster(&response);
     swarm["JoinTokens"] =
         json!({"Worker": response.worker_join_token, "Manager": response.manager_join_token});
@@ -123,7 +132,7 @@ async fn init(app: App, request: Request) -> Result<HttpResponse, ApiError> {
         ..rpc
     };
     fields.finish()?;
-    implicit_cluster::leave(&app).await?;
+    reject_member(&app).await?;
     let response = app.shoald.bootstrap().init(rpc).await?.into_inner();
     implicit_cluster::wait_until_ready(&app).await?;
     let current = get_cluster(&app).await?.cluster.unwrap_or_default();
@@ -152,22 +161,32 @@ async fn join(app: App, request: Request) -> Result<HttpResponse, ApiError> {
         reconnect: false,
     };
     fields.finish()?;
-    implicit_cluster::leave(&app).await?;
+    reject_member(&app).await?;
     app.shoald.bootstrap().join(rpc).await?;
     Ok(empty(StatusCode::OK))
 }
 
 async fn leave(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let force = request.flag("force");
-    let is_member = !app.shoald.status().await?.cluster_id.is_empty();
-    if !is_member || implicit_cluster::is_active(&app).await? {
+    let before = app.shoald.status().await?;
+    if !membership::is_in_swarm(&before) {
         let message = "This node is not part of a swarm";
         return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message));
     }
-    let result = app.shoald.bootstrap().leave(v1::LeaveRequest { force }).await;
-    // Docker clients take this status to mean that the node did not leave.
-    result
-        .map_err(|status| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, ApiError::from(status).message))?;
+    let rpc = v1::LeaveRequest {
+        force,
+        keep_containers: true,
+    };
+    let result = app.shoald.bootstrap().leave(rpc).await;
+    result.map_err(|status| {
+        let phrase = match !force && before.role() == v1::Role::Manager {
+            true => "You are attempting to leave the swarm on a node that is participating as a manager: ",
+            false => "",
+        };
+        // Docker clients take this status to mean that the node did not leave.
+        let message = format!("{phrase}{}", ApiError::from(status).message);
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message)
+    })?;
     Ok(empty(StatusCode::OK))
 }
 

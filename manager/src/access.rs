@@ -7,6 +7,7 @@
 mod layer;
 mod on_behalf;
 mod revocation;
+mod scope;
 #[cfg(test)]
 mod tests;
 
@@ -14,6 +15,7 @@ pub use layer::{AccessLayer, REQUEST_ID};
 pub(crate) use layer::{guarded, handle_call};
 pub(crate) use on_behalf::ON_BEHALF_OF;
 pub(crate) use revocation::check_admin;
+pub(crate) use scope::CallScope;
 
 use crate::driver::DriverHandle;
 use http::{HeaderMap, HeaderValue};
@@ -301,8 +303,8 @@ pub(crate) fn parse_epoch(headers: &HeaderMap) -> Option<u64> {
     headers.get(EPOCH_HEADER)?.to_str().ok()?.parse().ok()
 }
 
-const WORKER_RIGHTS: &[Access] = &[Access::Worker];
-const MANAGER_RIGHTS: &[Access] = &[Access::Worker, Access::Manager];
+const WORKER_RIGHTS: &[Access] = &[Access::Worker, Access::Owner];
+const MANAGER_RIGHTS: &[Access] = &[Access::Worker, Access::Owner, Access::Manager];
 
 fn is_removed(view: &StoreView, node: &NodeId) -> bool {
     let cluster = view.cluster();
@@ -337,5 +339,6 @@ fn access_name(access: Access) -> &'static str {
         Access::Manager => "managers",
         Access::Admin => "administrators",
         Access::Socket => "the local socket",
+        Access::Owner => "the node that owns the object",
     }
 }

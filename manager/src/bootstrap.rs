@@ -28,6 +28,7 @@ use shoal_core::{
     },
     request::Request,
     store::ENTRY_VERSION,
+    transfer::NodeContainers,
 };
 use shoal_machine::{CorePlanning, MachineConfig, ProtobufCodec};
 use std::{
@@ -56,6 +57,8 @@ pub struct BootstrapConfig {
     pub pools: RequestedPools,
     /// This host's routes, which the pools must avoid.
     pub routes: Vec<IpNet>,
+    /// The containers that the node brings from its previous cluster.
+    pub containers: NodeContainers,
 }
 
 /// A bootstrapped cluster. It exists once `credentials` are stored.
@@ -97,7 +100,7 @@ pub enum BootstrapError {
     Storage(#[from] StorageError),
     #[error(transparent)]
     Start(#[from] driver::StartError),
-    #[error("the first entry could not be written")]
+    #[error("the cluster's first entries could not be written")]
     Write(#[from] WriteError),
     #[error("the first entry could not be written: {0}")]
     DriverExited(String),
@@ -209,7 +212,11 @@ pub async fn bootstrap(config: BootstrapConfig) -> Result<BootstrappedCluster, B
         }),
         node: Box::new(first_node(&node, &member, &config)),
     };
-    write_first_entry(&dir, &member, &wrapping, first, ids).await?;
+    let import = (!config.containers.is_empty()).then(|| Request::AsNode {
+        node: node.clone(),
+        request: Box::new(Request::ImportContainers(config.containers)),
+    });
+    write_first_entries(&dir, &member, &wrapping, (first, import), ids).await?;
     write_member(&dir, &member)?;
     Ok(BootstrappedCluster {
         cluster,
@@ -281,12 +288,12 @@ fn first_node(id: &NodeId, member: &MemberInfo, config: &BootstrapConfig) -> Nod
     }
 }
 
-/// Runs the state machine just long enough to write the first entry.
-async fn write_first_entry(
+/// Runs the state machine just long enough to write the first entry, and a second one if given.
+async fn write_first_entries(
     dir: &Path,
     member: &MemberInfo,
     wrapping: &WrappingKey,
-    first: Request,
+    (first, second): (Request, Option<Request>),
     ids: IdGen,
 ) -> Result<(), BootstrapError> {
     let owner = StorageOwner {
@@ -305,7 +312,11 @@ async fn write_first_entry(
         let mut leader = handle.leader();
         // An error means that the driver has exited. The write reports the reason.
         drop(leader.wait_for(|leader| leader.established).await);
-        handle.propose(first, None).await
+        let response = handle.propose(first, None).await?;
+        match second {
+            Some(second) => handle.propose(second, None).await,
+            None => Ok(response),
+        }
     });
     let written = written.await;
     handle.stop().await;

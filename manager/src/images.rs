@@ -15,6 +15,7 @@ pub(crate) use project_files::retain_project_files;
 
 use shoal_core::{
     model::{DesiredState, NodeId, NodeState, Revision, Task, TaskId, TaskState},
+    node_scope::is_node_scoped,
     store::StoreView,
 };
 use std::sync::Arc;
@@ -22,10 +23,12 @@ use std::sync::Arc;
 /// Maximum number of source nodes returned for an image. Enough to continue if some fail.
 const MAX_HOLDERS: usize = 8;
 
-/// Returns a task for which the node needs the image, which entitles the node to read it.
+/// Returns a task for which the node needs the image, which entitles the node to read it. A task that the
+/// node requested itself does not count.
 pub(crate) fn task_needing(view: &StoreView, node: &NodeId, image: &str) -> Option<TaskId> {
     let mut tasks = view.tasks_on_node(node);
-    let task = tasks.find(|task| is_current(task) && task_uses_image(view, task, image))?;
+    let task = tasks
+        .find(|task| is_current(task) && !is_node_scoped(view, task) && task_uses_image(view, task, image))?;
     Some(task.id.clone())
 }
 
@@ -48,7 +51,7 @@ fn holders(view: &StoreView, requester: &NodeId, image: &str) -> Vec<NodeId> {
             let of_revision = |task: &&Arc<Task>| task.revision == revision.key.number;
             view.tasks_of_service(&revision.key.service).filter(of_revision)
         })
-        .filter(|task| has_image(task))
+        .filter(|task| has_image(task) && !is_node_scoped(view, task))
         .filter_map(|task| task.node.clone())
         .filter(|node| node != requester && is_ready(view, node))
         .filter(platforms::has_same_variant(view, requester, image))

@@ -103,6 +103,7 @@ impl TestManager {
     /// Bootstraps a new cluster in `<state>/raft`.
     pub(crate) async fn bootstrap(state: &Path) -> Self {
         let bootstrapped = Manager::bootstrap(BootstrapConfig {
+            containers: Default::default(),
             dir: state.join("raft"),
             spec: shoal_core::model::ClusterSpec {
                 name: "test".to_owned(),

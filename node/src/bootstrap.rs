@@ -7,7 +7,7 @@ use crate::identity::IdentityError;
 use crate::interfaces::{AddressError, Interfaces};
 use crate::joining::{JoinError, JoinSpec};
 use crate::key_file::{MalformedKey, UnlockKey};
-use crate::roles::{InitSpec, Reconnect, Roles, RolesError};
+use crate::roles::{InitSpec, LeaveSpec, LeftContainers, Reconnect, Roles, RolesError};
 use crate::router::HINT_UNLOCK;
 use shoal_api::convert::{self, Details, Malformed, error_details, status};
 use shoal_api::v1::{self, ErrorCode, bootstrap_server::Bootstrap};
@@ -78,6 +78,7 @@ impl BootstrapService {
                 .advertise
                 .filter(|_| !request.advertise_address.is_empty()),
             data_path: addresses.data_path,
+            replace: false,
         };
         let state = self
             .roles
@@ -126,7 +127,13 @@ impl Bootstrap for BootstrapService {
                 &request.default_addr_pool_v6,
             )?,
         };
-        let created = self.roles.init(spec).await.map_err(|error| to_status(&error))?;
+        let spec = if request.implicit {
+            InitSpec::implicit()
+        } else {
+            spec
+        };
+        let roles = Arc::clone(&self.roles);
+        let created = run_to_end(async move { roles.init(spec).await }).await?;
         self.roles.wait_until_listed().await;
         Ok(Response::new(v1::InitResponse {
             cluster_id: created.cluster.to_string(),
@@ -149,7 +156,8 @@ impl Bootstrap for BootstrapService {
                 &request.data_path_address,
             )
             .await?;
-        if request.reconnect && self.roles.is_member().map_err(|error| to_status(&error))? {
+        let is_member = self.roles.is_member().map_err(|error| to_status(&error))?;
+        if request.reconnect && is_member && !self.roles.status().await.implicit {
             return self.reconnect(request, addresses).await.map(Response::new);
         }
         if request.token.is_empty() {
@@ -171,7 +179,8 @@ impl Bootstrap for BootstrapService {
             advertise: addresses.advertise,
             data_path: addresses.data_path,
         };
-        let joined = self.roles.join(spec).await.map_err(|error| to_status(&error))?;
+        let roles = Arc::clone(&self.roles);
+        let joined = run_to_end(async move { roles.join(spec).await }).await?;
         Ok(Response::new(v1::JoinClusterResponse {
             cluster_id: joined.cluster.to_string(),
             node_id: joined.node.to_string(),
@@ -181,9 +190,25 @@ impl Bootstrap for BootstrapService {
     }
 
     async fn leave(&self, request: Request<v1::LeaveRequest>) -> Result<Response<v1::LeaveResponse>, Status> {
-        let left = self.roles.leave(request.into_inner().force).await;
-        left.map_err(|error| to_status(&error))?;
-        Ok(Response::new(v1::LeaveResponse {}))
+        let v1::LeaveRequest {
+            force,
+            keep_containers,
+        } = request.into_inner();
+        let roles = Arc::clone(&self.roles);
+        let left = run_to_end(async move {
+            roles
+                .leave(LeaveSpec {
+                    force,
+                    keep_containers,
+                })
+                .await
+        });
+        let mut response = v1::LeaveResponse::default();
+        match left.await? {
+            LeftContainers::Kept(names) => response.kept_containers = names,
+            LeftContainers::Removed(names) => response.removed_containers = names,
+        }
+        Ok(Response::new(response))
     }
 
     async fn recover(&self, _: Request<v1::RecoverRequest>) -> Result<Response<v1::RecoverResponse>, Status> {
@@ -207,11 +232,7 @@ impl Bootstrap for BootstrapService {
                 status(Details::new(ErrorCode::Invalid, error.to_string()).with_hint(hint))
             })?;
         let roles = Arc::clone(&self.roles);
-        // Run in a separate task, so that a client disconnect cannot leave the roles half started.
-        match tokio::spawn(async move { roles.unlock(key).await }).await {
-            Ok(unlocked) => unlocked.map_err(|error| to_status(&error))?,
-            Err(error) => return Err(Status::internal(error.to_string())),
-        }
+        run_to_end(async move { roles.unlock(key).await }).await?;
         Ok(Response::new(v1::UnlockResponse {}))
     }
 
@@ -243,6 +264,7 @@ impl Bootstrap for BootstrapService {
             ready: state.ready,
             manager_serves: state.manager_serves,
             locked: state.locked,
+            implicit: state.implicit,
             manager: state.manager.unwrap_or_default(),
             ..v1::StatusResponse::default()
         };
@@ -252,6 +274,16 @@ impl Bootstrap for BootstrapService {
             response.role = v1::Role::from(membership.role).into();
         }
         Ok(Response::new(response))
+    }
+}
+
+/// Runs a change of the roles in a separate task, so that a client disconnect cannot leave it half done.
+async fn run_to_end<T: Send + 'static>(
+    change: impl Future<Output = Result<T, RolesError>> + Send + 'static,
+) -> Result<T, Status> {
+    match tokio::spawn(change).await {
+        Ok(result) => result.map_err(|error| to_status(&error)),
+        Err(error) => Err(Status::internal(error.to_string())),
     }
 }
 
@@ -345,6 +377,15 @@ fn to_status(error: &RolesError) -> Status {
         RolesError::NoMember => (
             ErrorCode::Conflict,
             "run `shoal cluster init` to create a cluster, or `shoal cluster join` to join one",
+        ),
+        RolesError::NotKept { .. } => (
+            ErrorCode::InUse,
+            "nothing has changed; fix the cause or remove them, or run `shoal cluster leave --force`, which \
+             deletes the containers that it cannot keep",
+        ),
+        RolesError::HasObjects => (
+            ErrorCode::InUse,
+            "remove them first; `shoal service ls`, `shoal stack ls`, `shoal secret ls` and `shoal config ls` list them",
         ),
         RolesError::NotLocked => (ErrorCode::Conflict, ""),
         RolesError::Disk(IdentityError::Locked) => (ErrorCode::Unavailable, HINT_UNLOCK),

@@ -22,6 +22,7 @@ pub mod key_file;
 mod location;
 pub mod lock;
 pub mod log;
+mod manager_link;
 pub mod manual;
 mod metrics;
 mod notify;

@@ -7,19 +7,24 @@
 mod autolock;
 mod certificates;
 mod enrollment;
+mod implicit;
 mod leaving;
 mod local_manager;
 mod manager;
 mod reconnect;
 mod role_manager;
 mod start;
+mod switch;
+mod transfer;
 
 use crate::config::NodeConfig;
 use crate::down::DownError;
 use crate::identity::{Identity, IdentityError, Membership};
 use crate::joining::{JoinError, JoinSpec};
+use crate::manager_link::ManagerLink;
 use crate::renewal::RenewalError;
 use crate::router::{HINT_UNLOCK, LOCKED, ManagerRoute, SocketRouter};
+pub(crate) use leaving::{LeaveSpec, LeftContainers};
 pub(crate) use local_manager::new_request_id;
 pub(crate) use reconnect::Reconnect;
 use shoal_agent_runtime::Runtime;
@@ -60,6 +65,20 @@ pub(crate) struct InitSpec {
     pub pools: RequestedPools,
 }
 
+impl InitSpec {
+    /// Returns the arguments for an implicit cluster.
+    pub(crate) fn implicit() -> Self {
+        Self {
+            cluster: ClusterSpec::implicit(),
+            listen: Some(implicit::LISTEN),
+            advertise: None,
+            data_path: None,
+            availability: Availability::Active,
+            pools: RequestedPools::default(),
+        }
+    }
+}
+
 /// A newly created cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct CreatedCluster {
@@ -80,6 +99,7 @@ pub(crate) struct NodeStatus {
     pub manager_serves: bool,
     /// Whether the node is waiting for the unlock key.
     pub locked: bool,
+    pub implicit: bool,
     /// Problems that affect containers but not the node's participation in the cluster.
     pub container_problems: Vec<NodeProblem>,
     /// `host:port` of the manager that the worker has a session with.
@@ -144,6 +164,12 @@ pub enum RolesError {
     Remove(#[source] std::io::Error),
     #[error("this node has joined the cluster but is not ready yet: {problems}")]
     NotReady { problems: String },
+    #[error("this node's standalone containers and networks cannot be kept ({}): {reason}", names.join(", "))]
+    NotKept { names: Vec<String>, reason: String },
+    #[error("this node's single-node cluster has services, stacks, secrets or configs, which would be lost")]
+    HasObjects,
+    #[error("converting this node's cluster: {0}")]
+    Convert(String),
 }
 
 impl RolesError {
@@ -161,6 +187,7 @@ pub(crate) struct Roles {
     events: NodeEvents,
     running: Mutex<Option<RunningRoles>>,
     route: watch::Sender<ManagerRoute>,
+    link: watch::Sender<Option<ManagerLink>>,
     worker: watch::Sender<Option<WorkerView>>,
 }
 
@@ -173,6 +200,7 @@ impl Roles {
             net,
             running: Mutex::new(None),
             route: watch::Sender::default(),
+            link: watch::Sender::new(None),
             worker: watch::Sender::new(None),
         }
     }
@@ -199,6 +227,7 @@ impl Roles {
 
     /// Starts the roles of the identity on disk. If there is none, `--dev` creates a cluster.
     pub(crate) async fn start_from_disk(self: &Arc<Self>) -> Result<(), RolesError> {
+        Box::pin(self.finish_interrupted_switch()).await?;
         match Identity::load(&self.config.state("node"), None) {
             Ok(Some(identity)) => {
                 let mut running = self.running.lock().await;
@@ -225,7 +254,7 @@ impl Roles {
                 availability: Availability::Active,
                 pools: RequestedPools::default(),
             };
-            self.init(spec).await?;
+            Box::pin(self.init(spec)).await?;
         }
         Ok(())
     }
@@ -247,15 +276,28 @@ impl Roles {
         self.start(identity, listener).await
     }
 
-    /// Creates a cluster with this node as its first manager.
+    /// Creates a cluster with this node as its first manager. It takes the place of an implicit cluster.
     ///
     /// The cluster exists once the identity is written. A crash before that leaves nothing that would block a
     /// retry.
     pub(crate) async fn init(self: &Arc<Self>, spec: InitSpec) -> Result<CreatedCluster, RolesError> {
         let mut running = self.running.try_lock().or(Err(RolesError::Busy))?;
-        self.check_not_member()?;
         let autolock = spec.cluster.autolock;
-        let (identity, pools, listener) = self.bootstrap(spec).await?;
+        let implicit = running.as_ref().and_then(RunningRoles::implicit_cluster);
+        let (identity, pools, listener) = match implicit.filter(|_| !spec.cluster.is_implicit()) {
+            Some(view) => match running.as_ref() {
+                Some(member) if implicit::can_convert(&view, &spec) => {
+                    return self.convert(member, spec).await;
+                }
+                Some(_) | None => Box::pin(self.replace_implicit(&mut running, &view, spec)).await?,
+            },
+            None => {
+                self.check_not_member()?;
+                let created = self.bootstrap(spec, None).await?;
+                created.0.save(&self.config.state("node"))?;
+                created
+            }
+        };
         let membership = identity.membership.clone();
         let started = self.start(identity, Some(listener)).await?;
         let (worker_token, manager_token) = started.tokens.clone();
@@ -285,8 +327,15 @@ impl Roles {
     /// Joins an existing cluster and waits until the node is ready.
     pub(crate) async fn join(self: &Arc<Self>, spec: JoinSpec) -> Result<Membership, RolesError> {
         let mut running = self.running.try_lock().or(Err(RolesError::Busy))?;
-        self.check_not_member()?;
-        let (identity, listener) = self.enroll(spec).await?;
+        let (identity, listener) = match running.as_ref().and_then(RunningRoles::implicit_cluster) {
+            Some(view) => Box::pin(self.join_from_implicit(&mut running, &view, spec)).await?,
+            None => {
+                self.check_not_member()?;
+                let enrolled = self.enroll(spec).await?;
+                enrolled.0.save(&self.config.state("node"))?;
+                enrolled
+            }
+        };
         let membership = identity.membership.clone();
         tracing::info!(cluster = %membership.cluster, node = %membership.node, role = ?membership.role, "joined a cluster");
         let started = running.insert(self.start(identity, listener).await?);
@@ -322,7 +371,12 @@ impl Roles {
         node_routes
             .add_service(local)
             .add_service(BootstrapServer::new(bootstrap));
-        let routes = SocketRouter::new(node_routes.routes(), self.route.subscribe()).into_routes();
+        let routes = SocketRouter::new(
+            node_routes.routes(),
+            self.route.subscribe(),
+            self.link.subscribe(),
+        )
+        .into_routes();
         let incoming = UnixListenerStream::new(listener);
         async move {
             Server::builder()

@@ -1,8 +1,9 @@
 //! Routes calls on the local socket to the node's own services or to the local manager.
 //!
-//! The socket is also served on workers and before the node joins a cluster. There, calls that need a manager
-//! are rejected with a hint.
+//! The socket is also served on workers and before the node joins a cluster. A worker forwards calls about its
+//! own containers to a manager. Other calls that need a manager are rejected with a hint.
 
+use crate::manager_link::ManagerLink;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use shoal_api::convert::{Details, status};
@@ -57,11 +58,20 @@ impl ManagerRoute {
 pub(crate) struct SocketRouter {
     node_routes: Routes,
     route: watch::Receiver<ManagerRoute>,
+    link: watch::Receiver<Option<ManagerLink>>,
 }
 
 impl SocketRouter {
-    pub(crate) fn new(node_routes: Routes, route: watch::Receiver<ManagerRoute>) -> Self {
-        Self { node_routes, route }
+    pub(crate) fn new(
+        node_routes: Routes,
+        route: watch::Receiver<ManagerRoute>,
+        link: watch::Receiver<Option<ManagerLink>>,
+    ) -> Self {
+        Self {
+            node_routes,
+            route,
+            link,
+        }
     }
 
     /// Converts the router into `Routes` for a server.
@@ -72,7 +82,8 @@ impl SocketRouter {
 
 impl<B> Service<Request<B>> for SocketRouter
 where
-    B: Send + 'static,
+    B: hyper::body::Body<Data = hyper::body::Bytes> + Send + 'static,
+    B::Error: Into<tower::BoxError>,
     Routes: Service<Request<B>, Response = Response<Body>, Error = Infallible>,
     <Routes as Service<Request<B>>>::Future: Send,
 {
@@ -96,6 +107,13 @@ where
             && !request.headers().contains_key(NODE_HEADER)
         {
             return Box::pin(self.node_routes.clone().oneshot(request));
+        }
+        if matches!(route, ManagerRoute::Worker)
+            && ManagerLink::serves(path)
+            && let Some(link) = self.link.borrow().clone()
+        {
+            let response = link.forward(request.map(Body::new));
+            return Box::pin(async move { Ok(response.await) });
         }
         match route {
             ManagerRoute::Manager(routes) => Box::pin(routes.oneshot(request)),
@@ -138,7 +156,11 @@ mod tests {
 
     /// Makes a call, optionally addressed to `node`, and returns the status message.
     async fn call(route: ManagerRoute, path: &str, node: Option<&str>) -> String {
-        let router = SocketRouter::new(Routes::default(), watch::Sender::new(route).subscribe());
+        let router = SocketRouter::new(
+            Routes::default(),
+            watch::Sender::new(route).subscribe(),
+            watch::channel(None).1,
+        );
         let mut request = Request::post(path).header("content-type", "application/grpc");
         if let Some(node) = node {
             request = request.header(NODE_HEADER, node);

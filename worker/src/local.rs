@@ -68,6 +68,7 @@ pub struct LocalService {
 #[derive(Clone, Debug)]
 pub struct WorkerView {
     pub(crate) board: Arc<Board>,
+    pub(crate) clients: Arc<crate::clients::AttachedClients>,
     pub(crate) facts: Arc<NodeFacts>,
     pub(crate) description: watch::Receiver<NodeDescription>,
     pub(crate) contact: watch::Receiver<Contact>,
@@ -82,6 +83,13 @@ pub struct WorkerView {
 }
 
 impl WorkerView {
+    /// Returns the name of the standalone container with this ID, if it has a task on this node.
+    pub fn container_name(&self, id: &shoal_agent_runtime::ContainerId) -> Option<String> {
+        let mut tasks = self.board.all().into_iter().map(|posted| posted.task);
+        let task = tasks.find(|task| task.layer().as_ref() == Some(id))?;
+        Some(task.service_name.clone())
+    }
+
     /// Returns the status of this node's container network.
     pub fn network_status(&self) -> NetStatus {
         self.network.borrow().clone()
@@ -127,7 +135,11 @@ impl LocalService {
     fn task_streams(&self) -> TaskStreams {
         TaskStreams {
             board: self.board().unwrap_or_default(),
-            clients: None,
+            clients: self
+                .worker
+                .borrow()
+                .as_ref()
+                .map(|worker| Arc::clone(&worker.clients)),
             runtime: self.runtime.clone(),
         }
     }

@@ -125,6 +125,8 @@ pub(crate) async fn keep_open(context: SessionContext, link: watch::Sender<Conne
 async fn handle_removal(context: &SessionContext, reason: String) {
     context.resume.send_replace(ResumePoint::default());
     context.membership.send_replace(Membership::Removed { reason });
+    // The next send notices a stopped supervisor.
+    drop(context.supervisor.send(SupervisorMessage::NodeRemoved).await);
     let (reply, held) = oneshot::channel();
     if context
         .supervisor

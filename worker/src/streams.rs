@@ -51,8 +51,8 @@ pub(crate) struct Streams {
 #[derive(Clone)]
 pub(crate) struct TaskStreams {
     pub(crate) board: Arc<Board>,
-    /// Records attached clients for tasks that wait for one before starting. `None` for streams on the local
-    /// socket, because only a client that attaches through a manager starts such a task.
+    /// Records attached clients for tasks that wait for one before starting. `None` while no worker is
+    /// running.
     pub(crate) clients: Option<Arc<AttachedClients>>,
     pub(crate) runtime: Runtime,
 }

@@ -48,6 +48,9 @@ pub(crate) enum SupervisorMessage {
     /// The managers were restored from a backup. Forget the version of the current assignments, so that any
     /// full set replaces them and no diff applies.
     ForgetPosition,
+    /// The node was removed from the cluster. Its tasks are unassigned next, but the files of its standalone
+    /// containers are kept until a user makes it leave.
+    NodeRemoved,
 }
 
 /// The reason why an update was not applied.
@@ -81,6 +84,8 @@ pub(crate) struct Supervisor<R> {
     rebooted: bool,
     /// Whether a full assignment set has arrived in this session.
     has_full_set: bool,
+    /// Whether writable layers are kept although no task uses them.
+    keeps_layers: bool,
 }
 
 /// The dependencies and initial state of a supervisor.
@@ -126,6 +131,7 @@ impl<R: TaskRuntime> Supervisor<R> {
             boot: config.boot,
             rebooted,
             has_full_set: false,
+            keeps_layers: false,
         }
     }
 
@@ -157,6 +163,7 @@ impl<R: TaskRuntime> Supervisor<R> {
             // The requester may be gone, so ignore send errors.
             SupervisorMessage::Position(reply) => drop(reply.send(self.set.at)),
             SupervisorMessage::ForgetPosition => self.set.at = Position::default(),
+            SupervisorMessage::NodeRemoved => self.keeps_layers = true,
             SupervisorMessage::Update(update, reply) => {
                 let result = self.update(*update).await;
                 drop(reply.send(result));

@@ -168,6 +168,7 @@ impl Worker {
         });
         let view = WorkerView {
             board: Arc::clone(&board),
+            clients,
             facts: Arc::new(config.facts),
             description: description.subscribe(),
             contact: contacted,
@@ -178,10 +179,8 @@ impl Worker {
             storage,
             disk: disk_problem,
         };
-        let local = local_service(&runtime, &view);
-        let streams = Streams::new(Arc::clone(&dial), Arc::clone(&board), clients, runtime, local);
         let session_context = SessionContext {
-            streams: Arc::new(streams),
+            streams: streams(&dial, &view, runtime),
             dial,
             board,
             supervisor: messages,
@@ -265,6 +264,12 @@ fn open_board(config: &WorkerConfig) -> Arc<Board> {
 fn local_service(runtime: &Runtime, view: &WorkerView) -> LocalService {
     let worker = watch::channel(Some(view.clone())).1;
     LocalService::new(runtime.clone(), worker, view.board.events().clone())
+}
+
+fn streams(dial: &Arc<dyn Dial>, view: &WorkerView, runtime: Runtime) -> Arc<Streams> {
+    let local = local_service(&runtime, view);
+    let (board, clients) = (Arc::clone(&view.board), Arc::clone(&view.clients));
+    Arc::new(Streams::new(Arc::clone(dial), board, clients, runtime, local))
 }
 
 async fn boot_id() -> Result<String, WorkerError> {

@@ -6,6 +6,7 @@ use crate::v1;
 use shoal_core::{
     containers::ContainerPhase,
     model::{StandaloneSpec, StopOptions},
+    transfer::{ExportedContainer, NodeContainers},
 };
 
 same_variants!(
@@ -24,9 +25,21 @@ wire_struct!(StandaloneSpec <=> v1::OwnContainerSpec {
     earlier_tasks,
     awaits_client,
     created_with,
+    node_scoped,
 });
 
 wire_struct!(infallible StopOptions <=> v1::StopOptions {
     grace <=> grace_ns,
     signal,
+});
+
+wire_struct!(NodeContainers <=> v1::NodeContainers {
+    networks,
+    containers,
+});
+
+wire_struct!(ExportedContainer <=> v1::ExportedContainer {
+    id,
+    spec,
+    task,
 });

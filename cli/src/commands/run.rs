@@ -12,7 +12,7 @@ mod waiting;
 
 use super::{
     Client, attach,
-    image::pull_with_login,
+    image::{pull_image, pull_with_login},
     request_id,
     session::{self, SessionEnd, SessionOptions},
 };
@@ -26,6 +26,7 @@ use crate::{
 use anyhow::{Error, Result};
 use cleanup::{Cleanup, combine_results};
 use shoal_api::v1;
+use shoal_core::model::PortMode;
 pub(crate) use spec::{CreateArgs, RestartArg, RunArgs};
 
 /// When to start a new container.
@@ -131,6 +132,11 @@ async fn create_container(
     }
     let (name, image) = (spec.name.clone(), spec.task.container.image.clone());
     let connection = client.connect().await?;
+    let has_ingress_port = spec.ports.iter().any(|port| port.mode == PortMode::Ingress);
+    if has_ingress_port && connection.is_worker().await {
+        note("shoal: a worker publishes ports only on itself, not on all nodes.");
+        spec.ports.iter_mut().for_each(|port| port.mode = PortMode::Host);
+    }
     let request = v1::CreateContainerRequest {
         node,
         spec: Some(spec.into()),
@@ -148,11 +154,20 @@ async fn create_container(
     // retry. The cluster does not store these credentials.
     if let Err(status) = &response
         && is_image_error(status)
-        && pull_with_login(&connection, &image).await?
+        && pull(&connection, &image).await?
     {
         response = connection.containers().create_container(request).await;
     }
     Ok((connection, response.map_err(rpc_error)?.into_inner(), name))
+}
+
+/// Pulls an image that the cluster did not find, if that can succeed. Returns whether it pulled. For a worker,
+/// the cluster looks only on that node.
+async fn pull(connection: &Connection, image: &str) -> Result<bool> {
+    match connection.is_worker().await {
+        true => pull_image(connection, image).await.map(|()| true),
+        false => pull_with_login(connection, image).await,
+    }
 }
 
 /// Prints why the program did not run, and returns Docker's exit code for that case.

@@ -6,6 +6,10 @@ use super::{AddressPools, ClusterId, Labels, Meta, NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
 
+/// Label of an implicit cluster: the single-node cluster that stores the containers of a node which, to
+/// Docker's clients, is in no swarm.
+pub const IMPLICIT_LABEL: &str = "shoal.alone";
+
 /// The singleton cluster object.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
@@ -44,6 +48,21 @@ pub struct ClusterSpec {
     /// Whether managers accept client certificates of older releases, which belong to no user and cannot be
     /// revoked individually.
     pub legacy_admins: bool,
+}
+
+impl ClusterSpec {
+    /// Returns the settings of a new implicit cluster.
+    pub fn implicit() -> Self {
+        Self {
+            labels: [(IMPLICIT_LABEL.to_owned(), String::new())].into(),
+            legacy_admins: false,
+            ..Self::default()
+        }
+    }
+
+    pub fn is_implicit(&self) -> bool {
+        self.labels.contains_key(IMPLICIT_LABEL)
+    }
 }
 
 /// A CFSSL signing service.

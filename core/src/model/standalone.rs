@@ -24,6 +24,10 @@ pub struct StandaloneSpec {
     pub awaits_client: bool,
     /// The original create request in the client API's format. Opaque to everything but that API.
     pub created_with: String,
+    /// Whether a worker created, started or changed the container with its node certificate. Its tasks then
+    /// entitle the node to no image, registry login or namespace of another node.
+    #[serde(default)]
+    pub node_scoped: bool,
 }
 
 /// The limits that can be changed while a container runs.

@@ -60,8 +60,8 @@ pub(crate) fn eviction_reason(view: &StoreView, task: &Task) -> Option<Eviction>
         TaskNode::Up(node) => node,
     };
     match node.spec.availability {
-        Availability::Drain => return Some(Eviction::Drain),
-        Availability::Active | Availability::Pause => {}
+        Availability::Drain if !is_standalone => return Some(Eviction::Drain),
+        Availability::Drain | Availability::Active | Availability::Pause => {}
     }
     if task.network_container.is_some() {
         // The task follows the shared container, regardless of placement rules.

@@ -37,13 +37,16 @@ fn candidates<'a>(
         .and_then(|sharer| sharer.spec.own.as_ref());
     // For a standalone container, a container on the same node takes precedence over a service of that name.
     let same_node = standalone.and_then(|standalone| view.container_by_name(&standalone.node, service));
-    let service = same_node.or_else(|| view.service_by_name(service));
+    // The sharer runs where the shared task runs, so a worker's own container must never follow a service.
+    let is_node_scoped = standalone.is_some_and(|standalone| standalone.node_scoped);
+    let service = same_node.or_else(|| view.service_by_name(service).filter(|_| !is_node_scoped));
+    let survives_drain = same_node.is_some();
     let tasks = service
         .into_iter()
         .flat_map(|service| view.tasks_of_service(&service.id));
-    tasks.filter_map(|task| {
+    tasks.filter_map(move |task| {
         let stays = match task_node(view, task) {
-            TaskNode::Up(node) => node.spec.availability != Availability::Drain,
+            TaskNode::Up(node) => survives_drain || node.spec.availability != Availability::Drain,
             TaskNode::Down(_) | TaskNode::Gone => false,
         };
         let container = joinable_container(task).filter(|_| stays)?;

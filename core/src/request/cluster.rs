@@ -88,7 +88,7 @@ fn unique_local(ids: &mut IdGen) -> Ipv6Net {
 }
 
 pub(super) fn update(tx: &mut Transaction<'_>, version: Version, spec: &ClusterSpec) -> PlanResult<Response> {
-    let Some(cluster) = tx.base().cluster() else {
+    let Some(cluster) = &tx.view.cluster().cloned() else {
         return Err(Rejection::new(RejectionCode::NotFound, "there is no cluster yet"));
     };
     check_version("cluster", &cluster.spec.name, version, cluster.meta.version)?;
@@ -152,7 +152,7 @@ pub(super) fn rotate_unlock_key(tx: &mut Transaction<'_>) -> PlanResult<Response
 
 /// Replaces a join token. Existing nodes are unaffected, since a token is presented only when joining.
 pub(super) fn rotate_join_token(tx: &mut Transaction<'_>, role: Role) -> PlanResult<Response> {
-    let Some(cluster) = tx.base().cluster() else {
+    let Some(cluster) = tx.view.cluster() else {
         return Err(Rejection::new(RejectionCode::NotFound, "there is no cluster yet"));
     };
     let mut cluster = Cluster::clone(cluster);

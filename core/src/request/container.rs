@@ -58,6 +58,16 @@ pub struct ContainerUpdate {
 }
 
 pub(super) fn create(tx: &mut Transaction<'_>, spec: &ServiceSpec, any_node: bool) -> PlanResult<Response> {
+    let id = insert(tx, spec, any_node)?;
+    Ok(Response::Container { id, changed: true })
+}
+
+/// Validates and stores a new container.
+pub(super) fn insert(
+    tx: &mut Transaction<'_>,
+    spec: &ServiceSpec,
+    any_node: bool,
+) -> PlanResult<crate::model::ServiceId> {
     Rejection::from_field_errors(crate::limits::service(spec)).map_or(Ok(()), Err)?;
     let spec = &if any_node {
         choose_node(&tx.view, spec)?
@@ -81,7 +91,7 @@ pub(super) fn create(tx: &mut Transaction<'_>, spec: &ServiceSpec, any_node: boo
     {
         check_ports(&tx.view, created, standalone)?;
     }
-    Ok(Response::Container { id, changed: true })
+    Ok(id)
 }
 
 /// Chooses the container's node: the one in the spec if it is eligible, otherwise the eligible node with the
@@ -99,7 +109,7 @@ fn choose_node(view: &StoreView, spec: &ServiceSpec) -> PlanResult<ServiceSpec> 
     };
     let tasks = |node: &Node| view.tasks_on_node(&node.id).filter(|task| is_live(task)).count();
     let order = |node: &&std::sync::Arc<Node>| (node.id != standalone.node, tasks(node), node.id.clone());
-    // If no node is eligible, the container waits on the requested one.
+    // If no node is eligible, the container stays on the requested one, even if that is drained.
     if let Some(node) = view.nodes().filter(fits).min_by_key(order) {
         standalone.node.clone_from(&node.id);
         spec.task.placement.constraints.clear();
@@ -294,7 +304,11 @@ fn update(tx: &mut Transaction<'_>, service: &Service, update: &ContainerUpdate)
 }
 
 /// Stores a new spec, which the container's next task will use.
-fn update_spec(tx: &mut Transaction<'_>, service: &Service, spec: ServiceSpec) -> PlanResult<bool> {
+pub(super) fn update_spec(
+    tx: &mut Transaction<'_>,
+    service: &Service,
+    spec: ServiceSpec,
+) -> PlanResult<bool> {
     if spec == service.spec {
         return Ok(false);
     }

@@ -22,6 +22,10 @@ pub(super) const ENCRYPTED_NETWORKS: u32 = 9;
 /// The format that added stack history.
 pub(super) const STACK_HISTORY: u32 = 10;
 
+/// The format that added `StandaloneSpec::node_scoped`. An older leader would give such a container's node
+/// the cluster's images and registry logins.
+pub(super) const NODE_SCOPE: u32 = 13;
+
 /// The format that added random-looking container ids.
 const RANDOM_CONTAINER_IDS: u32 = 12;
 
@@ -153,6 +157,7 @@ fn service_format(spec: &ServiceSpec) -> u32 {
         since(4, *rollback != UpdateConfig::default()),
         since(5, mode.is_job()),
         since(8, own.is_some()),
+        since(NODE_SCOPE, own.as_ref().is_some_and(|own| own.node_scoped)),
     ])
 }
 

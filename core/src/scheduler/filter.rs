@@ -7,7 +7,7 @@ use super::{Requirements, generic, table::NodeInfo};
 use crate::{
     constraint::normalize_arch,
     devices, host_paths,
-    model::{CpuNanos, HostPath, NodeId, Platform, Resources, WaitCode},
+    model::{CpuNanos, HostPath, NodeId, NodeState, Platform, Resources, WaitCode},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,11 @@ pub(crate) enum Filter {
 /// Returns the first filter that rejects the node, if any.
 pub(crate) fn check(entry: &NodeInfo, requirements: &Requirements) -> Result<(), Filter> {
     let node = &entry.node;
-    if !entry.is_schedulable() {
+    let is_available = match requirements.is_standalone {
+        true => node.status.state == NodeState::Ready,
+        false => entry.is_schedulable(),
+    };
+    if !is_available {
         return Err(Filter::Ready);
     }
     let platform = node.description.as_ref().map(|described| &described.platform);

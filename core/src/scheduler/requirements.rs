@@ -15,6 +15,8 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(crate) struct Requirements {
     pub(crate) key: RevisionKey,
+    /// Whether the task is a standalone container's, which also runs on a paused or drained node.
+    pub(crate) is_standalone: bool,
     pub(crate) resources: Resources,
     pub(crate) generic: GenericReservations,
     pub(crate) devices: CdiDevices,
@@ -64,6 +66,7 @@ impl Requirements {
         };
         Self {
             key: revision.key.clone(),
+            is_standalone: service.is_some_and(|service| service.spec.own.is_some()),
             resources: revision.task.reservations,
             generic: revision.task.generic_reservations.clone(),
             devices: revision.task.container.cdi.clone(),

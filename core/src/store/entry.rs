@@ -25,10 +25,10 @@ use serde::{Deserialize, Serialize};
 /// - 11: data path port, snapshot settings, autolock, external CAs, seccomp profiles, `bind-recursive`, the
 ///   worker's `model_version`
 /// - 12: reported bind sources, failed stack revisions, users, `legacy_admins`
-/// - 13: what the Docker API needs of containers, networks and services: `docker_spec`, `previous_spec`,
-///   `selected_platforms`
 /// - 13: what the Docker API needs of containers, networks and services
+///   - `docker_spec`, `previous_spec`, `selected_platforms`
 ///   - networks of one node, host gateways, driver options of attachments
+///   - containers that a worker manages (`node_scoped`)
 pub const ENTRY_VERSION: u32 = 13;
 
 /// The format assumed for members that report none, as those of version 2 did.

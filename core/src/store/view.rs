@@ -79,6 +79,14 @@ pub(super) struct Indexes {
 }
 
 impl StoreView {
+    /// Returns a view at the same position that contains no objects.
+    pub(crate) fn without_objects(&self) -> Self {
+        Self {
+            header: self.header,
+            ..Self::default()
+        }
+    }
+
     /// Returns the epoch, which `cluster recover` and `restore` raise. States, events and assignments are
     /// ordered by the pair (epoch, index).
     pub fn epoch(&self) -> u64 {

@@ -35,6 +35,7 @@ fn container(name: &str, node: &NodeId, condition: RestartCondition) -> ServiceS
         earlier_tasks: 0,
         awaits_client: false,
         created_with: String::new(),
+        node_scoped: false,
     });
     spec
 }

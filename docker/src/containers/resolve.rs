@@ -5,12 +5,13 @@
 use crate::{calls::App, error::ApiError, shoald::Route};
 use http::StatusCode;
 use shoal_api::v1;
+use std::{cmp::Reverse, collections::BTreeSet};
 
 #[derive(Clone, Debug)]
 pub(crate) enum ResolvedContainer {
     Standalone(Box<v1::OwnContainer>),
     Task(Box<v1::GetTaskResponse>),
-    /// A task on a worker node, where no manager is available.
+    /// A container as a worker knows it: a service's task, or any container while no manager is available.
     Local(Box<v1::Container>),
 }
 
@@ -26,41 +27,58 @@ pub(crate) fn local_reference(container: &str) -> v1::ContainerReference {
 
 impl ResolvedContainer {
     pub(crate) async fn get(app: &App, reference: &str) -> Result<Self, ApiError> {
-        match app
-            .shoald
-            .containers()
-            .get_container(local_reference(reference))
-            .await
-        {
+        let mut containers = app.shoald.containers();
+        let unavailable = match containers.get_container(local_reference(reference)).await {
             Ok(response) => return Ok(Self::Standalone(Box::new(response.into_inner()))),
-            Err(status) if status.code() == tonic::Code::NotFound => {}
-            // A node outside a cluster has no containers.
-            Err(status)
-                if status.code() == tonic::Code::Unavailable
-                    && app.shoald.status().await?.cluster_id.is_empty() => {}
-            Err(status) if status.code() == tonic::Code::Unavailable && app.shoald.is_worker().await? => {
-                let response = choose(list_with_specs(app).await?, reference)?;
-                return Ok(Self::Local(Box::new(response)));
-            }
+            Err(status) if status.code() == tonic::Code::NotFound => None,
+            Err(status) if status.code() == tonic::Code::Unavailable => Some(ApiError::from(status)),
             Err(status) => return Err(status.into()),
+        };
+        let status = app.shoald.status().await?;
+        if status.cluster_id.is_empty() {
+            return Err(no_such_container(reference));
         }
+        let is_worker = status.role() == v1::Role::Worker;
+        match unavailable {
+            None if !is_worker => Self::get_task(app, reference).await,
+            Some(error) if !is_worker => Err(error),
+            None => Self::get_local(list_with_specs(app, false).await?, reference),
+            // A container that the node does not know may still exist, if it has never been started.
+            Some(error) => Self::get_local(list_with_specs(app, true).await?, reference).or(Err(error)),
+        }
+    }
+
+    fn get_local(containers: Vec<v1::Container>, reference: &str) -> Result<Self, ApiError> {
+        Ok(Self::Local(Box::new(choose(containers, reference)?)))
+    }
+
+    /// Resolves a service's task. The standalone containers of other nodes are not found.
+    async fn get_task(app: &App, reference: &str) -> Result<Self, ApiError> {
+        let mut control = app.shoald.control();
         for reference in task_references(reference) {
-            let response = app
-                .shoald
-                .control()
-                .get_task(v1::GetTaskRequest { reference })
-                .await;
-            if let Ok(response) = response {
-                return Ok(Self::Task(Box::new(response.into_inner())));
+            let Ok(response) = control.get_task(v1::GetTaskRequest { reference }).await else {
+                continue;
+            };
+            let found = Self::Task(Box::new(response.into_inner()));
+            let rpc = v1::ContainerReference {
+                node: String::new(),
+                container: found.task().map(|task| task.service.clone()).unwrap_or_default(),
+            };
+            if app.shoald.containers().get_container(rpc).await.is_err() {
+                return Ok(found);
             }
         }
-        Err(ApiError::not_found(format!("No such container: {reference}")))
+        Err(no_such_container(reference))
     }
 
     /// Resolves a reference that must name a standalone container.
     pub(crate) async fn get_standalone(app: &App, reference: &str) -> Result<v1::OwnContainer, ApiError> {
         match Self::get(app, reference).await? {
             Self::Standalone(standalone) => Ok(*standalone),
+            Self::Local(local) if !local.own.is_empty() => Err(ApiError::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                format!("this worker needs a manager to change container {reference}, and none is available"),
+            )),
             Self::Task(_) | Self::Local(_) => Err(ApiError::new(
                 StatusCode::CONFLICT,
                 format!(
@@ -90,8 +108,8 @@ impl ResolvedContainer {
     /// Returns where to request the container's logs and streams.
     pub(crate) fn route(&self) -> Route {
         match self {
-            Self::Local(_) => Route::Node,
-            Self::Standalone(_) | Self::Task(_) => Route::Manager,
+            Self::Standalone(_) | Self::Local(_) => Route::Node,
+            Self::Task(_) => Route::Manager,
         }
     }
 
@@ -100,7 +118,7 @@ impl ResolvedContainer {
         match self {
             Self::Standalone(standalone) => standalone.id.clone(),
             Self::Task(_) => self.task().map(task_container_id).unwrap_or_default(),
-            Self::Local(local) => local.id.clone(),
+            Self::Local(local) => local_id(local).to_owned(),
         }
     }
 
@@ -139,7 +157,7 @@ impl ResolvedContainer {
                     })
                     .unwrap_or_default()
             }
-            Self::Local(local) => task_container_name(&local.service_name, local.slot.as_ref(), &local.task),
+            Self::Local(local) => local_name(local),
         }
     }
 
@@ -183,43 +201,66 @@ impl ResolvedContainer {
     }
 }
 
-/// Lists this node's containers with their specs. A worker has no other source for them.
-pub(super) async fn list_with_specs(app: &App) -> Result<Vec<v1::Container>, ApiError> {
+/// Lists this node's task containers with their specs, for which a worker has no other source. With
+/// `standalone`, adds the latest run of each standalone container.
+pub(super) async fn list_with_specs(app: &App, standalone: bool) -> Result<Vec<v1::Container>, ApiError> {
     let rpc = v1::ContainerListRequest {
         all: true,
         mounts: true,
     };
-    Ok(app
+    let mut containers = app
         .shoald
         .local()
         .container_list(rpc)
         .await?
         .into_inner()
-        .containers)
+        .containers;
+    containers.sort_by_key(|container| Reverse((container.pid.is_some(), container.created_at)));
+    let mut listed = BTreeSet::new();
+    containers
+        .retain(|container| container.own.is_empty() || (standalone && listed.insert(container.own.clone())));
+    Ok(containers)
 }
 
-/// Selects a task's container by its full name, by `SERVICE.SLOT` (the running or newest one), or else by a
-/// unique id prefix.
+/// Returns the id under which Docker's clients know a container in the node's list.
+pub(super) fn local_id(container: &v1::Container) -> &str {
+    match container.own.as_str() {
+        "" => &container.id,
+        own => own,
+    }
+}
+
+pub(super) fn local_name(container: &v1::Container) -> String {
+    match container.own.as_str() {
+        "" => task_container_name(&container.service_name, container.slot.as_ref(), &container.task),
+        _ => container.service_name.clone(),
+    }
+}
+
+/// Selects a container by its full name, a task's also by `SERVICE.SLOT` (the running or newest one), or else
+/// by a unique id prefix.
 fn choose(mut containers: Vec<v1::Container>, reference: &str) -> Result<v1::Container, ApiError> {
     let needle = reference.trim_start_matches('/');
-    containers.retain(|container| container.own.is_empty());
     let named = containers.iter().filter(|container| {
-        let name = task_container_name(&container.service_name, container.slot.as_ref(), &container.task);
-        name == needle || name.rsplit_once('.').is_some_and(|(slot, _)| slot == needle)
+        let name = local_name(container);
+        let slot = name.rsplit_once('.').filter(|_| container.own.is_empty());
+        name == needle || slot.is_some_and(|(slot, _)| slot == needle)
     });
     if let Some(latest) = named.max_by_key(|container| (container.pid.is_some(), container.created_at)) {
         return Ok(latest.clone());
     }
     containers.retain(|container| {
-        !needle.is_empty() && (container.id.starts_with(needle) || container.task.starts_with(needle))
+        !needle.is_empty() && (local_id(container).starts_with(needle) || container.task.starts_with(needle))
     });
     if containers.len() > 1 {
         let message = format!("{reference} matches more than one container: use the full id");
         return Err(ApiError::bad_request(message));
     }
-    containers
-        .pop()
-        .ok_or_else(|| ApiError::not_found(format!("No such container: {reference}")))
+    containers.pop().ok_or_else(|| no_such_container(reference))
+}
+
+fn no_such_container(reference: &str) -> ApiError {
+    ApiError::not_found(format!("No such container: {reference}"))
 }
 
 /// Returns the task references to try for a container reference.

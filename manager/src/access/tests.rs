@@ -156,8 +156,8 @@ async fn authorizes_every_rpc_by_role() {
     manager.manager.handle().propose(removal, None).await.unwrap();
     let cluster = || manager.cluster.clone();
     let other_cluster = ClusterId::mint(&mut IdGen::from_number(3));
-    const WORKER: &[Access] = &[Access::Worker];
-    const MANAGER: &[Access] = &[Access::Worker, Access::Manager];
+    const WORKER: &[Access] = &[Access::Worker, Access::Owner];
+    const MANAGER: &[Access] = &[Access::Worker, Access::Owner, Access::Manager];
     for (caller, identity, rights) in [
         (
             "a worker",

@@ -172,6 +172,19 @@ impl ImageFinder {
         })
     }
 
+    /// Returns the digest to which a reference resolves on one node, if it has the image.
+    pub(crate) async fn resolve_on_node(
+        &self,
+        node: &NodeId,
+        reference: &str,
+    ) -> Result<Option<String>, tonic::Status> {
+        let request = ImageResolveRequest {
+            reference: reference.to_owned(),
+        };
+        let found = self.nodes.client(node).image_resolve(request).await?.into_inner();
+        Ok(Some(found.digest).filter(|digest| !digest.is_empty()))
+    }
+
     /// Returns whether a node other than `requester` has built or loaded an image with this reference.
     pub(crate) async fn is_loaded(&self, reference: &str, requester: &NodeId) -> bool {
         let responses = self.query_nodes(reference, requester, MAX_NODES_QUERIED).await;

@@ -4,7 +4,7 @@ use super::*;
 use shoal_core::{
     model::{
         Availability, IdGen, Labels, Meta, Node, NodeSpec, NodeStatus, RestartHistory, Revision, RevisionKey,
-        Role, ServiceId, Slot, TaskSpec, TaskStatus, Timestamp, WallTime,
+        Role, Service, ServiceId, Slot, TaskSpec, TaskStatus, Timestamp, WallTime,
     },
     store::{ApplyOutcome, Change, Entry, Store},
 };
@@ -88,7 +88,22 @@ fn state(tasks: &[(NodeState, DesiredState, TaskState)]) -> StoreView {
         payloads: Vec::new(),
         docker_spec: String::new(),
     };
-    let mut changes: Vec<Change> = vec![revision.into()];
+    let service = Service {
+        id: ServiceId::LOWEST,
+        meta: Meta::default(),
+        spec: Default::default(),
+        revision: 1,
+        stack: None,
+        endpoint: Default::default(),
+        update: None,
+        payloads: Vec::new(),
+        awaits_dependencies: false,
+        previous_revision: None,
+        volume_nodes: Default::default(),
+        removal: None,
+        previous_spec: None,
+    };
+    let mut changes: Vec<Change> = vec![service.into(), revision.into()];
     for (number, (node_state, desired, state)) in (1..).zip(tasks) {
         changes.push(node(number, *node_state).into());
         changes.push(task(number, *desired, *state).into());

@@ -202,6 +202,7 @@ async fn restarts_quickly_after_crash_without_data_loss() {
 async fn recovers_from_crash_between_bootstrap_and_start() {
     let state = tempfile::tempdir().unwrap();
     let config = BootstrapConfig {
+        containers: Default::default(),
         dir: state.path().join("raft"),
         spec: shoal_core::model::ClusterSpec {
             name: "test".to_owned(),

@@ -11,7 +11,7 @@ use super::{
     refusal_status, write_error_status,
 };
 use crate::{
-    access::{Caller, caller_node},
+    access::{CallScope, Caller, caller_node},
     driver::DriverHandle,
 };
 use shoal_api::{
@@ -25,6 +25,7 @@ use shoal_core::{
     request::{ContainerChange, ContainerUpdate, Request as Write, Response as WriteResponse},
     resolve::{self, ContainerScope},
     store::StoreView,
+    transfer,
 };
 use std::{pin::Pin, sync::Arc};
 use tokio_stream::Stream;
@@ -51,14 +52,14 @@ impl ContainersService {
 
     /// Returns the scope of a container lookup: the named node, or else the receiving node first and then all
     /// others.
-    fn lookup_scope(&self, receiving: Option<&Caller>, reference: &str) -> Result<ContainerScope, Status> {
-        let via = receiving.and_then(|caller| caller.via.clone());
-        let receiving = via.unwrap_or_else(|| self.node.clone());
+    fn lookup_scope(&self, caller: &Origin, reference: &str) -> Result<ContainerScope, Status> {
+        let receiving = caller.scope.node().or(caller.via.as_ref());
+        let receiving = receiving.unwrap_or(&self.node).clone();
         match reference {
             "" => Ok(ContainerScope::NodeFirst(receiving)),
             "self" => Ok(ContainerScope::Node(receiving)),
             reference => {
-                let view = self.handle.view();
+                let view = caller.scope.view(self.handle.view());
                 let node = resolve::node(&view, reference).map_err(refusal_status)?;
                 Ok(ContainerScope::Node(node.id.clone()))
             }
@@ -67,25 +68,27 @@ impl ContainersService {
 
     async fn change(
         &self,
-        (caller, id): (Option<Caller>, String),
+        (caller, id): (Origin, String),
         container: Option<v1::ContainerReference>,
         change: ContainerChange,
     ) -> RpcResult<v1::ContainerChanged> {
         let container = container.ok_or_else(|| Malformed::new("container", "is missing"))?;
-        let scope = self.lookup_scope(caller.as_ref(), &container.node)?;
+        let scope = self.lookup_scope(&caller, &container.node)?;
         let write = Write::ChangeContainer {
             of: scope.clone(),
             reference: container.container.clone(),
             change,
         };
+        let write = caller.scope.write(write);
         let result = self.handle.propose(write, parse_request_id(&id)?).await;
         let (service, changed) = match result.map_err(write_error_status)? {
             WriteResponse::Container { id, changed } => (Some(id), changed),
             // A retried request that had already taken effect. Look up the container again; there is no id if
             // it was removed.
             WriteResponse::Done => {
-                let found = resolve::container(&self.handle.view(), &scope, &container.container)
-                    .map(|service| service.id.clone());
+                let view = caller.scope.view(self.handle.view());
+                let found =
+                    resolve::container(&view, &scope, &container.container).map(|service| service.id.clone());
                 (found.ok(), true)
             }
             other => return Err(unexpected_response(&other)),
@@ -110,18 +113,39 @@ impl ContainersService {
 
     fn resolve_container(
         &self,
-        caller: Option<&Caller>,
+        caller: &Origin,
         container: &v1::ContainerReference,
     ) -> Result<Arc<Service>, Status> {
         let scope = self.lookup_scope(caller, &container.node)?;
-        let view = self.handle.view();
+        let view = caller.scope.view(self.handle.view());
         let found = resolve::container(&view, &scope, &container.container).map_err(refusal_status)?;
         Ok(Arc::clone(found))
     }
 }
 
-fn caller<T>(request: &Request<T>) -> Option<Caller> {
-    request.extensions().get::<Caller>().cloned()
+fn calling_node<T>(request: &Request<T>) -> Result<NodeId, Status> {
+    let forbidden = || {
+        status(Details::new(
+            ErrorCode::Forbidden,
+            "only a node can make this call",
+        ))
+    };
+    caller_node(request.extensions()).ok_or_else(forbidden)
+}
+
+/// The origin of a call.
+struct Origin {
+    scope: CallScope,
+    /// The manager that forwarded the call, if any.
+    via: Option<NodeId>,
+}
+
+fn caller<T>(request: &Request<T>) -> Origin {
+    let caller = request.extensions().get::<Caller>();
+    Origin {
+        scope: CallScope::of(request),
+        via: caller.and_then(|caller| caller.via.clone()),
+    }
 }
 
 /// Builds the user-facing view of a container, including node and network names.
@@ -163,23 +187,27 @@ impl Containers for ContainersService {
         let caller = caller(&request);
         let message = request.into_inner();
         let mut spec: ServiceSpec = parse_spec(message.spec)?;
-        let (node, any_node) = match self.lookup_scope(caller.as_ref(), &message.node)? {
+        let (node, any_node) = match self.lookup_scope(&caller, &message.node)? {
             ContainerScope::NodeFirst(node) => (node, true),
             ContainerScope::Node(node) => (node, false),
             ContainerScope::Cluster => (self.node.clone(), true),
         };
         spec.own = Some(StandaloneSpec {
             node,
-            listed: message.listed,
+            // A worker cannot add to the list of services, although `shoal run` always asks for it.
+            listed: message.listed && caller.scope.node().is_none(),
             unless_stopped: message.unless_stopped,
             earlier_tasks: 0,
             awaits_client: message.awaits_client && spec.mode != (Mode::Replicated { replicas: 0 }),
             created_with: message.created_with,
+            node_scoped: false,
         });
-        if !message.no_resolve_image {
-            self.images.pin(&mut spec, None).await?;
+        match caller.scope.node() {
+            _ if message.no_resolve_image => {}
+            Some(node) => self.images.pin_on_node(&mut spec, node).await?,
+            None => self.images.pin(&mut spec, None).await?,
         }
-        let write = Write::CreateContainer { spec, any_node };
+        let write = caller.scope.write(Write::CreateContainer { spec, any_node });
         let result = self
             .handle
             .propose(write, parse_request_id(&message.request_id)?)
@@ -298,12 +326,7 @@ impl Containers for ContainersService {
         &self,
         request: Request<v1::ResumeContainersRequest>,
     ) -> RpcResult<v1::ResumeContainersResponse> {
-        let node = caller_node(request.extensions()).ok_or_else(|| {
-            status(Details::new(
-                ErrorCode::Forbidden,
-                "only a node can resume its containers",
-            ))
-        })?;
+        let node = calling_node(&request)?;
         let view = self.handle.view();
         let of_node = view.containers_of_node(&node);
         let due = of_node.filter(|service| containers::starts_with_its_node(&view, service));
@@ -321,9 +344,35 @@ impl Containers for ContainersService {
         Ok(Response::new(v1::ResumeContainersResponse {}))
     }
 
+    async fn export_containers(
+        &self,
+        request: Request<v1::ExportContainersRequest>,
+    ) -> RpcResult<v1::NodeContainers> {
+        let exported = transfer::export(&self.handle.view(), &calling_node(&request)?);
+        Ok(Response::new(exported.map_err(refusal_status)?.into()))
+    }
+
+    async fn import_containers(
+        &self,
+        request: Request<v1::ImportContainersRequest>,
+    ) -> RpcResult<v1::ImportContainersResponse> {
+        let scope = CallScope::of(&request);
+        let message = request.into_inner();
+        let containers = message
+            .containers
+            .ok_or_else(|| Malformed::new("containers", "is missing"))?;
+        let write = scope.write(Write::ImportContainers(containers.try_into()?));
+        let result = self
+            .handle
+            .propose(write, parse_request_id(&message.request_id)?)
+            .await;
+        result.map_err(write_error_status)?;
+        Ok(Response::new(v1::ImportContainersResponse {}))
+    }
+
     async fn get_container(&self, request: Request<v1::ContainerReference>) -> RpcResult<v1::OwnContainer> {
         let caller = caller(&request);
-        let found = self.resolve_container(caller.as_ref(), request.get_ref())?;
+        let found = self.resolve_container(&caller, request.get_ref())?;
         Ok(Response::new(container_view(&self.handle.view(), &found)))
     }
 
@@ -335,10 +384,10 @@ impl Containers for ContainersService {
     ) -> RpcResult<Self::ListContainersStream> {
         let caller = caller(&request);
         let reference = &request.get_ref().node;
-        let view = self.handle.view();
+        let view = caller.scope.view(self.handle.view());
         let of = match reference.as_str() {
             ALL_NODES => ContainerScope::Cluster,
-            reference => self.lookup_scope(caller.as_ref(), reference)?,
+            reference => self.lookup_scope(&caller, reference)?,
         };
         let found: Vec<_> = match of {
             ContainerScope::Cluster => view.containers().cloned().collect(),
@@ -363,7 +412,7 @@ impl Containers for ContainersService {
         let caller = caller(&request);
         let message = request.into_inner();
         let container = message.container.clone().unwrap_or_default();
-        let found = self.resolve_container(caller.as_ref(), &container)?;
+        let found = self.resolve_container(&caller, &container)?;
         let waiting = wait::wait_for(self.handle.clone(), found, message.condition())?;
         Ok(Response::new(Box::pin(waiting)))
     }

@@ -15,7 +15,11 @@ pub(crate) use images::ImagePinner as Resolver;
 use read::{service_summary, stack_summary, stream_list};
 use write::Attempt;
 
-use crate::{access::Caller, driver::DriverHandle, membership::MembershipReconciler};
+use crate::{
+    access::{CallScope, Caller},
+    driver::DriverHandle,
+    membership::MembershipReconciler,
+};
 use shoal_api::{
     limits::{API_VERSION, MIN_API_VERSION},
     v1::{self, control_server::Control},
@@ -65,11 +69,13 @@ impl ControlService {
         }
     }
 
-    /// Returns the node of the manager that the client called, which may have forwarded the call to this one.
+    /// Returns the node that the client called: a worker, or a manager that may have forwarded the call to
+    /// this one.
     fn receiving_node<T>(&self, request: &Request<T>) -> NodeId {
         let caller = request.extensions().get::<Caller>();
         let via = caller.and_then(|caller| caller.via.clone());
-        via.unwrap_or_else(|| self.info.node.clone())
+        let worker = CallScope::of(request).node().cloned();
+        worker.or(via).unwrap_or_else(|| self.info.node.clone())
     }
 }
 
@@ -251,7 +257,10 @@ impl Control for ControlService {
         &self,
         request: Request<v1::CreateNetworkRequest>,
     ) -> RpcResult<v1::CreateNetworkResponse> {
-        self.add_network(request.into_inner()).await.map(Response::new)
+        let scope = CallScope::of(&request);
+        self.add_network(&scope, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn get_network(
@@ -259,7 +268,8 @@ impl Control for ControlService {
         request: Request<v1::GetNetworkRequest>,
     ) -> RpcResult<v1::GetNetworkResponse> {
         let node = self.receiving_node(&request);
-        self.network(&node, &request.into_inner().reference)
+        let scope = CallScope::of(&request);
+        self.network(&scope, &node, &request.into_inner().reference)
             .map(Response::new)
     }
 
@@ -269,7 +279,7 @@ impl Control for ControlService {
         &self,
         request: Request<v1::ListNetworksRequest>,
     ) -> RpcResult<Self::ListNetworksStream> {
-        let view = self.handle.view();
+        let view = CallScope::of(&request).view(self.handle.view());
         let node = self.receiving_node(&request);
         let items = Self::networks(&view, &node, &request.into_inner().stack)?;
         let to_response = |networks, position| v1::ListNetworksResponse { networks, position };
@@ -285,14 +295,17 @@ impl Control for ControlService {
         request: Request<v1::RemoveNetworkRequest>,
     ) -> RpcResult<v1::RemoveNetworkResponse> {
         let node = self.receiving_node(&request);
-        self.delete_network(&node, request.into_inner())
+        let scope = CallScope::of(&request);
+        self.delete_network(&scope, &node, request.into_inner())
             .await
             .map(Response::new)
     }
 
     async fn get_task(&self, request: Request<v1::GetTaskRequest>) -> RpcResult<v1::GetTaskResponse> {
-        let view = self.handle.view();
-        let task = resolve::task(&view, &request.into_inner().reference).map_err(refusal_status)?;
+        let scope = CallScope::of(&request);
+        let view = scope.view(self.handle.view());
+        let task = resolve::task(&view, &request.into_inner().reference);
+        let task = task.map_err(|rejection| scope.lookup_error(rejection))?;
         let revision = view.revision(&task.revision_key());
         Ok(Response::new(v1::GetTaskResponse {
             task: Some(self.summaries().task(&view, task)),
@@ -305,8 +318,8 @@ impl Control for ControlService {
 
     async fn list_tasks(&self, request: Request<v1::ListTasksRequest>) -> RpcResult<Self::ListTasksStream> {
         let receiving = self.receiving_node(&request);
+        let view = CallScope::of(&request).view(self.handle.view());
         let message = request.into_inner();
-        let view = self.handle.view();
         let tasks = Self::matching_tasks(&view, &message, &node_reference(&message.node, &receiving))?;
         let (snapshot, summaries) = (view.clone(), self.summaries());
         let mut sent_revisions = std::collections::BTreeSet::new();

@@ -12,6 +12,7 @@ use shoal_api::{
 use shoal_core::{
     host_paths,
     model::{HostPath, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS, NodeId, Task, TaskId},
+    node_scope::is_node_scoped,
     store::StoreView,
 };
 use std::time::Duration;
@@ -56,7 +57,8 @@ impl HostPaths for HostPathsService {
             let message = format!("task {id} is not assigned to the calling node");
             status(Details::new(ErrorCode::NotFound, message))
         })?;
-        if view.version() >= HOST_PATHS_VERSION {
+        // A worker must not probe other nodes for paths of its own choice.
+        if view.version() >= HOST_PATHS_VERSION && !is_node_scoped(&view, task) {
             self.refresh_paths(&view, task).await?;
         }
         let view = self.handle.view();

@@ -7,6 +7,7 @@ mod events;
 mod image_distribution;
 mod images;
 mod networks;
+mod node_scope;
 mod payloads;
 mod platforms;
 

@@ -4,7 +4,10 @@
 //! expired position or falls behind gets a resync followed by a snapshot.
 
 use super::events;
-use crate::driver::{DriverHandle, Subscription};
+use crate::{
+    access::CallScope,
+    driver::{DriverHandle, Subscription},
+};
 use shoal_api::{
     convert::{Details, snapshot_batches, status},
     v1::{
@@ -45,8 +48,10 @@ impl Watch for WatchService {
     type WatchStream = ReceiverStream<Result<WatchResponse, Status>>;
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        let scope = CallScope::of(&request);
         let request = request.into_inner();
         let watcher = Watcher {
+            scope,
             filter: WatchFilter::new(&request)?,
             handle: self.handle.clone(),
         };
@@ -187,6 +192,7 @@ fn stack_of(view: &StoreView, service: &shoal_core::model::ServiceId) -> Option<
 }
 
 struct Watcher {
+    scope: CallScope,
     filter: WatchFilter,
     handle: DriverHandle,
 }
@@ -265,7 +271,7 @@ impl Watcher {
         // Collect first: an iterator over the store must not be held while waiting for a slow reader.
         let selected: Vec<Object> = view
             .objects()
-            .filter(|object| self.filter.matches(object, view))
+            .filter(|object| self.filter.matches(object, view) && self.scope.contains(view, object))
             .map(super::redact)
             .collect();
         for batch in snapshot_batches(selected.into_iter()) {
@@ -290,6 +296,7 @@ impl Watcher {
             let selected: Vec<v1::Event> = entry
                 .iter()
                 .filter(|event| self.filter.matches(&event.object, view))
+                .filter(|event| self.scope.contains(view, &event.object))
                 .map(|event| redact_event(event.clone()).into())
                 .collect();
             if let (false, Some(first)) = (selected.is_empty(), entry.first()) {

@@ -9,7 +9,7 @@ use super::{
     next_start::NextStart,
     refusal_status,
 };
-use crate::driver::DriverHandle;
+use crate::{access::CallScope, driver::DriverHandle};
 use shoal_api::{
     convert::{Details, status},
     limits::STREAM_CHUNKS,
@@ -40,9 +40,14 @@ impl ExecService {
     }
 
     /// Resolves a task whose state is between `min_state` and running, and returns it with its node.
-    fn resolve_task(&self, reference: &str, min_state: TaskState) -> Result<(Arc<Task>, NodeId), Status> {
-        let view = self.handle.view();
-        let task = resolve::task(&view, reference).map_err(refusal_status)?;
+    fn resolve_task(
+        &self,
+        scope: &CallScope,
+        reference: &str,
+        min_state: TaskState,
+    ) -> Result<(Arc<Task>, NodeId), Status> {
+        let view = scope.view(self.handle.view());
+        let task = resolve::task(&view, reference).map_err(|rejection| scope.lookup_error(rejection))?;
         let state = task.status.state;
         match (&task.node, state) {
             (Some(node), state) if (min_state..=TaskState::Running).contains(&state) => {
@@ -68,9 +73,10 @@ impl Exec for ExecService {
         &self,
         request: Request<Streaming<ExecRequest>>,
     ) -> Result<Response<Self::RunStream>, Status> {
+        let scope = CallScope::of(&request);
         let mut input = request.into_inner();
         let ExecStart { task, options } = read_exec_start(&mut input).await?;
-        let (task, node) = self.resolve_task(&task, TaskState::Starting)?;
+        let (task, node) = self.resolve_task(&scope, &task, TaskState::Starting)?;
         let exec = ExecStreamRequest {
             task: task.id.to_string(),
             options: Some(options.unwrap_or_default()),
@@ -84,6 +90,7 @@ impl Exec for ExecService {
         &self,
         request: Request<Streaming<ExecRequest>>,
     ) -> Result<Response<Self::AttachStream>, Status> {
+        let scope = CallScope::of(&request);
         let mut input = request.into_inner();
         let AttachStart {
             task,
@@ -91,7 +98,7 @@ impl Exec for ExecService {
             container,
         } = read_attach_start(&mut input).await?;
         if !container.is_empty() {
-            let view = self.handle.view();
+            let view = scope.view(self.handle.view());
             let found =
                 resolve::container(&view, &ContainerScope::Cluster, &container).map_err(refusal_status)?;
             let next = NextStart::new(self.handle.clone(), self.broker.clone(), found);
@@ -99,7 +106,7 @@ impl Exec for ExecService {
         }
         // Accept `Ready` too: a task that waits for a client to attach has a container but is not started
         // yet.
-        let (task, node) = self.resolve_task(&task, TaskState::Ready)?;
+        let (task, node) = self.resolve_task(&scope, &task, TaskState::Ready)?;
         let attach = AttachStreamRequest {
             task: task.id.to_string(),
             options: Some(options.unwrap_or_default()),

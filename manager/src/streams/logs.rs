@@ -10,9 +10,11 @@ mod task_log;
 use super::{
     broker::StreamBroker,
     log_target::{self, LogTarget},
-    refusal_status,
 };
-use crate::driver::{DriverHandle, LiveEvents, sleep_until_wall};
+use crate::{
+    access::CallScope,
+    driver::{DriverHandle, LiveEvents, sleep_until_wall},
+};
 use shoal_api::{
     convert::{Details, status},
     limits::STREAM_CHUNKS,
@@ -61,6 +63,7 @@ impl Logs for LogsService {
     type StreamStream = ReceiverStream<Result<LogsResponse, Status>>;
 
     async fn stream(&self, request: Request<LogsRequest>) -> Result<Response<Self::StreamStream>, Status> {
+        let scope = CallScope::of(&request);
         let LogsRequest { of, options, cursors } = request.into_inner();
         let options = options.unwrap_or_default();
         check_options(&options)?;
@@ -74,7 +77,8 @@ impl Logs for LogsService {
             .subscribe(None)
             .map_err(|error| Status::unavailable(error.to_string()))?;
         let view = subscription.view;
-        let target = log_target::resolve_target(&view, &reference).map_err(refusal_status)?;
+        let target = log_target::resolve_target(&scope.view(view.clone()), &reference);
+        let target = target.map_err(|rejection| scope.lookup_error(rejection))?;
         let (output, received) = mpsc::channel(STREAM_CHUNKS);
         let mut reader = LogReader {
             handle: self.handle.clone(),

@@ -1,9 +1,10 @@
 //! Makes this node a member, by bootstrapping a cluster or by joining one.
 //!
-//! The node is a member once its identity is written. A crash before that leaves nothing that would block a
+//! The node is a member once the caller has stored the identity. A crash before that leaves nothing that would block a
 //! retry.
 
 use super::manager::{BoundListener, bind};
+use super::transfer::Predecessor;
 use super::{InitSpec, Roles, RolesError};
 use crate::address;
 use crate::identity::{Identity, Membership};
@@ -12,28 +13,40 @@ use crate::joining::{JoinSpec, request_identity};
 use crate::routes::host_routes;
 use shoal_core::error_chain;
 use shoal_core::model::{AddressPools, Role};
+use shoal_core::transfer::NodeContainers;
 use shoal_manager::{BootstrapConfig, Manager, RequestedPools};
 
 impl Roles {
-    /// Creates a cluster on disk with this node as its first member.
+    /// Creates a cluster on disk with this node as its first member. With a `predecessor`, it is staged next to
+    /// that cluster.
     pub(super) async fn bootstrap(
         &self,
         spec: InitSpec,
+        predecessor: Option<Predecessor>,
     ) -> Result<(Identity, AddressPools, BoundListener), RolesError> {
         let advertise = spec.advertise;
         let listen = spec
             .listen
             .or(address::ipv6_listener(self.config.listen, advertise.as_deref()));
         let bound = bind(listen.unwrap_or(self.config.listen)).await?;
+        let mut routes = host_routes();
+        let (dir, containers) = match predecessor {
+            None => (self.config.state("raft"), NodeContainers::default()),
+            Some(Predecessor { containers, ranges }) => {
+                routes.retain(|route| !ranges.iter().any(|range| range.contains(route)));
+                (self.begin_switch()?.join("raft"), containers)
+            }
+        };
         let created = Manager::bootstrap(BootstrapConfig {
-            dir: self.config.state("raft"),
+            dir,
+            containers,
             spec: spec.cluster,
             address: address::manager_address(advertise.as_deref(), bound.1, address::detect(&[])),
             availability: spec.availability,
             pools: Some(spec.pools)
                 .filter(|requested| *requested != RequestedPools::default())
                 .unwrap_or_else(|| self.config.pools.clone()),
-            routes: host_routes(),
+            routes,
         })
         .await?;
         let identity = Identity {
@@ -47,11 +60,10 @@ impl Roles {
             credentials: created.credentials,
             unlock_key: None,
         };
-        identity.save(&self.config.state("node"))?;
         Ok((identity, created.pools, bound))
     }
 
-    /// Joins an existing cluster and stores the identity. Returns a listener if the node is a manager.
+    /// Obtains an identity from an existing cluster. Returns a listener if the node is a manager.
     pub(super) async fn enroll(
         &self,
         mut spec: JoinSpec,
@@ -78,7 +90,6 @@ impl Roles {
             }
         };
         identity.membership.advertise_setting = Some(self.advertise_setting());
-        identity.save(&self.config.state("node"))?;
         let listener = listener
             .ok()
             .filter(|_| identity.membership.role == Role::Manager);

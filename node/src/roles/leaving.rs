@@ -1,29 +1,39 @@
 //! Leaving a cluster, and recovering one with this node as its only manager.
 //!
-//! Leaving removes tasks, networks and the manager's state. The identity is removed last, so that leaving can
-//! be retried after a crash. Images, volumes and logs are kept.
+//! Leaving removes tasks, networks and the manager's state. Standalone containers and bridge networks stay, in
+//! an implicit cluster. Images, volumes and logs are kept.
 
 use super::local_manager::LocalManager;
 use super::start::RunningRoles;
-use super::{Roles, RolesError};
-use crate::down::remove_containers;
-use crate::files::make_dir;
+use super::{InitSpec, JOIN_TIMEOUT, Roles, RolesError, transfer};
 use crate::identity::{Identity, Membership};
 use crate::router::ManagerRoute;
 use shoal_core::error_chain;
-use shoal_core::model::{ClusterId, Role};
+use shoal_core::model::{ClusterId, Role, short_container_id};
+use shoal_core::transfer::NodeContainers;
 use shoal_manager::recover::recover;
-use shoal_worker::local::WorkerView;
 use std::time::Duration;
 use tokio::time::timeout;
 
 /// Timeout for demotion, which normally takes a second or two.
 const DEMOTION_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long to wait for the network to stop. Longer than one reconciliation round, even one that the kernel
-/// rejects.
-const NETWORK_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for demotion with `--force`, where the cluster may be gone.
 const FORCED_DEMOTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The arguments of `cluster leave`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LeaveSpec {
+    pub force: bool,
+    /// Fails instead of removing standalone containers that cannot be kept, even with `force`.
+    pub keep_containers: bool,
+}
+
+/// What happened to the standalone containers of a node that left, by name.
+#[derive(Clone, Debug)]
+pub(crate) enum LeftContainers {
+    Kept(Vec<String>),
+    Removed(Vec<String>),
+}
 
 /// A recovered cluster, with this node as its only manager.
 #[derive(Clone, Debug)]
@@ -34,49 +44,104 @@ pub(crate) struct RecoveredCluster {
 
 impl Roles {
     /// Leaves the cluster. A manager is demoted first, which the cluster may reject.
-    pub(crate) async fn leave(&self, force: bool) -> Result<(), RolesError> {
+    pub(crate) async fn leave(&self, spec: LeaveSpec) -> Result<LeftContainers, RolesError> {
         let mut running = self.running.try_lock().or(Err(RolesError::Busy))?;
         if Membership::load(&self.config.state("node"))?.is_none() {
             return Err(RolesError::NoMember);
         }
-        if self.is_locked() && !force {
+        if self.is_locked() && !spec.force {
             return Err(RolesError::LeavingLocked);
         }
+        let lost = match Box::pin(self.leave_with_containers(&mut running, spec.force)).await {
+            Ok(Some(kept)) => return Ok(LeftContainers::Kept(kept)),
+            Ok(None) => Vec::new(),
+            Err(RolesError::NotKept { names, .. }) if spec.force && !spec.keep_containers => names,
+            Err(error) => return Err(error),
+        };
         if let Some(member) = running.as_ref() {
-            self.demote_self(member, force).await?;
+            self.demote_self(member, spec.force).await?;
         }
-        let network = self.worker.borrow().as_ref().map(WorkerView::watch_network);
-        if let Some(member) = running.take() {
-            let removal = remove_containers(&self.runtime);
-            member
-                .leave(self.events.removing_all(&self.runtime, removal))
-                .await?;
-        } else {
-            remove_containers(&self.runtime).await?;
-        }
-        self.worker.send_replace(None);
-        if let Some(mut network) = network {
-            // Wait for the network's reconciler to stop, or it would recreate what is purged below. Its
-            // status channel closes when it stops.
-            let stopped = async { while network.changed().await.is_ok() {} };
-            if timeout(NETWORK_STOP_TIMEOUT, stopped).await.is_err() {
-                tracing::warn!("the network reconciler is still running; removing the network anyway");
+        self.remove_cluster(running.take()).await?;
+        for layer in self.runtime.persistent_layers().await.unwrap_or_default() {
+            if let Err(error) = self.runtime.remove_layer(&layer).await {
+                tracing::warn!(%layer, error = %error_chain(&error), "cannot remove a container's files");
             }
         }
-        shoal_overlay_net::purge(self.net.clone())
-            .await
-            .map_err(RolesError::Network)?;
-        self.manager_host().retire().map_err(RolesError::Remove)?;
-        for name in ["worker", "raft.retired", "node"] {
-            let dir = self.config.state(name);
-            super::manager::remove_dir_if_exists(&dir).map_err(RolesError::Remove)?;
+        if !lost.is_empty() {
+            tracing::warn!(containers = ?lost, "removed standalone containers with their files");
         }
-        for name in ["worker", "node"] {
-            make_dir(&self.config.state(name), 0o700).map_err(|error| RolesError::Remove(error.source))?;
+        Ok(LeftContainers::Removed(lost))
+    }
+
+    /// Leaves for an implicit cluster that has this node's containers and networks, and returns the names of
+    /// the containers. Changes nothing if it returns `None`, because there are none, or `NotKept`.
+    async fn leave_with_containers(
+        &self,
+        running: &mut Option<RunningRoles>,
+        force: bool,
+    ) -> Result<Option<Vec<String>>, RolesError> {
+        let Some(member) = running.as_ref() else {
+            return self
+                .check_no_files("the node is locked or has not started".to_owned())
+                .await;
+        };
+        let is_implicit = member.implicit_cluster().is_some();
+        let exported = member.export().await;
+        if exported.as_ref().is_ok_and(NodeContainers::is_empty) {
+            return Ok(None);
         }
-        self.route.send_replace(ManagerRoute::NoCluster);
-        tracing::info!("this node has left its cluster");
-        Ok(())
+        let view = member.manager().map(|handle| handle.view());
+        if force && !is_implicit && member.can_dissolve() {
+            let node = member.node();
+            let containers = view.iter().flat_map(|view| view.containers_of_node(&node));
+            let kept = containers.map(|container| container.spec.name.clone()).collect();
+            member.dissolve().await?;
+            return Ok(Some(kept));
+        }
+        let exported = match exported {
+            Ok(exported) => exported,
+            Err(reason) => return self.check_no_files(reason).await,
+        };
+        if is_implicit {
+            return Err(RolesError::NotKept {
+                names: transfer::names(&exported),
+                reason:
+                    "this single-node cluster exists to store them; `shoal cluster init` and `shoal cluster \
+                    join` work without leaving it"
+                        .to_owned(),
+            });
+        }
+        let staged = self.stage_cluster(InitSpec::implicit(), exported.clone(), view.as_ref());
+        let (identity, _, listener) = staged.await?;
+        self.demote_self(member, force).await?;
+        let managers = member.managers.clone();
+        self.switch(running, &identity).await?;
+        let started = running.insert(self.start(identity, Some(listener)).await?);
+        transfer::remove_exported(&managers, &exported).await;
+        // The node has left in any case, and `cluster info` shows what blocks it.
+        let _timeout = timeout(JOIN_TIMEOUT, started.wait_until_ready(&self.route)).await;
+        let kept = exported
+            .containers
+            .into_iter()
+            .map(|container| container.spec.name);
+        Ok(Some(kept.collect()))
+    }
+
+    /// Fails with `NotKept` if the node has the files of standalone containers, whose specs are unknown for
+    /// this `reason`.
+    async fn check_no_files(&self, reason: String) -> Result<Option<Vec<String>>, RolesError> {
+        let layers = self.runtime.persistent_layers().await;
+        let layers = layers.map_err(|error| RolesError::Remove(std::io::Error::other(error)))?;
+        if layers.is_empty() {
+            return Ok(None);
+        }
+        let worker = self.worker.borrow();
+        let names = layers.iter().map(|layer| {
+            let name = worker.as_ref().and_then(|worker| worker.container_name(layer));
+            name.unwrap_or_else(|| short_container_id(layer.as_str()).to_owned())
+        });
+        let names = names.collect();
+        Err(RolesError::NotKept { names, reason })
     }
 
     async fn demote_self(&self, member: &RunningRoles, force: bool) -> Result<(), RolesError> {

@@ -11,7 +11,7 @@ use shoal_api::call::Managers;
 use shoal_api::identity::JoinToken;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
 /// How long `reconnect` waits for the node to become ready: enough for one connection attempt to the old
@@ -27,13 +27,25 @@ pub(crate) struct Reconnect {
     pub listen: Option<SocketAddr>,
     pub advertise: Option<String>,
     pub data_path: Option<IpAddr>,
+    /// Clears the settings that are `None` instead.
+    pub replace: bool,
 }
 
 /// A request to the `RoleManager`, with a channel that signals when it has been applied.
 pub(super) type ReconnectCall = (Reconnect, oneshot::Sender<()>);
 
 impl Reconnect {
+    /// Passes the request to the `RoleManager` and waits until it has been applied.
+    pub(super) async fn send(self, calls: &mpsc::Sender<ReconnectCall>) -> Result<(), RolesError> {
+        let (done, applied) = oneshot::channel();
+        calls.send((self, done)).await.or(Err(RolesError::Busy))?;
+        applied.await.or(Err(RolesError::Busy))
+    }
+
     pub(super) fn apply(self, membership: &mut Membership) {
+        if self.replace {
+            (membership.listen, membership.advertise, membership.data_path) = (None, None, None);
+        }
         membership.suggested_managers = self.managers;
         membership.listen = self.listen.or(membership.listen);
         membership.advertise = self.advertise.or(membership.advertise.take());
@@ -75,9 +87,7 @@ impl Roles {
         // Connect without a client certificate, which may have expired while no manager was reachable.
         let managers = Managers::joining(request.managers.clone(), &root_token)?;
         managers.connect().await.map_err(diagnose)?;
-        let (done, applied) = oneshot::channel();
-        calls.send((request, done)).await.or(Err(RolesError::Busy))?;
-        applied.await.or(Err(RolesError::Busy))?;
+        request.send(&calls).await?;
         let deadline = Instant::now() + READY_TIMEOUT;
         loop {
             let status = self.status().await;

@@ -10,6 +10,7 @@ use super::role_manager::{MemberState, RoleManager, addresses, member_state};
 use super::{NodeStatus, Roles, RolesError};
 use crate::identity::{Identity, Membership};
 use crate::location::Location;
+use crate::manager_link::ManagerLink;
 use crate::router::ManagerRoute;
 use shoal_api::call::Managers;
 use shoal_api::identity::LiveCredentials;
@@ -103,7 +104,7 @@ impl Roles {
                 return Err(error);
             }
         };
-        self.worker.send_replace(Some(worker.view()));
+        self.publish_worker(&worker, &managers);
         let (reconnect, reconnects) = mpsc::channel(1);
         let role_manager = RoleManager {
             location,
@@ -130,6 +131,13 @@ impl Roles {
             role_manager: tokio::spawn(role_manager.run(stop.clone())),
             stop,
         })
+    }
+
+    /// Makes a started worker available to the local socket.
+    fn publish_worker(&self, worker: &Worker, managers: &Managers) {
+        self.worker.send_replace(Some(worker.view()));
+        let link = ManagerLink::new(managers.clone(), worker.contact());
+        self.link.send_replace(Some(link));
     }
 
     async fn start_worker(
@@ -235,6 +243,7 @@ impl RunningRoles {
             ready: problems.is_empty(),
             manager_serves,
             locked: false,
+            implicit: self.implicit_cluster().is_some(),
             problems,
             container_problems: self.worker.description().borrow().problems.clone(),
             manager,

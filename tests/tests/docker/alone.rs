@@ -50,10 +50,9 @@ fn a_node_without_a_cluster_runs_containers() -> Result<()> {
         "--listen-addr",
         "127.0.0.1:7001",
     ];
-    docker_fails(&host, &init, "remove them first")?;
-    docker(&host, &["rm", "-f", "web"])?;
     docker(&host, &init)?;
     ensure!(swarm(&host)? == "active", "the node reports no swarm");
+    docker(&host, &["rm", "-f", "web"])?;
     host.finish()
 }
 

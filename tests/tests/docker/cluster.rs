@@ -204,7 +204,7 @@ fn swarm_init_and_leave() -> Result<()> {
     let state = |host: &Host| docker(host, &["info", "--format", "{{.Swarm.LocalNodeState}}"]);
     until("the socket to be served", WAIT_TIMEOUT, || state(&host).map(drop))?;
     ensure!(state(&host)?.trim() == "inactive", "it is in a cluster already");
-    docker_fails(&host, &["service", "ls"], "no manager of a cluster")?;
+    docker_fails(&host, &["service", "ls"], "This node is not a swarm manager")?;
     let output = docker(
         &host,
         &[

@@ -93,6 +93,7 @@ async fn rig() -> Rig {
         while let Some(message) = messages.recv().await {
             match message {
                 SupervisorMessage::Position(reply) => drop(reply.send(set.at)),
+                SupervisorMessage::NodeRemoved => {}
                 SupervisorMessage::ForgetPosition => set.at = Position::default(),
                 SupervisorMessage::Update(update, reply) => {
                     let taken = set

@@ -69,6 +69,9 @@ impl<R: TaskRuntime> Supervisor<R> {
     }
 
     fn remove_layers(&self, layers: Vec<ContainerId>) {
+        if self.keeps_layers {
+            return;
+        }
         let runtime = Arc::clone(&self.shared.runtime);
         tokio::spawn(async move {
             for layer in layers {

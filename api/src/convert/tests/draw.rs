@@ -524,6 +524,7 @@ impl ValueGen {
                 earlier_tasks: d.number(),
                 awaits_client: d.flag(),
                 created_with: d.text(),
+                node_scoped: d.flag(),
             }),
             docker_spec: self.text(),
         }

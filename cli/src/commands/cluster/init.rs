@@ -53,6 +53,7 @@ pub(crate) async fn run(client: &Client, args: InitArgs) -> Result<()> {
     let autolock = args.settings.autolock.unwrap_or(false);
     let port = args.data_path_port.filter(|port| *port != 0).map(Into::into);
     let request = v1::InitRequest {
+        implicit: false,
         name: args.name,
         listen_address: args.listen_addr,
         advertise_address: args.advertise_addr,

@@ -32,9 +32,12 @@ pub(crate) async fn run(client: &Client, args: PruneArgs) -> Result<()> {
     }
     let connection = client.connect().await?;
     let mut networks = list_networks(&connection).await?;
+    let is_worker = connection.is_worker().await;
     networks.retain(|summary| {
         let labels = &summary.network.spec.labels;
-        summary.is_unused() && filter.accepts(|_, value| label_matches(labels, value))
+        // A worker sees neither the users of the cluster's networks, nor can it remove them.
+        let may_remove = !is_worker || summary.network.spec.node.is_some();
+        may_remove && summary.is_unused() && filter.accepts(|_, value| label_matches(labels, value))
     });
     let mut failures = Failures::default();
     let mut text = String::new();

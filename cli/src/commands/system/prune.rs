@@ -104,7 +104,7 @@ fn format_deleted(kind: &str, removed: &[String]) -> String {
     }
 }
 
-/// Removes the node's stopped standalone containers. Does nothing on a worker, which cannot list them.
+/// Removes the node's stopped standalone containers. Does nothing if no manager is available.
 async fn remove_stopped(connection: &Connection, filter: &FilterArgs) -> Result<Vec<String>> {
     let node = connection.node_name();
     let Ok(containers) = container::list(connection, &node).await else {

@@ -14,7 +14,7 @@ use shoal_api::{
 };
 use shoal_core::{
     limits,
-    model::{PayloadContent, ServiceSpec, StackSpec, TaskSpec, project_digest},
+    model::{NodeId, PayloadContent, ServiceSpec, StackSpec, TaskSpec, project_digest},
     rejection::{FieldError, Rejection},
     store::StoreView,
 };
@@ -83,6 +83,23 @@ impl ImagePinner {
                 *digest = Some(self.find(image, MOUNTS_FIELD).await?.digest);
             }
         }
+        Ok(())
+    }
+
+    /// Pins the image of a worker's own container to the one on that node. Other nodes and the cluster's
+    /// registry logins are not used. The node resolves mounted images itself.
+    pub(in crate::services) async fn pin_on_node(
+        &self,
+        spec: &mut ServiceSpec,
+        node: &NodeId,
+    ) -> Result<(), Status> {
+        let container = &mut spec.task.container;
+        let digest = self.others.resolve_on_node(node, &container.image).await?;
+        container.image_digest = Some(digest.ok_or_else(|| {
+            let message = format!("image {:?} is not on this node", container.image);
+            let details = Details::new(ErrorCode::Image, message).with_field("task.container.image");
+            status(details.with_hint("a worker runs only its own images: pull or load it first"))
+        })?);
         Ok(())
     }
 

@@ -7,6 +7,7 @@ use super::{
     ControlService, refusal_status,
     write::{parse_spec, unexpected_response},
 };
+use crate::access::CallScope;
 use shoal_api::v1;
 use shoal_core::{
     containers,
@@ -92,8 +93,13 @@ fn network_service(view: &StoreView, service: &Service, network: &NetworkId) -> 
 }
 
 impl ControlService {
-    pub(super) fn network(&self, node: &NodeId, reference: &str) -> Result<v1::GetNetworkResponse, Status> {
-        let view = self.handle.view();
+    pub(super) fn network(
+        &self,
+        scope: &CallScope,
+        node: &NodeId,
+        reference: &str,
+    ) -> Result<v1::GetNetworkResponse, Status> {
+        let view = scope.view(self.handle.view());
         let network = resolve::network_on(&view, node, reference).map_err(refusal_status)?;
         let mut services: Vec<_> = view
             .services_of_network(&network.id)
@@ -131,12 +137,13 @@ impl ControlService {
 
     pub(super) async fn add_network(
         &self,
+        scope: &CallScope,
         message: v1::CreateNetworkRequest,
     ) -> Result<v1::CreateNetworkResponse, Status> {
         let request = Request::CreateNetwork {
             spec: parse_spec(message.spec)?,
         };
-        match self.propose(request, &message.request_id).await? {
+        match self.propose(scope.write(request), &message.request_id).await? {
             Response::Network { id, warnings } => Ok(v1::CreateNetworkResponse {
                 id: id.to_string(),
                 position: self.position(),
@@ -148,16 +155,17 @@ impl ControlService {
 
     pub(super) async fn delete_network(
         &self,
+        scope: &CallScope,
         node: &NodeId,
         message: v1::RemoveNetworkRequest,
     ) -> Result<v1::RemoveNetworkResponse, Status> {
         // Pass on a reference that does not resolve: the request may be a retry of one that took effect.
-        let view = self.handle.view();
+        let view = scope.view(self.handle.view());
         let found = resolve::network_on(&view, node, &message.reference);
         let request = Request::RemoveNetwork {
             reference: found.map_or(message.reference, |network| network.id.to_string()),
         };
-        let id = match self.propose(request, &message.request_id).await? {
+        let id = match self.propose(scope.write(request), &message.request_id).await? {
             Response::Network { id, .. } => id.to_string(),
             Response::Done => String::new(),
             other => return Err(unexpected_response(&other)),

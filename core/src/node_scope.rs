@@ -1,0 +1,81 @@
+//! The part of the store that a node may read with its node certificate: its standalone containers, their
+//! tasks, and the networks that they may join.
+//!
+//! The managers answer such a node from a filtered view, so an object outside the scope is indistinguishable
+//! from one that does not exist. `request::as_node` decides what the node may write.
+
+use crate::{
+    model::{Network, NodeId, Service, Task},
+    store::{Object, StoreView},
+};
+use std::sync::Arc;
+
+/// Returns a view with only the objects that `node` may read.
+pub fn view(full: &StoreView, node: &NodeId) -> StoreView {
+    let mut view = full.without_objects();
+    if let Some(own) = full.node(node) {
+        view.put(Object::Node(Arc::clone(own)));
+    }
+    for network in full.networks() {
+        if has_network(full, node, network) {
+            view.put(Object::Network(Arc::clone(network)));
+        }
+    }
+    for container in full.containers_of_node(node) {
+        view.put(Object::Service(Arc::clone(container)));
+        for revision in full.revisions_of_service(&container.id) {
+            view.put(Object::Revision(Arc::clone(revision)));
+        }
+        for task in full.tasks_of_service(&container.id) {
+            view.put(Object::Task(Arc::clone(task)));
+        }
+    }
+    view
+}
+
+/// Returns whether `node` may read an object, which may have been removed from `full` since.
+pub fn contains(full: &StoreView, node: &NodeId, object: &Object) -> bool {
+    match object {
+        Object::Service(service) => is_container_of(service, node),
+        Object::Revision(revision) => full
+            .service(&revision.key.service)
+            .is_some_and(|service| is_container_of(service, node)),
+        // The last events of a task may be read after its container was removed. The node has then already
+        // received the task as an assignment.
+        Object::Task(task) => match full.service(&task.service) {
+            Some(service) => is_container_of(service, node),
+            None => task.node.as_ref() == Some(node) && !task.is_unassigned(),
+        },
+        Object::Network(network) => has_network(full, node, network),
+        Object::Node(other) => other.id == *node,
+        Object::Cluster(_)
+        | Object::Stack(_)
+        | Object::Payload(_)
+        | Object::PayloadVersion(_)
+        | Object::User(_) => false,
+    }
+}
+
+/// Returns whether the task's spec was chosen or started by its node, and so must grant that node nothing.
+/// Also true if the task's service is gone, since its origin is then unknown.
+pub fn is_node_scoped(view: &StoreView, task: &Task) -> bool {
+    let service = view.service(&task.service);
+    service.is_none_or(|service| service.spec.own.as_ref().is_some_and(|own| own.node_scoped))
+}
+
+/// Returns whether `node` may see a network and attach its containers to it.
+pub(crate) fn has_network(full: &StoreView, node: &NodeId, network: &Network) -> bool {
+    if let Some(owner) = &network.spec.node {
+        return owner == node;
+    }
+    // A bridge network of an earlier release has no owner. It belongs to the nodes whose containers use it.
+    let is_in_use_here = || {
+        let mut users = full.services_of_network(&network.id);
+        network.spec.is_local() && network.stack.is_none() && users.any(|user| is_container_of(user, node))
+    };
+    network.spec.ingress || network.spec.attachable || is_in_use_here()
+}
+
+fn is_container_of(service: &Service, node: &NodeId) -> bool {
+    service.spec.own.as_ref().is_some_and(|own| own.node == *node)
+}

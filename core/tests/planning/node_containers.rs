@@ -1,0 +1,175 @@
+//! Tests that standalone containers belong to their node: through drains, outages and changes of cluster.
+
+use super::{
+    node_scope::{Fixture, START, bridge, change, container, network_use, port, secret},
+    world::{self, World},
+};
+use shoal_core::{
+    containers::{ContainerPhase, state},
+    model::*,
+    rejection::RejectionCode,
+    request::{ClusterKind, Request},
+    transfer,
+};
+use std::time::Duration;
+
+fn set_node(f: &mut Fixture, edit: impl FnOnce(&mut NodeSpec)) {
+    let node = f.world.view().node(&f.own).unwrap().clone();
+    let mut spec = node.spec.clone();
+    edit(&mut spec);
+    let request = Request::UpdateNode {
+        reference: f.own.to_string(),
+        version: node.meta.version,
+        spec,
+    };
+    f.world.request(&request).unwrap();
+}
+
+fn task_ids(world: &World, node: &NodeId) -> Vec<TaskId> {
+    let live = world
+        .view()
+        .tasks_on_node(node)
+        .filter(|task| task.desired == DesiredState::Running);
+    live.map(|task| task.id.clone()).collect()
+}
+
+#[test]
+fn containers_start_and_keep_running_on_a_paused_drained_or_down_node() {
+    for availability in [Availability::Pause, Availability::Drain] {
+        let mut f = Fixture::new();
+        set_node(&mut f, |spec| spec.availability = availability);
+        f.create(container("app", &f.own.clone(), 1));
+        let mut spec = container("sidecar", &f.own, 1);
+        spec.task.container.pid_service = Some("app".to_owned());
+        f.create(spec);
+        f.world.run_workers();
+        assert_eq!([f.phase("app"), f.phase("sidecar")], [ContainerPhase::Running; 2]);
+        let before = task_ids(&f.world, &f.own);
+        assert_eq!(before.len(), 2);
+
+        f.world.workers.get_mut(&f.own).unwrap().silent = true;
+        f.world.pass(Duration::from_secs(120));
+        let node = f.world.view().node(&f.own).unwrap().clone();
+        assert_eq!(node.status.state, NodeState::Down);
+        let removal = Request::RemoveNode {
+            reference: f.own.to_string(),
+            force: false,
+        };
+        assert!(
+            f.world
+                .request(&removal)
+                .unwrap_err()
+                .message
+                .contains("\"app\", \"sidecar\"")
+        );
+        f.world.workers.get_mut(&f.own).unwrap().silent = false;
+        f.world.open_session(&f.own, node.description.clone().unwrap());
+        f.world.run_workers();
+        assert_eq!(task_ids(&f.world, &f.own), before);
+    }
+}
+
+/// Gives the node a bridge network, a running `--rm` container with a secret, and one that has exited.
+fn with_containers() -> Fixture {
+    let mut f = Fixture::new();
+    let spec = bridge("mine", &f.own);
+    f.world.request(&Request::CreateNetwork { spec }).unwrap();
+    let mut spec = container("app", &f.own, 1);
+    spec.labels.insert(REMOVE_AT_END.to_owned(), String::new());
+    spec.task.networks = vec![network_use("private"), network_use("mine")];
+    spec.task.container.payloads = vec![secret()];
+    spec.ports = vec![port(80, PortMode::Ingress)];
+    f.create(spec);
+    let done = f.create(container("done", &f.own.clone(), 1));
+    f.world.run_workers();
+    let task = f.world.view().tasks_of_service(&done).next().unwrap().id.clone();
+    f.world.end(&task, TaskState::Failed);
+    f.world.run_workers();
+    f
+}
+
+#[test]
+fn containers_move_to_another_cluster_with_their_ids() {
+    let old = with_containers();
+    let exported = transfer::export(old.world.view(), &old.own).unwrap();
+    let mut world = World::new(8);
+    let [(node, description), (second, _)] = ["own", "second"].map(|name| world::node(&mut world.ids, name));
+    let import = |node: &NodeId| Request::AsNode {
+        node: node.clone(),
+        request: Box::new(Request::ImportContainers(exported.clone())),
+    };
+    for node in [&node, &second] {
+        world.request(&world::add_node_request(node.clone())).unwrap();
+    }
+    world.request(&import(&node.id)).unwrap();
+    assert_eq!(
+        world.request(&import(&second.id)).unwrap_err().code,
+        RejectionCode::Conflict
+    );
+    world.settle();
+    world.add_node(node.clone(), description);
+    world.run_workers();
+    world.pass(Duration::from_secs(2));
+    let message = world.request(&import(&node.id)).unwrap_err().message;
+    assert!(message.contains("after it has joined"), "{message}");
+
+    for (name, phase) in [("app", ContainerPhase::Running), ("done", ContainerPhase::Exited)] {
+        let before = old.world.view().container_by_name(&old.own, name).unwrap();
+        let after = world.view().container_by_name(&node.id, name).unwrap();
+        assert_eq!((&after.id, state(world.view(), after).phase), (&before.id, phase));
+        let last_run = state(old.world.view(), before).task.unwrap();
+        assert!(
+            world.workers[&node.id].tasks.contains_key(&last_run.id),
+            "the node would drop its files"
+        );
+    }
+    let app = world.view().container_by_name(&node.id, "app").unwrap();
+    assert_eq!(app.spec.task.networks, [network_use("mine")]);
+    assert_eq!(
+        (app.payloads.len(), app.endpoint.ports[0].mode),
+        (0, PortMode::Host)
+    );
+    world.request(&change("done", START)).unwrap();
+}
+
+#[test]
+fn dissolving_keeps_bridge_networks_and_does_not_restart_containers() {
+    let mut f = with_containers();
+    set_node(&mut f, |spec| spec.role = Role::Manager);
+    let before = task_ids(&f.world, &f.own);
+    let tokens = f.world.view().cluster().unwrap().status.join_tokens.clone();
+    let node = f.own.clone();
+    let convert = |to| Request::ConvertCluster {
+        node: node.clone(),
+        to,
+    };
+    let is_implicit = |world: &World| world.view().cluster().unwrap().spec.is_implicit();
+    f.world.workers.get_mut(&f.other).unwrap().silent = true;
+    for _ in 0..10 {
+        if !is_implicit(&f.world) {
+            f.world.request(&convert(ClusterKind::Implicit)).unwrap();
+        }
+    }
+    f.world.run_workers();
+    let view = f.world.view();
+    assert!(is_implicit(&f.world) && !transfer::has_cluster_objects(view) && view.node_count() == 1);
+    let rotated = &view.cluster().unwrap().status.join_tokens;
+    assert!(rotated.worker != tokens.worker && rotated.manager != tokens.manager);
+    let active = view.networks().filter(|network| !network.status.removed);
+    let mut networks: Vec<_> = active.map(|network| network.spec.name.as_str()).collect();
+    networks.sort_unstable();
+    assert_eq!(networks, ["ingress", "mine"]);
+
+    let to = ClusterKind::Ordinary {
+        spec: Box::default(),
+        availability: Availability::Drain,
+    };
+    f.world.request(&convert(to)).unwrap();
+    f.world.run_workers();
+    assert!(!is_implicit(&f.world));
+    assert_eq!(task_ids(&f.world, &f.own), before);
+    assert_eq!(
+        [f.phase("app"), f.phase("done")],
+        [ContainerPhase::Running, ContainerPhase::Exited]
+    );
+}
