@@ -32,6 +32,8 @@ pub(crate) struct App {
     pub(crate) buildkit: Buildkit,
     /// Whether the client is connected to the read-only socket.
     pub(crate) is_read_only: bool,
+    /// The address at which containers reach this host, once it is known.
+    pub(crate) host_gateway: Arc<std::sync::OnceLock<std::net::IpAddr>>,
     /// Held while the implicit cluster is bootstrapped.
     pub(crate) bootstrap_lock: Arc<tokio::sync::Mutex<()>>,
 }
@@ -44,6 +46,7 @@ impl App {
             attachments: Attachments::default(),
             buildkit: Buildkit::default(),
             is_read_only: false,
+            host_gateway: Arc::default(),
             bootstrap_lock: Arc::default(),
         }
     }

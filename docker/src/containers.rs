@@ -7,7 +7,7 @@ mod calls;
 mod change;
 mod create;
 mod files;
-mod links;
+pub(crate) mod links;
 mod mounts;
 pub(crate) mod resolve;
 mod stats;
@@ -31,6 +31,7 @@ use crate::{
 };
 pub(crate) use attach::Attachments;
 pub(crate) use calls::CALLS;
+pub(crate) use create::endpoint;
 use resolve::{ResolvedContainer, SELF, local_reference};
 use serde_json::{Value, json};
 use shoal_api::v1::{self, logs_request::Of};
@@ -107,6 +108,7 @@ impl Inventory {
             .filter(|container| self.is_offline || container.own.is_empty());
         views.extend(tasks.map(|container| self.task_view(container)));
         views.sort_by_key(|view| std::cmp::Reverse(view.created_at));
+        view::network::add_link_names(&mut views);
         Ok(views)
     }
 
@@ -188,16 +190,12 @@ pub(crate) async fn list_standalone(app: &App) -> Result<Vec<v1::OwnContainer>, 
     Ok(try_list_standalone(app).await?.unwrap_or_default())
 }
 
-/// Returns the running containers on the default network, in the format of a network inspection.
-pub(crate) async fn in_default_network(app: &App) -> Result<Value, ApiError> {
+/// Returns the running containers in the network with this id, in the format of a network inspection.
+pub(crate) async fn in_network(app: &App, network: &str) -> Result<Value, ApiError> {
     let mut listed = json!({});
     for view in Inventory::gather(app).await?.views()? {
-        let endpoint = view
-            .endpoints
-            .iter()
-            .find(|endpoint| endpoint.network == view::DEFAULT_NETWORK);
-        if let Some(endpoint) = endpoint.filter(|_| view.is_up() && !view.is_task) {
-            listed[&view.id] = networks::container_entry(&view.name, &endpoint.addresses);
+        if let Some(entry) = view.network_entry(network) {
+            listed[&view.id] = entry;
         }
     }
     Ok(listed)
@@ -399,6 +397,9 @@ async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
             .volumes,
     };
     let mut details = view.details(&context);
+    if request.version() < (1, 45) {
+        view::network::add_legacy_aliases(&mut details);
+    }
     if request.flag("size") {
         let image = context
             .image

@@ -4,6 +4,7 @@
 
 use crate::error::ApiError;
 use serde_json::Value;
+use shoal_core::log_pattern::log_pattern;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -65,6 +66,16 @@ impl Filters {
     pub(crate) fn any(&self, key: &str, is_match: impl Fn(&str) -> bool) -> bool {
         let values = self.values(key);
         values.is_empty() || values.iter().any(|value| is_match(value))
+    }
+
+    /// Returns whether the key has no filter, or a value equals `text` or matches it as a regular expression.
+    pub(crate) fn matches(&self, key: &str, text: &str) -> bool {
+        let is_match = |pattern| log_pattern(pattern).is_ok_and(|pattern| pattern.is_match(text.as_bytes()));
+        let values = self.values(key);
+        values.is_empty()
+            || values
+                .iter()
+                .any(|value| value == text || is_match(value.as_str()))
     }
 
     /// Returns whether all `label` filters match.

@@ -244,6 +244,21 @@ pub struct ParseMacAddressError {
 }
 
 impl MacAddress {
+    /// Returns the address that an interface with these IP addresses has unless the user chose one. It must
+    /// equal the one that `shoal-overlay-net` derives.
+    pub fn derived(addresses: Addresses) -> Option<Self> {
+        match addresses.iter().next()? {
+            IpAddr::V4(address) => {
+                let [a, b, c, d] = address.octets();
+                Some(Self([0x02, 0x53, a, b, c, d]))
+            }
+            IpAddr::V6(address) => {
+                let [.., a, b, c, d] = address.octets();
+                Some(Self([0x02, 0x54, a, b, c, d]))
+            }
+        }
+    }
+
     pub fn octets(self) -> [u8; 6] {
         self.0
     }

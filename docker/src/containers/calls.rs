@@ -204,14 +204,14 @@ pub(crate) const CALLS: &[Call] = &[
         "/networks/{name}/connect",
         [],
         "connects a container to a network, also while it runs",
-        change::connect
+        crate::networks::members::connect
     ),
     served!(
         "POST",
         "/networks/{name}/disconnect",
         [],
         "disconnects a container from a network",
-        change::disconnect
+        crate::networks::members::disconnect
     ),
     served!(
         "GET",

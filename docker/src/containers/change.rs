@@ -9,7 +9,6 @@ use super::{
     resolve::{ResolvedContainer, local_reference},
     task_lifecycle::{self, Owner},
     users,
-    view::DEFAULT_NETWORK,
 };
 use crate::{
     calls::App,
@@ -25,7 +24,7 @@ use shoal_api::{
     convert::error_details,
     v1::{self, ContainerCondition},
 };
-use shoal_core::model::{ContainerSpec, INGRESS, MountSource, REMOVE_AT_END, RestartPolicy, Service};
+use shoal_core::model::{ContainerSpec, MountSource, REMOVE_AT_END, RestartPolicy, Service};
 use std::collections::BTreeSet;
 
 /// Shell exit codes for a command that is not executable or not found. Clients exit with the same codes.
@@ -85,6 +84,7 @@ pub(super) async fn create(app: App, request: Request) -> Result<HttpResponse, A
         create::publish_all(&mut parsed.spec, exposed.keys())?;
     }
     implicit_cluster::ensure(&app).await?;
+    crate::networks::members::merge_primary(&app, &mut parsed.spec.task.networks).await;
     links::join(&app, &mut parsed.spec, &parsed.links).await?;
     let message = v1::CreateContainerRequest {
         node: super::SELF.to_owned(),
@@ -184,6 +184,7 @@ pub(super) async fn start(app: App, request: Request) -> Result<HttpResponse, Ap
         Owner::Service(task) => return task_lifecycle::start(&task),
     };
     let lock = app.attachments.lock_start(&resolved.id).await;
+    links::check_targets(&app, &resolved).await?;
     let clients = app.attachments.take(&resolved.id);
     let rpc = v1::StartContainerRequest {
         container: Some(local_reference(&resolved.id)),
@@ -505,44 +506,6 @@ pub(super) async fn wait(app: App, request: Request) -> Result<HttpResponse, Api
         }
     };
     Ok(json_lines(futures::stream::once(end)))
-}
-
-/// Maps Docker's default network name to the name used in the store.
-fn stored_network(name: String) -> String {
-    match name == DEFAULT_NETWORK {
-        true => INGRESS.to_owned(),
-        false => name,
-    }
-}
-
-pub(super) async fn connect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let network = stored_network(request.name());
-    let mut fields = request.fields().await?;
-    let resolved = ResolvedContainer::get_standalone(&app, &fields.take::<String>("Container")?).await?;
-    let endpoint = fields.take("EndpointConfig")?;
-    fields.finish()?;
-    let rpc = v1::ConnectContainerRequest {
-        container: Some(local_reference(&resolved.id)),
-        request_id: request_id(),
-        network: Some(create::endpoint(&network, endpoint)?.into()),
-    };
-    app.shoald.containers().connect_container(rpc).await?;
-    Ok(empty(StatusCode::OK))
-}
-
-pub(super) async fn disconnect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let network = stored_network(request.name());
-    let mut fields = request.fields().await?;
-    let resolved = ResolvedContainer::get_standalone(&app, &fields.take::<String>("Container")?).await?;
-    fields.ignore(&["Force"]);
-    fields.finish()?;
-    let rpc = v1::DisconnectContainerRequest {
-        container: Some(local_reference(&resolved.id)),
-        request_id: request_id(),
-        network,
-    };
-    app.shoald.containers().disconnect_container(rpc).await?;
-    Ok(empty(StatusCode::OK))
 }
 
 #[cfg(test)]

@@ -1,27 +1,62 @@
-//! `--link` on the default network, where containers cannot otherwise reach each other.
+//! `--link` on the default network, which has no DNS names.
 //!
-//! Both ends of a link join a dedicated network, which is created on demand. The link's environment variables
+//! Both ends of a link join a dedicated network of their node, which is created on demand. The link's environment variables
 //! contain the target's name instead of its address, so they stay valid when the target restarts.
 
 use super::resolve::{ResolvedContainer, local_reference};
 use crate::{
     calls::App,
     error::ApiError,
-    images,
+    images, networks,
     request::Request,
     response::{HttpResponse, empty},
     shoald::request_id,
 };
 use http::StatusCode;
 use serde_json::Value;
-use shoal_api::v1::{self, NetworkDriver};
-use shoal_core::model::{INGRESS, NetworkUse, ServiceSpec};
+use shoal_api::v1;
+use shoal_core::model::{INGRESS, NetworkDriver, NetworkSpec, NetworkUse, ServiceSpec};
 
 /// Network that linked containers of the default network join.
 const NETWORK: &str = "links";
 
 /// Variables that are not exported through a link.
 const UNEXPORTED_VARS: [&str; 2] = ["HOME", "PATH"];
+
+/// Returns whether this is the network that linked containers join. One that a user gave the same name has
+/// gateways.
+pub(crate) fn is_links_network(spec: &NetworkSpec) -> bool {
+    spec.name == NETWORK && spec.driver == NetworkDriver::Bridge && !spec.host_gateways
+}
+
+/// Rejects the start of a container that has a link to a stopped container.
+pub(super) async fn check_targets(app: &App, container: &v1::OwnContainer) -> Result<(), ApiError> {
+    let spec = container
+        .service
+        .as_ref()
+        .and_then(|service| service.spec.as_ref());
+    let Some(spec) = spec.filter(|_| container.phase() != v1::ContainerPhase::Running) else {
+        return Ok(());
+    };
+    let uses = spec.task.iter().flat_map(|task| &task.networks);
+    let links: Vec<_> = uses
+        .filter(|used| used.network == NETWORK)
+        .flat_map(|used| &used.links)
+        .collect();
+    for v1::NameLink { name, target } in links {
+        // As in Docker, a link whose target was removed no longer counts.
+        if let Ok(other) = ResolvedContainer::get(app, target).await
+            && other.running_task().is_err()
+        {
+            let message = format!(
+                "Cannot link to a non running container: /{target} AS /{}/{name}",
+                spec.name
+            );
+            return Err(ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, message));
+        }
+    }
+    Ok(())
+}
 
 /// Adds a new container and its link targets to the links network. `links` holds (alias, target) pairs.
 pub(super) async fn join(
@@ -33,18 +68,15 @@ pub(super) async fn join(
         return Ok(());
     }
     ensure_network(app).await?;
+    let mut named = Vec::new();
     for (name, target) in links {
-        let other = ResolvedContainer::get_standalone(app, target).await?;
-        if ResolvedContainer::Standalone(Box::new(other.clone()))
-            .running_task()
-            .is_err()
-        {
-            return Err(ApiError::bad_request(format!(
-                "Cannot link to a non running container: /{target} AS /{}/{name}",
-                spec.name
-            )));
-        }
+        let other = ResolvedContainer::get_standalone(app, target)
+            .await
+            .map_err(|error| {
+                ApiError::bad_request(format!("could not get container for {target}: {}", error.message))
+            })?;
         let service = other.service.clone().unwrap_or_default().spec.unwrap_or_default();
+        named.push((name.clone(), service.name.clone()));
         let task = service.task.clone().unwrap_or_default();
         if !task.networks.iter().any(|used| used.network == NETWORK) {
             connect(app, &other.id, NetworkUse::default()).await?;
@@ -68,32 +100,27 @@ pub(super) async fn join(
     let networks = [
         used(INGRESS),
         NetworkUse {
-            links: links.to_vec(),
+            links: named,
             ..used(NETWORK)
         },
     ];
+    spec.task.networks.retain(|used| used.network != INGRESS);
     spec.task.networks.splice(0..0, networks);
     Ok(())
 }
 
 async fn ensure_network(app: &App) -> Result<(), ApiError> {
-    let rpc = v1::CreateNetworkRequest {
-        spec: Some(v1::NetworkSpec {
-            name: NETWORK.to_owned(),
-            driver: NetworkDriver::Bridge.into(),
-            ipv6: true,
-            ipv6_names: Some(false),
-            ..v1::NetworkSpec::default()
-        }),
-        request_id: request_id(),
+    let spec = NetworkSpec {
+        name: NETWORK.to_owned(),
+        driver: NetworkDriver::Bridge,
+        ipv6: true,
+        ipv6_names: Some(false),
+        ..NetworkSpec::default()
     };
-    match app.shoald.control().create_network(rpc).await {
-        Err(status) => match ApiError::from(status) {
-            // The network already exists.
-            error if error.status == StatusCode::CONFLICT => Ok(()),
-            error => Err(error),
-        },
-        Ok(_) => Ok(()),
+    match networks::create_network(app, spec).await {
+        // A conflict means that the network already exists.
+        Err(error) if error.status != StatusCode::CONFLICT => Err(error),
+        Ok(_) | Err(_) => Ok(()),
     }
 }
 
@@ -201,9 +228,8 @@ pub(super) async fn remove(app: App, request: Request) -> Result<HttpResponse, A
         network: NETWORK.to_owned(),
     };
     app.shoald.containers().disconnect_container(rpc).await?;
-    if !used.links.is_empty() {
-        connect(&app, &resolved.id, used).await?;
-    }
+    // Rejoin even without links: the container may be the target of another's.
+    connect(&app, &resolved.id, used).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 

@@ -5,18 +5,18 @@
 mod inspect;
 pub(crate) use inspect::InspectContext;
 mod humanize;
+pub(crate) mod network;
+mod ports;
 mod spec;
 
 use super::resolve::{task_container_id, task_container_name};
 use crate::{networks::NetworkSummary, time::seconds};
-use serde_json::{Map, Value, json};
+use network::{EndpointView, task_endpoints};
+use serde_json::{Value, json};
 use shoal_api::v1::{self, ContainerPhase};
-use shoal_core::model::{
-    Addresses, Attachment, ContainerSpec, MacAddress, Mount, MountSource, NetworkUse, PublishedPort,
-    ResolvedNetworkUse, Service, Task,
-};
+use shoal_core::model::{ContainerSpec, DEFAULT_BRIDGE, Mount, MountSource, PublishedPort, Service, Task};
 use shoal_core::syntax::RestartMode;
-use shoal_docker_json::{network::cidr_addresses, with_stack_label};
+use shoal_docker_json::with_stack_label;
 use std::collections::BTreeMap;
 
 /// A container's state, merged from the managers and the node.
@@ -39,6 +39,8 @@ pub(crate) struct ContainerView {
     pub(crate) health: String,
     pub(crate) ports: Vec<PublishedPort>,
     pub(crate) endpoints: Vec<EndpointView>,
+    /// The names of links to this container, as `/CONTAINER/ALIAS`.
+    pub(crate) link_names: Vec<String>,
     /// Body of the create request.
     pub(crate) created_with: Value,
     pub(crate) restart: Value,
@@ -67,25 +69,6 @@ impl Phase {
     }
 }
 
-/// A container's endpoint in a network.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct EndpointView {
-    pub(crate) network: String,
-    pub(crate) id: String,
-    /// Addresses in CIDR notation, IPv4 first.
-    pub(crate) addresses: Vec<String>,
-    pub(crate) aliases: Vec<String>,
-    /// Static addresses requested by the user.
-    pub(crate) static_addresses: Addresses,
-    pub(crate) mac_address: Option<MacAddress>,
-    pub(crate) links: Vec<String>,
-    /// `DriverOpts` from the create request.
-    pub(crate) options: Value,
-}
-
-/// Docker's name for the network of containers that specify none.
-pub(crate) const DEFAULT_NETWORK: &str = "bridge";
-
 impl ContainerView {
     /// Creates the view of a standalone container. `local` is the node's report of its process.
     pub(crate) fn from_standalone(
@@ -100,11 +83,6 @@ impl ContainerView {
         let attachments: Vec<_> = attachments
             .filter_map(|attachment| attachment.try_into().ok())
             .collect();
-        let mut views = task_endpoints(service, &attachments, networks);
-        for endpoint in &mut views {
-            let endpoints = &created_with["NetworkingConfig"]["EndpointsConfig"];
-            endpoint.options = endpoints[&endpoint.network]["DriverOpts"].clone();
-        }
         Self {
             id: standalone.id.clone(),
             name: service.spec.name.clone(),
@@ -127,7 +105,8 @@ impl ContainerView {
             pid: task.status.as_ref().and_then(|status| status.pid).unwrap_or(0),
             health: local.map(|local| local.health.clone()).unwrap_or_default(),
             ports: service.endpoint.ports.clone(),
-            endpoints: views,
+            endpoints: task_endpoints(service, &attachments, networks),
+            link_names: Vec::new(),
             created_with,
             restart,
             is_task: false,
@@ -222,24 +201,19 @@ impl ContainerView {
 
     /// Returns an entry of the container list. `image` is the local image, if present.
     pub(crate) fn summary(&self, image: Option<&v1::Image>, now: i64) -> Value {
-        let networks: Map<String, Value> = self
-            .endpoints
-            .iter()
-            .map(|endpoint| (endpoint.network.clone(), endpoint.json()))
-            .collect();
         json!({
             "Id": self.id,
-            "Names": [format!("/{}", self.name)],
+            "Names": ([&[format!("/{}", self.name)], self.link_names.as_slice()].concat()),
             "Image": self.spec.image,
             "ImageID": image.map(|image| image.id.clone()).unwrap_or_default(),
             "Command": self.command().join(" "),
             "Created": seconds(self.created_at),
-            "Ports": self.ports.iter().filter(|_| self.is_up()).flat_map(port_entries).collect::<Vec<_>>(),
+            "Ports": self.listed_ports(&self.created_with["ExposedPorts"]),
             "Labels": self.labels,
             "State": self.phase.name(),
             "Status": self.status(now),
             "HostConfig": {"NetworkMode": self.network_mode()},
-            "NetworkSettings": {"Networks": networks},
+            "NetworkSettings": self.listed_network_settings(),
             "Mounts": super::mounts::all(&self.id, &self.spec, &Value::Null).iter().map(|mount| mount_json(mount, "")).collect::<Vec<_>>(),
         })
     }
@@ -256,7 +230,7 @@ impl ContainerView {
             NetworkMode::Networks => self
                 .endpoints
                 .first()
-                .map_or(DEFAULT_NETWORK, |endpoint| &endpoint.network)
+                .map_or(DEFAULT_BRIDGE, |endpoint| &endpoint.network)
                 .to_owned(),
         }
     }
@@ -276,96 +250,6 @@ fn request_and_restart_policy(standalone: &v1::OwnContainer, service: &Service) 
         created_with,
         json!({"Name": name, "MaximumRetryCount": policy.max_attempts.unwrap_or(0)}),
     )
-}
-
-/// Returns a task's network endpoints. An endpoint has addresses only while the task is attached to its
-/// network.
-fn task_endpoints(
-    service: &Service,
-    attachments: &[Attachment],
-    networks: &[NetworkSummary],
-) -> Vec<EndpointView> {
-    // Pair each resolved network with the spec's entry at the same index, if the spec lists networks.
-    let named = service.spec.task.networks.iter().map(Some);
-    let uses = service.endpoint.networks.iter().enumerate();
-    let uses = uses.zip(named.chain(std::iter::repeat(None)));
-    let primary_mac = service.spec.task.container.mac_address;
-    let endpoint = |((number, used), named): ((usize, &ResolvedNetworkUse), Option<&NetworkUse>)| {
-        let network = &networks
-            .iter()
-            .find(|summary| summary.network.id == used.network)?
-            .network;
-        let attachment = attachments
-            .iter()
-            .find(|attachment| attachment.network == used.network);
-        let (name, id) = match network.spec.ingress {
-            true => (DEFAULT_NETWORK, DEFAULT_NETWORK),
-            false => (network.spec.name.as_str(), network.id.as_str()),
-        };
-        Some(EndpointView {
-            network: name.to_owned(),
-            id: id.to_owned(),
-            addresses: attachment.map_or_else(Vec::new, |attachment| {
-                cidr_addresses(attachment.addresses, network)
-            }),
-            aliases: used.aliases.clone(),
-            static_addresses: used.addresses,
-            mac_address: named
-                .and_then(|named| named.mac_address)
-                .or(primary_mac.filter(|_| number == 0)),
-            links: named
-                .into_iter()
-                .flat_map(|named| &named.links)
-                .map(|(name, target)| format!("{target}:{name}"))
-                .collect(),
-            options: Value::Null,
-        })
-    };
-    uses.filter_map(endpoint).collect()
-}
-
-impl EndpointView {
-    /// Returns the address of one family and its prefix length.
-    fn address(&self, is_v6: bool) -> (String, u8) {
-        let found = self
-            .addresses
-            .iter()
-            .find(|address| address.contains(':') == is_v6);
-        let (address, length) = found
-            .and_then(|address| address.split_once('/'))
-            .unwrap_or_default();
-        (address.to_owned(), length.parse().unwrap_or(0))
-    }
-
-    pub(crate) fn json(&self) -> Value {
-        let ((v4, v4_length), (v6, v6_length)) = (self.address(false), self.address(true));
-        let mut ipam = Map::new();
-        if let Some(address) = self.static_addresses.v4 {
-            ipam.insert("IPv4Address".to_owned(), address.to_string().into());
-        }
-        if let Some(address) = self.static_addresses.v6 {
-            ipam.insert("IPv6Address".to_owned(), address.to_string().into());
-        }
-        let ipam = if ipam.is_empty() { Value::Null } else { ipam.into() };
-        let mac_address = self
-            .mac_address
-            .map(|address| address.to_string())
-            .unwrap_or_default();
-        json!({
-            "IPAMConfig": ipam, "Links": (!self.links.is_empty()).then_some(&self.links), "Aliases": self.aliases, "MacAddress": mac_address, "DriverOpts": self.options,
-            "NetworkID": self.id, "EndpointID": "", "Gateway": "", "IPAddress": v4, "IPPrefixLen": v4_length,
-            "IPv6Gateway": "", "GlobalIPv6Address": v6, "GlobalIPv6PrefixLen": v6_length, "DNSNames": self.aliases,
-        })
-    }
-}
-
-/// Returns one port entry per address family, as Docker does.
-fn port_entries(port: &PublishedPort) -> Vec<Value> {
-    let entry = |ip: String| json!({"IP": ip, "PrivatePort": port.target, "PublicPort": port.published, "Type": port.protocol.name()});
-    match port.host_ip {
-        Some(ip) => vec![entry(ip.to_string())],
-        None => vec![entry("0.0.0.0".to_owned()), entry("::".to_owned())],
-    }
 }
 
 /// Returns a mount in Docker's format. `source` is a volume's path on the node.
@@ -441,20 +325,5 @@ mod tests {
         ] {
             assert_eq!(view.status(now), expect);
         }
-    }
-
-    #[test]
-    fn splits_address_and_prefix_length() {
-        let endpoint = EndpointView {
-            addresses: vec!["10.0.4.2/22".to_owned(), "fd00::2/64".to_owned()],
-            ..EndpointView::default()
-        };
-        let entry = endpoint.json();
-        assert_eq!(
-            (&entry["IPAddress"], &entry["IPPrefixLen"]),
-            (&json!("10.0.4.2"), &json!(22))
-        );
-        assert_eq!(entry["GlobalIPv6PrefixLen"], 64);
-        assert_eq!(EndpointView::default().json()["IPAddress"], "");
     }
 }

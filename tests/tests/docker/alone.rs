@@ -83,7 +83,11 @@ fn networks_are_joined_and_left_while_a_container_runs() -> Result<()> {
     until("the alias", WAIT_TIMEOUT, || {
         docker(&host, &["exec", "db", "ping", "-c1", "-w1", "www"])
     })?;
-    docker_fails(&host, &["network", "connect", "back", "web"], "named twice")?;
+    docker_fails(
+        &host,
+        &["network", "connect", "back", "web"],
+        "already exists in network",
+    )?;
 
     // Removing the first interface must leave the others working.
     docker(&host, &["network", "connect", "front", "web"])?;

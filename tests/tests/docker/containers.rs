@@ -72,7 +72,7 @@ fn run_returns_exit_code_and_leaves_nothing() -> Result<()> {
     }
     docker_fails(
         &host,
-        &["run", "--pull=never", "--network", "nosuch", "busybox:1", "true"],
+        &["run", "--rm", "--network", "nosuch", "busybox:1", "true"],
         "network nosuch not found",
     )?;
     check_links(&host)?;

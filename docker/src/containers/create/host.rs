@@ -9,8 +9,8 @@ use super::{
 };
 use crate::error::ApiError;
 use shoal_core::model::{
-    Addresses, Bytes, ContainerSpec, IpcMode, LogSpec, MountSource, NetworkMode, NetworkUse, PublishedPort,
-    RestartPolicy, ServiceSpec,
+    Addresses, Bytes, ContainerSpec, INGRESS, IpcMode, LogSpec, MountSource, NetworkMode, NetworkUse,
+    PublishedPort, RestartPolicy, ServiceSpec,
 };
 use shoal_core::syntax::{RestartMode, parse_host_address, parse_port_range};
 use shoal_docker_json::{
@@ -116,12 +116,16 @@ fn ports(fields: &mut Fields, ports: &mut Vec<PublishedPort>) -> Result<(), ApiE
             let address = get("HostIp");
             let invalid =
                 |_error| ApiError::bad_request(format!("{path}: expected an address, found {address:?}"));
-            ports.push(PublishedPort {
+            let port = PublishedPort {
                 published: first,
                 published_last: last,
                 host_ip: parse_host_address(address).map_err(invalid)?,
                 ..host_port(target, protocol)
-            });
+            };
+            // Bindings on `0.0.0.0` and on `::` are one port, which Shoal publishes in both families.
+            if first == 0 || ports.last() != Some(&port) {
+                ports.push(port);
+            }
         }
     }
     Ok(())
@@ -145,6 +149,7 @@ fn networks(
     let mut links: Vec<(String, String)> = links.iter().map(|text| parse_link(text)).collect();
     let mut configs: BTreeMap<String, serde_json::Value> = endpoints.take("EndpointsConfig")?;
     endpoints.finish()?;
+    let names_default = configs.contains_key("default") || configs.contains_key("bridge");
     // The `NetworkMode` network comes first, because the first network provides egress.
     let primary = configs.remove(&mode).unwrap_or_default();
     match mode.as_str() {
@@ -154,11 +159,6 @@ fn networks(
             let others = ["default", "bridge"].map(|name| configs.remove(name).unwrap_or_default());
             for config in [primary].into_iter().chain(others) {
                 let attachment = endpoint("bridge", config)?;
-                if attachment.addresses != Addresses::default() {
-                    return Err(ApiError::bad_request(
-                        "user specified IP address is supported on user defined networks only",
-                    ));
-                }
                 container.mac_address = container.mac_address.or(attachment.mac_address);
                 links.extend(attachment.links);
             }
@@ -185,6 +185,13 @@ fn networks(
             spec.task.networks.push(endpoint(&name, config)?);
         }
     }
+    if names_default && !spec.task.networks.is_empty() {
+        let is_primary = matches!(mode.as_str(), "" | "default" | "bridge");
+        let index = if is_primary { 0 } else { spec.task.networks.len() };
+        spec.task
+            .networks
+            .insert(index, endpoint(INGRESS, serde_json::Value::Null)?);
+    }
     Ok(links)
 }
 
@@ -210,6 +217,11 @@ pub(crate) fn endpoint(network: &str, config: serde_json::Value) -> Result<Netwo
         v4: parse_address(&ipam.take::<String>("IPv4Address")?, &path)?,
         v6: parse_address(&ipam.take::<String>("IPv6Address")?, &path)?,
     };
+    if network == "bridge" && addresses != Addresses::default() {
+        return Err(ApiError::bad_request(
+            "user specified IP address is supported on user defined networks only",
+        ));
+    }
     let attachment = NetworkUse {
         network: network.to_owned(),
         aliases: fields.take("Aliases")?,
@@ -227,9 +239,10 @@ pub(crate) fn endpoint(network: &str, config: serde_json::Value) -> Result<Netwo
     Ok(attachment)
 }
 
-/// Parses `CONTAINER[:ALIAS]` into (alias, container).
+/// Parses `CONTAINER[:ALIAS]` into (alias, container). An inspection writes `/CONTAINER:/PARENT/ALIAS`.
 fn parse_link(text: &str) -> (String, String) {
     let (target, name) = text.split_once(':').unwrap_or((text, text));
+    let name = name.rsplit('/').next().unwrap_or(name);
     (name.to_owned(), target.trim_start_matches('/').to_owned())
 }
 

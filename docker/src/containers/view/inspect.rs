@@ -2,11 +2,11 @@
 //!
 //! Defaults are overridden by the spec, and then by the original create request.
 
-use super::{ContainerView, DEFAULT_NETWORK, Phase, mount_json, spec::SpecKeys};
+use super::{ContainerView, Phase, mount_json, spec::SpecKeys};
 use crate::{containers::mounts, images, time::rfc3339};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use shoal_api::v1;
-use shoal_core::model::{MountSource, PublishedPort};
+use shoal_core::model::MountSource;
 use shoal_docker_json::{extend, is_non_zero};
 
 /// Node-local data that an inspection needs besides the managers' state.
@@ -26,11 +26,6 @@ impl ContainerView {
         let words = |key: &str| config[key].as_array().cloned().unwrap_or_default();
         let mut program = [words("Entrypoint"), words("Cmd")].concat().into_iter();
         let image = context.image.as_ref().and_then(|image| image.image.as_ref());
-        let networks: Map<String, Value> = self
-            .endpoints
-            .iter()
-            .map(|endpoint| (endpoint.network.clone(), endpoint.json()))
-            .collect();
         json!({
             "Id": self.id,
             "Created": rfc3339(self.created_at),
@@ -47,7 +42,7 @@ impl ContainerView {
             "GraphDriver": {"Data": null, "Name": "overlayfs"},
             "Mounts": self.mounts(context),
             "Config": config,
-            "NetworkSettings": self.network_settings(networks),
+            "NetworkSettings": self.network_settings(&config),
         })
     }
 
@@ -168,57 +163,12 @@ impl ContainerView {
         }
         // These may have changed since the container was created.
         put("NetworkMode", self.network_mode().into());
+        put("Links", self.host_links());
         put("RestartPolicy", self.restart.clone());
         if self.created_with.is_null() {
             put("PortBindings", self.bindings());
         }
         extend(config, current)
-    }
-
-    /// Returns the host addresses and ports of each published port.
-    fn bindings(&self) -> Value {
-        let mut bindings = Map::new();
-        let binding =
-            |port: &PublishedPort, ip: String| json!({"HostIp": ip, "HostPort": port.published.to_string()});
-        for port in &self.ports {
-            let hosts = match port.host_ip {
-                Some(ip) => vec![binding(port, ip.to_string())],
-                None => vec![
-                    binding(port, "0.0.0.0".to_owned()),
-                    binding(port, "::".to_owned()),
-                ],
-            };
-            bindings.insert(format!("{}/{}", port.target, port.protocol.name()), hosts.into());
-        }
-        bindings.into()
-    }
-
-    fn network_settings(&self, networks: Map<String, Value>) -> Value {
-        let is_up = self.is_up();
-        let mut settings = json!({
-            "Bridge": "", "SandboxID": "", "SandboxKey": "", "Ports": if is_up { self.bindings() } else { json!({}) },
-            "HairpinMode": false, "LinkLocalIPv6Address": "", "LinkLocalIPv6PrefixLen": 0, "SecondaryIPAddresses": null,
-            "SecondaryIPv6Addresses": null,
-        });
-        // Docker repeats the default network's values at the top level.
-        let default = networks
-            .get(DEFAULT_NETWORK)
-            .cloned()
-            .unwrap_or_else(|| super::EndpointView::default().json());
-        for key in [
-            "EndpointID",
-            "Gateway",
-            "GlobalIPv6Address",
-            "GlobalIPv6PrefixLen",
-            "IPAddress",
-            "IPPrefixLen",
-            "IPv6Gateway",
-            "MacAddress",
-        ] {
-            settings[key] = default[key].clone();
-        }
-        settings["Networks"] = networks.into();
-        settings
     }
 
     fn mounts(&self, context: &InspectContext) -> Value {

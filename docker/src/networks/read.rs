@@ -1,0 +1,140 @@
+//! Lists and inspects networks.
+
+use super::{NetworkSummary, PREDEFINED, all, get, not_found};
+use crate::{
+    calls::App,
+    containers::{self, view::network::endpoint_id},
+    error::ApiError,
+    request::Request,
+    response::{HttpResponse, json},
+    services,
+    tasks::{self, TaskSummary},
+};
+use serde_json::{Map, Value, json};
+use shoal_api::v1;
+use shoal_core::model::{DEFAULT_BRIDGE, ENABLE_ICC, Network, PortMode, Service, TaskState};
+use shoal_docker_json::network::{SWARM_SCOPE, write_predefined};
+use std::collections::BTreeMap;
+
+pub(super) async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let filters = request.filters(&["dangling", "driver", "id", "label", "name", "scope", "type"])?;
+    let dangling = filters.flag("dangling")?;
+    let mut kinds = filters.values("type").iter();
+    if let Some(kind) = kinds.find(|kind| !["builtin", "custom"].contains(&kind.as_str())) {
+        return Err(ApiError::bad_request(format!("invalid filter: 'type'='{kind}'")));
+    }
+    let networks = all(&app).await?;
+    let builtin = PREDEFINED.map(|entry| (predefined(entry, &networks), "builtin", false));
+    let custom = networks
+        .iter()
+        .map(|summary| (summary.details(), "custom", summary.is_unused));
+    let matching = builtin
+        .into_iter()
+        .chain(custom)
+        .filter(|(network, kind, is_unused)| {
+            let text = |key: &str| network[key].as_str().unwrap_or_default();
+            let labels: BTreeMap<String, String> =
+                serde_json::from_value(network["Labels"].clone()).unwrap_or_default();
+            dangling.is_none_or(|dangling| dangling == *is_unused)
+                && filters.any("driver", |driver| driver == text("Driver"))
+                && filters.matches("id", text("Id"))
+                && filters.matches("name", text("Name"))
+                && filters.any("scope", |scope| scope == text("Scope"))
+                && filters.any("type", |wanted| wanted == *kind)
+                && filters.labels(&labels)
+        });
+    Ok(json(&matching.map(|(network, ..)| network).collect()))
+}
+
+pub(super) async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let (name, scope) = (request.name(), request.text("scope"));
+    let mut details = match PREDEFINED.iter().find(|(entry, _)| *entry == name) {
+        Some(entry) => {
+            let mut details = predefined(*entry, &all(&app).await?);
+            // Clients look up a service's networks in this scope, and services can use predefined ones.
+            if scope == SWARM_SCOPE {
+                details["Scope"] = SWARM_SCOPE.into();
+            }
+            details
+        }
+        None => {
+            let summary = get(&app, &name).await?;
+            let mut details = summary.details();
+            if request.flag("verbose") && summary.network.spec.node.is_none() {
+                details["Services"] = write_services(&app, &summary.network).await?.into();
+            }
+            details
+        }
+    };
+    if !scope.is_empty() && details["Scope"] != scope {
+        return Err(not_found(&name));
+    }
+    details["Containers"] = containers::in_network(&app, details["Id"].as_str().unwrap_or_default()).await?;
+    Ok(json(&details))
+}
+
+/// Writes a predefined network. `bridge` has the subnet of `ingress`, which is among `networks` once the node
+/// is in a cluster.
+fn predefined((name, driver): (&str, &str), networks: &[NetworkSummary]) -> Value {
+    let mut details = write_predefined(name, driver);
+    if name != DEFAULT_BRIDGE {
+        return details;
+    }
+    let ingress = networks.iter().filter(|summary| summary.network.spec.ingress);
+    let configs = ingress
+        .map(|ingress| json!({"Subnet": ingress.network.status.v4, "Gateway": ingress.gateways().first()}));
+    details["IPAM"]["Config"] = configs.collect();
+    details["Options"] = json!({"com.docker.network.bridge.default_bridge": "true", ENABLE_ICC: "true"});
+    details
+}
+
+/// Writes the network's services by name, with their running tasks on all nodes. A worker does not know them.
+async fn write_services(app: &App, network: &Network) -> Result<Map<String, Value>, ApiError> {
+    if app.shoald.is_worker().await? {
+        return Ok(Map::new());
+    }
+    let rpc = v1::ListTasksRequest {
+        network: network.id.to_string(),
+        current_only: true,
+        ..v1::ListTasksRequest::default()
+    };
+    let tasks = tasks::all(app, rpc).await?;
+    let services = services::all(app).await?;
+    let entries = services.iter().filter_map(|(service, _)| {
+        let entry = write_service(service, network, &tasks)?;
+        Some((service.spec.name.clone(), entry))
+    });
+    Ok(entries.collect())
+}
+
+/// Writes an entry of `Services`, or returns `None` if the service is not in the network.
+fn write_service(service: &Service, network: &Network, tasks: &[TaskSummary]) -> Option<Value> {
+    let endpoint = &service.endpoint;
+    let vip = endpoint.vips.iter().find(|vip| vip.network == network.id);
+    if vip.is_none() && endpoint.networks.iter().all(|used| used.network != network.id) {
+        return None;
+    }
+    let ports: Vec<String> = (endpoint.ports.iter())
+        .filter(|port| network.spec.ingress && port.mode == PortMode::Ingress)
+        .map(|port| format!("Target: {}, Publish: {}", port.target, port.published))
+        .collect();
+    let write_task = |summary: &TaskSummary| {
+        let task = &summary.task;
+        let attachment = task.attachments.iter().find(|held| held.network == network.id)?;
+        let container = task.status.container.as_deref()?;
+        let is_serving = task.service == service.id && task.status.state == TaskState::Running;
+        is_serving.then(|| {
+            json!({
+                "Name": summary.container_name(), "EndpointID": endpoint_id(container, network.id.as_str()),
+                "EndpointIP": attachment.addresses.iter().next(), "Info": {},
+            })
+        })
+    };
+    let vip = vip.and_then(|vip| vip.addresses.iter().next());
+    Some(json!({
+        "VIP": vip.map(|vip| vip.to_string()).unwrap_or_default(),
+        "Ports": ports,
+        "LocalLBIndex": 0,
+        "Tasks": tasks.iter().filter_map(write_task).collect::<Vec<_>>(),
+    }))
+}
