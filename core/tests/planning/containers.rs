@@ -1,6 +1,9 @@
 //! Tests of standalone containers: one task at a time, a new task for each start, and complete cleanup on
 //! removal.
 
+#[path = "containers/networks.rs"]
+mod networks;
+
 use super::world::{self, World};
 use shoal_core::{
     containers::{ContainerPhase, state},

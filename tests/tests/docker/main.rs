@@ -13,6 +13,7 @@ mod discovery;
 mod engine;
 mod files;
 mod lifecycles;
+mod networks;
 mod nodes;
 mod outliving;
 mod portainer;
