@@ -4,7 +4,7 @@
 
 use crate::error::ApiError;
 use serde_json::Value;
-use shoal_core::log_pattern::log_pattern;
+use shoal_core::log_pattern;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

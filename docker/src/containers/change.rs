@@ -183,8 +183,23 @@ pub(super) async fn start(app: App, request: Request) -> Result<HttpResponse, Ap
         Owner::User(standalone) => *standalone,
         Owner::Service(task) => return task_lifecycle::start(&task),
     };
+    let result = start_standalone(&app, &resolved).await;
+    // As in Docker, a container with `--rm` that cannot start is removed. Its client waits for that. After a
+    // lost connection, the container may have started.
+    let is_refused = |error: &ApiError| error.status != StatusCode::SERVICE_UNAVAILABLE;
+    let spec = resolved
+        .service
+        .and_then(|service| service.spec)
+        .unwrap_or_default();
+    if result.as_ref().is_err_and(is_refused) && spec.labels.contains_key(REMOVE_AT_END) {
+        force_remove(&app, &resolved.id).await;
+    }
+    result
+}
+
+async fn start_standalone(app: &App, resolved: &v1::OwnContainer) -> Result<HttpResponse, ApiError> {
     let lock = app.attachments.lock_start(&resolved.id).await;
-    links::check_targets(&app, &resolved).await?;
+    links::check_targets(app, resolved).await?;
     let clients = app.attachments.take(&resolved.id);
     let rpc = v1::StartContainerRequest {
         container: Some(local_reference(&resolved.id)),
@@ -199,19 +214,10 @@ pub(super) async fn start(app: App, request: Request) -> Result<HttpResponse, Ap
     for client in clients {
         client.notify_started(&started);
     }
-    let ran = wait_for(&app, &resolved.id, ContainerCondition::Started).await?;
+    let ran = wait_for(app, &resolved.id, ContainerCondition::Started).await?;
     match start_error(&ran) {
         None => Ok(empty(StatusCode::NO_CONTENT)),
-        Some(reason) => {
-            let spec = resolved
-                .service
-                .and_then(|service| service.spec)
-                .unwrap_or_default();
-            if spec.labels.contains_key(REMOVE_AT_END) {
-                force_remove(&app, &resolved.id).await;
-            }
-            Err(start_failure(&reason))
-        }
+        Some(reason) => Err(start_failure(&reason)),
     }
 }
 

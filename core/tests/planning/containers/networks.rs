@@ -109,17 +109,6 @@ fn two_nodes_use_the_same_name_and_subnet() {
         start(&mut world, &foreign).unwrap_err().code,
         RejectionCode::NotFound
     );
-    for (reference, code) in [
-        ("app", RejectionCode::NotFound),
-        (networks[0].as_str(), RejectionCode::Invalid),
-    ] {
-        let mut spec = world::service("service", Mode::Global);
-        spec.task.networks = vec![named(reference)];
-        assert_eq!(
-            world.request(&Request::CreateService { spec }).unwrap_err().code,
-            code
-        );
-    }
 
     let reference = nodes[1].to_string();
     world
@@ -130,6 +119,23 @@ fn two_nodes_use_the_same_name_and_subnet() {
         .unwrap();
     assert!(world.view().network_of_node(&nodes[1], "app").is_none());
     assert!(world.view().network_of_node(&nodes[0], "app").is_some());
+}
+
+#[test]
+fn services_cannot_use_a_nodes_network() {
+    let (mut world, nodes) = with_nodes(&["a"]);
+    let id = create_network(&mut world, bridge("app", &nodes[0])).unwrap();
+    for (reference, code) in [
+        ("app", RejectionCode::NotFound),
+        (id.as_str(), RejectionCode::Invalid),
+    ] {
+        let mut spec = world::service("service", Mode::Global);
+        spec.task.networks = vec![named(reference)];
+        assert_eq!(
+            world.request(&Request::CreateService { spec }).unwrap_err().code,
+            code
+        );
+    }
 }
 
 #[test]
