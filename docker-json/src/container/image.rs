@@ -11,6 +11,23 @@ pub fn split(reference: &str) -> (&str, Option<&str>) {
     }
 }
 
+/// Returns whether the repository and the tag of a reference have only the characters that Docker allows.
+pub fn is_well_formed(reference: &str) -> bool {
+    let (name, tag) = split(reference);
+    let repository = match name.split_once('/') {
+        Some((host, path)) if host.contains(['.', ':']) => path,
+        _ => name,
+    };
+    let is_word = |word: &str| {
+        !word.is_empty()
+            && word
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'))
+    };
+    let is_lowercase = !repository.contains(|c: char| c.is_ascii_uppercase());
+    is_lowercase && repository.split('/').all(is_word) && tag.is_none_or(is_word)
+}
+
 pub(super) fn write(image: &str, digest: Option<&str>, dialect: Dialect) -> String {
     match digest.filter(|_| !image.contains('@')) {
         // The Docker CLI always includes a tag when it pins an image.
@@ -34,6 +51,16 @@ pub(super) fn read(pinned: String) -> (String, Option<String>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn recognises_malformed_references() {
+        for reference in ["a", "Host.test:5000/a/b_c:V1.2@sha256:00", "[::1]:5000/a"] {
+            assert!(is_well_formed(reference), "{reference}");
+        }
+        for reference in ["", "Upper", "a//b", "a:", "a:b:c", "a b"] {
+            assert!(!is_well_formed(reference), "{reference}");
+        }
+    }
 
     #[test]
     fn splits_pinned_images() {

@@ -25,6 +25,7 @@ use shoal_api::{
 use shoal_core::model::{Service, ServiceSpec, TaskSpec};
 use shoal_docker_json::{
     Dialect,
+    container::image,
     service::{notation, spec},
 };
 use std::collections::BTreeMap;
@@ -126,9 +127,16 @@ async fn roll_back(app: &App, service: &Service, version: u64) -> Result<HttpRes
 
 fn read_spec(body: Value, networks: &BTreeMap<String, String>) -> Result<ServiceSpec, ApiError> {
     let mut spec = notation::read(body, networks)?;
+    let container = &spec.task.container;
+    if !image::is_well_formed(&container.image) {
+        let message = format!(
+            "ContainerSpec: {:?} is not a valid repository/tag",
+            container.image
+        );
+        return Err(ApiError::bad_request(message));
+    }
     // A client that pins an image copies the digest and this node's platform from `/distribution`. That is not
     // the user's choice, and the managers know all platforms of the image.
-    let container = &spec.task.container;
     let is_pinned = container.image_digest.is_some() || container.image.contains('@');
     let selected = &mut spec.task.placement.selected_platforms;
     if is_pinned && matches!(selected.as_slice(), [only] if only.os == "linux" && only.arch == go_arch()) {
