@@ -11,6 +11,7 @@ mod compose;
 mod containers;
 mod discovery;
 mod engine;
+mod events;
 mod files;
 mod lifecycles;
 mod networks;
