@@ -36,6 +36,32 @@ pub mod secrets {
     tonic::include_proto!("moby.buildkit.secrets.v1");
 }
 
+impl control::StatusResponse {
+    /// Returns the encoded message, which Docker's REST API embeds in its JSON output.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        prost::Message::encode_to_vec(self)
+    }
+}
+
+/// Calls `FileSend.DiffCopy` to send the client a directory. BuildKit declares this call with `BytesMessage`,
+/// which it uses for a single file, but exchanges `Packet`s for a directory.
+///
+/// # Errors
+/// Fails if the client does not accept the call.
+pub async fn send_directory(
+    channel: tonic::transport::Channel,
+    packets: impl tonic::IntoStreamingRequest<Message = filesync::Packet>,
+) -> Result<tonic::Streaming<filesync::Packet>, tonic::Status> {
+    let mut client = tonic::client::Grpc::new(channel);
+    let ready = client.ready().await;
+    ready.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
+    let path = tonic::codegen::http::uri::PathAndQuery::from_static("/moby.filesync.v1.FileSend/DiffCopy");
+    let codec = tonic_prost::ProstCodec::default();
+    let response = client.streaming(packets.into_streaming_request(), path, codec);
+    Ok(response.await?.into_inner())
+}
+
 impl std::fmt::Debug for secrets::GetSecretResponse {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("GetSecretResponse")

@@ -6,87 +6,24 @@ use crate::{
     files::ContextFiles,
     network::StepNetwork,
     settings::{image_config, image_settings},
+    spec::{BuildEvent, BuildSpec, BuiltImage, StepProgress},
     stage::{BuiltStage, StageBuilder},
 };
-use bytes::Bytes;
 use shoal_agent_runtime::Runtime;
-use shoal_dockerfile::{Error, Key, Options, Plan, Platform, Source, StageSettings, parse};
+use shoal_dockerfile::{
+    Action, Copy, Error, Key, Options, Plan, Platform, Source, StageSettings, Step, parse,
+};
 use shoal_images::building::{CommittedImage, FINAL_IMAGE_PREFIX, ImageRecipe};
 use shoal_images::error_chain;
-use shoal_images::image::{Credential, Digest, Progress, Reference};
+use shoal_images::image::{Digest, Progress, Reference};
 use std::{
     collections::BTreeMap,
     time::{SystemTime, UNIX_EPOCH},
 };
 use tokio::sync::mpsc;
-use zeroize::Zeroizing;
 
-/// The inputs and options of a build.
-#[derive(Clone, Debug, Default)]
-pub struct BuildSpec {
-    /// Name of the Dockerfile, for error messages.
-    pub file: String,
-    pub dockerfile: Vec<u8>,
-    /// The `--build-arg` values by name.
-    pub arguments: BTreeMap<String, String>,
-    /// Name or index of the target stage. Defaults to the last one.
-    pub target: Option<String>,
-    /// Whether to ignore the build cache.
-    pub no_cache: bool,
-    pub names: Vec<Reference>,
-    /// Credentials by registry, for pulling base images.
-    pub logins: Vec<(String, Credential)>,
-    /// Additional image labels, which override those of the Dockerfile.
-    pub labels: BTreeMap<String, String>,
-    /// Default network of RUN steps: `host`, `none`, or empty for egress only.
-    pub network: String,
-    /// The target platform. Empty means the node's own.
-    pub platform: String,
-    /// Whether to pull base images even if they are present.
-    pub pull: bool,
-    /// Secrets for `RUN --mount=type=secret`, by ID.
-    pub secrets: BTreeMap<String, Secret>,
-    /// Additional (host name, address) entries for RUN steps.
-    pub hosts: Vec<(String, String)>,
-    /// Size of `/dev/shm` in RUN steps. Defaults to 64 MiB, as in Docker.
-    pub shm_bytes: Option<u64>,
-}
-
-/// A build secret. Zeroed on drop and redacted in `Debug` output.
-#[derive(Clone)]
-pub struct Secret(pub(crate) Zeroizing<Vec<u8>>);
-
-impl From<Vec<u8>> for Secret {
-    fn from(bytes: Vec<u8>) -> Self {
-        Self(Zeroizing::new(bytes))
-    }
-}
-
-impl std::fmt::Debug for Secret {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Secret")
-    }
-}
-
-/// A progress event of a build.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum BuildEvent {
-    /// A status line for the user, such as the next step.
-    Status(String),
-    /// Standard output of a RUN step.
-    Stdout(Bytes),
-    /// Standard error of a RUN step.
-    Stderr(Bytes),
-}
-
-/// The result of a build.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BuiltImage {
-    /// Docker's image id.
-    pub id: Digest,
-    /// The manifest's digest.
-    pub digest: Digest,
-}
+/// The comment of history entries, by which tools recognise the format of their text.
+const HISTORY_COMMENT: &str = "buildkit.dockerfile.v0";
 
 /// The runtime and network that builds use.
 #[derive(Clone, Copy)]
@@ -133,15 +70,16 @@ impl ImageBuilder<'_> {
         for stage in plan.stages() {
             let mut built = builder.build_stage(stage, &done).await?;
             if Some(stage) != target {
-                builder.report_settings_steps(&mut built, false).await;
+                let ended = builder.end_stage(&mut built).await;
+                ended.map_err(|text| plan.error(plan.line(stage), text))?;
             }
             done.insert(stage, built);
             last = Some(stage);
         }
-        let Some(built) = last.and_then(|last| done.remove(&last)) else {
+        let Some(mut built) = last.and_then(|last| done.remove(&last)) else {
             return Err(plan.error(0, "this file has nothing to build".to_owned()));
         };
-        let finished = builder.finish(built).await;
+        let finished = builder.commit(&mut built, true).await;
         finished.map_err(|text| plan.error(0, text))
     }
 
@@ -154,6 +92,7 @@ impl ImageBuilder<'_> {
         };
         let parsed = parse(&spec.file, &spec.dockerfile)?;
         if !spec.platform.is_empty() && !platform.matches(&spec.platform) {
+            Platform::check_name(&spec.platform).map_err(|text| parsed.error(text))?;
             return Err(parsed.error(format!(
                 "{} cannot be built on this node, which is {}; build on a node of that platform",
                 spec.platform,
@@ -164,6 +103,8 @@ impl ImageBuilder<'_> {
             build_arguments: spec.arguments.clone(),
             target: spec.target.clone(),
             platform,
+            contexts: spec.contexts.clone(),
+            all_stages: spec.all_stages,
         })
     }
 }
@@ -187,9 +128,25 @@ impl Builder<'_> {
     /// Reports the pending steps that only changed image settings (such as ENV or CMD), marking them as
     /// cached if `cached` is set.
     pub(crate) async fn report_settings_steps(&self, built: &mut BuiltStage, cached: bool) {
-        let suffix = if cached { " (cached)" } else { "" };
-        for text in built.unreported.drain(..) {
-            self.send_status(format!("{text}{suffix}")).await;
+        for step in built.unreported.drain(..) {
+            self.send_step(step, cached).await;
+        }
+    }
+
+    pub(crate) async fn send_step(&self, step: StepProgress, cached: bool) {
+        let event = BuildEvent::Step(StepProgress { cached, ..step });
+        drop(self.events.send(event).await);
+    }
+
+    /// Describes the instruction `text` at `line` of a stage.
+    pub(crate) fn progress(&self, stage: usize, line: u32, text: &str) -> StepProgress {
+        let (number, total) = self.plan.position(line);
+        StepProgress {
+            stage: self.plan.name(stage),
+            instruction: text.lines().next().unwrap_or_default().to_owned(),
+            number,
+            total,
+            cached: false,
         }
     }
 
@@ -204,23 +161,19 @@ impl Builder<'_> {
         done: &BTreeMap<usize, BuiltStage>,
     ) -> Result<BuiltStage, Error> {
         let line = self.plan.line(stage);
+        let heading = self.progress(stage, line, self.plan.heading(stage));
+        self.send_step(heading, false).await;
         let base = match self.plan.base(stage) {
             Source::Stage(parent) => match done.get(parent) {
                 Some(parent) => parent.clone(),
                 None => return Err(self.plan.error(line, format!("stage {parent} was not built"))),
             },
             Source::Image(name) => self.base_image(name, line).await?,
-            Source::Scratch | Source::Context => self
+            Source::Scratch | Source::Context | Source::Directory(_) => self
                 .scratch_image()
                 .await
                 .map_err(|text| self.plan.error(line, text))?,
         };
-        self.send_status(format!(
-            "[{}] FROM {}",
-            self.plan.name(stage),
-            self.base_name(stage)
-        ))
-        .await;
         let mut evaluation = self.plan.evaluate(stage, base.settings.clone())?;
         let mut builder = StageBuilder {
             builder: self,
@@ -228,20 +181,22 @@ impl Builder<'_> {
             built: base,
             stage,
         };
+        if let from @ Source::Directory(_) = self.plan.base(stage) {
+            let text = "COPY . / # named context".to_owned();
+            let step = Step {
+                line,
+                created_by: Some(text.clone()),
+                text,
+                action: Action::Copy(Copy::everything(from.clone())),
+            };
+            builder.step(step).await?;
+        }
         for step in &mut evaluation {
             builder.step(step?).await?;
         }
         let mut built = builder.built;
         built.settings = evaluation.finish();
         Ok(built)
-    }
-
-    fn base_name(&self, stage: usize) -> String {
-        match self.plan.base(stage) {
-            Source::Image(name) => name.clone(),
-            Source::Stage(parent) => self.plan.name(*parent),
-            Source::Scratch | Source::Context => "scratch".to_owned(),
-        }
     }
 
     /// Starts a stage from an image, pulling it if necessary.
@@ -273,10 +228,8 @@ impl Builder<'_> {
                 pulled.digest
             }
         };
-        let config = images
-            .config(&digest)
-            .await
-            .map_err(|error| failed(error_chain(&error)))?;
+        let details = images.inspect(&digest.to_string()).await;
+        let details = details.map_err(|error| failed(error_chain(&error)))?;
         let layers = images
             .diff_ids(&digest)
             .await
@@ -293,14 +246,14 @@ impl Builder<'_> {
         Ok(BuiltStage {
             image: plain.await.map_err(|error| failed(error_chain(&error)))?.digest,
             key,
-            settings: StageSettings::from_image(image_settings(config)),
+            settings: StageSettings::from_image(image_settings(details.config, details.author)),
             history: Vec::new(),
             history_base: Some(digest),
             unreported: Vec::new(),
         })
     }
 
-    async fn scratch_image(&self) -> Result<BuiltStage, String> {
+    pub(crate) async fn scratch_image(&self) -> Result<BuiltStage, String> {
         let empty = self.runtime.images().commit_image(ImageRecipe {
             key: Some(Key::scratch().to_string()),
             ..ImageRecipe::default()
@@ -308,19 +261,33 @@ impl Builder<'_> {
         Ok(BuiltStage {
             image: empty.await.map_err(|error| error_chain(&error))?.digest,
             key: Key::scratch(),
-            settings: StageSettings::from_image(shoal_dockerfile::ImageSettings::default()),
+            settings: StageSettings::scratch(),
             history: Vec::new(),
             history_base: None,
             unreported: Vec::new(),
         })
     }
 
-    /// Commits and tags the image of the last stage. A repeated build reuses the cached image, including its
-    /// creation time.
-    async fn finish(&self, mut built: BuiltStage) -> Result<BuiltImage, String> {
+    /// Reports the end of a stage other than the target.
+    async fn end_stage(&self, built: &mut BuiltStage) -> Result<(), String> {
+        if self.spec.all_stages {
+            let image = self.commit(built, false).await?;
+            drop(self.events.send(BuildEvent::StageImage(image.id)).await);
+        }
+        self.report_settings_steps(built, false).await;
+        Ok(())
+    }
+
+    /// Commits the image of a stage. The target's image gets the build's labels and names. A repeated build
+    /// reuses the cached image, including its creation time.
+    async fn commit(&self, built: &mut BuiltStage, is_target: bool) -> Result<BuiltImage, String> {
         let images = self.runtime.images();
         let mut settings = built.settings.image.clone();
-        settings.labels.extend(self.spec.labels.clone());
+        let mut names = Vec::new();
+        if is_target {
+            settings.labels.extend(self.spec.labels.clone());
+            names.clone_from(&self.spec.names);
+        }
         let author = settings.author.clone();
         let described = format!(
             "{settings:?} {:?} {:?} {:?} {:?}",
@@ -329,7 +296,9 @@ impl Builder<'_> {
             built.history,
             self.source_date_epoch()
         );
-        let key = format!("{FINAL_IMAGE_PREFIX}{}", built.key.with_extra(&described));
+        let is_listed = is_target && !self.spec.is_intermediate;
+        let prefix = if is_listed { FINAL_IMAGE_PREFIX } else { "" };
+        let key = format!("{prefix}{}", built.key.with_extra(&described));
         let cached = match self.spec.no_cache {
             true => None,
             false => images
@@ -337,9 +306,9 @@ impl Builder<'_> {
                 .await
                 .map_err(|error| error_chain(&error))?,
         };
-        self.report_settings_steps(&mut built, cached.is_some()).await;
+        self.report_settings_steps(built, cached.is_some()).await;
         if let Some(digest) = cached {
-            for name in &self.spec.names {
+            for name in &names {
                 let tagged = images.tag(&digest.to_string(), name).await;
                 tagged.map_err(|error| error_chain(&error))?;
             }
@@ -352,13 +321,14 @@ impl Builder<'_> {
             .unwrap_or_default()
             .as_secs();
         let committed = images.commit_image(ImageRecipe {
-            base: Some(built.image),
+            base: Some(built.image.clone()),
             config: image_config(settings),
             author,
             created: self.source_date_epoch().or(i64::try_from(now).ok()),
-            history_base: built.history_base,
-            history: built.history,
-            names: self.spec.names.clone(),
+            history_base: built.history_base.clone(),
+            history: built.history.clone(),
+            history_comment: Some(HISTORY_COMMENT.to_owned()),
+            names,
             key: Some(key),
             ..ImageRecipe::default()
         });

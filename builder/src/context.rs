@@ -3,19 +3,24 @@
 //!
 //! Files matched by the ignore file are deleted from the unpacked copy, so that no step sees them.
 
-use crate::tree;
+use crate::{remote, tree};
 use rustix::fs::OFlags;
 use shoal_dockerfile::{Error, IgnorePatterns, MAX_FILE_BYTES};
+use shoal_images::{error_chain, image::Images};
 use std::{
     fs::{self, File},
     io::{self, Read},
     path::Path,
 };
 
+/// Maximum size of the padding that is read after the end of an archive. Tar programs write at most 1 MiB.
+const MAX_PADDING_BYTES: u64 = 16 << 20;
+
 /// An error from reading a build context.
 #[derive(Debug, thiserror::Error)]
 pub enum ContextError {
-    #[error("the context has no {file}; name another Dockerfile in it with --file")]
+    // Docker's clients match the first part.
+    #[error("Cannot locate specified Dockerfile: {file}; name another Dockerfile in the context with --file")]
     NoDockerfile { file: String },
     #[error("cannot read {file} of the context")]
     Read {
@@ -27,12 +32,29 @@ pub enum ContextError {
     Ignore(#[from] Error),
 }
 
+/// Creates `directory` with the files of an archive. Returns whether the archive had its end marker. Blocks.
+///
+/// # Errors
+/// Fails if the archive is corrupt or too large.
+pub fn unpack_context(images: &Images, mut archive: impl Read, directory: &Path) -> Result<bool, String> {
+    let is_complete = images.unpack_into(&mut archive, &remote::create(directory)?, None);
+    let is_complete = is_complete.map_err(|error| error_chain(&error))?;
+    // Let the client finish its upload.
+    let drained = io::copy(&mut archive.take(MAX_PADDING_BYTES), &mut io::sink());
+    drained.map_err(|error| format!("cannot receive the context: {error}"))?;
+    Ok(is_complete)
+}
+
 /// Returns the Dockerfile of a context and deletes the files that its ignore file matches. Blocks.
 ///
 /// # Errors
 /// Fails if the Dockerfile is missing or the ignore file is invalid.
 pub fn read_context(context: &Path, file: &str) -> Result<Vec<u8>, ContextError> {
-    let dockerfile = read(context, file)?.ok_or_else(|| ContextError::NoDockerfile {
+    let dockerfile = match read(context, file)? {
+        None if file == "Dockerfile" => read(context, "dockerfile")?,
+        found => found,
+    };
+    let dockerfile = dockerfile.ok_or_else(|| ContextError::NoDockerfile {
         file: file.to_owned(),
     })?;
     let specific_ignore = format!("{file}.dockerignore");
@@ -133,7 +155,10 @@ mod tests {
             assert_eq!(path(name).exists(), expect, "{name}");
         }
         let missing = read_context(context.path(), "Containerfile").unwrap_err();
-        assert!(missing.to_string().contains("no Containerfile"), "{missing}");
+        assert!(
+            missing.to_string().contains("Dockerfile: Containerfile"),
+            "{missing}"
+        );
         std::os::unix::fs::symlink("/etc/hostname", path("link")).unwrap();
         assert!(
             read_context(context.path(), "link").is_err(),

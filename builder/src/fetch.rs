@@ -3,11 +3,7 @@
 //! Without `--checksum`, files are downloaded in every build, because only their content shows whether they
 //! have changed.
 
-use crate::{
-    copy::{self, CopyOperation},
-    stage::StageBuilder,
-    tree,
-};
+use crate::{copy::CopyOperation, selection::escape_pattern, stage::StageBuilder, tree};
 use shoal_dockerfile::{Copy, CopyOptions, Source};
 use shoal_images::building::WorkDirectory;
 use shoal_images::error_chain;
@@ -61,16 +57,17 @@ impl Downloads {
             // As in Docker, a downloaded archive is unpacked only with `--unpack=true`.
             add: operation.step.options.unpack == Some(true),
             from: Source::Context,
-            sources: self.names.iter().map(|name| copy::escape_pattern(name)).collect(),
+            sources: self.names.iter().map(|name| escape_pattern(name)).collect(),
             urls: Vec::new(),
             files: Vec::new(),
             options: CopyOptions::default(),
             ..operation.step.clone()
         };
-        copy::copy(&CopyOperation {
+        let operation = CopyOperation {
             source: &source,
             step: &step,
             ..*operation
-        })
+        };
+        operation.execute()
     }
 }

@@ -1,50 +1,38 @@
-//! Computes the cache key of context files from their path, mode, owner and content. Times are ignored.
+//! Computes the cache key of context files from their path, type, mode, owner, extended attributes and
+//! content. Times are ignored.
 //!
-//! Every file is read once, which is the main cost of a build in which nothing has changed.
+//! Every selected file is read once, which is the main cost of a build in which nothing has changed.
 
 use crate::{
-    copy::{expand_pattern, is_excluded},
-    tree::{as_os_str, file_error, list_names, open, open_directory, open_root, stat_entry},
+    attributes::{Entry, read_attributes},
+    selection::{Filter, select},
+    tree::{self, as_os_str, file_error, list_names, open_entry, open_root, stat_entry},
 };
 use rustix::{
     fd::OwnedFd,
-    fs::{FileType, Mode, OFlags, Stat},
+    fs::{FileType, OFlags, Stat},
 };
 use sha2::{Digest, Sha256};
-use shoal_dockerfile::{FileContent, FileEntry, IgnorePatterns, Key};
-use std::{ffi::OsStr, fs::File, os::unix::ffi::OsStrExt, path::Path};
+use shoal_dockerfile::{Copy, FileContent, FileEntry, Key};
+use std::{collections::HashMap, fs::File, os::unix::ffi::OsStrExt, path::Path};
 
-/// Maximum directory nesting. Deeper trees are not hashed; `copy` rejects them with an error.
-const MAX_DEPTH: usize = 200;
-
-/// Returns the key of the files that match `patterns` and are not excluded. Blocks.
-pub(crate) fn fingerprint(
-    root: &OwnedFd,
-    patterns: &[String],
-    exclude: &IgnorePatterns,
-) -> Result<Key, String> {
+/// Returns the key of the files that `step` copies from `root`. Blocks.
+pub(crate) fn fingerprint(root: &OwnedFd, step: &Copy) -> Result<Key, String> {
     let mut entries = Vec::new();
-    for pattern in patterns {
-        for path in expand_pattern(root, pattern)? {
-            let opened = open(root, &path, OFlags::PATH).map_err(file_error("open", &path))?;
-            let stat = rustix::fs::fstat(&opened).map_err(file_error("read", &path))?;
-            if FileType::from_raw_mode(stat.st_mode) == FileType::Directory {
-                let directory = open_directory(root, &path).map_err(file_error("open", &path))?;
-                let first = entries.len();
-                collect_entries(&directory, &path, 0, &mut entries)?;
-                let inside = entries.split_off(first).into_iter();
-                let is_included = |file: &FileEntry| {
-                    let name = Path::new(OsStr::from_bytes(&file.path));
-                    !is_excluded(exclude, name.strip_prefix(&path).unwrap_or(name))
-                };
-                entries.extend(inside.filter(is_included));
-            } else if !is_excluded(exclude, Path::new(path.file_name().unwrap_or_default())) {
-                let file = open(root, &path, OFlags::RDONLY | OFlags::NONBLOCK)
-                    .map_err(file_error("open", &path))?;
-                let content = FileContent::File(sha256(file, &path)?);
-                entries.push(entry(&path, &stat, content));
-            }
+    for selected in select(root, step)? {
+        let mut listing = Listing::default();
+        let (parent, name) = tree::open_parent(root, &selected.resolved)?;
+        let path = &selected.path;
+        let (kind, stat) = stat_entry(&parent, name).map_err(file_error("read", path))?;
+        if kind == FileType::Directory {
+            let directory = open_entry(&parent, name, OFlags::DIRECTORY).map_err(file_error("open", path))?;
+            listing.add_contents(&directory, (path, Path::new("")), &selected.filter)?;
         }
+        // The root's own metadata comes from the node, not from the client.
+        if !selected.resolved.as_os_str().is_empty() {
+            listing.add((&parent, name), &stat, path)?;
+        }
+        entries.append(&mut listing.entries);
     }
     Ok(Key::files(&entries))
 }
@@ -54,55 +42,81 @@ pub(crate) fn fingerprint(
 /// # Errors
 /// Fails if a file cannot be read.
 pub fn context_key(directory: &Path) -> Result<Key, String> {
-    let mut entries = Vec::new();
-    collect_entries(&open_root(directory)?, Path::new(""), 0, &mut entries)?;
-    Ok(Key::context(entries))
+    let (mut listing, top) = (Listing::default(), Path::new(""));
+    listing.add_contents(&open_root(directory)?, (top, top), &Filter::default())?;
+    Ok(Key::context(listing.entries))
 }
 
-fn entry(path: &Path, stat: &Stat, content: FileContent) -> FileEntry {
-    FileEntry {
-        path: path.as_os_str().as_bytes().to_vec(),
-        mode: stat.st_mode & 0o7777,
-        owner: (stat.st_uid, stat.st_gid),
-        content,
-    }
+#[derive(Default)]
+struct Listing {
+    entries: Vec<FileEntry>,
+    /// The first path of each file that has several names, by inode.
+    links: HashMap<u64, Vec<u8>>,
 }
 
-fn collect_entries(
-    directory: &OwnedFd,
-    path: &Path,
-    depth: usize,
-    entries: &mut Vec<FileEntry>,
-) -> Result<(), String> {
-    if depth > MAX_DEPTH {
-        return Ok(());
-    }
-    for name in list_names(directory).map_err(file_error("list", path))? {
-        let path = path.join(as_os_str(&name));
-        let (kind, stat) = stat_entry(directory, &name).map_err(file_error("read", &path))?;
-        let open = |flags| {
-            let flags = flags | OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            rustix::fs::openat(directory, &name, flags, Mode::empty()).map_err(file_error("open", &path))
-        };
-        let content = match kind {
-            FileType::Directory => {
-                collect_entries(&open(OFlags::DIRECTORY)?, &path, depth + 1, entries)?;
-                FileContent::Directory
+impl Listing {
+    /// Adds the included contents of `directory`, which is at `inside` within the source `top`.
+    fn add_contents(
+        &mut self,
+        directory: &OwnedFd,
+        (top, inside): (&Path, &Path),
+        filter: &Filter,
+    ) -> Result<(), String> {
+        tree::check_depth(inside)?;
+        let names = list_names(directory).map_err(file_error("list", top.join(inside)))?;
+        for name in names.iter().map(as_os_str) {
+            let inside = inside.join(name);
+            let path = top.join(&inside);
+            let (kind, stat) = stat_entry(directory, name).map_err(file_error("read", &path))?;
+            let count = self.entries.len();
+            if kind == FileType::Directory && filter.may_include_within(&inside) {
+                let opened =
+                    open_entry(directory, name, OFlags::DIRECTORY).map_err(file_error("open", &path))?;
+                self.add_contents(&opened, (top, &inside), filter)?;
             }
-            FileType::RegularFile => FileContent::File(sha256(open(OFlags::empty())?, &path)?),
+            if self.entries.len() > count || filter.includes(&inside) {
+                self.add((directory, name), &stat, &path)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, entry: Entry<'_>, stat: &Stat, path: &Path) -> Result<(), String> {
+        let path_bytes = path.as_os_str().as_bytes().to_vec();
+        let content = match FileType::from_raw_mode(stat.st_mode) {
+            FileType::Directory => FileContent::Directory,
+            FileType::RegularFile => match self.links.get(&stat.st_ino) {
+                Some(first) => FileContent::HardLink(first.clone()),
+                None => {
+                    if stat.st_nlink > 1 {
+                        self.links.insert(stat.st_ino, path_bytes.clone());
+                    }
+                    FileContent::File(sha256(entry, path)?)
+                }
+            },
             FileType::Symlink => {
-                let target = rustix::fs::readlinkat(directory, &name, Vec::new())
-                    .map_err(file_error("read", &path))?;
-                FileContent::Link(target.into_bytes())
+                let target = rustix::fs::readlinkat(entry.0, entry.1, Vec::new());
+                FileContent::Link(target.map_err(file_error("read", path))?.into_bytes())
             }
-            _ => continue,
+            FileType::Fifo => FileContent::Fifo,
+            device => FileContent::Device {
+                is_block: device == FileType::BlockDevice,
+                number: (rustix::fs::major(stat.st_rdev), rustix::fs::minor(stat.st_rdev)),
+            },
         };
-        entries.push(entry(&path, &stat, content));
+        self.entries.push(FileEntry {
+            path: path_bytes,
+            mode: stat.st_mode & 0o7777,
+            owner: (stat.st_uid, stat.st_gid),
+            content,
+            attributes: read_attributes(entry).map_err(file_error("read the attributes of", path))?,
+        });
+        Ok(())
     }
-    Ok(())
 }
 
-fn sha256(file: OwnedFd, path: &Path) -> Result<[u8; 32], String> {
+fn sha256((directory, name): Entry<'_>, path: &Path) -> Result<[u8; 32], String> {
+    let file = open_entry(directory, name, OFlags::empty()).map_err(file_error("open", path))?;
     let mut hasher = Sha256::new();
     let read = std::io::copy(&mut File::from(file), &mut hasher);
     read.map_err(|error| format!("cannot read {}: {error}", path.display()))?;

@@ -4,14 +4,10 @@
 //! protocols, also for submodules. Each build resolves the branch or tag at the server; files are fetched
 //! only if the step is not cached.
 
-use crate::{
-    copy::{self, CopyOperation},
-    stage::StageBuilder,
-    tree,
-};
+use crate::{copy::CopyOperation, selection::escape_pattern, stage::StageBuilder, tree};
 use shoal_dockerfile::{Copy, CopyOptions, Repository, Source};
 use shoal_images::building::WorkDirectory;
-use shoal_images::error_chain;
+use shoal_images::{error_chain, image::Images};
 use std::{
     path::{Path, PathBuf},
     process::Stdio,
@@ -78,12 +74,7 @@ impl StageBuilder<'_> {
         for repository in &step.repositories {
             let status = format!("fetching {}#{}", repository.public_url(), repository.reference);
             self.builder.send_status(status).await;
-            let directory = self.git_directory()?;
-            Git::start(directory.path(), repository)?.check_out().await?;
-            checkouts.push(Checkout {
-                directory,
-                repository: repository.clone(),
-            });
+            checkouts.push(Checkout::fetch(self.builder.runtime.images(), repository).await?);
         }
         Ok(checkouts)
     }
@@ -95,6 +86,15 @@ impl StageBuilder<'_> {
 }
 
 impl Checkout {
+    pub(crate) async fn fetch(images: &Images, repository: &Repository) -> Result<Self, String> {
+        let directory = images.work_directory().map_err(|error| error_chain(&error))?;
+        Git::start(directory.path(), repository)?.check_out().await?;
+        Ok(Self {
+            directory,
+            repository: repository.clone(),
+        })
+    }
+
     /// Copies the checkout to the step's target. Blocks.
     pub(crate) fn copy(&self, operation: &CopyOperation<'_>) -> Result<(), String> {
         let (repository, root) = (&self.repository, self.directory.path());
@@ -112,17 +112,20 @@ impl Checkout {
         }
         let step = Copy {
             from: Source::Context,
-            sources: vec![copy::escape_pattern(&repository.directory)],
+            sources: vec![escape_pattern(&repository.directory)],
             files: Vec::new(),
-            options: CopyOptions::default(),
+            options: CopyOptions {
+                exclude,
+                ..CopyOptions::default()
+            },
             ..operation.step.clone()
         };
-        copy::copy(&CopyOperation {
+        let operation = CopyOperation {
             source: &source,
             step: &step,
-            exclude: &copy::parse_excludes(&exclude)?,
             ..*operation
-        })
+        };
+        operation.execute()
     }
 }
 
@@ -272,7 +275,7 @@ impl<'a> Git<'a> {
         match output.status.code() {
             Some(0) => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
             Some(NOT_FOUND) => Err(format!(
-                "ADD of {url} needs the program git; install it on this node"
+                "fetching {url} needs the program git; install it on this node"
             )),
             _ => {
                 let stderr = String::from_utf8_lossy(&output.stderr);

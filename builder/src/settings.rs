@@ -5,7 +5,7 @@
 use shoal_dockerfile::{HealthCheck, ImageSettings};
 use shoal_images::image::{ImageConfig, ImageHealthcheck};
 
-pub(crate) fn image_settings(config: ImageConfig) -> ImageSettings {
+pub(crate) fn image_settings(config: ImageConfig, author: String) -> ImageSettings {
     let env = config
         .env
         .iter()
@@ -32,7 +32,7 @@ pub(crate) fn image_settings(config: ImageConfig) -> ImageSettings {
         }),
         shell: config.shell,
         on_build: config.on_build.unwrap_or_default(),
-        author: String::new(),
+        author,
     }
 }
 

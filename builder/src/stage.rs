@@ -4,11 +4,13 @@
 //! changes are committed as a layer. Only RUN starts a process in it.
 
 use crate::{
-    build::{BuildEvent, Builder},
-    copy::{self, CopyOperation},
+    build::Builder,
+    copy::CopyOperation,
     fetch::Downloads,
     fingerprint::fingerprint,
+    mount_points::MountPoints,
     network::StepAddress,
+    spec::{BuildEvent, StepProgress},
     tree,
 };
 use futures::StreamExt;
@@ -22,18 +24,11 @@ use shoal_images::image::Digest;
 use std::{
     collections::BTreeMap,
     os::{fd::OwnedFd, unix::fs::PermissionsExt},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
-/// The mount points that the runtime adds to every container, without a leading slash.
-const RUNTIME_MOUNTS: [&str; 6] = [
-    "proc",
-    "sys",
-    "dev",
-    "etc/hosts",
-    "etc/hostname",
-    "etc/resolv.conf",
-];
+/// The host name in RUN steps. As in BuildKit, it is fixed so that it does not make images differ.
+const DEFAULT_HOSTNAME: &str = "buildkitsandbox";
 
 /// The state of a stage after the steps so far.
 #[derive(Clone, Debug)]
@@ -45,8 +40,8 @@ pub(crate) struct BuiltStage {
     pub(crate) history: Vec<HistoryStep>,
     /// The image whose history precedes `history`.
     pub(crate) history_base: Option<Digest>,
-    /// Status lines not yet sent, for steps that only change image settings (such as ENV or CMD).
-    pub(crate) unreported: Vec<String>,
+    /// Steps not yet reported, which only change image settings (such as ENV or CMD).
+    pub(crate) unreported: Vec<StepProgress>,
 }
 
 pub(crate) struct StageBuilder<'a> {
@@ -70,9 +65,7 @@ impl StageBuilder<'_> {
                 run.network.clone_from(&self.builder.spec.network);
             }
         }
-        let name = self.builder.plan.name(self.stage);
-        let first_line = step.text.lines().next().unwrap_or_default();
-        let status = format!("[{name}] {first_line}");
+        let status = self.builder.progress(self.stage, step.line, &step.text);
         if step.action == Action::Configure {
             self.built.unreported.push(status);
             self.push_history(step.created_by, false);
@@ -89,7 +82,7 @@ impl StageBuilder<'_> {
         };
         let key = self.key(&step.action, fetched.as_ref()).await?;
         let images = self.builder.runtime.images();
-        let cached = match self.builder.spec.no_cache {
+        let cached = match self.ignores_cache() {
             true => None,
             false => images
                 .cached_step(&key.to_string())
@@ -101,7 +94,7 @@ impl StageBuilder<'_> {
             .report_settings_steps(&mut self.built, cached.is_some())
             .await;
         if let Some(image) = cached {
-            self.builder.send_status(format!("{status} (cached)")).await;
+            self.builder.send_step(status, true).await;
             let layers =
                 |image: Digest| async move { images.diff_ids(&image).await.map(|layers| layers.len()) };
             let before = layers(self.built.image.clone())
@@ -113,7 +106,7 @@ impl StageBuilder<'_> {
             self.push_history(step.created_by, after > before);
             return Ok(());
         }
-        self.builder.send_status(status).await;
+        self.builder.send_step(status, false).await;
         let container = self.builder.runtime.internal_container();
         let committed = self
             .execute_and_commit((&step.action, fetched), &key, &container)
@@ -128,6 +121,15 @@ impl StageBuilder<'_> {
         Ok(())
     }
 
+    fn ignores_cache(&self) -> bool {
+        let (spec, name) = (self.builder.spec, self.builder.plan.name(self.stage));
+        spec.no_cache
+            || spec
+                .no_cache_stages
+                .iter()
+                .any(|stage| stage.eq_ignore_ascii_case(&name))
+    }
+
     /// Executes the action in `container` and commits the changes.
     async fn execute_and_commit(
         &self,
@@ -135,17 +137,19 @@ impl StageBuilder<'_> {
         key: &Key,
         container: &InternalContainer,
     ) -> Result<CommittedImage, String> {
-        let mounted = match action {
-            Action::Run(run) => self.run(run, container).await?,
+        let mut mount_points = MountPoints::default();
+        match action {
+            Action::Run(run) => mount_points = self.run(run, container).await?,
             Action::Copy(copy) => self.copy((copy, fetched), container).await?,
             Action::MakeDirectory(directory) => self.make_directory(directory, container).await?,
-            Action::Configure => Vec::new(),
-        };
+            Action::Configure => {}
+        }
         let committed = self.builder.runtime.images().commit_image(ImageRecipe {
             base: Some(self.built.image.clone()),
             changes: Some(container.id().to_string()),
             consume: true,
-            mounted,
+            mounted: mount_points.targets,
+            mount_parents: mount_points.parents,
             created: self.builder.source_date_epoch(),
             clamp: true,
             key: Some(key.to_string()),
@@ -154,8 +158,9 @@ impl StageBuilder<'_> {
         committed.await.map_err(|error| error_chain(&error))
     }
 
-    fn push_history(&mut self, created_by: String, layer: bool) {
-        self.built.history.push(HistoryStep { created_by, layer });
+    fn push_history(&mut self, created_by: Option<String>, layer: bool) {
+        let entry = created_by.map(|created_by| HistoryStep { created_by, layer });
+        self.built.history.extend(entry);
     }
 
     /// Returns the cache key of the step's result.
@@ -166,9 +171,7 @@ impl StageBuilder<'_> {
             Action::MakeDirectory(step) => parent.make_directory(step),
             Action::Run(step) => parent.run(step, &self.mount_keys(step).await?),
             Action::Copy(step) => {
-                let sources = self
-                    .source_key(&step.from, &step.sources, &step.options.exclude)
-                    .await?;
+                let sources = self.source_key(step).await?;
                 let sources = fetched.map_or(sources, |fetched| sources.with_extra(&fetched.digests));
                 parent.copy(step, &sources)
             }
@@ -177,85 +180,107 @@ impl StageBuilder<'_> {
 
     /// Returns the cache key of the files that a step reads. Context files are keyed by content and metadata,
     /// not by time.
-    pub(crate) async fn source_key(
-        &self,
-        from: &Source,
-        paths: &[String],
-        exclude: &[String],
-    ) -> Result<Key, String> {
-        Ok(match from {
-            Source::Context => self.context_key(paths, exclude).await?,
-            Source::Scratch => Key::scratch(),
-            Source::Stage(stage) => self.done.get(stage).map_or_else(Key::scratch, |stage| stage.key),
-            Source::Image(name) => self.source_image(name).await?.key,
-        })
-    }
-
-    async fn context_key(&self, paths: &[String], exclude: &[String]) -> Result<Key, String> {
+    pub(crate) async fn source_key(&self, step: &Copy) -> Result<Key, String> {
+        if step.sources.is_empty() {
+            return Ok(Key::scratch());
+        }
+        let Some(directory) = self.uploaded_directory(&step.from) else {
+            return Ok(self.source_stage(&step.from).await?.key);
+        };
         let context = self.builder.context;
-        let excluded = exclude.iter().map(|pattern| format!("--exclude={pattern}"));
-        let cache_paths: Vec<String> = paths.iter().cloned().chain(excluded).collect();
-        if let Some(key) = context.cached_key(&cache_paths) {
+        let mut selection = step.sources.clone();
+        selection.push(format!("{directory:?} {:?}", step.options));
+        if let Some(key) = context.cached_key(&selection) {
             return Ok(key);
         }
-        let (directory, read) = (context.directory().await?, paths.to_vec());
-        let exclude = copy::parse_excludes(exclude)?;
-        let read = move || fingerprint(&tree::open_root(&directory)?, &read, &exclude);
-        let key = tokio::task::spawn_blocking(read).await;
+        let (root, step) = (self.open_source(&step.from).await?, step.clone());
+        let key = tokio::task::spawn_blocking(move || fingerprint(&root, &step)).await;
         let key = key.map_err(|error| error.to_string())??;
-        context.store_key(&cache_paths, key);
+        context.store_key(&selection, key);
         Ok(key)
     }
 
-    async fn source_image(&self, name: &str) -> Result<BuiltStage, String> {
-        let found = self.builder.base_image(name, 0).await;
-        found.map_err(|error| error.message)
+    /// Returns the directory of a context among the uploaded files, or `None` for a stage or an image.
+    fn uploaded_directory<'s>(&'s self, from: &'s Source) -> Option<&'s Path> {
+        match from {
+            Source::Context => Some(Path::new(&self.builder.spec.context_directory)),
+            Source::Directory(directory) => Some(Path::new(directory)),
+            Source::Scratch | Source::Stage(_) | Source::Image(_) => None,
+        }
+    }
+
+    /// Returns the stage or image that a step reads from.
+    pub(crate) async fn source_stage(&self, from: &Source) -> Result<BuiltStage, String> {
+        match from {
+            Source::Scratch => self.builder.scratch_image().await,
+            Source::Stage(stage) => self
+                .done
+                .get(stage)
+                .cloned()
+                .ok_or(format!("stage {stage} was not built")),
+            Source::Image(name) => self
+                .builder
+                .base_image(name, 0)
+                .await
+                .map_err(|error| error.message),
+            Source::Context | Source::Directory(_) => {
+                Err("expected a stage or an image, found a context".to_owned())
+            }
+        }
     }
 
     pub(crate) async fn open_source(&self, from: &Source) -> Result<OwnedFd, String> {
-        let image = match from {
-            Source::Context => return tree::open_root(&self.builder.context.directory().await?),
-            Source::Scratch => return Err("there are no files in scratch".to_owned()),
-            Source::Stage(stage) => match self.done.get(stage) {
-                Some(stage) => stage.image.clone(),
-                None => return Err(format!("stage {stage} was not built")),
-            },
-            Source::Image(name) => self.source_image(name).await?.image,
-        };
+        if let Some(directory) = self.uploaded_directory(from) {
+            let uploaded = tree::open_root(&self.builder.context.directory().await?)?;
+            return tree::open_directory(&uploaded, directory)
+                .map_err(tree::file_error("open the context", directory));
+        }
+        let image = self.source_stage(from).await?.image;
         let files = self.builder.runtime.images().mount_read_only(&image).await;
         files.map_err(|error| error_chain(&error))
+    }
+
+    /// Resolves `--chown` or USER in the image at `root`, and reports unknown names.
+    async fn owner(&self, root: &OwnedFd, text: &str) -> Result<tree::Owner, String> {
+        let (owner, warning) = tree::resolve_owner(root, text)?;
+        if let Some(warning) = warning {
+            self.builder.send_status(warning).await;
+        }
+        Ok(owner)
     }
 
     async fn copy(
         &self,
         (step, fetched): (&Copy, Option<Downloads>),
         container: &InternalContainer,
-    ) -> Result<Vec<PathBuf>, String> {
+    ) -> Result<(), String> {
         let fetched = match fetched {
             Some(fetched) => Some(fetched),
             None => self.fetch(step).await?,
         };
         let checkouts = self.check_out(step).await?;
         let images = self.builder.runtime.images().clone();
-        let source = self.open_source(&step.from).await?;
+        // A step without paths does not need the context to be uploaded.
+        let from = if step.sources.is_empty() {
+            &Source::Scratch
+        } else {
+            &step.from
+        };
+        let source = self.open_source(from).await?;
         let writable = images
             .mount_writable(&self.built.image, container.id().as_str())
             .await;
         let writable = writable.map_err(|error| error_chain(&error))?;
-        let step = step.clone();
+        let (owner, step) = (self.owner(writable.root(), &step.chown).await?, step.clone());
         let copied = tokio::task::spawn_blocking(move || {
-            let owner = tree::resolve_owner(writable.root(), &step.chown)?;
             let operation = CopyOperation {
                 source: &source,
                 target: writable.root(),
                 owner,
                 step: &step,
-                exclude: &copy::parse_excludes(&step.options.exclude)?,
                 images: &images,
             };
-            if !step.sources.is_empty() || !step.files.is_empty() {
-                copy::copy(&operation)?;
-            }
+            operation.execute()?;
             for checkout in &checkouts {
                 checkout.copy(&operation)?;
             }
@@ -264,15 +289,14 @@ impl StageBuilder<'_> {
                 None => Ok(()),
             }
         });
-        copied.await.map_err(|error| error.to_string())??;
-        Ok(Vec::new())
+        copied.await.map_err(|error| error.to_string())?
     }
 
     async fn make_directory(
         &self,
         step: &MakeDirectory,
         container: &InternalContainer,
-    ) -> Result<Vec<PathBuf>, String> {
+    ) -> Result<(), String> {
         let writable = self
             .builder
             .runtime
@@ -280,17 +304,19 @@ impl StageBuilder<'_> {
             .mount_writable(&self.built.image, container.id().as_str())
             .await;
         let writable = writable.map_err(|error| error_chain(&error))?;
-        let step = step.clone();
+        let (owner, path) = (
+            self.owner(writable.root(), &step.user).await?,
+            PathBuf::from(&step.path),
+        );
         let result = tokio::task::spawn_blocking(move || {
-            let owner = tree::resolve_owner(writable.root(), &step.user)?;
-            tree::make_directories(writable.root(), &step.path, owner).map(drop)
+            let path = tree::resolve(writable.root(), &path)?;
+            tree::make_directories(writable.root(), &path, owner).map(drop)
         });
-        result.await.map_err(|error| error.to_string())??;
-        Ok(Vec::new())
+        result.await.map_err(|error| error.to_string())?
     }
 
     /// Runs the step's program to completion. Returns the mount points to exclude from the layer.
-    async fn run(&self, step: &Run, container: &InternalContainer) -> Result<Vec<PathBuf>, String> {
+    async fn run(&self, step: &Run, container: &InternalContainer) -> Result<MountPoints, String> {
         let runtime = self.builder.runtime;
         let image = PinnedImage {
             reference: self.builder.plan.name(self.stage),
@@ -304,6 +330,10 @@ impl StageBuilder<'_> {
         };
         let mut spec = ContainerSpec::new(container.id().clone(), image, network);
         spec.addresses = address.iter().map(|address| address.address()).collect();
+        let hostname = self.builder.spec.arguments.get("BUILDKIT_SANDBOX_HOSTNAME");
+        let hostname = hostname.filter(|name| !name.is_empty());
+        spec.hostname = Some(hostname.map_or(DEFAULT_HOSTNAME, String::as_str).to_owned());
+        spec.limits = self.builder.spec.limits.clone();
         spec.dns.extra_hosts.clone_from(&step.hosts);
         spec.entrypoint = Some(step.arguments.clone());
         spec.env = step.environment.iter().chain(&step.proxies).cloned().collect();
@@ -328,11 +358,10 @@ impl StageBuilder<'_> {
                 "The command '{command}' returned a non-zero code: {exit}"
             ));
         }
-        Ok(RUNTIME_MOUNTS
-            .iter()
-            .map(PathBuf::from)
-            .chain(resources.targets)
-            .collect())
+        let before = runtime.images().mount_read_only(&self.built.image).await;
+        let (before, targets) = (before.map_err(|error| error_chain(&error))?, resources.targets);
+        let found = tokio::task::spawn_blocking(move || MountPoints::find(&before, &targets));
+        found.await.map_err(|error| error.to_string())?
     }
 
     /// Reserves an address if the step uses the default network.

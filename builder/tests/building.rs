@@ -37,6 +37,8 @@ async fn run(world: &World, context: &Path, dockerfile: &str, spec: BuildSpec) -
         while let Some(event) = events.recv().await {
             match event {
                 BuildEvent::Status(text) => statuses.push(text),
+                BuildEvent::Step(step) => statuses.push(step.to_string()),
+                BuildEvent::StageImage(id) => statuses.push(id.to_string()),
                 BuildEvent::Stdout(bytes) | BuildEvent::Stderr(bytes) => output.extend(bytes),
             }
         }
@@ -268,7 +270,10 @@ async fn failed_step_names_line_and_leaves_nothing() {
             "Dockerfile:2: --checksum",
         ),
         ("FROM busybox:test\nCOPY a.txt root.tar.xz /bin", ""),
-        ("FROM busybox:test\nCOPY --chown=nobody a.txt /", "Dockerfile:2: "),
+        (
+            "FROM busybox:test\nCOPY --chown=4294967295 a.txt /",
+            "Dockerfile:2: ",
+        ),
         ("FROM busybox:test\nCOPY a.txt /etc/passwd/x", "Dockerfile:2: "),
         (
             "FROM busybox:test\nRUN --mount=type=secret,id=x,required=true true",
@@ -405,7 +410,7 @@ async fn add_downloads_url() {
     );
     for (line, expect) in [
         (format!("ADD {server}/other /"), "Dockerfile:2: "),
-        (format!("ADD {server}/ /"), "is not the URL of a file"),
+        (format!("ADD {server}/ /"), "the server answers 404"),
         (
             format!("ADD --checksum={} {server}/file.txt /", sum.replace("2cf", "3cf")),
             "has the checksum sha256:2cf24",
@@ -524,4 +529,95 @@ async fn add_fetches_repository_again_when_branch_moves() {
         );
     }
     assert_eq!(world.leftovers(), Vec::<String>::new());
+}
+
+/// Builds `dockerfile` and returns the lines that `script` prints in the image.
+async fn inspect_build(world: &World, context: &Path, dockerfile: &str, script: &str) -> Vec<String> {
+    let built = run(world, context, dockerfile, BuildSpec::default())
+        .await
+        .result
+        .unwrap();
+    let text = script_output(world, &built.digest, script).await;
+    text.lines().map(str::to_owned).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_selects_and_places_files_like_buildkit() {
+    let (world, context) = (World::new().await, context());
+    fs::write(context.path().join("src/deep/d.txt"), "four").unwrap();
+    let dockerfile = "FROM busybox:test
+RUN mkdir /out && ln -s /out/real /out/link
+COPY none* a.txt /out/some/
+COPY none* /out/nothing/
+COPY --parents **/*.txt /out/any/
+COPY --exclude=* --exclude=!*/*.sh src /out/only/
+COPY a.txt src/b.txt /out/last
+COPY a.txt /out/link
+";
+    let script = "cd /out; find . ! -type d | sort; find . -name nothing; cat last real";
+    let expect = [
+        "./any/a.txt",
+        "./any/src/b.txt",
+        "./any/src/deep/d.txt",
+        "./last",
+        "./link",
+        "./only/deep/c.sh",
+        "./real",
+        "./some/a.txt",
+        "twoone",
+    ];
+    assert_eq!(
+        inspect_build(&world, context.path(), dockerfile, script).await,
+        expect
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_keeps_file_types_and_sets_directory_metadata() {
+    let (world, context) = (World::new().await, context());
+    let dockerfile = "FROM busybox:test AS source
+RUN mkdir -p /s/dir && cd /s && chmod 775 dir && echo > a && chmod 4755 a && ln a b && mkfifo pipe && mknod null c 1 3
+FROM busybox:test
+RUN mkdir -p /app/dir && chmod 700 /app /app/dir
+COPY --from=source --chown=33:34 /s /app
+USER unknown
+WORKDIR /app/new
+USER $UNSET
+";
+    let script = "cd /app; stat -c '%n %A %u:%g' . dir new pipe null; stat -c '%A %h' b";
+    let expect = [
+        ". drwx------ 0:0",
+        "dir drwxrwxr-x 33:34",
+        "new drwxr-xr-x 0:0",
+        "pipe prw-r--r-- 33:34",
+        "null crw-r--r-- 33:34",
+        "-rwsr-xr-x 2",
+    ];
+    assert_eq!(
+        inspect_build(&world, context.path(), dockerfile, script).await,
+        expect
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mount_parents_leave_no_trace_and_caches_can_be_seeded() {
+    let (world, context) = (World::new().await, context());
+    let dockerfile = "FROM busybox:test AS seed
+RUN mkdir /seed && echo seeded > /seed/file
+FROM busybox:test
+RUN mkdir -p /out/empty && ln -s /out /link
+RUN --mount=type=cache,target=/link/a/b/cache,from=seed,source=/seed --mount=type=tmpfs,target=/out/empty/c/d \
+    --mount=target=/out/kept/context cp /out/a/b/cache/file /out/kept/
+";
+    let lines = inspect_build(
+        &world,
+        context.path(),
+        dockerfile,
+        "find /out | sort; cat /out/kept/file",
+    )
+    .await;
+    assert_eq!(
+        lines,
+        ["/out", "/out/empty", "/out/kept", "/out/kept/file", "seeded"]
+    );
 }

@@ -5,11 +5,13 @@
 
 mod build;
 mod connection;
+mod contexts;
 mod control;
+mod export;
 mod files;
 mod frontend;
 mod gateway;
-mod progress;
+pub(crate) mod progress;
 mod session;
 mod wait_map;
 

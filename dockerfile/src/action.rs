@@ -8,8 +8,8 @@ pub struct Step {
     pub line: u32,
     /// The instruction as written in the Dockerfile.
     pub text: String,
-    /// The entry for the image's history.
-    pub created_by: String,
+    /// The entry for the image's history. ONBUILD has none.
+    pub created_by: Option<String>,
     pub action: Action,
 }
 
@@ -52,6 +52,26 @@ pub struct Copy {
     pub chown: String,
     pub chmod: Option<ModeChange>,
     pub options: CopyOptions,
+}
+
+impl Copy {
+    /// Returns a COPY without flags of all files of `from` to the root.
+    #[must_use]
+    pub fn everything(from: Source) -> Self {
+        Self {
+            add: false,
+            from,
+            sources: vec![String::new()],
+            urls: Vec::new(),
+            checksum: None,
+            repositories: Vec::new(),
+            files: Vec::new(),
+            target: "/".to_owned(),
+            chown: String::new(),
+            chmod: None,
+            options: CopyOptions::default(),
+        }
+    }
 }
 
 /// The `--exclude`, `--parents` and `--unpack` options of COPY and ADD.

@@ -252,7 +252,7 @@ fn parse_copy(flags: &Flags, arguments: &str, statement: &Statement) -> Result<P
     if parse_heredoc(&target).is_some() {
         return Err("a here-document is a source, and a target follows it".to_owned());
     }
-    let from = if add { None } else { flags.one("from")? };
+    let from = flags.one("from")?.filter(|from| !from.is_empty());
     if from.as_ref().is_some_and(|from| from.contains('$')) {
         return Err("--from takes no variables; write FROM $… AS name, and --from=name here".to_owned());
     }
@@ -381,8 +381,6 @@ fn parse_on_build(statement: &Statement, rest: &str, escape: char) -> Result<Ins
 
 /// Expands `80`, `53/udp` or `8000-8010` to the `port/protocol` entries of an image configuration.
 pub(crate) fn parse_ports(word: &str) -> Result<Vec<String>, Problem> {
-    /// Maximum width of a port range. A wider one is most likely a mistake.
-    const MAX_RANGE: u16 = 1000;
     let bad = || {
         format!(
             "{} is not a port: expected for example 80, 53/udp or 8000-8010",
@@ -391,24 +389,46 @@ pub(crate) fn parse_ports(word: &str) -> Result<Vec<String>, Problem> {
     };
     let (numbers, protocol) = word.split_once('/').unwrap_or((word, "tcp"));
     let protocol = protocol.to_ascii_lowercase();
-    if !matches!(protocol.as_str(), "tcp" | "udp" | "sctp") {
-        return Err(bad());
-    }
+    let protocol = match protocol.as_str() {
+        "" => "tcp",
+        known @ ("tcp" | "udp" | "sctp") => known,
+        _ => return Err(bad()),
+    };
     // Docker accepts `host:container` here and keeps the container port.
     let numbers = numbers.rsplit(':').next().unwrap_or(numbers);
     let (first, last) = numbers.split_once('-').unwrap_or((numbers, numbers));
-    let parse = |text: &str| text.parse::<u16>().ok().filter(|port| *port > 0).ok_or_else(bad);
+    let parse = |text: &str| text.parse::<u16>().ok().ok_or_else(bad);
     let (first, last) = (parse(first)?, parse(last)?);
-    if last < first || last - first > MAX_RANGE {
+    if last < first {
         return Err(bad());
     }
     Ok((first..=last).map(|port| format!("{port}/{protocol}")).collect())
 }
 
-/// Returns the proxy build arguments, which apply without ARG and are not stored in the image.
-pub(crate) fn proxy_arguments(build_arguments: &Variables) -> impl Iterator<Item = (&String, &String)> {
-    let known = ["http_proxy", "https_proxy", "ftp_proxy", "no_proxy", "all_proxy"];
-    build_arguments
+/// The build arguments that apply without ARG, in either case, and are not stored in the image.
+const PROXY_ARGUMENTS: [&str; 5] = ["HTTP_PROXY", "HTTPS_PROXY", "FTP_PROXY", "NO_PROXY", "ALL_PROXY"];
+
+pub(crate) fn is_proxy_argument(name: &str) -> bool {
+    PROXY_ARGUMENTS
         .iter()
-        .filter(move |(name, _)| known.iter().any(|known| name.eq_ignore_ascii_case(known)))
+        .any(|known| name.eq_ignore_ascii_case(known))
+}
+
+/// Returns the proxy variables of RUN steps. Each is set in both spellings, because programs differ in the
+/// one that they read.
+pub(crate) fn proxy_variables(build_arguments: &Variables) -> Vec<(String, String)> {
+    let mut variables = Vec::new();
+    for upper in PROXY_ARGUMENTS {
+        let mut given = build_arguments.iter();
+        let Some((_, any)) =
+            given.find(|(name, value)| name.eq_ignore_ascii_case(upper) && !value.is_empty())
+        else {
+            continue;
+        };
+        for name in [upper.to_owned(), upper.to_ascii_lowercase()] {
+            let value = build_arguments.get(&name).filter(|value| !value.is_empty());
+            variables.push((name, value.unwrap_or(any).clone()));
+        }
+    }
+    variables
 }

@@ -5,10 +5,11 @@
 
 use crate::{
     action::{Action, AddedFile, Copy, CopyOptions, MakeDirectory, Run, Script, Step},
-    command::{parse_ports, proxy_arguments},
+    command::{parse_ports, proxy_variables},
     error::{Error, Problem, at_line, quote},
     expand::Expander,
     heredoc::parse_heredoc,
+    history,
     ignore::IgnorePatterns,
     instruction::{Command, CopySpec, Instruction, LocatedInstruction, RunSpec},
     mode::ModeChange,
@@ -35,6 +36,8 @@ pub struct Evaluation<'p> {
     next: usize,
     /// Whether this stage has set CMD. If not, ENTRYPOINT clears the CMD inherited from the base image.
     has_cmd: bool,
+    /// The names that this stage's ARGs have declared, in order.
+    declared: Vec<String>,
     failed: bool,
 }
 
@@ -89,6 +92,7 @@ impl<'p> Evaluation<'p> {
             settings,
             next: 0,
             has_cmd: false,
+            declared: Vec::new(),
             failed: false,
         })
     }
@@ -122,7 +126,7 @@ impl<'p> Evaluation<'p> {
         Ok(Step {
             line: step.line,
             text: step.text.clone(),
-            created_by,
+            created_by: Some(created_by).filter(|entry| !entry.is_empty()),
             action,
         })
     }
@@ -153,24 +157,23 @@ impl<'p> Evaluation<'p> {
                 for (name, value) in &pairs {
                     self.settings.image.set_env(name, value);
                     self.settings.variables.insert(name.clone(), value.clone());
-                    self.settings.arguments.remove(name);
                 }
-                format!("ENV {}", join_pairs(&pairs))
+                format!("ENV {}", history::pairs(&pairs))
             }
             Instruction::Label(pairs) => {
                 let pairs = self.expand_pairs(pairs)?;
-                let line = format!("LABEL {}", join_pairs(&pairs));
+                let line = format!("LABEL {}", history::pairs(&pairs));
                 self.settings.image.labels.extend(pairs);
                 line
             }
             Instruction::Expose(words) => {
                 let words = self.expand_all(words)?;
-                let mut found = Vec::new();
+                let mut found = BTreeSet::new();
                 // A variable may expand to several ports.
                 for word in words.iter().flat_map(|word| word.split_whitespace()) {
                     found.extend(parse_ports(word)?);
                 }
-                let line = format!("EXPOSE {}", found.join(" "));
+                let line = history::expose(&found);
                 self.settings.image.exposed_ports.extend(found);
                 line
             }
@@ -179,25 +182,18 @@ impl<'p> Evaluation<'p> {
                 if paths.iter().any(String::is_empty) {
                     return Err("VOLUME has an empty path; give its variable a value".to_owned());
                 }
-                let line = format!("VOLUME {paths:?}");
+                let line = format!("VOLUME [{}]", paths.join(" "));
                 self.settings.image.volumes.extend(paths);
                 line
             }
             Instruction::User(user) => {
                 let user = self.expander().word(user)?;
-                if user.is_empty() {
-                    return Err("USER is empty; write a name or a number".to_owned());
-                }
                 self.settings.image.user.clone_from(&user);
                 format!("USER {user}")
             }
             Instruction::StopSignal(signal) => {
                 let signal = self.expander().word(signal)?;
-                let usable = !signal.is_empty()
-                    && signal
-                        .bytes()
-                        .all(|byte| byte.is_ascii_alphanumeric() || byte == b'+' || byte == b'-');
-                if !usable {
+                if !shoal_core::validate::signal(&signal).is_empty() {
                     return Err(format!(
                         "expected a signal such as SIGQUIT or 3, found {}",
                         quote(&signal)
@@ -216,13 +212,13 @@ impl<'p> Evaluation<'p> {
             Instruction::Cmd(command) => {
                 let arguments = self.arguments(command);
                 self.has_cmd = true;
-                let line = format!("CMD {arguments:?}");
-                self.settings.image.cmd = Some(arguments);
+                let line = format!("CMD {}", history::quoted_list(&arguments));
+                self.settings.image.cmd = Some(arguments).filter(|arguments| !arguments.is_empty());
                 line
             }
             Instruction::Entrypoint(command) => {
                 let arguments = self.arguments(command);
-                let line = format!("ENTRYPOINT {arguments:?}");
+                let line = format!("ENTRYPOINT {}", history::quoted_list(&arguments));
                 self.settings.image.entrypoint = Some(arguments).filter(|arguments| !arguments.is_empty());
                 if !self.has_cmd {
                     self.settings.image.cmd = None;
@@ -231,7 +227,7 @@ impl<'p> Evaluation<'p> {
             }
             Instruction::HealthCheck(check) => {
                 self.settings.image.health_check = Some(check.clone());
-                format!("HEALTHCHECK {:?}", check.test)
+                history::health_check(check)
             }
             Instruction::Maintainer(author) => {
                 self.settings.image.author.clone_from(author);
@@ -239,11 +235,11 @@ impl<'p> Evaluation<'p> {
             }
             Instruction::OnBuild(text) => {
                 self.settings.image.on_build.push(text.clone());
-                format!("ONBUILD {text}")
+                String::new()
             }
             Instruction::Shell(shell) => {
                 self.settings.image.shell = Some(shell.clone());
-                format!("SHELL {shell:?}")
+                format!("SHELL [{}]", shell.join(" "))
             }
             // The caller has already handled the other instructions, which expand variables or change files.
             _ => String::new(),
@@ -261,30 +257,33 @@ impl<'p> Evaluation<'p> {
     fn declare(&mut self, arguments: &[(String, Option<String>)]) -> Result<String, Problem> {
         let mut line = "ARG".to_owned();
         for (name, default) in arguments {
-            let value = match (self.plan.build_arguments.get(name), default) {
-                (Some(given), _) => Some(given.clone()),
-                (None, Some(default)) => Some(self.expander().word(default)?),
-                (None, None) => self.plan.global.get(name).cloned(),
+            let given = self.plan.build_arguments.get(name).cloned();
+            let default = match default.as_ref().map(|text| self.expander().word(text)) {
+                Some(Err(_unused)) if given.is_some() => None,
+                expanded => expanded.transpose()?,
             };
+            // The history shows the default, not the value that was given.
             line.push_str(&format!(" {name}"));
-            if let Some(value) = value {
-                line.push_str(&format!("={value}"));
+            line.extend(default.iter().map(|default| format!("={default}")));
+            if let Some(value) = given.or(default).or_else(|| self.plan.global.get(name).cloned()) {
                 self.settings.variables.insert(name.clone(), value);
-                self.settings.arguments.insert(name.clone());
             }
+            self.declared.push(name.clone());
         }
         Ok(line)
     }
 
     fn work_dir(&mut self, path: &str) -> Result<(String, Action), Problem> {
-        let path = self.expander().word(path)?;
-        if path.is_empty() {
-            return Err("WORKDIR is empty; write a directory, or give its variable a value".to_owned());
-        }
+        let written = self.expander().word(path)?;
         let image = &mut self.settings.image;
-        let path = path::join(&image.working_dir, &path);
-        image.working_dir.clone_from(&path);
-        let line = format!("WORKDIR {path}");
+        let path = path::join(&image.working_dir, &written);
+        // As in BuildKit, the image records an absolute path as it was written.
+        image.working_dir = if written.starts_with('/') {
+            written
+        } else {
+            path.clone()
+        };
+        let line = format!("WORKDIR {}", image.working_dir);
         if path == "/" {
             return Ok((line, Action::Configure));
         }
@@ -304,7 +303,11 @@ impl<'p> Evaluation<'p> {
 
     fn copy(&self, copy: &CopySpec) -> Result<(String, Action), Problem> {
         let expander = self.expander();
-        let keyword = if copy.add { "ADD" } else { "COPY" };
+        let keyword = match (copy.add, copy.parents) {
+            (true, _) => "ADD",
+            (false, true) => "COPY --parents",
+            (false, false) => "COPY",
+        };
         let given = self.expand_all(&copy.sources)?;
         let sources = CopySources::classify(copy, &given, &expander.word(&copy.checksum)?)?;
         let file = |content: &crate::heredoc::Heredoc| {
@@ -325,13 +328,9 @@ impl<'p> Evaluation<'p> {
         );
         let options = CopyOptions {
             exclude: self.expand_all(&copy.exclude)?,
-            parents: copy.parents.then(|| {
-                sources
-                    .paths
-                    .iter()
-                    .map(|(_, skip_components)| *skip_components)
-                    .collect()
-            }),
+            parents: copy
+                .parents
+                .then(|| sources.paths.iter().map(|path| path.1).collect()),
             unpack: copy.unpack,
         };
         // Parse the `--exclude` patterns only to report errors early.
@@ -369,7 +368,7 @@ impl<'p> Evaluation<'p> {
             chmod: chmod.map(|chmod| ModeChange::parse(&chmod)).transpose()?,
             options,
         };
-        Ok((line, Action::Copy(copy)))
+        Ok((line + history::FILES_SUFFIX, Action::Copy(copy)))
     }
 
     fn run(&self, run: &RunSpec) -> Result<(String, Action), Problem> {
@@ -385,7 +384,7 @@ impl<'p> Evaluation<'p> {
                 arguments = image.shell_command(line.clone() + &bodies.collect::<String>());
             } else if first.text().starts_with("#!") {
                 let name = first.name.clone();
-                arguments = vec![format!("{}/{name}", Script::DIRECTORY)];
+                arguments = image.shell_command(format!("{}/{name}", Script::DIRECTORY));
                 let content = first.text();
                 script = Some(Script { name, content });
             } else {
@@ -398,13 +397,7 @@ impl<'p> Evaluation<'p> {
             mounts.push(mount::parse(mount, from, self.expander(), &image.working_dir)?);
         }
         let variables = &self.settings.variables;
-        let proxies =
-            proxy_arguments(&self.plan.build_arguments).filter(|(name, _)| !variables.contains_key(*name));
-        let line = format!(
-            "RUN {}{}",
-            history_arguments(&self.settings, variables),
-            arguments.join(" ")
-        );
+        let line = history::run(&arguments, &self.declared, variables);
         let run = Run {
             arguments,
             script,
@@ -412,9 +405,7 @@ impl<'p> Evaluation<'p> {
                 .iter()
                 .map(|(name, value)| (name.clone(), value.clone()))
                 .collect(),
-            proxies: proxies
-                .map(|(name, value)| (name.clone(), value.clone()))
-                .collect(),
+            proxies: proxy_variables(&self.plan.build_arguments),
             user: image.user.clone(),
             directory: path::join("/", &image.working_dir),
             mounts,
@@ -484,31 +475,11 @@ fn validate_checksum(checksum: &str, (sources, urls): (usize, usize)) -> Result<
     }
 }
 
-/// Formats the build arguments as in Docker's history: `|1 name=value `.
-fn history_arguments(settings: &StageSettings, variables: &crate::expand::Variables) -> String {
-    let names: &BTreeSet<String> = &settings.arguments;
-    if names.is_empty() {
-        return String::new();
-    }
-    let pairs = names
-        .iter()
-        .filter_map(|name| variables.get(name).map(|value| format!("{name}={value} ")));
-    format!("|{} {}", names.len(), pairs.collect::<String>())
-}
-
 /// Returns the number of directories that `--parents` strips from `source`: those before `/./`.
 fn stripped_components(source: &str) -> usize {
-    let before = source.rfind("/./").map_or("", |index| &source[..index]);
+    let before = source.find("/./").map_or("", |index| &source[..index]);
     path::clean(before)
         .split('/')
         .filter(|name| !name.is_empty())
         .count()
-}
-
-fn join_pairs(pairs: &[(String, String)]) -> String {
-    pairs
-        .iter()
-        .map(|(name, value)| format!("{name}={value}"))
-        .collect::<Vec<_>>()
-        .join(" ")
 }

@@ -173,8 +173,12 @@ impl PathPattern {
         Self::read(pattern, false)
     }
 
-    /// Compiles an ignore file pattern, in which `**` matches any number of directories.
-    pub(crate) fn with_directories(pattern: &str) -> Result<Self, Problem> {
+    /// Compiles a pattern of an ignore file or of `COPY --parents`, in which `**` matches any number of
+    /// directories.
+    ///
+    /// # Errors
+    /// As for [`Self::new`].
+    pub fn with_directories(pattern: &str) -> Result<Self, String> {
         Self::read(pattern, true)
     }
 

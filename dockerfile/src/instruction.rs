@@ -6,6 +6,8 @@ use crate::{heredoc::Heredoc, settings::HealthCheck};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Stage {
     pub(crate) line: u32,
+    /// The FROM instruction as written.
+    pub(crate) text: String,
     /// The `AS` name, in lowercase.
     pub(crate) name: Option<String>,
     /// An image or an earlier stage. May contain variables.

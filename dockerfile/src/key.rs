@@ -4,12 +4,16 @@
 //! hashed with its length, so different part lists cannot collide.
 
 use crate::{
-    action::{Copy, CopyOptions, MakeDirectory, Run},
+    action::{Copy, MakeDirectory, Run},
     mode::ModeChange,
     mount::{CacheSharing, Mount, MountKind},
 };
 use sha2::{Digest, Sha256};
 use std::fmt;
+
+/// The version of the rules by which steps change files. Raise it whenever the same step gives another result,
+/// so that the results of earlier releases are not reused.
+const STEP_RULES_VERSION: u32 = 2;
 
 /// The cache key of the file system after a step.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -23,6 +27,16 @@ pub struct FileEntry {
     pub mode: u32,
     pub owner: (u32, u32),
     pub content: FileContent,
+    /// The extended attributes for which [`FileEntry::keeps_attribute`] holds, sorted by name.
+    pub attributes: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+impl FileEntry {
+    /// Returns whether builds copy the extended attribute `name`. Layers store no others.
+    #[must_use]
+    pub fn keeps_attribute(name: &[u8]) -> bool {
+        name == b"security.capability" || name.starts_with(b"user.") && !name.starts_with(b"user.overlay.")
+    }
 }
 
 /// The type and content of a file.
@@ -33,6 +47,14 @@ pub enum FileContent {
     File([u8; 32]),
     /// A symlink with its target.
     Link(Vec<u8>),
+    /// A further name of the regular file that was listed earlier under this path.
+    HardLink(Vec<u8>),
+    Fifo,
+    /// A device with its major and minor number.
+    Device {
+        is_block: bool,
+        number: (u32, u32),
+    },
 }
 
 impl fmt::Display for Key {
@@ -71,7 +93,17 @@ impl Key {
                 FileContent::Directory => hasher.text("directory"),
                 FileContent::File(sha256) => hasher.text("file").part(sha256),
                 FileContent::Link(target) => hasher.text("link").part(target),
+                FileContent::HardLink(first) => hasher.text("hard link").part(first),
+                FileContent::Fifo => hasher.text("fifo"),
+                FileContent::Device { is_block, number } => {
+                    let kind = if *is_block { "block" } else { "character" };
+                    hasher.text(kind).number(number.0).number(number.1)
+                }
             };
+            for (name, value) in &file.attributes {
+                // The empty part cannot be mistaken for the next file's path.
+                hasher.text("").part(name).part(value);
+            }
         }
         hasher.finish()
     }
@@ -107,12 +139,8 @@ impl Key {
                 .iter()
                 .flat_map(|file| [file.name.as_str(), &file.content]),
         );
-        // Hash the options only if any is set, so that steps without them keep the cache keys of earlier
-        // releases.
-        if step.options != CopyOptions::default() {
-            hasher.list(step.options.exclude.iter().map(String::as_str));
-            hasher.text(&format!("{:?} {:?}", step.options.parents, step.options.unpack));
-        }
+        hasher.list(step.options.exclude.iter().map(String::as_str));
+        hasher.text(&format!("{:?} {:?}", step.options.parents, step.options.unpack));
         for git in &step.repositories {
             hasher.text(&git.url).text(&git.reference).text(&git.directory);
             hasher.list(git.checksum.iter().map(String::as_str));
@@ -129,7 +157,7 @@ impl Key {
         KeyHasher::with_parent(self, "described").text(extra).finish()
     }
 
-    /// Returns the key after a RUN step. `binds` holds the keys of its bind mount sources, in order.
+    /// Returns the key after a RUN step. `binds` holds the keys of the sources of its bind and cache mounts, in order.
     #[must_use]
     pub fn run(&self, step: &Run, binds: &[Self]) -> Self {
         let mut hasher = KeyHasher::with_parent(self, "run");
@@ -171,7 +199,7 @@ impl KeyHasher {
 
     fn with_parent(parent: &Key, kind: &str) -> Self {
         let mut hasher = Self::new(kind);
-        hasher.part(&parent.0);
+        hasher.number(STEP_RULES_VERSION).part(&parent.0);
         hasher
     }
 

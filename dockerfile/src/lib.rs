@@ -6,11 +6,13 @@
 
 mod action;
 mod command;
+mod contexts;
 mod error;
 mod evaluation;
 mod expand;
 mod glob;
 mod heredoc;
+mod history;
 mod ignore;
 mod instruction;
 mod key;
@@ -20,14 +22,18 @@ mod mount;
 mod parse;
 mod path;
 mod plan;
+mod platform;
 mod repository;
 mod settings;
 mod words;
 
 #[cfg(test)]
+mod buildkit_tests;
+#[cfg(test)]
 mod tests;
 
 pub use action::{Action, AddedFile, Copy, CopyOptions, MakeDirectory, Run, Script, Step};
+pub use contexts::NamedContext;
 pub use error::Error;
 pub use evaluation::Evaluation;
 pub use expand::{MAX_NESTING, MAX_VALUE_BYTES};
@@ -38,6 +44,7 @@ pub use lines::{MAX_FILE_BYTES, MAX_INSTRUCTIONS};
 pub use mode::ModeChange;
 pub use mount::{CacheSharing, Mount, MountKind};
 pub use parse::{Dockerfile, parse};
-pub use plan::{Options, Plan, Platform, Source};
+pub use plan::{Options, Plan, Source};
+pub use platform::Platform;
 pub use repository::Repository;
 pub use settings::{HealthCheck, ImageSettings, StageSettings};

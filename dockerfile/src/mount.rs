@@ -46,6 +46,8 @@ pub enum MountKind {
         id: String,
         required: bool,
         env: Option<String>,
+        /// Whether the secret is mounted as a file. With `env`, it is only if a target is given.
+        is_file: bool,
         owner: (u32, u32),
         mode: u32,
     },
@@ -119,9 +121,9 @@ impl MountSpec {
         if !value(&["type"])?.eq_ignore_ascii_case("secret") {
             return None;
         }
-        let named = [&["id"][..], &["source", "src"], &["target", "dst", "destination"]];
-        let name = named.into_iter().find_map(value)?;
-        let id = name.rsplit('/').next().unwrap_or(name);
+        let from_target = || value(&["target", "dst", "destination"]).map(file_name);
+        let id = value(&["source", "src"]).or_else(|| value(&["id"]));
+        let id = id.or_else(from_target)?;
         (!id.is_empty() && !id.contains('$')).then(|| id.to_owned())
     }
 }
@@ -166,13 +168,15 @@ pub(crate) fn parse(
     let source = path::clean(&options.source);
     let (read_only, kind) = match options.kind.as_str() {
         "cache" => {
+            // As in BuildKit, an owner or a mode without `source` asks for a new, empty directory.
+            let is_seeded = !source.is_empty() || options.uid.or(options.gid).or(options.mode).is_none();
             let kind = MountKind::Cache {
                 id: match options.id.as_str() {
                     "" => path::join(directory, &options.target),
                     id => id.to_owned(),
                 },
                 sharing: options.sharing.unwrap_or_default(),
-                from: from.map(|from| (from, source)),
+                from: from.filter(|_| is_seeded).map(|from| (from, source)),
                 owner,
                 mode: options.mode.unwrap_or(0o755),
             };
@@ -281,13 +285,13 @@ impl MountOptions {
     }
 
     fn into_secret_mount(self, owner: (u32, u32), directory: &str) -> Result<Mount, Problem> {
-        let named = [self.id.as_str(), &self.source, &self.target]
-            .into_iter()
-            .find(|name| !name.is_empty());
-        let name = named.ok_or("--mount=type=secret has no id; write id= and the secret's name")?;
-        let id = name.rsplit('/').next().unwrap_or(name).to_owned();
+        let names = [self.source.as_str(), &self.id, file_name(&self.target)];
+        let id = names.into_iter().find(|name| !name.is_empty());
+        let id = id
+            .ok_or("--mount=type=secret has no id; write id= and the secret's name")?
+            .to_owned();
         let target = match self.target.as_str() {
-            "" => format!("/run/secrets/{id}"),
+            "" => format!("/run/secrets/{}", file_name(&id)),
             target => path::join(directory, target),
         };
         Ok(Mount {
@@ -296,12 +300,17 @@ impl MountOptions {
             kind: MountKind::Secret {
                 id,
                 required: self.required,
+                is_file: self.env.is_none() || !self.target.is_empty(),
                 env: self.env,
                 owner,
                 mode: self.mode.unwrap_or(0o400),
             },
         })
     }
+}
+
+fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
 }
 
 fn one_of<'a>(word: &str, known: &[&'a str], description: &str) -> Result<&'a str, Problem> {

@@ -49,8 +49,15 @@ pub fn parse(file: &str, bytes: &[u8]) -> Result<Dockerfile, Error> {
         dockerfile.add(statement).map_err(at_line(file, line))?;
     }
     if dockerfile.stages.is_empty() {
-        let problem = "this file has no FROM; begin it with FROM and the image to build on, or FROM scratch";
-        return Err(at_line(file, 0)(problem.to_owned()));
+        // Docker's clients match the first two texts.
+        let problem = match (bytes.is_empty(), dockerfile.arguments.is_empty()) {
+            (true, _) => "the Dockerfile cannot be empty",
+            (false, true) => "file with no instructions",
+            (false, false) => "this file has no FROM",
+        };
+        return Err(dockerfile.error(format!(
+            "{problem}; begin it with FROM and the image to build on, or FROM scratch"
+        )));
     }
     Ok(dockerfile)
 }
@@ -59,7 +66,7 @@ impl Dockerfile {
     fn add(&mut self, statement: Statement) -> Result<(), Problem> {
         let (keyword, rest) = first_word(&statement.text);
         if keyword.eq_ignore_ascii_case("FROM") {
-            self.stages.push(parse_from(statement.line, rest)?);
+            self.stages.push(parse_from(&statement, rest)?);
             return Ok(());
         }
         let (instruction, unsupported) = parse_instruction(&statement, self.escape)?;
@@ -85,7 +92,7 @@ impl Dockerfile {
     }
 }
 
-fn parse_from(line: u32, rest: &str) -> Result<Stage, Problem> {
+fn parse_from(statement: &Statement, rest: &str) -> Result<Stage, Problem> {
     let (given, rest) = split_flags(rest);
     let flags = Flags::new("FROM", given, &["platform"])?;
     let words = plain_words(rest);
@@ -112,7 +119,8 @@ fn parse_from(line: u32, rest: &str) -> Result<Stage, Problem> {
         ));
     }
     Ok(Stage {
-        line,
+        line: statement.line,
+        text: statement.text.trim().to_owned(),
         name,
         base: base.clone(),
         platform: flags.one("platform")?,

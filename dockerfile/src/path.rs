@@ -28,7 +28,7 @@ pub(crate) fn join(directory: &str, path: &str) -> String {
 /// Like `join`, but keeps a trailing slash, which marks the target of a copy as a directory.
 pub(crate) fn join_target(directory: &str, path: &str) -> String {
     let joined = join(directory, path);
-    let is_directory = path.ends_with('/') || path == "." || path.ends_with("/.");
+    let is_directory = path.ends_with('/') || matches!(path, "" | ".") || path.ends_with("/.");
     if is_directory && joined != "/" {
         joined + "/"
     } else {

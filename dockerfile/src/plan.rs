@@ -4,12 +4,16 @@
 //! Stages that the target does not need are skipped, along with their evaluation errors.
 
 use crate::{
-    command::proxy_arguments,
+    action::Action,
+    command::is_proxy_argument,
+    contexts::{NamedContext, replacement},
     error::{Error, Problem, at_line, quote},
     evaluation::Evaluation,
     expand::{Expander, Variables},
     instruction::{Instruction, MountSpec, Stage},
+    mount::MountKind,
     parse::{Dockerfile, parse_trigger},
+    platform::Platform,
     settings::StageSettings,
 };
 use shoal_core::syntax::nearest;
@@ -24,15 +28,10 @@ pub struct Options {
     pub target: Option<String>,
     /// The platform of the building node.
     pub platform: Platform,
-}
-
-/// A platform in Go's terms, such as `linux`, `arm64`, `v8`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Platform {
-    pub os: String,
-    pub arch: String,
-    /// Empty if the architecture has no variants.
-    pub variant: String,
+    /// The `--build-context` values by name.
+    pub contexts: BTreeMap<String, NamedContext>,
+    /// Whether to also build the earlier stages that the target does not need.
+    pub all_stages: bool,
 }
 
 /// The source of copied files, or the base of a stage.
@@ -42,6 +41,8 @@ pub enum Source {
     Scratch,
     /// The build context.
     Context,
+    /// A named context, by its directory among the uploaded files.
+    Directory(String),
     /// An earlier stage, by index.
     Stage(usize),
     /// An image, by name.
@@ -55,6 +56,7 @@ pub struct Plan {
     pub(crate) build_arguments: Variables,
     /// The global ARGs and the predefined platform arguments.
     pub(crate) global: Variables,
+    contexts: BTreeMap<String, NamedContext>,
     /// The needed stages by index, which is also the build order. The last is the target.
     needed: BTreeMap<usize, NeededStage>,
 }
@@ -100,9 +102,11 @@ impl Dockerfile {
             dockerfile: self,
             build_arguments: options.build_arguments.clone(),
             global,
+            contexts: options.contexts.clone(),
             needed: BTreeMap::new(),
         };
-        let mut pending = vec![target];
+        let first = if options.all_stages { 0 } else { target };
+        let mut pending: Vec<usize> = (first..=target).collect();
         while let Some(number) = pending.pop() {
             if plan.needed.contains_key(&number) {
                 continue;
@@ -138,54 +142,8 @@ impl Dockerfile {
                     (None, true) => "its stages have no names; write FROM image AS name".to_owned(),
                     (None, false) => format!("it has {}", names.join(", ")),
                 };
-                format!("the file has no stage {}; {hint}", quote(name))
+                format!("target stage {} could not be found; {hint}", quote(name))
             })
-    }
-}
-
-impl Platform {
-    fn arguments(&self) -> Variables {
-        let mut arguments = Variables::new();
-        for side in ["BUILD", "TARGET"] {
-            for (name, value) in [
-                ("PLATFORM", self.name()),
-                ("OS", self.os.clone()),
-                ("ARCH", self.arch.clone()),
-                ("VARIANT", self.variant.clone()),
-            ] {
-                arguments.insert(format!("{side}{name}"), value);
-            }
-        }
-        arguments
-    }
-
-    /// Returns `os/arch[/variant]`.
-    #[must_use]
-    pub fn name(&self) -> String {
-        let parts = [&self.os, &self.arch, &self.variant];
-        let parts = parts.into_iter().filter(|part| !part.is_empty());
-        parts.map(String::as_str).collect::<Vec<_>>().join("/")
-    }
-
-    /// Returns whether a name such as `linux/amd64`, `arm64` or `linux` refers to this platform.
-    #[must_use]
-    pub fn matches(&self, name: &str) -> bool {
-        let name = name.to_ascii_lowercase();
-        let mut parts: Vec<&str> = name.split('/').collect();
-        if parts.len() == 1 && parts[0] != self.os {
-            parts.insert(0, &self.os);
-        }
-        let arch = parts.get(1).map(|arch| match *arch {
-            "x86_64" | "x86-64" => "amd64",
-            "aarch64" => "arm64",
-            "i386" | "i686" => "386",
-            other => other,
-        });
-        // The variant is optional, and `arm64` also matches `v8`, its only variant.
-        let variant = parts.get(2).copied().unwrap_or_default();
-        let same_variant =
-            variant.is_empty() || variant == self.variant || (variant == "v8" && self.arch == "arm64");
-        parts[0] == self.os && arch.is_none_or(|arch| arch == self.arch) && same_variant && parts.len() < 4
     }
 }
 
@@ -225,6 +183,26 @@ impl Plan {
         self.dockerfile.stages.get(stage).map_or(0, |found| found.line)
     }
 
+    /// Returns the FROM instruction of a stage as written.
+    #[must_use]
+    pub fn heading(&self, stage: usize) -> &str {
+        self.dockerfile.stages.get(stage).map_or("", |found| &found.text)
+    }
+
+    /// Returns the position, from 1, of the instruction at `line` among those of the planned stages, and their
+    /// number.
+    #[must_use]
+    pub fn position(&self, line: u32) -> (u32, u32) {
+        let stages = self.stages().map(|stage| &self.dockerfile.stages[stage]);
+        let lines = stages.flat_map(|stage| {
+            let steps = stage.instructions.iter().map(|step| step.line);
+            steps.chain([stage.line])
+        });
+        lines.fold((0, 0), |(number, total), other| {
+            (number + u32::from(other <= line), total + 1)
+        })
+    }
+
     /// Returns the steps of a planned stage, given the settings of its base.
     ///
     /// # Errors
@@ -236,7 +214,7 @@ impl Plan {
     /// Returns the build arguments that no ARG declares.
     pub fn unused_arguments(&self) -> impl Iterator<Item = &str> {
         let mut declared: BTreeSet<&str> = self.global.keys().map(String::as_str).collect();
-        declared.extend(proxy_arguments(&self.build_arguments).map(|(name, _)| name.as_str()));
+        declared.insert("SOURCE_DATE_EPOCH");
         let instructions = self
             .dockerfile
             .stages
@@ -248,10 +226,12 @@ impl Plan {
             }
         }
         let given = self.build_arguments.keys().map(String::as_str);
+        let given = given.filter(|name| !is_proxy_argument(name) && !name.starts_with("BUILDKIT_"));
         given.filter(move |name| !declared.contains(name))
     }
 
-    /// Returns the IDs of the secrets that the planned stages mount, except IDs that contain variables.
+    /// Returns the IDs of the secrets that the planned stages mount. An ID that depends on the environment of a
+    /// base image is not known yet.
     #[must_use]
     pub fn secrets(&self) -> BTreeSet<String> {
         let stages = self
@@ -263,7 +243,36 @@ impl Plan {
             Instruction::Run(run) => run.mounts.as_slice(),
             _ => &[],
         });
-        mounts.filter_map(MountSpec::secret_id).collect()
+        let mut ids: BTreeSet<String> = mounts.filter_map(MountSpec::secret_id).collect();
+        ids.extend(self.expanded_secrets());
+        ids
+    }
+
+    /// Evaluates the stages without their base images, to find the secret IDs that contain variables. Errors
+    /// are left to the build.
+    fn expanded_secrets(&self) -> Vec<String> {
+        let mut settings: BTreeMap<usize, StageSettings> = BTreeMap::new();
+        let mut mounts = Vec::new();
+        for stage in self.stages() {
+            let base = match self.base(stage) {
+                Source::Stage(parent) => settings.get(parent).cloned(),
+                _ => None,
+            };
+            let Ok(mut evaluation) = self.evaluate(stage, base.unwrap_or_default()) else {
+                continue;
+            };
+            for step in evaluation.by_ref().flatten() {
+                if let Action::Run(run) = step.action {
+                    mounts.extend(run.mounts);
+                }
+            }
+            settings.insert(stage, evaluation.finish());
+        }
+        let ids = mounts.into_iter().filter_map(|mount| match mount.kind {
+            MountKind::Secret { id, .. } => Some(id),
+            _ => None,
+        });
+        ids.collect()
     }
 
     /// Returns an error at `line` of the Dockerfile.
@@ -318,6 +327,9 @@ impl Plan {
                 "{base} is empty; write ARG with a default before the first FROM, or give --build-arg"
             ));
         }
+        if let Some(source) = replacement(&self.contexts, &name) {
+            return Ok(source);
+        }
         // Only earlier stages count: an image may share its name with this stage or a later one.
         Ok(match (name.as_str(), self.earlier_stage(number, &name)) {
             ("scratch", _) => Source::Scratch,
@@ -359,6 +371,9 @@ impl Plan {
             return Err(format!(
                 "there is no stage {requested} before this one; stages count from 0"
             ));
+        }
+        if let Some(source) = replacement(&self.contexts, name) {
+            return Ok(source);
         }
         if let Some(stage) = self.earlier_stage(number, name) {
             return Ok(Source::Stage(stage));

@@ -23,6 +23,14 @@ pub struct Repository {
 }
 
 impl Repository {
+    /// Parses the URL of a remote build context. Returns `None` if it is not a repository.
+    ///
+    /// # Errors
+    /// Fails if the URL names a repository that Shoal cannot fetch.
+    pub fn from_url(url: &str) -> Result<Option<Self>, String> {
+        Self::parse(url, None, false)
+    }
+
     /// Parses an ADD source with the instruction's flags. Returns `None` if it is not a repository.
     pub(crate) fn parse(
         source: &str,

@@ -70,8 +70,6 @@ pub struct StageSettings {
     pub image: ImageSettings,
     /// Environment variables and build arguments. Derived stages inherit both.
     pub(crate) variables: Variables,
-    /// The names in `variables` that were declared with ARG.
-    pub(crate) arguments: BTreeSet<String>,
 }
 
 impl StageSettings {
@@ -84,7 +82,15 @@ impl StageSettings {
         Self {
             variables: image.env.iter().cloned().collect(),
             image,
-            arguments: BTreeSet::new(),
         }
+    }
+
+    /// Returns the initial settings of a stage based on `scratch`.
+    #[must_use]
+    pub fn scratch() -> Self {
+        Self::from_image(ImageSettings {
+            working_dir: "/".to_owned(),
+            ..ImageSettings::default()
+        })
     }
 }

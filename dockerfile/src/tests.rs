@@ -6,7 +6,7 @@ use crate::{
 };
 use proptest::prelude::*;
 
-fn options(arguments: &[(&str, &str)], target: Option<&str>) -> Options {
+pub(crate) fn options(arguments: &[(&str, &str)], target: Option<&str>) -> Options {
     Options {
         build_arguments: arguments
             .iter()
@@ -18,10 +18,11 @@ fn options(arguments: &[(&str, &str)], target: Option<&str>) -> Options {
             arch: "arm64".into(),
             variant: String::new(),
         },
+        ..Options::default()
     }
 }
 
-fn read(text: &str) -> Result<Dockerfile, Error> {
+pub(crate) fn read(text: &str) -> Result<Dockerfile, Error> {
     parse("Dockerfile", text.as_bytes())
 }
 
@@ -33,7 +34,7 @@ fn build(plan: &Plan, image: &ImageSettings) -> Result<(Vec<Step>, StageSettings
         let base = match plan.base(stage) {
             Source::Stage(base) => done.get(base).cloned().unwrap(),
             Source::Image(_) => StageSettings::from_image(image.clone()),
-            _ => StageSettings::from_image(ImageSettings::default()),
+            _ => StageSettings::scratch(),
         };
         let mut evaluation = plan.evaluate(stage, base)?;
         for step in &mut evaluation {
@@ -45,7 +46,7 @@ fn build(plan: &Plan, image: &ImageSettings) -> Result<(Vec<Step>, StageSettings
     Ok((steps, last))
 }
 
-fn built(text: &str, options: &Options) -> (Vec<Step>, StageSettings) {
+pub(crate) fn built(text: &str, options: &Options) -> (Vec<Step>, StageSettings) {
     build(
         &read(text).unwrap().plan(options).unwrap(),
         &ImageSettings::default(),
@@ -53,7 +54,7 @@ fn built(text: &str, options: &Options) -> (Vec<Step>, StageSettings) {
     .unwrap()
 }
 
-fn runs(steps: &[Step]) -> Vec<&Run> {
+pub(crate) fn runs(steps: &[Step]) -> Vec<&Run> {
     steps
         .iter()
         .filter_map(|step| match &step.action {
@@ -63,7 +64,7 @@ fn runs(steps: &[Step]) -> Vec<&Run> {
         .collect()
 }
 
-fn copies(steps: &[Step]) -> Vec<&Copy> {
+pub(crate) fn copies(steps: &[Step]) -> Vec<&Copy> {
     steps
         .iter()
         .filter_map(|step| match &step.action {
@@ -179,7 +180,7 @@ fn heredocs() {
     let (steps, _) = built(text, &options(&[], None));
     let runs = runs(&steps);
     assert_eq!(runs[0].arguments, ["/bin/sh", "-c", "echo $V\n"]);
-    assert_eq!(runs[1].arguments, ["/dev/pipes/EOF"]);
+    assert_eq!(runs[1].arguments, ["/bin/sh", "-c", "/dev/pipes/EOF"]);
     assert_eq!(
         runs[1].script.as_ref().unwrap().content,
         "#!/bin/env python\nprint(1)\n"
@@ -222,7 +223,9 @@ fn error_message(text: &str) -> String {
 #[test]
 fn errors_name_their_line() {
     for (text, expect) in [
-        ("", "Dockerfile: this file has no FROM"),
+        ("", "Dockerfile: the Dockerfile cannot be empty"),
+        ("\n# a\n", "Dockerfile: file with no instructions"),
+        ("ARG a", "Dockerfile: this file has no FROM"),
         ("RUN x\nFROM a", "Dockerfile:1: RUN comes before the first FROM"),
         (
             "FROM a\n\nCOPPY a b",
@@ -266,7 +269,6 @@ fn errors_name_their_line() {
         ("FROM a\nENV =b", "without a name"),
         ("FROM a\nLABEL a=\"b", "double quote"),
         ("FROM a\nUSER", "no arguments"),
-        ("FROM a\nUSER $x", "USER is empty"),
         ("FROM a\nSHELL bash", "JSON list"),
         ("FROM a\nEXPOSE 99999", "not a port"),
         ("FROM a\nONBUILD FROM b", "not possible"),
@@ -306,7 +308,7 @@ fn selects_target_stage() {
     let error = read(text).unwrap().plan(&options(&[], Some("tow"))).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "Dockerfile: the file has no stage \"tow\"; did you mean two?"
+        "Dockerfile: target stage \"tow\" could not be found; did you mean two?"
     );
 }
 
@@ -350,6 +352,7 @@ fn keys_depend_only_on_step_inputs() {
         mode,
         owner: (0, 0),
         content,
+        attributes: Vec::new(),
     };
     let file = entry("a", 0o644, FileContent::File([1; 32]));
     let alone = Key::files(std::slice::from_ref(&file));
@@ -358,6 +361,12 @@ fn keys_depend_only_on_step_inputs() {
         entry("a", 0o755, FileContent::File([1; 32])),
         entry("a", 0o644, FileContent::File([2; 32])),
         entry("a", 0o644, FileContent::Link(vec![1; 32])),
+        entry("a", 0o644, FileContent::HardLink(vec![1; 32])),
+        entry("a", 0o644, FileContent::Fifo),
+        FileEntry {
+            attributes: vec![(b"user.a".to_vec(), b"b".to_vec())],
+            ..file.clone()
+        },
     ] {
         assert_ne!(Key::files(std::slice::from_ref(&other)), alone);
     }

@@ -10,8 +10,8 @@ mod download;
 mod layer_file;
 
 use std::fs::File;
-use std::io::Read;
-use std::os::fd::OwnedFd;
+use std::io::{Read, Write};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use crate::content::StageDir;
@@ -20,8 +20,9 @@ use crate::image::records::RecordError;
 use crate::image::staging::CommitError;
 use crate::image::{Digest, Images, LookupError, blocking};
 use crate::snapshot::{Rootfs, SnapshotError, view};
-use crate::unpack::{UnpackError, decompressed, unpack_layer};
+use crate::unpack::{UnpackError, UnpackTarget, decompressed, unpack_confined};
 
+pub use adopt::MountParent;
 pub use commit::{CommittedImage, HistoryStep, ImageRecipe};
 pub(crate) use compress::compress_image;
 pub use download::{DownloadError, Downloaded};
@@ -182,28 +183,45 @@ impl Images {
         Ok(WorkDirectory(self.store().content.stage()?))
     }
 
-    /// Unpacks a tar archive, optionally compressed, into an empty directory. Blocks.
+    /// Unpacks a tar archive, optionally compressed, over the files in `directory`. `owner` replaces the UID and
+    /// GID of its entries. Blocks.
     ///
     /// Returns whether the archive had an end-of-archive marker. Without one, it may have been truncated
     /// between entries.
     ///
     /// # Errors
     /// Fails if the archive is corrupt or contains a forbidden entry.
-    pub fn unpack_into(&self, archive: impl Read + Send, directory: &Path) -> Result<bool, BuildStoreError> {
-        let layer = unpack_layer(archive, directory, self.store().limits)?;
-        Ok(layer.unpacked.has_end_marker)
+    pub fn unpack_into(
+        &self,
+        archive: impl Read,
+        directory: &OwnedFd,
+        owner: Option<(u32, u32)>,
+    ) -> Result<bool, BuildStoreError> {
+        let target = UnpackTarget {
+            base: PathBuf::new(),
+            owner,
+            keep_kinds: false,
+        };
+        Ok(unpack_confined(archive, directory, &target, self.store().limits)?)
     }
 }
 
-/// Returns whether `file` is a tar archive, optionally compressed, that [`Images::unpack_into`] accepts.
-/// Blocks.
+/// Writes the files of a mounted image as a tar archive, depth first and sorted by name. Blocks.
+///
+/// # Errors
+/// Fails if a file cannot be read or `out` fails.
+pub fn write_files(root: &OwnedFd, out: impl Write) -> Result<(), BuildStoreError> {
+    let path = PathBuf::from(format!("/proc/self/fd/{}/.", root.as_raw_fd()));
+    archive::write(&path, &[], None, out).map(drop)
+}
+
+/// Returns whether `file` is a tar archive, optionally compressed: whether it begins with a header whose
+/// checksum is right. Blocks.
 #[must_use]
 pub fn is_archive(file: &File) -> bool {
-    /// Position of the `ustar` magic in a POSIX or GNU tar header.
-    const MAGIC: std::ops::Range<usize> = 257..262;
-    let mut header = [0; 512];
-    let Ok(mut reader) = decompressed(file) else {
-        return false;
-    };
-    reader.read_exact(&mut header).is_ok() && &header[MAGIC] == b"ustar"
+    let mut header = tar::Header::new_old();
+    let is_read = decompressed(file).is_ok_and(|mut reader| reader.read_exact(header.as_mut_bytes()).is_ok());
+    let stored = header.cksum().ok();
+    header.set_cksum();
+    is_read && stored.is_some() && stored == header.cksum().ok()
 }

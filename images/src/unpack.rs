@@ -26,6 +26,7 @@ use crate::content::disk::{DiskError, DiskResult};
 use crate::content::tree::open_directory;
 
 pub use entry::EntryProblem;
+pub(crate) use existing::unpack_confined;
 pub use existing::{UnpackTarget, unpack_over};
 pub(crate) use implied::{copy_attributes, inherit_implied_attributes};
 pub(crate) use layer::{Layer, decompressed, unpack_layer};

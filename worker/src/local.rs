@@ -3,6 +3,8 @@
 //! There is one submodule per object type. Responses come from the runtime and from the tasks' latest status
 //! reports (`Board`); nothing here contacts a manager.
 
+mod build_cache;
+mod build_spec;
 mod building;
 mod containers;
 mod context;

@@ -4,6 +4,7 @@
 //! files.
 
 mod context;
+mod entries;
 mod job;
 mod secret;
 

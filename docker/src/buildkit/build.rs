@@ -3,6 +3,7 @@
 //! `control` starts the build and waits for its result. `gateway` runs it and signals when the client has
 //! finished.
 
+use super::export::FileOutput;
 use shoal_api::{
     buildkit::control::{SolveRequest, StatusResponse},
     v1,
@@ -21,6 +22,8 @@ pub(super) struct SolveOptions {
     pub(super) session: String,
     /// Image names. If empty, the image has only an id.
     pub(super) names: Vec<String>,
+    /// The output that receives the files of the result, if any.
+    pub(super) files: Option<FileOutput>,
 }
 
 type BuildResult = Result<Option<v1::ImageDone>, Status>;
@@ -58,14 +61,17 @@ impl SolveOptions {
         if let Some(other) = caches.iter().find(|cache| cache.r#type != "inline") {
             return unsupported(&format!("--cache-to type={}", other.r#type));
         }
-        let mut names = Vec::new();
-        for exporter in &request.exporters {
-            if exporter.r#type != "moby" {
-                let kind = &exporter.r#type;
-                return unsupported(&format!(
-                    "--output type={kind}: only an image on this node can be built, and files copied \
-                     from it; this output"
-                ));
+        let (mut names, mut files) = (Vec::new(), None);
+        for (index, exporter) in request.exporters.iter().enumerate() {
+            match exporter.r#type.as_str() {
+                "moby" => {}
+                "local" | "tar" if files.is_some() => return unsupported("a second --output of files"),
+                kind @ ("local" | "tar") => {
+                    let is_directory = kind == "local";
+                    files = Some(FileOutput { index, is_directory });
+                    continue;
+                }
+                kind => return unsupported(&format!("--output type={kind}")),
             }
             let named = exporter
                 .attrs
@@ -77,6 +83,7 @@ impl SolveOptions {
         Ok(Self {
             session: request.session,
             names,
+            files,
         })
     }
 }
@@ -149,7 +156,7 @@ mod tests {
     use shoal_api::buildkit::control::{CacheOptions, CacheOptionsEntry, Exporter, SourcePolicy};
 
     #[test]
-    fn rejects_everything_but_image_output() {
+    fn rejects_unsupported_outputs_and_options() {
         let exporter = |kind: &str| Exporter {
             r#type: kind.to_owned(),
             attrs: [("name".to_owned(), "app:1,app:2".to_owned())].into(),
@@ -168,7 +175,7 @@ mod tests {
             }],
         };
         for (request, expect) in [
-            (with("local"), "--output type=local"),
+            (with("oci"), "--output type=oci"),
             (
                 SolveRequest {
                     cache: Some(cache),

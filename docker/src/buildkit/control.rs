@@ -7,7 +7,12 @@ use super::{
     build::{Build, SolveOptions},
     wait_map::LOOKUP_TIMEOUT,
 };
-use crate::{builds::prune_cache, calls::App};
+use crate::{
+    builds::prune::{add_record_filter, prune_cache},
+    calls::App,
+    error::ApiError,
+    time,
+};
 use futures::{
     StreamExt,
     stream::{self, BoxStream},
@@ -17,6 +22,7 @@ use shoal_api::buildkit::control::{
     PruneRequest, SolveRequest, SolveResponse, StatusRequest, StatusResponse, UsageRecord, WorkerRecord,
     control_server::Control,
 };
+use shoal_api::v1;
 use std::{collections::BTreeMap, sync::Arc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -55,6 +61,29 @@ pub(super) fn platform() -> Platform {
         architecture: arch.to_owned(),
         variant: String::new(),
     }
+}
+
+/// Converts a prune request, whose filters have the form `type==regular,id~=abc`.
+fn cache_filter(request: &PruneRequest) -> Result<v1::BuildCacheFilter, ApiError> {
+    if request.min_free_space != 0 {
+        return Err(ApiError::unsupported("--min-free-space"));
+    }
+    let mut filter = v1::BuildCacheFilter {
+        used_before: match request.keep_duration {
+            0 => 0,
+            duration => time::now().saturating_sub(duration).max(1),
+        },
+        keep_bytes: u64::try_from(request.reserved_space.max(request.max_used_space)).unwrap_or(0),
+        ..v1::BuildCacheFilter::default()
+    };
+    let terms = request.filter.iter().flat_map(|terms| terms.split(','));
+    for term in terms.filter(|term| !term.is_empty()) {
+        let pair = term.split_once("==").or_else(|| term.split_once("~="));
+        let (name, value) =
+            pair.ok_or_else(|| ApiError::unsupported(format!("the build cache filter {term:?}")))?;
+        add_record_filter(&mut filter, name, value)?;
+    }
+    Ok(filter)
 }
 
 fn version() -> BuildkitVersion {
@@ -128,14 +157,9 @@ impl Control for Daemon {
     }
 
     async fn prune(&self, request: Request<PruneRequest>) -> Result<Response<Self::PruneStream>, Status> {
-        let mut request = request.into_inner();
-        request.filter.retain(|filter| !filter.is_empty());
-        if request != PruneRequest::default() {
-            return Err(Status::invalid_argument(
-                "--filter and space limits are not supported by Shoal: prune the whole cache",
-            ));
-        }
-        let (removed, mut bytes) = prune_cache(&self.app).await?;
+        let filter =
+            cache_filter(&request.into_inner()).map_err(|error| Status::invalid_argument(error.message))?;
+        let (removed, mut bytes) = prune_cache(&self.app, filter).await?;
         // Steps share layers, so only the total size is known. Clients sum the records, so the first one
         // carries the total.
         let records = removed.into_iter().map(move |id| UsageRecord {

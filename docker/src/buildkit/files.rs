@@ -8,6 +8,7 @@ use shoal_api::{
     buildkit::filesync::{Packet, Stat, file_sync_client::FileSyncClient, packet::PacketType},
     limits::CHUNK_BYTES,
 };
+use shoal_dockerfile::FileEntry;
 use std::{
     collections::{HashMap, VecDeque},
     io,
@@ -24,8 +25,14 @@ const MAX_PREFETCH_BYTES: u64 = 4 << 20;
 const MAX_FILES: usize = 4 << 20;
 
 /// File type bits of Go's `FileMode`.
-const DIRECTORY: u32 = 1 << 31;
-const SYMLINK: u32 = 1 << 27;
+pub(super) const DIRECTORY: u32 = 1 << 31;
+pub(super) const SYMLINK: u32 = 1 << 27;
+/// The type bits of character devices, block devices and FIFOs.
+const NODE_TYPES: [(u32, tar::EntryType); 3] = [
+    (1 << 26 | 1 << 21, tar::EntryType::Char),
+    (1 << 26, tar::EntryType::Block),
+    (1 << 25, tar::EntryType::Fifo),
+];
 /// Mask of all non-regular file types.
 const TYPE_MASK: u32 = DIRECTORY | SYMLINK | 1 << 26 | 1 << 25 | 1 << 24 | 1 << 21 | 1 << 19;
 /// Setuid, setgid and sticky bits, as (Go bit, Unix bit).
@@ -121,12 +128,29 @@ impl Listing {
         sent.map_err(|_gone| Status::unavailable("the client stopped sending its files"))
     }
 
-    /// Streams all files to `out` as a tar archive, then sends the client the final packet.
-    pub(super) async fn archive(mut self, out: &mpsc::Sender<Vec<u8>>) -> Result<(), Status> {
+    /// Streams all files to `out` as the tar entries of `directory`, then sends the client the final packet.
+    pub(super) async fn archive(
+        mut self,
+        directory: &str,
+        out: &mpsc::Sender<Vec<u8>>,
+    ) -> Result<(), Status> {
         let files = std::mem::take(&mut self.files);
+        let top = Stat {
+            mode: DIRECTORY | 0o755,
+            ..Stat::default()
+        };
+        send(
+            out,
+            header(directory, &top).map_err(|error| archive_error(&top, &error))?,
+        )
+        .await?;
         let mut prefetch = Prefetch::new(&files);
         for (id, file) in (0..).zip(&files) {
-            send(out, header(file).map_err(|error| archive_error(file, &error))?).await?;
+            send(
+                out,
+                header(directory, file).map_err(|error| archive_error(file, &error))?,
+            )
+            .await?;
             if !has_data(file) {
                 continue;
             }
@@ -160,7 +184,6 @@ impl Listing {
             let padding = (512 - size % 512) % 512;
             send(out, vec![0; usize::try_from(padding).unwrap_or(0)]).await?;
         }
-        send(out, vec![0; 1024]).await?;
         // The client closes the stream when it receives this packet.
         let end = Packet {
             r#type: PacketType::PacketFin.into(),
@@ -181,6 +204,10 @@ fn key(files: &[Stat]) -> String {
         hash.update(file.mode.to_le_bytes());
         hash.update(file.size.to_le_bytes());
         hash.update(file.modified.to_le_bytes());
+        hash.update(format!(
+            "{} {} {:?}",
+            file.device_major, file.device_minor, file.xattrs
+        ));
     }
     let digits: Vec<String> = hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
     digits.concat()
@@ -282,8 +309,23 @@ fn archive_error(file: &Stat, error: &io::Error) -> Status {
     Status::invalid_argument(format!("{} cannot be sent to a build: {error}", file.path))
 }
 
-/// Returns the tar header of a file.
-fn header(file: &Stat) -> io::Result<Vec<u8>> {
+/// Converts Unix permission bits to Go's.
+pub(super) fn go_mode(mode: u32) -> u32 {
+    let special = SPECIAL_BITS.iter().filter(|(_, unix)| mode & unix != 0);
+    special.fold(mode & 0o777, |mode, (go, _)| mode | go)
+}
+
+/// Returns Go's type bits of a device or FIFO, and 0 for other types.
+pub(super) fn node_mode(kind: tar::EntryType) -> u32 {
+    NODE_TYPES
+        .iter()
+        .find(|(_, known)| *known == kind)
+        .map_or(0, |(bits, _)| *bits)
+}
+
+/// Returns the tar header of a file within `directory`.
+fn header(directory: &str, file: &Stat) -> io::Result<Vec<u8>> {
+    let path = format!("{directory}/{}", file.path);
     let mut header = tar::Header::new_gnu();
     let special = SPECIAL_BITS.iter().filter(|(go, _)| file.mode & go != 0);
     header.set_mode(file.mode & 0o777 | special.fold(0, |mode, (_, bit)| mode | bit));
@@ -292,21 +334,40 @@ fn header(file: &Stat) -> io::Result<Vec<u8>> {
     header.set_mtime(u64::try_from(file.modified / 1_000_000_000).unwrap_or(0));
     header.set_size(0);
     let mut archive = tar::Builder::new(Vec::new());
+    if file.mode & DIRECTORY != 0 || has_data(file) {
+        let kept = file
+            .xattrs
+            .iter()
+            .filter(|(name, _)| FileEntry::keeps_attribute(name.as_bytes()));
+        let records: Vec<_> = kept
+            .map(|(name, value)| (format!("SCHILY.xattr.{name}"), value))
+            .collect();
+        archive.append_pax_extensions(
+            records
+                .iter()
+                .map(|(key, value)| (key.as_str(), value.as_slice())),
+        )?;
+    }
     if file.mode & DIRECTORY != 0 {
         header.set_entry_type(tar::EntryType::Directory);
-        archive.append_data(&mut header, format!("{}/", file.path), io::empty())?;
+        archive.append_data(&mut header, &path, io::empty())?;
     } else if file.mode & SYMLINK != 0 {
         header.set_entry_type(tar::EntryType::Symlink);
-        archive.append_link(&mut header, &file.path, &file.link)?;
+        archive.append_link(&mut header, &path, &file.link)?;
+    } else if let Some((_, kind)) = NODE_TYPES.iter().find(|(bits, _)| file.mode & TYPE_MASK == *bits) {
+        header.set_entry_type(*kind);
+        header.set_device_major(u32::try_from(file.device_major).unwrap_or(0))?;
+        header.set_device_minor(u32::try_from(file.device_minor).unwrap_or(0))?;
+        archive.append_data(&mut header, &path, io::empty())?;
     } else if file.mode & TYPE_MASK != 0 {
-        // Devices, pipes and sockets are skipped.
+        // Sockets are skipped.
     } else if !file.link.is_empty() {
         header.set_entry_type(tar::EntryType::Link);
-        archive.append_link(&mut header, &file.path, &file.link)?;
+        archive.append_link(&mut header, &path, format!("{directory}/{}", file.link))?;
     } else {
         header.set_size(u64::try_from(file.size).unwrap_or(0));
         // The caller appends the content.
-        archive.append_data(&mut header, &file.path, io::empty())?;
+        archive.append_data(&mut header, &path, io::empty())?;
     }
     Ok(std::mem::take(archive.get_mut()))
 }
@@ -338,7 +399,7 @@ mod tests {
         ];
         let mut archive = Vec::new();
         for file in &files {
-            archive.extend(header(file).unwrap());
+            archive.extend(header("0", file).unwrap());
             if file.size > 0 {
                 archive.extend(b"abc");
                 archive.extend([0; 509]);
@@ -349,10 +410,21 @@ mod tests {
             let mut entry = entry.unwrap();
             let mut content = String::new();
             entry.read_to_string(&mut content).unwrap();
-            let path = entry.path().unwrap().display().to_string();
+            let path = entry
+                .path()
+                .unwrap()
+                .strip_prefix("0")
+                .unwrap()
+                .display()
+                .to_string();
             contents.push((path, entry.header().mode().unwrap(), content));
         }
-        let expect = [("d/", 0o755, ""), (&long, 0o4644, "abc"), ("link", 0o777, "")];
+        let expect = [
+            ("d", 0o755, ""),
+            (&long, 0o4644, "abc"),
+            ("link", 0o777, ""),
+            ("pipe", 0o600, ""),
+        ];
         assert_eq!(
             contents,
             expect.map(|(path, mode, text)| (path.to_owned(), mode, text.to_owned()))

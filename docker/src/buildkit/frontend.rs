@@ -3,7 +3,8 @@
 //! An unsupported option is rejected under the name of the CLI flag that sets it.
 
 use super::control::HOST_GATEWAY;
-use shoal_api::v1;
+use crate::builds::limits::{LIMIT_NAMES, parse_limits};
+use shoal_api::v1::{self, image_build_context::Source};
 use std::collections::BTreeMap;
 use tonic::Status;
 
@@ -11,29 +12,20 @@ use tonic::Status;
 const FRONTENDS: [&str; 2] = ["docker/dockerfile", "docker/dockerfile-upstream"];
 
 /// Options that do not affect the build result.
-const IGNORED: [&str; 7] = [
+const IGNORED: [&str; 6] = [
     "cache-from",
     "cache-imports",
     "cmdline",
     "dockerfilekey",
     "frontend.caps",
-    "hostname",
     "multi-platform",
 ];
 
 /// Unsupported options, with the flag to name in the error.
-const UNSUPPORTED: [(&str, &str); 13] = [
+const UNSUPPORTED: [(&str, &str); 5] = [
     ("cgroup-parent", "--cgroup-parent"),
-    ("cpuperiod", "--cpu-period"),
-    ("cpuquota", "--cpu-quota"),
-    ("cpusetcpus", "--cpuset-cpus"),
     ("cpusetmems", "--cpuset-mems"),
-    ("cpushares", "--cpu-shares"),
-    ("memory", "--memory"),
-    ("memswap", "--memory-swap"),
-    ("no-cache", "--no-cache-filter"),
     ("requestid", "--check and --call"),
-    ("ulimit", "--ulimit"),
     ("context", "a URL as the context"),
     ("source", "a frontend other than docker/dockerfile"),
 ];
@@ -44,6 +36,8 @@ pub(super) struct FrontendOptions {
     pub(super) options: v1::ImageBuildOptions,
     /// Session id by directory name, for directories not served by the build's own session.
     pub(super) sessions: BTreeMap<String, String>,
+    /// The client's names of the directories of `--build-context`. They are uploaded after the main context.
+    pub(super) directories: Vec<String>,
 }
 
 fn unsupported(feature: &str) -> Status {
@@ -56,6 +50,7 @@ pub(super) fn parse(frontend: &str, pairs: BTreeMap<String, String>) -> Result<F
     }
     let mut parsed = FrontendOptions::default();
     parsed.options.file = "Dockerfile".to_owned();
+    parsed.options.limits = Some(parse_limits(|name| pairs.get(name).cloned().unwrap_or_default()));
     for (key, value) in pairs {
         parsed.set(&key, value)?;
     }
@@ -67,8 +62,7 @@ impl FrontendOptions {
         let options = &mut self.options;
         if let Some((kind, name)) = key.split_once(':') {
             match kind {
-                // `BUILDKIT_*` arguments configure BuildKit and are not passed to the Dockerfile.
-                "build-arg" if !name.starts_with("BUILDKIT_") => {
+                "build-arg" => {
                     options.arguments.insert(name.to_owned(), value);
                 }
                 "label" => {
@@ -77,9 +71,10 @@ impl FrontendOptions {
                 "local-sessionid" => {
                     self.sessions.insert(name.to_owned(), value);
                 }
-                "context" => return Err(unsupported(&format!("--build-context {name}"))),
+                "context" => return self.add_context(name, &value),
+                "attest" if value == "disabled=true" => {}
                 "attest" => return Err(unsupported(&format!("--attest type={name}"))),
-                "build-arg" | "sharedkey" | "vcs" => {}
+                "sharedkey" | "vcs" => {}
                 _ => return Err(unsupported(&format!("the option {key:?}"))),
             }
             return Ok(());
@@ -89,6 +84,16 @@ impl FrontendOptions {
             "target" => options.target = value,
             "platform" => options.platform = value,
             "no-cache" if value.is_empty() => options.no_cache = true,
+            "no-cache" => options.no_cache_stages = value.split(',').map(str::to_owned).collect(),
+            "hostname" => {
+                options
+                    .arguments
+                    .insert("BUILDKIT_SANDBOX_HOSTNAME".to_owned(), value);
+            }
+            "ulimit" => {
+                options.limits.get_or_insert_default().ulimits =
+                    value.split(',').map(parse_ulimit).collect::<Result<_, _>>()?;
+            }
             "image-resolve-mode" => options.pull = value == "pull",
             "force-network-mode" => options.network = value,
             "add-hosts" => options.hosts = value.split(',').map(parse_host).collect::<Result<_, _>>()?,
@@ -99,7 +104,7 @@ impl FrontendOptions {
                 options.shm_bytes = Some(size);
             }
             "source" if FRONTENDS.contains(&value.split([':', '@']).next().unwrap_or_default()) => {}
-            _ if IGNORED.contains(&key) => {}
+            _ if IGNORED.contains(&key) || LIMIT_NAMES.contains(&key) => {}
             _ => {
                 let flag = UNSUPPORTED.iter().find(|(known, _)| *known == key);
                 return Err(match flag {
@@ -110,6 +115,36 @@ impl FrontendOptions {
         }
         Ok(())
     }
+
+    fn add_context(&mut self, name: &str, value: &str) -> Result<(), Status> {
+        let source = if let Some(image) = value.strip_prefix("docker-image://") {
+            Source::Image(image.to_owned())
+        } else if let Some(directory) = value.strip_prefix("local:") {
+            self.directories.push(directory.to_owned());
+            Source::Directory(self.directories.len().to_string())
+        } else {
+            return Err(unsupported(&format!(
+                "--build-context {name} with anything but a directory or an image"
+            )));
+        };
+        self.options.named_contexts.push(v1::ImageBuildContext {
+            name: name.to_owned(),
+            source: Some(source),
+        });
+        Ok(())
+    }
+}
+
+/// Parses `NAME=SOFT:HARD` or `NAME=LIMIT`. A negative limit is unlimited.
+fn parse_ulimit(text: &str) -> Result<(String, v1::Ulimit), Status> {
+    let limit = |text: &str| Some(u64::try_from(text.parse::<i64>().ok()?).unwrap_or(u64::MAX));
+    let parsed = text.split_once('=').and_then(|(name, limits)| {
+        let (soft, hard) = limits.split_once(':').unwrap_or((limits, limits));
+        let (soft, hard) = (limit(soft)?, limit(hard)?);
+        Some((name.to_owned(), v1::Ulimit { soft, hard }))
+    });
+    parsed
+        .ok_or_else(|| Status::invalid_argument(format!("--ulimit: expected NAME=SOFT:HARD, found {text:?}")))
 }
 
 fn parse_host(text: &str) -> Result<v1::ImageBuildHost, Status> {
@@ -151,10 +186,18 @@ mod tests {
             ("vcs:revision", "y"),
             ("local-sessionid:context", "s1"),
             ("shm-size", "64"),
+            ("context:files", "local:files"),
+            ("ulimit", "nofile=7:8"),
         ]);
         let parsed = parsed.unwrap();
+        assert_eq!(parsed.directories, ["files"]);
+        assert_eq!(
+            parsed.options.named_contexts[0].source,
+            Some(Source::Directory("1".to_owned()))
+        );
+        assert_eq!(parsed.options.limits.as_ref().unwrap().ulimits["nofile"].hard, 8);
         let options = &parsed.options;
-        assert_eq!((options.file.as_str(), options.arguments.len()), ("Other", 1));
+        assert_eq!((options.file.as_str(), options.arguments.len()), ("Other", 2));
         assert!(options.no_cache && !options.pull && options.labels["a"] == "b");
         let hosts: Vec<&str> = options
             .hosts
@@ -171,9 +214,8 @@ mod tests {
     #[test]
     fn unsupported_option_names_its_flag() {
         for (key, value, expect) in [
-            ("no-cache", "stage", "--no-cache-filter is"),
             ("requestid", "frontend.lint", "--check"),
-            ("context:other", "local:other", "--build-context other is"),
+            ("context:other", "input:other", "--build-context other with"),
             ("context", "https://example.invalid/a.git", "a URL as the context"),
             ("source", "example/frontend:1", "a frontend other"),
             ("unheard-of", "1", "the option \"unheard-of\" is"),

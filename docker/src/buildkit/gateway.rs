@@ -5,8 +5,8 @@
 
 use super::{
     build::Build,
+    contexts::Contexts,
     control,
-    files::Listing,
     frontend::{self, FrontendOptions},
     progress::Steps,
     session::Session,
@@ -18,10 +18,12 @@ use shoal_api::{
         Capability, PingRequest, PongResponse, Reference, ReturnRequest, ReturnResponse, SolveRequest,
         SolveResponse, llb_bridge_server::LlbBridge, result,
     },
-    v1::{self, image_build_progress::Progress, image_build_request::Request as BuildInput},
+    v1::{
+        self, image_build_context, image_build_progress::Progress, image_build_request::Request as BuildInput,
+    },
 };
 use shoal_core::registry::image_registry;
-use shoal_dockerfile::{IgnorePatterns, Options, Plan, Platform, Source, parse};
+use shoal_dockerfile::{NamedContext, Options, Plan, Platform, Source, parse};
 use std::{collections::BTreeSet, sync::Arc};
 use tokio::sync::mpsc;
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
@@ -129,29 +131,14 @@ impl Gateway {
         frontend_options: FrontendOptions,
         steps: &mut Steps,
     ) -> Result<v1::ImageDone, Status> {
-        let FrontendOptions {
-            mut options,
-            sessions,
-        } = frontend_options;
-        let session_of = |directory: &str| sessions.get(directory).unwrap_or(&build.options.session);
         let session = self.session(&build.options.session).await?;
-        let files = self.session(session_of(CONTEXT)).await?;
-        let dockerfile_session = self.session(session_of(DOCKERFILE)).await?;
-        let ignored = read_dockerfile(&mut options, &dockerfile_session, &files).await?;
-        let plan = plan(&options)?;
-        for registry in registries(&plan) {
-            options.logins.extend(session.login(&registry).await);
-        }
-        for id in plan.secrets() {
-            options.secrets.extend(session.secret(&id).await?);
-        }
-        let mut listing = Some(files.files(CONTEXT, &ignored).await?);
-        options.context = listing
-            .as_ref()
-            .map(|files| format!("listed:{}", files.key()))
-            .unwrap_or_default();
+        let (mut options, contexts) = self.prepare(build, frontend_options, &session).await?;
+        options.export_files = build.options.files.is_some();
+        let (exported, export_chunks) = mpsc::channel(CHUNK_QUEUE_LEN);
+        // The export starts with its first chunk, so that a failed build leaves the destination alone.
+        let (mut export, mut exporting) = (build.options.files.map(|output| (output, export_chunks)), None);
         let (data, chunks) = mpsc::channel(CHUNK_QUEUE_LEN);
-        let mut data = Some(data);
+        let mut upload = Some((contexts, data));
         let message = |sent| v1::ImageBuildRequest { request: Some(sent) };
         let first = stream::iter([message(BuildInput::Options(options))]);
         let chunks = ReceiverStream::new(chunks).map(move |chunk| message(BuildInput::Data(chunk)));
@@ -185,59 +172,101 @@ impl Gateway {
                 build.send_progress(update).await;
             }
             match progress {
-                Progress::Done(image) => return Ok(image),
+                Progress::Done(image) => {
+                    drop(exported);
+                    finish_export(exporting).await?;
+                    return Ok(image);
+                }
                 Progress::FilesWanted(_) => {
-                    if let (Some(listing), Some(data)) = (listing.take(), data.take()) {
-                        sending = Some(tokio::spawn(send(listing, data)));
+                    if let Some((contexts, data)) = upload.take() {
+                        sending = Some(tokio::spawn(contexts.send(data)));
                     }
                 }
-                Progress::Status(_) | Progress::Output(_) => {}
+                Progress::Exported(chunk) => {
+                    if let Some((output, chunks)) = export.take() {
+                        exporting = Some(tokio::spawn(output.send(session.channel(), chunks)));
+                    }
+                    // If the export has ended, its result is reported at the end.
+                    drop(exported.send(chunk).await);
+                }
+                Progress::Status(_) | Progress::Output(_) | Progress::StageImage(_) => {}
             }
         }
     }
+
+    /// Completes the options with the Dockerfile, credentials and secrets, and lists the client's directories.
+    async fn prepare(
+        &self,
+        build: &Build,
+        frontend_options: FrontendOptions,
+        session: &Session,
+    ) -> Result<(v1::ImageBuildOptions, Contexts), Status> {
+        let FrontendOptions {
+            mut options,
+            sessions,
+            directories,
+        } = frontend_options;
+        let session_of = |directory: &str| sessions.get(directory).unwrap_or(&build.options.session);
+        let ignore = read_dockerfile(&mut options, &self.session(session_of(DOCKERFILE)).await?).await?;
+        let plan = plan(&options)?;
+        for registry in registries(&plan) {
+            options.logins.extend(session.login(&registry).await);
+        }
+        for id in plan.secrets() {
+            options.secrets.extend(session.secret(&id).await?);
+        }
+        let mut contexts = Contexts::default();
+        contexts
+            .add(&self.session(session_of(CONTEXT)).await?, CONTEXT, ignore)
+            .await?;
+        for name in &directories {
+            contexts
+                .add(&self.session(session_of(name)).await?, name, None)
+                .await?;
+        }
+        options.context = contexts.key();
+        options.context_directory = 0.to_string();
+        Ok((options, contexts))
+    }
 }
 
-async fn send(listing: Listing, data: mpsc::Sender<Vec<u8>>) -> Result<(), Status> {
-    listing.archive(&data).await
+async fn finish_export(exporting: Option<tokio::task::JoinHandle<Result<(), Status>>>) -> Result<(), Status> {
+    match exporting {
+        Some(task) => task.await.map_err(|error| Status::internal(error.to_string()))?,
+        None => Ok(()),
+    }
 }
 
-/// Reads the Dockerfile into `options` and returns the ignore patterns for the context.
+/// Reads the Dockerfile into `options`. Returns the name and content of its own ignore file, if it has one.
 async fn read_dockerfile(
     options: &mut v1::ImageBuildOptions,
-    dockerfile_session: &Session,
-    files: &Session,
-) -> Result<Vec<String>, Status> {
+    session: &Session,
+) -> Result<Option<(String, Vec<u8>)>, Status> {
     let name = options.file.clone();
     let specific = format!("{name}.dockerignore");
-    let mut contents = dockerfile_session
-        .read(DOCKERFILE, &[name.clone(), specific.clone()])
-        .await?;
+    let fallback = if name == "Dockerfile" { "dockerfile" } else { &name };
+    let names = [name.clone(), specific.clone(), fallback.to_owned()];
+    let mut contents = session.read(DOCKERFILE, &names).await?;
     let mut take = |name: &str| {
         let index = contents.iter().position(|(known, _)| known == name)?;
-        Some(contents.swap_remove(index).1)
+        Some(contents.swap_remove(index))
     };
-    let dockerfile = take(&name);
-    options.dockerfile = dockerfile
+    let dockerfile = take(&name).or_else(|| take(fallback));
+    (_, options.dockerfile) = dockerfile
         .ok_or_else(|| Status::not_found(format!("failed to read dockerfile: there is no {name}")))?;
-    let shared = ".dockerignore".to_owned();
-    let (file, ignore) = match take(&specific) {
-        Some(ignore) => (specific, ignore),
-        None => {
-            let mut contents = files.read(CONTEXT, std::slice::from_ref(&shared)).await?;
-            (
-                shared,
-                contents.pop().map(|(_, content)| content).unwrap_or_default(),
-            )
-        }
-    };
-    let ignore =
-        IgnorePatterns::parse(&file, &ignore).map_err(|error| Status::invalid_argument(error.to_string()))?;
-    Ok(ignore.patterns().map(str::to_owned).collect())
+    Ok(take(&specific))
 }
 
 /// Plans the build, to catch errors before any file is sent and to learn which images and secrets it needs.
 fn plan(options: &v1::ImageBuildOptions) -> Result<Plan, Status> {
     let host = control::platform();
+    let contexts = options.named_contexts.iter().filter_map(|context| {
+        let content = match context.source.clone()? {
+            image_build_context::Source::Image(image) => NamedContext::Image(image),
+            image_build_context::Source::Directory(directory) => NamedContext::Directory(directory),
+        };
+        Some((context.name.clone(), content))
+    });
     let parsed = parse(&options.file, &options.dockerfile);
     let planned = parsed.and_then(|parsed| {
         parsed.plan(&Options {
@@ -248,6 +277,8 @@ fn plan(options: &v1::ImageBuildOptions) -> Result<Plan, Status> {
                 arch: host.architecture,
                 variant: host.variant,
             },
+            contexts: contexts.collect(),
+            all_stages: false,
         })
     });
     planned.map_err(|error| Status::invalid_argument(error.to_string()))
@@ -261,7 +292,7 @@ fn registries(plan: &Plan) -> BTreeSet<String> {
         .flat_map(|stage| plan.sources(*stage).chain([plan.base(*stage)]));
     let images = sources.filter_map(|source| match source {
         Source::Image(name) => Some(image_registry(name).to_owned()),
-        Source::Scratch | Source::Context | Source::Stage(_) => None,
+        Source::Scratch | Source::Context | Source::Directory(_) | Source::Stage(_) => None,
     });
     images.collect()
 }

@@ -22,14 +22,14 @@ fn now() -> Option<Timestamp> {
 
 /// Tracks the current step of a build.
 #[derive(Debug)]
-pub(super) struct Steps {
+pub(crate) struct Steps {
     build: String,
     count: usize,
     current: Option<Vertex>,
 }
 
 impl Steps {
-    pub(super) fn new(build: &str) -> Self {
+    pub(crate) fn new(build: &str) -> Self {
         Self {
             build: build.to_owned(),
             count: 0,
@@ -38,7 +38,7 @@ impl Steps {
     }
 
     /// Converts a progress message into a status update, or `None` if the client does not display it.
-    pub(super) fn translate(&mut self, progress: &Progress, is_error: bool) -> Option<StatusResponse> {
+    pub(crate) fn translate(&mut self, progress: &Progress, is_error: bool) -> Option<StatusResponse> {
         match progress {
             Progress::Status(text) => Some(self.next(text)),
             Progress::Output(data) => self.current.as_ref().map(|step| StatusResponse {
@@ -51,7 +51,7 @@ impl Steps {
                 ..StatusResponse::default()
             }),
             Progress::Done(_) => Some(self.end("")),
-            Progress::FilesWanted(_) => None,
+            Progress::FilesWanted(_) | Progress::Exported(_) | Progress::StageImage(_) => None,
         }
     }
 
@@ -79,7 +79,7 @@ impl Steps {
     }
 
     /// Ends the current step. An empty `error` means success.
-    pub(super) fn end(&mut self, error: &str) -> StatusResponse {
+    pub(crate) fn end(&mut self, error: &str) -> StatusResponse {
         let ended = self.current.take().map(|step| Vertex {
             completed: now(),
             error: error.to_owned(),

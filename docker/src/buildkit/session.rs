@@ -38,6 +38,10 @@ impl Session {
         Ok(Self { channel })
     }
 
+    pub(super) fn channel(&self) -> Channel {
+        self.channel.clone()
+    }
+
     /// Lists a named client directory, without the files that match `excludes`.
     pub(super) async fn files(&self, directory: &str, excludes: &[String]) -> Result<Listing, Status> {
         Listing::open(self.channel.clone(), directory, &[("exclude-patterns", excludes)]).await

@@ -46,11 +46,7 @@ fn docker_only_parameters(call: &Call) -> &'static str {
         ("GET", "/containers/json") => "before since",
         ("POST", "/containers/{id}/start") => "checkpoint",
         ("DELETE", "/containers/{id}") => "link",
-        ("POST", "/build") => {
-            "cgroupparent cpuperiod cpuquota cpusetcpus cpusetmems cpushares memory memswap outputs remote \
-             securityopt session squash ulimits"
-        }
-        ("POST", "/build/prune") => "filters keep-storage",
+        ("POST", "/build") => "cgroupparent cpusetmems outputs securityopt squash",
         _ => "",
     }
 }

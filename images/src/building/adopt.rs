@@ -34,11 +34,20 @@ const PRESERVED_XATTRS: [&[u8]; 3] = [
     b"trusted.overlay.metacopy",
 ];
 
+/// A directory above a mount point of a build step. The runtime creates it, or copies it to the upper
+/// directory, only to create the mount point.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MountParent {
+    /// The path without symlinks and without a leading slash.
+    pub path: PathBuf,
+    /// Its `st_mode`, UID and GID before the step, or `None` if it did not exist.
+    pub before: Option<(u32, u32, u32)>,
+}
+
 /// The file system changes of one build step.
 pub(super) struct StepFiles<'a> {
     pub(super) upper: &'a Path,
-    /// The lower layers, topmost first.
-    pub(super) lowers: &'a [PathBuf],
+    pub(super) mount_parents: &'a [MountParent],
     /// Mount points, without a leading slash.
     pub(super) mounted: &'a [PathBuf],
     /// Upper limit for modification times, in Unix seconds.
@@ -63,12 +72,7 @@ impl StepFiles<'_> {
         let target = open_directory(CWD, layer).on("open", layer)?;
         for name in list_names(&upper).on("list", self.upper)? {
             let path = Path::new(OsStr::from_bytes(name.to_bytes()));
-            if !self
-                .only_held_mount_points(path)
-                .on("read", &self.upper.join(path))?
-            {
-                rustix::fs::renameat(&upper, &name, &target, &name).on("create", &layer.join(path))?;
-            }
+            rustix::fs::renameat(&upper, &name, &target, &name).on("create", &layer.join(path))?;
         }
         Ok(totals)
     }
@@ -104,29 +108,32 @@ impl StepFiles<'_> {
             }
             let seconds = metadata.mtime().min(self.max_mtime.unwrap_or(i64::MAX)).max(0);
             reset_attributes(&file_path, seconds).on("set the attributes of", &display_path)?;
+            let is_leftover = self.only_held_mount_points(&path, &file_path, &metadata);
+            if is_leftover.on("read", &display_path)? {
+                remove_at(directory, name).on("remove", &display_path)?;
+                continue;
+            }
             totals.entries += 1;
             totals.newest_mtime = totals.newest_mtime.max(seconds);
         }
         Ok(())
     }
 
-    /// Returns whether a top-level directory was copied up only to hold mount points, such as `/etc` for
-    /// `/etc/hosts`.
-    fn only_held_mount_points(&self, name: &Path) -> io::Result<bool> {
-        if !self.mounted.iter().any(|target| target.starts_with(name)) {
+    /// Returns whether a normalised directory is in the upper directory only because of mount points, such as
+    /// `/etc` for `/etc/hosts`.
+    fn only_held_mount_points(&self, path: &Path, file_path: &Path, own: &Metadata) -> io::Result<bool> {
+        let Some(parent) = self.mount_parents.iter().find(|parent| parent.path == path) else {
+            return Ok(false);
+        };
+        if !own.is_dir() || file_path.read_dir()?.next().is_some() {
             return Ok(false);
         }
-        let file_path = self.upper.join(name);
-        let access = |metadata: &Metadata| (metadata.mode(), metadata.uid(), metadata.gid());
-        let own = file_path.symlink_metadata()?;
-        let below = self
-            .lowers
-            .iter()
-            .find_map(|lower| lower.join(name).symlink_metadata().ok());
-        Ok(own.is_dir()
-            && below.is_some_and(|below| access(&below) == access(&own))
-            && file_path.read_dir()?.next().is_none()
-            && attribute_names(&file_path)?.is_empty())
+        Ok(match parent.before {
+            None => true,
+            Some(before) => {
+                before == (own.mode(), own.uid(), own.gid()) && attribute_names(file_path)?.is_empty()
+            }
+        })
     }
 }
 

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{BuildStoreError, FINAL_IMAGE_PREFIX, adopt::StepFiles, archive, layer_file};
+use super::{BuildStoreError, FINAL_IMAGE_PREFIX, MountParent, adopt::StepFiles, archive, layer_file};
 use crate::content::disk::{DiskError, DiskResult};
 use crate::image::config::{ConfigBlob, ContainerConfig, HistoryBlob, ImageConfig, RootfsBlob};
 use crate::image::manifest::{Compression, build_manifest};
@@ -33,6 +33,8 @@ pub struct ImageRecipe {
     pub consume: bool,
     /// The container's mount points, without a leading slash.
     pub mounted: Vec<PathBuf>,
+    /// With `consume`, the directories to leave out if they hold nothing but mount points.
+    pub mount_parents: Vec<MountParent>,
     pub config: ImageConfig,
     pub author: String,
     /// Comment for the last history entry.
@@ -48,6 +50,8 @@ pub struct ImageRecipe {
     /// The image whose history precedes `history`.
     pub history_base: Option<Digest>,
     pub history: Vec<HistoryStep>,
+    /// Comment for every entry of `history`.
+    pub history_comment: Option<String>,
     pub names: Vec<Reference>,
     /// Cache key for [`crate::image::Images::cached_step`].
     pub key: Option<String>,
@@ -149,11 +153,9 @@ fn add_layer(
     };
     check_id(container)?;
     let upper = store.containers_dir().join(container).join("upper");
-    let lower_plans = plan_layers(layers).into_iter().rev();
-    let lowers: Vec<PathBuf> = lower_plans.map(|plan| store.layer_dir(&plan.chain_id)).collect();
     let files = StepFiles {
         upper: &upper,
-        lowers: &lowers,
+        mount_parents: &recipe.mount_parents,
         mounted: &recipe.mounted,
         max_mtime: recipe.created.filter(|_| recipe.clamp),
     };
@@ -217,7 +219,7 @@ fn stage_documents(
     history.extend(recipe.history.into_iter().map(|step| HistoryBlob {
         created: created.clone(),
         created_by: Some(step.created_by),
-        comment: None,
+        comment: recipe.history_comment.clone(),
         empty_layer: !step.layer,
     }));
     if let Some(last) = history.last_mut().filter(|_| recipe.comment.is_some()) {

@@ -19,7 +19,7 @@ const MAX_BYTES: u64 = 16 << 30;
 /// An error from downloading a file.
 #[derive(Debug, thiserror::Error)]
 pub enum DownloadError {
-    #[error("{url} is not the URL of a file: expected a path that ends in a file name")]
+    #[error("{url} is not a valid URL")]
     InvalidUrl { url: String },
     #[error("cannot fetch {url}")]
     Request {
@@ -56,9 +56,7 @@ impl Images {
     pub async fn download(&self, url: &str, directory: &Path) -> Result<Downloaded, DownloadError> {
         let invalid_url = || DownloadError::InvalidUrl { url: url.to_owned() };
         let parsed = Url::parse(url).map_err(|_malformed| invalid_url())?;
-        let name = parsed.path_segments().and_then(|mut parts| parts.next_back());
-        let name = name.filter(|name| !matches!(*name, "" | "." | ".."));
-        let name = name.ok_or_else(invalid_url)?.to_owned();
+        let name = file_name(parsed.path());
         let failed = |source| DownloadError::Request {
             url: url.to_owned(),
             source,
@@ -99,8 +97,46 @@ impl Images {
     }
 }
 
+/// Returns the last segment of a URL's path after percent-decoding, or BuildKit's name for a URL without one.
+fn file_name(path: &str) -> String {
+    let mut pieces = path.split('%');
+    let mut decoded = pieces.next().unwrap_or_default().as_bytes().to_vec();
+    for piece in pieces {
+        match piece
+            .get(..2)
+            .and_then(|digits| u8::from_str_radix(digits, 16).ok())
+        {
+            Some(byte) => decoded.extend([byte].iter().chain(&piece.as_bytes()[2..])),
+            None => decoded.extend(b"%".iter().chain(piece.as_bytes())),
+        }
+    }
+    let decoded = String::from_utf8_lossy(&decoded);
+    let name = decoded.rsplit('/').find(|name| !name.is_empty());
+    let name = name.filter(|name| !matches!(*name, "." | ".."));
+    name.unwrap_or("__unnamed__").to_owned()
+}
+
 /// Parses an HTTP date (RFC 9110, section 5.6.7). The obsolete formats are not supported.
 fn parse_http_date(text: &str) -> Option<SystemTime> {
     let time = jiff::fmt::rfc2822::parse(text.trim()).ok()?;
     Some(time.timestamp().into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_the_file_after_the_last_segment() {
+        for (path, expect) in [
+            ("/a/b%20c.txt", "b c.txt"),
+            ("/a/b/", "b"),
+            ("/a%2F..%2Fb", "b"),
+            ("/a%2F..", "__unnamed__"),
+            ("/100%", "100%"),
+            ("/", "__unnamed__"),
+        ] {
+            assert_eq!(file_name(path), expect);
+        }
+    }
 }

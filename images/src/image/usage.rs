@@ -49,6 +49,27 @@ impl Images {
             .await
             .unwrap_or(Err(LookupError::Stopped))
     }
+
+    /// Returns, for each of `images`, the bytes that it shares neither with an earlier one nor with an image
+    /// outside the list.
+    ///
+    /// # Errors
+    /// Fails if the metadata cannot be read.
+    pub async fn additional_sizes(&self, images: Vec<Digest>) -> Result<Vec<u64>, LookupError> {
+        let store = Arc::clone(&self.store);
+        let measure = move || {
+            let records = store.records.images()?;
+            let others = records.iter().filter(|record| !images.contains(&record.manifest));
+            let mut counted: BTreeSet<PathBuf> = store.path_sizes(others).into_keys().collect();
+            let size = |image: &Digest| -> u64 {
+                let parts = store.path_sizes(records.iter().find(|record| record.manifest == *image));
+                let new = parts.into_iter().filter(|(path, _)| counted.insert(path.clone()));
+                new.map(|(_, bytes)| bytes).sum()
+            };
+            Ok(images.iter().map(size).collect())
+        };
+        blocking(measure).await.unwrap_or(Err(LookupError::Stopped))
+    }
 }
 
 impl ImageStore {

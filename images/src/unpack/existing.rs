@@ -10,7 +10,10 @@ use std::path::{Path, PathBuf};
 use super::apply::{EntryWriter, OverwriteRules};
 use super::entry::{Item, ItemKind};
 use super::layer::decompressed;
+use super::stream::TarEntry;
 use super::{TarStream, UnpackError, UnpackLimits};
+use crate::content::disk::DiskResult;
+use crate::content::tree::open_directory;
 
 /// Options for unpacking over an existing tree.
 #[derive(Debug)]
@@ -34,6 +37,50 @@ pub fn unpack_over(
     options: &UnpackTarget,
     limits: UnpackLimits,
 ) -> Result<bool, UnpackError> {
+    unpack_entries(reader, (root, dest_dir), options, limits, |_entry| {})
+}
+
+/// Unpacks `reader` as Docker does in a chroot of `directory`: neither symlinks nor `..` lead above it, and
+/// entries replace existing files of any type. Returns whether it had an end-of-archive marker.
+pub(crate) fn unpack_confined(
+    reader: impl Read,
+    directory: &OwnedFd,
+    options: &UnpackTarget,
+    limits: UnpackLimits,
+) -> Result<bool, UnpackError> {
+    let root = open_directory(directory, c".").on("open", Path::new("/"))?;
+    unpack_entries(reader, (root, directory), options, limits, |entry| {
+        resolve_parent_components(&mut entry.path);
+    })
+}
+
+/// Resolves the `..` components of an entry name lexically. At the root, `..` has no effect.
+fn resolve_parent_components(name: &mut Vec<u8>) {
+    let mut components: Vec<&[u8]> = Vec::new();
+    let mut has_parent = false;
+    for component in name.split(|byte| *byte == b'/') {
+        match component {
+            b"" | b"." => {}
+            b".." => {
+                has_parent = true;
+                components.pop();
+            }
+            other => components.push(other),
+        }
+    }
+    if has_parent {
+        components.insert(0, b".");
+        *name = components.join(&b'/');
+    }
+}
+
+fn unpack_entries(
+    reader: impl Read,
+    (root, dest_dir): (OwnedFd, &OwnedFd),
+    options: &UnpackTarget,
+    limits: UnpackLimits,
+    rename: fn(&mut TarEntry),
+) -> Result<bool, UnpackError> {
     let disk = PathBuf::from(format!("/proc/self/fd/{}", dest_dir.as_fd().as_raw_fd()));
     let mut writer = EntryWriter::new(root, (Path::new("/"), &disk), limits);
     writer.rules = Some(OverwriteRules {
@@ -41,7 +88,8 @@ pub fn unpack_over(
     });
     let mut stream = TarStream::new(decompressed(reader)?);
     let mut entries = 0;
-    while let Some(entry) = stream.next_entry()? {
+    while let Some(mut entry) = stream.next_entry()? {
+        rename(&mut entry);
         entries += 1;
         if entries > limits.entries {
             return Err(UnpackError::TooManyEntries {
@@ -75,7 +123,6 @@ pub fn unpack_over(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::content::tree::open_directory;
     use std::fs;
     use std::os::unix::fs::{MetadataExt, symlink};
     use tar::{Builder, EntryType, Header};
@@ -179,6 +226,20 @@ mod tests {
         }
         put(&root, "", false, &archive(&[("etc/dir", "file")])).unwrap();
         assert!(root.join("etc/dir").is_file());
+    }
+
+    #[test]
+    fn parent_components_stop_at_the_root() {
+        for (name, expect) in [
+            ("../a", "./a"),
+            ("a/../../b/c", "./b/c"),
+            ("..", "."),
+            ("a/", "a/"),
+        ] {
+            let mut name = name.as_bytes().to_vec();
+            resolve_parent_components(&mut name);
+            assert_eq!(name, expect.as_bytes());
+        }
     }
 
     #[test]

@@ -115,6 +115,7 @@ fn clients_build_with_default_settings() -> Result<()> {
         "the image id changed"
     );
     check_errors(&host, &directory)?;
+    check_named_contexts_and_outputs(&host, &directory)?;
     check_compose_and_prune(&host, &directory)?;
     host.finish()
 }
@@ -130,7 +131,7 @@ fn check_compose_and_prune(host: &Host, directory: &str) -> Result<()> {
     );
     let filtered = run(&["builder", "prune", "-f", "--filter", "until=1h"])?;
     ensure!(
-        String::from_utf8_lossy(&filtered.stderr).contains("not supported"),
+        filtered.status.success() && !String::from_utf8_lossy(&filtered.stdout).contains("sha256:"),
         "{filtered:?}"
     );
     let pruned = run(&["builder", "prune", "-f"])?;
@@ -145,6 +146,40 @@ fn check_compose_and_prune(host: &Host, directory: &str) -> Result<()> {
     Ok(())
 }
 
+fn check_named_contexts_and_outputs(host: &Host, directory: &str) -> Result<()> {
+    let other = host.dir().join("other");
+    fs::create_dir(&other)?;
+    fs::write(other.join("file"), "named")?;
+    let dockerfile = "FROM base AS work\nRUN --mount=from=other,target=/other cp /other/file /copy\n\
+        FROM other\nCOPY --from=work /copy /deep/\nCOPY large /\n";
+    fs::write(format!("{directory}/Named"), dockerfile)?;
+    let (out, archive) = (host.dir().join("out"), host.dir().join("out.tar"));
+    for output in [
+        format!("type=local,dest={}", out.display()),
+        format!("type=tar,dest={}", archive.display()),
+    ] {
+        let line = format!(
+            "build -f Named --build-context other={} --build-context base=docker-image://busybox:1 -o {output} .",
+            other.display()
+        );
+        let built = with_buildx(host, directory, &line.split(' ').collect::<Vec<_>>())?;
+        ensure!(
+            built.status.success(),
+            "{}",
+            String::from_utf8_lossy(&built.stderr)
+        );
+    }
+    ensure!(fs::read(out.join("deep/copy"))? == b"named" && fs::read(out.join("large"))?.len() == 5 << 20);
+    let listed = host.run("tar", &format!("-tf {}", archive.display()))?;
+    ensure!(
+        listed
+            .split_whitespace()
+            .eq(["deep", "deep/copy", "file", "large"]),
+        "{listed}"
+    );
+    Ok(())
+}
+
 fn check_errors(host: &Host, directory: &str) -> Result<()> {
     fs::write(
         std::path::Path::new(directory).join("Broken"),
@@ -155,11 +190,7 @@ fn check_errors(host: &Host, directory: &str) -> Result<()> {
             &["-f", "Broken"][..],
             "Broken:2: The command '/bin/sh -c exit 3' returned a non-zero code: 3",
         ),
-        (&["-o", "out"], "--output type=local"),
-        (
-            &["--build-context", "other=."],
-            "--build-context other is not supported",
-        ),
+        (&["--cgroup-parent", "other"], "--cgroup-parent is not supported"),
         (&["-f", "Missing"], "Missing"),
     ] {
         let output = with_buildx(host, directory, &[&["build"], args, &["."]].concat())?;

@@ -8,6 +8,7 @@ use std::{
     io::{BufRead, BufReader, Write},
     net::TcpStream,
     os::unix::fs::symlink,
+    path::Path,
 };
 
 const DOCKERFILE: &str = "FROM busybox:1\nARG V=1\nCOPY file /file\nRUN echo \"v=$V\" >> /file && cat /file\nLABEL a=b\n\
@@ -39,6 +40,7 @@ fn a_directory_becomes_an_image() -> Result<()> {
         output.contains("Successfully built ") && output.ends_with("Successfully tagged app:1\n"),
         "{output}"
     );
+    ensure!(output.contains("Step 3/6 : COPY file /file\n"), "{output}");
     let image = inspected(&host, "image", "app:1")?;
     ensure!(image["Config"]["Cmd"][0] == "cat", "{image:#}");
     ensure!(
@@ -72,17 +74,30 @@ fn a_directory_becomes_an_image() -> Result<()> {
     )?;
     fs::write(dir.join("Broken"), "FRM busybox:1\n")?;
     docker_fails(&host, &["build", "-f", &broken, &context], "did you mean FROM?")?;
+    check_options_and_prune(&host, &dir)?;
+    host.finish()
+}
+
+fn check_options_and_prune(host: &Host, dir: &Path) -> Result<()> {
+    let context = dir.display().to_string();
     // With a large context, the request is rejected before the client has sent all of it. The client must
     // still get the error.
     fs::write(dir.join("large"), vec![b'x'; 8 << 20])?;
     docker_fails(
-        &host,
-        &["build", "--cpu-shares", "7", &context],
-        "\"cpushares\" of POST /build is not supported",
+        host,
+        &["build", "--cpuset-mems", "7", &context],
+        "\"cpusetmems\" of POST /build is not supported",
     )?;
-    let pruned = docker(&host, &["builder", "prune", "-f"])?;
+    docker_fails(
+        host,
+        &["build", "--memory", "4k", &context],
+        "Minimum memory limit allowed is",
+    )?;
+    let kept = docker(host, &["builder", "prune", "-f", "--filter", "until=1h"])?;
+    ensure!(!kept.contains("sha256:"), "a recent step was pruned: {kept}");
+    let pruned = docker(host, &["builder", "prune", "-f"])?;
     ensure!(pruned.contains("sha256:"), "no cached step was pruned: {pruned}");
-    host.finish()
+    Ok(())
 }
 
 /// Each error is reported. `finish` checks that the failed builds left nothing.

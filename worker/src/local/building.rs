@@ -2,12 +2,14 @@
 //!
 //! The build is cancelled when the client disconnects.
 
-use super::{LocalService, context::BuildContext, error_status, images::parse_reference};
+use super::{LocalService, context::BuildContext, error_status};
 use shoal_api::convert::{Details, status};
+use shoal_api::limits::CHUNK_BYTES;
 use shoal_api::v1::{self, ErrorCode, image_build_progress::Progress, image_build_request::Request};
-use shoal_builder::{BuildEvent, BuildSpec, BuiltImage, ImageBuilder, Secret, StepNetwork, read_context};
-use shoal_images::image::{Credential, Reference};
-use std::net::IpAddr;
+use shoal_builder::{BuildEvent, BuildSpec, BuiltImage, ImageBuilder, StepNetwork, read_context};
+use shoal_images::building::write_files;
+use shoal_images::image::Reference;
+use std::io;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -19,6 +21,16 @@ const QUEUE_CAPACITY: usize = 64;
 pub(super) type BuildMessage = Result<v1::ImageBuildProgress, Status>;
 
 pub(super) type BuildProgress = ReceiverStream<BuildMessage>;
+
+/// How the files of a build arrive and leave.
+struct Transfer {
+    /// The client's key for its context.
+    key: String,
+    /// The URL of the context, or empty if the client sends it.
+    remote: String,
+    file_in_context: bool,
+    export_files: bool,
+}
 
 impl LocalService {
     pub(super) async fn build(
@@ -33,12 +45,17 @@ impl LocalService {
             );
             return Err(status(details));
         };
-        let (in_context, key) = (options.file_in_context, options.context.clone());
+        let transfer = Transfer {
+            key: options.context.clone(),
+            remote: options.remote.clone(),
+            file_in_context: options.file_in_context,
+            export_files: options.export_files,
+        };
         let spec = self.build_spec(options)?;
         let (responses, stream) = mpsc::channel(QUEUE_CAPACITY);
         let service = self.clone();
         tokio::spawn(async move {
-            let work = service.run_build((spec, in_context, key), request, &responses);
+            let work = service.run_build((spec, transfer), request, &responses);
             let done = tokio::select! {
                 done = work => done,
                 () = responses.closed() => return,
@@ -51,7 +68,7 @@ impl LocalService {
 
     async fn run_build(
         &self,
-        (mut spec, in_context, key): (BuildSpec, bool, String),
+        (mut spec, transfer): (BuildSpec, Transfer),
         request: Streaming<v1::ImageBuildRequest>,
         responses: &mpsc::Sender<BuildMessage>,
     ) -> Result<v1::ImageDone, Status> {
@@ -59,14 +76,16 @@ impl LocalService {
         let context = BuildContext::new(
             images,
             Arc::clone(&self.contexts),
-            key,
+            transfer.key,
             request,
             responses.clone(),
         );
-        if context.key.is_empty() {
+        if !transfer.remote.is_empty() {
+            context.fetch(&transfer.remote, &spec.file).await?;
+        } else if context.key.is_empty() {
             context.files().await?;
         }
-        if in_context {
+        if transfer.file_in_context {
             let (directory, name) = (context.files().await?.to_owned(), spec.file.clone());
             let read = tokio::task::spawn_blocking(move || read_context(&directory, &name)).await;
             let read = read.map_err(|error| error_status(ErrorCode::Internal, &error))?;
@@ -82,11 +101,28 @@ impl LocalService {
         for name in &spec.names {
             self.events.image_tagged(&name.familiar()).await;
         }
+        if transfer.export_files {
+            self.export_files(&built, responses).await?;
+        }
         Ok(v1::ImageDone {
             reference: spec.names.first().map(Reference::familiar).unwrap_or_default(),
             digest: built.digest.to_string(),
             id: built.id.to_string(),
         })
+    }
+
+    /// Sends the files of the image as a tar archive.
+    async fn export_files(
+        &self,
+        built: &BuiltImage,
+        responses: &mpsc::Sender<BuildMessage>,
+    ) -> Result<(), Status> {
+        let root = self.runtime.images().mount_read_only(&built.digest).await;
+        let root = root.map_err(|error| error_status(ErrorCode::Internal, &error))?;
+        let writer = io::BufWriter::with_capacity(CHUNK_BYTES, ExportWriter(responses.clone()));
+        let written = tokio::task::spawn_blocking(move || write_files(&root, writer)).await;
+        let written = written.map_err(|error| error_status(ErrorCode::Internal, &error))?;
+        written.map_err(|error| error_status(ErrorCode::Internal, &error))
     }
 
     async fn build_once(
@@ -104,17 +140,8 @@ impl LocalService {
         let building = builds.build(spec, context, sender);
         let forwarding = async {
             while let Some(event) = events.recv().await {
-                let (progress, stderr) = match event {
-                    BuildEvent::Status(text) => (Progress::Status(text), false),
-                    BuildEvent::Stdout(bytes) => (Progress::Output(bytes.into()), false),
-                    BuildEvent::Stderr(bytes) => (Progress::Output(bytes.into()), true),
-                };
-                let progress = v1::ImageBuildProgress {
-                    progress: Some(progress),
-                    stderr,
-                };
                 // Ignore send errors: `build` detects a disconnected client and cancels the build.
-                drop(responses.send(Ok(progress)).await);
+                drop(responses.send(Ok(event_message(event))).await);
             }
         };
         let (built, ()) = tokio::join!(Box::pin(building), forwarding);
@@ -123,85 +150,53 @@ impl LocalService {
 }
 
 pub(super) async fn send(responses: &mpsc::Sender<BuildMessage>, progress: Result<Progress, Status>) {
-    let response = progress.map(|progress| v1::ImageBuildProgress {
-        progress: Some(progress),
-        stderr: false,
-    });
     // Ignore send errors: `build` detects a disconnected client and cancels the build.
-    drop(responses.send(response).await);
+    drop(responses.send(progress.map(message)).await);
 }
 
-impl LocalService {
-    fn build_spec(&self, options: v1::ImageBuildOptions) -> Result<BuildSpec, Status> {
-        let names: Vec<Reference> = options
-            .references
-            .iter()
-            .map(|name| parse_reference(name))
-            .collect::<Result<_, _>>()?;
-        if let Some(name) = names.iter().find(|name| name.digest().is_some()) {
-            let message = format!(
-                "cannot name a built image {}: use NAME[:TAG], without a digest",
-                name.familiar()
-            );
-            return Err(status(
-                Details::new(ErrorCode::Invalid, message).with_field("tag"),
-            ));
-        }
-        if !matches!(options.network.as_str(), "" | "default" | "host" | "none") {
-            let message = format!(
-                "expected the build network default, host or none, found {}; build steps cannot join \
-                 the networks of services",
-                options.network
-            );
-            return Err(status(
-                Details::new(ErrorCode::Unsupported, message).with_field("network"),
-            ));
-        }
-        let logins = options.logins.into_iter();
-        let secrets = options.secrets.into_iter();
-        Ok(BuildSpec {
-            file: options.file,
-            dockerfile: options.dockerfile,
-            arguments: options.arguments,
-            target: Some(options.target).filter(|target| !target.is_empty()),
-            no_cache: options.no_cache,
-            names,
-            logins: logins
-                .map(|login| (login.registry, Credential::from_json(&login.credential)))
-                .collect(),
-            labels: options.labels,
-            network: Some(options.network)
-                .filter(|name| name != "default")
-                .unwrap_or_default(),
-            platform: options.platform,
-            pull: options.pull,
-            secrets: secrets
-                .map(|secret| (secret.id, Secret::from(secret.content)))
-                .collect(),
-            hosts: self.resolve_hosts(options.hosts)?,
-            shm_bytes: options.shm_bytes,
-        })
+fn message(progress: Progress) -> v1::ImageBuildProgress {
+    v1::ImageBuildProgress {
+        progress: Some(progress),
+        ..v1::ImageBuildProgress::default()
+    }
+}
+
+fn event_message(event: BuildEvent) -> v1::ImageBuildProgress {
+    match event {
+        BuildEvent::Status(text) => message(Progress::Status(text)),
+        BuildEvent::Step(step) => v1::ImageBuildProgress {
+            progress: Some(Progress::Status(step.to_string())),
+            stderr: false,
+            step: Some(v1::ImageBuildStep {
+                number: step.number,
+                total: step.total,
+                instruction: step.instruction,
+                cached: step.cached,
+            }),
+        },
+        BuildEvent::StageImage(id) => message(Progress::StageImage(id.to_string())),
+        BuildEvent::Stdout(bytes) => message(Progress::Output(bytes.into())),
+        BuildEvent::Stderr(bytes) => v1::ImageBuildProgress {
+            stderr: true,
+            ..message(Progress::Output(bytes.into()))
+        },
+    }
+}
+
+/// A blocking writer that sends its data to the client as exported files.
+struct ExportWriter(mpsc::Sender<BuildMessage>);
+
+impl io::Write for ExportWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let chunk = &bytes[..bytes.len().min(CHUNK_BYTES)];
+        let sent = self
+            .0
+            .blocking_send(Ok(message(Progress::Exported(chunk.to_vec()))));
+        sent.map_err(|_closed| io::ErrorKind::BrokenPipe)?;
+        Ok(chunk.len())
     }
 
-    /// Resolves `--add-host` entries. `host-gateway` becomes the node's address as seen from containers.
-    fn resolve_hosts(&self, hosts: Vec<v1::ImageBuildHost>) -> Result<Vec<(String, String)>, Status> {
-        let gateway = self.worker.borrow();
-        let gateway = gateway.as_ref().map(|worker| worker.steps.host().to_string());
-        let address = |host: &v1::ImageBuildHost| match (host.address.as_str(), &gateway) {
-            ("host-gateway", Some(gateway)) => Some(gateway.clone()),
-            (address, _) => address.parse::<IpAddr>().ok().map(|address| address.to_string()),
-        };
-        let hosts = hosts.into_iter();
-        hosts
-            .map(|host| match address(&host) {
-                Some(address) => Ok((host.name, address)),
-                None => {
-                    let message = format!("invalid address {} for host {}", host.address, host.name);
-                    Err(status(
-                        Details::new(ErrorCode::Invalid, message).with_field("add-host"),
-                    ))
-                }
-            })
-            .collect()
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }

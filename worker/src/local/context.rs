@@ -12,7 +12,7 @@ use super::{
 use futures::future::BoxFuture;
 use shoal_api::convert::{Details, status};
 use shoal_api::v1::{self, ErrorCode, image_build_progress::Progress, image_build_request::Request};
-use shoal_builder::{ContextFiles, Key, context_key};
+use shoal_builder::{ContextFiles, Key, context_key, fetch_context, unpack_context};
 use shoal_images::building::WorkDirectory;
 use shoal_images::image::Images;
 use std::collections::VecDeque;
@@ -29,6 +29,9 @@ const MAX_CACHED_KEYS: usize = 1024;
 /// Prefix of a context key computed from file names, sizes and times, as BuildKit clients provide them. Such
 /// a key is trusted without verification, so it is only as reliable as modification times are.
 const LISTED_PREFIX: &str = "listed:";
+
+/// Name of the context within its temporary directory.
+const CONTEXT_DIRECTORY: &str = "context";
 
 /// Caches the hash of the files that a build step reads, by context key and paths, so that a later build can
 /// find the step in the build cache without receiving the files. It is kept in memory only, so files are sent
@@ -125,6 +128,24 @@ impl BuildContext {
         Ok(&received.files)
     }
 
+    /// Fetches the files from `url` instead of receiving them. `file` is the name of the Dockerfile.
+    pub(super) async fn fetch(&self, url: &str, file: &str) -> Result<(), Status> {
+        let fetch = async {
+            let directory = self.images.work_directory();
+            let directory = directory.map_err(|error| error_status(ErrorCode::Internal, &error))?;
+            let files = directory.path().join(CONTEXT_DIRECTORY);
+            let directory = ContextDir(Some(directory));
+            let fetched = fetch_context(&self.images, url, file, files.clone()).await;
+            fetched.map_err(context_error)?;
+            Ok(ReceivedFiles {
+                files,
+                matches_key: false,
+                _directory: directory,
+            })
+        };
+        self.received.get_or_try_init(|| fetch).await.map(drop)
+    }
+
     /// Returns whether the build used cached hashes that turned out to be stale, because the files changed
     /// after the client computed its key.
     pub(super) fn used_stale_keys(&self) -> bool {
@@ -140,7 +161,7 @@ impl BuildContext {
         let request = request.ok_or_else(truncated)?;
         let directory = self.images.work_directory();
         let directory = directory.map_err(|error| error_status(ErrorCode::Internal, &error))?;
-        let files = directory.path().join("context");
+        let files = directory.path().join(CONTEXT_DIRECTORY);
         let directory = ContextDir(Some(directory));
         let archive = reader(request, |request| match request.request {
             Some(Request::Data(data)) => Some(data),
@@ -149,9 +170,7 @@ impl BuildContext {
         let (archive, images) = (SyncIoBridge::new(archive), self.images.clone());
         let (into, claimed_key) = (files.clone(), self.key.clone());
         let unpack = move || {
-            std::fs::create_dir(&into).map_err(|error| error_status(ErrorCode::Internal, &error))?;
-            let is_complete = images.unpack_into(archive, &into);
-            if !is_complete.map_err(|error| error_status(ErrorCode::Image, &error))? {
+            if !unpack_context(&images, archive, &into).map_err(context_error)? {
                 return Err(truncated());
             }
             let is_claimed_key = |key: Key| key.to_string() == claimed_key;
@@ -168,7 +187,11 @@ impl BuildContext {
 }
 
 fn truncated() -> Status {
-    status(Details::new(ErrorCode::Image, "the build context is truncated"))
+    context_error("the build context is truncated".to_owned())
+}
+
+fn context_error(message: String) -> Status {
+    status(Details::new(ErrorCode::Image, message))
 }
 
 impl ContextFiles for BuildContext {

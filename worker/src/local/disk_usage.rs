@@ -63,13 +63,16 @@ impl LocalService {
         let chosen = listed.into_iter().filter(|image| {
             image.containers == 0 && !required.contains(&image.digest) && should_prune(request, image)
         });
-        let chosen = chosen.filter(|image| image.is_step || !request.steps_only);
+        if request.steps_only {
+            let steps = chosen.filter(|image| image.is_step).collect();
+            return self
+                .prune_build_cache(steps, &request.cache.clone().unwrap_or_default())
+                .await;
+        }
         let chosen = chosen.map(|image| (image.digest, image.last_use)).collect();
         let pruned = images.remove_unused(chosen).await;
         let pruned = pruned.map_err(|error| error_status(ErrorCode::Internal, &error))?;
-        if !request.steps_only {
-            self.events.images_removed(&pruned.removed, None);
-        }
+        self.events.images_removed(&pruned.removed, None);
         let removed = pruned.removed.into_iter().map(|removed| v1::ImageRemoval {
             removal: Some(match removed {
                 RemovalEvent::Untagged(name) => Removal::Untagged(name),

@@ -3,17 +3,13 @@
 //! As in Docker, all files become owned by root, since local owners mean nothing in the image. Symlinks are
 //! not followed, so nothing outside the directory is read.
 
-use super::job::read_bounded;
-use crate::{
-    commands::archive::{ChunkWriter, Ownership, append_file, mode},
-    failure::usage,
-};
+use super::{entries::Entries, job::read_bounded};
+use crate::{commands::archive::ChunkWriter, failure::usage};
 use anyhow::{Context as _, Result};
-use sha2::{Digest as _, Sha256};
 use shoal_api::limits::STREAM_CHUNKS;
-use shoal_dockerfile::{FileContent, FileEntry, IgnorePatterns, Key};
+use shoal_dockerfile::{IgnorePatterns, Key};
 use std::{
-    fs::{self, File, Metadata},
+    fs::{self, Metadata},
     io::{self, Read, Write},
     path::{Path, PathBuf},
 };
@@ -130,13 +126,9 @@ impl ContextSource {
         match self {
             Self::Directory(context) => {
                 let mut archive = Builder::new(output);
+                let mut entries = Entries::default();
                 context.walk("", &mut |path, full_path, metadata| {
-                    append_file(
-                        &mut archive,
-                        (path.as_ref(), full_path),
-                        metadata,
-                        Ownership::Root,
-                    )
+                    entries.append(&mut archive, (path, full_path), metadata)
                 })?;
                 archive.finish()?;
             }
@@ -153,12 +145,12 @@ impl ContextSource {
 impl Context {
     /// Returns the cache key, which depends on contents and modes but not on timestamps.
     fn key(&self) -> Result<Key> {
-        let mut entries = Vec::new();
+        let (mut entries, mut listed) = (Entries::default(), Vec::new());
         self.walk("", &mut |path, full_path, metadata| {
-            entries.extend(file_entry(path, full_path, metadata)?);
+            listed.extend(entries.describe((path, full_path), metadata)?);
             Ok(())
         })?;
-        Ok(Key::context(entries))
+        Ok(Key::context(listed))
     }
 
     /// Visits all entries under `path`, which is relative to the root and has no leading slash.
@@ -208,32 +200,6 @@ impl Context {
         }
         Ok(())
     }
-}
-
-/// Returns the entry as the node will see it, or `None` for file types that builds skip.
-fn file_entry(path: &str, full_path: &Path, metadata: &Metadata) -> io::Result<Option<FileEntry>> {
-    let content = if metadata.is_dir() {
-        FileContent::Directory
-    } else if metadata.is_symlink() {
-        FileContent::Link(fs::read_link(full_path)?.into_os_string().into_encoded_bytes())
-    } else if metadata.is_file() {
-        let mut hasher = Sha256::new();
-        io::copy(&mut File::open(full_path)?, &mut hasher)?;
-        FileContent::File(hasher.finalize().into())
-    } else {
-        return Ok(None);
-    };
-    let mode = match content {
-        // Symlinks always have this mode on Linux.
-        FileContent::Link(_) => 0o777,
-        FileContent::Directory | FileContent::File(_) => mode(metadata),
-    };
-    Ok(Some(FileEntry {
-        path: path.into(),
-        mode,
-        owner: (0, 0),
-        content,
-    }))
 }
 
 #[cfg(test)]

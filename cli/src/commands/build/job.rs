@@ -13,7 +13,7 @@ use crate::{
 };
 use anyhow::{Context as _, Result};
 use shoal_api::v1::{self, image_build_progress::Progress, image_build_request::Request};
-use shoal_dockerfile::{Dockerfile, IgnorePatterns, MAX_FILE_BYTES, Options, Platform, Source, parse};
+use shoal_dockerfile::{Dockerfile, IgnorePatterns, MAX_FILE_BYTES, Options, Source, parse};
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{Read, Write},
@@ -192,7 +192,7 @@ fn registry_logins(dockerfile: Dockerfile, build_options: &v1::ImageBuildOptions
     let options = Options {
         build_arguments: build_options.arguments.clone(),
         target: Some(build_options.target.clone()).filter(|target| !target.is_empty()),
-        platform: Platform::default(),
+        ..Options::default()
     };
     // Leave planning errors to the node, which knows its platform.
     let Ok(plan) = dockerfile.plan(&options) else {
@@ -204,7 +204,7 @@ fn registry_logins(dockerfile: Dockerfile, build_options: &v1::ImageBuildOptions
     let images: BTreeSet<&String> = sources
         .filter_map(|source| match source {
             Source::Image(name) => Some(name),
-            Source::Scratch | Source::Context | Source::Stage(_) => None,
+            Source::Scratch | Source::Context | Source::Directory(_) | Source::Stage(_) => None,
         })
         .collect();
     images
@@ -246,7 +246,7 @@ async fn show_progress(
                     let _read = request_files.send(());
                 }
             }
-            None => {}
+            Some(Progress::Exported(_) | Progress::StageImage(_)) | None => {}
         }
     }
     done.context("the daemon ended the build without a result; see its log")
