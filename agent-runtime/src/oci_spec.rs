@@ -138,9 +138,13 @@ pub fn build(inputs: &Inputs<'_>) -> Result<BuiltSpec, SpecError> {
         .linux(linux::build(inputs)?)
         .build()
         .map_err(|error| SpecError::new("spec", error.to_string()))?;
+    let annotations = inputs.spec.annotations.clone();
     config
-        .set_annotations(None)
+        .set_annotations((!annotations.is_empty()).then(|| annotations.into_iter().collect()))
         .set_domainname(inputs.spec.domainname.clone());
+    if inputs.spec.host_uts {
+        config.set_hostname(None).set_domainname(None);
+    }
     Ok(BuiltSpec {
         config,
         process,

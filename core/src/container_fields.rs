@@ -6,7 +6,8 @@
 
 use crate::{
     model::{
-        BindRecursive, CdiDevices, ContainerSpec, DnsSpec, Mount, MountSource, Propagation, VolumeDriver,
+        BindRecursive, CdiDevices, ContainerSpec, DnsSpec, IpcMode, Mount, MountSource, Propagation,
+        VolumeDriver,
     },
     store::OLDEST_VERSION,
 };
@@ -105,7 +106,7 @@ fn changed(old: &ContainerSpec, new: &ContainerSpec) -> Vec<Field> {
         device_rules => keyed("device_cgroup_rules", 4),
         host_pid => keyed("pid", 4),
         pid_service => keyed("pid", 7),
-        ipc => keyed("ipc", 4),
+        ipc => keyed("ipc", if new.ipc == IpcMode::None { 13 } else { 4 }),
         ipc_service => keyed("ipc", 7),
         post_start => keyed("post_start", 6),
         pre_stop => keyed("pre_stop", 6),
@@ -118,6 +119,11 @@ fn changed(old: &ContainerSpec, new: &ContainerSpec) -> Vec<Field> {
         log => keyed("logging", 6),
         block_io => keyed("blkio_config", 7),
         mac_address => keyed("mac_address", 7),
+        cgroup => keyed("cgroup settings", 13),
+        sandbox => keyed("namespaces and system paths", 13),
+        unset_env => keyed("unset variables", 13),
+        console_size => keyed("console size", 13),
+        literal => keyed("templates", 13),
     })
 }
 

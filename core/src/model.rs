@@ -17,7 +17,8 @@ pub mod node;
 pub mod payload;
 pub mod project;
 pub mod resources;
-pub mod service;
+pub mod sandbox;
+mod service;
 pub mod stack;
 pub mod standalone;
 pub mod task;
@@ -60,6 +61,7 @@ pub use project::{
     project_digest,
 };
 pub use resources::{CpuNanos, Resources};
+pub use sandbox::{CgroupSettings, ConsoleSize, Sandbox};
 pub use service::{
     Dependency, FailureAction, Mode, ModeKind, Placement, PortMode, Preference, PreviousSpec, Protocol,
     PublishedPort, REMOVE_AT_END, Removal, RestartCondition, RestartPolicy, Revision, RevisionKey, Service,

@@ -261,6 +261,9 @@ enum FieldKind {
 /// Expands the templates in a container spec. Fields that fail are left unchanged and returned as errors.
 /// `context` is called lazily, because most specs have no templates.
 fn expand_spec(spec: &mut ContainerSpec, context: impl FnOnce() -> TemplateContext) -> Vec<FieldError> {
+    if spec.literal {
+        return Vec::new();
+    }
     let context = LazyCell::new(context);
     let mut errors = Vec::new();
     let mut expand = |field: std::fmt::Arguments<'_>, text: &mut String, kind: FieldKind| {

@@ -11,12 +11,14 @@ mod hooks;
 mod names;
 mod network;
 mod payload;
+mod sandbox;
 mod service;
 mod stack;
 #[cfg(test)]
 mod tests;
 
 pub use capabilities::CAPABILITIES;
+pub use names::is_container_name;
 pub use network::network;
 pub use payload::{MAX_CONFIG_BYTES, MAX_SECRET_BYTES};
 pub use service::service;

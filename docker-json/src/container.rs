@@ -21,8 +21,8 @@ use crate::{
 };
 use serde_json::{Value, json};
 use shoal_core::model::{
-    BlockIo, CdiDevices, ContainerSpec, Hook, IpcMode, Labels, Limits, LogSpec, NetworkMode, PayloadKey,
-    PayloadKind,
+    BlockIo, CdiDevices, CgroupSettings, ContainerSpec, Hook, IpcMode, Labels, Limits, LogSpec, NetworkMode,
+    PayloadKey, PayloadKind, Sandbox,
 };
 
 /// Writes a container spec. `keys` holds the resolved secrets and configs in the spec's order, or is empty if
@@ -36,6 +36,8 @@ pub(crate) fn write(container: &ContainerSpec, keys: &[PayloadKey], dialect: Dia
         // Docker's services lack these.
         domainname, mac_address, shm_size, privileged, devices, device_rules, cdi, host_pid, pid_service, ipc,
         ipc_service, cpuset, cpu_shares, oom_kill_disable, annotations, post_start, pre_stop, block_io,
+        // Set only through Docker's API for standalone containers, which reports them itself.
+        cgroup: _, sandbox: _, unset_env: _, console_size: _, literal: _,
         // Written by `privileges::write`.
         no_new_privileges: _, seccomp_unconfined: _, seccomp_profile: _, apparmor: _, system_paths_unconfined: _,
         // Written by `template::write`.
@@ -146,6 +148,11 @@ pub(crate) fn read(mut fields: Fields) -> Result<ContainerSpec, ReadError> {
         post_start: Vec::new(),
         pre_stop: Vec::new(),
         block_io: BlockIo::default(),
+        cgroup: CgroupSettings::default(),
+        sandbox: Sandbox::default(),
+        unset_env: Vec::new(),
+        console_size: None,
+        literal: false,
         system_paths_unconfined: false,
         network_service: None,
         // Set by `privileges::read`.

@@ -6,12 +6,20 @@ mod attach;
 mod calls;
 mod change;
 mod create;
+mod document;
 mod files;
+mod inspect;
+mod kernel;
 pub(crate) mod links;
+mod list;
 mod mounts;
+mod names;
 pub(crate) mod resolve;
+mod resources;
+mod sharing;
 mod stats;
 mod task_lifecycle;
+mod update;
 pub(crate) mod users;
 pub(crate) mod view;
 
@@ -20,7 +28,6 @@ pub(crate) use create::random_name;
 use crate::{
     calls::App,
     error::ApiError,
-    filters::Filters,
     logs,
     networks::{self, NetworkSummary},
     request::Request,
@@ -36,9 +43,8 @@ use resolve::{ResolvedContainer, SELF, local_reference};
 use serde_json::{Value, json};
 use shoal_api::v1::{self, logs_request::Of};
 use shoal_core::model::Service;
-use shoal_docker_json::container::image;
 pub(crate) use view::local_summary as summary;
-use view::{ContainerView, InspectContext, Phase};
+use view::{ContainerView, Phase};
 
 /// Snapshot of this node's containers and the objects that they refer to.
 struct Inventory {
@@ -118,10 +124,12 @@ impl Inventory {
             .local
             .iter()
             .filter(|container| container.own == standalone.id);
-        // The node also lists the container's earlier runs, so prefer the running one.
+        // The node also lists the container's earlier runs, so prefer the running one, then the latest.
+        let latest = standalone.task.as_ref().map(|task| &task.id);
         let local = local
             .clone()
             .find(|container| container.pid.is_some())
+            .or_else(|| local.clone().find(|container| Some(&container.task) == latest))
             .or_else(|| local.next());
         Ok(ContainerView::from_standalone(
             standalone,
@@ -201,134 +209,6 @@ pub(crate) async fn in_network(app: &App, network: &str) -> Result<Value, ApiErr
     Ok(listed)
 }
 
-const FILTER_KEYS: [&str; 15] = [
-    "ancestor",
-    "before",
-    "exited",
-    "expose",
-    "health",
-    "id",
-    "is-task",
-    "isolation",
-    "label",
-    "name",
-    "network",
-    "publish",
-    "since",
-    "status",
-    "volume",
-];
-
-async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let filters = request.filters(&FILTER_KEYS)?;
-    let limit: Option<i64> = request.number("limit")?;
-    let limit = limit
-        .and_then(|limit| usize::try_from(limit).ok())
-        .filter(|limit| *limit > 0);
-    let views = Inventory::gather(&app).await?.views()?;
-    let images = app
-        .shoald
-        .local()
-        .image_list(v1::ImageListRequest::default())
-        .await?
-        .into_inner()
-        .images;
-    let image_of = |view: &ContainerView| {
-        let (name, digest) = (&view.spec.image, view.spec.image_digest.as_deref());
-        let is_match =
-            |image: &&v1::Image| Some(image.digest.as_str()) == digest || image.references.contains(name);
-        images.iter().find(is_match)
-    };
-    let created = |key: &str| {
-        let reference = filters.values(key).first()?;
-        let found = views
-            .iter()
-            .find(|view| view.name == *reference || view.id.starts_with(reference));
-        found.map(|view| view.created_at)
-    };
-    let bounds = (created("before"), created("since"));
-    // A status filter or a limit implies `all`.
-    let all = request.flag("all")
-        || limit.is_some()
-        || ["status", "exited"]
-            .iter()
-            .any(|key| !filters.values(key).is_empty());
-    let selected = views.iter().filter(|view| {
-        (all || matches!(view.phase, Phase::Running | Phase::Paused | Phase::Restarting))
-            && bounds.0.is_none_or(|before| view.created_at < before)
-            && bounds.1.is_none_or(|since| view.created_at > since)
-            && matches_filters(view, &filters)
-            && filters.any("ancestor", |selected| {
-                has_ancestor(view, image_of(view), selected)
-            })
-    });
-    let selected: Vec<&ContainerView> = selected.take(limit.unwrap_or(usize::MAX)).collect();
-    let sizes = if request.flag("size") {
-        sizes(&app).await?
-    } else {
-        Vec::new()
-    };
-    let row = |view: &&ContainerView| {
-        let mut row = view.summary(image_of(view), time::now());
-        add_size(&mut row, &sizes, view, image_of(view));
-        row
-    };
-    Ok(json(&selected.iter().map(row).collect()))
-}
-
-fn has_ancestor(view: &ContainerView, image: Option<&v1::Image>, ancestor: &str) -> bool {
-    let (name, _) = image::split(&view.spec.image);
-    let id = image.map_or("", |image| image.id.trim_start_matches("sha256:"));
-    view.spec.image == ancestor
-        || name == ancestor
-        || id.starts_with(ancestor.trim_start_matches("sha256:")) && !id.is_empty()
-}
-
-fn matches_filters(view: &ContainerView, filters: &Filters) -> bool {
-    let port = |value: &str, field: fn(&shoal_core::model::PublishedPort) -> u16| {
-        let (number, protocol) = value.split_once('/').unwrap_or((value, "tcp"));
-        view.ports
-            .iter()
-            .any(|port| field(port).to_string() == number && port.protocol.name() == protocol)
-    };
-    let health = if view.health.is_empty() {
-        "none"
-    } else {
-        &view.health
-    };
-    filters.any("id", |id| view.id.starts_with(id))
-        && filters.any("name", |part| {
-            // Compose anchors the pattern to match whole names.
-            let whole = part.strip_prefix('^').and_then(|part| part.strip_suffix('$'));
-            match whole {
-                Some(whole) => view.name == whole.trim_start_matches('/'),
-                None => view.name.contains(part.trim_start_matches(['^', '/'])),
-            }
-        })
-        && filters.any("status", |status| status == view.phase.name())
-        && filters.any("exited", |code| {
-            view.phase == Phase::Exited && view.exit_code.to_string() == code
-        })
-        && filters.any("health", |value| value == health)
-        && filters.any("is-task", |value| (value == "true") == view.is_task)
-        && filters.any("isolation", |value| value == "default")
-        && filters.any("network", |value| {
-            view.endpoints
-                .iter()
-                .any(|endpoint| endpoint.network == value || endpoint.id.starts_with(value))
-        })
-        && filters.any("publish", |value| port(value, |port| port.published))
-        && filters.any("expose", |value| port(value, |port| port.target))
-        && filters.any("volume", |value| {
-            use shoal_core::model::MountSource;
-            view.spec.mounts.iter().any(|mount| {
-                mount.target == value
-                    || matches!(&mount.source, MountSource::Volume { name: Some(name), .. } if name == value)
-            })
-        })
-        && filters.labels(&view.labels)
-}
-
 async fn sizes(app: &App) -> Result<Vec<v1::ContainerUsage>, ApiError> {
     Ok(app
         .shoald
@@ -337,77 +217,6 @@ async fn sizes(app: &App) -> Result<Vec<v1::ContainerUsage>, ApiError> {
         .await?
         .into_inner()
         .containers)
-}
-
-fn add_size(
-    object: &mut Value,
-    sizes: &[v1::ContainerUsage],
-    view: &ContainerView,
-    image: Option<&v1::Image>,
-) {
-    let is_match = |usage: &&v1::ContainerUsage| {
-        let container = usage.container.as_ref();
-        container.is_some_and(|container| container.id == view.id || container.own == view.id)
-    };
-    if !sizes.is_empty() {
-        let bytes = sizes.iter().find(is_match).map_or(0, |usage| usage.bytes);
-        object["SizeRw"] = bytes.into();
-        object["SizeRootFs"] = (bytes + image.map_or(0, |image| image.size_bytes)).into();
-    }
-}
-
-async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let resolved = ResolvedContainer::get(&app, &request.name()).await?;
-    task_lifecycle::reject_task_id(&resolved, &request.name())?;
-    let inventory = Inventory::gather(&app).await?;
-    let view = match &resolved {
-        ResolvedContainer::Standalone(standalone) => inventory.standalone_view(standalone)?,
-        ResolvedContainer::Task(task) => {
-            let ended = view::ended_container(task);
-            let local = inventory
-                .local
-                .iter()
-                .find(|container| container.task == ended.task);
-            inventory.task_view(local.unwrap_or(&ended))
-        }
-        ResolvedContainer::Local(local) => inventory.task_view(local),
-    };
-    let reference = match &view.spec.image_digest {
-        Some(digest) => digest.clone(),
-        None => view.spec.image.clone(),
-    };
-    let mut local = app.shoald.local();
-    let mut image = local
-        .image_inspect(v1::ImageInspectRequest { reference })
-        .await
-        .ok();
-    if image.is_none() {
-        let reference = view.spec.image.clone();
-        image = local
-            .image_inspect(v1::ImageInspectRequest { reference })
-            .await
-            .ok();
-    }
-    let context = InspectContext {
-        image: image.map(tonic::Response::into_inner),
-        volumes: local
-            .volume_list(v1::VolumeListRequest {})
-            .await?
-            .into_inner()
-            .volumes,
-    };
-    let mut details = view.details(&context);
-    if request.version() < (1, 45) {
-        view::network::add_legacy_aliases(&mut details);
-    }
-    if request.flag("size") {
-        let image = context
-            .image
-            .as_ref()
-            .and_then(|resolved| resolved.image.as_ref());
-        add_size(&mut details, &sizes(&app).await?, &view, image);
-    }
-    Ok(json(&details))
 }
 
 async fn get_logs(app: App, request: Request) -> Result<HttpResponse, ApiError> {

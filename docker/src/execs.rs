@@ -86,6 +86,15 @@ impl Execs {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns the ids of a container's execs that have not finished.
+    pub(crate) fn unfinished(&self, container: &str) -> Vec<String> {
+        let execs = self.lock();
+        let unfinished = execs
+            .iter()
+            .filter(|(_, exec)| exec.container == container && exec.exit.is_none());
+        unfinished.map(|(id, _)| id.clone()).collect()
+    }
+
     fn get(&self, id: &str) -> Result<Exec, ApiError> {
         let found = self.lock().get(id).cloned();
         found.ok_or_else(|| ApiError::not_found(format!("No such exec instance: {id}")))

@@ -169,6 +169,7 @@ fn context(objects: &Objects) -> InspectContext {
             path: "/volumes/data".to_owned(),
             ..v1::Volume::default()
         }],
+        ..InspectContext::default()
     }
 }
 

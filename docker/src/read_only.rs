@@ -94,6 +94,8 @@ fn redact(value: &mut Value) {
                         empty_value(value);
                     }
                     "command" if value.is_string() => empty_value(value),
+                    // A health check may print what its command contains.
+                    "output" | "onbuild" => empty_value(value),
                     "options" if is_volume => empty_value(value),
                     "driverconfig" => field_values(value, "options").for_each(empty_value),
                     "externalcas" => {
@@ -156,6 +158,7 @@ mod tests {
                 },
                 "Containers": [{"Command": text, "HostConfig": {"mounts": [{"driverconfig": {"options": options}}]}}],
                 "Config": {"Cmd": words, "Entrypoint": null},
+                "State": {"Health": {"Log": [{"ExitCode": 1, "Output": text}]}},
                 "CAConfig": {"ExternalCAs": [{"Protocol": "cfssl", "URL": text}]},
                 "Networks": [{"Options": {"encrypted": ""}}],
             })

@@ -5,13 +5,15 @@
 //! is durable.
 
 use crate::assignment::{AssignedTask, AssignmentSet, TaskProgress};
+use crate::clock;
 use crate::events::NodeEvents;
-use crate::health::HealthStatus;
+use crate::health::{HealthLog, HealthStatus};
 use crate::task::Report;
 use shoal_agent_runtime::ContainerId;
 use shoal_core::model::{DesiredState, RestartCondition, TaskId, TaskState, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 /// Maximum number of reports per message. At a few hundred bytes each, this is well below the message size
@@ -30,12 +32,29 @@ pub struct PostedReport {
     pub health: Option<HealthStatus>,
 }
 
+/// A task's health log, with the offset that converts its instants to wall times.
+#[derive(Clone, Debug)]
+pub struct PostedHealthLog {
+    pub log: HealthLog,
+    reference: (Instant, WallTime),
+}
+
+impl PostedHealthLog {
+    /// Returns the wall time of an instant in the log. The result is the same on every call.
+    pub fn wall(&self, at: Instant) -> WallTime {
+        let (instant, wall) = self.reference;
+        let nanos = |elapsed: Duration| i64::try_from(elapsed.as_nanos()).unwrap_or(0);
+        WallTime(wall.0 + nanos(at.duration_since(instant)) - nanos(instant.duration_since(at)))
+    }
+}
+
 #[derive(Debug, Default)]
 struct State {
     tasks: BTreeMap<TaskId, PostedReport>,
     unsent: BTreeSet<TaskId>,
     /// Tasks that a user has sent a terminating signal.
     killed: BTreeSet<TaskId>,
+    health_logs: BTreeMap<TaskId, PostedHealthLog>,
 }
 
 /// The latest report of each task.
@@ -96,11 +115,27 @@ impl Board {
         self.state().killed.contains(id)
     }
 
+    /// Stores a task's health log, which outlasts its container.
+    pub fn post_health_log(&self, id: &TaskId, log: &HealthLog) {
+        let mut state = self.state();
+        let earlier = state.health_logs.get(id).map(|posted| posted.reference);
+        let posted = PostedHealthLog {
+            log: log.clone(),
+            reference: earlier.unwrap_or_else(|| (Instant::now(), clock::wall())),
+        };
+        state.health_logs.insert(id.clone(), posted);
+    }
+
+    pub fn health_log(&self, id: &TaskId) -> Option<PostedHealthLog> {
+        self.state().health_logs.get(id).cloned()
+    }
+
     /// Removes a task's report.
     pub fn forget(&self, id: &TaskId) {
         let mut state = self.state();
         state.tasks.remove(id);
         state.killed.remove(id);
+        state.health_logs.remove(id);
         state.unsent.remove(id);
     }
 

@@ -5,6 +5,7 @@
 //! until the first success, and `retries` consecutive failures make the container unhealthy.
 
 use shoal_core::model::{HealthCheck, HealthTest};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(30);
@@ -15,6 +16,9 @@ const DEFAULT_RETRIES: u32 = 3;
 /// Maximum number of bytes kept of a probe's output, as in Docker. Enough for a message, yet small for
 /// thousands of tasks.
 pub const OUTPUT_LIMIT: usize = 4096;
+
+/// Number of probes that are kept for inspection, as in Docker.
+const MAX_LOGGED_PROBES: usize = 5;
 
 /// A health check with all defaults filled in.
 ///
@@ -97,13 +101,22 @@ pub struct ProbeResult {
     pub output: String,
 }
 
+/// The latest probes of a container.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HealthLog {
+    /// Number of consecutive failures, not counting those in the start period.
+    pub failing_streak: u32,
+    /// The probes with their end times, oldest first.
+    pub probes: VecDeque<(ProbeResult, Instant)>,
+}
+
 /// The health of one running container.
 #[derive(Clone, Debug)]
 pub struct Health {
     plan: HealthPlan,
     started: Instant,
     verdict: HealthStatus,
-    consecutive_failures: u32,
+    log: HealthLog,
     last_output: String,
     /// `None` while a probe runs, and while the container is paused.
     due: Option<Instant>,
@@ -119,7 +132,7 @@ impl Health {
             plan,
             started,
             verdict,
-            consecutive_failures: 0,
+            log: HealthLog::default(),
             last_output: String::new(),
             due: None,
             paused: false,
@@ -131,6 +144,10 @@ impl Health {
 
     pub fn verdict(&self) -> HealthStatus {
         self.verdict
+    }
+
+    pub fn log(&self) -> &HealthLog {
+        &self.log
     }
 
     /// Returns the output of the last failed probe.
@@ -174,17 +191,21 @@ impl Health {
             self.due = (!self.paused).then(|| now + self.interval(now));
             return self.verdict;
         }
+        if self.log.probes.len() == MAX_LOGGED_PROBES {
+            self.log.probes.pop_front();
+        }
+        self.log.probes.push_back((probe.clone(), now));
         if probe.exit_code == Some(0) {
-            self.consecutive_failures = 0;
+            self.log.failing_streak = 0;
             self.verdict = HealthStatus::Healthy;
         } else {
             self.last_output = probe.output;
             let in_start_period = self.verdict == HealthStatus::Starting
                 && probe.started_at.saturating_duration_since(self.started) < self.plan.start_period;
             if !in_start_period {
-                self.consecutive_failures = self.consecutive_failures.saturating_add(1);
+                self.log.failing_streak = self.log.failing_streak.saturating_add(1);
             }
-            if self.consecutive_failures >= self.plan.retries {
+            if self.log.failing_streak >= self.plan.retries {
                 self.verdict = HealthStatus::Unhealthy;
             }
         }

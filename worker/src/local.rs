@@ -8,6 +8,7 @@ mod build_spec;
 mod building;
 mod containers;
 mod context;
+mod details;
 mod disk_usage;
 mod files;
 mod images;
@@ -436,6 +437,14 @@ impl Local for LocalService {
     ) -> Result<Response<v1::ContainerLimitResponse>, Status> {
         self.limit_container(request.into_inner()).await?;
         Ok(Response::new(v1::ContainerLimitResponse {}))
+    }
+
+    async fn container_details(
+        &self,
+        request: Request<v1::ContainerDetailsRequest>,
+    ) -> Result<Response<v1::ContainerDetailsResponse>, Status> {
+        let details = self.describe_container(&request.get_ref().task);
+        Ok(Response::new(details.unwrap_or_default()))
     }
 
     async fn container_pause(

@@ -361,12 +361,16 @@ impl TaskRuntime for NodeRuntime {
             Ok(Err(error)) => (None, Some(error_chain(&error))),
             Err(_) => (
                 None,
-                Some(format!("the health check timed out after {:?}", plan.timeout)),
+                Some(format!("Health check exceeded timeout ({:?})", plan.timeout)),
             ),
         };
         let mut text = String::from_utf8_lossy(&output).into_owned();
         if let Some(note) = note {
-            text = format!("{note}\n{text}");
+            text = if text.is_empty() {
+                note
+            } else {
+                format!("{note}: {text}")
+            };
         }
         ProbeResult {
             started_at: began,

@@ -172,6 +172,10 @@ impl TaskMachine {
         self.health.as_ref().map(Health::verdict)
     }
 
+    pub fn health_log(&self) -> Option<&crate::health::HealthLog> {
+        self.health.as_ref().map(Health::log)
+    }
+
     /// Returns whether the container is removed and no step is pending.
     pub fn is_gone(&self) -> bool {
         self.phase == Phase::Gone

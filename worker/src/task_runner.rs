@@ -230,7 +230,11 @@ impl<R: TaskRuntime> TaskRunner<R> {
         self.events
             .input(&input, &self.task, self.machine.attempt())
             .await;
+        let is_probe = matches!(input, Input::Probed(_));
         let outputs = self.machine.handle(input, Instant::now());
+        if let Some(log) = self.machine.health_log().filter(|_| is_probe) {
+            self.shared.board.post_health_log(&self.task.id, log);
+        }
         if self.machine.is_over() {
             self.shared.runtime.forget_payloads(&self.task.id);
         }

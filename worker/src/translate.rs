@@ -17,7 +17,9 @@ use crate::stop_order::{self, SERVICE_NAME_LABEL};
 use crate::task::{Failure, ImageFacts};
 use limits::log_limits;
 use mounts::{mounts, volumes};
-use shoal_agent_runtime::{ContainerId, ContainerSpec, Device, Dns, Network, PinnedImage, Signal};
+use shoal_agent_runtime::{
+    ContainerId, ContainerSpec, Device, Dns, Network, PinnedImage, Signal, TerminalSize,
+};
 use shoal_core::devices;
 use shoal_core::model::{self, HealthCheck, HealthTest, IpcMode, Labels, NetworkMode, Slot};
 use shoal_images::image::{ImageConfig, ImageHealthcheck};
@@ -75,6 +77,10 @@ pub fn container_spec(
         log,
         pid_service,
         ipc_service,
+        annotations,
+        sandbox,
+        unset_env,
+        console_size,
         // Translated by `pinned`, `shared_container` and `mounts`.
         image: _,
         image_digest: _,
@@ -90,6 +96,7 @@ pub fn container_spec(
         memory_swappiness: _,
         oom_kill_disable: _,
         block_io: _,
+        cgroup: _,
         // `NodeRuntime` adds these when it creates the container.
         payloads: _,
         cdi: _,
@@ -98,9 +105,15 @@ pub fn container_spec(
         post_start: _,
         pre_stop: _,
         mac_address: _,
-        // Stored and displayed only.
-        annotations: _,
+        // The managers expand templates.
+        literal: _,
     } = container;
+    let model::Sandbox {
+        host_uts,
+        private_cgroup_namespace,
+        masked_paths,
+        read_only_paths,
+    } = sandbox.clone();
     let image = pinned(task)?;
     let shared = shared_container(task)?;
     let files = files_id(id, task);
@@ -131,7 +144,8 @@ pub fn container_spec(
         read_only_root: *read_only,
         init: *init,
         tty: *tty,
-        terminal_size: None,
+        terminal_size: console_size
+            .map(|model::ConsoleSize { rows, columns }| TerminalSize { columns, rows }),
         stdin_open: *stdin_open,
         stop_signal: parse_stop_signal(stop_signal.as_deref())?,
         stop_grace: *stop_grace,
@@ -151,12 +165,24 @@ pub fn container_spec(
         system_paths_unconfined: *system_paths_unconfined,
         apparmor: apparmor.clone(),
         log_limits: log_limits(*log),
+        unset_env: unset_env.clone(),
+        annotations: annotations.clone(),
+        host_uts,
+        private_cgroup_namespace,
+        without_shm: *ipc == IpcMode::None,
+        masked_paths,
+        read_only_paths,
+        marker_files: true,
     })
 }
 
 /// Returns a standalone container's default host name: its short ID, as in Docker.
 fn standalone_hostname(task: &AssignedTask) -> Option<String> {
-    let layer = task.layer().filter(|_| has_links(task))?;
+    let has_own_network = matches!(
+        task.spec.container.network,
+        NetworkMode::Networks | NetworkMode::None
+    );
+    let layer = task.layer().filter(|_| has_own_network)?;
     Some(layer.short().to_owned())
 }
 

@@ -41,6 +41,9 @@ pub struct CreateRequest {
     pub binds: Vec<Bind>,
     /// Whether the container has a terminal.
     pub terminal: bool,
+    /// Whether to create `/.dockerenv` and `/etc/mtab`.
+    #[serde(default)]
+    pub marker_files: bool,
 }
 
 /// Bind mount options that `libcontainer` does not implement.

@@ -147,7 +147,8 @@ fn late_limits(cgroup: &Cgroup, resources: &mut LinuxResources) -> Result<LateLi
     if let Some(cpu) = resources.cpu_mut() {
         let period = cpu.period().filter(|period| *period > 0);
         match (cpu.quota().filter(|quota| *quota > 0), period) {
-            (Some(quota), period) if cgroup.v2 => {
+            (quota, period) if cgroup.v2 && (quota.is_some() || period.is_some()) => {
+                let quota = quota.map_or_else(|| "max".to_owned(), |quota| quota.to_string());
                 add("cpu", "cpu.max", format!("{quota} {}", period.unwrap_or(100_000)))?;
             }
             (quota, period) if !cgroup.v2 => {

@@ -82,7 +82,7 @@ fn run_child(
     if release_rx.read(&mut released).ok() != Some(1) {
         return Failure::runtime("shoal-spawn exited before reporting the process");
     }
-    let prepared = enter_cgroup_namespace(request, container)
+    let prepared = enter_cgroup_namespace(container)
         .and_then(|()| rustix::process::setsid().context("making a session"))
         .and_then(|_session| terminal::connect(request, console))
         .and_then(|()| confine::prepare(&request.process, false));
@@ -104,13 +104,10 @@ fn enter_namespaces(container: &OwnedFd) -> Result<(), Failure> {
         .context("entering the container's namespaces")
 }
 
-/// Enters the container's cgroup namespace (v2 only). With the `nsdelegate` mount option, which systemd sets,
+/// Enters the container's cgroup namespace, which may be the host's. With the `nsdelegate` mount option, which systemd sets,
 /// cloning into the cgroup fails if the parent has already entered the namespace. The child therefore enters
 /// it after the clone.
-fn enter_cgroup_namespace(request: &ExecRequest, container: &OwnedFd) -> Result<(), Failure> {
-    if !request.cgroup.v2 {
-        return Ok(());
-    }
+fn enter_cgroup_namespace(container: &OwnedFd) -> Result<(), Failure> {
     rustix::thread::move_into_thread_name_spaces(container.as_fd(), ThreadNameSpaceType::CONTROL_GROUP)
         .context("entering the container's cgroup namespace")
 }

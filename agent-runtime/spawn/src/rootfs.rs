@@ -5,7 +5,9 @@ use std::fs;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags, mkdirat, openat, openat2, statat};
+use rustix::fs::{
+    AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags, mkdirat, openat, openat2, statat, symlinkat,
+};
 use rustix::io::Errno;
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, MountPropagationFlags, MoveMountFlags,
@@ -38,6 +40,9 @@ pub(crate) fn mount_root(request: &CreateRequest, cwd: &str) -> Result<(), Failu
     };
     layers.mount_at("the root file system", Path::new(layout::ROOTFS))?;
     reject_symlinked_system_dirs()?;
+    if request.marker_files {
+        create_marker_files()?;
+    }
     // Ignore an error from resolving the working directory (a symlink loop): `chdir` reports it later.
     let cwd = MountTree::from_rootfs()?.resolve(Path::new(cwd));
     cwd.map_or(Ok(()), |cwd| make_directory_in_root(&cwd))
@@ -54,6 +59,22 @@ fn reject_symlinked_system_dirs() -> Result<(), Failure> {
                 "/{name} of the image is a symbolic link: a container needs a directory there"
             )));
         }
+    }
+    Ok(())
+}
+
+/// Creates `/.dockerenv` and `/etc/mtab` unless they exist. A container can run without them, so errors are
+/// ignored.
+fn create_marker_files() -> Result<(), Failure> {
+    let root = open_path(Path::new(layout::ROOTFS)).context("opening the root file system")?;
+    let mode = Mode::from_raw_mode(0o755);
+    let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
+    let _may_exist = openat(&root, ".dockerenv", flags, mode);
+    let _may_exist = mkdirat(&root, "etc", mode);
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
+    if let Ok(etc) = openat2(&root, "etc", flags, Mode::empty(), resolve) {
+        let _may_exist = symlinkat("/proc/mounts", etc, "mtab");
     }
     Ok(())
 }

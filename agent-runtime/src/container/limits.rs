@@ -14,6 +14,9 @@ pub struct Limits {
     /// Memory plus swap in bytes, like Docker's `--memory-swap`; -1 means unlimited swap. As in Docker, it is
     /// ignored if the kernel cannot limit swap.
     pub memory_swap: Option<i64>,
+    /// Soft memory limit in bytes. Under memory pressure, the kernel reclaims usage above it first.
+    #[serde(default)]
+    pub memory_reservation: Option<u64>,
     /// Swappiness, from 0 to 100. Not available with cgroup v2.
     #[serde(default)]
     pub memory_swappiness: Option<u8>,
@@ -22,12 +25,21 @@ pub struct Limits {
     pub oom_kill_disable: bool,
     /// CPU quota in billionths of a CPU, like Docker's `NanoCPUs`.
     pub cpu_nanos: Option<u64>,
+    /// CPU time per period in microseconds. Used if `cpu_nanos` is unset.
+    #[serde(default)]
+    pub cpu_quota: Option<u64>,
+    /// The period of `cpu_quota` in microseconds. Defaults to 100 ms.
+    #[serde(default)]
+    pub cpu_period: Option<u64>,
     /// Relative CPU weight from 2 to 262144, like Docker's `--cpu-shares`. Defaults to 1024.
     #[serde(default)]
     pub cpu_shares: Option<u64>,
     /// CPUs that the container may use, such as `0-2,4`.
     #[serde(default)]
     pub cpuset: Option<String>,
+    /// NUMA nodes whose memory the container may use, such as `0-1`.
+    #[serde(default)]
+    pub cpuset_mems: Option<String>,
     /// Maximum number of processes and threads.
     pub pids: Option<u64>,
     /// Block I/O weights and limits.

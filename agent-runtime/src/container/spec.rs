@@ -162,6 +162,30 @@ pub struct ContainerSpec {
     /// Log rotation limits.
     #[serde(default)]
     pub log_limits: LogLimits,
+    /// Variables that are removed from the default and the image's environment.
+    #[serde(default)]
+    pub unset_env: Vec<String>,
+    /// OCI annotations, which hooks can read.
+    #[serde(default)]
+    pub annotations: BTreeMap<String, String>,
+    /// Whether to share the host's UTS namespace.
+    #[serde(default)]
+    pub host_uts: bool,
+    /// Whether to create a cgroup namespace. As in Docker, the default is to do so only with cgroup v2.
+    #[serde(default)]
+    pub private_cgroup_namespace: Option<bool>,
+    /// Whether to omit `/dev/shm`.
+    #[serde(default)]
+    pub without_shm: bool,
+    /// Replaces the default masked paths, even in a privileged container.
+    #[serde(default)]
+    pub masked_paths: Option<Vec<String>>,
+    /// Replaces the default read-only paths, even in a privileged container.
+    #[serde(default)]
+    pub read_only_paths: Option<Vec<String>>,
+    /// Whether to create `/.dockerenv` and `/etc/mtab`, which programs expect in a container.
+    #[serde(default)]
+    pub marker_files: bool,
 }
 
 /// An image reference together with the digest that it resolved to.
@@ -255,6 +279,14 @@ impl ContainerSpec {
             system_paths_unconfined: false,
             apparmor: None,
             log_limits: LogLimits::default(),
+            unset_env: Vec::new(),
+            annotations: BTreeMap::new(),
+            host_uts: false,
+            private_cgroup_namespace: None,
+            without_shm: false,
+            masked_paths: None,
+            read_only_paths: None,
+            marker_files: false,
         }
     }
 

@@ -63,6 +63,7 @@ pub(super) fn env(
             set(&mut all, name, value);
         }
     }
+    all.retain(|entry| !spec.unset_env.iter().any(|name| is_named(entry, name)));
     for (index, (name, value)) in spec.env.iter().enumerate() {
         check_variable(index, name, value)?;
         set(&mut all, name, value);

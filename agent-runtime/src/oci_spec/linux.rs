@@ -58,7 +58,11 @@ pub(super) fn build(inputs: &Inputs<'_>) -> Result<oci::Linux, SpecError> {
         ));
     }
     let is_unconfined = inputs.spec.privileged || inputs.spec.system_paths_unconfined;
-    let restricted = |paths: &[&str]| (!is_unconfined).then(|| owned(paths));
+    let restricted = |custom: &Option<Vec<String>>, default: &[&str]| {
+        custom
+            .clone()
+            .or_else(|| (!is_unconfined).then(|| owned(default)))
+    };
     let mut linux = oci::Linux::default();
     linux
         .set_uid_mappings(None)
@@ -71,16 +75,19 @@ pub(super) fn build(inputs: &Inputs<'_>) -> Result<oci::Linux, SpecError> {
         .set_seccomp(None)
         // Later host mounts must not propagate into the container. `libcontainer` does not accept `rprivate`.
         .set_rootfs_propagation(Some("private".to_owned()))
-        .set_masked_paths(restricted(&MASKED))
-        .set_readonly_paths(restricted(&READ_ONLY))
+        .set_masked_paths(restricted(&inputs.spec.masked_paths, &MASKED))
+        .set_readonly_paths(restricted(&inputs.spec.read_only_paths, &READ_ONLY))
         .set_mount_label(None);
     Ok(linux)
 }
 
-/// Returns the same namespaces as Docker, which uses a cgroup namespace only with cgroup v2.
+/// Returns the same namespaces as Docker, which by default uses a cgroup namespace only with cgroup v2.
 fn namespaces(inputs: &Inputs<'_>) -> Vec<oci::LinuxNamespace> {
     use oci::LinuxNamespaceType as Type;
-    let mut types = vec![Type::Mount, Type::Uts];
+    let mut types = vec![Type::Mount];
+    if !inputs.spec.host_uts {
+        types.push(Type::Uts);
+    }
     if !inputs.spec.host_pid {
         types.push(Type::Pid);
     }
@@ -90,7 +97,8 @@ fn namespaces(inputs: &Inputs<'_>) -> Vec<oci::LinuxNamespace> {
     if inputs.spec.network != Network::Host {
         types.push(Type::Network);
     }
-    if inputs.host.cgroups.version == CgroupVersion::V2 {
+    let is_v2 = inputs.host.cgroups.version == CgroupVersion::V2;
+    if inputs.spec.private_cgroup_namespace.unwrap_or(is_v2) {
         types.push(Type::Cgroup);
     }
     types

@@ -72,7 +72,24 @@ const FLAGS: [(&str, &str); 8] = [
 ];
 
 /// Options of a tmpfs that carry a value.
-const TMPFS_VALUES: [&str; 6] = ["size", "mode", "uid", "gid", "nr_inodes", "nr_blocks"];
+const TMPFS_VALUES: [&str; 7] = ["size", "mode", "uid", "gid", "nr_inodes", "nr_blocks", "mpol"];
+
+/// Further flags of a tmpfs, which are passed on in the order given.
+const TMPFS_FLAGS: [&str; 13] = [
+    "atime",
+    "noatime",
+    "diratime",
+    "nodiratime",
+    "relatime",
+    "norelatime",
+    "strictatime",
+    "nostrictatime",
+    "sync",
+    "async",
+    "dirsync",
+    "mand",
+    "nomand",
+];
 
 /// Returns all mounts in order, and the binds that `shoal-spawn` must complete.
 pub(super) fn build_mounts(inputs: &Inputs<'_>) -> Result<(Vec<oci::Mount>, Vec<Bind>), SpecError> {
@@ -268,6 +285,9 @@ fn default_mounts(inputs: &Inputs<'_>) -> Vec<oci::Mount> {
     result.push(cgroup_mount(inputs));
     // In the host's IPC namespace, this shows the host's queues.
     result.push(mount("/dev/mqueue", "mqueue", "mqueue", &base));
+    if inputs.spec.without_shm {
+        return result;
+    }
     result.push(match inputs.spec.host_ipc {
         true => mount(SHM, "bind", SHM, &["rbind"]),
         false => mount(
@@ -415,11 +435,14 @@ fn bind_options(field: &str, requested: &Mount) -> Result<Vec<String>, SpecError
 
 fn tmpfs_options(field: &str, requested: &Mount) -> Result<Vec<String>, SpecError> {
     let known = |option: &str| {
-        option.split_once('=').is_some_and(|(name, value)| {
-            TMPFS_VALUES.contains(&name)
-                && !value.is_empty()
-                && value.chars().all(|c| c.is_ascii_alphanumeric() || c == '%')
-        })
+        TMPFS_FLAGS.contains(&option)
+            || option.split_once('=').is_some_and(|(name, value)| {
+                TMPFS_VALUES.contains(&name)
+                    && !value.is_empty()
+                    && value
+                        .chars()
+                        .all(|c| c.is_ascii_alphanumeric() || "%:=-".contains(c))
+            })
     };
     let mut options = merge_options(field, requested, &["noexec", "nosuid", "nodev"], known)?;
     if requested.read_only && !options.iter().any(|option| option == "ro") {

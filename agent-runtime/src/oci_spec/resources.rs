@@ -88,6 +88,10 @@ fn memory(inputs: &LimitInputs<'_>) -> Result<Option<oci::LinuxMemory>, SpecErro
             limits.memory_swap.filter(|swap| *swap != 0),
         )?);
     }
+    if let Some(bytes) = limits.memory_reservation {
+        require_controller(inputs.host, "limits.memory_reservation", "memory")?;
+        memory.set_reservation(Some(i64::try_from(bytes).unwrap_or(i64::MAX)));
+    }
     // Cgroup v2 has neither setting, and Docker omits them there too.
     if inputs.host.cgroups.version != CgroupVersion::V2 && inputs.host.cgroups.has("memory") {
         memory
@@ -147,23 +151,36 @@ fn cpu(inputs: &LimitInputs<'_>) -> Result<Option<oci::LinuxCpu>, SpecError> {
     if let Some(nanos) = limits.cpu_nanos.filter(|nanos| *nanos != 0) {
         cpu.set_quota(Some(quota(inputs, nanos)?))
             .set_period(Some(CPU_PERIOD));
+    } else if limits.cpu_quota.is_some() || limits.cpu_period.is_some() {
+        require_controller(inputs.host, "limits.cpu_quota", "cpu")?;
+        cpu.set_quota(limits.cpu_quota.and_then(|quota| i64::try_from(quota).ok()))
+            .set_period(Some(limits.cpu_period.unwrap_or(CPU_PERIOD)));
     }
     // As in Docker, 0 means unset and other values are clamped to the kernel's range.
     if let Some(shares) = limits.cpu_shares.filter(|shares| *shares != 0) {
         require_controller(inputs.host, "limits.cpu_shares", "cpu")?;
         cpu.set_shares(Some(shares.clamp(MIN_SHARES, MAX_SHARES)));
     }
-    if let Some(cpus) = limits.cpuset.as_deref().filter(|cpus| !cpus.is_empty()) {
-        if !is_cpu_list(cpus) {
-            return Err(SpecError::new(
-                "limits.cpuset",
-                format!("expected numbers and ranges of cpus such as 0-2,4, found {cpus:?}"),
-            ));
-        }
-        require_controller(inputs.host, "limits.cpuset", "cpuset")?;
-        cpu.set_cpus(Some(cpus.to_owned()));
-    }
+    cpu.set_cpus(cpuset(inputs, "limits.cpuset", limits.cpuset.as_deref())?)
+        .set_mems(cpuset(
+            inputs,
+            "limits.cpuset_mems",
+            limits.cpuset_mems.as_deref(),
+        )?);
     Ok((cpu != oci::LinuxCpu::default()).then_some(cpu))
+}
+
+/// Validates a list of CPUs or of memory nodes.
+fn cpuset(inputs: &LimitInputs<'_>, field: &str, list: Option<&str>) -> Result<Option<String>, SpecError> {
+    let Some(list) = list.filter(|list| !list.is_empty()) else {
+        return Ok(None);
+    };
+    if !is_cpu_list(list) {
+        let message = format!("expected numbers and ranges of cpus such as 0-2,4, found {list:?}");
+        return Err(SpecError::new(field, message));
+    }
+    require_controller(inputs.host, field, "cpuset")?;
+    Ok(Some(list.to_owned()))
 }
 
 /// Checks the syntax only. The kernel checks that the CPUs exist.

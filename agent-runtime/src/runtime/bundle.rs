@@ -235,6 +235,7 @@ fn write_spawn_files(
         writable_cgroups: bundle.spec.privileged,
         binds,
         terminal: bundle.spec.tty,
+        marker_files: bundle.spec.marker_files,
     };
     write_json(&directory.join(layout::BUNDLE).join(layout::CONFIG), &config)?;
     write_json(&directory.join(layout::CREATE), &request)

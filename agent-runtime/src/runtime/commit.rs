@@ -193,6 +193,12 @@ fn merge_config(spec: &ContainerSpec, image: ImageConfig) -> ImageConfig {
     if let Some(command) = &spec.command {
         config.cmd = Some(command.clone());
     }
+    let is_unset = |entry: &str| {
+        spec.unset_env
+            .iter()
+            .any(|name| entry.split('=').next() == Some(name))
+    };
+    config.env.retain(|entry| !is_unset(entry));
     for (name, value) in &spec.env {
         let prefix = format!("{name}=");
         config.env.retain(|existing| !existing.starts_with(&prefix));

@@ -268,8 +268,10 @@ fn process_owner(directory: &RunDir) -> Option<(u32, u32)> {
     Some((process.uid, process.gid))
 }
 
-/// Mount points that every container has.
-const ALWAYS_MOUNTED: [&str; 6] = [
+/// Mount points and marker files that every container has.
+const ALWAYS_MOUNTED: [&str; 8] = [
+    ".dockerenv",
+    "etc/mtab",
     "dev",
     "proc",
     "sys",

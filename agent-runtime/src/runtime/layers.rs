@@ -40,6 +40,13 @@ impl Runtime {
             .unwrap_or_else(|| id.clone())
     }
 
+    /// Returns the paths of the files that are mounted at the container's `/etc/hostname`, `/etc/hosts` and
+    /// `/etc/resolv.conf`.
+    pub fn network_file_paths(&self, id: &ContainerId) -> [PathBuf; 3] {
+        let upper = self.upper_dir(id);
+        [layout::HOSTNAME, layout::HOSTS, layout::RESOLV_CONF].map(|name| upper.with_file_name(name))
+    }
+
     /// Returns the container's overlay upper directory.
     pub(super) fn upper_dir(&self, id: &ContainerId) -> PathBuf {
         self.inner.snapshots.upper_dir(self.snapshot_id(id).as_str())

@@ -56,8 +56,8 @@ pub enum LimitsError {
 type Setting = (&'static str, &'static str, String);
 
 impl Runtime {
-    /// Sets a running container's memory, swap, CPU and PID limits. An unset one becomes unlimited. Other
-    /// kinds of limits are unchanged.
+    /// Sets a running container's memory, swap, CPU and PID limits. An unset one becomes unlimited. Also
+    /// sets the I/O weight if the kernel supports one. Other kinds of limits are unchanged.
     pub async fn update_limits(&self, id: &ContainerId, limits: &Limits) -> Result<(), LimitsError> {
         let entry = self.inner.entry(id);
         let _guard = entry.lock().await;
@@ -82,7 +82,10 @@ impl Runtime {
             let group = cgroup.directory(controller)?;
             Some((group.join(name), value))
         });
-        write_all(files)
+        let weight = limits.block_io.weight.into_iter().flat_map(io_weights);
+        let weight = weight
+            .filter_map(|(controller, name, value)| Some((cgroup.directory(controller)?.join(name), value)));
+        write_all(files.chain(weight.filter(|(file, _)| file.exists()).take(1)))
     }
 }
 
@@ -109,7 +112,7 @@ fn settings(inputs: &LimitInputs<'_>) -> Result<Vec<Setting>, SpecError> {
     let memory = memory.unwrap_or_default();
     let (limit, swap) = (memory.limit(), memory.swap().filter(|swap| *swap >= 0));
     let cpu = cpu.unwrap_or_default();
-    let quota = cpu.quota();
+    let (quota, period) = (cpu.quota(), cpu.period().unwrap_or(DEFAULT_PERIOD));
     let pids = pids.map_or_else(|| "max".to_owned(), |pids| pids.limit().to_string());
     let mut settings: Vec<Setting> = Vec::new();
     if inputs.host.cgroups.version == CgroupVersion::V2 {
@@ -120,7 +123,12 @@ fn settings(inputs: &LimitInputs<'_>) -> Result<Vec<Setting>, SpecError> {
             let swap = swap.zip(limit).map(|(both, memory)| both - memory);
             settings.push(("memory", "memory.swap.max", or_max(swap)));
         }
-        settings.push(("cpu", "cpu.max", format!("{} {DEFAULT_PERIOD}", or_max(quota))));
+        settings.push((
+            "memory",
+            "memory.low",
+            memory.reservation().unwrap_or(0).to_string(),
+        ));
+        settings.push(("cpu", "cpu.max", format!("{} {period}", or_max(quota))));
         settings.push(("cpu", "cpu.weight", weight(cpu.shares()).to_string()));
     } else {
         let or_unlimited = |number: Option<i64>| number.unwrap_or(-1).to_string();
@@ -132,7 +140,12 @@ fn settings(inputs: &LimitInputs<'_>) -> Result<Vec<Setting>, SpecError> {
         if inputs.kernel.swap_limit && swap.is_some() {
             settings.push(("memory", "memory.memsw.limit_in_bytes", or_unlimited(swap)));
         }
-        settings.push(("cpu", "cpu.cfs_period_us", DEFAULT_PERIOD.to_string()));
+        settings.push((
+            "memory",
+            "memory.soft_limit_in_bytes",
+            or_unlimited(memory.reservation()),
+        ));
+        settings.push(("cpu", "cpu.cfs_period_us", period.to_string()));
         settings.push(("cpu", "cpu.cfs_quota_us", or_unlimited(quota)));
         let shares = cpu.shares().unwrap_or(DEFAULT_SHARES);
         settings.push(("cpu", "cpu.shares", shares.to_string()));
@@ -140,8 +153,23 @@ fn settings(inputs: &LimitInputs<'_>) -> Result<Vec<Setting>, SpecError> {
     if let Some(cpus) = cpu.cpus() {
         settings.push(("cpuset", "cpuset.cpus", cpus.clone()));
     }
+    if let Some(nodes) = cpu.mems() {
+        settings.push(("cpuset", "cpuset.mems", nodes.clone()));
+    }
     settings.push(("pids", "pids.max", pids));
     Ok(settings)
+}
+
+/// Returns the writes that set an I/O weight from 10 to 1000, in order of preference. Which of the files
+/// exists depends on the cgroup version and the I/O scheduler.
+fn io_weights(weight: u16) -> [Setting; 4] {
+    let scaled = 1 + u64::from(weight.saturating_sub(10)) * (MAX_WEIGHT - 1) / 990;
+    [
+        ("blkio", "blkio.weight", weight.to_string()),
+        ("blkio", "blkio.bfq.weight", weight.to_string()),
+        ("io", "io.bfq.weight", weight.to_string()),
+        ("io", "io.weight", scaled.to_string()),
+    ]
 }
 
 /// Converts CPU shares (2 to 262144) to a v2 weight, as runc does.
@@ -195,6 +223,28 @@ mod tests {
     }
 
     #[test]
+    fn writes_quota_reservation_and_memory_nodes() {
+        let limits = Limits {
+            cpu_quota: Some(20_000),
+            cpu_period: Some(50_000),
+            memory_reservation: Some(8 << 20),
+            cpuset_mems: Some("0".to_owned()),
+            pids: Some(0),
+            ..Limits::default()
+        };
+        assert_eq!(
+            written(CgroupVersion::V2, &limits)[2..],
+            [
+                "memory.low=8388608",
+                "cpu.max=20000 50000",
+                "cpu.weight=100",
+                "cpuset.mems=0",
+                "pids.max=max"
+            ]
+        );
+    }
+
+    #[test]
     fn limits_are_written_in_valid_order() {
         let limits = Limits {
             memory: Some(64 << 20),
@@ -210,6 +260,7 @@ mod tests {
                 "memory.memsw.limit_in_bytes=-1",
                 "memory.limit_in_bytes=67108864",
                 "memory.memsw.limit_in_bytes=134217728",
+                "memory.soft_limit_in_bytes=-1",
                 "cpu.cfs_period_us=100000",
                 "cpu.cfs_quota_us=150000",
                 "cpu.shares=2048",
@@ -222,6 +273,7 @@ mod tests {
             [
                 "memory.max=67108864",
                 "memory.swap.max=67108864",
+                "memory.low=0",
                 "cpu.max=150000 100000",
                 "cpu.weight=79",
                 "cpuset.cpus=0-1",
@@ -231,6 +283,7 @@ mod tests {
         let none = [
             "memory.max=max",
             "memory.swap.max=max",
+            "memory.low=0",
             "cpu.max=max 100000",
             "cpu.weight=100",
             "pids.max=max",

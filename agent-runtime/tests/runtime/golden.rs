@@ -89,6 +89,7 @@ impl ProbeRunner {
 
     fn spec(&self, words: &[&str], network: Network) -> ContainerSpec {
         let mut spec = ContainerSpec::new(fresh_id(), self.image.clone(), network);
+        spec.marker_files = true;
         spec.command = Some(words.iter().map(|word| (*word).to_owned()).collect());
         spec
     }

@@ -9,12 +9,13 @@ use super::{
 };
 use crate::v1;
 use shoal_core::model::{
-    BindRecursive, BlockIo, ContainerSpec, Device, DeviceIo, DnsSpec, HealthCheck, HealthTest, Hook, IpcMode,
-    Limits, LogSpec, Mount, MountSource, NetworkMode, Propagation, Ulimit, VolumeDriver,
+    BindRecursive, BlockIo, CgroupSettings, ConsoleSize, ContainerSpec, Device, DeviceIo, DnsSpec,
+    HealthCheck, HealthTest, Hook, IpcMode, Limits, LiveLimits, LogSpec, Mount, MountSource, NetworkMode,
+    Propagation, Sandbox, Ulimit, VolumeDriver,
 };
 
 same_variants!(NetworkMode, v1::NetworkMode, Networks, Host, None, Service);
-same_variants!(IpcMode, v1::IpcMode, Private, Host);
+same_variants!(IpcMode, v1::IpcMode, Private, Host, None);
 same_variants!(Propagation, v1::Propagation, Private, Slave, Shared);
 same_variants!(
     BindRecursive,
@@ -81,7 +82,65 @@ wire_struct!(ContainerSpec <=> v1::ContainerSpec {
     block_io with OmitDefault,
     mac_address,
     seccomp_profile,
+    cgroup with OmitDefault,
+    sandbox with OmitDefault,
+    unset_env,
+    console_size,
+    literal,
 });
+
+wire_struct!(CgroupSettings <=> v1::CgroupSettings {
+    cpu_period <=> cpu_period_us,
+    cpu_quota <=> cpu_quota_us,
+    cpuset_mems,
+    memory_reservation <=> memory_reservation_bytes,
+});
+
+wire_struct!(Sandbox <=> v1::Sandbox {
+    host_uts,
+    private_cgroup_namespace,
+    masked_paths,
+    read_only_paths,
+});
+
+wire_struct!(ConsoleSize <=> v1::ConsoleSize {
+    rows,
+    columns,
+});
+
+/// Implements the conversions of a request that carries `LiveLimits` among other fields.
+macro_rules! carries_live_limits {
+    ($request:ty) => {
+        impl $request {
+            /// Returns the request with these limits.
+            pub fn with_live_limits(self, limits: LiveLimits) -> Self {
+                Self {
+                    limits: Some(limits.limits.into()),
+                    memory_swap: limits.memory_swap,
+                    cpu_shares: limits.cpu_shares,
+                    cpuset: limits.cpuset,
+                    cgroup: OmitDefault.encode(limits.cgroup),
+                    io_weight: Saturating(u16::MAX).encode(limits.io_weight),
+                    ..self
+                }
+            }
+
+            pub fn live_limits(&self) -> Result<LiveLimits, Malformed> {
+                Ok(LiveLimits {
+                    limits: self.limits.unwrap_or_default().into(),
+                    memory_swap: self.memory_swap,
+                    cpu_shares: self.cpu_shares,
+                    cpuset: self.cpuset.clone(),
+                    cgroup: OmitDefault.decode(self.cgroup.clone())?,
+                    io_weight: Saturating(u16::MAX).decode(self.io_weight)?,
+                })
+            }
+        }
+    };
+}
+
+carries_live_limits!(v1::UpdateContainerRequest);
+carries_live_limits!(v1::ContainerLimitRequest);
 
 wire_tuple!(v1::StringList { values } <=> Vec<String>);
 wire_tuple!(v1::ExtraHost { name, address } <=> (String, String));

@@ -4,7 +4,8 @@
 //! default. Only the image digest is resolved here.
 
 use super::{
-    Bytes, CdiDevices, CpuNanos, Labels, MacAddress, PROJECT_SEED_LABEL, PayloadUse, project_digest,
+    Bytes, CdiDevices, CgroupSettings, ConsoleSize, CpuNanos, Labels, MacAddress, PROJECT_SEED_LABEL,
+    PayloadUse, Sandbox, project_digest,
 };
 use crate::seccomp::Seccomp;
 use serde::{Deserialize, Serialize};
@@ -12,6 +13,9 @@ use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 /// Label of a container whose process starts only after a client has attached, as with `docker run`.
 pub const AWAITS_CLIENT: &str = "shoal.awaits-client";
+
+/// Docker's default options of a tmpfs. Of two opposing options, the later one wins.
+const TMPFS_DEFAULTS: &str = "noexec,nosuid,nodev,";
 
 /// The configuration of a task's container. Workers store it as JSON, and fields that an older version did
 /// not write take their defaults.
@@ -39,7 +43,8 @@ pub struct ContainerSpec {
     pub mounts: Vec<Mount>,
     pub network: NetworkMode,
     /// The service whose network namespace is shared under `NetworkMode::Service`. In a `StackSpec` this is
-    /// its name in the Compose file, and otherwise its full name in the cluster.
+    /// its name in the Compose file, and otherwise its full name in the cluster. A standalone container may
+    /// also name a container of its node, by name or full id.
     pub network_service: Option<String>,
     pub limits: Limits,
     pub ulimits: BTreeMap<String, Ulimit>,
@@ -108,6 +113,14 @@ pub struct ContainerSpec {
     /// A seccomp profile in Docker's JSON format. It replaces the default filter and also applies to
     /// privileged containers.
     pub seccomp_profile: Option<String>,
+    pub cgroup: CgroupSettings,
+    pub sandbox: Sandbox,
+    /// Variables that are removed from the environment, even if the image sets them.
+    pub unset_env: Vec<String>,
+    /// The initial size of the terminal, if `tty` is set.
+    pub console_size: Option<ConsoleSize>,
+    /// Disables template expansion, so that `{{` in the environment and in mounts is ordinary text.
+    pub literal: bool,
 }
 
 impl ContainerSpec {
@@ -269,6 +282,33 @@ impl MountSource {
         project_digest(seed).map(|_| seed.as_str())
     }
 
+    /// Creates a tmpfs with comma-separated mount options, which `Tmpfs` cannot hold. It is stored as an
+    /// anonymous volume, a form that workers of every release can mount.
+    pub fn tmpfs_with_options(options: &str) -> Self {
+        let options = format!("{TMPFS_DEFAULTS}{options}");
+        let options = [("type", "tmpfs"), ("device", "tmpfs"), ("o", options.as_str())];
+        let options = options.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        Self::Volume {
+            name: None,
+            no_copy: true,
+            subpath: None,
+            driver: VolumeDriver {
+                name: String::new(),
+                options: options.into(),
+            },
+            labels: Labels::new(),
+        }
+    }
+
+    /// Returns the options of a mount that `tmpfs_with_options` created.
+    pub fn tmpfs_options(&self) -> Option<&str> {
+        let Self::Volume { driver, .. } = self else {
+            return None;
+        };
+        let options = driver.options.get("o")?.strip_prefix(TMPFS_DEFAULTS)?;
+        (*self == Self::tmpfs_with_options(options)).then_some(options)
+    }
+
     /// Creates a mount of a whole local volume.
     pub fn volume(name: Option<String>, no_copy: bool) -> Self {
         Self::Volume {
@@ -343,6 +383,8 @@ pub enum IpcMode {
     #[default]
     Private,
     Host,
+    /// A private namespace without /dev/shm.
+    None,
 }
 
 /// DNS settings for names outside the cluster. Empty fields use the host's settings.

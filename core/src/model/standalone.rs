@@ -3,7 +3,7 @@
 //! A standalone container is stored as a service with at most one task, pinned to one node. Its replica count
 //! is 1 if it should run and 0 if it is stopped. Its writable layer stays on that node between runs.
 
-use super::{ContainerSpec, Limits, NodeId};
+use super::{CgroupSettings, ContainerSpec, Limits, NodeId};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -37,6 +37,9 @@ pub struct LiveLimits {
     pub memory_swap: Option<i64>,
     pub cpu_shares: Option<u64>,
     pub cpuset: Option<String>,
+    pub cgroup: CgroupSettings,
+    /// The weight in `BlockIo`.
+    pub io_weight: Option<u16>,
 }
 
 impl LiveLimits {
@@ -46,6 +49,8 @@ impl LiveLimits {
             memory_swap: container.memory_swap,
             cpu_shares: container.cpu_shares,
             cpuset: container.cpuset.clone(),
+            cgroup: container.cgroup.clone(),
+            io_weight: container.block_io.weight,
         }
     }
 
@@ -54,6 +59,37 @@ impl LiveLimits {
         container.memory_swap = self.memory_swap;
         container.cpu_shares = self.cpu_shares;
         container.cpuset = self.cpuset;
+        container.cgroup = self.cgroup;
+        container.block_io.weight = self.io_weight;
+    }
+
+    /// Returns these limits, with the unset ones taken from `current`. A number of CPUs replaces a quota and
+    /// period, and the reverse.
+    pub fn or(self, mut current: Self) -> Self {
+        let (limits, cgroup) = (self.limits, self.cgroup);
+        if limits.cpu.is_some() {
+            (current.cgroup.cpu_period, current.cgroup.cpu_quota) = (None, None);
+        }
+        if cgroup.cpu_quota.is_some() {
+            current.limits.cpu = None;
+        }
+        Self {
+            limits: Limits {
+                cpu: limits.cpu.or(current.limits.cpu),
+                memory: limits.memory.or(current.limits.memory),
+                pids: limits.pids.or(current.limits.pids),
+            },
+            memory_swap: self.memory_swap.or(current.memory_swap),
+            cpu_shares: self.cpu_shares.or(current.cpu_shares),
+            cpuset: self.cpuset.or(current.cpuset),
+            cgroup: CgroupSettings {
+                cpu_period: cgroup.cpu_period.or(current.cgroup.cpu_period),
+                cpu_quota: cgroup.cpu_quota.or(current.cgroup.cpu_quota),
+                cpuset_mems: cgroup.cpuset_mems.or(current.cgroup.cpuset_mems),
+                memory_reservation: cgroup.memory_reservation.or(current.cgroup.memory_reservation),
+            },
+            io_weight: self.io_weight.or(current.io_weight),
+        }
     }
 }
 

@@ -7,7 +7,10 @@
 use super::tasks::{TaskNode, is_live, task_node};
 use crate::{
     draft::Draft,
-    model::{Availability, NodeId, Slot, Task, TaskState, WaitCode},
+    model::{
+        Availability, NodeId, Service, Slot, StandaloneSpec, Task, TaskId, TaskState, WaitCode,
+        service_of_container, task_of_container,
+    },
     store::StoreView,
     waiting,
 };
@@ -17,6 +20,29 @@ use std::{cmp::Reverse, sync::Arc};
 fn target_service<'a>(view: &'a StoreView, task: &Task) -> Option<&'a str> {
     let revision = view.revision(&task.revision_key())?;
     revision.task.container.shares_with()
+}
+
+/// Resolves the name in a sharer's spec to a service, and to one of its tasks if the name is a task's
+/// container id. For a standalone sharer, the containers of its node take precedence over services.
+pub(crate) fn target<'a>(
+    view: &'a StoreView,
+    sharer: Option<&StandaloneSpec>,
+    name: &str,
+) -> Option<(&'a Arc<Service>, Option<TaskId>)> {
+    let on_node = sharer.and_then(|StandaloneSpec { node, .. }| {
+        let by_id = service_of_container(name).and_then(|id| view.service(&id));
+        let by_id = by_id.filter(|other| other.spec.own.as_ref().is_some_and(|other| other.node == *node));
+        if let Some(container) = by_id.or_else(|| view.container_by_name(node, name)) {
+            return Some((container, None));
+        }
+        let (id, _, _) = task_of_container(name)?;
+        let task = view.task(&id).filter(|task| task.node.as_ref() == Some(node))?;
+        Some((view.service(&task.service)?, Some(id)))
+    });
+    // A worker's own container must never follow a service or reach into its tasks.
+    let is_node_scoped = sharer.is_some_and(|sharer| sharer.node_scoped);
+    let found = on_node.or_else(|| Some((view.service_by_name(name)?, None)));
+    found.filter(|(other, _)| !is_node_scoped || other.spec.own.is_some())
 }
 
 /// Returns the task's container if others can currently join its namespaces.
@@ -35,18 +61,16 @@ fn candidates<'a>(
     let standalone = view
         .service(&sharer.service)
         .and_then(|sharer| sharer.spec.own.as_ref());
-    // For a standalone container, a container on the same node takes precedence over a service of that name.
-    let same_node = standalone.and_then(|standalone| view.container_by_name(&standalone.node, service));
-    // The sharer runs where the shared task runs, so a worker's own container must never follow a service.
-    let is_node_scoped = standalone.is_some_and(|standalone| standalone.node_scoped);
-    let service = same_node.or_else(|| view.service_by_name(service).filter(|_| !is_node_scoped));
-    let survives_drain = same_node.is_some();
+    let (service, only) = target(view, standalone, service).unzip();
+    let only = only.flatten();
+    let is_standalone = service.is_some_and(|service| service.spec.own.is_some());
     let tasks = service
         .into_iter()
-        .flat_map(|service| view.tasks_of_service(&service.id));
+        .flat_map(|service| view.tasks_of_service(&service.id))
+        .filter(move |task| only.as_ref().is_none_or(|id| *id == task.id));
     tasks.filter_map(move |task| {
         let stays = match task_node(view, task) {
-            TaskNode::Up(node) => survives_drain || node.spec.availability != Availability::Drain,
+            TaskNode::Up(node) => is_standalone || node.spec.availability != Availability::Drain,
             TaskNode::Down(_) | TaskNode::Gone => false,
         };
         let container = joinable_container(task).filter(|_| stays)?;

@@ -334,7 +334,7 @@ impl DirtySet {
         self.dependencies
             .extend(self.awaiting.waiting_for(&service.spec.name).cloned());
         self.sweeps.insert(service.id.clone());
-        self.sweep_sharers(&service.spec.name);
+        self.sweep_sharers(service, []);
         if let Some(other) = service.spec.task.container.shares_with()
             && let Some(sharers) = self.sharers.get_mut(other)
         {
@@ -349,10 +349,19 @@ impl DirtySet {
         }
     }
 
-    /// Marks the services that share namespaces with the named one, since their tasks may have to move.
-    fn sweep_sharers(&mut self, name: &str) {
-        self.sweeps
-            .extend(self.sharers.get(name).into_iter().flatten().cloned());
+    /// Marks the services that share namespaces with `service` or with one of its `containers`, since their
+    /// tasks may have to move.
+    fn sweep_sharers(&mut self, service: &Service, containers: impl IntoIterator<Item = String>) {
+        let standalone = service.spec.own.as_ref();
+        let id = standalone.map(|_| crate::model::container_id(&service.id));
+        for name in containers
+            .into_iter()
+            .chain(id)
+            .chain([service.spec.name.clone()])
+        {
+            self.sweeps
+                .extend(self.sharers.get(&name).into_iter().flatten().cloned());
+        }
     }
 
     /// Handles a task that was created, changed or deleted.
@@ -387,7 +396,7 @@ impl DirtySet {
             && joinable(sides[0]) != joinable(sides[1])
             && let Some(service) = view.service(&task.service)
         {
-            self.sweep_sharers(&service.spec.name);
+            self.sweep_sharers(service, sides.map(joinable).into_iter().flatten());
         }
         // After the scheduler placed a task, recheck its slot only if something may be waiting for the
         // placement: an update, a drain or an older task of the slot. The node itself is known to be

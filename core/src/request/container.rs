@@ -13,7 +13,7 @@ use super::{
 use crate::{
     constraint,
     model::{
-        Availability, DesiredState, Limits, Mode, NetworkUse, Node, NodeId, NodeState, PublishedPort,
+        Availability, DesiredState, LiveLimits, Mode, NetworkUse, Node, NodeId, NodeState, PublishedPort,
         RestartCondition, RestartPolicy, Service, ServiceSpec, StandaloneSpec, StopOptions, Task, WaitCode,
     },
     orchestrator::{
@@ -51,10 +51,7 @@ pub enum ContainerChange {
 pub struct ContainerUpdate {
     /// The restart policy, and whether it is `unless-stopped`.
     pub restart: Option<(RestartPolicy, bool)>,
-    pub limits: Limits,
-    pub memory_swap: Option<i64>,
-    pub cpu_shares: Option<u64>,
-    pub cpuset: Option<String>,
+    pub limits: LiveLimits,
 }
 
 pub(super) fn create(tx: &mut Transaction<'_>, spec: &ServiceSpec, any_node: bool) -> PlanResult<Response> {
@@ -74,6 +71,7 @@ pub(super) fn insert(
     } else {
         spec.clone()
     };
+    let spec = &super::formats::without_console_size_if_older(spec, tx.version);
     Rejection::from_field_errors(validate::service(spec)).map_or(Ok(()), Err)?;
     let Some(standalone) = &spec.own else {
         let message = "a standalone container needs a node, and the spec names none";
@@ -293,13 +291,11 @@ fn update(tx: &mut Transaction<'_>, service: &Service, update: &ContainerUpdate)
         }
     }
     let container = &mut spec.task.container;
-    let Limits { cpu, memory, pids } = update.limits;
-    container.limits.cpu = cpu.or(container.limits.cpu);
-    container.limits.memory = memory.or(container.limits.memory);
-    container.limits.pids = pids.or(container.limits.pids);
-    container.memory_swap = update.memory_swap.or(container.memory_swap);
-    container.cpu_shares = update.cpu_shares.or(container.cpu_shares);
-    container.cpuset = update.cpuset.clone().or(container.cpuset.take());
+    update
+        .limits
+        .clone()
+        .or(LiveLimits::of(container))
+        .apply_to(container);
     update_spec(tx, service, spec)
 }
 

@@ -42,6 +42,14 @@ pub(super) fn container_id_format(view: &StoreView, node: &NodeId, version: u32)
     }
 }
 
+/// Returns the spec without its console size if `version` cannot store it. Clients send one with every
+/// terminal, and resize the terminal after the start anyway.
+pub(super) fn without_console_size_if_older(spec: &ServiceSpec, version: u32) -> ServiceSpec {
+    let mut spec = spec.clone();
+    spec.task.container.console_size.take_if(|_| version < 13);
+    spec
+}
+
 /// Rejects changes that need a newer entry format than `version`.
 pub(super) fn check(changes: &[Change], version: u32) -> Result<(), Rejection> {
     if version >= ENTRY_VERSION {

@@ -95,6 +95,11 @@ fn first_privilege(spec: &ContainerSpec) -> Option<(&'static str, String)> {
             "system_paths_unconfined",
             "systempaths=unconfined",
         ),
+        (
+            spec.sandbox.masked_paths.is_some() || spec.sandbox.read_only_paths.is_some(),
+            "sandbox",
+            "custom masked or read-only paths",
+        ),
         (unconfined, "apparmor", "apparmor=unconfined"),
         (any_privileged(&spec.post_start), "post_start", "privileged hooks"),
         (any_privileged(&spec.pre_stop), "pre_stop", "privileged hooks"),

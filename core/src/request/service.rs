@@ -390,9 +390,7 @@ pub(super) fn check_shared(view: &StoreView, spec: &ServiceSpec) -> Result<(), R
         let message = format!("service {other:?} cannot share the namespaces of its own containers");
         return Err(Rejection::new(RejectionCode::Invalid, message));
     }
-    let standalone = spec.own.as_ref();
-    let same_node = standalone.and_then(|standalone| view.container_by_name(&standalone.node, other));
-    if view.service_by_name(other).is_none() && same_node.is_none() {
+    if crate::orchestrator::sharing::target(view, spec.own.as_ref(), other).is_none() {
         let message = format!("there is no service {other:?} to share namespaces with");
         return Err(Rejection::new(RejectionCode::NotFound, message)
             .with_hint("use the full service name, as shown by `shoal service ls`"));

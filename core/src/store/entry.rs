@@ -29,6 +29,7 @@ use serde::{Deserialize, Serialize};
 ///   - `docker_spec`, `previous_spec`, `selected_platforms`
 ///   - networks of one node, host gateways, driver options of attachments
 ///   - containers that a worker manages (`node_scoped`)
+///   - cgroup settings, sandbox, `ipc=none`, unset variables, console size, literal text
 pub const ENTRY_VERSION: u32 = 13;
 
 /// The format assumed for members that report none, as those of version 2 did.

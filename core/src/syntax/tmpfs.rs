@@ -2,7 +2,26 @@
 //!
 //! The options are those of tmpfs(5) and mount(8).
 
-use crate::model::{Bytes, Labels, Mount, MountSource, VolumeDriver};
+use crate::model::{Bytes, Mount, MountSource};
+
+/// Flags that differ from the defaults of a tmpfs or cancel an earlier flag.
+const FLAGS: [&str; 15] = [
+    "exec",
+    "suid",
+    "dev",
+    "atime",
+    "noatime",
+    "diratime",
+    "nodiratime",
+    "norelatime",
+    "strictatime",
+    "nostrictatime",
+    "sync",
+    "async",
+    "dirsync",
+    "mand",
+    "nomand",
+];
 
 /// The first option that is unknown or has an invalid value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -28,21 +47,19 @@ pub fn tmpfs_mount(target: &str, options: &str) -> Result<Mount, UnsupportedTmpf
             Some(("size" | "nr_inodes" | "nr_blocks", value)) if is_tmpfs_amount(value) => {
                 has_extra_options = true;
             }
-            None if matches!(option, "noatime" | "nodiratime" | "strictatime" | "sync") => {
-                has_extra_options = true;
-            }
-            None if option == "ro" => read_only = true,
-            None if matches!(option, "exec" | "suid" | "dev") => has_extra_options = true,
+            Some(("mpol", value)) if !value.is_empty() => has_extra_options = true,
+            None if FLAGS.contains(&option) => has_extra_options = true,
+            None if matches!(option, "ro" | "rw") => read_only = option == "ro",
             // These are the defaults for every tmpfs.
             None if matches!(
                 option,
-                "rw" | "noexec" | "nosuid" | "nodev" | "relatime" | "defaults"
+                "noexec" | "nosuid" | "nodev" | "relatime" | "defaults" | "private" | "rprivate"
             ) => {}
             _ => return Err(UnsupportedTmpfsOption(option.to_owned())),
         }
     }
     let source = if has_extra_options {
-        tmpfs_volume(options)
+        MountSource::tmpfs_with_options(options)
     } else {
         MountSource::Tmpfs { size, mode }
     };
@@ -61,24 +78,6 @@ fn is_tmpfs_amount(text: &str) -> bool {
     number.parse::<u32>().is_ok()
 }
 
-/// Represents a tmpfs with extra options as an anonymous volume, which is also removed with the task.
-fn tmpfs_volume(options: &str) -> MountSource {
-    // Start with Docker's defaults. Of two opposing options, the later one wins.
-    let options = format!("noexec,nosuid,nodev,{options}");
-    let options = [("type", "tmpfs"), ("device", "tmpfs"), ("o", options.as_str())];
-    let options = options.map(|(name, value)| (name.to_owned(), value.to_owned()));
-    MountSource::Volume {
-        name: None,
-        no_copy: true,
-        subpath: None,
-        driver: VolumeDriver {
-            name: String::new(),
-            options: options.into(),
-        },
-        labels: Labels::new(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -89,6 +88,13 @@ mod tests {
         fn printed_options_parse_back(size: u32, mode in 0..=0o7777_u32) {
             let mount = parse_tmpfs(&format!("/t:size={size},mode={mode:o}")).unwrap();
             prop_assert_eq!(mount.source, MountSource::Tmpfs { size: Some(Bytes(size.into())), mode: Some(mode) });
+        }
+
+        #[test]
+        fn extra_options_are_kept(flag in proptest::sample::select(FLAGS.to_vec()), uid: u32) {
+            let options = format!("uid={uid},{flag}");
+            let mount = tmpfs_mount("/t", &options).unwrap();
+            prop_assert_eq!(mount.source.tmpfs_options(), Some(options.as_str()));
         }
 
         #[test]

@@ -10,7 +10,7 @@ use crate::{
     devices::is_device_name,
     model::{
         BindRecursive, BlockIo, Bytes, ContainerSpec, CpuNanos, GpuChoice, GpuRequest, HealthCheck,
-        HealthTest, IpcMode, Labels, LogSpec, Mount, MountSource, Propagation, TaskSpec,
+        HealthTest, IpcMode, Labels, LogSpec, Mount, MountSource, Propagation, ServiceSpec, TaskSpec,
     },
     seccomp,
 };
@@ -42,15 +42,17 @@ const MIN_LOG: Bytes = Bytes(1 << 10);
 /// Maximum log files per container. Reading the log visits each one.
 const MAX_LOG_FILES: u32 = 1000;
 
-/// Validates a task spec. `service_labels` are the labels visible to templates.
-pub(super) fn check(errors: &mut FieldErrors, task: &TaskSpec, service_labels: Labels) {
+/// Validates a service's task spec. `service_labels` are the labels visible to templates.
+pub(super) fn check(errors: &mut FieldErrors, service: &ServiceSpec, service_labels: Labels) {
+    let (task, is_standalone) = (&service.task, service.own.is_some());
     let spec = &crate::templates::expand_sample(&mut errors.list, &task.container, service_labels);
     image(
         errors,
         ("task.container.image", &spec.image),
         ("task.container.image_digest", spec.image_digest.as_deref()),
     );
-    program(errors, spec);
+    program(errors, spec, is_standalone);
+    super::sandbox::check(errors, spec);
     labels(errors, "task.container.labels", &spec.labels);
     labels(errors, "task.container.annotations", &spec.annotations);
     let mounted = mounts(errors, spec);
@@ -63,7 +65,7 @@ pub(super) fn check(errors: &mut FieldErrors, task: &TaskSpec, service_labels: L
     capabilities::check(errors, "task.container.cap_add", &spec.cap_add);
     capabilities::check(errors, "task.container.cap_drop", &spec.cap_drop);
     network::mac_address(errors, spec);
-    network::uses(errors, task);
+    network::uses(errors, task, is_standalone);
     network::dns(errors, &spec.dns);
     network::hosts(errors, &spec.extra_hosts);
     if let Some(health) = &spec.health {
@@ -140,7 +142,7 @@ fn image(
     }
 }
 
-fn program(errors: &mut FieldErrors, spec: &ContainerSpec) {
+fn program(errors: &mut FieldErrors, spec: &ContainerSpec, is_standalone: bool) {
     for (field, words) in [("command", &spec.command), ("args", &spec.args)] {
         for (n, word) in words.iter().flatten().enumerate() {
             names::check_no_nul(errors, &format!("task.container.{field}[{n}]"), word);
@@ -156,7 +158,11 @@ fn program(errors: &mut FieldErrors, spec: &ContainerSpec) {
     if let Some(signal) = &spec.stop_signal {
         names::check_signal(errors, "task.container.stop_signal", signal);
     }
-    if let Some(grace) = spec.stop_grace.filter(|grace| *grace > MAX_GRACE) {
+    // No update or drain waits for a standalone container, so it may take any time to stop.
+    if let Some(grace) = spec
+        .stop_grace
+        .filter(|grace| *grace > MAX_GRACE && !is_standalone)
+    {
         errors.expected("task.container.stop_grace", "at most 1h", format!("{grace:?}"));
     }
     // The name goes into /etc/hosts, and Linux limits host names to 64 characters.

@@ -8,6 +8,28 @@ use super::FieldErrors;
 /// The maximum length of a DNS label, as in Swarm.
 const MAX_NAME: usize = 63;
 
+/// Maximum length of a standalone container's name. Docker sets none; this is the length of a path.
+const MAX_CONTAINER_NAME: usize = 4096;
+
+/// Returns whether a standalone container may have this name. As in Docker, it need not be a valid DNS name.
+/// Such a name does not resolve, but the container's short id and aliases do.
+pub fn is_container_name(name: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.len() <= MAX_CONTAINER_NAME
+        && name.chars().all(is_allowed)
+}
+
+pub(super) fn check_container(errors: &mut FieldErrors, field: &str, name: &str) {
+    if !is_container_name(name) {
+        errors.expected(
+            field,
+            "a letter or digit, then letters, digits, '-', '_' and '.', 4096 in all at most",
+            format!("{name:.300?}"),
+        );
+    }
+}
+
 pub(super) fn check(errors: &mut FieldErrors, field: &str, name: &str) {
     check_up_to(errors, field, name, MAX_NAME);
 }

@@ -246,7 +246,7 @@ pub(super) fn mac_address(errors: &mut FieldErrors, spec: &ContainerSpec) {
 }
 
 /// Validates a task's network mode and network attachments.
-pub(super) fn uses(errors: &mut FieldErrors, task: &TaskSpec) {
+pub(super) fn uses(errors: &mut FieldErrors, task: &TaskSpec, is_standalone: bool) {
     let networks = &task.networks;
     let other = task.container.network_service.as_deref();
     if other.is_some() != (task.container.network == NetworkMode::Service) {
@@ -312,27 +312,34 @@ pub(super) fn uses(errors: &mut FieldErrors, task: &TaskSpec) {
                 format!("network {:?} is named twice", used.network),
             );
         }
-        attachment(errors, &field, used);
+        attachment(errors, &field, used, is_standalone);
     }
 }
 
 /// Validates a service's driver options, aliases and links in one network.
-fn attachment(errors: &mut FieldErrors, field: &str, used: &NetworkUse) {
+fn attachment(errors: &mut FieldErrors, field: &str, used: &NetworkUse, is_standalone: bool) {
     if used.options.len() > MAX_OPTIONS {
         errors.expected(format!("{field}.options"), "at most 64", used.options.len());
     }
     labels(errors, &format!("{field}.options"), &used.options);
+    // Clients pass container names as aliases and link targets.
+    let needs_check = |name: &&String| !(is_standalone && names::is_container_name(name));
     if used.aliases.len() > MAX_ALIASES {
         errors.expected(format!("{field}.aliases"), "at most 64", used.aliases.len());
     }
-    for (m, alias) in used.aliases.iter().enumerate() {
+    for (m, alias) in used
+        .aliases
+        .iter()
+        .enumerate()
+        .filter(|(_, alias)| needs_check(alias))
+    {
         names::check_dns(errors, &format!("{field}.aliases[{m}]"), alias);
     }
     if used.links.len() > MAX_ALIASES {
         errors.expected(format!("{field}.links"), "at most 64", used.links.len());
     }
     for (m, (name, target)) in used.links.iter().enumerate() {
-        for name in [name, target] {
+        for name in [name, target].into_iter().filter(needs_check) {
             names::check_dns(errors, &format!("{field}.links[{m}]"), name);
         }
     }

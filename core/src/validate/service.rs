@@ -39,7 +39,10 @@ pub(crate) fn service_of_stack(spec: &ServiceSpec, stack: Option<&str>) -> Vec<F
         list: limits::service(spec),
     };
     if errors.list.is_empty() {
-        names::check_resolvable(&mut errors, "name", &spec.name);
+        match spec.own {
+            Some(_) => names::check_container(&mut errors, "name", &spec.name),
+            None => names::check_resolvable(&mut errors, "name", &spec.name),
+        }
         body(&mut errors, spec, stack);
     }
     errors.list
@@ -73,7 +76,7 @@ pub(super) fn body(errors: &mut FieldErrors, spec: &ServiceSpec, stack: Option<&
         job(errors, spec);
     }
     static_addresses(errors, spec);
-    container::check(errors, &spec.task, templates::labels(spec, stack));
+    container::check(errors, spec, templates::labels(spec, stack));
     placement(errors, spec);
     restart(errors, &spec.task.restart);
     update(errors, "update", &spec.update);

@@ -328,3 +328,50 @@ fn a_container_id_has_the_legacy_format_while_its_node_or_a_manager_is_older() {
         assert_eq!(found.unwrap().id, service);
     }
 }
+
+#[test]
+fn a_container_shares_namespaces_by_id_across_a_rename() {
+    let (mut world, nodes) = with_nodes(&["a"]);
+    let owner = create(&mut world, container("owner", &nodes[0], RestartCondition::None));
+    let mut spec = container("sharer", &nodes[0], RestartCondition::None);
+    spec.task.container.pid_service = Some(container_id(&owner));
+    let sharer = create(&mut world, spec);
+    change(&mut world, &sharer, START);
+    world.run_workers();
+    assert_eq!(phase(&world, &sharer), ContainerPhase::Created);
+    change(&mut world, &owner, START);
+    world.run_workers();
+    change(
+        &mut world,
+        &owner,
+        Change::Rename(format!("{}_", "x".repeat(300))),
+    );
+    world.run_workers();
+    assert_eq!(phase(&world, &sharer), ContainerPhase::Running);
+    let shared = tasks(&world, &sharer).pop().unwrap().network_container.clone();
+    assert_eq!(shared, tasks(&world, &owner).pop().unwrap().status.container);
+}
+
+#[test]
+fn an_update_changes_only_the_given_limits() {
+    use shoal_core::model::{CpuNanos, LiveLimits};
+    let (mut world, nodes) = with_nodes(&["a"]);
+    let mut spec = container("box", &nodes[0], RestartCondition::None);
+    spec.task.container.limits.cpu = Some(CpuNanos(500_000_000));
+    spec.task.container.limits.pids = Some(32);
+    spec.task.container.cpu_shares = Some(512);
+    let id = create(&mut world, spec);
+    let mut limits = LiveLimits::default();
+    limits.limits.pids = Some(0);
+    limits.cgroup.cpu_quota = Some(20_000);
+    let update = ContainerUpdate {
+        restart: None,
+        limits: limits.clone(),
+    };
+    change(&mut world, &id, Change::Update(Box::new(update)));
+    limits.cpu_shares = Some(512);
+    assert_eq!(
+        LiveLimits::of(&world.view().service(&id).unwrap().spec.task.container),
+        limits
+    );
+}

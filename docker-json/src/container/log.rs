@@ -4,13 +4,26 @@ use crate::{Dialect, Fields, ReadError};
 use serde_json::{Value, json};
 use shoal_core::model::{Bytes, LogSpec};
 
+/// Options that do not change what the node stores: it neither compresses log files nor buffers output, and
+/// attributes are added when the log is read.
+pub const PASSIVE_OPTIONS: [&str; 8] = [
+    "compress",
+    "env",
+    "env-regex",
+    "labels",
+    "labels-regex",
+    "max-buffer-size",
+    "mode",
+    "tag",
+];
+
 /// Log limits for the `none` driver: the minimum, which keeps only the last lines.
 const NO_LOG: LogSpec = LogSpec {
     max_size: Some(Bytes(1 << 10)),
     max_files: Some(1),
 };
 
-pub(crate) fn write(log: &LogSpec, dialect: Dialect) -> Option<Value> {
+pub fn write(log: &LogSpec, dialect: Dialect) -> Option<Value> {
     if dialect == Dialect::Engine && *log == NO_LOG {
         return Some(json!({"Name": "none"}));
     }
@@ -31,6 +44,7 @@ pub(crate) fn read(mut fields: Fields) -> Result<LogSpec, ReadError> {
 
 /// Reads the options of a log driver. Returns `None` if the driver is not supported.
 pub fn read_options(driver: &str, mut options: Fields) -> Result<Option<LogSpec>, ReadError> {
+    options.ignore(&PASSIVE_OPTIONS);
     let log = match driver {
         "" | "json-file" | "local" => LogSpec {
             max_size: options.take_parsed("max-size", "a number")?,

@@ -8,7 +8,7 @@ use crate::{
 use serde_json::{Value, json};
 use shoal_core::model::{BindRecursive, Bytes, Mount, MountSource, Propagation, VolumeDriver};
 
-pub(super) fn write(mount: &Mount, dialect: Dialect) -> Value {
+pub fn write(mount: &Mount, dialect: Dialect) -> Value {
     let mut object = match &mount.source {
         MountSource::Bind {
             path,

@@ -4,7 +4,7 @@ use crate::{Dialect, Fields, ReadError};
 use serde_json::{Value, json};
 use shoal_core::model::Ulimit;
 
-pub(super) fn write(name: &str, limit: &Ulimit, dialect: Dialect) -> Value {
+pub fn write(name: &str, limit: &Ulimit, dialect: Dialect) -> Value {
     let number = |limit: u64| match dialect {
         Dialect::Shoal if limit != u64::MAX => json!(limit),
         // Docker's clients parse a signed number.

@@ -46,7 +46,7 @@ const DEVICE_SETTINGS: [DeviceSetting; 5] = [
 ];
 
 /// Returns an object with all `Blkio…` keys.
-pub(crate) fn write(io: &BlockIo) -> Value {
+pub fn write(io: &BlockIo) -> Value {
     let mut object = json!({"BlkioWeight": io.weight});
     for setting in DEVICE_SETTINGS {
         let entry = |(path, device)| Some(json!({"Path": path, setting.amount_key: (setting.get)(device)?}));

@@ -4,7 +4,7 @@ use crate::{Fields, ReadError, value::omit_empty};
 use serde_json::{Value, json};
 use shoal_core::model::{CdiDevices, Device, GpuChoice, GpuRequest};
 
-pub(crate) fn write(device: &Device) -> Value {
+pub fn write(device: &Device) -> Value {
     json!({
         "PathOnHost": device.host_path,
         "PathInContainer": device.path,
@@ -27,7 +27,7 @@ pub fn read(mut fields: Fields) -> Result<Device, ReadError> {
     Ok(device)
 }
 
-pub(crate) fn write_requests(devices: &CdiDevices) -> Value {
+pub fn write_requests(devices: &CdiDevices) -> Value {
     let names = (!devices.names.is_empty()).then(|| json!({"Driver": "cdi", "DeviceIDs": devices.names}));
     let gpus = devices.gpus.iter().map(|request| {
         let (count, ids) = match &request.choice {

@@ -2,7 +2,7 @@
 //!
 //! `docs/docker.md` is generated from it.
 
-use super::{attach, change, files, get_logs, inspect, links, list, prune, stats};
+use super::{attach, change, create, files, get_logs, inspect, links, list, prune, stats, update};
 use crate::{
     calls::{Call, refused, served},
     logs,
@@ -14,21 +14,21 @@ pub(crate) const CALLS: &[Call] = &[
         "/containers/json",
         ["all", "limit", "size", "filters"],
         "lists this node's containers, those of services included",
-        list
+        list::list
     ),
     served!(
         "POST",
         "/containers/create",
         ["name", "platform"],
         "creates a container; 409 if the name is in use",
-        change::create
+        create::create
     ),
     served!(
         "GET",
         "/containers/{id}/json",
         ["size"],
         "inspects a container",
-        inspect
+        inspect::inspect
     ),
     served!(
         "POST",
@@ -84,7 +84,7 @@ pub(crate) const CALLS: &[Call] = &[
         "/containers/{id}/update",
         [],
         "changes the restart policy and limits",
-        change::update
+        update::update
     ),
     served!(
         "DELETE",

@@ -1,21 +1,20 @@
-//! Handlers that modify a container: create, start, stop, rename, remove and others.
+//! Handlers that modify a container: start, stop, rename, remove and others.
 //!
 //! Managers respond once a change is committed, but Docker clients expect it to have taken effect, so these
 //! handlers wait for that.
 
 use super::{
-    create::{self, parse, restart_policy},
-    links, mounts,
+    links, mounts, names,
     resolve::{ResolvedContainer, local_reference},
+    sharing,
     task_lifecycle::{self, Owner},
     users,
 };
 use crate::{
     calls::App,
     error::ApiError,
-    implicit_cluster,
     request::Request,
-    response::{HttpResponse, created, empty, json, json_lines},
+    response::{HttpResponse, empty, json_lines},
     shoald::request_id,
 };
 use http::StatusCode;
@@ -24,8 +23,7 @@ use shoal_api::{
     convert::error_details,
     v1::{self, ContainerCondition},
 };
-use shoal_core::model::{ContainerSpec, MountSource, REMOVE_AT_END, RestartPolicy, Service};
-use std::collections::BTreeSet;
+use shoal_core::model::REMOVE_AT_END;
 
 /// Shell exit codes for a command that is not executable or not found. Clients exit with the same codes.
 const NOT_EXECUTABLE: i32 = 126;
@@ -33,120 +31,6 @@ const NOT_FOUND: i32 = 127;
 
 /// Shell exit code of a process killed by `SIGKILL`.
 const KILLED: i32 = 128 + 9;
-
-pub(super) async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let name = Some(request.text("name").to_owned()).filter(|name| !name.is_empty());
-    let body = request.json().await?;
-    let mut parsed = parse(&name.unwrap_or_else(create::random_name), body.clone())?;
-    let container = &mut parsed.spec.task.container;
-    let reference = container.image.clone();
-    let inspected = app
-        .shoald
-        .local()
-        .image_inspect(v1::ImageInspectRequest { reference })
-        .await;
-    let Ok(inspected) = inspected else {
-        // On 404 the client pulls the image and retries.
-        return Err(ApiError::not_found(format!("No such image: {}", container.image)));
-    };
-    let inspected = inspected.into_inner();
-    let image = inspected.image.unwrap_or_default();
-    // If the client gave an image id, replace it with one of the image's names.
-    if !image.references.contains(&container.image)
-        && let Some(name) = image.references.first()
-        && image
-            .id
-            .trim_start_matches("sha256:")
-            .starts_with(container.image.trim_start_matches("sha256:"))
-    {
-        container.image.clone_from(name);
-    }
-    container.image_digest = Some(image.digest);
-    let stored: serde_json::Value = serde_json::from_slice(&inspected.config_json).unwrap_or_default();
-    let inherited = stored["config"]["Env"].as_array().into_iter().flatten();
-    let inherited = inherited.filter_map(|pair| pair.as_str()?.split('=').next());
-    if let Some(name) = inherited
-        .into_iter()
-        .find(|name| parsed.unset_env.iter().any(|other| other == name))
-    {
-        return Err(ApiError::unsupported(format!(
-            "Env: {name} without a value, which would unset a variable of the image,"
-        )));
-    }
-    for text in &parsed.volumes_from {
-        add_mounts(&app, text, container).await?;
-    }
-    if parsed.all_ports {
-        let exposed = stored["config"]["ExposedPorts"]
-            .as_object()
-            .cloned()
-            .unwrap_or_default();
-        create::publish_all(&mut parsed.spec, exposed.keys())?;
-    }
-    implicit_cluster::ensure(&app).await?;
-    crate::networks::members::merge_primary(&app, &mut parsed.spec.task.networks).await;
-    links::join(&app, &mut parsed.spec, &parsed.links).await?;
-    let message = v1::CreateContainerRequest {
-        node: super::SELF.to_owned(),
-        spec: Some(parsed.spec.into()),
-        request_id: request_id(),
-        no_resolve_image: true,
-        unless_stopped: parsed.unless_stopped,
-        awaits_client: false,
-        created_with: body.to_string(),
-        listed: false,
-    };
-    let response = app
-        .shoald
-        .containers()
-        .create_container(message)
-        .await
-        .map_err(map_create_error)?
-        .into_inner();
-    Ok(created(&json!({"Id": response.id, "Warnings": []})))
-}
-
-/// Adds the mounts of another container (`NAME[:ro|:rw]`), except at targets already in use.
-async fn add_mounts(app: &App, text: &str, container: &mut ContainerSpec) -> Result<(), ApiError> {
-    let (name, read_only) = match text.rsplit_once(':') {
-        Some((name, "ro")) => (name, true),
-        Some((name, "rw")) => (name, false),
-        _ => (text, false),
-    };
-    let other = ResolvedContainer::get_standalone(app, name).await?;
-    let service: Service = other.service.unwrap_or_default().try_into()?;
-    let spec = service.spec.task.container;
-    let reference = spec.image_digest.clone().unwrap_or_else(|| spec.image.clone());
-    let rpc = v1::ImageInspectRequest { reference };
-    let image = app.shoald.local().image_inspect(rpc).await.ok();
-    let image = image.map(|inspected| serde_json::from_slice(&inspected.into_inner().config_json));
-    let image: serde_json::Value = image.and_then(Result::ok).unwrap_or_default();
-    let mut targets: BTreeSet<String> = container
-        .mounts
-        .iter()
-        .map(|mount| mount.target.clone())
-        .collect();
-    for mut mount in mounts::all(&other.id, &spec, &image) {
-        let is_shared = matches!(
-            mount.source,
-            MountSource::Bind { .. } | MountSource::Volume { .. }
-        );
-        mount.read_only |= read_only;
-        if is_shared && targets.insert(mount.target.clone()) {
-            container.mounts.push(mount);
-        }
-    }
-    Ok(())
-}
-
-/// Turns 404 into 400. The missing object may be a network, but on 404 clients pull the image and retry.
-fn map_create_error(status: tonic::Status) -> ApiError {
-    let mut error = ApiError::from(status);
-    if error.status == StatusCode::NOT_FOUND {
-        error.status = StatusCode::BAD_REQUEST;
-    }
-    error
-}
 
 /// Waits until the container meets `condition`.
 pub(super) async fn wait_for(
@@ -200,6 +84,7 @@ pub(super) async fn start(app: App, request: Request) -> Result<HttpResponse, Ap
 async fn start_standalone(app: &App, resolved: &v1::OwnContainer) -> Result<HttpResponse, ApiError> {
     let lock = app.attachments.lock_start(&resolved.id).await;
     links::check_targets(app, resolved).await?;
+    sharing::check_start(app, resolved).await?;
     let clients = app.attachments.take(&resolved.id);
     let rpc = v1::StartContainerRequest {
         container: Some(local_reference(&resolved.id)),
@@ -296,6 +181,7 @@ pub(super) async fn restart(app: App, request: Request) -> Result<HttpResponse, 
         Owner::User(standalone) => *standalone,
         Owner::Service(task) => return task_lifecycle::restart(&app, &task, stop_options(&request)?).await,
     };
+    sharing::check_start(&app, &resolved).await?;
     let rpc = v1::StopContainerRequest {
         container: Some(local_reference(&resolved.id)),
         request_id: request_id(),
@@ -390,7 +276,7 @@ pub(super) async fn rename(app: App, request: Request) -> Result<HttpResponse, A
     let rpc = v1::RenameContainerRequest {
         container: Some(local_reference(&resolved.id)),
         request_id: request_id(),
-        name: request.text("name").trim_start_matches('/').to_owned(),
+        name: names::check_rename(&resolved, request.text("name"))?.to_owned(),
     };
     app.shoald.containers().rename_container(rpc).await?;
     Ok(empty(StatusCode::NO_CONTENT))
@@ -429,43 +315,6 @@ pub(super) async fn remove(app: App, request: Request) -> Result<HttpResponse, A
         users::remove_anonymous_volumes(&app, &id).await?;
     }
     Ok(empty(StatusCode::NO_CONTENT))
-}
-
-pub(super) async fn update(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let resolved = ResolvedContainer::get_standalone(&app, &request.name()).await?;
-    let mut fields = request.fields().await?;
-    let mut policy = RestartPolicy::default();
-    let has_policy = fields.has("RestartPolicy");
-    let mut restart = fields.object("RestartPolicy")?;
-    // The Docker CLI sends an empty policy to leave it unchanged.
-    let has_policy = has_policy && restart.is_set("Name");
-    let unless_stopped = restart_policy(&mut restart, &mut policy)?;
-    let mut container = ContainerSpec::default();
-    create::limits(&mut fields, &mut container)?;
-    fields.finish()?;
-    if let Ok(task) = ResolvedContainer::Standalone(Box::new(resolved.clone())).running_task() {
-        // Apply the limits to the running container before storing them, because the node may reject them.
-        let rpc = v1::ContainerLimitRequest {
-            container: task,
-            limits: Some(container.limits.into()),
-            memory_swap: container.memory_swap,
-            cpu_shares: container.cpu_shares,
-            cpuset: container.cpuset.clone(),
-        };
-        app.shoald.local().container_limit(rpc).await?;
-    }
-    let rpc = v1::UpdateContainerRequest {
-        container: Some(local_reference(&resolved.id)),
-        request_id: request_id(),
-        restart: has_policy.then(|| policy.into()),
-        unless_stopped,
-        limits: Some(container.limits.into()),
-        memory_swap: container.memory_swap,
-        cpu_shares: container.cpu_shares,
-        cpuset: container.cpuset,
-    };
-    app.shoald.containers().update_container(rpc).await?;
-    Ok(json(&json!({"Warnings": null})))
 }
 
 /// Handles `docker wait`. Sends the response headers immediately, and the body when the container exits.

@@ -1,30 +1,40 @@
 //! Converts the body of `docker create` and `docker run` into the spec of a standalone container.
 //!
-//! Every field is either consumed or rejected by its JSON path.
+//! An option that Docker would carry out is either part of the spec or rejected by its JSON path.
 
+mod call;
+mod container;
 mod host;
+mod mounts;
 mod options;
+mod platform;
+#[cfg(test)]
+mod round_trip;
 #[cfg(test)]
 mod short_syntax;
+mod verify;
 
-pub(super) use host::HOST_NAME;
-pub(crate) use host::{endpoint, limits, restart as restart_policy};
+pub(super) use call::{create, not_the_image};
+pub(crate) use host::{endpoint, restart as restart_policy};
+pub(super) use verify::restart_policy as verify_restart_policy;
 
+use super::{
+    document::{Document, clean_path, keys, texts},
+    kernel::Kernel,
+};
 use crate::error::ApiError;
-use serde_json::Value;
+use serde_json::{Value, json};
+use shoal_api::v1;
 use shoal_core::model::{
-    ContainerSpec, EndpointMode, Mode, Mount, MountSource, NetworkMode, PortMode, Protocol, PublishedPort,
-    REMOVE_AT_END, ServiceSpec,
+    EndpointMode, Mode, Mount, MountSource, NetworkMode, PortMode, Protocol, PublishedPort, REMOVE_AT_END,
+    ServiceSpec,
 };
 use shoal_core::syntax::parse_protocol;
-use shoal_docker_json::{
-    Fields,
-    container::{env, health},
-};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use shoal_docker_json::Fields;
+use std::collections::BTreeSet;
+
+/// Variables that the runtime sets in every container.
+const DEFAULT_VARIABLES: [&str; 3] = ["PATH", "HOSTNAME", "TERM"];
 
 /// The managers' limit on a container's links in one network.
 const MAX_LINKS: usize = 64;
@@ -34,100 +44,122 @@ const MAX_VOLUMES_FROM: usize = 256;
 
 /// A parsed create request.
 #[derive(Clone, Debug)]
-pub(super) struct CreateRequest {
-    pub(super) spec: ServiceSpec,
-    pub(super) unless_stopped: bool,
-    /// Whether the image's exposed ports are published too.
-    pub(super) all_ports: bool,
-    /// Containers whose mounts are copied, as `NAME[:ro]`.
-    pub(super) volumes_from: Vec<String>,
+struct CreateRequest {
+    spec: ServiceSpec,
+    unless_stopped: bool,
+    /// Containers whose mounts are copied, each with whether the copies are read-only.
+    volumes_from: Vec<(String, bool)>,
     /// Links on the default network, as (alias, target container).
-    pub(super) links: Vec<(String, String)>,
-    /// Variables listed without a value, which must be unset even if the image sets them.
-    pub(super) unset_env: Vec<String>,
+    links: Vec<(String, String)>,
+    document: Document,
 }
 
-pub(super) fn parse(name: &str, body: Value) -> Result<CreateRequest, ApiError> {
-    let mut fields = Fields::new("", body)?;
-    fields.expect("Runtime", &host::RUNTIMES)?;
-    // Ignore these fields: the attach request selects the streams, and argument escaping only applies to
-    // Windows.
-    fields.ignore(&[
-        "AttachStdin",
-        "AttachStdout",
-        "AttachStderr",
-        "StdinOnce",
-        "ArgsEscaped",
-        "OnBuild",
-    ]);
-    let exposed: BTreeMap<String, Value> = fields.take("ExposedPorts")?;
-    let volumes: BTreeMap<String, Value> = fields.take("Volumes")?;
-    let mac_address: String = fields.take("MacAddress")?;
-    let timeout: Option<u64> = fields.take_optional("StopTimeout")?;
-    let variables: Vec<String> = fields.take("Env")?;
-    let unset_env = variables.iter().filter(|variable| !variable.contains('='));
-    let unset_env = unset_env.cloned().collect();
-    let mut container = ContainerSpec {
-        image: fields.take("Image")?,
-        command: take_command(&mut fields, "Entrypoint")?,
-        args: take_command(&mut fields, "Cmd")?,
-        env: env::read(variables),
-        workdir: fields.take_non_zero("WorkingDir")?,
-        user: fields.take_non_zero("User")?,
-        hostname: fields.take_non_zero("Hostname")?,
-        domainname: fields.take_non_zero("Domainname")?,
-        labels: fields.take("Labels")?,
-        tty: fields.take("Tty")?,
-        stdin_open: fields.take("OpenStdin")?,
-        stop_signal: fields.take_non_zero("StopSignal")?,
-        stop_grace: timeout.map(Duration::from_secs),
-        health: health::take(&mut fields)?,
-        mac_address: parse_address(&mac_address, "MacAddress")?,
-        ..ContainerSpec::default()
-    };
-    if container.image.is_empty() {
-        return Err(ApiError::bad_request("Image: expected an image name, found none"));
+impl CreateRequest {
+    /// Reads a verified request.
+    fn read(name: &str, document: Document, version: (u32, u32), kernel: &Kernel) -> Result<Self, ApiError> {
+        let mut container = container::read(&document, version, kernel)?;
+        let mut spec = ServiceSpec {
+            name: name.to_owned(),
+            // The container is created stopped; a separate request starts it.
+            mode: Mode::Replicated { replicas: 0 },
+            // The name resolves to the container's address, not to a VIP.
+            endpoint_mode: EndpointMode::DnsRoundRobin,
+            // Events carry the labels of the service that stores the container.
+            labels: container.labels.clone(),
+            ..ServiceSpec::default()
+        };
+        let fields = Fields::new("HostConfig", document.host.clone())?;
+        let endpoints = Fields::new("NetworkingConfig", json!({"EndpointsConfig": document.endpoints}))?;
+        let host = host::apply(fields, endpoints, &mut container, &mut spec)?;
+        if document.config["NetworkDisabled"] == true {
+            (container.network, container.network_service) = (NetworkMode::None, None);
+            spec.task.networks.clear();
+        }
+        if document.host["AutoRemove"] == true {
+            spec.labels.insert(REMOVE_AT_END.to_owned(), String::new());
+        }
+        spec.task.container = container;
+        let volumes_from = texts(&document.host["VolumesFrom"]).map(mounts::read_volumes_from);
+        let volumes_from: Vec<_> = volumes_from.collect::<Result<_, _>>()?;
+        check_limits(&spec, &host.links, &volumes_from)?;
+        Ok(Self {
+            spec,
+            unless_stopped: host.unless_stopped,
+            volumes_from,
+            links: host.links,
+            document,
+        })
     }
-    if fields.take("NetworkDisabled")? {
-        container.network = NetworkMode::None;
+
+    /// Adds what depends on the image and on the mounts from `VolumesFrom`, and returns the document to store.
+    /// `config` is the `config` object of the image's OCI configuration.
+    fn complete(
+        &mut self,
+        image: &v1::Image,
+        config: &Value,
+        inherited: Vec<Mount>,
+        kernel: &Kernel,
+    ) -> Result<Value, ApiError> {
+        let container = &mut self.spec.task.container;
+        // If the client gave an image id, replace it with one of the image's names.
+        let is_id = image
+            .id
+            .trim_start_matches("sha256:")
+            .starts_with(container.image.trim_start_matches("sha256:"));
+        if let Some(name) = image
+            .references
+            .first()
+            .filter(|_| is_id && !image.references.contains(&container.image))
+        {
+            container.image.clone_from(name);
+        }
+        container.image_digest = Some(image.digest.clone());
+        let preset = texts(&config["Env"]).filter_map(|entry| entry.split('=').next());
+        let preset: BTreeSet<&str> = preset.chain(DEFAULT_VARIABLES).collect();
+        container.unset_env.retain(|name| preset.contains(name.as_str()));
+        let anonymous = keys(&self.document.config["Volumes"]).map(|path| Mount {
+            source: MountSource::volume(None, false),
+            target: clean_path(path),
+            read_only: false,
+        });
+        // For one path, the request's own mount comes first, then that of the last container in `VolumesFrom`.
+        let mut targets: BTreeSet<String> = container
+            .mounts
+            .iter()
+            .map(|mount| mount.target.clone())
+            .collect();
+        let more = inherited.into_iter().rev().chain(anonymous);
+        container
+            .mounts
+            .extend(more.filter(|mount| targets.insert(mount.target.clone())));
+        let mut document = self.document.clone();
+        document.complete(config, kernel);
+        if document.command().is_empty() {
+            return Err(ApiError::bad_request("no command specified"));
+        }
+        if container.network == NetworkMode::Host {
+            self.spec.ports.clear();
+        } else if document.host["PublishAllPorts"] == true {
+            publish_all(&mut self.spec, keys(&document.config["ExposedPorts"]))?;
+        }
+        Ok(document.encode(&image.id))
     }
-    let mut spec = ServiceSpec {
-        name: name.trim_start_matches('/').to_owned(),
-        // The container is created stopped; a separate request starts it.
-        mode: Mode::Replicated { replicas: 0 },
-        // The name resolves to the container's address, not to a VIP.
-        endpoint_mode: EndpointMode::DnsRoundRobin,
-        ..ServiceSpec::default()
-    };
-    let endpoints = fields.object("NetworkingConfig")?;
-    let host = host::apply(fields.object("HostConfig")?, endpoints, &mut container, &mut spec)?;
-    fields.finish()?;
-    mount_anonymous(&mut container, volumes.into_keys());
-    // Copy the labels to the service that stores the container, because events carry the service's labels.
-    spec.labels.clone_from(&container.labels);
-    if host.remove_at_end {
-        spec.labels.insert(REMOVE_AT_END.to_owned(), String::new());
-    }
-    spec.task.container = container;
-    if host.all_ports {
-        publish_all(&mut spec, exposed.keys())?;
-    }
-    check_limits(&spec, &host.links, &host.volumes_from)?;
-    Ok(CreateRequest {
-        spec,
-        unless_stopped: host.unless_stopped,
-        all_ports: host.all_ports,
-        volumes_from: host.volumes_from,
-        links: host.links,
-        unset_env,
-    })
+}
+
+/// Verifies and reads a request of the newest API version.
+#[cfg(test)]
+fn parse(name: &str, body: Value) -> Result<CreateRequest, ApiError> {
+    let body = shoal_docker_json::schema::normalize_container_create(body);
+    let (mut document, kernel) = (Document::decode(&body)?, Kernel::default());
+    verify::request(&mut document, (1, 45), &kernel)?;
+    CreateRequest::read(super::names::check(name)?, document, (1, 45), &kernel)
 }
 
 /// Rejects an oversized request before its links and `VolumesFrom` entries are looked up one by one.
 fn check_limits(
     spec: &ServiceSpec,
     links: &[(String, String)],
-    volumes_from: &[String],
+    volumes_from: &[(String, bool)],
 ) -> Result<(), ApiError> {
     for (field, count, max) in [
         ("HostConfig.Links", links.len(), MAX_LINKS),
@@ -145,24 +177,6 @@ fn check_limits(
             fault.field, fault.message
         ))),
         None => Ok(()),
-    }
-}
-
-/// Mounts an anonymous volume at each path that has no mount yet.
-fn mount_anonymous(container: &mut ContainerSpec, paths: impl Iterator<Item = String>) {
-    let mounted: BTreeSet<String> = container
-        .mounts
-        .iter()
-        .map(|mount| mount.target.clone())
-        .collect();
-    for target in paths {
-        if !mounted.contains(&target) {
-            container.mounts.push(Mount {
-                source: MountSource::volume(None, false),
-                target,
-                read_only: false,
-            });
-        }
     }
 }
 
@@ -190,7 +204,7 @@ pub(crate) fn random_name() -> String {
 }
 
 /// Publishes each exposed port on a free host port.
-pub(super) fn publish_all<'a>(
+fn publish_all<'a>(
     spec: &mut ServiceSpec,
     exposed: impl Iterator<Item = &'a String>,
 ) -> Result<(), ApiError> {
@@ -230,23 +244,6 @@ fn parse_port(text: &str) -> Result<(u16, Protocol), ApiError> {
     })
 }
 
-/// Takes a command field: a list of arguments, or a string that counts as one argument.
-fn take_command(fields: &mut Fields, name: &str) -> Result<Option<Vec<String>>, ApiError> {
-    let words = match fields.take::<Value>(name)? {
-        Value::Null => return Ok(None),
-        Value::String(one) if one.is_empty() => return Ok(Some(Vec::new())),
-        Value::String(one) => vec![one],
-        other => serde_json::from_value(other)
-            .map_err(|error| ApiError::bad_request(format!("{}: {error}", fields.path(name))))?,
-    };
-    Ok(match words.as_slice() {
-        [] => None,
-        // `--entrypoint ""` sends one empty string. Anywhere else an empty string is a real argument.
-        [only] if only.is_empty() && name == "Entrypoint" => Some(Vec::new()),
-        _ => Some(words),
-    })
-}
-
 /// Parses an IP or MAC address. An empty string yields `None`.
 fn parse_address<T: std::str::FromStr>(text: &str, name: &str) -> Result<Option<T>, ApiError> {
     if text.is_empty() {
@@ -259,7 +256,6 @@ fn parse_address<T: std::str::FromStr>(text: &str, name: &str) -> Result<Option<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
     use shoal_core::model::{Bytes, RestartCondition};
 
     /// Parses the body that `docker run` 28 sends, with the given overrides.
@@ -315,11 +311,19 @@ mod tests {
             json!({"Volumes": {"/anon": {}}, "ExposedPorts": {"53/udp": {}}, "Env": ["A=b"]}),
             json!({
                 "Binds": ["/src:/dst:ro", "data:/data"], "PortBindings": {"80/tcp": [{"HostIp": "127.0.0.1", "HostPort": "8080"}]},
-                "RestartPolicy": {"Name": "unless-stopped"}, "Memory": 1 << 20, "CpuQuota": 50_000, "PublishAllPorts": true,
+                "RestartPolicy": {"Name": "unless-stopped"}, "Memory": 8 << 20, "CpuQuota": 50_000, "PublishAllPorts": true,
                 "SecurityOpt": ["no-new-privileges"], "Tmpfs": {"/t": "size=64m,mode=1777"}, "ExtraHosts": ["db:10.0.0.1"],
             }),
         );
-        let parsed = parsed.unwrap();
+        let mut parsed = parsed.unwrap();
+        parsed
+            .complete(
+                &v1::Image::default(),
+                &Value::Null,
+                Vec::new(),
+                &Kernel::default(),
+            )
+            .unwrap();
         let container = &parsed.spec.task.container;
         let targets: Vec<&str> = container
             .mounts
@@ -328,8 +332,11 @@ mod tests {
             .collect();
         assert_eq!(targets, ["/dst", "/data", "/t", "/anon"]);
         assert!(container.mounts[0].read_only && container.no_new_privileges && parsed.unless_stopped);
-        assert_eq!(container.limits.memory, Some(Bytes(1 << 20)));
-        assert_eq!(container.limits.cpu.map(|cpu| cpu.0), Some(500_000_000));
+        assert_eq!(container.limits.memory, Some(Bytes(8 << 20)));
+        assert_eq!(
+            (container.limits.cpu, container.cgroup.cpu_quota),
+            (None, Some(50_000))
+        );
         assert_eq!(container.extra_hosts, [("db".to_owned(), "10.0.0.1".to_owned())]);
         let ports: Vec<(u16, u16)> = parsed
             .spec
@@ -400,12 +407,16 @@ mod tests {
                 "HostConfig.LogConfig.Type \"syslog\" is not supported",
             ),
             (
-                json!({"SecurityOpt": ["label=type:x"]}),
-                "HostConfig.SecurityOpt \"label=type:x\" is not supported",
+                json!({"CgroupParent": "/x"}),
+                "HostConfig.CgroupParent is not supported",
             ),
             (
-                json!({"Binds": ["/a"]}),
-                "HostConfig.Binds: expected SOURCE:TARGET",
+                json!({"StorageOpt": {"size": "1g"}}),
+                "HostConfig.StorageOpt is not supported",
+            ),
+            (
+                json!({"CpuRealtimePeriod": 1000}),
+                "HostConfig.CpuRealtimePeriod is not supported",
             ),
         ] {
             let error = run(json!({}), host).unwrap_err();

@@ -7,13 +7,15 @@ use crate::{calls::App, error::ApiError};
 use serde_json::Value;
 use shoal_api::v1;
 use shoal_core::model::{ContainerSpec, IpcMode, Mount, MountSource, Service, anonymous_volume};
+use std::path::Path;
 
 /// Returns the spec's mounts plus a volume for each path that the image declares and the spec does not mount.
 /// `image` is the image configuration and `id` the container id.
 pub(super) fn all(id: &str, spec: &ContainerSpec, image: &Value) -> Vec<Mount> {
     let mut mounts = spec.mounts.clone();
     for (index, mount) in mounts.iter_mut().enumerate() {
-        if let MountSource::Volume { name, .. } = &mut mount.source {
+        let is_tmpfs = mount.source.tmpfs_options().is_some();
+        if let (MountSource::Volume { name, .. }, false) = (&mut mount.source, is_tmpfs) {
             name.get_or_insert_with(|| anonymous_volume(id, index));
         }
     }
@@ -28,10 +30,14 @@ pub(super) fn all(id: &str, spec: &ContainerSpec, image: &Value) -> Vec<Mount> {
         .collect();
     declared.sort_unstable();
     for (number, path) in declared.into_iter().enumerate() {
-        if path.starts_with('/') && !mounts.iter().any(|mount| mount.target == *path) {
+        if path.starts_with('/')
+            && !mounts
+                .iter()
+                .any(|mount| Path::new(&mount.target) == Path::new(path))
+        {
             mounts.push(Mount {
                 source: MountSource::volume(Some(anonymous_volume(id, spec_mounts + number)), false),
-                target: path.clone(),
+                target: super::document::clean_path(path),
                 read_only: false,
             });
         }

@@ -5,6 +5,7 @@
 mod inspect;
 pub(crate) use inspect::InspectContext;
 mod humanize;
+mod mounts;
 pub(crate) mod network;
 mod ports;
 mod spec;
@@ -14,7 +15,7 @@ use crate::{networks::NetworkSummary, time::seconds};
 use network::{EndpointView, task_endpoints};
 use serde_json::{Value, json};
 use shoal_api::v1::{self, ContainerPhase};
-use shoal_core::model::{ContainerSpec, DEFAULT_BRIDGE, Mount, MountSource, PublishedPort, Service, Task};
+use shoal_core::model::{ContainerSpec, DEFAULT_BRIDGE, PublishedPort, Service, Task};
 use shoal_core::syntax::RestartMode;
 use shoal_docker_json::with_stack_label;
 use std::collections::BTreeMap;
@@ -30,6 +31,8 @@ pub(crate) struct ContainerView {
     pub(crate) phase: Phase,
     pub(crate) exit_code: i32,
     pub(crate) error: String,
+    /// Whether the latest task had a process.
+    pub(crate) has_run: bool,
     pub(crate) out_of_memory: bool,
     pub(crate) started_at: i64,
     pub(crate) finished_at: i64,
@@ -87,7 +90,9 @@ impl ContainerView {
             id: standalone.id.clone(),
             name: service.spec.name.clone(),
             spec: service.spec.task.container.clone(),
-            labels: service.spec.task.container.labels.clone(),
+            // The stored request includes the image's labels.
+            labels: serde_json::from_value(created_with["Labels"].clone())
+                .unwrap_or_else(|_| service.spec.task.container.labels.clone()),
             created_at: service.meta.created_at.0,
             phase: match standalone.phase() {
                 ContainerPhase::Created | ContainerPhase::Unspecified => Phase::Created,
@@ -98,6 +103,10 @@ impl ContainerView {
             },
             exit_code: standalone.exit_code.unwrap_or(0),
             error: standalone.error.clone(),
+            has_run: task
+                .status
+                .as_ref()
+                .is_some_and(|status| status.pid.is_some() || status.started.is_some()),
             out_of_memory: standalone.out_of_memory,
             started_at: standalone.started_at,
             finished_at: standalone.finished_at,
@@ -182,7 +191,7 @@ impl ContainerView {
             Phase::Restarting => format!("Restarting ({}) {} ago", self.exit_code, since(self.finished_at)),
             Phase::Exited => format!("Exited ({}) {} ago", self.exit_code, since(self.finished_at)),
             Phase::Paused => format!("Up {} (Paused)", since(self.started_at)),
-            Phase::Running => match self.health.as_str() {
+            Phase::Running => match self.health_status().unwrap_or_default() {
                 "" => format!("Up {}", since(self.started_at)),
                 "starting" => format!("Up {} (health: starting)", since(self.started_at)),
                 health => format!("Up {} ({health})", since(self.started_at)),
@@ -194,27 +203,29 @@ impl ContainerView {
         matches!(self.phase, Phase::Running | Phase::Paused)
     }
 
-    pub(crate) fn command(&self) -> Vec<String> {
-        let words = self.spec.command.iter().chain(&self.spec.args);
-        words.flatten().cloned().collect()
-    }
-
-    /// Returns an entry of the container list. `image` is the local image, if present.
-    pub(crate) fn summary(&self, image: Option<&v1::Image>, now: i64) -> Value {
+    /// Returns an entry of the container list.
+    pub(crate) fn summary(&self, context: &InspectContext, now: i64) -> Value {
+        let image = super::inspect::image_config(context.image.as_ref());
+        let document = self.document(&image, context);
+        let quoted = |(index, word): (usize, &str)| match index > 0 && word.contains(' ') {
+            true => format!("'{word}'"),
+            false => word.to_owned(),
+        };
+        let command: Vec<String> = document.command().into_iter().enumerate().map(quoted).collect();
         json!({
             "Id": self.id,
             "Names": ([&[format!("/{}", self.name)], self.link_names.as_slice()].concat()),
-            "Image": self.spec.image,
-            "ImageID": image.map(|image| image.id.clone()).unwrap_or_default(),
-            "Command": self.command().join(" "),
+            "Image": document.config["Image"],
+            "ImageID": self.image_id_in(context),
+            "Command": command.join(" "),
             "Created": seconds(self.created_at),
-            "Ports": self.listed_ports(&self.created_with["ExposedPorts"]),
-            "Labels": self.labels,
+            "Ports": self.listed_ports(&document.config["ExposedPorts"]),
+            "Labels": document.config["Labels"],
             "State": self.phase.name(),
             "Status": self.status(now),
-            "HostConfig": {"NetworkMode": self.network_mode()},
+            "HostConfig": {"NetworkMode": document.host["NetworkMode"]},
             "NetworkSettings": self.listed_network_settings(),
-            "Mounts": super::mounts::all(&self.id, &self.spec, &Value::Null).iter().map(|mount| mount_json(mount, "")).collect::<Vec<_>>(),
+            "Mounts": self.mounts(&document.host, &image, context),
         })
     }
 
@@ -252,31 +263,10 @@ fn request_and_restart_policy(standalone: &v1::OwnContainer, service: &Service) 
     )
 }
 
-/// Returns a mount in Docker's format. `source` is a volume's path on the node.
-fn mount_json(mount: &Mount, source: &str) -> Value {
-    let mode = if mount.read_only { "ro" } else { "rw" };
-    let entry = |kind: &str, name: &str, source: &str, propagation: &str| {
-        let mut entry = json!({
-            "Type": kind, "Source": source, "Destination": mount.target, "Mode": mode, "RW": !mount.read_only,
-            "Propagation": propagation,
-        });
-        if kind == "volume" {
-            entry["Name"] = name.into();
-            entry["Driver"] = "local".into();
-        }
-        entry
-    };
-    match &mount.source {
-        MountSource::Bind { path, .. } => entry("bind", "", path, "rprivate"),
-        MountSource::Volume { name, .. } => entry("volume", name.as_deref().unwrap_or_default(), source, ""),
-        MountSource::Tmpfs { .. } => entry("tmpfs", "", "", ""),
-        MountSource::Image { image, .. } => entry("image", "", image, ""),
-    }
-}
-
 /// Returns the list entry for `/system/df`, using only the node's data.
 pub(crate) fn local_summary(container: &v1::Container) -> Value {
-    ContainerView::from_task(container, None, (None, &[])).summary(None, crate::time::now())
+    ContainerView::from_task(container, None, (None, &[]))
+        .summary(&InspectContext::default(), crate::time::now())
 }
 
 /// Builds a task's container from the managers' record, for a task that its node no longer lists.

@@ -287,13 +287,11 @@ impl Containers for ContainersService {
     ) -> RpcResult<v1::ContainerChanged> {
         let caller = caller(&request);
         let message = request.into_inner();
+        let limits = message.live_limits()?;
         let restart: Option<RestartPolicy> = message.restart.map(TryInto::try_into).transpose()?;
         let update = ContainerUpdate {
             restart: restart.map(|policy| (policy, message.unless_stopped)),
-            limits: message.limits.unwrap_or_default().into(),
-            memory_swap: message.memory_swap,
-            cpu_shares: message.cpu_shares,
-            cpuset: message.cpuset,
+            limits,
         };
         let change = ContainerChange::Update(Box::new(update));
         self.change((caller, message.request_id), message.container, change)

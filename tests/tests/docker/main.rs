@@ -16,6 +16,7 @@ mod files;
 mod lifecycles;
 mod networks;
 mod nodes;
+mod options;
 mod outliving;
 mod portainer;
 mod remote;

@@ -163,3 +163,25 @@ fn pause_suspends_probes_and_ignores_interrupted_one() {
     health.handle(probe(now, Some(1)), now);
     assert_eq!(health.handle(probe(now, Some(1)), now), HealthStatus::Unhealthy);
 }
+
+#[test]
+fn logs_the_latest_probes_and_the_failing_streak() {
+    let start = Instant::now();
+    let mut health = Health::new(plan(), start, HealthStatus::Healthy, start);
+    for (number, exit_code) in [1, 1, 1, 1, 0, 1, 1].into_iter().enumerate() {
+        let probe = ProbeResult {
+            started_at: start,
+            exit_code: Some(exit_code),
+            output: number.to_string(),
+        };
+        health.handle(probe, start);
+    }
+    let outputs: Vec<&str> = health
+        .log()
+        .probes
+        .iter()
+        .map(|(probe, _)| &*probe.output)
+        .collect();
+    assert_eq!(outputs, ["2", "3", "4", "5", "6"]);
+    assert_eq!(health.log().failing_streak, 2);
+}

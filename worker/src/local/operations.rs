@@ -9,7 +9,7 @@ use crate::translate;
 use shoal_agent_runtime::{KillError, PauseError, Signal, TopError};
 use shoal_api::convert::{Details, status};
 use shoal_api::v1::{self, ErrorCode};
-use shoal_core::model::Limits;
+use shoal_core::model::LiveLimits;
 use std::sync::Arc;
 use tonic::Status;
 
@@ -43,13 +43,10 @@ impl LocalService {
             return Ok(());
         };
         let mut spec = posted.task.spec.container.clone();
-        let limits: Limits = request.limits.unwrap_or_default().into();
-        spec.limits.cpu = limits.cpu.or(spec.limits.cpu);
-        spec.limits.memory = limits.memory.or(spec.limits.memory);
-        spec.limits.pids = limits.pids.or(spec.limits.pids);
-        spec.memory_swap = request.memory_swap.or(spec.memory_swap);
-        spec.cpu_shares = request.cpu_shares.or(spec.cpu_shares);
-        spec.cpuset = request.cpuset.or(spec.cpuset);
+        request
+            .live_limits()?
+            .or(LiveLimits::of(&spec))
+            .apply_to(&mut spec);
         let limited = self
             .runtime
             .update_limits(&target.container, &translate::limits(&spec))

@@ -7,7 +7,17 @@ use std::path::PathBuf;
 /// Returns the resource limits of a new container, or the updated limits of a running one.
 pub fn limits(container: &model::ContainerSpec) -> Limits {
     let model::Limits { cpu, memory, pids } = container.limits;
+    let model::CgroupSettings {
+        cpu_period,
+        cpu_quota,
+        cpuset_mems,
+        memory_reservation,
+    } = container.cgroup.clone();
     Limits {
+        cpu_period,
+        cpu_quota: cpu_quota.and_then(|quota| u64::try_from(quota).ok()),
+        cpuset_mems,
+        memory_reservation: memory_reservation.and_then(|bytes| u64::try_from(bytes).ok()),
         memory: memory.map(|bytes| bytes.0),
         memory_swap: container.memory_swap,
         memory_swappiness: container.memory_swappiness,

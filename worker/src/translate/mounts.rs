@@ -77,6 +77,7 @@ pub fn bind_sources_to_create(task: &AssignedTask) -> Vec<PathBuf> {
 /// Returns the specs for creating volumes that do not exist yet. Anonymous ones are named after `files`.
 pub(super) fn volumes(files: &ContainerId, task: &AssignedTask) -> BTreeMap<String, VolumeSpec> {
     let mounts = task.spec.container.mounts.iter().enumerate();
+    let mounts = mounts.filter(|(_, mount)| mount.source.tmpfs_options().is_none());
     let named = mounts.filter_map(|(index, mount)| match &mount.source {
         MountSource::Volume {
             name, driver, labels, ..
@@ -141,6 +142,7 @@ fn translate_mount(id: &ContainerId, index: usize, mount: &model::Mount) -> Moun
         read_only,
     } = mount;
     let (kind, source, options) = match source {
+        MountSource::Volume { .. } if source.tmpfs_options().is_some() => tmpfs_with_options(source),
         MountSource::Bind {
             path,
             propagation,
@@ -205,4 +207,16 @@ fn translate_mount(id: &ContainerId, index: usize, mount: &model::Mount) -> Moun
         read_only: *read_only,
         options,
     }
+}
+
+/// Translates a tmpfs that is stored as a volume, so that it is mounted directly.
+fn tmpfs_with_options(source: &MountSource) -> (MountKind, String, Vec<String>) {
+    let options = source.tmpfs_options().unwrap_or_default().split(',');
+    let options = options.filter(|option| !matches!(*option, "" | "defaults" | "private" | "rprivate"));
+    // The kernel accepts fewer spellings of a size than `Bytes` does.
+    let normalize = |option: &str| match option.strip_prefix("size=").map(str::parse::<model::Bytes>) {
+        Some(Ok(size)) => format!("size={}", size.0),
+        _ => option.to_owned(),
+    };
+    (MountKind::Tmpfs, String::new(), options.map(normalize).collect())
 }

@@ -20,13 +20,17 @@ pub(super) fn supports(resources: &LinuxResources) -> bool {
         supported
             .set_limit(memory.limit())
             .set_swap(memory.swap())
+            .set_reservation(memory.reservation())
             .set_swappiness(memory.swappiness())
             .set_disable_oom_killer(memory.disable_oom_killer());
         supported == *memory
     });
     let cpu = resources.cpu().as_ref().map(|cpu| {
         let mut supported = LinuxCpu::default();
-        supported.set_shares(cpu.shares()).set_cpus(cpu.cpus().clone());
+        supported
+            .set_shares(cpu.shares())
+            .set_cpus(cpu.cpus().clone())
+            .set_mems(cpu.mems().clone());
         supported == *cpu
     });
     let mut supported = LinuxResources::default();
@@ -52,6 +56,7 @@ pub(super) fn apply(cgroup: &Cgroup, resources: &LinuxResources) -> Result<(), F
         for (name, value) in [
             ("memory.limit_in_bytes", memory.limit()),
             ("memory.memsw.limit_in_bytes", memory.swap()),
+            ("memory.soft_limit_in_bytes", memory.reservation()),
         ] {
             if let Some(value) = value.filter(|value| *value != 0) {
                 write(&dir, name, &value.to_string())?;
@@ -68,6 +73,7 @@ pub(super) fn apply(cgroup: &Cgroup, resources: &LinuxResources) -> Result<(), F
         for (controller, name, value) in [
             ("cpu", "cpu.shares", cpu.shares().map(|shares| shares.to_string())),
             ("cpuset", "cpuset.cpus", cpu.cpus().clone()),
+            ("cpuset", "cpuset.mems", cpu.mems().clone()),
         ] {
             if let Some(value) = value {
                 let dir = cgroup

@@ -9,17 +9,18 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use shoal_core::{
     dispatcher::{TaskAssignment, TaskReport},
     model::{
-        AddressPools, Availability, BlockIo, Bytes, CdiDevices, Cluster, ClusterId, ClusterSpec,
-        ClusterStatus, ContainerSpec, CpuNanos, Dependency, DesiredState, Device, DeviceIo, DnsSpec,
-        EndpointMode, FailureAction, GenericAmount, GpuChoice, GpuRequest, HealthCheck, HealthTest, Hook,
-        HostPath, IdGen, IpcMode, JoinTokens, Limits, LogSpec, ManagerStatus, Meta, Mode, Mount, MountSource,
-        NetworkMode, NetworkUse, Node, NodeDescription, NodeEncryption, NodeId, NodeProblem, NodeSpec,
-        NodeState, NodeStatus, PathFault, Placement, Platform, PortMode, Preference, PreviousSpec,
-        Propagation, Protocol, PublishedPort, Removal, RequestId, Resources, RestartCondition,
-        RestartHistory, RestartPolicy, Revision, RevisionKey, Role, Service, ServiceEndpoint, ServiceId,
-        ServiceSpec, Slot, Stack, StackId, StackNetwork, StackSpec, StandaloneSpec, StartCondition,
-        StopOptions, Task, TaskId, TaskSpec, TaskState, TaskStatus, Timestamp, Ulimit, UpdateConfig,
-        UpdateOrder, UpdateState, UpdateStatus, Version, VolumeDriver, VolumeNode, Wait, WaitCode, WallTime,
+        AddressPools, Availability, BlockIo, Bytes, CdiDevices, CgroupSettings, Cluster, ClusterId,
+        ClusterSpec, ClusterStatus, ConsoleSize, ContainerSpec, CpuNanos, Dependency, DesiredState, Device,
+        DeviceIo, DnsSpec, EndpointMode, FailureAction, GenericAmount, GpuChoice, GpuRequest, HealthCheck,
+        HealthTest, Hook, HostPath, IdGen, IpcMode, JoinTokens, Limits, LogSpec, ManagerStatus, Meta, Mode,
+        Mount, MountSource, NetworkMode, NetworkUse, Node, NodeDescription, NodeEncryption, NodeId,
+        NodeProblem, NodeSpec, NodeState, NodeStatus, PathFault, Placement, Platform, PortMode, Preference,
+        PreviousSpec, Propagation, Protocol, PublishedPort, Removal, RequestId, Resources, RestartCondition,
+        RestartHistory, RestartPolicy, Revision, RevisionKey, Role, Sandbox, Service, ServiceEndpoint,
+        ServiceId, ServiceSpec, Slot, Stack, StackId, StackNetwork, StackSpec, StandaloneSpec,
+        StartCondition, StopOptions, Task, TaskId, TaskSpec, TaskState, TaskStatus, Timestamp, Ulimit,
+        UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, Version, VolumeDriver, VolumeNode, Wait,
+        WaitCode, WallTime,
     },
     store::{Change, DigestCheck, ENTRY_VERSION, Entry, Object, RequestOutcome, StoreExport},
 };
@@ -325,6 +326,7 @@ impl ValueGen {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "names every field of the spec")]
     fn container(&mut self) -> ContainerSpec {
         ContainerSpec {
             image: self.text(),
@@ -374,7 +376,7 @@ impl ValueGen {
             }),
             device_rules: self.list(Self::text),
             host_pid: self.flag(),
-            ipc: self.pick(&[IpcMode::Private, IpcMode::Host]),
+            ipc: self.pick(&[IpcMode::Private, IpcMode::Host, IpcMode::None]),
             seccomp_unconfined: self.flag(),
             seccomp_profile: self.maybe(Self::text),
             system_paths_unconfined: self.flag(),
@@ -394,6 +396,36 @@ impl ValueGen {
             ipc_service: self.maybe(Self::text),
             block_io: self.block_io(),
             mac_address: self.maybe(Self::mac_address),
+            cgroup: self.cgroup(),
+            sandbox: self.sandbox(),
+            unset_env: self.list(Self::text),
+            console_size: self.maybe(Self::console_size),
+            literal: self.flag(),
+        }
+    }
+
+    fn cgroup(&mut self) -> CgroupSettings {
+        CgroupSettings {
+            cpu_period: self.maybe(Self::number),
+            cpu_quota: self.maybe(|d| d.number_i32().into()),
+            cpuset_mems: self.maybe(Self::text),
+            memory_reservation: self.maybe(|d| d.number_i32().into()),
+        }
+    }
+
+    fn sandbox(&mut self) -> Sandbox {
+        Sandbox {
+            host_uts: self.flag(),
+            private_cgroup_namespace: self.maybe(Self::flag),
+            masked_paths: self.maybe(|d| d.list(Self::text)),
+            read_only_paths: self.maybe(|d| d.list(Self::text)),
+        }
+    }
+
+    fn console_size(&mut self) -> ConsoleSize {
+        ConsoleSize {
+            rows: self.random.random(),
+            columns: self.random.random(),
         }
     }
 

@@ -33,9 +33,9 @@ pub(crate) struct UpdateArgs {
     /// CPUs in which to allow execution (e.g., 0-2,4)
     #[arg(long, value_name = "CPUS")]
     cpuset_cpus: Option<String>,
-    /// Maximum number of processes and threads
-    #[arg(long, value_name = "NUMBER")]
-    pids_limit: Option<u64>,
+    /// Maximum number of processes and threads; -1 or 0 removes the limit
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
+    pids_limit: Option<i64>,
     #[command(flatten)]
     of: ContainerNodeArg,
     /// Container names or IDs
@@ -49,7 +49,7 @@ pub(crate) async fn update(client: &Client, args: UpdateArgs) -> Result<()> {
     let limits = Limits {
         cpu: args.cpus,
         memory: args.memory,
-        pids: args.pids_limit,
+        pids: args.pids_limit.map(|limit| u64::try_from(limit).unwrap_or(0)),
     };
     for name in &args.containers {
         let container = args.of.container(name);
@@ -66,6 +66,8 @@ pub(crate) async fn update(client: &Client, args: UpdateArgs) -> Result<()> {
             memory_swap: None,
             cpu_shares: args.cpu_shares,
             cpuset: args.cpuset_cpus.clone(),
+            cgroup: None,
+            io_weight: None,
         };
         match connection.containers().update_container(request).await {
             Ok(_) => print(&format!("{name}\n"))?,
@@ -93,6 +95,8 @@ async fn apply_limits(
         memory_swap: None,
         cpu_shares: args.cpu_shares,
         cpuset: args.cpuset_cpus.clone(),
+        cgroup: None,
+        io_weight: None,
     };
     let limited = node.local().container_limit(request).await;
     limited.map(drop).map_err(rpc_error)

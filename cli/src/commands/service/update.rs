@@ -79,7 +79,7 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
     let connection = client.connect().await?;
     let local_env = |name: &str| std::env::var(name).ok();
     let mut id = String::new();
-    let response = retry_on_conflict(async || {
+    let response = Box::pin(retry_on_conflict(async || {
         let current = get_service(&connection, &args.service).await?;
         id = current.id.to_string();
         let spec = apply_flags(args.clone(), current.spec, &local_env).map_err(usage)?;
@@ -96,7 +96,7 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
             no_resolve_image: args.no_resolve_image,
         };
         Ok(connection.control().update_service(request).await)
-    })
+    }))
     .await?;
     print_warnings(&response.warnings);
     print(&format!("{}\n", args.service))?;

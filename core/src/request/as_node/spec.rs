@@ -195,6 +195,11 @@ struct ContainerReferences<'a> {
 
 fn references(container: &ContainerSpec) -> ContainerReferences<'_> {
     let ContainerSpec {
+        cgroup: _,
+        sandbox: _,
+        unset_env: _,
+        console_size: _,
+        literal: _,
         image,
         mounts,
         payloads,
@@ -271,7 +276,10 @@ fn is_project_mount(source: &MountSource) -> bool {
 }
 
 fn is_own_container(scope: &Scope<'_>, name: &str) -> bool {
-    scope.visible.container_by_name(scope.node, name).is_some()
+    let by_id = crate::model::service_of_container(name).and_then(|id| scope.visible.service(&id));
+    let owner = by_id.and_then(|service| service.spec.own.as_ref());
+    owner.is_some_and(|owner| owner.node == *scope.node)
+        || scope.visible.container_by_name(scope.node, name).is_some()
 }
 
 /// Rejects the first option that is in use. Each is given as (is used, field, action).

@@ -1,59 +1,21 @@
-//! Parses `HostConfig` and the network endpoints of a create request.
-//!
-//! Unknown fields are rejected by name.
+//! Parses the restart policy, the ports and the networks of a create request.
 
-use super::{
-    host_port,
-    options::{bind, cpus, namespace, security, tmpfs},
-    parse_address, parse_port,
-};
+use super::{host_port, parse_address, parse_port};
 use crate::error::ApiError;
 use shoal_core::model::{
-    Addresses, Bytes, ContainerSpec, INGRESS, IpcMode, LogSpec, MountSource, NetworkMode, NetworkUse,
-    PublishedPort, RestartPolicy, ServiceSpec,
+    Addresses, ContainerSpec, INGRESS, NetworkMode, NetworkUse, PublishedPort, RestartPolicy, ServiceSpec,
 };
 use shoal_core::syntax::{RestartMode, parse_host_address, parse_port_range};
-use shoal_docker_json::{
-    Fields,
-    container::{log, mount, ulimit},
-    host_config::{block_io, devices},
-    network::read_driver_options,
-};
+use shoal_docker_json::{Fields, network::read_driver_options};
 use std::collections::BTreeMap;
-
-/// Template for the node's host name, used for `--uts=host`. The managers expand it for each task.
-pub(in crate::containers) const HOST_NAME: &str = "{{.Node.Hostname}}";
-
-/// Docker log drivers that Shoal does not support.
-const UNSUPPORTED_LOG_DRIVERS: [&str; 8] = [
-    "awslogs", "etwlogs", "fluentd", "gcplogs", "gelf", "journald", "splunk", "syslog",
-];
 
 /// `HostConfig` settings that are not part of the spec.
 #[derive(Clone, Debug)]
 pub(super) struct HostOptions {
-    pub(super) remove_at_end: bool,
     pub(super) unless_stopped: bool,
-    pub(super) all_ports: bool,
-    /// Containers whose mounts are copied, as `NAME[:ro]`.
-    pub(super) volumes_from: Vec<String>,
     /// Links on the default network, as (alias, target container).
     pub(super) links: Vec<(String, String)>,
 }
-
-/// Accepted names for Shoal's only runtime.
-pub(super) const RUNTIMES: [&str; 3] = ["runc", "shoal", "io.containerd.runc.v2"];
-
-/// Fields that need no action or have no meaning on Linux.
-const IGNORED: [&str; 7] = [
-    "ConsoleSize",
-    "ContainerIDFile",
-    "CpuCount",
-    "CpuPercent",
-    "IOMaximumBandwidth",
-    "IOMaximumIOps",
-    "KernelMemory",
-];
 
 pub(super) fn apply(
     mut fields: Fields,
@@ -61,32 +23,13 @@ pub(super) fn apply(
     container: &mut ContainerSpec,
     spec: &mut ServiceSpec,
 ) -> Result<HostOptions, ApiError> {
-    fields.ignore(&IGNORED);
-    for (name, values) in [
-        ("CgroupnsMode", &["private"][..]),
-        ("Isolation", &["default"]),
-        ("Runtime", &RUNTIMES),
-        ("UsernsMode", &["host"]),
-    ] {
-        fields.expect(name, values)?;
-    }
     let unless_stopped = restart(&mut fields.object("RestartPolicy")?, &mut spec.task.restart)?;
     ports(&mut fields, &mut spec.ports)?;
     let links = networks(&mut fields, endpoints, container, spec)?;
-    mounts(&mut fields, container)?;
-    limits(&mut fields, container)?;
-    isolation(&mut fields, container)?;
-    apply_uts_mode(&mut fields, container)?;
-    container.log = log(fields.object("LogConfig")?)?;
-    let host = HostOptions {
-        remove_at_end: fields.take("AutoRemove")?,
+    Ok(HostOptions {
         unless_stopped,
-        all_ports: fields.take("PublishAllPorts")?,
-        volumes_from: fields.take("VolumesFrom")?,
         links,
-    };
-    fields.finish()?;
-    Ok(host)
+    })
 }
 
 /// Parses a restart policy into `policy` and returns whether it is `unless-stopped`.
@@ -244,102 +187,4 @@ fn parse_link(text: &str) -> (String, String) {
     let (target, name) = text.split_once(':').unwrap_or((text, text));
     let name = name.rsplit('/').next().unwrap_or(name);
     (name.to_owned(), target.trim_start_matches('/').to_owned())
-}
-
-fn mounts(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), ApiError> {
-    let driver: String = fields.take("VolumeDriver")?;
-    for text in fields.take::<Vec<String>>("Binds")? {
-        let mount = bind(&text)?;
-        // `VolumeDriver` only applies to the volumes named in `Binds`.
-        let is_volume = matches!(mount.source, MountSource::Volume { .. });
-        if is_volume && !matches!(driver.as_str(), "" | "local") {
-            return Err(ApiError::unsupported(format!(
-                "HostConfig.VolumeDriver {driver:?}"
-            )));
-        }
-        container.mounts.push(mount);
-    }
-    for entry in fields.objects("Mounts")? {
-        container.mounts.push(mount::read(entry)?);
-    }
-    for (target, options) in fields.take::<BTreeMap<String, String>>("Tmpfs")? {
-        container.mounts.push(tmpfs(&target, &options)?);
-    }
-    Ok(())
-}
-
-/// Parses the resource limits. `docker update` uses this too.
-pub(crate) fn limits(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), ApiError> {
-    let amount = |number: i64| u64::try_from(number).ok().filter(|number| *number > 0);
-    container.limits.cpu = cpus(fields)?;
-    container.limits.memory = amount(fields.take("Memory")?).map(Bytes);
-    container.limits.pids = amount(fields.take("PidsLimit")?);
-    container.memory_swap = Some(fields.take::<i64>("MemorySwap")?).filter(|bytes| *bytes != 0);
-    let swappiness: Option<i64> = fields.take_optional("MemorySwappiness")?;
-    container.memory_swappiness = swappiness.and_then(|value| u8::try_from(value).ok());
-    container.cpu_shares = amount(fields.take("CpuShares")?);
-    container.cpuset = Some(fields.take::<String>("CpusetCpus")?).filter(|cpus| !cpus.is_empty());
-    container.oom_kill_disable = fields.take("OomKillDisable")?;
-    container.block_io = block_io::take(fields)?;
-    Ok(())
-}
-
-fn isolation(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), ApiError> {
-    container.cap_add = fields.take("CapAdd")?;
-    container.cap_drop = fields.take("CapDrop")?;
-    container.dns.servers = fields.take("Dns")?;
-    container.dns.options = fields.take("DnsOptions")?;
-    container.dns.search = fields.take("DnsSearch")?;
-    for host in fields.take::<Vec<String>>("ExtraHosts")? {
-        let pair = host.split_once('=').or_else(|| host.split_once(':'));
-        let (name, address) = pair.ok_or_else(|| {
-            ApiError::bad_request(format!("ExtraHosts: expected NAME:ADDRESS, found {host:?}"))
-        })?;
-        container
-            .extra_hosts
-            .push((name.to_owned(), address.trim_matches(['[', ']']).to_owned()));
-    }
-    container.groups = fields.take("GroupAdd")?;
-    container.oom_score_adj = fields.take("OomScoreAdj")?;
-    container.privileged = fields.take("Privileged")?;
-    container.read_only = fields.take("ReadonlyRootfs")?;
-    container.init = fields.take("Init")?;
-    container.annotations = fields.take("Annotations")?;
-    container.sysctls = fields.take("Sysctls")?;
-    container.shm_size = Some(fields.take("ShmSize")?).filter(|size| *size > 0).map(Bytes);
-    let (is_host, other) = namespace(fields, "PidMode", &["private"])?;
-    (container.host_pid, container.pid_service) = (is_host, other);
-    let (is_host, other) = namespace(fields, "IpcMode", &["private", "shareable"])?;
-    container.ipc = if is_host { IpcMode::Host } else { IpcMode::Private };
-    container.ipc_service = other;
-    container.ulimits = fields.take_list("Ulimits", ulimit::read)?;
-    container.devices = fields.take_list("Devices", devices::read)?;
-    container.device_rules = fields.take("DeviceCgroupRules")?;
-    container.cdi = devices::read_requests(fields.objects("DeviceRequests")?)?;
-    security(fields, container)
-}
-
-/// Applies `UTSMode`. With `host`, the container gets the node's hostname and may not set its own.
-fn apply_uts_mode(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), ApiError> {
-    let mode: String = fields.take("UTSMode")?;
-    match mode.as_str() {
-        "" => Ok(()),
-        "host" if container.hostname.is_none() => {
-            container.hostname = Some(HOST_NAME.to_owned());
-            Ok(())
-        }
-        "host" => Err(ApiError::bad_request(
-            "conflicting options: hostname and the UTS mode",
-        )),
-        other => Err(ApiError::bad_request(format!("invalid UTS mode: {other}"))),
-    }
-}
-
-fn log(mut fields: Fields) -> Result<LogSpec, ApiError> {
-    let driver: String = fields.take("Type")?;
-    let log = log::read_options(&driver, fields.object("Config")?)?;
-    log.ok_or_else(|| match UNSUPPORTED_LOG_DRIVERS.contains(&driver.as_str()) {
-        true => ApiError::unsupported(format!("HostConfig.LogConfig.Type {driver:?}")),
-        false => ApiError::bad_request(format!("logger: no log driver named '{driver}' is registered")),
-    })
 }
