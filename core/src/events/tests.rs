@@ -281,6 +281,7 @@ fn standalone(service: &mut Service, node: &Node) {
         earlier_tasks: 0,
         awaits_client: false,
         created_with: String::new(),
+        node_scoped: false,
     });
 }
 
