@@ -156,8 +156,8 @@ pub(crate) fn resolve_owner(root: &OwnedFd, text: &str) -> Result<(Owner, Option
     let (uid, user_gid) = found_user.unwrap_or((0, 0));
     let found_group = match (group, group.parse::<u32>()) {
         (_, Ok(number)) => Some(number),
-        ("", _) => Some(user_gid),
-        ("root", _) => Some(0),
+        ("", _) if !text.ends_with(':') => Some(user_gid),
+        ("" | "root", _) => Some(0),
         _ => user::resolve(Some(&format!("0:{group}")), &[], &accounts()?)
             .ok()
             .map(|found| found.gid),
