@@ -127,6 +127,14 @@ impl Execs {
         unstarted.map(|exec| exec.sender = Some(sender.clone())).is_some()
     }
 
+    /// Stores the exit code from an `exec_die` event, which can arrive before the command's own stream ends.
+    pub(crate) fn record_exit(&self, id: &str, code: i32) {
+        self.update(id, |exec| {
+            exec.sender = None;
+            exec.exit = exec.exit.or(Some(code));
+        });
+    }
+
     fn finish(&self, id: &str, exit: Option<&ExecExit>) {
         self.update(id, |exec| {
             exec.sender = None;

@@ -136,7 +136,8 @@ impl NodeEvents {
         }
     }
 
-    /// Awaits `removal`, which stops and removes all containers, and records their exits and removal.
+    /// Awaits `removal`, which stops and removes all containers, and records their exits. Standalone
+    /// containers are not destroyed, because they may move to the next cluster.
     pub async fn removing_all<T>(&self, runtime: &Runtime, removal: impl Future<Output = T>) -> T {
         let running = self.state().containers.running();
         let exits = running.iter().map(|container| async move {
@@ -151,8 +152,13 @@ impl NodeEvents {
             _ = &mut exits => removal.await,
             result = &mut removal => result,
         };
-        self.update(State::destroy_all);
+        self.update(State::destroy_tasks);
         result
+    }
+
+    /// Records the removal of all standalone containers, when the node has left its cluster without them.
+    pub fn standalone_removed(&self) {
+        self.update(|state| state.apply_list(Vec::new()));
     }
 
     /// Handles `Local.EventRecord`.

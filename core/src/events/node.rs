@@ -1,7 +1,8 @@
 //! Selects the store changes that belong in one node's event journal, in Docker's terms.
 //!
 //! A node observes its containers' processes itself. From the store it needs the life cycle of its standalone
-//! containers and local networks and, if it is a manager, the changes to the cluster's objects.
+//! containers and local networks and, if it is a manager, the changes to the cluster's objects. An implicit
+//! cluster is not a swarm to Docker's clients, so its objects have no events.
 
 use super::derive::{Attributes, hostname, update_attributes};
 use crate::{
@@ -48,6 +49,7 @@ pub fn changes_for_node(entry: &[Event], view: &StoreView, node: &NodeId) -> Vec
     let is_manager = view
         .node(node)
         .is_some_and(|node| node.spec.role == Role::Manager);
+    let is_swarm = !view.cluster().is_some_and(|cluster| cluster.spec.is_implicit());
     let select = |change: &Event| match &change.object {
         Object::Service(service) if service.spec.own.is_some() => {
             service.spec.own.as_ref().filter(|own| own.node == *node)?;
@@ -63,7 +65,7 @@ pub fn changes_for_node(entry: &[Event], view: &StoreView, node: &NodeId) -> Vec
             let event = local_network_event(change, network).filter(|_| is_visible);
             event.map(NodeChange::Object)
         }
-        _ if is_manager => cluster_event(change).map(NodeChange::Object),
+        _ if is_manager && is_swarm => cluster_event(change).map(NodeChange::Object),
         _ => None,
     };
     entry.iter().filter_map(select).collect()

@@ -35,7 +35,7 @@ pub(super) async fn events(app: App, request: Request) -> Result<HttpResponse, A
         until,
         resume: None,
     };
-    let hides_commands = app.is_read_only;
+    let (hides_commands, execs) = (app.is_read_only, app.execs.clone());
     // Subscribe before responding: clients rely on receiving every event after the headers.
     let reader = JournalReader::open(app, rpc).await?;
     let pages = futures::stream::unfold(reader, |mut reader| async move {
@@ -43,6 +43,9 @@ pub(super) async fn events(app: App, request: Request) -> Result<HttpResponse, A
         Some((futures::stream::iter(events), reader))
     });
     let lines = pages.flatten().filter_map(move |mut event| {
+        if let Some((id, code)) = exec_exit(&event) {
+            execs.record_exit(id, code);
+        }
         // Redact first, or a filter could be used to guess a command line.
         if hides_commands {
             hide_command(&mut event);
@@ -132,6 +135,15 @@ fn parse_time(text: &str) -> Result<Option<i64>, ApiError> {
     number(fraction)?;
     Ok(Some(
         seconds.saturating_add(number(&format!("{fraction:0<9.9}"))?),
+    ))
+}
+
+/// Returns the ID and exit code of the command in an `exec_die` event.
+fn exec_exit(event: &NodeEvent) -> Option<(&str, i32)> {
+    let attributes = Some(&event.attributes).filter(|_| event.action == "exec_die")?;
+    Some((
+        attributes.get("execID")?,
+        attributes.get("exitCode")?.parse().ok()?,
     ))
 }
 

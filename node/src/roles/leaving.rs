@@ -62,6 +62,7 @@ impl Roles {
             self.demote_self(member, spec.force).await?;
         }
         self.remove_cluster(running.take()).await?;
+        self.events.standalone_removed();
         for layer in self.runtime.persistent_layers().await.unwrap_or_default() {
             if let Err(error) = self.runtime.remove_layer(&layer).await {
                 tracing::warn!(%layer, error = %error_chain(&error), "cannot remove a container's files");

@@ -41,6 +41,8 @@ struct TrackedContainer {
     is_removed: bool,
     /// Whether the next start completes a restart.
     is_restarting: bool,
+    /// Whether the next exit completes a stop.
+    is_stopping: bool,
     /// The `ONCE_PER_RUN` actions that were recorded since the last start.
     recorded: BTreeSet<&'static str>,
 }
@@ -122,6 +124,11 @@ impl State {
             return;
         };
         tracked.is_restarting &= action != "restart";
+        // A stop can return before the task's runner has seen the exit.
+        if action == "stop" && tracked.running_since.is_some() {
+            tracked.is_stopping = true;
+            return;
+        }
         let once = ONCE_PER_RUN.into_iter().find(|once| *once == action);
         if once.is_some_and(|action| !tracked.recorded.insert(action)) {
             return;
@@ -146,16 +153,22 @@ impl State {
         }
     }
 
-    /// Records `die` for a running container.
+    /// Records `die` for a running container, followed by `stop` if a user requested one.
     pub(super) fn record_exit(&mut self, reference: &str, exit: &Exit) {
-        let found = self.containers.find_mut(reference);
-        let Some(started) = found.and_then(|(_, tracked)| tracked.running_since.take()) else {
+        let Some((_, tracked)) = self.containers.find_mut(reference) else {
             return;
         };
+        let Some(started) = tracked.running_since.take() else {
+            return;
+        };
+        let is_stop = std::mem::take(&mut tracked.is_stopping);
         let seconds = clock::to_wall(exit.at).0.saturating_sub(started.0).max(0) / 1_000_000_000;
         let (code, seconds) = (exit.code.to_string(), seconds.to_string());
         let details = attributes(&[("exitCode", &code), ("execDuration", &seconds)]);
         self.record_container(reference, "die", details);
+        if is_stop {
+            self.record_container(reference, "stop", Attributes::new());
+        }
     }
 
     /// Records `destroy` if the managers have removed the container and its process has exited.
@@ -179,8 +192,13 @@ impl State {
         containers.destroyed.push_back(id.to_owned());
     }
 
-    pub(super) fn destroy_all(&mut self) {
-        let ids: Vec<String> = self.containers.by_id.keys().cloned().collect();
+    /// Records the removal of the services' containers, after all processes were ended.
+    pub(super) fn destroy_tasks(&mut self) {
+        let mut ids = Vec::new();
+        for (id, tracked) in &mut self.containers.by_id {
+            tracked.running_since = None;
+            ids.extend((!tracked.info.is_standalone).then(|| id.clone()));
+        }
         for id in ids {
             self.destroy(&id);
         }
