@@ -68,7 +68,9 @@ fn run(host: &Host, line: &str) -> Result<String> {
 
 /// Returns the events up to now that match the filter.
 fn history(host: &Host, filter: &str) -> Result<Vec<Value>> {
-    let args = ["events", "--until", "0s", "-f", filter, "--format", "{{json .}}"];
+    // The client would round a relative time down to a whole second.
+    let now = format!("{:.9}", std::time::UNIX_EPOCH.elapsed()?.as_secs_f64());
+    let args = ["events", "--until", &now, "-f", filter, "--format", "{{json .}}"];
     json_lines(&docker(host, &args)?)
 }
 
