@@ -39,11 +39,11 @@ use crate::{
 pub(crate) use attach::Attachments;
 pub(crate) use calls::CALLS;
 pub(crate) use create::endpoint;
+pub(crate) use list::all_with_sizes;
 use resolve::{ResolvedContainer, SELF, local_reference};
 use serde_json::{Value, json};
 use shoal_api::v1::{self, logs_request::Of};
 use shoal_core::model::Service;
-pub(crate) use view::local_summary as summary;
 use view::{ContainerView, Phase};
 
 /// Snapshot of this node's containers and the objects that they refer to.

@@ -77,6 +77,23 @@ pub(super) async fn list(app: App, request: Request) -> Result<HttpResponse, Api
     Ok(json(&rows.into()))
 }
 
+/// Returns the list entries of all containers with their sizes, for `/system/df`.
+pub(crate) async fn all_with_sizes(
+    app: &App,
+    usage: &[v1::ContainerUsage],
+) -> Result<Vec<serde_json::Value>, ApiError> {
+    let views = Inventory::gather(app).await?.views()?;
+    let mut context = node_context(app, &views.iter().collect::<Vec<_>>()).await?;
+    let mut rows = Vec::new();
+    for view in &views {
+        context.image = image_of(app, view).await;
+        let mut row = view.summary(&context, time::now());
+        add_size(&mut row, usage, view, &context);
+        rows.push(row);
+    }
+    Ok(rows)
+}
+
 /// Returns whether the name that a container was created with no longer refers to its image. Docker then lists
 /// the image's id.
 async fn has_lost_name(app: &App, view: &ContainerView) -> bool {

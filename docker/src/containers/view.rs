@@ -263,12 +263,6 @@ fn request_and_restart_policy(standalone: &v1::OwnContainer, service: &Service) 
     )
 }
 
-/// Returns the list entry for `/system/df`, using only the node's data.
-pub(crate) fn local_summary(container: &v1::Container) -> Value {
-    ContainerView::from_task(container, None, (None, &[]))
-        .summary(&InspectContext::default(), crate::time::now())
-}
-
 /// Builds a task's container from the managers' record, for a task that its node no longer lists.
 pub(crate) fn ended_container(response: &v1::GetTaskResponse) -> v1::Container {
     let summary = response.task.clone().unwrap_or_default();

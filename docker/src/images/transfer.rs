@@ -110,8 +110,16 @@ async fn pull_one(app: &App, rpc: v1::ImagePullRequest) -> Result<Lines, ApiErro
     let reference = rpc.reference.clone();
     let before = inspect_image(app, reference.clone()).await.ok();
     let before = before.and_then(|response| response.image).map(|image| image.id);
-    let messages = app.shoald.local().image_pull(rpc).await?;
-    let messages = await_first_message(messages.into_inner()).await?;
+    let mut messages = app.shoald.local().image_pull(rpc).await?.into_inner();
+    // Skip notes about retries, so that a registry that never answers yields an HTTP error.
+    let progress = loop {
+        let message = messages.message().await?;
+        let progress = message.as_ref().and_then(|message| message.progress.as_ref());
+        if !matches!(progress, Some(v1::image_progress::Progress::Status(_))) {
+            break message;
+        }
+    };
+    let messages = futures::stream::iter(progress.map(Ok)).chain(messages);
     let (name, tag) = split(&reference);
     let first = json!({"status": format!("Pulling from {name}"), "id": tag.unwrap_or_default()});
     let lines = lines(messages, Transfer::Pull, move |done| {

@@ -39,6 +39,7 @@ pub(super) async fn usage(app: App, request: Request) -> Result<HttpResponse, Ap
         image.containers = image.containers.max(u32::try_from(count).unwrap_or(u32::MAX));
     }
     let mut details = details(&usage);
+    details["Containers"] = containers::all_with_sizes(&app, &usage.containers).await?.into();
     let keys = [
         ("container", "Containers"),
         ("image", "Images"),
@@ -67,11 +68,6 @@ fn details(usage: &v1::DiskUsageResponse) -> Value {
         image["Containers"] = info.containers.max(usage.in_use.into()).into();
         Some(image)
     };
-    let container = |usage: &v1::ContainerUsage| {
-        let mut container = containers::summary(usage.container.as_ref()?);
-        container["SizeRw"] = usage.bytes.into();
-        Some(container)
-    };
     let volume = |usage: &v1::VolumeUsage| {
         let info = usage.volume.as_ref()?;
         let ref_count = usize::try_from(info.containers)
@@ -84,7 +80,6 @@ fn details(usage: &v1::DiskUsageResponse) -> Value {
     json!({
         "LayersSize": usage.images_bytes,
         "Images": usage.images.iter().filter_map(image).collect::<Vec<_>>(),
-        "Containers": usage.containers.iter().filter_map(container).collect::<Vec<_>>(),
         "Volumes": usage.volumes.iter().filter_map(volume).collect::<Vec<_>>(),
         "BuildCache": [],
     })

@@ -29,6 +29,12 @@ fn containers_images_and_volumes_follow_dockers_lifecycles() -> Result<()> {
     ] {
         docker_fails(&host, &words(args), phrase)?;
     }
+    call(
+        &host,
+        "500",
+        "POST /images/create?fromImage=127.0.0.1:1/app&tag=1",
+        &Value::Null,
+    )?;
     host.finish()
 }
 
@@ -138,6 +144,8 @@ fn stopped_containers_hold_images_and_volumes(host: &Host) -> Result<()> {
         "{image:#}"
     );
     run_with(host, "run --name ended -v data:/data made", &[])?;
+    let usage = get_json(host, "/system/df")?;
+    ensure!(usage["Containers"][0]["Names"] == json!(["/ended"]), "{usage:#}");
     docker_fails(host, &words("volume rm data"), "volume is in use")?;
     docker_fails(host, &words("rmi made"), "(must force)")?;
     ensure!(docker(host, &words("rmi -f made"))? == "Untagged: made:latest\n");
