@@ -129,7 +129,7 @@ fn container_keeps_its_writable_layer() -> Result<()> {
     );
     docker_fails(
         &host,
-        &["create", "--pull=never", "--name", "web", "busybox:1"],
+        &["create", "--pull=never", "--name", "web", "busybox:1", "true"],
         "The container name \"/web\" is already in use",
     )?;
     let again = json!({"Image": "busybox:1", "Cmd": ["true"]});

@@ -50,7 +50,7 @@ fn run_with(host: &Host, line: &str, command: &[&str]) -> Result<String> {
 
 /// Sends a request and returns the connection once the response has begun with `status`.
 fn open(host: &Host, head: &str, status: &str) -> Result<UnixStream> {
-    let mut stream = UnixStream::connect(host.run_dir().join("docker.sock"))?;
+    let mut stream = UnixStream::connect(host.external_path(&host.run_dir().join("docker.sock")))?;
     stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     write!(stream, "{head}\r\nHost: docker\r\n\r\n")?;
     let mut line = [0; 12];
