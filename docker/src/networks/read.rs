@@ -25,8 +25,11 @@ pub(super) async fn list(app: App, request: Request) -> Result<HttpResponse, Api
     }
     let networks = all(&app).await?;
     let builtin = PREDEFINED.map(|entry| (predefined(entry, &networks), "builtin", false));
+    // Docker has `ingress` only in a swarm, and clients that clean up would try to remove it.
+    let is_implicit = app.shoald.status().await?.implicit;
     let custom = networks
         .iter()
+        .filter(|summary| !(is_implicit && summary.network.spec.ingress))
         .map(|summary| (summary.details(), "custom", summary.is_unused));
     let matching = builtin
         .into_iter()

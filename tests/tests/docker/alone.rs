@@ -27,6 +27,8 @@ fn a_node_without_a_cluster_runs_containers() -> Result<()> {
         "nothing ran"
     );
     ensure!(swarm(&host)? == "inactive", "the node reports a swarm");
+    let networks = docker(&host, &["network", "ls", "--format", "{{.Name}}"])?;
+    ensure!(networks == "bridge\nhost\nnone\n", "{networks}");
     docker_fails(&host, &["swarm", "leave", "--force"], "not part of a swarm")?;
 
     docker(
