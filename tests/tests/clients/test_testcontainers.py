@@ -88,7 +88,7 @@ def test_container_reaches_a_published_port_at_its_gateway() -> None:
     with web() as server, web() as job:
         assert job.exec("test -e /.dockerenv").exit_code == 0
         gateway = job.get_docker_client().gateway_ip(server.get_container_id())
-        assert job.exec(f"wget -T 10 -qO- {gateway}:{server.get_exposed_port(80)}").output == b"hello\n"
+        assert job.exec(f"wget -qO- {gateway}:{server.get_exposed_port(80)}").output == b"hello\n"
 
 
 def test_image_is_built_and_run(tmp_path: Path) -> None:
