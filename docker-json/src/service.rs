@@ -20,6 +20,14 @@ pub fn write(service: &Service, stack: &str, dialect: Dialect) -> Value {
     let mut object = object_header(service.id.as_str(), &service.meta, dialect);
     object["Spec"] = spec::write(service, stack, dialect);
     object["Endpoint"] = write_endpoint(service, dialect);
+    // Docker copies the endpoint's spec from the service's, and leaves it empty if nothing is allocated.
+    if dialect == Dialect::Engine {
+        match object["Spec"].get("EndpointSpec").cloned() {
+            Some(spec) => object["Endpoint"]["Spec"] = spec,
+            None if service.endpoint.vips.is_empty() => object["Endpoint"]["Spec"] = json!({}),
+            None => {}
+        }
+    }
     if let Some(status) = &service.update {
         object["UpdateStatus"] = write_update_status(status, dialect);
     }

@@ -27,6 +27,7 @@ fn specs_come_back_as_sent() -> Result<()> {
         "{shown:#}"
     );
     ensure!(host.running("web", 1)? == first, "the same spec replaced a task");
+    ensure!(shown["Endpoint"] == json!({"Spec": {}}), "{shown:#}");
     check_update_by_shoal(&host, &sent, &first[0])?;
     check_service_errors(&host, &sent)?;
     check_configs(&host)?;
