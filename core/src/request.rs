@@ -42,7 +42,6 @@ use crate::{
 pub use cluster::{UNLOCK_KEY_DIGITS, UNLOCK_KEY_PREFIX, upgrade};
 pub use container::{ContainerChange, ContainerUpdate};
 pub use pause::UpdateTarget;
-pub use payload::check_content_unchanged;
 use service::ServiceUpdate;
 use transaction::Transaction;
 pub use user::UserChange;

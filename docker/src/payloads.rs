@@ -1,6 +1,6 @@
 //! `/secrets` and `/configs`, which share their handlers. A secret's data is never returned.
 //!
-//! As in Docker, an update changes only labels. `shoal secret update` and `shoal config update` change the data.
+//! Unlike in Docker, the data of both can be updated, which also updates the services that use them.
 
 use crate::{
     calls::{App, Call, served},
@@ -48,7 +48,7 @@ pub(crate) const CALLS: &[Call] = &[
         "POST",
         "/secrets/{id}/update",
         ["version"],
-        "changes the labels",
+        "changes labels or `Data`; new data updates the services that use it",
         update_secret
     ),
     served!("GET", "/configs", ["filters"], "lists configs", list_configs),
@@ -65,7 +65,7 @@ pub(crate) const CALLS: &[Call] = &[
         "POST",
         "/configs/{id}/update",
         ["version"],
-        "changes the labels",
+        "changes labels or `Data`; new data updates the services that use it",
         update_config
     ),
 ];
@@ -210,25 +210,18 @@ async fn remove(app: App, request: Request, kind: PayloadKind) -> Result<HttpRes
 }
 
 async fn update(app: App, request: Request, kind: PayloadKind) -> Result<HttpResponse, ApiError> {
+    let reference = request.name();
     let version = version(&request, kind.name())?;
-    let summary = get_payload(&app, request.name(), kind)
-        .await?
-        .payload
-        .unwrap_or_default();
-    let current = Payload::try_from(summary.payload.unwrap_or_default())?;
     let (spec, content) = payload::read_spec(request.fields().await?, kind)?;
-    if spec.name != current.spec.name {
-        return Err(ApiError::bad_request("only updates to Labels are allowed"));
-    }
     let rpc = v1::UpdatePayloadRequest {
         kind: wire_kind(kind),
-        reference: current.id.to_string(),
+        reference: reference.clone(),
         version,
         labels: spec.labels,
         content: content.filter(|content| !content.is_empty()),
         request_id: request_id(),
-        labels_only: true,
     };
-    app.shoald.payloads().update_payload(rpc).await?;
+    let result = app.shoald.payloads().update_payload(rpc).await;
+    result.map_err(|status| swarm_error(status, kind.name(), &reference))?;
     Ok(empty(StatusCode::OK))
 }

@@ -29,22 +29,6 @@ pub(super) struct PayloadUpdate<'a> {
     pub(super) content: Option<&'a PayloadContent>,
 }
 
-/// Rejects `content` if it differs from the newest content of a secret or config.
-pub fn check_content_unchanged(
-    view: &StoreView,
-    kind: PayloadKind,
-    reference: &str,
-    content: &PayloadContent,
-) -> Result<(), Rejection> {
-    let payload = resolve::payload(view, kind, reference)?;
-    let stored = view.payload_version(&newest(payload));
-    if stored.is_some_and(|stored| stored.content == *content) {
-        return Ok(());
-    }
-    let hint = format!("`shoal {} update` changes the content", kind.name());
-    Err(Rejection::new(RejectionCode::Invalid, "only updates to Labels are allowed").with_hint(hint))
-}
-
 pub(super) fn create(
     tx: &mut Transaction<'_>,
     spec: &PayloadSpec,

@@ -17,7 +17,7 @@ use shoal_api::{
 use shoal_core::{
     dispatcher::{Position, payload_contents},
     model::{Payload, PayloadKey, PayloadKind, Version},
-    request::{Request as Write, Response as WriteResponse, check_content_unchanged},
+    request::{Request as Write, Response as WriteResponse},
     resolve,
     store::StoreView,
 };
@@ -93,18 +93,12 @@ impl Payloads for PayloadsService {
         request: Request<v1::UpdatePayloadRequest>,
     ) -> RpcResult<v1::UpdatePayloadResponse> {
         let message = request.into_inner();
-        let kind = parse_kind(message.kind)?;
-        let mut content = message.content.map(Into::into);
-        if let Some(content) = content.take_if(|_| message.labels_only) {
-            check_content_unchanged(&self.handle.view(), kind, &message.reference, &content)
-                .map_err(refusal_status)?;
-        }
         let write = Write::UpdatePayload {
-            kind,
+            kind: parse_kind(message.kind)?,
             reference: message.reference,
             version: Version(message.version),
             labels: message.labels,
-            content,
+            content: message.content.map(Into::into),
         };
         let services = match self.propose(write, &message.request_id).await? {
             WriteResponse::Payload { services, .. } => services,

@@ -159,14 +159,7 @@ fn check_configs(host: &Host) -> Result<()> {
         "POST /configs/{name}/update?version={}",
         listed[0]["Version"]["Index"]
     );
-    let other_data = json!({"Name": name, "Data": "dHdv"});
-    check_error(
-        host,
-        "400",
-        &line,
-        &other_data,
-        "only updates to Labels are allowed",
-    )?;
+    spec["Data"] = "dHdv".into();
     spec["Labels"]["a"] = "b".into();
     call(host, "200", &line, &spec)?;
     let listed = get_json(host, r#"/configs?filters={"label":["a="]}"#)?;

@@ -50,7 +50,6 @@ pub(super) async fn run<N: PayloadType>(client: &Client, args: UpdateArgs<N>) ->
             labels: update_labels(current.payload.spec.labels, &args.label_add, &args.label_rm),
             content: content.clone(),
             request_id: request_id(),
-            labels_only: false,
         };
         Ok(connection.payloads().update_payload(request).await)
     })
