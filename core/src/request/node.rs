@@ -68,19 +68,6 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str, force: bool) -> 
         }
         NodeState::Down | NodeState::Unknown | NodeState::Ready => {}
     }
-    let containers = tx.base().containers_of_node(&node.id);
-    let names: Vec<String> = containers
-        .map(|container| format!("{:?}", container.spec.name))
-        .collect();
-    if !force && !names.is_empty() {
-        return in_use(
-            format!(
-                "node {reference:?} has standalone containers: {}",
-                super::network::format_users(&names)
-            ),
-            "run `shoal cluster leave` on it, which keeps them, or use --force to give them up",
-        );
-    }
     let id = node.id.clone();
     container::remove_all_on_node(tx, &id);
     super::network::remove_all_on_node(tx, &id);

@@ -51,17 +51,6 @@ fn containers_start_and_keep_running_on_a_paused_drained_or_down_node() {
         f.world.pass(Duration::from_secs(120));
         let node = f.world.view().node(&f.own).unwrap().clone();
         assert_eq!(node.status.state, NodeState::Down);
-        let removal = Request::RemoveNode {
-            reference: f.own.to_string(),
-            force: false,
-        };
-        assert!(
-            f.world
-                .request(&removal)
-                .unwrap_err()
-                .message
-                .contains("\"app\", \"sidecar\"")
-        );
         f.world.workers.get_mut(&f.own).unwrap().silent = false;
         f.world.open_session(&f.own, node.description.clone().unwrap());
         f.world.run_workers();

@@ -64,7 +64,6 @@ fn containers_stay_with_their_node_through_init_join_and_leave() -> Result<()> {
     run(&two, "swarm leave")?;
     check_app(&two, &second)?;
     run(&one, "node rm two")?;
-    // The cluster has forgotten the containers, so they can come back with the same ids.
     run(&two, join)?;
     check_app(&two, &second)?;
     check_removed_node(&one, &two)?;
