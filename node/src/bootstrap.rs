@@ -169,6 +169,7 @@ impl Bootstrap for BootstrapService {
             return Err(status(details.with_field("token").with_hint(hint)));
         }
         let spec = JoinSpec {
+            replaced_ranges: Vec::new(),
             availability: availability(request.availability()),
             token: request
                 .token

@@ -9,7 +9,7 @@ use crate::identity::{Identity, Membership};
 use crate::key_file::UnlockKey;
 use crate::renewal::now;
 use crate::roles::new_request_id;
-use crate::routes::host_routes;
+use crate::routes::host_routes_outside;
 use ipnet::IpNet;
 use shoal_api::call::{CallError, Connection, Managers};
 use shoal_api::convert::{Malformed, error_details};
@@ -35,6 +35,8 @@ pub(crate) struct JoinSpec {
     pub advertise: Option<String>,
     pub data_path: Option<IpAddr>,
     pub availability: Availability,
+    /// The address ranges of the implicit cluster that the join replaces. Their routes disappear with it.
+    pub replaced_ranges: Vec<IpNet>,
 }
 
 /// A failure to join. Nothing has been changed.
@@ -110,7 +112,7 @@ pub(crate) async fn request_identity(
         request_id: new_request_id(),
         hostname: crate::location::hostname(),
         address,
-        routes: routes_to_report(host_routes()),
+        routes: routes_to_report(host_routes_outside(&spec.replaced_ranges)),
     };
     let response = client.join(request).await.map_err(refused)?.into_inner();
     let role = match response.role() {

@@ -18,6 +18,13 @@ pub(crate) fn host_routes() -> Vec<IpNet> {
     with_addresses(v4.into_iter().chain(v6).collect(), local_addresses())
 }
 
+/// Returns the host's routes, except those within `ranges`.
+pub(crate) fn host_routes_outside(ranges: &[IpNet]) -> Vec<IpNet> {
+    let mut routes = host_routes();
+    routes.retain(|route| !ranges.iter().any(|range| range.contains(route)));
+    routes
+}
+
 fn local_addresses() -> impl Iterator<Item = IpAddr> {
     let links = nix::ifaddrs::getifaddrs().into_iter().flatten();
     links.filter_map(|link| {

@@ -10,7 +10,7 @@ use crate::address;
 use crate::identity::{Identity, Membership};
 use crate::interfaces::Interfaces;
 use crate::joining::{JoinSpec, request_identity};
-use crate::routes::host_routes;
+use crate::routes::host_routes_outside;
 use shoal_core::error_chain;
 use shoal_core::model::{AddressPools, Role};
 use shoal_core::transfer::NodeContainers;
@@ -29,13 +29,11 @@ impl Roles {
             .listen
             .or(address::ipv6_listener(self.config.listen, advertise.as_deref()));
         let bound = bind(listen.unwrap_or(self.config.listen)).await?;
-        let mut routes = host_routes();
+        let ranges = predecessor.as_ref().map(|old| old.ranges.as_slice());
+        let routes = host_routes_outside(ranges.unwrap_or_default());
         let (dir, containers) = match predecessor {
             None => (self.config.state("raft"), NodeContainers::default()),
-            Some(Predecessor { containers, ranges }) => {
-                routes.retain(|route| !ranges.iter().any(|range| range.contains(route)));
-                (self.begin_switch()?.join("raft"), containers)
-            }
+            Some(old) => (self.begin_switch()?.join("raft"), old.containers),
         };
         let created = Manager::bootstrap(BootstrapConfig {
             dir,

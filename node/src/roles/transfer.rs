@@ -72,10 +72,11 @@ impl Roles {
         &self,
         running: &mut Option<RunningRoles>,
         view: &StoreView,
-        spec: JoinSpec,
+        mut spec: JoinSpec,
     ) -> Result<(Identity, Option<BoundListener>), RolesError> {
         let containers = export_implicit(view)?;
         self.begin_switch()?;
+        spec.replaced_ranges = address_ranges(view);
         let (identity, listener) = self.enroll(spec).await?;
         if !containers.is_empty() {
             let names = names(&containers);
@@ -94,14 +95,7 @@ impl Roles {
         current: Option<&StoreView>,
     ) -> Result<(Identity, AddressPools, BoundListener), RolesError> {
         let names = names(&containers);
-        let pools = current
-            .and_then(StoreView::cluster)
-            .map(|cluster| &cluster.spec.pools);
-        let networks = current.into_iter().flat_map(StoreView::networks);
-        let ranges = networks
-            .flat_map(|network| network.status.ranges())
-            .chain(pools.into_iter().flat_map(AddressPools::iter))
-            .collect();
+        let ranges = current.map(address_ranges).unwrap_or_default();
         match self
             .bootstrap(spec, Some(Predecessor { containers, ranges }))
             .await
@@ -172,6 +166,18 @@ pub(super) fn names(exported: &NodeContainers) -> Vec<String> {
         .iter()
         .map(|network| format!("network {}", network.name));
     containers.chain(networks).collect()
+}
+
+/// Returns the ranges to which the host has routes only because of this cluster.
+fn address_ranges(view: &StoreView) -> Vec<IpNet> {
+    let routed = view
+        .networks()
+        .filter(|network| !network.spec.driver.is_underlay());
+    let mut ranges: Vec<IpNet> = routed.flat_map(|network| network.status.ranges()).collect();
+    if let Some(cluster) = view.cluster() {
+        ranges.extend(cluster.spec.pools.iter());
+    }
+    ranges
 }
 
 /// Exports everything from an implicit cluster. Fails if it has objects that an export does not include.

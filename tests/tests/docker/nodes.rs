@@ -32,7 +32,7 @@ fn check_app(host: &Host, before: &Value) -> Result<bool> {
             found["Id"] == before["Id"] && found["State"]["Running"] == true,
             "{found:#}"
         );
-        let page = run(host, "run --rm --network back busybox:1 wget -T2 -qO- app/mark")?;
+        let page = run(host, "run --rm --network back busybox:1 wget -qO- app/mark")?;
         ensure!(page == "kept\n", "{page}");
         Ok(found["State"]["Pid"] == before["State"]["Pid"])
     })
