@@ -198,12 +198,14 @@ fn events_are_streamed() -> Result<()> {
     }
     follow.kill()?;
     follow.wait()?;
+    // The client would round a relative time down to a whole second.
+    let now = format!("{:.9}", std::time::UNIX_EPOCH.elapsed()?.as_secs_f64());
     let past = [
         "events",
         "--since",
         "1h",
         "--until",
-        "0s",
+        &now,
         "-f",
         "event=start",
         "--format",
