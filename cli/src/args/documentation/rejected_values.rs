@@ -104,9 +104,9 @@ const ROWS: &[RejectedValues] = &[
     RejectedValues {
         command: "run",
         flag: "tmpfs",
-        description: "`mpol=`, and mount flags such as `mand` and `dirsync`",
+        description: "`huge=`, `noswap`, and mount flags such as `remount` and `rshared`",
         instead: "`size=`, `mode=`, `uid=`, `gid=`, `nr_inodes=`, `exec`, `ro` and other common options",
-        rejected: &["/a:mpol=local", "/a:mand", "/a:dirsync"],
+        rejected: &["/a:huge=always", "/a:noswap", "/a:remount", "/a:rshared"],
         accepted: &["/a:size=1m,mode=700,uid=1,gid=1,nr_inodes=1k,exec,ro"],
     },
     RejectedValues {
