@@ -297,7 +297,7 @@ mod tests {
             config.entrypoint,
             Some(vec!["/bin/sh".into(), "-c".into(), "exec /init --all".into()])
         );
-        assert_eq!(config.env, ["B=two words", "C=back slash", "A=new value"]);
+        assert_eq!(config.env, ["A=new value", "B=two words", "C=back slash"]);
         let ports: Vec<&str> = config.exposed_ports.iter().map(String::as_str).collect();
         assert_eq!(ports, ["53/udp", "80/tcp", "8000/tcp", "8001/tcp", "8002/tcp"]);
         assert_eq!(config.volumes.len(), 3);
