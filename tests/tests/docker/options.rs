@@ -58,11 +58,11 @@ fn check_health_log(host: &Host, id: &str) -> Result<()> {
 }
 
 fn check_update(host: &Host, id: &str) -> Result<()> {
-    // Prints the same values with either cgroup version.
-    let script = "cd /sys/fs/cgroup; echo $(cat pids.max cpu.max memory.low pids/pids.max cpu/cpu.cfs_quota_us \
-                  cpu/cpu.cfs_period_us memory/memory.soft_limit_in_bytes 2>/dev/null)";
+    // Prints the same values with either cgroup version. Recent kernels ignore the soft memory limit of v1.
+    let script = "cd /sys/fs/cgroup; echo $(cat pids.max cpu.max pids/pids.max cpu/cpu.cfs_quota_us \
+                  cpu/cpu.cfs_period_us 2>/dev/null)";
     let limits = docker(host, &["exec", id, "sh", "-c", script])?;
-    ensure!(limits == "32 10000 50000 8388608\n", "{limits}");
+    ensure!(limits == "32 10000 50000\n", "{limits}");
     docker(
         host,
         &[
@@ -74,10 +74,17 @@ fn check_update(host: &Host, id: &str) -> Result<()> {
         ],
     )?;
     let limits = docker(host, &["exec", id, "sh", "-c", script])?;
-    ensure!(limits == "max 20000 50000 16777216\n", "{limits}");
+    ensure!(limits == "max 20000 50000\n", "{limits}");
     let config = inspected(host, "container", id)?["HostConfig"].take();
-    let found = ["PidsLimit", "CpuQuota", "CpuPeriod", "NanoCpus"].map(|key| config[key].clone());
-    ensure!(found == [0, 20_000, 50_000, 0], "{found:?}");
+    let found = [
+        "PidsLimit",
+        "CpuQuota",
+        "CpuPeriod",
+        "NanoCpus",
+        "MemoryReservation",
+    ]
+    .map(|key| config[key].clone());
+    ensure!(found == [0, 20_000, 50_000, 0, 16 << 20], "{found:?}");
     docker_fails(
         host,
         &["update", "--cpus=1", id],

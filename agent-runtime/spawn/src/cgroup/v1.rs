@@ -136,11 +136,11 @@ mod tests {
         cpu.set_idle(Some(1));
         with_cpu.set_cpu(Some(cpu));
         assert!(!supports(&with_cpu));
-        let mut with_reservation = resources();
+        let mut with_tcp_limit = resources();
         let mut memory = LinuxMemory::default();
-        memory.set_reservation(Some(1));
-        with_reservation.set_memory(Some(memory));
-        assert!(!supports(&with_reservation));
+        memory.set_kernel_tcp(Some(1));
+        with_tcp_limit.set_memory(Some(memory));
+        assert!(!supports(&with_tcp_limit));
     }
 
     #[test]
