@@ -15,11 +15,11 @@ use super::{
     transaction::{PlanResult, Transaction},
 };
 use crate::{
-    model::{NetworkSpec, NodeId, Service, ServiceId, ServiceSpec},
+    model::{NetworkSpec, NodeId, NodeState, Service, ServiceId, ServiceSpec},
     node_scope,
     rejection::{Rejection, RejectionCode},
     resolve::{self, ContainerScope},
-    store::StoreView,
+    store::{ObjectKey, StoreView},
 };
 
 /// A node, and the objects that it may refer to.
@@ -92,8 +92,11 @@ fn change_container(
     let target = (&of, service.id.as_str());
     let may_grow = match change {
         // These grant nothing, so they are allowed whatever an administrator gave the container.
-        ContainerChange::Stop(_) | ContainerChange::Remove { .. } => {
-            return container::change(tx, target, change);
+        ContainerChange::Stop(_) => return container::change(tx, target, change),
+        ContainerChange::Remove { .. } => {
+            let response = container::change(tx, target, change)?;
+            delete_tasks_if_down(tx, scope.node, &service.id);
+            return Ok(response);
         }
         ContainerChange::Connect(used) => {
             spec::check_network_use(scope, used)?;
@@ -128,6 +131,24 @@ fn check_networks(tx: &Transaction<'_>, scope: &Scope<'_>, id: &ServiceId) -> Pl
         false => Err(needs_manager(
             "start or change a container in a network that is not attachable",
         )),
+    }
+}
+
+/// Deletes the tasks of a container that its node removes after it has left. No report would end them, and
+/// they would keep the machine from joining again with that container.
+fn delete_tasks_if_down(tx: &mut Transaction<'_>, node: &NodeId, id: &ServiceId) {
+    let view = tx.base();
+    if view
+        .node(node)
+        .is_none_or(|node| node.status.state != NodeState::Down)
+    {
+        return;
+    }
+    for task in view.tasks_of_service(id) {
+        if !task.status.state.is_terminal() {
+            tx.allocator.quarantine(&tx.view, &task.attachments, tx.now);
+        }
+        tx.delete(ObjectKey::Task(task.id.clone()));
     }
 }
 

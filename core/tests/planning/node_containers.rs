@@ -122,6 +122,21 @@ fn containers_move_to_another_cluster_with_their_ids() {
 }
 
 #[test]
+fn a_node_that_has_left_frees_the_ids_of_its_containers() {
+    let mut f = Fixture::new();
+    let id = f.create(container("app", &f.own.clone(), 1));
+    f.world.run_workers();
+    f.world.workers.get_mut(&f.own).unwrap().silent = true;
+    f.world.pass(Duration::from_secs(120));
+    let removal = shoal_core::request::ContainerChange::Remove { force: true };
+    f.as_node(change("app", removal)).unwrap();
+    f.world.settle();
+    let view = f.world.view();
+    assert_eq!(view.tasks_of_service(&id).count(), 0);
+    assert_eq!(view.revisions_of_service(&id).count(), 0);
+}
+
+#[test]
 fn dissolving_keeps_bridge_networks_and_does_not_restart_containers() {
     let mut f = with_containers();
     set_node(&mut f, |spec| spec.role = Role::Manager);
