@@ -45,11 +45,11 @@ async fn replays_a_time_range_and_resumes_after_a_restart() {
     let cursor = |journal| Some(v1::EventCursor { journal, next: 2 });
     assert_eq!(ready(&mut read(None, None, cursor(journal))), ["c"]);
     assert_eq!(ready(&mut read(None, None, cursor(journal - 1))), ["a", "b", "c"]);
-    let mut live = read(None, None, None);
+    let mut live = read(None, None, None).fuse().boxed();
     events.record("volume", "d", "v", &[]);
     events.close();
     assert_eq!(ready(&mut live), ["d"]);
-    assert!(live.next().await.is_none());
+    assert!(matches!(live.next().now_or_never(), Some(None)));
 }
 
 #[tokio::test]
