@@ -26,7 +26,8 @@ const NONE_CONFLICT: &str =
 pub(crate) async fn connect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let name = request.name();
     let mut fields = request.fields().await?;
-    let (id, service) = container(&app, &fields.take::<String>("Container")?).await?;
+    let resolved = ResolvedContainer::get_standalone(&app, &fields.take::<String>("Container")?).await?;
+    let (id, service) = id_and_service(resolved)?;
     let mut used = endpoint(&name, fields.take("EndpointConfig")?)?;
     fields.finish()?;
     let is_overlay = match (name.as_str(), service.spec.task.container.network) {
@@ -57,7 +58,9 @@ pub(crate) async fn connect(app: App, request: Request) -> Result<HttpResponse, 
 pub(crate) async fn disconnect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let name = request.name();
     let mut fields = request.fields().await?;
-    let (id, service) = container(&app, &fields.take::<String>("Container")?).await?;
+    let resolved = ResolvedContainer::get_standalone(&app, &fields.take::<String>("Container")?).await?;
+    let is_running = resolved.phase() == v1::ContainerPhase::Running;
+    let (id, service) = id_and_service(resolved)?;
     // Docker needs `Force` for endpoints whose container or network is gone. Shoal has no such endpoints.
     fields.ignore(&["Force"]);
     fields.finish()?;
@@ -66,8 +69,9 @@ pub(crate) async fn disconnect(app: App, request: Request) -> Result<HttpRespons
         ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, message)
     };
     match (name.as_str(), service.spec.task.container.network) {
-        ("none", NetworkMode::None) => return Ok(empty(StatusCode::OK)),
-        ("host", NetworkMode::Host) => return Err(ApiError::bad_request(HOST_CONFLICT)),
+        ("host", NetworkMode::Host) if is_running => return Err(ApiError::bad_request(HOST_CONFLICT)),
+        // These modes have no endpoint to remove. As in Docker, the next start uses the same mode.
+        ("host", NetworkMode::Host) | ("none", NetworkMode::None) => return Ok(empty(StatusCode::OK)),
         ("host" | "none", _) => return Err(not_connected()),
         _ => {}
     }
@@ -109,8 +113,7 @@ pub(crate) async fn merge_primary(app: &App, uses: &mut Vec<NetworkUse>) {
 }
 
 /// Returns the id of a standalone container, and the service that stores it.
-async fn container(app: &App, reference: &str) -> Result<(String, Service), ApiError> {
-    let resolved = ResolvedContainer::get_standalone(app, reference).await?;
+fn id_and_service(resolved: v1::OwnContainer) -> Result<(String, Service), ApiError> {
     Ok((resolved.id, resolved.service.unwrap_or_default().try_into()?))
 }
 
