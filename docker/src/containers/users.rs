@@ -9,7 +9,7 @@ use shoal_core::model::{MountSource, Service, anonymous_volume};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long the node may need to release the image and volumes of a container that was just removed.
+/// How long the node may need to release the volumes of a container that was just removed.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -56,7 +56,7 @@ pub(crate) async fn all(app: &App) -> Result<Vec<ContainerUse>, ApiError> {
     Ok(uses)
 }
 
-/// Removes an object that no container refers to, waiting while the node still cleans up after a removed one.
+/// Removes a volume that no container refers to, waiting while the node still cleans up after a removed one.
 pub(crate) async fn once_released<T, F>(mut remove: impl FnMut() -> F) -> Result<T, tonic::Status>
 where
     F: Future<Output = Result<T, tonic::Status>>,

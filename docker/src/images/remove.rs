@@ -30,22 +30,7 @@ pub(super) async fn remove(app: App, request: Request) -> Result<HttpResponse, A
         force,
         names_only: !containers.is_empty(),
     };
-    let remove = |force: bool| {
-        let (mut local, rpc) = (
-            app.shoald.local(),
-            v1::ImageRemoveRequest { force, ..rpc.clone() },
-        );
-        async move { local.image_remove(rpc).await }
-    };
-    let removed = match is_id(&rpc.reference, &image) && image.references.len() > 1 {
-        true => remove(force).await,
-        // Force only after the wait, or the image of a container that was just removed would be left behind.
-        false => match users::once_released(|| remove(false)).await {
-            Err(_) if force => remove(true).await,
-            removed => removed,
-        },
-    };
-    let removed = removed?.into_inner();
+    let removed = app.shoald.local().image_remove(rpc).await?.into_inner();
     let untagged = removed.untagged.iter().map(|name| json!({"Untagged": name}));
     let deleted = removed.deleted.iter().map(|id| json!({"Deleted": id}));
     Ok(json(&untagged.chain(deleted).collect()))

@@ -15,9 +15,15 @@ use shoal_images::image::{
     Reference, RemovalEvent,
 };
 use std::io;
+use std::time::Duration;
 use tokio::io::AsyncSeekExt;
+use tokio::time::{Instant, sleep};
 use tokio_util::io::{ReaderStream, StreamReader};
 use tonic::{Status, Streaming};
+
+/// How long the node may need to release the image of a container that was just removed.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl LocalService {
     pub(super) fn load(&self, request: Streaming<v1::ImageLoadRequest>) -> Progress {
@@ -199,7 +205,7 @@ impl LocalService {
         let images = self.runtime.images();
         let removed = match request.names_only {
             true => images.remove_names(&request.reference).await,
-            false => images.remove(&request.reference, request.force).await,
+            false => self.remove_once_released(&request.reference, request.force).await,
         };
         let removed = removed.map_err(|error| {
             let code = match &error {
@@ -218,6 +224,28 @@ impl LocalService {
             }
         }
         Ok(response)
+    }
+
+    /// Removes an image, waiting while the node may still be cleaning up after a removed container. `force`
+    /// applies only after the wait, or it would leave such an image behind without a name.
+    async fn remove_once_released(
+        &self,
+        reference: &str,
+        force: bool,
+    ) -> Result<Vec<RemovalEvent>, ImageRemoveError> {
+        let images = self.runtime.images();
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
+        loop {
+            match images.remove(reference, false).await {
+                Err(ImageRemoveError::InUse { .. }) if Instant::now() < deadline => {
+                    sleep(RELEASE_POLL_INTERVAL).await;
+                }
+                Err(ImageRemoveError::InUse { .. } | ImageRemoveError::SeveralNames { .. }) if force => {
+                    return images.remove(reference, true).await;
+                }
+                result => return result,
+            }
+        }
     }
 
     /// Resolves a reference or digest among this node's images. The response is empty if the image is not
