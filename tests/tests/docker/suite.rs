@@ -36,10 +36,16 @@ fn the_tests_of_docker_py_pass() -> Result<()> {
             .enumerate()
             .map(|(number, part)| scope.spawn(move || run(&format!("py{number}"), number < HOSTS, part)))
             .collect();
-        runs.into_iter().try_for_each(|run| {
+        let results = runs.into_iter().map(|run| {
             run.join()
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        })
+        });
+        let failures: Vec<String> = results
+            .filter_map(Result::err)
+            .map(|error| format!("{error:#}"))
+            .collect();
+        ensure!(failures.is_empty(), "{}", failures.join("\n"));
+        Ok(())
     })
 }
 
@@ -67,6 +73,12 @@ fn run(name: &str, dev: bool, tests: &[&str]) -> Result<()> {
     )?;
     for other in ["alpine:3.10", "alpine:latest"] {
         docker(&host, &["tag", "busybox:latest", other])?;
+    }
+    if dev {
+        let mirrored = "127.0.0.1:5000/library/alpine:latest";
+        docker(&host, &["tag", "busybox:latest", mirrored])?;
+        docker(&host, &["push", mirrored])?;
+        docker(&host, &["rmi", mirrored])?;
     }
     // docker-py stores contexts next to this file, or else in the working directory.
     let settings = host.dir().join("docker");
