@@ -34,7 +34,6 @@ pub(super) async fn info(app: App, request: Request) -> Result<HttpResponse, Api
         info.cluster_id.clear();
     }
     let mut details = details(&info, cluster.as_ref());
-    count_containers(&app, &mut details).await?;
     if request.version() < (1, 25) {
         details["ExecutionDriver"] = "<not supported>".into();
     }
@@ -45,6 +44,8 @@ pub(super) async fn info(app: App, request: Request) -> Result<HttpResponse, Api
             details["Swarm"]["LocalNodeState"] = "locked".into();
             details["Swarm"]["Error"] = status.problems.join("; ").into();
         }
+    } else {
+        count_containers(&app, &mut details).await?;
     }
     Ok(json(&details))
 }

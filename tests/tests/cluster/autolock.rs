@@ -107,7 +107,7 @@ fn docker_cli_locks_and_unlocks() -> Result<()> {
     })?;
     restart_locked(&mut host)?;
     ensure!(state(&host)?.trim() == "locked");
-    expect_error(docker(&host, "service ls", ""), "is locked")?;
+    expect_error(docker(&host, "service ls", ""), "needs to be unlocked")?;
     expect_error(docker(&host, "swarm unlock", &old), "unlock key is wrong")?;
     docker(&host, "swarm unlock", &new)?;
     ensure!(state(&host)?.trim() == "active");
