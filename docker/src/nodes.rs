@@ -143,7 +143,8 @@ async fn remove(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let NodeSummary { node, .. } = get(&app, request.name()).await?;
     let id = node.id.as_str();
     let rpc = v1::RemoveNodeRequest {
-        reference: id.to_owned(),
+        // Unlike a lookup, a removal by host name prefers the entry that a rejoined node left behind.
+        reference: request.name(),
         request_id: request_id(),
         force: request.flag("force"),
     };

@@ -66,7 +66,7 @@ fn containers_stay_with_their_node_through_init_join_and_leave() -> Result<()> {
     run(&two, join)?;
     check_app(&two, &second)?;
     // This removes the entry that the node left behind.
-    one.shoal(&["node", "rm", "two"])?;
+    run(&one, "node rm two")?;
     check_removed_node(&one, &two)?;
 
     run(&one, "swarm leave --force")?;
