@@ -45,7 +45,10 @@ pub(super) async fn admit(
     let held = Position::from(hello.held.unwrap_or_default());
     let seen = held.max(hello.membership.unwrap_or_default().into());
     let mut view = handle.view();
-    if Position::of(&view) < seen {
+    // A daemon that has just started may have lost its tasks in a reboot. Any session would keep it from
+    // restarting them itself, although the managers cannot replace them without a leader.
+    let needs_leader = hello.resume_version == 0 && handle.leader().borrow().leader.is_none();
+    if needs_leader || Position::of(&view) < seen {
         view = handle
             .read_index()
             .await
