@@ -18,6 +18,10 @@ struct Worker {
 impl Worker {
     /// Opens a session with manager `manager`, using the identity of the node of manager `node`.
     async fn connect(cluster: &TestCluster, node: usize, manager: usize) -> Self {
+        Self::try_connect(cluster, node, manager).await.unwrap()
+    }
+
+    async fn try_connect(cluster: &TestCluster, node: usize, manager: usize) -> Result<Self, tonic::Status> {
         let credentials = &cluster.managers[node].credentials;
         let channel = cluster.managers[manager].client(credentials).await.unwrap();
         let (up, sent) = mpsc::channel(16);
@@ -38,13 +42,9 @@ impl Worker {
         let wrap = |up| v1::SessionUp { up: Some(up) };
         up.send(wrap(Up::Hello(hello))).await.unwrap();
         let mut client = DispatcherClient::new(channel);
-        let down = client
-            .session(ReceiverStream::new(sent))
-            .await
-            .unwrap()
-            .into_inner();
+        let down = client.session(ReceiverStream::new(sent)).await?.into_inner();
         tokio::spawn(send_heartbeats(up.clone()));
-        Self { up, down }
+        Ok(Self { up, down })
     }
 
     async fn next<T>(&mut self, select: impl Fn(Down) -> Option<T>) -> T {
@@ -136,6 +136,9 @@ async fn session_ends_when_manager_has_no_leader() {
         details.code() == ErrorCode::Unavailable && details.message.contains("majority"),
         "{details:?}"
     );
+    let restarted = Worker::try_connect(&cluster, 0, 0).await;
+    let refusal = restarted.err().map(|error| error_details(&error).code());
+    assert_eq!(refusal, Some(ErrorCode::Unavailable));
 }
 
 fn running(task: &v1::Task) -> v1::TaskReport {
