@@ -45,10 +45,9 @@ pub(super) async fn admit(
     let held = Position::from(hello.held.unwrap_or_default());
     let seen = held.max(hello.membership.unwrap_or_default().into());
     let mut view = handle.view();
-    // A daemon that has just started may have lost its tasks in a reboot. Any session would keep it from
-    // restarting them itself, although the managers cannot replace them without a leader.
-    let needs_leader = hello.resume_version == 0 && handle.leader().borrow().leader.is_none();
-    if needs_leader || Position::of(&view) < seen {
+    // A node with a session leaves its failed tasks to the managers, which cannot replace them without a leader.
+    let is_leaderless = handle.leader().borrow().leader.is_none();
+    if is_leaderless || Position::of(&view) < seen {
         view = handle
             .read_index()
             .await

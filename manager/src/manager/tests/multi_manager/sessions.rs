@@ -18,10 +18,16 @@ struct Worker {
 impl Worker {
     /// Opens a session with manager `manager`, using the identity of the node of manager `node`.
     async fn connect(cluster: &TestCluster, node: usize, manager: usize) -> Self {
-        Self::try_connect(cluster, node, manager).await.unwrap()
+        Self::try_connect(cluster, node, manager, 0).await.unwrap()
     }
 
-    async fn try_connect(cluster: &TestCluster, node: usize, manager: usize) -> Result<Self, tonic::Status> {
+    /// `resume_version` is 0 for a daemon that has just started.
+    async fn try_connect(
+        cluster: &TestCluster,
+        node: usize,
+        manager: usize,
+        resume_version: u32,
+    ) -> Result<Self, tonic::Status> {
         let credentials = &cluster.managers[node].credentials;
         let channel = cluster.managers[manager].client(credentials).await.unwrap();
         let (up, sent) = mpsc::channel(16);
@@ -37,6 +43,7 @@ impl Worker {
                 }),
                 ..v1::NodeDescription::default()
             }),
+            resume_version,
             ..v1::Hello::default()
         };
         let wrap = |up| v1::SessionUp { up: Some(up) };
@@ -136,9 +143,14 @@ async fn session_ends_when_manager_has_no_leader() {
         details.code() == ErrorCode::Unavailable && details.message.contains("majority"),
         "{details:?}"
     );
-    let restarted = Worker::try_connect(&cluster, 0, 0).await;
-    let refusal = restarted.err().map(|error| error_details(&error).code());
-    assert_eq!(refusal, Some(ErrorCode::Unavailable));
+    let (restarted, resumed) = tokio::join!(
+        Worker::try_connect(&cluster, 0, 0, 0),
+        Worker::try_connect(&cluster, 0, 0, shoal_core::store::ENTRY_VERSION),
+    );
+    for session in [restarted, resumed] {
+        let refusal = session.err().map(|error| error_details(&error).code());
+        assert_eq!(refusal, Some(ErrorCode::Unavailable));
+    }
 }
 
 fn running(task: &v1::Task) -> v1::TaskReport {
