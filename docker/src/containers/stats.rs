@@ -1,19 +1,25 @@
 //! A container's processes (`top`) and resource usage (`stats`).
 //!
-//! Clients compute rates themselves, so each sample includes the previous one.
+//! As in Docker, a stream of samples continues while the container is stopped, and ends when it is removed.
+
+mod sample;
 
 use super::resolve::ResolvedContainer;
 use crate::{
     calls::App,
     error::ApiError,
     request::Request,
-    response::{HttpResponse, json, json_lines},
-    time::rfc3339,
+    response::{HttpResponse, JSON, json, stream},
 };
-use futures::{StreamExt, future::ready};
-use serde_json::{Map, Value, json};
-use shoal_api::v1::{self, BlockStats, ContainerStats, CpuStats};
-use shoal_docker_json::NEVER;
+use bytes::Bytes;
+use futures::StreamExt;
+use serde_json::{Value, json};
+use shoal_api::v1::{self, ContainerStats};
+use std::time::Duration;
+use tonic::Streaming;
+
+/// Interval between the empty samples of a stopped container. A running one is sampled at the same rate.
+const STOPPED_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn top(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let container = ResolvedContainer::get(&app, &request.name())
@@ -37,126 +43,82 @@ pub(super) async fn top(app: App, request: Request) -> Result<HttpResponse, ApiE
 }
 
 pub(super) async fn stats(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let resolved = ResolvedContainer::get(&app, &request.name()).await?;
-    let (id, name) = (resolved.id(), resolved.name());
-    let Ok(task) = resolved.running_task() else {
-        // For a stopped container, Docker returns one sample of zeros.
-        return Ok(json(&sample_json((&id, &name), &ContainerStats::default(), None)));
+    let (is_stream, is_one_shot) = (request.flag_or("stream", true), request.flag("one-shot"));
+    let container = ResolvedContainer::get(&app, &request.name()).await?;
+    if is_stream && is_one_shot {
+        return Err(ApiError::bad_request("cannot have stream=true and one-shot=true"));
+    }
+    let mut sampler = Sampler {
+        readings: open_readings(&app, &container).await?,
+        app,
+        container,
+        previous: None,
+    };
+    let mut first = sampler.read().await;
+    if is_stream {
+        let rest = futures::stream::unfold(sampler, |mut sampler| async move {
+            Some((sampler.follow().await?, sampler))
+        });
+        let samples = futures::stream::iter([first]).chain(rest);
+        let lines = samples.map(|sample| Ok(Bytes::from(format!("{sample}\n"))));
+        return Ok(stream(JSON, lines));
+    }
+    // Rates need two samples.
+    if !is_one_shot {
+        first = sampler.read().await;
+    }
+    Ok(json(&first))
+}
+
+/// The source of one container's samples, across its restarts.
+struct Sampler {
+    app: App,
+    container: ResolvedContainer,
+    /// `None` while the container is stopped.
+    readings: Option<Streaming<v1::ContainerStatsResponse>>,
+    previous: Option<ContainerStats>,
+}
+
+impl Sampler {
+    /// Returns the next sample of the current run, or an empty sample if the container is stopped.
+    async fn read(&mut self) -> Value {
+        let reading = match &mut self.readings {
+            Some(readings) => readings.message().await.ok().flatten(),
+            None => None,
+        };
+        let now = reading.and_then(|reading| reading.containers.into_iter().find(|stats| stats.running));
+        let (id, name) = (self.container.id(), self.container.name());
+        let sample = sample::write((&id, &name), now.as_ref(), self.previous.as_ref());
+        if now.is_none() {
+            self.readings = None;
+        }
+        self.previous = now;
+        sample
+    }
+
+    /// Waits for the next sample. Returns `None` once the container cannot be found.
+    async fn follow(&mut self) -> Option<Value> {
+        if self.readings.is_none() {
+            tokio::time::sleep(STOPPED_INTERVAL).await;
+            let id = self.container.id();
+            self.container = ResolvedContainer::get(&self.app, &id).await.ok()?;
+            self.readings = open_readings(&self.app, &self.container).await.ok().flatten();
+        }
+        Some(self.read().await)
+    }
+}
+
+/// Subscribes to the container's readings. Returns `None` if it is not running.
+async fn open_readings(
+    app: &App,
+    container: &ResolvedContainer,
+) -> Result<Option<Streaming<v1::ContainerStatsResponse>>, ApiError> {
+    let Ok(task) = container.running_task() else {
+        return Ok(None);
     };
     let rpc = v1::ContainerStatsRequest {
         containers: vec![task],
         all: false,
     };
-    let samples = app.shoald.local().container_stats(rpc).await?.into_inner();
-    let mut previous = None;
-    let values = samples.filter_map(move |samples| {
-        let now = samples
-            .ok()
-            .and_then(|samples| samples.containers.into_iter().next());
-        let value = now
-            .as_ref()
-            .map(|now| sample_json((&id, &name), now, previous.as_ref()));
-        previous = now.or(previous.take());
-        ready(value)
-    });
-    if request.flag_or("stream", true) {
-        return Ok(json_lines(values));
-    }
-    // Rates need two samples, so skip the first unless `one-shot` is set.
-    let skipped = usize::from(!request.flag("one-shot"));
-    Ok(json_lines(values.skip(skipped).take(1)))
-}
-
-fn sample_json((id, name): (&str, &str), now: &ContainerStats, previous: Option<&ContainerStats>) -> Value {
-    let memory = now.memory.clone().unwrap_or_default();
-    let previous_cpu = previous.and_then(|previous| previous.cpu.clone());
-    let networks: Map<String, Value> = now
-        .interfaces
-        .iter()
-        .map(|link| {
-            let counters = json!({
-                "rx_bytes": link.received_bytes, "rx_packets": link.received_packets, "rx_errors": link.received_errors,
-                "rx_dropped": link.received_dropped, "tx_bytes": link.sent_bytes, "tx_packets": link.sent_packets,
-                "tx_errors": link.sent_errors, "tx_dropped": link.sent_dropped,
-            });
-            (link.name.clone(), counters)
-        })
-        .collect();
-    let mut sample = json!({
-        "read": rfc3339(now.read_at),
-        "preread": previous.map_or_else(|| NEVER.to_owned(), |previous| rfc3339(previous.read_at)),
-        "pids_stats": {"current": now.pids, "limit": now.pids_limit},
-        "blkio_stats": {
-            "io_service_bytes_recursive": blocks(&now.block_bytes), "io_serviced_recursive": blocks(&now.block_operations),
-            "io_queue_recursive": null, "io_service_time_recursive": null, "io_wait_time_recursive": null,
-            "io_merged_recursive": null, "io_time_recursive": null, "sectors_recursive": null,
-        },
-        "num_procs": 0,
-        "storage_stats": {},
-        "cpu_stats": cpu(&now.cpu.clone().unwrap_or_default()),
-        "precpu_stats": cpu(&previous_cpu.unwrap_or_default()),
-        "memory_stats": {
-            "usage": memory.usage_bytes, "max_usage": memory.peak_bytes, "stats": memory.details, "failcnt": memory.failures,
-            "limit": memory.limit_bytes,
-        },
-        "name": format!("/{name}"),
-        "id": id,
-    });
-    if !networks.is_empty() {
-        sample["networks"] = networks.into();
-    }
-    sample
-}
-
-fn cpu(stats: &CpuStats) -> Value {
-    json!({
-        "cpu_usage": {
-            "total_usage": stats.total, "percpu_usage": (!stats.each.is_empty()).then_some(&stats.each), "usage_in_kernelmode": stats.kernel,
-            "usage_in_usermode": stats.user,
-        },
-        "system_cpu_usage": stats.host,
-        "online_cpus": stats.host_cpus,
-        "throttling_data": {
-            "periods": stats.periods, "throttled_periods": stats.throttled_periods, "throttled_time": stats.throttled,
-        },
-    })
-}
-
-fn blocks(stats: &[BlockStats]) -> Value {
-    let entry = |stats: &BlockStats| json!({"major": stats.major, "minor": stats.minor, "op": stats.operation, "value": stats.value});
-    stats.iter().map(entry).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sample_includes_previous_one() {
-        let stats = |total, read_at| ContainerStats {
-            read_at,
-            cpu: Some(CpuStats {
-                total,
-                host: 10 * total,
-                ..CpuStats::default()
-            }),
-            ..ContainerStats::default()
-        };
-        let first = sample_json(("c", "web"), &stats(5, 1_000_000_000), None);
-        assert_eq!(
-            (
-                &first["preread"],
-                &first["precpu_stats"]["cpu_usage"]["total_usage"]
-            ),
-            (&json!(NEVER), &json!(0))
-        );
-        let second = sample_json(
-            ("c", "web"),
-            &stats(9, 2_000_000_000),
-            Some(&stats(5, 1_000_000_000)),
-        );
-        assert_eq!(second["precpu_stats"]["system_cpu_usage"], 50);
-        assert_eq!(second["cpu_stats"]["cpu_usage"]["total_usage"], 9);
-        assert_eq!(second.get("networks"), None);
-    }
+    Ok(Some(app.shoald.local().container_stats(rpc).await?.into_inner()))
 }
