@@ -87,6 +87,15 @@ async fn all(app: &App) -> Result<Vec<NodeSummary>, ApiError> {
     Ok(nodes)
 }
 
+/// Returns the id and advertised address of each manager, as `/info` lists them. Clients join nodes there.
+pub(crate) async fn managers(app: &App) -> Result<Vec<Value>, ApiError> {
+    let peer = |NodeSummary { node, .. }| {
+        let manager = node.manager?;
+        Some(serde_json::json!({"NodeID": node.id.as_str(), "Addr": manager.address}))
+    };
+    Ok(all(app).await?.into_iter().filter_map(peer).collect())
+}
+
 async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let filters = request.filters(&["id", "label", "membership", "name", "node.label", "role"])?;
     for (key, valid) in [

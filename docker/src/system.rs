@@ -16,6 +16,10 @@ use serde_json::{Value, json};
 use shoal_api::v1;
 use shoal_core::registry::DOCKER_HUB;
 
+/// The Docker release whose API is served. Clients such as Testcontainers for Java compare the engine's
+/// version with a minimum, which Shoal's own version would not meet.
+const ENGINE_VERSION: &str = "26.1.5+shoal";
+
 pub(crate) const CALLS: &[Call] = &[
     served!(
         "GET",
@@ -100,13 +104,17 @@ async fn version(app: App, _: Request) -> Result<HttpResponse, ApiError> {
         "Platform": {"Name": "Shoal"},
         "Components": [{
             "Name": "Engine",
-            "Version": info.version,
+            "Version": ENGINE_VERSION,
             "Details": {
                 "ApiVersion": API_VERSION, "MinAPIVersion": MIN_API_VERSION, "Os": "linux", "Arch": go_arch(),
                 "KernelVersion": info.kernel, "Experimental": "false", "GitCommit": "", "GoVersion": "", "BuildTime": "",
             },
+        }, {
+            "Name": "Shoal",
+            "Version": info.version,
+            "Details": {"GitCommit": ""},
         }],
-        "Version": info.version,
+        "Version": ENGINE_VERSION,
         "ApiVersion": API_VERSION,
         "MinAPIVersion": MIN_API_VERSION,
         "GitCommit": "",

@@ -2,11 +2,11 @@
 //!
 //! Clients check `Swarm` before they make any cluster request.
 
-use super::API_VERSION;
+use super::{API_VERSION, ENGINE_VERSION};
 use crate::{
     calls::App,
     error::ApiError,
-    implicit_cluster,
+    implicit_cluster, nodes,
     request::Request,
     response::{HttpResponse, json},
     time,
@@ -14,7 +14,7 @@ use crate::{
 use serde_json::{Value, json};
 use shoal_api::v1;
 
-/// How long to wait for a manager's list of containers.
+/// How long to wait for a manager's list of containers or nodes.
 const MANAGER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
 pub(super) async fn info(app: App, request: Request) -> Result<HttpResponse, ApiError> {
@@ -34,6 +34,13 @@ pub(super) async fn info(app: App, request: Request) -> Result<HttpResponse, Api
         info.cluster_id.clear();
     }
     let mut details = details(&info, cluster.as_ref());
+    // `info` must also work while no manager responds.
+    if cluster.is_some()
+        && !info.cluster_id.is_empty()
+        && let Ok(Ok(managers)) = tokio::time::timeout(MANAGER_TIMEOUT, nodes::managers(&app)).await
+    {
+        details["Swarm"]["RemoteManagers"] = managers.into();
+    }
     if request.version() < (1, 25) {
         details["ExecutionDriver"] = "<not supported>".into();
     }
@@ -111,14 +118,15 @@ fn details(info: &v1::InfoResponse, cluster: Option<&v1::GetClusterResponse>) ->
         "IndexServerAddress": "https://index.docker.io/v1/",
         "RegistryConfig": {
             "AllowNondistributableArtifactsCIDRs": null, "AllowNondistributableArtifactsHostnames": null,
-            "InsecureRegistryCIDRs": ["127.0.0.0/8"], "IndexConfigs": {}, "Mirrors": null,
+            "InsecureRegistryCIDRs": ["127.0.0.0/8"], "Mirrors": null,
+            "IndexConfigs": {"docker.io": {"Name": "docker.io", "Mirrors": [], "Secure": true, "Official": true}},
         },
         "NCPU": resources.cpu_nanos / 1_000_000_000, "MemTotal": resources.memory_bytes, "GenericResources": null,
         "DockerRootDir": info.state_directory,
         "HttpProxy": registries.http_proxy, "HttpsProxy": registries.https_proxy, "NoProxy": registries.no_proxy,
         "Name": node.hostname, "Labels": labels, "ExperimentalBuild": false,
-        "ServerVersion": info.version, "ApiVersion": API_VERSION,
-        "Runtimes": {"shoal": {"path": "shoal-spawn"}}, "DefaultRuntime": "shoal",
+        "ServerVersion": ENGINE_VERSION, "ApiVersion": API_VERSION,
+        "Runtimes": {"runc": {"path": "shoal-spawn"}, "shoal": {"path": "shoal-spawn"}}, "DefaultRuntime": "shoal",
         "Swarm": swarm(info, cluster),
         "LiveRestoreEnabled": true, "Isolation": "", "InitBinary": "", "ContainerdCommit": {"ID": "", "Expected": ""},
         "RuncCommit": {"ID": "", "Expected": ""}, "InitCommit": {"ID": "", "Expected": ""},
