@@ -67,7 +67,6 @@ fn write_spec(spec: &NodeSpec) -> Value {
 }
 
 pub fn read_spec(mut fields: Fields) -> Result<NodeSpec, ReadError> {
-    fields.ignore(&["Name"]);
     let role: String = fields.take("Role")?;
     let invalid_role = fields.invalid("Role", format!("expected manager or worker, found {role:?}"));
     let spec = NodeSpec {

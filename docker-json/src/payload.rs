@@ -4,7 +4,7 @@ use crate::{
     Dialect, Fields, ReadError,
     value::{non_default, object_header},
 };
-use base64::{Engine as _, engine::general_purpose::STANDARD};
+use base64::{DecodeError, Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 use shoal_core::model::{Payload, PayloadKind, PayloadSpec};
 
@@ -33,10 +33,23 @@ pub fn read_spec(mut fields: Fields, kind: PayloadKind) -> Result<(PayloadSpec, 
     templating.expect("Name", &["golang"])?;
     templating.finish()?;
     let data: Option<String> = fields.take_optional("Data")?;
-    let content = data.map(|data| STANDARD.decode(data)).transpose();
-    let content = content.map_err(|error| fields.invalid("Data", format!("expected base64: {error}")))?;
+    let content = data.as_deref().map(decode).transpose();
+    let content = content.map_err(|reason| fields.invalid("Data", reason))?;
     fields.finish()?;
     Ok((spec, content))
+}
+
+/// Decodes base64. As in Go, line breaks are skipped, so the output of the `base64` program is accepted.
+fn decode(data: &str) -> Result<Vec<u8>, String> {
+    let text = data.replace(['\r', '\n'], "");
+    STANDARD.decode(&text).map_err(|error| {
+        let offset = match error {
+            DecodeError::InvalidByte(offset, _) => offset,
+            // The last group of four characters is incomplete.
+            _ => text.len().saturating_sub(1) / 4 * 4,
+        };
+        format!("illegal base64 data at input byte {offset}")
+    })
 }
 
 fn write_spec(spec: &PayloadSpec, stack: &str, content: Option<&[u8]>, dialect: Dialect) -> Value {
@@ -60,10 +73,18 @@ mod tests {
         let (spec, content) = read(json!({"Name": "s1", "Labels": {}, "Data": "czNjcmV0Cg=="})).unwrap();
         assert_eq!(content.as_deref(), Some(&b"s3cret\n"[..]));
         assert!(!spec.template);
+        assert_eq!(decode("czNj\ncmV0Cg==\n").unwrap(), b"s3cret\n");
         let (template, _) = read(json!({"Name": "s1", "Templating": {"Name": "golang"}})).unwrap();
         assert!(template.template);
         for (body, expect) in [
-            (json!({"Data": "?"}), "Data: expected base64"),
+            (
+                json!({"Data": "b'YQ'"}),
+                "Data: illegal base64 data at input byte 1",
+            ),
+            (
+                json!({"Data": "YWJjYQ"}),
+                "Data: illegal base64 data at input byte 4",
+            ),
             (
                 json!({"Driver": {"Name": "vault"}}),
                 "Driver is not supported by Shoal",

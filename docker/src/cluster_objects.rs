@@ -51,7 +51,11 @@ pub(crate) fn swarm_error(status: tonic::Status, kind: &str, reference: &str) ->
                 format!("name conflicts with an existing object: service {reference} already exists");
             (StatusCode::CONFLICT, phrase)
         }
-        (ErrorCode::Conflict, "name") => (StatusCode::CONFLICT, format!("{kind} {reference} already exists")),
+        (ErrorCode::Conflict, "name") => {
+            // Clients compare this whole message.
+            let phrase = format!("rpc error: code = AlreadyExists desc = {kind} {reference} already exists");
+            return ApiError::conflict(phrase);
+        }
         (ErrorCode::Conflict, _) if field.starts_with("ports") => {
             let port = message.split([' ', '/']).nth(1).unwrap_or_default();
             let phrase = format!("port '{port}' is already in use by service '{named}'");

@@ -16,7 +16,7 @@ use http::StatusCode;
 use serde_json::{Value, json};
 use shoal_api::v1;
 use shoal_core::{
-    model::{Payload, PayloadKind},
+    model::{Payload, PayloadKind, PayloadSpec},
     registry::login_registry,
 };
 use shoal_docker_json::{Dialect, payload, with_stack_label};
@@ -213,6 +213,7 @@ async fn update(app: App, request: Request, kind: PayloadKind) -> Result<HttpRes
     let reference = request.name();
     let version = version(&request, kind.name())?;
     let (spec, content) = payload::read_spec(request.fields().await?, kind)?;
+    check_same_name(&app, &reference, &spec).await?;
     let rpc = v1::UpdatePayloadRequest {
         kind: wire_kind(kind),
         reference: reference.clone(),
@@ -224,4 +225,16 @@ async fn update(app: App, request: Request, kind: PayloadKind) -> Result<HttpRes
     let result = app.shoald.payloads().update_payload(rpc).await;
     result.map_err(|status| swarm_error(status, kind.name(), &reference))?;
     Ok(empty(StatusCode::OK))
+}
+
+/// Rejects a new name with Swarm's message. The update RPC has no name, so it would be lost silently.
+async fn check_same_name(app: &App, reference: &str, spec: &PayloadSpec) -> Result<(), ApiError> {
+    let summary = get_payload(app, reference.to_owned(), spec.kind).await?.payload;
+    let stored = Payload::try_from(summary.unwrap_or_default().payload.unwrap_or_default())?;
+    if spec.name.is_empty() || spec.name == stored.spec.name {
+        return Ok(());
+    }
+    Err(ApiError::bad_request(
+        "rpc error: code = InvalidArgument desc = only updates to Labels are allowed",
+    ))
 }

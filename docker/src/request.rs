@@ -104,9 +104,14 @@ fn strip_version(path: &str) -> Result<&str, ApiError> {
     Ok(rest)
 }
 
+/// Parses `MAJOR[.MINOR[.PATCH]]`. No API version differs in the patch number.
 fn parse_version(text: &str) -> Option<(u32, u32)> {
-    let (major, minor) = text.split_once('.')?;
-    Some((major.parse().ok()?, minor.parse().ok()?))
+    let numbers: Option<Vec<u32>> = text.split('.').map(|number| number.parse().ok()).collect();
+    match *numbers?.as_slice() {
+        [major] => Some((major, 0)),
+        [major, minor, ..] => Some((major, minor)),
+        [] => None,
+    }
 }
 
 fn decoded(text: &str) -> Result<String, ApiError> {
@@ -294,6 +299,11 @@ mod tests {
         for (path, expect) in [
             ("/v1.45/info", Ok("/info")),
             ("/v1.24/volumes/a", Ok("/volumes/a")),
+            ("/v1.41.0/info", Ok("/info")),
+            (
+                "/v2/info",
+                Err("client version 2 is too new. Maximum supported API version is 1.45"),
+            ),
             ("/volumes", Ok("/volumes")),
             ("/version", Ok("/version")),
             (

@@ -175,6 +175,8 @@ async fn serve_http(
     });
     let serving = http1::Builder::new()
         .timer(TokioTimer::new())
+        // Scripts and hand-written clients match header names in Docker's letter case.
+        .title_case_headers(true)
         .serve_connection(TokioIo::new(stream), service)
         .with_upgrades();
     if let Err(error) = serving.await {

@@ -293,11 +293,15 @@ fn encode_output(out: &mut BytesMut, event: &ExecOutput, options: &AttachOptions
     }
 }
 
-/// Writes the reason why the process could not start to stderr.
+/// Writes the reason why the process could not start to stderr, or to stdout if only that is attached.
 fn encode_exit_message(out: &mut BytesMut, exit: &ExecExit, options: &AttachOptions) {
     if !exit.message.is_empty() {
-        let text = format!("{}\r\n", exit.message);
-        encode_output(out, &ExecOutput::Stderr(text.into_bytes()), options);
+        let text = format!("{}\r\n", exit.message).into_bytes();
+        let event = match options.stderr {
+            true => ExecOutput::Stderr(text),
+            false => ExecOutput::Stdout(text),
+        };
+        encode_output(out, &event, options);
     }
 }
 
@@ -344,7 +348,10 @@ mod tests {
             written(false, true),
             b"\x01\0\0\0\0\0\0\x01a\x02\0\0\0\0\0\0\x04no\r\n"
         );
-        assert_eq!(written(false, false), b"\x01\0\0\0\0\0\0\x01a");
+        assert_eq!(
+            written(false, false),
+            b"\x01\0\0\0\0\0\0\x01a\x01\0\0\0\0\0\0\x04no\r\n"
+        );
         assert_eq!(written(true, true), b"ano\r\n");
     }
 }

@@ -9,6 +9,9 @@ use shoal_docker_json::Dialect;
 
 const SECOND: i64 = 1_000_000_000;
 
+/// The Unix time of Go's zero time, the start of the year 1.
+const GO_ZERO_SECONDS: i64 = -62_135_596_800;
+
 /// Formats Unix nanoseconds as RFC 3339, and 0 as Go's zero time.
 pub(crate) fn rfc3339(nanoseconds: i64) -> String {
     Dialect::Engine.time(WallTime(nanoseconds))
@@ -24,7 +27,7 @@ pub(crate) fn now() -> i64 {
 }
 
 /// Parses a query time into Unix nanoseconds: `1797558193`, `1797558193.000000001`, RFC 3339, or a duration
-/// before now (`10m`).
+/// before now (`10m`). Go's zero time, which clients send for an unset time, yields 0.
 pub(crate) fn parse(name: &str, text: &str) -> Result<i64, ApiError> {
     let fail = || {
         ApiError::bad_request(format!(
@@ -52,11 +55,10 @@ fn unix(text: &str) -> Option<i64> {
         return None;
     }
     let fraction: i64 = format!("{fraction:0<9}").parse().ok()?;
-    whole
-        .parse::<i64>()
-        .ok()?
-        .checked_mul(SECOND)?
-        .checked_add(fraction)
+    match whole.parse::<i64>().ok()? {
+        GO_ZERO_SECONDS => Some(0),
+        whole => Some(whole.saturating_mul(SECOND).saturating_add(fraction)),
+    }
 }
 
 /// Parses a duration such as `1h30m` into nanoseconds. Saturating at 292 years is harmless.
@@ -78,6 +80,9 @@ mod tests {
             ("1970-01-01T00:00:01Z", Some(SECOND)),
             ("1970-01-01T00:00:01", Some(SECOND)),
             ("1970-01-02", Some(86_400 * SECOND)),
+            ("-62135596800", Some(0)),
+            ("-62135596800.000000000", Some(0)),
+            ("253402300799", Some(i64::MAX)),
             ("1.x", None),
             ("soon", None),
             ("", None),

@@ -73,7 +73,7 @@ impl Platform {
             return Ok(());
         }
         Err(format!(
-            "{name:?}: unknown operating system or architecture; expected for example linux/amd64"
+            "{name:?}: unknown operating system or architecture: invalid argument; expected for example linux/amd64"
         ))
     }
 }

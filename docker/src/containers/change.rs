@@ -94,6 +94,13 @@ async fn start_standalone(app: &App, resolved: &v1::OwnContainer) -> Result<Http
     let started = app.shoald.containers().start_container(rpc).await?.into_inner();
     drop(lock);
     if !started.changed {
+        if let Some(task) = &resolved.task
+            && super::is_paused(app, &task.id).await?
+        {
+            return Err(ApiError::conflict(
+                "cannot start a paused container, try unpause instead",
+            ));
+        }
         return Ok(empty(StatusCode::NOT_MODIFIED));
     }
     for client in clients {

@@ -34,7 +34,7 @@ pub(super) fn architecture(text: &str) -> Result<String, ApiError> {
         ["linux", rest @ ..] if rest.len() <= 2 => Ok(rest.join("/")),
         [only] if ARCHITECTURES.contains(only) => Ok((*only).to_owned()),
         [system, ..] if OTHER_SYSTEMS.contains(system) => invalid("operating system is not supported"),
-        _ => invalid("unknown operating system or architecture"),
+        _ => invalid("unknown operating system or architecture: invalid argument"),
     }
 }
 
@@ -54,7 +54,10 @@ mod tests {
         for (text, expected) in [
             ("/", "is an invalid component"),
             ("windows/amd64", "operating system is not supported"),
-            ("toaster", "unknown operating system or architecture"),
+            (
+                "toaster",
+                "unknown operating system or architecture: invalid argument",
+            ),
         ] {
             assert!(
                 architecture(text).unwrap_err().message.ends_with(expected),

@@ -100,6 +100,7 @@ pub(super) async fn prune(app: App, request: Request) -> Result<HttpResponse, Ap
             removed.push(spec.name.clone());
         }
     }
+    let removed = Some(removed).filter(|removed| !removed.is_empty());
     Ok(json(&json!({ "NetworksDeleted": removed })))
 }
 

@@ -22,6 +22,7 @@ mod portainer;
 mod remote;
 mod service_specs;
 mod shapes;
+mod strict_clients;
 mod suite;
 mod tools;
 
