@@ -49,6 +49,8 @@ impl PayloadFiles {
         let fs_context = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
         // `noswap` needs Linux 6.4. On older kernels, the files may be swapped out.
         let _older_kernel = fsconfig_set_flag(&fs_context, "noswap");
+        // Programs recognise the mount by the source that Docker gives it.
+        fsconfig_set_string(&fs_context, "source", "tmpfs")?;
         fsconfig_set_string(&fs_context, "mode", "0700")?;
         fsconfig_create(&fs_context)?;
         let flags = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV;
