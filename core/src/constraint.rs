@@ -26,6 +26,8 @@ enum Key {
     NodeLabel(String),
     EngineLabel(String),
     Ip(Network),
+    /// A key that Swarm accepts but does not know. No node satisfies it, with either operator.
+    Unknown(String),
 }
 
 /// An address with a prefix length.
@@ -126,6 +128,7 @@ impl Constraint {
                     .map(String::as_str),
             ),
             Key::Ip(network) => described.is_some_and(|d| network.contains(&d.address)),
+            Key::Unknown(_) => return false,
         };
         equal == self.equal
     }
@@ -141,6 +144,7 @@ impl fmt::Display for Constraint {
             Key::Os => "node.platform.os",
             Key::Arch => "node.platform.arch",
             Key::Ip(_) => "node.ip",
+            Key::Unknown(key) => key,
             Key::NodeLabel(name) => return write!(f, "node.labels.{name}{operator}{}", self.value),
             Key::EngineLabel(name) => return write!(f, "engine.labels.{name}{operator}{}", self.value),
         };
@@ -148,17 +152,20 @@ impl fmt::Display for Constraint {
     }
 }
 
-/// Parses stored constraints. They were validated when stored; should one fail to parse anyway, it matches no
-/// node.
+/// Parses stored constraints. One that fails to parse, such as a Docker client's with an unknown key, matches
+/// no node.
 pub fn parse_all(texts: &[String]) -> Vec<Constraint> {
-    let never = || Constraint {
-        key: Key::NodeId,
-        equal: true,
-        value: String::new(),
+    let never = |text: &str| {
+        let (key, equal, value) = split(text).unwrap_or((text, true, ""));
+        Constraint {
+            key: Key::Unknown(key.to_owned()),
+            equal,
+            value: value.to_owned(),
+        }
     };
     texts
         .iter()
-        .map(|text| text.parse().unwrap_or_else(|_| never()))
+        .map(|text| text.parse().unwrap_or_else(|_| never(text)))
         .collect()
 }
 

@@ -85,3 +85,12 @@ fn rejects_invalid_constraints() {
         assert!(text.parse::<Constraint>().is_err(), "{text:?}");
     }
 }
+
+#[test]
+fn unknown_key_matches_no_node_and_keeps_its_text() {
+    for text in ["node.label==a", "node.label!=a"] {
+        let parsed = parse_all(&[text.to_owned()]).remove(0);
+        assert!(!parsed.matches(&node()), "{text}");
+        assert_eq!(parsed.to_string(), text);
+    }
+}

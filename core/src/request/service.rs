@@ -8,6 +8,7 @@ use super::{
     transaction::{PlanResult, Transaction},
 };
 use crate::{
+    constraint::Constraint,
     model::{
         Addresses, Meta, Mode, NetworkUse, PayloadKey, Preference, Revision, RevisionKey, STACK_LABEL,
         Service, ServiceId, ServiceSpec, StackId, StackSpec, UpdateOrder, UpdateState, UpdateStatus, Version,
@@ -350,6 +351,11 @@ pub(super) fn warnings(spec: &ServiceSpec) -> Vec<String> {
             "image {} is not pinned by its digest: nodes may run different versions of it",
             container.image
         ));
+    }
+    for text in &spec.task.placement.constraints {
+        if let Err(error) = text.parse::<Constraint>() {
+            warnings.push(format!("no node can satisfy the constraint {text:?}: {error}"));
+        }
     }
     for Preference::Spread(label) in &spec.task.placement.preferences {
         if !is_label(label) {

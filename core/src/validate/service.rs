@@ -6,7 +6,7 @@
 use super::{FieldErrors, container, labels, names};
 use crate::{
     allocator::host_ips_overlap,
-    constraint::Constraint,
+    constraint::{Constraint, ParseConstraintError},
     limits,
     model::{
         Addresses, FailureAction, Mode, NetworkMode, PortMode, Preference, Protocol, PublishedPort,
@@ -144,8 +144,11 @@ fn job(errors: &mut FieldErrors, spec: &ServiceSpec) {
 fn placement(errors: &mut FieldErrors, spec: &ServiceSpec) {
     let placement = &spec.task.placement;
     for (n, text) in placement.constraints.iter().enumerate() {
-        if let Err(error) = text.parse::<Constraint>() {
-            errors.invalid(format!("task.placement.constraints[{n}]"), error.to_string());
+        match text.parse::<Constraint>() {
+            // Swarm accepts an unknown key, so Docker clients get only a warning.
+            Err(ParseConstraintError::Key { .. }) if !spec.docker_spec.is_empty() => {}
+            Err(error) => errors.invalid(format!("task.placement.constraints[{n}]"), error.to_string()),
+            Ok(_) => {}
         }
     }
     for (n, Preference::Spread(label)) in placement.preferences.iter().enumerate() {
