@@ -388,10 +388,7 @@ pub(crate) const NETWORK_OPTIONS: Keys = &[
         "com.docker.network.container_iface_prefix",
         Ignored("interfaces are eth0, eth1 and so on"),
     ),
-    (
-        "com.docker.network.driver.mtu",
-        Ignored("the MTU is derived from the network path"),
-    ),
+    ("com.docker.network.driver.mtu", Supported),
     (
         "com.docker.network.driver.overlay.vxlanid_list",
         Ignored("the cluster assigns VXLAN IDs"),

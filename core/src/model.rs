@@ -45,7 +45,7 @@ pub use key::{PublicKey, PublicKeyError};
 pub use meta::{Labels, Meta, Version};
 pub use network::{
     AddressPools, Addresses, Attachment, DEFAULT_BRIDGE, ENABLE_ICC, ENCRYPTED, EndpointMode, INGRESS,
-    MacAddress, Network, NetworkDriver, NetworkSpec, NetworkStatus, NetworkUse, QuarantinedRange,
+    MTU_OPTION, MacAddress, Network, NetworkDriver, NetworkSpec, NetworkStatus, NetworkUse, QuarantinedRange,
     ResolvedNetworkUse, ServiceEndpoint,
 };
 pub use node::{

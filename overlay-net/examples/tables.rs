@@ -101,6 +101,7 @@ fn without_services() -> Outcome<Tables> {
         local: false,
         encrypted: false,
         host_gateways: Vec::new(),
+        mtu: None,
     };
     Ok(Tables {
         node: NodeNet {

@@ -92,6 +92,8 @@ pub struct Network {
     pub encrypted: bool,
     /// Addresses in its subnets that stand for the host. Connections to them are forwarded to it.
     pub host_gateways: Vec<IpAddr>,
+    /// The MTU of the members' links. `None` uses the node's.
+    pub mtu: Option<u32>,
 }
 
 /// A set of interchangeable backends in one network, with DNS names and usually a VIP.

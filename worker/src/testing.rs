@@ -115,6 +115,7 @@ pub(crate) mod network {
                     local: false,
                     isolated: false,
                     host_gateways: Vec::new(),
+                    mtu: None,
                     name: format!("net{net}"),
                     v4: Some(format!("10.{net}.0.0/16").parse().unwrap()),
                     v6: Some(format!("fd00:0:0:{subnet}::/64").parse().unwrap()),

@@ -46,6 +46,7 @@ wire_struct!(TableNetwork <=> v1::TableNetwork {
     wire,
     isolated,
     host_gateways,
+    mtu,
 });
 
 wire_struct!(TableUnderlay <=> v1::TableWire {

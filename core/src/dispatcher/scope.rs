@@ -101,6 +101,7 @@ pub(super) fn table_network(network: &Network) -> TableNetwork {
         // bridge`, yet a stack's services are spread over all nodes.
         local: network.spec.is_local() && network.stack.is_none(),
         isolated: spec.is_isolated(),
+        mtu: spec.mtu(),
         host_gateways: match spec.host_gateways && is_overlay && !spec.internal {
             true => gateways(network),
             false => Vec::new(),

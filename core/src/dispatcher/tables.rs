@@ -106,6 +106,9 @@ pub struct TableNetwork {
     /// The addresses at which members reach their host.
     #[serde(default)]
     pub host_gateways: Vec<IpAddr>,
+    /// The MTU of the members' interfaces. `None` uses the node's default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mtu: Option<u32>,
 }
 
 /// A macvlan or ipvlan network, which attaches containers directly to a host interface.

@@ -101,7 +101,26 @@ pub const ENABLE_ICC: &str = "com.docker.network.bridge.enable_icc";
 /// The driver option that controls encryption, as in Docker.
 pub const ENCRYPTED: &str = "encrypted";
 
+/// The driver option that sets the MTU, as in Docker. Zero selects the default.
+pub const MTU_OPTION: &str = "com.docker.network.driver.mtu";
+
+/// The bytes that Docker subtracts from an overlay network's MTU option for the VXLAN headers.
+const VXLAN_OVERHEAD: u32 = 50;
+
 impl NetworkSpec {
+    /// Returns the MTU of the members' interfaces, if the option sets one. As in Docker, an overlay network's
+    /// option includes the tunnel's headers, and macvlan and ipvlan links keep their parent's MTU.
+    pub fn mtu(&self) -> Option<u32> {
+        let option: u32 = self.options.get(MTU_OPTION)?.parse().ok()?;
+        let mtu = match self.driver {
+            NetworkDriver::Bridge => option,
+            NetworkDriver::Overlay => option.checked_sub(VXLAN_OVERHEAD)?,
+            NetworkDriver::Macvlan | NetworkDriver::Ipvlan => return None,
+        };
+        // The range that Linux allows for a veth link.
+        (68..=65_535).contains(&mtu).then_some(mtu)
+    }
+
     /// Returns whether traffic between nodes is encrypted. As in Docker, any value of the option other than
     /// `false` or `0` means true.
     pub fn is_encrypted(&self) -> bool {

@@ -3,10 +3,12 @@
 //! A network's subnets are fixed at creation. A removed network is deleted at once if it has no addresses in
 //! use. Otherwise its name is freed at once, and the planner deletes it after the last quarantine ends.
 
+mod options;
 mod owner;
 mod ranges;
 mod settings;
 
+pub(super) use options::warnings;
 pub(super) use owner::remove_all_on_node;
 
 use super::{
@@ -18,8 +20,8 @@ use super::{
 use crate::{
     allocator,
     model::{
-        DesiredState, ENABLE_ICC, ENCRYPTED, Labels, Meta, Network, NetworkDriver, NetworkId, NetworkSpec,
-        NetworkStatus, StackId, UNDERLAY_OPTIONS,
+        DesiredState, ENCRYPTED, Labels, MTU_OPTION, Meta, Network, NetworkDriver, NetworkId, NetworkSpec,
+        NetworkStatus, StackId,
     },
     orchestrator::standalone::is_up,
     rejection::{Rejection, RejectionCode},
@@ -40,6 +42,7 @@ pub(super) fn create(tx: &mut Transaction<'_>, spec: &NetworkSpec) -> PlanResult
     if let Some(rejection) = Rejection::from_field_errors(validate::network(spec)) {
         return Err(rejection);
     }
+    options::reject_unsupported(spec)?;
     if spec.ingress {
         return replace_ingress(tx, spec);
     }
@@ -223,6 +226,8 @@ pub(super) fn immutable_part(spec: &NetworkSpec) -> NetworkSpec {
     // The `encrypted` option has several spellings, so normalize it.
     let mut options = spec.options.clone();
     options.insert(ENCRYPTED.to_owned(), spec.is_encrypted().to_string());
+    // Nodes apply a new MTU to running containers.
+    options.remove(MTU_OPTION);
     NetworkSpec {
         options,
         labels: Labels::default(),
@@ -307,25 +312,4 @@ pub(super) fn format_users(users: &[String]) -> String {
     } else {
         format!("{named} and {more} more")
     }
-}
-
-pub(super) fn warnings(spec: &NetworkSpec) -> Vec<String> {
-    let mut warnings = Vec::new();
-    let kept = spec.options.keys().map(String::as_str);
-    let is_underlay = spec.config_only || spec.driver.is_underlay();
-    let is_supported = |name: &str| match is_underlay {
-        true => UNDERLAY_OPTIONS.contains(&name),
-        false => name == ENCRYPTED || (name == ENABLE_ICC && spec.node.is_some()),
-    };
-    let names: Vec<&str> = kept.filter(|name| !is_supported(name)).collect();
-    if !names.is_empty() {
-        warnings.push(format!(
-            "options that are stored but have no effect: {}",
-            names.join(", ")
-        ));
-    }
-    if spec.driver == NetworkDriver::Bridge && spec.node.is_none() {
-        warnings.push("a bridge network connects only the tasks on one node".to_owned());
-    }
-    warnings
 }

@@ -8,8 +8,8 @@ mod ranges;
 use super::{FieldErrors, labels, names};
 use crate::{
     model::{
-        AddressPools, ContainerSpec, DnsSpec, ENCRYPTED, INGRESS, NetworkDriver, NetworkMode, NetworkSpec,
-        NetworkUse, TaskSpec, UnderlayConfig,
+        AddressPools, ContainerSpec, DnsSpec, ENCRYPTED, INGRESS, MTU_OPTION, NetworkDriver, NetworkMode,
+        NetworkSpec, NetworkUse, TaskSpec, UnderlayConfig,
     },
     rejection::FieldError,
 };
@@ -35,6 +35,8 @@ const MAX_OPTIONS: usize = 64;
 /// Maximum nodes with their own options for one network.
 const MAX_NODE_OPTIONS: usize = 1024;
 const MAX_POOLS: usize = 16;
+/// The smallest MTU of a link that carries IPv6 (RFC 8200).
+const MIN_IPV6_MTU: u32 = 1280;
 /// Maximum size of the stored create request, ample for the largest valid IPAM settings.
 const MAX_CREATED_WITH: usize = 64 << 10;
 
@@ -106,8 +108,25 @@ fn settings(errors: &mut FieldErrors, spec: &NetworkSpec) {
             format!("{other:.64?}"),
         );
     }
+    mtu(errors, spec);
     ranges::check(errors, spec);
     underlay(errors, spec);
+}
+
+fn mtu(errors: &mut FieldErrors, spec: &NetworkSpec) {
+    let option = spec.options.get(MTU_OPTION);
+    let Some(text) = option.filter(|text| *text != "0" && !spec.driver.is_underlay()) else {
+        return;
+    };
+    let needs_ipv6 = spec.ipv6_names == Some(true) || spec.without_ipv4;
+    let expected = match spec.mtu() {
+        None => "an MTU that leaves containers 68 to 65535 bytes",
+        Some(mtu) if needs_ipv6 && mtu < MIN_IPV6_MTU => {
+            "an MTU that leaves containers the 1280 bytes that IPv6 needs"
+        }
+        Some(_) => return,
+    };
+    errors.expected(format!("options.{MTU_OPTION}"), expected, format!("{text:.64?}"));
 }
 
 /// Validates per-node options, and the options of macvlan and ipvlan networks.

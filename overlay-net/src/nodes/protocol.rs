@@ -843,6 +843,7 @@ mod tests {
                 local: false,
                 encrypted: true,
                 host_gateways: Vec::new(),
+                mtu: None,
             };
             Arc::make_mut(&mut tables)
                 .networks

@@ -51,6 +51,15 @@ struct EndpointContext<'a> {
     inside: &'a NamespaceState,
 }
 
+impl EndpointContext<'_> {
+    /// Returns the MTU of an attachment's link: its network's, or else the node's.
+    fn link_mtu(&self, attachment: &Attachment) -> u32 {
+        let network = self.desired.tables.networks.get(&attachment.network);
+        let chosen = network.and_then(|network| network.mtu);
+        chosen.unwrap_or_else(|| mtu(self.desired, self.observed))
+    }
+}
+
 fn plan_endpoint(
     context: &EndpointContext<'_>,
     endpoint: &Endpoint,
@@ -58,7 +67,6 @@ fn plan_endpoint(
     changes: &mut Vec<Change>,
 ) {
     let EndpointContext { observed, inside, .. } = *context;
-    let v6 = observed.has_v6(Side::Router);
     let mut inner_requests = RequestBuilder::new(inside, LOOPBACK).lenient();
     inner_requests
         .list
@@ -66,7 +74,6 @@ fn plan_endpoint(
     inner_requests.bring_up(LOOPBACK, "", false, false);
     let mut all_inside = LinkConfig::default();
     let mut new_inside = 0;
-    let mtu = mtu(context.desired, observed);
     for (number, attachment) in endpoint.attachments.iter().enumerate() {
         let alias = alias(context.tag, &endpoint.id, number);
         let mac = container_mac(attachment);
@@ -88,6 +95,9 @@ fn plan_endpoint(
             );
             continue;
         }
+        let mtu = context.link_mtu(attachment);
+        // The kernel disables IPv6 on a link with a smaller MTU.
+        let v6 = observed.has_v6(Side::Router) && mtu >= MIN_MTU;
         let mut pair = VethPair::find(&alias, (number, mac), observed, (&endpoint.id, inside), changes);
         if pair.is_new {
             pair.router += *taken;
@@ -340,17 +350,18 @@ fn default_attachment(endpoint: &Endpoint, family: Family) -> Option<usize> {
 /// Adds the addresses, neighbours and routes for the container's end of a link.
 ///
 /// Routes to the network's subnets get the path MTU between nodes, so the container fragments large datagrams
-/// itself instead of losing some to path MTU discovery. The link itself keeps the host's MTU, for external
+/// itself instead of losing some to path MTU discovery. The link itself keeps its own MTU, for external
 /// traffic.
 fn add_container_config(
-    &EndpointContext {
-        desired, observed, ..
-    }: &EndpointContext<'_>,
+    context: &EndpointContext<'_>,
     (endpoint, number): (&Endpoint, usize),
     link: u32,
     v6: bool,
     wanted: &mut LinkConfig,
 ) {
+    let EndpointContext {
+        desired, observed, ..
+    } = *context;
     let Some(attachment) = endpoint.attachments.get(number) else {
         return;
     };
@@ -358,7 +369,7 @@ fn add_container_config(
     let path_mtu = network
         .filter(|network| network.icc && !network.local)
         .and_then(|network| path_mtu(&desired.tables.others, observed, network.encrypted))
-        .filter(|path| *path < mtu(desired, observed));
+        .filter(|path| *path < context.link_mtu(attachment));
     for address in attachment
         .addresses
         .iter()

@@ -377,6 +377,7 @@ fn network(number: u8, internal: bool, meet: bool) -> Network {
         local: false,
         encrypted: false,
         host_gateways: Vec::new(),
+        mtu: None,
     }
 }
 

@@ -31,6 +31,7 @@ pub(crate) fn tables() -> Outcome<NetworkTables> {
         local: false,
         isolated: false,
         host_gateways: Vec::new(),
+        mtu: None,
         name: "bench".to_owned(),
         v4: Some("10.128.0.0/16".parse()?),
         v6: Some("fd00:1:0:1::/64".parse()?),

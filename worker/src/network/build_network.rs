@@ -43,6 +43,7 @@ pub(super) fn network(range: Prefix) -> Option<(NetworkId, Network)> {
         local: false,
         encrypted: false,
         host_gateways: Vec::new(),
+        mtu: None,
     };
     Some((NETWORK_ID.parse().ok()?, network))
 }

@@ -484,6 +484,7 @@ fn translate_network(network: &TableNetwork) -> Network {
         local: network.local,
         encrypted: network.encrypted,
         host_gateways: network.host_gateways.clone(),
+        mtu: network.mtu,
     }
 }
 

@@ -49,6 +49,7 @@ pub(super) fn network(number: u8, internal: bool, meet: bool) -> Network {
         local: false,
         encrypted: number == ENCRYPTED,
         host_gateways: Vec::new(),
+        mtu: None,
     }
 }
 

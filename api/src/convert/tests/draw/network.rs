@@ -139,6 +139,7 @@ impl ValueGen {
             local: self.flag(),
             isolated: self.flag(),
             host_gateways: self.list(Self::address),
+            mtu: self.maybe(Self::number_u32),
             name: self.text(),
             v4: self.maybe(Self::range_v4),
             v6: self.maybe(Self::range_v6),
