@@ -33,6 +33,8 @@ const PHRASES: &[Phrase] = &[
      "driver failed programming external connectivity: Bind for 0.0.0.0:{0} failed: port is already allocated ({all})"),
     ("port {}/{} is in use on this node", 500,
      "driver failed programming external connectivity: listen {1} 0.0.0.0:{0}: bind: address already in use ({all})"),
+    ("expected a disk, found {}, which is not a block device", 500,
+     "error setting cgroup config for procHooks process: {0}: no such device ({all})"),
     ("\"{}\" is not a signal", 400, "invalid signal: {0} ({all})"),
     ("is not an image reference", 400, "invalid reference format: {all}"),
     ("cannot tag as {}: use a name without a digest", 400, "refusing to create a tag with a digest reference ({all})"),
@@ -108,6 +110,13 @@ mod tests {
         ] {
             assert_eq!(translated(&rejection.message), (404, expected.to_owned()));
         }
+    }
+
+    #[test]
+    fn rate_limit_on_a_character_device_has_dockers_phrase() {
+        let (status, text) = translated("expected a disk, found /dev/random, which is not a block device");
+        assert_eq!(status, 500);
+        assert!(text.contains("process: /dev/random: no such device"), "{text}");
     }
 
     #[test]

@@ -16,7 +16,7 @@ use std::net::IpAddr;
 const RUNTIMES: [&str; 4] = ["", "runc", "shoal", "io.containerd.runc.v2"];
 
 /// Keys of `HostConfig` that Docker carries out and Shoal does not.
-const UNSUPPORTED: [&str; 3] = ["CgroupParent", "KernelMemoryTCP", "StorageOpt"];
+const UNSUPPORTED: [&str; 2] = ["CgroupParent", "KernelMemoryTCP"];
 
 /// The shortest duration in a health check, in nanoseconds.
 const MIN_HEALTH_DURATION: i64 = 1_000_000;
@@ -206,6 +206,12 @@ fn check_host(host: &Value) -> Result<(), ApiError> {
     if let Some(key) = UNSUPPORTED.into_iter().find(|key| !is_empty(&host[*key])) {
         return Err(ApiError::unsupported(format!("HostConfig.{key}")));
     }
+    // Clients retry without a quota when they find Docker's phrase.
+    reject_first([(
+        !is_empty(&host["StorageOpt"]),
+        "HostConfig.StorageOpt is not supported by Shoal (in Docker, --storage-opt is supported only for \
+         overlay over xfs with 'pquota' mount option)",
+    )])?;
     for key in ["CapAdd", "CapDrop"] {
         for name in texts(&host[key]).map(str::to_ascii_uppercase) {
             let bare = name.strip_prefix("CAP_").unwrap_or(&name);
