@@ -18,6 +18,7 @@ use shoal_api::{
     v1::{self, ErrorCode},
 };
 use shoal_core::model::{DEFAULT_BRIDGE, INGRESS, NetworkDriver, NetworkMode, NetworkUse, Service};
+use shoal_docker_json::Fields;
 
 const HOST_CONFLICT: &str = "container cannot be disconnected from host network or connected to host network";
 const NONE_CONFLICT: &str =
@@ -26,7 +27,7 @@ const NONE_CONFLICT: &str =
 pub(crate) async fn connect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let name = request.name();
     let mut fields = request.fields().await?;
-    let resolved = ResolvedContainer::get_standalone(&app, &fields.take::<String>("Container")?).await?;
+    let resolved = named_container(&app, &mut fields).await?;
     let (id, service) = id_and_service(resolved)?;
     let mut used = endpoint(&name, fields.take("EndpointConfig")?)?;
     fields.finish()?;
@@ -58,7 +59,7 @@ pub(crate) async fn connect(app: App, request: Request) -> Result<HttpResponse, 
 pub(crate) async fn disconnect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let name = request.name();
     let mut fields = request.fields().await?;
-    let resolved = ResolvedContainer::get_standalone(&app, &fields.take::<String>("Container")?).await?;
+    let resolved = named_container(&app, &mut fields).await?;
     let is_running = resolved.phase() == v1::ContainerPhase::Running;
     let (id, service) = id_and_service(resolved)?;
     // Docker needs `Force` for endpoints whose container or network is gone. Shoal has no such endpoints.
@@ -109,6 +110,14 @@ pub(crate) async fn merge_primary(app: &App, uses: &mut Vec<NetworkUse>) {
         let links = std::mem::take(&mut uses[0].links);
         uses[0] = uses.remove(index + 1);
         uses[0].links.extend(links);
+    }
+}
+
+/// Resolves the `Container` of a request.
+async fn named_container(app: &App, fields: &mut Fields) -> Result<v1::OwnContainer, ApiError> {
+    match fields.take::<String>("Container")?.as_str() {
+        "" => Err(ApiError::bad_request("invalid name or ID supplied: \"\"")),
+        reference => ResolvedContainer::get_standalone(app, reference).await,
     }
 }
 

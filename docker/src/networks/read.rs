@@ -5,14 +5,16 @@ use crate::{
     calls::App,
     containers::{self, view::network::endpoint_id},
     error::ApiError,
+    implicit_cluster,
     request::Request,
     response::{HttpResponse, json},
     services,
     tasks::{self, TaskSummary},
 };
+use ipnet::IpNet;
 use serde_json::{Map, Value, json};
 use shoal_api::v1;
-use shoal_core::model::{DEFAULT_BRIDGE, ENABLE_ICC, Network, PortMode, Service, TaskState};
+use shoal_core::model::{DEFAULT_BRIDGE, ENABLE_ICC, Network, NetworkDriver, PortMode, Service, TaskState};
 use shoal_docker_json::network::{SWARM_SCOPE, write_predefined};
 use std::collections::BTreeMap;
 
@@ -51,6 +53,11 @@ pub(super) async fn list(app: App, request: Request) -> Result<HttpResponse, Api
 
 pub(super) async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let (name, scope) = (request.name(), request.text("scope"));
+    // The default network gets its subnet with the cluster, whose pools depend on the host's routes.
+    if name == DEFAULT_BRIDGE && !app.is_read_only {
+        implicit_cluster::ensure(&app).await?;
+    }
+    let mut balancer = None;
     let mut details = match PREDEFINED.iter().find(|(entry, _)| *entry == name) {
         Some(entry) => {
             let mut details = predefined(*entry, &all(&app).await?);
@@ -63,6 +70,7 @@ pub(super) async fn inspect(app: App, request: Request) -> Result<HttpResponse, 
         None => {
             let summary = get(&app, &name).await?;
             let mut details = summary.details();
+            balancer = load_balancer(&summary);
             if request.flag("verbose") && summary.network.spec.node.is_none() {
                 details["Services"] = write_services(&app, &summary.network).await?.into();
             }
@@ -73,7 +81,33 @@ pub(super) async fn inspect(app: App, request: Request) -> Result<HttpResponse, 
         return Err(not_found(&name));
     }
     details["Containers"] = containers::in_network(&app, details["Id"].as_str().unwrap_or_default()).await?;
+    if let Some(members) = details["Containers"]
+        .as_object_mut()
+        .filter(|members| !members.is_empty())
+    {
+        members.extend(balancer);
+    }
     Ok(json(&details))
+}
+
+/// Returns the entry of `Containers` for an overlay network's load balancer, which in Shoal is the node's router.
+/// Docker lists it while the node has members of the network.
+fn load_balancer(summary: &NetworkSummary) -> Option<(String, Value)> {
+    let (network, spec) = (&summary.network, &summary.network.spec);
+    if spec.driver != NetworkDriver::Overlay || spec.ingress {
+        return None;
+    }
+    let address = network.status.v4.and_then(|subnet| {
+        let mut gateways = summary.gateways().into_iter();
+        let gateway = gateways.find(|gateway| IpNet::V4(subnet).contains(gateway))?;
+        Some(format!("{gateway}/{}", subnet.prefix_len()))
+    });
+    let key = format!("lb-{}", spec.name);
+    let entry = json!({
+        "Name": format!("{}-endpoint", spec.name), "EndpointID": endpoint_id(&key, network.id.as_str()),
+        "MacAddress": "", "IPv4Address": address.unwrap_or_default(), "IPv6Address": "",
+    });
+    Some((key, entry))
 }
 
 /// Writes a predefined network. `bridge` has the subnet of `ingress`, which is among `networks` once the node
