@@ -20,6 +20,7 @@ pub mod explain;
 pub mod host_paths;
 pub mod limits;
 pub mod liveness;
+pub mod log_attributes;
 mod log_pattern;
 pub mod model;
 pub mod node_identity;

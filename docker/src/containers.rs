@@ -12,6 +12,7 @@ mod inspect;
 mod kernel;
 pub(crate) mod links;
 mod list;
+pub(crate) mod log_details;
 mod mounts;
 mod names;
 pub(crate) mod resolve;
@@ -229,11 +230,15 @@ async fn get_logs(app: App, request: Request) -> Result<HttpResponse, ApiError> 
             Of::Task(resolved.task_id().unwrap_or_default())
         }
     };
+    let details = match request.flag("details") {
+        true => Some(log_details::LogDetails::of_container(&app, &resolved).await?),
+        false => None,
+    };
     logs::lines(
         &app,
         &request,
         (source, resolved.route()),
-        (resolved.spec().tty, None),
+        (resolved.spec().tty, details),
     )
     .await
 }
@@ -275,6 +280,6 @@ async fn prune(app: App, request: Request) -> Result<HttpResponse, ApiError> {
         }
     }
     Ok(json(
-        &json!({"ContainersDeleted": removed, "SpaceReclaimed": reclaimed}),
+        &json!({"ContainersDeleted": (!removed.is_empty()).then_some(removed), "SpaceReclaimed": reclaimed}),
     ))
 }

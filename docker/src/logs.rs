@@ -1,17 +1,18 @@
 //! Container logs in Docker's multiplexed stream format.
 //!
 //! Each frame has an eight-byte header with the stream and the length; TTY output is not framed. On request,
-//! each line is prefixed with its timestamp and origin.
+//! each line is prefixed with its timestamp and attributes.
 
 use crate::{
     calls::App,
+    containers::log_details::LogDetails,
     error::ApiError,
     request::Request,
     response::{HttpResponse, stream},
     shoald::Route,
 };
 use bytes::{BufMut, Bytes, BytesMut};
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, stream::BoxStream};
 use shoal_api::logs::LogReader;
 use shoal_api::v1::{self, Stdio, logs_request::Of, logs_response::Response};
 use std::{collections::BTreeSet, io};
@@ -33,28 +34,17 @@ pub(crate) const MULTIPLEXED: &str = "application/vnd.docker.multiplexed-stream"
 pub(crate) const RAW: &str = "application/vnd.docker.raw-stream";
 
 pub(crate) async fn service_logs(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let reference = request.name();
-    let response = app
-        .shoald
-        .control()
-        .get_service(v1::GetServiceRequest { reference })
-        .await?;
-    let service = response
-        .into_inner()
-        .service
-        .unwrap_or_default()
-        .service
-        .unwrap_or_default();
-    let task = service.spec.and_then(|spec| spec.task);
-    let tty = task
-        .and_then(|task| task.container)
-        .is_some_and(|container| container.tty);
-    let origin = Some(service.id.clone());
+    let summary = service_summary(&app, request.name()).await?;
+    let service = summary.service.clone().unwrap_or_default();
+    let tty = has_tty(service.spec.and_then(|spec| spec.task));
+    let details = request
+        .flag("details")
+        .then(|| LogDetails::of_service(service.id.clone(), summary));
     lines(
         &app,
         &request,
         (Of::Service(service.id), Route::Manager),
-        (tty, origin),
+        (tty, details),
     )
     .await
 }
@@ -68,29 +58,33 @@ pub(crate) async fn task_logs(app: App, request: Request) -> Result<HttpResponse
         .await?
         .into_inner();
     let task = response.task.unwrap_or_default().task.unwrap_or_default();
-    let task_spec = response.revision.and_then(|revision| revision.task);
-    let tty = task_spec
-        .and_then(|task| task.container)
-        .is_some_and(|container| container.tty);
+    let tty = has_tty(response.revision.and_then(|revision| revision.task));
+    let mut details = None;
+    if request.flag("details") {
+        // A task can outlive its service.
+        let summary = service_summary(&app, task.service.clone()).await;
+        details = Some(LogDetails::of_service(task.service, summary.unwrap_or_default()));
+    }
     lines(
         &app,
         &request,
         (Of::Task(task.id), Route::Manager),
-        (tty, Some(task.service)),
+        (tty, details),
     )
     .await
 }
 
-/// Returns the log as a streaming response. `origin` is the service id with which lines are prefixed if the
-/// `details` parameter is set.
+/// Returns the log as a streaming response. `details` supplies the attributes that precede each line.
 pub(crate) async fn lines(
     app: &App,
     request: &Request,
     source: (Of, Route),
-    (tty, origin): (bool, Option<String>),
+    (tty, details): (bool, Option<LogDetails>),
 ) -> Result<HttpResponse, ApiError> {
-    let chunks = byte_stream(app, request, source, (tty, origin)).await?;
-    Ok(stream(if tty { RAW } else { MULTIPLEXED }, chunks))
+    let chunks = byte_stream(app, request, source, (tty, details)).await?;
+    // The multiplexed content type dates from API 1.42.
+    let is_raw = tty || request.version() < (1, 42);
+    Ok(stream(if is_raw { RAW } else { MULTIPLEXED }, chunks))
 }
 
 /// Returns the log as a stream of encoded bytes.
@@ -98,7 +92,7 @@ pub(crate) async fn byte_stream(
     app: &App,
     request: &Request,
     (source, route): (Of, Route),
-    (tty, origin): (bool, Option<String>),
+    (tty, details): (bool, Option<LogDetails>),
 ) -> Result<impl Stream<Item = io::Result<Bytes>> + Send + 'static, ApiError> {
     let (stdout, stderr) = (request.flag("stdout"), request.flag("stderr"));
     if !stdout && !stderr {
@@ -149,20 +143,13 @@ pub(crate) async fn byte_stream(
         }
         Route::Node => app.shoald.local().container_logs(rpc).await?.into_inner().boxed(),
     };
-    let mut encoder = LineEncoder {
+    let encoder = LineEncoder {
         timestamps: request.flag("timestamps"),
-        origin: origin.filter(|_| request.flag("details")),
+        details,
         tty,
         partial: BTreeSet::new(),
     };
-    Ok(messages.map(move |message| {
-        let message = message.map_err(|status: tonic::Status| io::Error::other(status))?;
-        Ok(match message.response {
-            Some(Response::Lines(lines)) => encoder.lines(&lines),
-            Some(Response::Notice(notice)) => encoder.notice(&notice),
-            None => Bytes::new(),
-        })
-    }))
+    Ok(encoder.encode_all(app.clone(), messages))
 }
 
 /// Appends one frame: the header, then `data`.
@@ -174,23 +161,64 @@ pub(crate) fn frame(out: &mut BytesMut, stdio: Stdio, data: &[u8]) {
     out.put_slice(data);
 }
 
-/// Encodes log lines. A line that arrives in several parts gets its timestamp and origin prefix only once.
+async fn service_summary(app: &App, reference: String) -> Result<v1::ServiceSummary, ApiError> {
+    let rpc = v1::GetServiceRequest { reference };
+    let response = app.shoald.control().get_service(rpc).await?;
+    Ok(response.into_inner().service.unwrap_or_default())
+}
+
+fn has_tty(task: Option<v1::TaskSpec>) -> bool {
+    task.and_then(|task| task.container)
+        .is_some_and(|container| container.tty)
+}
+
+/// Encodes log lines. A line that arrives in several parts gets its timestamp and attributes only once.
 struct LineEncoder {
     timestamps: bool,
-    origin: Option<String>,
+    details: Option<LogDetails>,
     tty: bool,
     /// (task, stream) pairs whose last line is incomplete.
     partial: BTreeSet<(String, i32)>,
 }
 
 impl LineEncoder {
+    fn encode_all(
+        self,
+        app: App,
+        messages: BoxStream<'static, Result<v1::LogsResponse, tonic::Status>>,
+    ) -> BoxStream<'static, io::Result<Bytes>> {
+        let state = (self, app, messages);
+        let chunks = futures::stream::unfold(state, |(mut encoder, app, mut messages)| async move {
+            let chunk = match messages.next().await? {
+                Ok(message) => Ok(encoder.encode(&app, message).await),
+                Err(status) => Err(io::Error::other(status)),
+            };
+            Some((chunk, (encoder, app, messages)))
+        });
+        chunks.fuse().boxed()
+    }
+
+    async fn encode(&mut self, app: &App, message: v1::LogsResponse) -> Bytes {
+        match message.response {
+            Some(Response::Lines(lines)) => {
+                if let Some(details) = &mut self.details {
+                    details.load_task(app, &lines.task).await;
+                }
+                self.lines(&lines)
+            }
+            Some(Response::Notice(notice)) => self.notice(&notice),
+            None => Bytes::new(),
+        }
+    }
+
     fn lines(&mut self, lines: &v1::TaskLines) -> Bytes {
         let mut out = BytesMut::new();
+        let attributes = self.attributes(&lines.node, &lines.task);
         for line in &lines.lines {
             let key = (lines.task.clone(), line.stdio);
             let mut data = Vec::new();
             if !self.partial.remove(&key) {
-                data = self.prefix(line.wall, (&lines.node, &lines.task));
+                data = self.prefix(line.wall, &attributes);
             }
             data.extend(&line.data);
             if !line.data.ends_with(b"\n") {
@@ -203,7 +231,7 @@ impl LineEncoder {
 
     /// Encodes a notice from Shoal as a line on stderr.
     fn notice(&self, notice: &v1::LogNotice) -> Bytes {
-        let mut data = self.prefix(crate::time::now(), (&notice.node, &notice.task));
+        let mut data = self.prefix(crate::time::now(), &self.attributes(&notice.node, &notice.task));
         data.extend(format!("shoal: {}\n", notice.message).as_bytes());
         let mut out = BytesMut::new();
         self.put(&mut out, Stdio::Stderr, &data);
@@ -217,17 +245,19 @@ impl LineEncoder {
         }
     }
 
-    fn prefix(&self, wall: i64, (node, task): (&str, &str)) -> Vec<u8> {
+    /// Returns the attributes and the space after them, which Docker writes even if there are none.
+    fn attributes(&self, node: &str, task: &str) -> String {
+        let details = self.details.as_ref();
+        details.map_or_else(String::new, |details| details.format(node, task) + " ")
+    }
+
+    fn prefix(&self, wall: i64, attributes: &str) -> Vec<u8> {
         let mut text = String::new();
         if self.timestamps {
             let time = jiff::Timestamp::from_nanosecond(wall.into()).unwrap_or_default();
             text.push_str(&format!("{time:.9} "));
         }
-        if let Some(service) = &self.origin {
-            text.push_str(&format!(
-                "com.docker.swarm.node.id={node},com.docker.swarm.service.id={service},com.docker.swarm.task.id={task} "
-            ));
-        }
+        text.push_str(attributes);
         text.into_bytes()
     }
 }
@@ -239,7 +269,7 @@ mod tests {
     fn encode(timestamps: bool, origin: Option<&str>, tty: bool) -> Vec<u8> {
         let mut encoder = LineEncoder {
             timestamps,
-            origin: origin.map(str::to_owned),
+            details: origin.map(|id| LogDetails::of_service(id.to_owned(), v1::ServiceSummary::default())),
             tty,
             partial: BTreeSet::new(),
         };

@@ -97,6 +97,7 @@ impl TaskSummary {
             .filter(|_| self.task.revision != owner.0.revision)?;
         let (mut service, summary) = owner.clone();
         service.spec.task.clone_from(&revision.task);
+        service.spec.docker_spec.clone_from(&revision.docker_spec);
         service.endpoint.networks.clone_from(&revision.networks);
         Some((service, summary))
     }

@@ -2,20 +2,14 @@
 
 use crate::{Dialect, Fields, ReadError};
 use serde_json::{Value, json};
-use shoal_core::model::{Bytes, LogSpec};
+use shoal_core::{
+    log_attributes::{self, LogOrigin},
+    model::{Bytes, LogSpec},
+};
+use std::collections::BTreeMap;
 
-/// Options that do not change what the node stores: it neither compresses log files nor buffers output, and
-/// attributes are added when the log is read.
-pub const PASSIVE_OPTIONS: [&str; 8] = [
-    "compress",
-    "env",
-    "env-regex",
-    "labels",
-    "labels-regex",
-    "max-buffer-size",
-    "mode",
-    "tag",
-];
+/// Options whose effect no client can observe: the node neither compresses log files nor drops output.
+const UNOBSERVABLE_OPTIONS: [&str; 3] = ["compress", "max-buffer-size", "mode"];
 
 /// Log limits for the `none` driver: the minimum, which keeps only the last lines.
 const NO_LOG: LogSpec = LogSpec {
@@ -44,7 +38,8 @@ pub(crate) fn read(mut fields: Fields) -> Result<LogSpec, ReadError> {
 
 /// Reads the options of a log driver. Returns `None` if the driver is not supported.
 pub fn read_options(driver: &str, mut options: Fields) -> Result<Option<LogSpec>, ReadError> {
-    options.ignore(&PASSIVE_OPTIONS);
+    options.ignore(&UNOBSERVABLE_OPTIONS);
+    check_attributes(&mut options)?;
     let log = match driver {
         "" | "json-file" | "local" => LogSpec {
             max_size: options.take_parsed("max-size", "a number")?,
@@ -55,4 +50,23 @@ pub fn read_options(driver: &str, mut options: Fields) -> Result<Option<LogSpec>
     };
     options.finish()?;
     Ok(Some(log))
+}
+
+/// Returns whether the supported drivers have this option.
+pub fn is_known_option(name: &str) -> bool {
+    matches!(name, "max-size" | "max-file")
+        || UNOBSERVABLE_OPTIONS.contains(&name)
+        || log_attributes::OPTIONS.contains(&name)
+}
+
+/// Validates the options that select attributes. They are applied from the stored request when the log is read.
+fn check_attributes(options: &mut Fields) -> Result<(), ReadError> {
+    let mut given = BTreeMap::new();
+    for name in log_attributes::OPTIONS {
+        given.insert(name.to_owned(), options.take::<String>(name)?);
+    }
+    let selected = log_attributes::attributes(&given, &LogOrigin::default());
+    selected
+        .map(drop)
+        .map_err(|error| options.invalid(&error.option, error.reason))
 }

@@ -43,6 +43,14 @@ pub fn read(body: Value, network_names: &BTreeMap<String, String>) -> Result<Ser
     })
 }
 
+/// Returns the `TaskTemplate` of a spec in the client's notation, or null if no Docker client sent the spec.
+pub fn task_template(spec: &ServiceSpec) -> Value {
+    if spec.docker_spec.is_empty() {
+        return Value::Null;
+    }
+    spec::write_resolved(spec, (&[], &[]), "", Dialect::Engine)["TaskTemplate"].clone()
+}
+
 /// Rewrites `current`, the JSON of `spec`, in the notation of the spec's `docker_spec` if it has one.
 pub(super) fn apply(spec: &ServiceSpec, current: Value) -> Value {
     let Some((mut sent, mut original)) = parse(&spec.docker_spec) else {

@@ -19,19 +19,7 @@ use shoal_api::v1;
 pub(super) async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let resolved = ResolvedContainer::get(&app, &request.name()).await?;
     super::task_lifecycle::reject_task_id(&resolved, &request.name())?;
-    let inventory = Inventory::gather(&app).await?;
-    let view = match &resolved {
-        ResolvedContainer::Standalone(standalone) => inventory.standalone_view(standalone)?,
-        ResolvedContainer::Task(task) => {
-            let ended = view::ended_container(task);
-            let local = inventory
-                .local
-                .iter()
-                .find(|container| container.task == ended.task);
-            inventory.task_view(local.unwrap_or(&ended))
-        }
-        ResolvedContainer::Local(local) => inventory.task_view(local),
-    };
+    let view = view_of(&app, &resolved).await?;
     let mut context = node_context(&app, &[&view]).await?;
     context.image = image_of(&app, &view).await;
     context.exec_ids = app.execs.unfinished(&view.id);
@@ -48,6 +36,23 @@ pub(super) async fn inspect(app: App, request: Request) -> Result<HttpResponse, 
         add_size(&mut details, &sizes(&app).await?, &view, &context);
     }
     Ok(json(&details))
+}
+
+/// Returns the view of one container.
+pub(super) async fn view_of(app: &App, resolved: &ResolvedContainer) -> Result<ContainerView, ApiError> {
+    let inventory = Inventory::gather(app).await?;
+    Ok(match resolved {
+        ResolvedContainer::Standalone(standalone) => inventory.standalone_view(standalone)?,
+        ResolvedContainer::Task(task) => {
+            let ended = view::ended_container(task);
+            let local = inventory
+                .local
+                .iter()
+                .find(|container| container.task == ended.task);
+            inventory.task_view(local.unwrap_or(&ended))
+        }
+        ResolvedContainer::Local(local) => inventory.task_view(local),
+    })
 }
 
 /// Returns the part of the context that all containers share.

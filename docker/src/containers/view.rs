@@ -15,7 +15,7 @@ use crate::{networks::NetworkSummary, time::seconds};
 use network::{EndpointView, task_endpoints};
 use serde_json::{Value, json};
 use shoal_api::v1::{self, ContainerPhase};
-use shoal_core::model::{ContainerSpec, DEFAULT_BRIDGE, PublishedPort, Service, Task};
+use shoal_core::model::{ContainerSpec, DEFAULT_BRIDGE, PublishedPort, Service, ServiceSpec, Task};
 use shoal_core::syntax::RestartMode;
 use shoal_docker_json::with_stack_label;
 use std::collections::BTreeMap;
@@ -46,6 +46,8 @@ pub(crate) struct ContainerView {
     pub(crate) link_names: Vec<String>,
     /// Body of the create request.
     pub(crate) created_with: Value,
+    /// The service whose task this is, if the managers listed it.
+    pub(crate) service: Option<Box<ServiceSpec>>,
     pub(crate) restart: Value,
     pub(crate) is_task: bool,
 }
@@ -117,6 +119,7 @@ impl ContainerView {
             endpoints: task_endpoints(service, &attachments, networks),
             link_names: Vec::new(),
             created_with,
+            service: None,
             restart,
             is_task: false,
         }
@@ -177,6 +180,7 @@ impl ContainerView {
                 _ => Vec::new(),
             },
             spec,
+            service: owner.map(|(service, _)| Box::new(service.spec.clone())),
             restart: json!({"Name": "no", "MaximumRetryCount": 0}),
             is_task: true,
             ..Self::default()

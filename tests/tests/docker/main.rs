@@ -10,6 +10,7 @@ mod cluster;
 mod compose;
 mod containers;
 mod discovery;
+mod driver_options;
 mod engine;
 mod events;
 mod files;

@@ -73,8 +73,7 @@ pub(super) fn log(config: &Value) -> Result<LogSpec, ApiError> {
 }
 
 fn check_log_options(driver: &str, options: &Value) -> Result<(), ApiError> {
-    let is_known = |key: &str| matches!(key, "max-size" | "max-file") || log::PASSIVE_OPTIONS.contains(&key);
-    if let Some(key) = keys(options).find(|key| !is_known(key)) {
+    if let Some(key) = keys(options).find(|key| !log::is_known_option(key)) {
         return Err(ApiError::bad_request(format!(
             "unknown log opt '{key}' for {driver} log driver"
         )));

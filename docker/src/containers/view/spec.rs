@@ -17,6 +17,7 @@ use shoal_docker_json::{
     extend,
     host_config::{block_io, devices},
     schema::normalize_container_create,
+    service::notation,
 };
 
 /// The host name with which earlier releases stored `--uts=host`.
@@ -44,6 +45,7 @@ impl ContainerView {
                 false => remove(&mut document.host, "Mounts"),
             }
             document.overlay(&request);
+            self.add_template_settings(&mut document.host);
             document.complete(&image["config"], &context.kernel);
         }
         if is_empty(&document.config["Hostname"]) {
@@ -57,6 +59,22 @@ impl ContainerView {
         document.host["Links"] = self.host_links();
         document.host["RestartPolicy"] = self.restart.clone();
         document
+    }
+
+    /// Adds the settings of a service's task that only the Docker client's spec has.
+    fn add_template_settings(&self, host: &mut Value) {
+        let template = self
+            .service
+            .as_deref()
+            .map(notation::task_template)
+            .unwrap_or_default();
+        if template["ContainerSpec"]["Init"] == false {
+            host["Init"] = false.into();
+        }
+        let log = &template["LogDriver"];
+        if log.is_object() {
+            host["LogConfig"] = json!({"Type": log["Name"], "Config": log["Options"]});
+        }
     }
 }
 
