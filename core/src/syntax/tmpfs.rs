@@ -23,9 +23,12 @@ const FLAGS: [&str; 15] = [
     "nomand",
 ];
 
+const EXPECTED: &str =
+    "size=, mode=, uid=, gid=, nr_inodes=, nr_blocks=, mpol= or a mount flag such as ro, exec or noatime";
+
 /// The first option that is unknown or has an invalid value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the option {0:?} is not supported; expected size=, mode=, uid=, gid= or exec")]
+#[error("the option {0:?} is not supported; expected {EXPECTED}")]
 pub struct UnsupportedTmpfsOption(pub String);
 
 /// Parses `PATH[:OPTION,…]`.
