@@ -70,7 +70,9 @@ pub use service::{
 pub use stack::{
     STACK_IMAGE_LABEL, STACK_LABEL, Stack, StackNetwork, StackPayload, StackRevision, StackSpec,
 };
-pub use standalone::{LiveLimits, StandaloneSpec, StopOptions, anonymous_volume};
+pub use standalone::{
+    LiveLimits, StandaloneSpec, StopOptions, anonymous_volume, is_anonymous_volume_of, uses_volume,
+};
 pub use task::HEALTHY;
 pub use task::{
     CONTAINER_LOST, DesiredState, KILLED_BY_USER, NODE_DOWN, OUT_OF_MEMORY, RestartHistory, Slot, Task,

@@ -238,7 +238,10 @@ pub(crate) async fn rm(client: &Client, args: RmArgs) -> Result<()> {
             force: args.force,
         };
         match connection.containers().remove_container(request).await {
-            Ok(_) => print(&format!("{name}\n"))?,
+            Ok(removed) => {
+                super::volume::users::remove_anonymous_volumes(&connection, &removed.into_inner().id).await;
+                print(&format!("{name}\n"))?;
+            }
             Err(status) if args.force && status.code() == tonic::Code::NotFound => {
                 note(&format!("shoal: there is no container {name:?}"));
             }

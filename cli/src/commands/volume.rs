@@ -7,6 +7,7 @@ mod inspect;
 mod ls;
 mod prune;
 mod rm;
+pub(crate) mod users;
 
 use super::{Client, NodeArg};
 use anyhow::Result;

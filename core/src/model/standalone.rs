@@ -3,7 +3,7 @@
 //! A standalone container is stored as a service with at most one task, pinned to one node. Its replica count
 //! is 1 if it should run and 0 if it is stopped. Its writable layer stays on that node between runs.
 
-use super::{CgroupSettings, ContainerSpec, Limits, NodeId};
+use super::{CgroupSettings, ContainerSpec, Limits, MountSource, NodeId};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -106,4 +106,18 @@ pub struct StopOptions {
 /// Volumes declared by the image come last.
 pub fn anonymous_volume(container: &str, index: usize) -> String {
     format!("{container}-{index}")
+}
+
+/// Returns whether `volume` is an anonymous volume of the container, judging by its name.
+pub fn is_anonymous_volume_of(container: &str, volume: &str) -> bool {
+    let index = volume.rsplit_once('-').and_then(|(_, index)| index.parse().ok());
+    index.is_some_and(|index| volume == anonymous_volume(container, index))
+}
+
+/// Returns whether the container with this id and spec mounts `volume` when it runs.
+pub fn uses_volume(container: &str, spec: &ContainerSpec, volume: &str) -> bool {
+    let mut sources = spec.mounts.iter().map(|mount| &mount.source);
+    is_anonymous_volume_of(container, volume)
+        || sources
+            .any(|source| matches!(source, MountSource::Volume { name: Some(name), .. } if name == volume))
 }

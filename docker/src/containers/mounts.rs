@@ -6,7 +6,9 @@ use super::list_standalone;
 use crate::{calls::App, error::ApiError};
 use serde_json::Value;
 use shoal_api::v1;
-use shoal_core::model::{ContainerSpec, IpcMode, Mount, MountSource, Service, anonymous_volume};
+use shoal_core::model::{
+    ContainerSpec, IpcMode, Mount, MountSource, Service, anonymous_volume, is_anonymous_volume_of,
+};
 use std::path::Path;
 
 /// Returns the spec's mounts plus a volume for each path that the image declares and the spec does not mount.
@@ -55,13 +57,7 @@ pub(super) async fn keep_anonymous(app: &App, id: &str, remove: bool) -> Result<
         .await?
         .into_inner()
         .volumes;
-    volumes.retain(|volume| {
-        let index = volume
-            .name
-            .rsplit_once('-')
-            .and_then(|(_, index)| index.parse().ok());
-        index.is_some_and(|index| volume.name == anonymous_volume(id, index))
-    });
+    volumes.retain(|volume| is_anonymous_volume_of(id, &volume.name));
     let mut shared = Vec::new();
     if remove && !volumes.is_empty() {
         for other in list_standalone(app).await? {

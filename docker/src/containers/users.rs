@@ -5,7 +5,7 @@
 use super::list_standalone;
 use crate::{calls::App, error::ApiError};
 use shoal_api::{convert::error_details, v1};
-use shoal_core::model::{MountSource, Service, anonymous_volume};
+use shoal_core::model::{ContainerSpec, Service, is_anonymous_volume_of, uses_volume};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -20,19 +20,13 @@ pub(crate) struct ContainerUse {
     pub(crate) is_running: bool,
     /// Manifest digest of the image.
     pub(crate) image: String,
-    volumes: Vec<String>,
+    spec: ContainerSpec,
 }
 
 impl ContainerUse {
     pub(crate) fn uses_volume(&self, name: &str) -> bool {
-        is_anonymous_of(&self.id, name) || self.volumes.iter().any(|volume| volume == name)
+        uses_volume(&self.id, &self.spec, name)
     }
-}
-
-/// Returns whether `volume` is an anonymous volume of the container.
-pub(super) fn is_anonymous_of(container: &str, volume: &str) -> bool {
-    let index = volume.rsplit_once('-').and_then(|(_, index)| index.parse().ok());
-    index.is_some_and(|index| volume == anonymous_volume(container, index))
 }
 
 /// Lists this node's standalone containers.
@@ -42,15 +36,11 @@ pub(crate) async fn all(app: &App) -> Result<Vec<ContainerUse>, ApiError> {
         let is_running = container.phase() == v1::ContainerPhase::Running;
         let service: Service = container.service.unwrap_or_default().try_into()?;
         let spec = service.spec.task.container;
-        let volumes = spec.mounts.into_iter().filter_map(|mount| match mount.source {
-            MountSource::Volume { name, .. } => name,
-            _ => None,
-        });
         uses.push(ContainerUse {
             id: container.id,
             is_running,
-            image: spec.image_digest.unwrap_or_default(),
-            volumes: volumes.collect(),
+            image: spec.image_digest.clone().unwrap_or_default(),
+            spec,
         });
     }
     Ok(uses)
@@ -76,7 +66,7 @@ where
 pub(super) async fn remove_anonymous_volumes(app: &App, container: &str) -> Result<(), ApiError> {
     let listed = app.shoald.local().volume_list(v1::VolumeListRequest {}).await?;
     let mut volumes = listed.into_inner().volumes;
-    volumes.retain(|volume| is_anonymous_of(container, &volume.name));
+    volumes.retain(|volume| is_anonymous_volume_of(container, &volume.name));
     if volumes.is_empty() {
         return Ok(());
     }

@@ -2,7 +2,7 @@
 //!
 //! As in Docker, named volumes are only removed with `--all`.
 
-use super::Client;
+use super::{Client, users::reserved_volumes};
 use crate::{
     filter::{Filter, FilterArgs},
     output::print,
@@ -41,13 +41,13 @@ pub(super) async fn run(client: &Client, args: PruneArgs) -> Result<()> {
     if !confirm_or_require_force(args.force, scope)? {
         return Ok(());
     }
+    let connection = client.connect().await?;
     let request = v1::VolumePruneRequest {
         all,
         labels: filter.values("label"),
         without_labels: filter.values("label!"),
-        except: Vec::new(),
+        except: reserved_volumes(&connection).await?,
     };
-    let connection = client.connect().await?;
     let result = connection.local().volume_prune(request).await;
     let response = result.map_err(rpc_error)?.into_inner();
     print(&format_report(&response.removed, response.reclaimed_bytes))

@@ -1,14 +1,14 @@
 //! `shoal volume rm`.
 //!
-//! The daemon rejects the removal of a volume in use.
+//! A volume that a container uses is not removed, even if that container is stopped.
 
-use super::Client;
+use super::{Client, users::StoppedContainers};
 use crate::{
     commands::multi::for_each_name,
     complete::{Names, names},
     response::rpc_error,
 };
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use shoal_api::v1;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -23,7 +23,13 @@ pub(crate) struct RmArgs {
 
 pub(crate) async fn run(client: &Client, args: RmArgs) -> Result<()> {
     let connection = client.connect().await?;
+    let stopped = StoppedContainers::list(&connection).await?;
     for_each_name(&args.volumes, async |name| {
+        let users = stopped.users(name).join(", ");
+        ensure!(
+            users.is_empty(),
+            "volume {name:?} is in use by {users}; remove the containers first"
+        );
         let request = v1::VolumeRemoveRequest {
             name: name.to_owned(),
             force: args.force,

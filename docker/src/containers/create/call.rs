@@ -6,8 +6,8 @@ use super::{
         inspect::{find_image, image_config},
         kernel::Kernel,
         links, mounts, names,
-        resolve::{ResolvedContainer, SELF},
-        sharing,
+        resolve::{ResolvedContainer, SELF, local_reference},
+        sharing, users,
     },
     CreateRequest, platform, random_name, verify,
 };
@@ -20,9 +20,9 @@ use crate::{
     shoald::request_id,
 };
 use http::StatusCode;
-use serde_json::json;
+use serde_json::{Value, json};
 use shoal_api::v1;
-use shoal_core::model::{ContainerSpec, Mount, MountSource};
+use shoal_core::model::{ContainerSpec, Mount, MountSource, is_anonymous_volume_of};
 use std::path::Path;
 
 pub(in crate::containers) async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
@@ -48,7 +48,7 @@ pub(in crate::containers) async fn create(app: App, request: Request) -> Result<
     for (other, read_only) in &parsed.volumes_from {
         inherited.extend(mounts_of(&app, other, *read_only).await?);
     }
-    let volumes = named_volumes(&parsed.spec.task.container);
+    let volumes = volume_requests(&parsed.spec.task.container.mounts);
     let created_with = parsed.complete(
         &inspected.image.unwrap_or_default(),
         &config["config"],
@@ -61,6 +61,7 @@ pub(in crate::containers) async fn create(app: App, request: Request) -> Result<
     for rpc in volumes {
         app.shoald.local().volume_create(rpc).await?;
     }
+    let container = parsed.spec.task.container.clone();
     let message = v1::CreateContainerRequest {
         node: SELF.to_owned(),
         spec: Some(parsed.spec.into()),
@@ -75,6 +76,7 @@ pub(in crate::containers) async fn create(app: App, request: Request) -> Result<
     let response = response
         .map_err(|status| not_the_image(status.into()))?
         .into_inner();
+    create_anonymous_volumes(&app, &response.id, &container, &config).await?;
     Ok(created(&json!({"Id": response.id, "Warnings": warnings})))
 }
 
@@ -104,8 +106,32 @@ fn check_bind_sources(container: &ContainerSpec) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Returns the requests that create the container's named volumes, which in Docker exist before the start.
-fn named_volumes(container: &ContainerSpec) -> Vec<v1::VolumeCreateRequest> {
+/// Creates the volumes that are named after a new container's id. If that fails, removes the container.
+async fn create_anonymous_volumes(
+    app: &App,
+    id: &str,
+    spec: &ContainerSpec,
+    image: &Value,
+) -> Result<(), ApiError> {
+    let mut requests = volume_requests(&mounts::all(id, spec, image));
+    requests.retain(|rpc| is_anonymous_volume_of(id, &rpc.name));
+    for rpc in requests {
+        if let Err(status) = app.shoald.local().volume_create(rpc).await {
+            let removal = v1::RemoveContainerRequest {
+                container: Some(local_reference(id)),
+                request_id: request_id(),
+                force: true,
+            };
+            app.shoald.containers().remove_container(removal).await?;
+            users::remove_anonymous_volumes(app, id).await?;
+            return Err(status.into());
+        }
+    }
+    Ok(())
+}
+
+/// Returns the requests that create the volumes that have a name. In Docker they exist before the start.
+fn volume_requests(mounts: &[Mount]) -> Vec<v1::VolumeCreateRequest> {
     let request = |mount: &Mount| match &mount.source {
         MountSource::Volume {
             name, driver, labels, ..
@@ -117,7 +143,7 @@ fn named_volumes(container: &ContainerSpec) -> Vec<v1::VolumeCreateRequest> {
         }),
         MountSource::Bind { .. } | MountSource::Tmpfs { .. } | MountSource::Image { .. } => None,
     };
-    container.mounts.iter().filter_map(request).collect()
+    mounts.iter().filter_map(request).collect()
 }
 
 /// Returns the binds and volumes of another container, for `VolumesFrom`.

@@ -1,0 +1,61 @@
+//! Finds the standalone containers that are not running but need a volume.
+//!
+//! A node learns of a container at its first start, so the list comes from the managers.
+
+use crate::{commands::container, connect::Connection, response::rpc_error};
+use anyhow::Result;
+use shoal_api::v1::{self, ContainerPhase};
+use shoal_core::model::{Service, is_anonymous_volume_of, uses_volume};
+
+/// A node's created and exited containers, with their ids.
+#[derive(Debug)]
+pub(crate) struct StoppedContainers(Vec<(String, Service)>);
+
+impl StoppedContainers {
+    /// Lists the containers of the connection's node. The list is empty if no manager is available.
+    pub(crate) async fn list(connection: &Connection) -> Result<Self> {
+        let listed = container::list(connection, &connection.node_name()).await;
+        let mut stopped = Vec::new();
+        for container in listed.unwrap_or_default() {
+            if matches!(
+                container.phase(),
+                ContainerPhase::Created | ContainerPhase::Exited
+            ) {
+                stopped.push((container.id, container.service.unwrap_or_default().try_into()?));
+            }
+        }
+        Ok(Self(stopped))
+    }
+
+    /// Returns the names of the containers that use a volume.
+    pub(crate) fn users(&self, volume: &str) -> Vec<&str> {
+        let all = self.0.iter();
+        let users = all.filter(|(id, service)| uses_volume(id, &service.spec.task.container, volume));
+        users.map(|(_, service)| service.spec.name.as_str()).collect()
+    }
+}
+
+/// Returns the volumes that a prune must keep for stopped containers.
+pub(crate) async fn reserved_volumes(connection: &Connection) -> Result<Vec<String>> {
+    let stopped = StoppedContainers::list(connection).await?;
+    let mut names = volume_names(connection).await?;
+    names.retain(|name| !stopped.users(name).is_empty());
+    Ok(names)
+}
+
+/// Removes the anonymous volumes of a removed container. Its node does so only if it was ever started.
+pub(crate) async fn remove_anonymous_volumes(connection: &Connection, container: &str) {
+    let mut names = volume_names(connection).await.unwrap_or_default();
+    names.retain(|name| is_anonymous_volume_of(container, name));
+    for name in names {
+        // This fails while the container is still stopping. The node then removes the volume itself.
+        let request = v1::VolumeRemoveRequest { name, force: true };
+        drop(connection.local().volume_remove(request).await);
+    }
+}
+
+async fn volume_names(connection: &Connection) -> Result<Vec<String>> {
+    let listed = connection.local().volume_list(v1::VolumeListRequest {}).await;
+    let volumes = listed.map_err(rpc_error)?.into_inner().volumes;
+    Ok(volumes.into_iter().map(|volume| volume.name).collect())
+}
