@@ -111,6 +111,8 @@ pub enum ExecError {
 /// A running exec. The fields can be used concurrently. Dropping `exit` kills the process.
 #[derive(Debug)]
 pub struct ExecSession {
+    /// The process's PID on the host.
+    pub pid: u32,
     /// The process's stdin, if requested. Dropping it closes a pipe but leaves a terminal open.
     pub stdin: Option<ExecStdin>,
     /// Output until the process and all its children have closed their streams.

@@ -176,6 +176,7 @@ async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
         stdin: attach.stdin,
         size: size.map(|[rows, columns]| v1::TerminalSize { rows, columns }),
         detach: false,
+        outlives_client: true,
         id: new_id(),
         privileged: fields.take("Privileged")?,
     };

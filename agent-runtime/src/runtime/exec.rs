@@ -95,7 +95,7 @@ impl Runtime {
         let reply = shim.call(&Request::Exec, &descriptors).await.map_err(io_error)?;
         self.inner.crash_point("shoald.exec.2-started");
         match reply {
-            Reply::ExecStarted { .. } => new_session(id, shim, streams, spec.stdin).map_err(io_error),
+            Reply::ExecStarted { pid } => new_session((id, pid), shim, streams, spec.stdin).map_err(io_error),
             Reply::Failed {
                 kind: FailureKind::Command,
                 code,
@@ -217,7 +217,7 @@ impl Streams {
 }
 
 fn new_session(
-    id: &ContainerId,
+    (id, pid): (&ContainerId, u32),
     shim: ShimClient,
     streams: Streams,
     wants_stdin: bool,
@@ -243,6 +243,7 @@ fn new_session(
     let (outcome, exit_rx) = oneshot::channel();
     tokio::spawn(supervise(shim, requests, outcome));
     Ok(ExecSession {
+        pid,
         stdin: wants_stdin.then_some(stdin),
         output,
         control: ExecControl {

@@ -72,6 +72,7 @@ pub(crate) async fn run(client: &Client, args: ExecArgs) -> Result<()> {
             stdin: args.interactive,
             size: args.tty.then(session::size),
             detach: args.detach,
+            outlives_client: false,
             privileged: false,
         }),
     };

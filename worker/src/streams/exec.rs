@@ -1,7 +1,8 @@
 //! Runs a command in a task's container and connects its stdio to a stream.
 //!
 //! Input and output are forwarded concurrently, so a command that does not read its input can still write. If
-//! the client disconnects, the exec session is dropped, which kills the command unless it is detached.
+//! the client disconnects, the exec session is dropped, which kills the command unless it is detached or
+//! meant to outlive its client.
 
 use super::{Disconnected, Incoming, OpenStream, TaskStreams};
 use crate::clock;
@@ -40,7 +41,7 @@ impl TaskStreams {
                 .await;
         };
         let options = request.options.unwrap_or_default();
-        let detach = options.detach;
+        let (detach, outlives_client) = (options.detach, options.outlives_client);
         let events = self.board.events();
         let command = events.exec_starting(&posted.container, &options.id, &options.command);
         let spec = spec(options);
@@ -53,7 +54,7 @@ impl TaskStreams {
         };
         let started = v1::ExecStarted {
             task: request.task,
-            pid: 0,
+            pid: session.pid,
         };
         stream.send(Up::ExecStarted(started)).await?;
         if detach {
@@ -65,8 +66,14 @@ impl TaskStreams {
             return Ok(());
         }
         let OpenStream { up, down } = stream;
+        let input = pump_down(down, session.stdin, session.control);
+        if outlives_client {
+            let (relay, messages) = mpsc::channel(1);
+            let output = async move { pump_up(&relay, session.output, session.exit, command).await };
+            return tokio::join!(output, forward_then_discard(messages, up, input)).0;
+        }
         tokio::select! {
-            () = pump_down(down, session.stdin, session.control) => Err(Disconnected),
+            () = input => Err(Disconnected),
             sent = pump_up(up, session.output, session.exit, command) => sent,
         }
     }
@@ -142,6 +149,24 @@ async fn pump_down(down: &mut Incoming, stdin: Option<ExecStdin>, control: ExecC
             None => {}
         }
     }
+}
+
+/// Forwards `messages` to the client until it disconnects, which ends `input`, and discards the rest.
+async fn forward_then_discard(
+    mut messages: mpsc::Receiver<v1::StreamUp>,
+    up: &mpsc::Sender<v1::StreamUp>,
+    input: impl Future<Output = ()>,
+) {
+    let forward = async {
+        while let Some(message) = messages.recv().await
+            && up.send(message).await.is_ok()
+        {}
+    };
+    tokio::select! {
+        () = forward => {}
+        () = input => {}
+    }
+    while messages.recv().await.is_some() {}
 }
 
 async fn signal(control: &ExecControl, number: i32) {
