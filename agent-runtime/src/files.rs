@@ -5,6 +5,7 @@
 //! supplies the container's root.
 
 pub(crate) mod changes;
+pub(crate) mod mounts;
 pub(crate) mod pack;
 pub(crate) mod path;
 
@@ -16,6 +17,7 @@ use shoal_images::snapshot::SnapshotError;
 use shoal_images::unpack::UnpackError;
 
 use crate::container::id::ContainerId;
+use crate::volumes::VolumeError;
 
 pub use changes::{Change, ChangeKind};
 
@@ -61,6 +63,9 @@ pub enum FilesError {
     /// The container's layer is unavailable.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
+    /// A volume of the stopped container is unavailable.
+    #[error(transparent)]
+    Volume(#[from] VolumeError),
     /// The daemon is stopping.
     #[error("interrupted because the daemon is stopping")]
     Stopped,

@@ -159,11 +159,17 @@ fn open_source(bind: &Bind, mount: &Mount) -> Result<OwnedFd, Failure> {
     let mut opened =
         openat(CWD, &source, flags, Mode::empty()).context(format_args!("opening {}", source.display()))?;
     if let Some(subpath) = &bind.subpath {
-        opened = open_inside(&opened, subpath).context(format_args!(
-            "mounting {} of the volume at {}: the subpath must already exist",
-            subpath.display(),
-            bind.target.display()
-        ))?;
+        opened = open_inside(&opened, subpath).map_err(|errno| {
+            let (subpath, target) = (subpath.display(), bind.target.display());
+            // Docker's clients match these phrases.
+            let reason = match errno {
+                rustix::io::Errno::XDEV => "path concatenation escapes the base directory".to_owned(),
+                errno => format!("cannot access path {subpath}: {errno}"),
+            };
+            Failure::runtime(format_args!(
+                "mounting {subpath} of the volume at {target}: {reason}"
+            ))
+        })?;
     }
     let options = mount.options().as_deref().unwrap_or_default();
     let tree = match options.iter().any(|option| option == "bind") {

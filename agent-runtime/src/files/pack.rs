@@ -47,7 +47,7 @@ const VIRTUAL_FS_MAGICS: [FsWord; 10] = [
 
 /// Packs `source` recursively. Its entry is called `name`, which also prefixes the entries below it.
 pub(crate) fn pack(source: &ResolvedPath, name: &str, writer: impl Write) -> Result<(), FilesError> {
-    let mut packer = Packer::new(writer, name);
+    let mut packer = Packer::new(writer, Some(name));
     if is_virtual_fs(&source.directory)? {
         let path = Path::new("/").join(name);
         return Err(FilesError::VirtualFs { path });
@@ -62,7 +62,7 @@ pub(crate) fn pack(source: &ResolvedPath, name: &str, writer: impl Write) -> Res
 
 /// Packs the contents of `top` recursively, without an entry for `top` itself.
 pub(crate) fn pack_contents(top: &OwnedFd, writer: impl Write) -> Result<(), FilesError> {
-    let mut packer = Packer::new(writer, "");
+    let mut packer = Packer::new(writer, None);
     packer.pack_tree(top)?;
     packer.finish()
 }
@@ -74,34 +74,32 @@ fn is_virtual_fs(directory: &OwnedFd) -> Result<bool, FilesError> {
 
 struct Packer<'a, W: Write> {
     builder: Builder<W>,
-    /// Prefix of every entry name.
-    prefix: &'a str,
+    /// Prefix of every entry name, without a trailing slash. If it is empty, the names are absolute.
+    prefix: Option<&'a str>,
     /// First entry name of each hard-linked file, by device and inode.
     links: HashMap<(u64, u64), Vec<u8>>,
 }
 
 impl<'a, W: Write> Packer<'a, W> {
-    fn new(writer: W, prefix: &'a str) -> Self {
+    fn new(writer: W, prefix: Option<&'a str>) -> Self {
         Self {
             builder: Builder::new(writer),
-            prefix: prefix.trim_end_matches('/'),
+            prefix: prefix.map(|prefix| prefix.trim_end_matches('/')),
             links: HashMap::new(),
         }
     }
 
     fn finish(self) -> Result<(), FilesError> {
         let finished = self.builder.into_inner().and_then(|mut writer| writer.flush());
-        Ok(finished.on("write the archive of", Path::new(self.prefix))?)
+        Ok(finished.on("write the archive of", Path::new(self.prefix.unwrap_or("/")))?)
     }
 
     /// Returns the entry name for `path`.
     fn entry_name(&self, path: &Path) -> Vec<u8> {
-        let (prefix, path) = (self.prefix.as_bytes(), path.as_os_str().as_bytes());
-        match (prefix, path) {
-            (b"", b"") => b".".to_vec(),
-            (b"", path) => path.to_vec(),
-            (prefix, b"") => prefix.to_vec(),
-            (prefix, path) => [prefix, b"/", path].concat(),
+        match (self.prefix.map(str::as_bytes), path.as_os_str().as_bytes()) {
+            (None, path) => path.to_vec(),
+            (Some(prefix), b"") => prefix.to_vec(),
+            (Some(prefix), path) => [prefix, b"/", path].concat(),
         }
     }
 
@@ -376,6 +374,8 @@ mod tests {
         assert_eq!(pack_and_list(&root, "/etc", None), below("etc"));
         assert_eq!(pack_and_list(&root, "/etc/.", None), below("."));
         assert_eq!(pack_and_list(&root, "/link/", Some("other")), below("other"));
+        assert_eq!(pack_and_list(&root, "/", None)[..2], ["/ 0", "/etc/ 0"]);
+        assert_eq!(pack_and_list(&root, "/./", None)[..2], ["./ 0", "./etc/ 0"]);
         assert_eq!(pack_and_list(&root, "/link", None), ["link 0/etc"]);
         assert_eq!(pack_and_list(&root, "/etc/file", None), ["file 4"]);
         let mut archive = Vec::new();

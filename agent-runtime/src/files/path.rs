@@ -51,7 +51,7 @@ impl ContainerPath {
                 name => normalized.push(name),
             }
         }
-        let is_contents = text == "." || text.ends_with("/.");
+        let is_contents = text.trim_end_matches('/').rsplit('/').next() == Some(".");
         Ok(Self {
             has_trailing_slash: is_contents || text.ends_with('/') || normalized.as_os_str().is_empty(),
             normalized,
@@ -178,6 +178,8 @@ mod tests {
             ("/", "", "/", true),
             ("", "", "/", true),
             (".", "", ".", true),
+            ("./", "", ".", true),
+            ("/etc/./", "etc", ".", true),
         ] {
             let path = ContainerPath::parse(text).unwrap();
             let found = (

@@ -1,7 +1,8 @@
 //! File operations on a container: stat, copy in and out, export and diff.
 //!
 //! A running container is accessed as its processes see it, including its mounts. For an exited container,
-//! the layer is mounted temporarily. Archives are streamed in chunks with backpressure.
+//! the layer and its mounts are mounted temporarily. Archives are streamed in chunks with
+//! backpressure.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -25,13 +26,15 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::SyncIoBridge;
 
 use crate::container::id::ContainerId;
+use crate::container::mount::{Mount, MountKind};
 use crate::container::spec::ContainerSpec;
 use crate::files::changes::{Change, list_changes};
+use crate::files::mounts::with_mounts;
 use crate::files::pack::{pack, pack_contents};
 use crate::files::path::ContainerPath;
 use crate::files::{FilesError, PathStat};
 
-use super::{Runtime, bundle, exec};
+use super::{Runtime, bundle, exec, volumes};
 
 /// Size of one chunk of an archive stream.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -48,16 +51,19 @@ pub type FileStream = ReceiverStream<Result<Bytes, FilesError>>;
 
 /// The root that a file operation applies to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum FilesRoot {
-    /// A container's file system, as its processes see it if it is running.
-    Container(ContainerId),
-    /// A host directory that a container mounts when it runs.
-    Directory(PathBuf),
+pub struct FilesRoot {
+    /// The container, or its persistent layer.
+    pub container: ContainerId,
+    /// The volumes and bind mounts to attach if the container is not running. Other kinds are ignored.
+    pub mounts: Vec<Mount>,
 }
 
 impl From<&ContainerId> for FilesRoot {
     fn from(id: &ContainerId) -> Self {
-        Self::Container(id.clone())
+        Self {
+            container: id.clone(),
+            mounts: Vec::new(),
+        }
     }
 }
 
@@ -110,10 +116,7 @@ impl Runtime {
                 timeout: MOUNTED_STALL_TIMEOUT,
             },
             None => StallPolicy {
-                liveness_path: match at {
-                    FilesRoot::Container(id) => self.inner.run_dir(&id).path().to_owned(),
-                    FilesRoot::Directory(path) => path,
-                },
+                liveness_path: self.inner.run_dir(&at.container).path().to_owned(),
                 timeout: Duration::MAX,
             },
         };
@@ -134,9 +137,9 @@ impl Runtime {
         let path = ContainerPath::parse(&format!("{}/", put.path))?;
         let at = at.into();
         let root = self.open_root(&at).await?;
-        let owner = match &at {
-            FilesRoot::Container(id) if put.chown_to_user => process_owner(&self.inner.run_dir(id)),
-            FilesRoot::Container(_) | FilesRoot::Directory(_) => None,
+        let owner = match put.chown_to_user {
+            true => process_owner(&self.inner.run_dir(&at.container)),
+            false => None,
         };
         let archive = SyncIoBridge::new(archive);
         run_blocking(move || {
@@ -192,20 +195,7 @@ impl Runtime {
     }
 
     async fn open_root(&self, at: &FilesRoot) -> Result<Root, FilesError> {
-        let id = match at {
-            FilesRoot::Container(id) => id,
-            FilesRoot::Directory(path) => {
-                let path = path.clone();
-                let open = move || {
-                    let directory = open_directory(rustix::fs::CWD, &path).on("open", &path)?;
-                    Ok(Root {
-                        directory,
-                        layer: None,
-                    })
-                };
-                return run_blocking(open).await;
-            }
-        };
+        let id = &at.container;
         let directory = self.inner.run_dir(id);
         let running = run_blocking(move || Ok(exec::open_root(&directory).unwrap_or_default())).await?;
         if let Some(directory) = running {
@@ -216,14 +206,23 @@ impl Runtime {
         }
         let layer = self.inner.snapshots.reopen(self.snapshot_id(id).as_str()).await?;
         let layer = layer.ok_or_else(|| FilesError::NotFound(id.clone()))?;
-        run_blocking(move || {
-            let above = Some((layer.upper.as_path(), layer.work.as_path()));
-            Ok(Root {
-                directory: view::mount_overlay(&layer.lowers, above, false)?,
-                layer: Some(layer),
+        let opened = async {
+            let mounts = volumes::host_mounts(&self.inner, &at.mounts).await?;
+            run_blocking(move || {
+                let above = Some((layer.upper.as_path(), layer.work.as_path()));
+                let overlay = view::mount_overlay(&layer.lowers, above, false)?;
+                Ok(Root {
+                    directory: with_mounts(overlay, &layer.work, mounts)?,
+                    layer: Some(layer),
+                })
             })
-        })
-        .await
+            .await
+        };
+        let root = opened.await;
+        // The root has its own references to the volumes' file systems.
+        let used = at.mounts.iter().filter(|mount| mount.kind == MountKind::Volume);
+        volumes::release(&self.inner, used.map(|mount| mount.source.clone()).collect()).await;
+        root
     }
 }
 

@@ -4,7 +4,7 @@
 //! survive a daemon restart.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use shoal_images::error_chain;
@@ -13,9 +13,11 @@ use shoal_images::snapshot::Rootfs;
 use shoal_run_dir::layout::{self, RunDir};
 
 use crate::container::id::ContainerId;
-use crate::container::mount::MountKind;
+use crate::container::mount::{Mount, MountKind};
 use crate::container::spec::ContainerSpec;
 use crate::container::status::ContainerState;
+use crate::files::mounts::HostMount;
+use crate::volumes::VolumeError;
 
 use super::create::CreateError;
 use super::list::ListError;
@@ -77,21 +79,54 @@ pub(super) async fn ensure(
             changed.map_err(|error| failed(&error))?;
         }
         inner.volumes.mount(name).await.map_err(|error| failed(&error))?;
-        let options = &mount.options;
-        // Do not populate for a subpath mount: the image's files would not land in the mounted directory.
-        if !options
-            .iter()
-            .any(|option| option == "nocopy" || option.starts_with("volume-subpath="))
-        {
-            inner
-                .volumes
-                .populate(name, &rootfs.lowers, &mount.target)
-                .await
-                .map_err(|error| failed(&error))?;
+        if !mount.options.iter().any(|option| option == "nocopy") {
+            let (volumes, lowers) = (&inner.volumes, &rootfs.lowers);
+            let populated = match subpath(mount) {
+                Some(subpath) => {
+                    volumes
+                        .populate_subpath((name, subpath), lowers, &mount.target)
+                        .await
+                }
+                None => volumes.populate(name, lowers, &mount.target).await,
+            };
+            populated.map_err(|error| failed(&error))?;
         }
         directories.insert(name.clone(), volume.mountpoint);
     }
     Ok(directories)
+}
+
+/// Returns the host paths of a stopped container's binds and existing volumes, and mounts those volumes. The
+/// caller must `release` them.
+pub(super) async fn host_mounts(inner: &Inner, mounts: &[Mount]) -> Result<Vec<HostMount>, VolumeError> {
+    let mut resolved = Vec::new();
+    for mount in mounts {
+        let source = match mount.kind {
+            MountKind::Tmpfs | MountKind::Image => continue,
+            MountKind::Bind => PathBuf::from(&mount.source),
+            MountKind::Volume => match inner.volumes.mount(&mount.source).await {
+                Err(VolumeError::NotFound { .. }) => continue,
+                Err(error) => return Err(error),
+                Ok(()) => inner.volumes.inspect(&mount.source).await?.mountpoint,
+            },
+        };
+        resolved.push(HostMount {
+            source,
+            subpath: subpath(mount).map(Path::to_owned),
+            target: mount.target.clone(),
+            read_only: mount.read_only,
+            is_recursive: !mount
+                .options
+                .iter()
+                .any(|option| option == "bind-recursive=disabled"),
+        });
+    }
+    Ok(resolved)
+}
+
+fn subpath(mount: &Mount) -> Option<&Path> {
+    let mut options = mount.options.iter();
+    options.find_map(|option| option.strip_prefix("volume-subpath=").map(Path::new))
 }
 
 /// Returns the volume names in a container's stored spec.

@@ -6,20 +6,24 @@
 use std::collections::HashMap;
 use std::ffi::{CStr, OsStr};
 use std::fs::File;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, Uid, XattrFlags};
+use rustix::fs::{
+    AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps, Uid, XattrFlags,
+};
 use rustix::io::Errno;
 use shoal_images::content::disk::{DiskError, DiskResult};
 use shoal_images::content::sync_directory;
 use shoal_images::content::tree::{clear_directory, list_names, open_directory, remove_tree};
+use shoal_images::image::blocking;
 use shoal_images::snapshot::view;
 use shoal_images::unpack::open_in_root;
 
 use super::crash_point::step;
-use super::{Shared, VolumeError, VolumeSpec};
+use super::{Shared, VolumeError, VolumeSpec, Volumes};
 
 /// Maximum directory depth. Deeper trees are rejected.
 const MAX_DEPTH: usize = 200;
@@ -48,6 +52,49 @@ pub enum PopulateError {
     },
 }
 
+impl Volumes {
+    /// Like [`Self::populate`], for a directory in a volume. Does nothing unless it is an empty directory.
+    ///
+    /// # Errors
+    /// Fails if `path` is not a directory, or on a disk error.
+    pub async fn populate_subpath(
+        &self,
+        (name, subpath): (&str, &Path),
+        lowers: &[PathBuf],
+        path: &Path,
+    ) -> Result<(), PopulateError> {
+        let data = self.inspect(name).await?.mountpoint;
+        let (shared, name, subpath) = (Arc::clone(&self.shared), name.to_owned(), subpath.to_owned());
+        let (lowers, path) = (lowers.to_vec(), path.to_owned());
+        let work = move || {
+            let _guard = shared.lock();
+            // An unusable subpath is reported when it is mounted.
+            let Ok(Some(directory)) = open_if_empty(&data, &subpath) else {
+                return Ok(());
+            };
+            // Go through the descriptor, because another container can replace the path with a symlink.
+            let destination = PathBuf::from(format!("/proc/self/fd/{}/.", directory.as_raw_fd()));
+            let disk = |source| PopulateError::Disk {
+                name: name.clone(),
+                source,
+            };
+            fill_in_place(&lowers, &path, (&destination, &data), &disk)
+        };
+        blocking(work)
+            .await
+            .unwrap_or(Err(PopulateError::Volume(VolumeError::Stopped)))
+    }
+}
+
+/// Opens the directory `subpath` in `data` if it is empty.
+fn open_if_empty(data: &Path, subpath: &Path) -> Result<Option<OwnedFd>, Errno> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let inside = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
+    let data = open_directory(rustix::fs::CWD, data)?;
+    let directory = rustix::fs::openat2(&data, subpath, flags, Mode::empty(), inside)?;
+    Ok(list_names(&directory)?.is_empty().then_some(directory))
+}
+
 impl Shared {
     pub(super) fn seed(
         &self,
@@ -65,7 +112,7 @@ impl Shared {
             source,
         };
         let fill = |data: &Path| {
-            copy_from_image(lowers, path, data, &disk)?;
+            copy_from_image(lowers, path, (data, data), &disk)?;
             sync(data).map_err(disk)
         };
         self.create(name, spec, disk, fill).map(drop)
@@ -84,11 +131,11 @@ impl Shared {
             return Ok(());
         }
         if !volume.options.is_empty() {
-            return fill_mounted(lowers, path, data, &disk);
+            return fill_in_place(lowers, path, (data, data), &disk);
         }
         let temp_dir = self.dir.join(name).join("_data.new");
         remove_tree(&temp_dir).map_err(disk)?;
-        let copied = copy_from_image(lowers, path, &temp_dir, &disk);
+        let copied = copy_from_image(lowers, path, (&temp_dir, data), &disk);
         match copied {
             Ok(true) => {
                 step("populate.1-copied");
@@ -108,17 +155,16 @@ impl Shared {
     }
 }
 
-/// Populates a mounted file system in place, since it cannot be replaced by a rename. Removes the partial
-/// copy on error.
-fn fill_mounted(
+/// Populates a directory that cannot be replaced by a rename. Removes the partial copy on error.
+fn fill_in_place(
     lowers: &[PathBuf],
     path: &Path,
-    data: &Path,
+    (destination, data): (&Path, &Path),
     disk: &impl Fn(DiskError) -> PopulateError,
 ) -> Result<(), PopulateError> {
-    let copied = copy_from_image(lowers, path, data, disk);
+    let copied = copy_from_image(lowers, path, (destination, data), disk);
     if copied.is_err() {
-        clear_directory(data).map_err(disk)?;
+        clear_directory(destination).map_err(disk)?;
     }
     match copied? {
         true => sync(data).map_err(disk),
@@ -131,11 +177,12 @@ fn sync(path: &Path) -> Result<(), DiskError> {
     rustix::fs::syncfs(&handle).on("sync", path)
 }
 
-/// Copies the image's `path` to `destination`. Returns `false` if the image lacks `path`.
+/// Copies the image's `path` to `destination`, for the volume whose directory is `data`. Returns `false` if
+/// the image lacks `path`.
 fn copy_from_image(
     lowers: &[PathBuf],
     path: &Path,
-    destination: &Path,
+    (destination, data): (&Path, &Path),
     disk: &impl Fn(DiskError) -> PopulateError,
 ) -> Result<bool, PopulateError> {
     let Some(bottom) = lowers.last() else {
@@ -143,7 +190,7 @@ fn copy_from_image(
     };
     // A read-only overlay needs at least two layers, so add an empty one below a single layer.
     let mut stack = lowers.to_vec();
-    let empty = destination.with_file_name("_data.empty");
+    let empty = data.with_file_name("_data.empty");
     if lowers.len() == 1 {
         remove_tree(&empty).map_err(disk)?;
         std::fs::create_dir(&empty).on("create", &empty).map_err(disk)?;

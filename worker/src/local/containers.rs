@@ -46,18 +46,20 @@ impl LocalService {
 
 impl LocalService {
     pub(super) async fn mounts(&self, posted: &PostedReport) -> Vec<v1::ContainerMount> {
+        let volumes = &self.runtime.config().volumes_dir;
+        let mounts = self.runtime_mounts(posted).await.into_iter();
+        mounts.map(|mount| mount_to_proto(mount, volumes)).collect()
+    }
+
+    /// Returns the mounts of a task's container, including the volumes that its image declares.
+    pub(super) async fn runtime_mounts(&self, posted: &PostedReport) -> Vec<Mount> {
         let digest = posted.task.spec.container.image_digest.as_deref();
         let config = match digest.and_then(|digest| digest.parse().ok()) {
             Some(digest) => self.runtime.images().config(&digest).await.ok(),
             None => None,
         };
         let declared = config.map(|config| config.volumes).unwrap_or_default();
-        let mounts = translate::all_mounts(&posted.container, &posted.task, &declared);
-        let volumes = &self.runtime.config().volumes_dir;
-        mounts
-            .into_iter()
-            .map(|mount| mount_to_proto(mount, volumes))
-            .collect()
+        translate::all_mounts(&posted.container, &posted.task, &declared)
     }
 }
 

@@ -31,22 +31,16 @@ impl LocalService {
         request: &v1::ContainerPathStatRequest,
     ) -> Result<v1::ContainerPathStatResponse, Status> {
         let target = self.resolve_settled(&request.container).await?;
-        let (at, path) = self.resolve_path(&target, &request.path).await;
-        let stat = self.runtime.stat_path(at, &path).await;
+        let at = self.files_root(&target).await;
+        let stat = self.runtime.stat_path(at, &request.path).await;
         stat.map(stat_to_proto).map_err(|error| to_status(&error))
     }
 
     pub(super) async fn read_path(&self, request: v1::ContainerPathReadRequest) -> Result<PathRead, Status> {
         let target = self.resolve_settled(&request.container).await?;
-        let (at, path) = self.resolve_path(&target, &request.path).await;
-        // The root of a volume has no name, so use the last component of the requested path.
-        let last = || request.path.rsplit('/').find(|part| !part.is_empty());
-        let is_root = path.split('/').all(|part| matches!(part, "" | "."));
-        let root_name = last().filter(|last| is_root && *last != ".").map(str::to_owned);
-        let name = Some(request.name.clone())
-            .filter(|name| !name.is_empty())
-            .or(root_name);
-        let read = self.runtime.read_path(at, &path, name).await;
+        let at = self.files_root(&target).await;
+        let name = Some(request.name).filter(|name| !name.is_empty());
+        let read = self.runtime.read_path(at, &request.path, name).await;
         let (stat, archive) = read.map_err(|error| to_status(&error))?;
         self.events.container(&target.container, "archive-path", &[]);
         let first = Ok(Response::Stat(stat_to_proto(stat)));
@@ -73,9 +67,9 @@ impl LocalService {
             return Err(status(details));
         };
         let target = self.resolve_settled(&options.container).await?;
-        let (at, path) = self.resolve_path(&target, &options.path).await;
+        let at = self.files_root(&target).await;
         let put = PutFiles {
-            path,
+            path: options.path,
             keep_kinds: options.keep_kinds,
             chown_to_user: options.own,
         };
@@ -143,7 +137,7 @@ impl LocalService {
             "" => None,
             text => Some(parse_reference(text)?),
         };
-        let (container, comment) = (target.container.clone(), request.message.clone());
+        let (reference, comment) = (request.reference.clone(), request.message.clone());
         let configs = request.configs.iter().map(|json| serde_json::from_str(json));
         let configs: Result<_, _> = configs.collect();
         let spec = CommitSpec {
@@ -157,14 +151,23 @@ impl LocalService {
         };
         let service = self.clone();
         let work = async move {
-            if !spec.without_pause {
+            let (events, container) = (&service.events, &target.container);
+            let pauses = !spec.without_pause && target.is_running && !service.runtime.is_paused(container);
+            if pauses {
                 service.mark_pausing(&target);
+                events.container(container, "pause", &[]);
             }
             let mut committed = service.runtime.commit(&target.container, spec.clone()).await;
             if let (Err(CommitError::NotFound(_)), Some(files)) = (&committed, target.layer_id()) {
                 committed = service.runtime.commit(&files, spec).await;
             }
             service.sync_pause_state(&target);
+            if let Ok(image) = &committed {
+                events.committed(container, &image.id, &reference, &comment).await;
+            }
+            if pauses {
+                events.container(container, "unpause", &[]);
+            }
             committed
         };
         // Finish the commit even if the caller disconnects, because the container is paused until then.
@@ -179,9 +182,6 @@ impl LocalService {
             };
             error_status(code, &error)
         })?;
-        self.events
-            .committed(&container, &committed.id, &request.reference, &comment)
-            .await;
         Ok(v1::ContainerCommitResponse {
             id: committed.id.to_string(),
             digest: committed.digest.to_string(),
@@ -190,26 +190,13 @@ impl LocalService {
 }
 
 impl LocalService {
-    /// Returns the root and the path within it at which a container's `path` can be accessed. A stopped
-    /// container has nothing mounted, so a path under one of its mounts resolves to the mount's source on the
-    /// host.
-    async fn resolve_path(&self, target: &Target, path: &str) -> (FilesRoot, String) {
-        let in_container = || (FilesRoot::from(&target.container), path.to_owned());
-        if target.is_running {
-            return in_container();
+    /// Returns a container's file system, with the mounts that it needs if it is not running.
+    async fn files_root(&self, target: &Target) -> FilesRoot {
+        let mut root = FilesRoot::from(&target.container);
+        if let Some(posted) = self.last_posted(target) {
+            root.mounts = self.runtime_mounts(&posted).await;
         }
-        let Some(posted) = self.last_posted(target) else {
-            return in_container();
-        };
-        let mounts = self.mounts(&posted).await;
-        let on_host = mounts
-            .iter()
-            .filter(|mount| !mount.source.is_empty() && mount.kind != "image");
-        let below = on_host.filter_map(|mount| Some((mount, relative_to(&mount.target, path)?)));
-        match below.max_by_key(|(mount, _)| mount.target.len()) {
-            Some((mount, rest)) => (FilesRoot::Directory(mount.source.clone().into()), rest),
-            None => in_container(),
-        }
+        root
     }
 
     /// Returns the latest report of the task that has or had the container, matching by container ID or by
@@ -246,22 +233,6 @@ impl LocalService {
     }
 }
 
-/// Returns `path` relative to `directory`, or `None` if it is not below it.
-fn relative_to(directory: &str, path: &str) -> Option<String> {
-    let mut parts = path.split('/').filter(|part| !matches!(*part, "" | "."));
-    let mut above = directory.split('/').filter(|part| !part.is_empty());
-    let has_prefix = above.all(|name| parts.next() == Some(name));
-    let rest: Vec<&str> = parts.collect();
-    // A `..` component could leave the directory.
-    let is_below = has_prefix && !path.split('/').any(|part| part == "..");
-    let end = match path {
-        path if path.ends_with("/.") => "/.",
-        path if path.ends_with('/') => "/",
-        _ => "",
-    };
-    is_below.then(|| format!("/{}{end}", rest.join("/")))
-}
-
 fn chunks(archive: FileStream) -> BoxStream<'static, Result<bytes::Bytes, Status>> {
     archive
         .map(|chunk| chunk.map_err(|error| to_status(&error)))
@@ -287,7 +258,9 @@ fn to_status(error: &FilesError) -> Status {
         | FilesError::Truncated
         | FilesError::Unpack(_) => ErrorCode::Invalid,
         FilesError::Removed(_) => ErrorCode::InUse,
-        FilesError::Disk(_) | FilesError::Snapshot(_) | FilesError::Stopped => ErrorCode::Internal,
+        FilesError::Disk(_) | FilesError::Snapshot(_) | FilesError::Volume(_) | FilesError::Stopped => {
+            ErrorCode::Internal
+        }
     };
     let mut details = Details::new(code, error_chain(error));
     if matches!(
@@ -297,28 +270,4 @@ fn to_status(error: &FilesError) -> Status {
         details = details.with_field("path");
     }
     status(details)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::relative_to;
-
-    #[test]
-    fn resolves_paths_below_mounts() {
-        for (directory, path, expect) in [
-            ("/data", "/data/a/b", Some("/a/b")),
-            ("/data/", "data/a/", Some("/a/")),
-            ("/data", "/data", Some("/")),
-            ("/data", "/data/.", Some("//.")),
-            ("/data", "/database", None),
-            ("/data", "/data/../etc", None),
-            ("/data/sub", "/data", None),
-        ] {
-            assert_eq!(
-                relative_to(directory, path).as_deref(),
-                expect,
-                "{directory} {path}"
-            );
-        }
-    }
 }
