@@ -79,7 +79,7 @@ const EXIT: &str = "network/disconnect, volume/unmount, die";
 
 /// Creates the container `web`, and leaves it running under the name `app`.
 fn run_through_life_cycle(host: &Host, watcher: &mut Watcher) -> Result<()> {
-    let stopped = format!("kill, {EXIT}, stop");
+    let stopped = "kill, network/disconnect, volume/unmount, stop, die";
     for (line, actions) in [
         ("network create back", "network/create"),
         ("volume create data", "volume/create"),
@@ -94,12 +94,15 @@ fn run_through_life_cycle(host: &Host, watcher: &mut Watcher) -> Result<()> {
         ),
         ("pause web", "pause"),
         ("unpause web", "unpause"),
+        ("commit web", "pause, commit, unpause"),
+        ("commit --pause=false web", "commit"),
+        ("image prune -f", "image/delete, image/delete, image/prune"),
         ("network connect back web", "network/connect"),
         ("network disconnect back web", "network/disconnect"),
         ("update --restart on-failure web", "update"),
         ("update --restart no web", "update"),
         ("restart web", &format!("{stopped}, {START}, restart")),
-        ("stop web", &stopped),
+        ("stop web", stopped),
         ("rename web app", "rename"),
         ("restart app", &format!("{START}, restart")),
     ] {
@@ -163,7 +166,7 @@ fn each_node_reports_its_own_containers() -> Result<()> {
     let events = until("the task's container to be removed", WAIT_TIMEOUT, || {
         let events = history(worker, "label=com.docker.swarm.service.name=web")?;
         ensure!(
-            describe(&events) == "create, start, kill, die, stop, destroy",
+            describe(&events) == "create, start, kill, stop, die, destroy",
             "{}",
             describe(&events)
         );

@@ -153,7 +153,7 @@ impl State {
         }
     }
 
-    /// Records `die` for a running container, followed by `stop` if a user requested one.
+    /// Records `die` for a running container, preceded by `stop` if a user requested one, as in Docker 26.
     pub(super) fn record_exit(&mut self, reference: &str, exit: &Exit) {
         let Some((_, tracked)) = self.containers.find_mut(reference) else {
             return;
@@ -165,10 +165,10 @@ impl State {
         let seconds = clock::to_wall(exit.at).0.saturating_sub(started.0).max(0) / 1_000_000_000;
         let (code, seconds) = (exit.code.to_string(), seconds.to_string());
         let details = attributes(&[("exitCode", &code), ("execDuration", &seconds)]);
-        self.record_container(reference, "die", details);
         if is_stop {
             self.record_container(reference, "stop", Attributes::new());
         }
+        self.record_container(reference, "die", details);
     }
 
     /// Records `destroy` if the managers have removed the container and its process has exited.

@@ -257,11 +257,11 @@ impl TaskEvents {
                     .journal
                     .push(event("volume", "unmount", &volume.source, details));
             }
-            state.record_exit(id, exit);
             // `kill` and `rm --force` begin with SIGKILL, and Docker reports no `stop` for them.
             if run.first_signal.is_some_and(|signal| signal != Signal::KILL) {
                 state.record_container(id, "stop", Attributes::new());
             }
+            state.record_exit(id, exit);
             state.destroy_if_due(id);
         });
     }

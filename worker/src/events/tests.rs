@@ -122,6 +122,6 @@ async fn container_is_created_once_and_destroyed_once_after_its_exit() {
     events.update(|state| state.record_exit(&id, &exit));
     events.update(|state| state.destroy_if_due(&id));
     events.destroyed(&id.parse().unwrap());
-    assert_eq!(ready(&mut stream), ["die", "stop", "destroy"]);
+    assert_eq!(ready(&mut stream), ["stop", "die", "destroy"]);
     assert!(!events.state().containers.add(&id, Default::default()));
 }
