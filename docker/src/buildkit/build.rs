@@ -47,6 +47,12 @@ impl SolveOptions {
                 "{feature} is not supported by Shoal"
             )))
         };
+        if request
+            .definition
+            .is_some_and(|definition| !definition.def.is_empty())
+        {
+            return unsupported("a build from an LLB definition");
+        }
         if request.source_policy.is_some() {
             return unsupported("a source policy");
         }
@@ -153,7 +159,9 @@ impl Build {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use shoal_api::buildkit::control::{CacheOptions, CacheOptionsEntry, Exporter, SourcePolicy};
+    use shoal_api::buildkit::control::{
+        CacheOptions, CacheOptionsEntry, Exporter, LlbDefinition, SourcePolicy,
+    };
 
     #[test]
     fn rejects_unsupported_outputs_and_options() {
@@ -176,6 +184,15 @@ mod tests {
         };
         for (request, expect) in [
             (with("oci"), "--output type=oci"),
+            (
+                SolveRequest {
+                    definition: Some(LlbDefinition {
+                        def: vec![Default::default()],
+                    }),
+                    ..SolveRequest::default()
+                },
+                "a build from an LLB definition",
+            ),
             (
                 SolveRequest {
                     cache: Some(cache),

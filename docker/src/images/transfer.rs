@@ -13,7 +13,7 @@ use crate::{
     request::Request,
     response::{HttpResponse, json_lines, stream},
 };
-use futures::{FutureExt, Stream, StreamExt, future::BoxFuture, stream::BoxStream};
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt, future::BoxFuture, stream::BoxStream};
 use http::StatusCode;
 use serde_json::{Value, json};
 use shoal_api::{
@@ -152,7 +152,9 @@ async fn import(app: App, request: Request) -> Result<HttpResponse, ApiError> {
         .map(move |data| message(image_import_request::Request::Data(data)));
     let messages = futures::stream::iter([first]).chain(data);
     let messages = app.shoald.local().image_import(messages).await?;
-    let messages = await_first_message(messages.into_inner()).await?;
+    // As in Docker, respond when the image exists: some clients do not read the body.
+    let messages: Vec<_> = messages.into_inner().try_collect().await?;
+    let messages = futures::stream::iter(messages).map(Ok);
     Ok(json_lines(lines(messages, Transfer::Load, |done| {
         vec![json!({ "status": done.id })]
     })))
