@@ -13,6 +13,7 @@ mod discovery;
 mod driver_options;
 mod engine;
 mod events;
+mod execs;
 mod files;
 mod lifecycles;
 mod networks;
@@ -26,6 +27,7 @@ mod shapes;
 mod strict_clients;
 mod suite;
 mod tools;
+mod volumes;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
