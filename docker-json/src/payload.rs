@@ -4,7 +4,7 @@ use crate::{
     Dialect, Fields, ReadError,
     value::{non_default, object_header},
 };
-use base64::{DecodeError, Engine as _, engine::general_purpose::STANDARD};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 use shoal_core::model::{Payload, PayloadKind, PayloadSpec};
 
@@ -42,12 +42,11 @@ pub fn read_spec(mut fields: Fields, kind: PayloadKind) -> Result<(PayloadSpec, 
 /// Decodes base64. As in Go, line breaks are skipped, so the output of the `base64` program is accepted.
 fn decode(data: &str) -> Result<Vec<u8>, String> {
     let text = data.replace(['\r', '\n'], "");
-    STANDARD.decode(&text).map_err(|error| {
-        let offset = match error {
-            DecodeError::InvalidByte(offset, _) => offset,
-            // The last group of four characters is incomplete.
-            _ => text.len().saturating_sub(1) / 4 * 4,
-        };
+    STANDARD.decode(&text).map_err(|_invalid| {
+        let is_illegal = |c: char| !c.is_ascii_alphanumeric() && !"+/=".contains(c);
+        // If every character is legal, blame the last group of four.
+        let last_group = text.len().saturating_sub(1) / 4 * 4;
+        let offset = text.find(is_illegal).unwrap_or(last_group);
         format!("illegal base64 data at input byte {offset}")
     })
 }

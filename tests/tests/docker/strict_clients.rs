@@ -40,7 +40,7 @@ fn stats_follow_restarts(host: &Host) -> Result<()> {
     let create = ["create", "--pull=never", "--name", "web", "busybox:1"];
     docker(host, &[&create[..], &SLEEP].concat())?;
     call(host, "400", "GET /containers/web/stats?one-shot=1", &Value::Null)?;
-    let mut socket = UnixStream::connect(host.run_dir().join("docker.sock"))?;
+    let mut socket = UnixStream::connect(host.external_path(&host.run_dir().join("docker.sock")))?;
     socket.set_read_timeout(Some(SAMPLE_TIMEOUT))?;
     socket.write_all(b"GET /containers/web/stats HTTP/1.0\r\n\r\n")?;
     let mut lines = BufReader::new(socket).lines();
