@@ -11,6 +11,7 @@ use crate::{
     calls::{App, Call, refused, served},
     error::ApiError,
     images::progress::await_first_message,
+    implicit_cluster,
     request::Request,
     response::{HttpResponse, json_lines},
 };
@@ -73,6 +74,8 @@ pub(crate) const CALLS: &[Call] = &[
 
 async fn build(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let mut options = options::parse_options(&request)?;
+    // Steps have a network only on a node that is in a cluster.
+    implicit_cluster::ensure(&app).await?;
     let is_classic = options.all_stages;
     options.no_cache |= is_classic && !has_cache(&app, &request).await?;
     let mut output = match is_classic {

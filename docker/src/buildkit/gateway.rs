@@ -11,7 +11,7 @@ use super::{
     progress::Steps,
     session::Session,
 };
-use crate::{calls::App, error::ApiError};
+use crate::{calls::App, error::ApiError, implicit_cluster};
 use futures::stream;
 use shoal_api::{
     buildkit::gateway::{
@@ -132,6 +132,9 @@ impl Gateway {
         steps: &mut Steps,
     ) -> Result<v1::ImageDone, Status> {
         let session = self.session(&build.options.session).await?;
+        // Steps have a network only on a node that is in a cluster.
+        let ensured = implicit_cluster::ensure(&self.app).await;
+        ensured.map_err(|error| Status::unknown(error.message))?;
         let (mut options, contexts) = self.prepare(build, frontend_options, &session).await?;
         options.export_files = build.options.files.is_some();
         let (exported, export_chunks) = mpsc::channel(CHUNK_QUEUE_LEN);

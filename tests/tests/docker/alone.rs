@@ -22,6 +22,9 @@ fn a_node_without_a_cluster_runs_containers() -> Result<()> {
     host.start_daemon()?;
     ensure!(docker(&host, &["ps", "-aq"])?.is_empty(), "there is a container");
     docker_with(&host, &["import", "-", "busybox:1"], &busybox_root()?)?;
+    // The node's first build has a network too.
+    let dockerfile = b"FROM busybox:1\nRUN ip route | grep default\n";
+    docker_with(&host, &["build", "-"], dockerfile)?;
     ensure!(
         docker(&host, &["run", "--rm", "busybox:1", "echo", "ran"])? == "ran\n",
         "nothing ran"
