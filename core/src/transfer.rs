@@ -4,9 +4,10 @@
 //! on the node, under the containers' ids. Whatever refers to the old cluster is dropped.
 
 use crate::{
+    containers::has_run,
     model::{
         ENCRYPTED, Mode, Network, NetworkDriver, NetworkMode, NetworkSpec, NodeId, Placement, PortMode,
-        Service, ServiceId, ServiceSpec, Task,
+        REMOVE_AT_END, RestartCondition, Service, ServiceId, ServiceSpec, Task, container_id,
     },
     node_scope,
     orchestrator::standalone::is_up,
@@ -14,6 +15,7 @@ use crate::{
     resolve,
     store::StoreView,
 };
+use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeContainers {
@@ -34,6 +36,46 @@ pub struct ExportedContainer {
 impl NodeContainers {
     pub fn is_empty(&self) -> bool {
         self.networks.is_empty() && self.containers.is_empty()
+    }
+
+    /// Returns whether every container that should run has started or failed in its current cluster.
+    pub fn have_started(&self) -> bool {
+        let mut due = self.containers.iter().filter(|container| container.should_run());
+        due.all(|container| {
+            let earlier_tasks = container.spec.own.as_ref().map_or(0, |own| own.earlier_tasks);
+            container.task.as_ref().is_some_and(|task| {
+                task.sequence > earlier_tasks && (has_run(&task.status) || task.status.state.is_terminal())
+            })
+        })
+    }
+
+    /// Corrects an export that may be out of date. `local` has the ids of the containers that have files on
+    /// the node, and whether each is running. Returns `None` if an import would lose any of those files.
+    ///
+    /// A container that has ended since the export is started again only if its restart policy always does so.
+    pub fn reconcile(mut self, local: &BTreeMap<String, bool>) -> Option<Self> {
+        let mut covered = 0;
+        self.containers.retain_mut(|container| {
+            let is_running = local.get(&container_id(&container.id)).copied();
+            let restarts = container.spec.task.restart.condition == RestartCondition::Any;
+            let starts = is_running.is_some_and(|runs| runs || (restarts && container.should_run()));
+            container.spec.mode = Mode::Replicated {
+                replicas: starts.into(),
+            };
+            if is_running.is_none() {
+                container.task = None;
+                return !container.spec.labels.contains_key(REMOVE_AT_END);
+            }
+            covered += usize::from(container.task.is_some());
+            true
+        });
+        (covered == local.len()).then_some(self)
+    }
+}
+
+impl ExportedContainer {
+    fn should_run(&self) -> bool {
+        self.spec.mode != Mode::Replicated { replicas: 0 }
     }
 }
 

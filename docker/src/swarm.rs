@@ -19,7 +19,7 @@ use crate::{
 use http::StatusCode;
 use serde_json::json;
 use settings::apply_settings;
-use shoal_api::v1;
+use shoal_api::{convert::error_details, v1};
 use shoal_docker_json::{Fields, node::take_availability};
 
 pub(crate) const CALLS: &[Call] = &[
@@ -133,7 +133,13 @@ async fn init(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     };
     fields.finish()?;
     reject_member(&app).await?;
-    let response = app.shoald.bootstrap().init(rpc).await?.into_inner();
+    let response = app
+        .shoald
+        .bootstrap()
+        .init(rpc)
+        .await
+        .map_err(membership_error)?
+        .into_inner();
     implicit_cluster::wait_until_ready(&app).await?;
     let current = get_cluster(&app).await?.cluster.unwrap_or_default();
     let version = current.meta.unwrap_or_default().version;
@@ -162,8 +168,18 @@ async fn join(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     };
     fields.finish()?;
     reject_member(&app).await?;
-    app.shoald.bootstrap().join(rpc).await?;
+    app.shoald.bootstrap().join(rpc).await.map_err(membership_error)?;
     Ok(empty(StatusCode::OK))
+}
+
+/// Converts the error of a change of clusters. One that lists containers keeps its text, because Docker's phrase
+/// for the cause alone would not explain why the command failed.
+fn membership_error(status: tonic::Status) -> ApiError {
+    let details = error_details(&status);
+    if details.code() != v1::ErrorCode::InUse || details.hint.is_empty() {
+        return status.into();
+    }
+    ApiError::conflict(format!("{} ({})", details.message, details.hint))
 }
 
 async fn leave(app: App, request: Request) -> Result<HttpResponse, ApiError> {
@@ -184,7 +200,7 @@ async fn leave(app: App, request: Request) -> Result<HttpResponse, ApiError> {
             false => "",
         };
         // Docker clients take this status to mean that the node did not leave.
-        let message = format!("{phrase}{}", ApiError::from(status).message);
+        let message = format!("{phrase}{}", membership_error(status).message);
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message)
     })?;
     Ok(empty(StatusCode::OK))

@@ -6,6 +6,7 @@
 
 mod autolock;
 mod certificates;
+mod container_cache;
 mod enrollment;
 mod implicit;
 mod leaving;
@@ -42,6 +43,7 @@ use shoal_worker::local::{LocalService, WorkerView};
 use start::RunningRoles;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::net::UnixListener;
 use tokio::sync::{Mutex, watch};
@@ -185,6 +187,7 @@ pub(crate) struct Roles {
     runtime: Runtime,
     net: NetConfig,
     events: NodeEvents,
+    start_reported: Arc<AtomicBool>,
     running: Mutex<Option<RunningRoles>>,
     route: watch::Sender<ManagerRoute>,
     link: watch::Sender<Option<ManagerLink>>,
@@ -195,6 +198,7 @@ impl Roles {
     pub(crate) fn new(config: Arc<NodeConfig>, runtime: Runtime, net: NetConfig) -> Self {
         Self {
             events: NodeEvents::new(&runtime),
+            start_reported: Arc::default(),
             config,
             runtime,
             net,
@@ -321,6 +325,7 @@ impl Roles {
     pub(crate) async fn wait_until_listed(&self) {
         if let Some(running) = self.running.lock().await.as_ref() {
             let _timeout = tokio::time::timeout(JOIN_TIMEOUT, running.wait_until_ready(&self.route)).await;
+            running.wait_for_containers().await;
         }
     }
 
@@ -343,6 +348,7 @@ impl Roles {
         ready.map_err(|_timeout| RolesError::NotReady {
             problems: started.status().problems.join("; "),
         })?;
+        started.wait_for_containers().await;
         Ok(membership)
     }
 

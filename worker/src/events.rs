@@ -50,6 +50,10 @@ struct Shared {
     state: Mutex<State>,
     /// Notified after every change to `state`.
     changed: watch::Sender<()>,
+    /// Notified when a manager reports a change to this node's standalone containers or networks.
+    stored_changes: watch::Sender<()>,
+    /// Notified when the managers have stored task reports.
+    stored_reports: watch::Sender<()>,
     barrier: Barrier,
     /// The source of image labels. Absent in tests that have no runtime.
     images: Option<Images>,
@@ -98,6 +102,17 @@ impl NodeEvents {
         });
     }
 
+    /// Subscribes to stored changes of this node's standalone containers and networks. Each new connection to a
+    /// manager counts as one.
+    pub fn watch_stored_changes(&self) -> watch::Receiver<()> {
+        self.0.stored_changes.subscribe()
+    }
+
+    /// Subscribes to the managers' acknowledgements of task reports.
+    pub fn watch_stored_reports(&self) -> watch::Receiver<()> {
+        self.0.stored_reports.subscribe()
+    }
+
     pub(crate) fn set_node(&self, node: &NodeId) {
         self.state().node = node.to_string();
     }
@@ -130,6 +145,7 @@ impl NodeEvents {
 
     /// Publishes the events that waited for the managers to store these reports.
     pub(crate) fn reports_stored(&self, reports: &[(TaskId, Report)]) {
+        self.0.stored_reports.send_replace(());
         let mut state = self.state();
         if state.journal.release(reports) {
             self.0.changed.send_replace(());

@@ -93,6 +93,12 @@ impl WorkerView {
         Some(task.service_name.clone())
     }
 
+    /// Returns whether the standalone container with this ID has a task that has not ended.
+    pub fn is_running(&self, id: &shoal_agent_runtime::ContainerId) -> bool {
+        let mut tasks = self.board.all().into_iter();
+        tasks.any(|posted| posted.task.layer().as_ref() == Some(id) && !posted.report.state.is_terminal())
+    }
+
     /// Returns the status of this node's container network.
     pub fn network_status(&self) -> NetStatus {
         self.network.borrow().clone()

@@ -35,6 +35,7 @@ use shoal_overlay_net::{Net, NetConfig};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -67,6 +68,9 @@ pub struct WorkerConfig {
     /// Thresholds for image garbage collection.
     pub images: ImageLimits,
     pub events: NodeEvents,
+    /// Whether managers know that the daemon has started. It outlives the worker, so that a change of clusters
+    /// does not start stopped containers whose restart policy is `always`.
+    pub start_reported: Arc<AtomicBool>,
 }
 
 /// A failure to start the worker.
@@ -189,7 +193,7 @@ impl Worker {
             contact,
             membership,
             leaving: leaving.subscribe(),
-            start_reported: Arc::default(),
+            start_reported: config.start_reported,
             resume: watch::Sender::default(),
         };
         Ok(Self {

@@ -43,3 +43,15 @@ wire_struct!(ExportedContainer <=> v1::ExportedContainer {
     spec,
     task,
 });
+
+impl v1::NodeContainers {
+    /// Encodes the message for storage. An empty message has no bytes.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        prost::Message::encode_to_vec(self)
+    }
+
+    /// Decodes the result of `to_bytes`.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, prost::DecodeError> {
+        prost::Message::decode(bytes)
+    }
+}

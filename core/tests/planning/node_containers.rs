@@ -91,14 +91,17 @@ fn containers_move_to_another_cluster_with_their_ids() {
         world.request(&world::add_node_request(node.clone())).unwrap();
     }
     world.request(&import(&node.id)).unwrap();
-    assert_eq!(
-        world.request(&import(&second.id)).unwrap_err().code,
-        RejectionCode::Conflict
-    );
+    let rejection = world.request(&import(&second.id)).unwrap_err();
+    assert_eq!(rejection.code, RejectionCode::Conflict);
+    let hint = rejection.hint.unwrap();
+    assert!(hint.contains(&format!("node rm --force {}", node.id)), "{hint}");
+    let have_started = |world: &World| transfer::export(world.view(), &node.id).unwrap().have_started();
     world.settle();
+    assert!(!have_started(&world));
     world.add_node(node.clone(), description);
     world.run_workers();
     world.pass(Duration::from_secs(2));
+    assert!(have_started(&world));
     let message = world.request(&import(&node.id)).unwrap_err().message;
     assert!(message.contains("after it has joined"), "{message}");
 
@@ -119,6 +122,45 @@ fn containers_move_to_another_cluster_with_their_ids() {
         (0, PortMode::Host)
     );
     world.request(&change("done", START)).unwrap();
+}
+
+#[test]
+fn an_outdated_export_neither_loses_files_nor_repeats_a_finished_run() {
+    let mut f = Fixture::new();
+    for (name, condition) in [("job", RestartCondition::None), ("server", RestartCondition::Any)] {
+        let mut spec = container(name, &f.own, 1);
+        spec.task.restart.condition = condition;
+        f.create(spec);
+    }
+    let mut spec = container("once", &f.own, 1);
+    spec.labels.insert(REMOVE_AT_END.to_owned(), String::new());
+    f.create(spec);
+    f.world.run_workers();
+    let view = f.world.view();
+    let exported = transfer::export(view, &f.own).unwrap();
+    // Returns the name of each container that is kept, followed by `+` if it will start.
+    let kept = |local: &[(&str, bool)]| {
+        let id = |name: &str| {
+            let found = view.container_by_name(&f.own, name);
+            found.map_or_else(|| name.to_owned(), |found| container_id(&found.id))
+        };
+        let local = local.iter().map(|(name, runs)| (id(name), *runs)).collect();
+        let containers = exported.clone().reconcile(&local)?.containers;
+        let mut names: Vec<_> = containers
+            .iter()
+            .map(|container| match container.spec.mode {
+                Mode::Replicated { replicas: 0 } => container.spec.name.clone(),
+                _ => format!("{}+", container.spec.name),
+            })
+            .collect();
+        names.sort();
+        Some(names.join(" "))
+    };
+    let running = [("job", true), ("once", true), ("server", true)];
+    assert_eq!(kept(&running).unwrap(), "job+ once+ server+");
+    assert_eq!(kept(&[("job", false), ("server", false)]).unwrap(), "job server+");
+    assert_eq!(kept(&[]).unwrap(), "job server");
+    assert_eq!(kept(&[("job", true), ("newer", false)]), None);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     access::{CallScope, Caller, caller_node},
-    driver::DriverHandle,
+    driver::{DriverHandle, WriteError},
 };
 use shoal_api::{
     convert::{Details, Malformed, status},
@@ -27,6 +27,7 @@ use shoal_core::{
     store::StoreView,
     transfer,
 };
+use shoal_machine::ProposeError;
 use std::{pin::Pin, sync::Arc};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
@@ -131,6 +132,25 @@ fn calling_node<T>(request: &Request<T>) -> Result<NodeId, Status> {
         ))
     };
     caller_node(request.extensions()).ok_or_else(forbidden)
+}
+
+/// Removes a node that has never opened a session. Its machine discards the identity after a rejected import,
+/// and the entry would delay the next attempt.
+async fn cancel_join(handle: &DriverHandle, node: &NodeId) {
+    if handle
+        .view()
+        .node(node)
+        .is_none_or(|node| node.description.is_some())
+    {
+        return;
+    }
+    let removal = Write::RemoveNode {
+        reference: node.to_string(),
+        force: true,
+    };
+    if let Err(error) = handle.propose(removal, None).await {
+        tracing::warn!(%node, %error, "cannot remove the node of a rejected join");
+    }
 }
 
 /// The origin of a call.
@@ -346,7 +366,10 @@ impl Containers for ContainersService {
         &self,
         request: Request<v1::ExportContainersRequest>,
     ) -> RpcResult<v1::NodeContainers> {
-        let exported = transfer::export(&self.handle.view(), &calling_node(&request)?);
+        let (view, node) = (self.handle.view(), calling_node(&request)?);
+        // A node that was removed during this call must not replace its copy with an empty one.
+        resolve::node(&view, node.as_str()).map_err(refusal_status)?;
+        let exported = transfer::export(&view, &node);
         Ok(Response::new(exported.map_err(refusal_status)?.into()))
     }
 
@@ -364,6 +387,9 @@ impl Containers for ContainersService {
             .handle
             .propose(write, parse_request_id(&message.request_id)?)
             .await;
+        if let (Err(WriteError::Propose(ProposeError::Refused(_))), Some(node)) = (&result, scope.node()) {
+            cancel_join(&self.handle, node).await;
+        }
         result.map_err(write_error_status)?;
         Ok(Response::new(v1::ImportContainersResponse {}))
     }

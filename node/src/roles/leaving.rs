@@ -5,6 +5,7 @@
 
 use super::local_manager::LocalManager;
 use super::start::RunningRoles;
+use super::transfer::ExportError;
 use super::{InitSpec, JOIN_TIMEOUT, Roles, RolesError, transfer};
 use crate::identity::{Identity, Membership};
 use crate::router::ManagerRoute;
@@ -87,7 +88,11 @@ impl Roles {
                 .await;
         };
         let is_implicit = member.implicit_cluster().is_some();
-        let exported = member.export().await;
+        let exported = match member.export().await {
+            Ok(exported) => Ok(exported),
+            Err(ExportError::Rejected(reason)) => Err(reason),
+            Err(ExportError::Unavailable(reason)) => self.cached_containers().await.ok_or(reason),
+        };
         if exported.as_ref().is_ok_and(NodeContainers::is_empty) {
             return Ok(None);
         }
@@ -121,6 +126,7 @@ impl Roles {
         transfer::remove_exported(&managers, &exported).await;
         // The node has left in any case, and `cluster info` shows what blocks it.
         let _timeout = timeout(JOIN_TIMEOUT, started.wait_until_ready(&self.route)).await;
+        started.wait_for_containers().await;
         let kept = exported
             .containers
             .into_iter()

@@ -12,6 +12,7 @@ use crate::identity::{Identity, Membership};
 use crate::location::Location;
 use crate::manager_link::ManagerLink;
 use crate::router::ManagerRoute;
+use futures::{FutureExt, future::join};
 use shoal_api::call::Managers;
 use shoal_api::identity::LiveCredentials;
 use shoal_api::v1::Node;
@@ -42,6 +43,7 @@ pub(super) struct RunningRoles {
     pub(super) reconnect: mpsc::Sender<ReconnectCall>,
     worker: Worker,
     stop: CancellationToken,
+    /// Also runs the container cache.
     role_manager: JoinHandle<()>,
 }
 
@@ -122,13 +124,14 @@ impl Roles {
             manager,
         };
         let stop = CancellationToken::new();
+        let caching = self.cache_containers(managers.clone(), stop.clone());
         Ok(RunningRoles {
             member: role_manager.member.subscribe(),
             tokens,
             managers,
             reconnect,
             worker,
-            role_manager: tokio::spawn(role_manager.run(stop.clone())),
+            role_manager: tokio::spawn(join(role_manager.run(stop.clone()), caching).map(drop)),
             stop,
         })
     }
@@ -170,6 +173,7 @@ impl Roles {
             net: self.net.clone(),
             images: self.config.images,
             events: self.events.clone(),
+            start_reported: Arc::clone(&self.start_reported),
         };
         let dial: Arc<dyn Dial> = Arc::new(managers);
         Ok(Worker::start(config, self.runtime.clone(), dial).await?)

@@ -20,11 +20,14 @@ use shoal_core::store::StoreView;
 use shoal_core::transfer::{self, NodeContainers};
 use shoal_manager::BootstrapError;
 use std::time::Duration;
-use tokio::time::timeout;
-use tonic::{Status, transport::Channel};
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Status, transport::Channel};
 
 /// Timeout for a call to the cluster that the node is leaving, which may have no quorum.
 const OLD_CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a command waits for containers to run in the next cluster. They normally do within a second.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
+const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The cluster that a new one replaces.
 pub(super) struct Predecessor {
@@ -33,23 +36,40 @@ pub(super) struct Predecessor {
     pub(super) ranges: Vec<IpNet>,
 }
 
+/// The reason why a node's containers cannot be exported.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ExportError {
+    /// The containers depend on the cluster.
+    #[error("{0}")]
+    Rejected(String),
+    /// No manager responded, or the node was removed.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
 impl RunningRoles {
-    /// Returns this node's containers, or the reason why they are unknown. A manager without quorum uses its
-    /// own copy of the store.
-    pub(super) async fn export(&self) -> Result<NodeContainers, String> {
-        let call = async {
-            let mut client = containers_client(&self.managers).await?;
-            let response = client.export_containers(v1::ExportContainersRequest {}).await;
-            let exported = response.map_err(|status| describe(&status))?.into_inner();
-            NodeContainers::try_from(exported).map_err(|error| error.to_string())
-        };
-        let result = timeout(OLD_CLUSTER_TIMEOUT, call).await;
-        let result = result.unwrap_or_else(|_elapsed| Err("no manager responded".to_owned()));
+    /// Returns this node's containers. A manager without quorum uses its own copy of the store.
+    pub(super) async fn export(&self) -> Result<NodeContainers, ExportError> {
+        let result = fetch_export(&self.managers).await.and_then(|exported| {
+            NodeContainers::try_from(exported).map_err(|error| ExportError::Rejected(error.to_string()))
+        });
         let own_copy = self.manager().map(|handle| handle.view());
         match own_copy.filter(|view| result.is_err() && view.node(&self.node()).is_some()) {
-            Some(view) => transfer::export(&view, &self.node()).map_err(|rejection| rejection.message),
+            Some(view) => transfer::export(&view, &self.node())
+                .map_err(|rejection| ExportError::Rejected(rejection.message)),
             None => result,
         }
+    }
+
+    /// Waits until the containers that the node brought along run again, so that the user's next command
+    /// finds them running. A timeout is ignored, since the node has changed clusters anyway.
+    pub(super) async fn wait_for_containers(&self) {
+        let started = async {
+            while self.export().await.is_ok_and(|exported| !exported.have_started()) {
+                sleep(RESTART_POLL_INTERVAL).await;
+            }
+        };
+        let _timeout = timeout(RESTART_TIMEOUT, started).await;
     }
 }
 
@@ -107,6 +127,24 @@ impl Roles {
             result => result,
         }
     }
+}
+
+/// Requests this node's containers from a manager.
+pub(super) async fn fetch_export(managers: &Managers) -> Result<v1::NodeContainers, ExportError> {
+    let call = async {
+        let mut client = containers_client(managers)
+            .await
+            .map_err(ExportError::Unavailable)?;
+        match client.export_containers(v1::ExportContainersRequest {}).await {
+            Ok(response) => Ok(response.into_inner()),
+            Err(status) if status.code() == Code::Unimplemented => {
+                Err(ExportError::Rejected(describe(&status)))
+            }
+            Err(status) => Err(ExportError::Unavailable(describe(&status))),
+        }
+    };
+    let result = timeout(OLD_CLUSTER_TIMEOUT, call).await;
+    result.unwrap_or_else(|_elapsed| Err(ExportError::Unavailable("no manager responded".to_owned())))
 }
 
 /// Removes the exported objects from the cluster that this node has left. If that fails, they stay there until

@@ -56,9 +56,20 @@ fn containers_stay_with_their_node_through_init_join_and_leave() -> Result<()> {
         .lines()
         .find_map(|line| line.trim().strip_prefix("docker "));
     let join = join.with_context(|| output.clone())?;
+    check_rejected_join(&one, &two, join)?;
+    run(
+        &two,
+        "run -d --name idle --restart always --stop-signal KILL busybox:1 sleep 1000",
+    )?;
+    run(&two, "stop idle")?;
     run(&two, join)?;
+    let running = run(&two, "ps --format {{.Names}}")?;
+    ensure!(running == "app\n", "running after the join: {running}");
     wait_nodes(&one, 2)?;
     check_app(&two, &second)?;
+    let idle = inspected(&two, "container", "idle")?;
+    ensure!(idle["State"]["Status"] == "exited", "{idle:#}");
+    run(&two, "rm idle")?;
     check_worker(&one, &two)?;
 
     run(&two, "swarm leave")?;
@@ -67,7 +78,7 @@ fn containers_stay_with_their_node_through_init_join_and_leave() -> Result<()> {
     check_app(&two, &second)?;
     // This removes the entry that the node left behind.
     run(&one, "node rm two")?;
-    check_removed_node(&one, &two)?;
+    check_removed_node(&one, &two, &second)?;
 
     run(&one, "swarm leave --force")?;
     ensure!(check_app(&one, &first)?, "swarm leave restarted the container");
@@ -135,17 +146,27 @@ fn check_worker(manager: &Host, worker: &Host) -> Result<()> {
     Ok(())
 }
 
-/// Evicts the worker. Its container's files are deleted only by a command that reports it.
-fn check_removed_node(manager: &Host, worker: &Host) -> Result<()> {
-    let id = run(worker, "ps -q")?;
+/// A join that the cluster rejects for a name conflict explains it and leaves no node behind.
+fn check_rejected_join(manager: &Host, joining: &Host, join: &str) -> Result<()> {
+    run(manager, "network create -d overlay taken")?;
+    run(joining, "network create taken")?;
+    let args: Vec<_> = join.split(' ').collect();
+    docker_fails(joining, &args, "cannot be kept")?;
+    let nodes = rows(manager, &["node", "ls"])?;
+    ensure!(nodes.len() == 1, "{nodes:?}");
+    run(joining, "network rm taken")?;
+    Ok(())
+}
+
+/// Evicts the worker, which keeps its container when it then leaves.
+fn check_removed_node(manager: &Host, worker: &Host, app: &Value) -> Result<()> {
     run(manager, "node rm --force two")?;
     until("the removed node to stop its container", WAIT_TIMEOUT, || {
         ensure!(worker.shoal(&["ps", "-aq"])?.is_empty(), "it has a container");
         Ok(())
     })?;
-    docker_fails(worker, &["swarm", "leave", "--force"], id.trim())?;
-    let output = worker.shoal_output(&["cluster", "leave", "--force"])?;
-    let notes = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success() && notes.contains(id.trim()), "{output:?}");
+    run(worker, "swarm leave")?;
+    run(worker, "start app")?;
+    check_app(worker, app)?;
     Ok(())
 }

@@ -84,6 +84,7 @@ async fn measure_session(dir: &Path, programs: &Path, net: NetConfig) -> Outcome
     .await?;
     let config = WorkerConfig {
         events: Default::default(),
+        start_reported: Default::default(),
         hostname: "example".to_owned(),
         state_dir: dir.join("worker"),
         facts: NodeFacts {

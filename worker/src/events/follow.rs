@@ -109,6 +109,14 @@ impl NodeEvents {
     }
 
     async fn apply(&self, message: v1::FollowChangesResponse) {
+        let is_own_change = match &message.response {
+            Some(Response::Container(_) | Response::Listed(_)) => true,
+            Some(Response::Event(event)) => !event.cluster_scope,
+            Some(Response::Barrier(_)) | None => false,
+        };
+        if is_own_change {
+            self.0.stored_changes.send_replace(());
+        }
         match message.response {
             Some(Response::Container(change)) => {
                 let image = self.image_config(&change.image_digest).await;

@@ -88,10 +88,16 @@ fn check_ids_free(view: &StoreView, container: &ExportedContainer) -> PlanResult
     if !is_taken {
         return Ok(());
     }
-    Err(
-        Rejection::new(RejectionCode::Conflict, "its id is in use in this cluster")
-            .with_hint("remove this machine's earlier entry in `shoal node ls` with `shoal node rm --force`"),
-    )
+    let owner = view.service(id).and_then(|service| service.spec.own.as_ref());
+    let holder = owner.map(|own| &own.node);
+    let holder = holder.or_else(|| view.tasks_of_service(id).find_map(|task| task.node.as_ref()));
+    let hint = match holder.filter(|node| view.node(node).is_some()) {
+        Some(node) => format!(
+            "if node {node} is this machine's earlier entry, run `shoal node rm --force {node}` on a manager"
+        ),
+        None => "its earlier record is being removed; try again".to_owned(),
+    };
+    Err(Rejection::new(RejectionCode::Conflict, "its id is in use in this cluster").with_hint(hint))
 }
 
 /// Moves a container that this transaction created to another id. The caller stores the returned service.
