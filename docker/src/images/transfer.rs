@@ -153,7 +153,12 @@ async fn import(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let messages = futures::stream::iter([first]).chain(data);
     let messages = app.shoald.local().image_import(messages).await?;
     // As in Docker, respond when the image exists: some clients do not read the body.
-    let messages: Vec<_> = messages.into_inner().try_collect().await?;
+    let messages = messages.into_inner().try_collect::<Vec<_>>().await;
+    let messages = messages.map_err(|status| match ApiError::from(status) {
+        // An import looks up no image, so the archive or a change is at fault.
+        error if error.status == StatusCode::NOT_FOUND => ApiError::bad_request(error.message),
+        error => error,
+    })?;
     let messages = futures::stream::iter(messages).map(Ok);
     Ok(json_lines(lines(messages, Transfer::Load, |done| {
         vec![json!({ "status": done.id })]
