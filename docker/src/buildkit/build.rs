@@ -47,10 +47,7 @@ impl SolveOptions {
                 "{feature} is not supported by Shoal"
             )))
         };
-        if request
-            .definition
-            .is_some_and(|definition| !definition.def.is_empty())
-        {
+        if request.definition.is_some() {
             return unsupported("a build from an LLB definition");
         }
         if request.source_policy.is_some() {
@@ -186,9 +183,7 @@ mod tests {
             (with("oci"), "--output type=oci"),
             (
                 SolveRequest {
-                    definition: Some(LlbDefinition {
-                        def: vec![Default::default()],
-                    }),
+                    definition: Some(LlbDefinition::default()),
                     ..SolveRequest::default()
                 },
                 "a build from an LLB definition",
