@@ -356,9 +356,12 @@ pub(super) async fn wait(app: App, request: Request) -> Result<HttpResponse, Api
         };
         match response {
             Ok(Some(end)) => {
-                // Removing a running container kills it without recording an exit code.
-                let killed = end.removed && end.started_at > 0;
-                let code = end.exit_code.unwrap_or(if killed { KILLED } else { 0 });
+                let code = end.exit_code.unwrap_or(match (end.started_at > 0, end.removed) {
+                    // Removing a running container kills it without recording an exit code.
+                    (true, true) => KILLED,
+                    (true, false) => super::view::UNKNOWN_EXIT,
+                    (false, _) => 0,
+                });
                 json!({"StatusCode": code})
             }
             Ok(None) => {

@@ -20,6 +20,9 @@ use shoal_core::syntax::RestartMode;
 use shoal_docker_json::with_stack_label;
 use std::collections::BTreeMap;
 
+/// Docker's exit code for a container whose exit was not recorded, for example because the node lost power.
+pub(crate) const UNKNOWN_EXIT: i32 = 255;
+
 /// A container's state, merged from the managers and the node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ContainerView {
@@ -88,6 +91,7 @@ impl ContainerView {
         let attachments: Vec<_> = attachments
             .filter_map(|attachment| attachment.try_into().ok())
             .collect();
+        let has_ended = standalone.phase() == ContainerPhase::Exited;
         Self {
             id: standalone.id.clone(),
             name: service.spec.name.clone(),
@@ -103,7 +107,9 @@ impl ContainerView {
                 ContainerPhase::Restarting => Phase::Restarting,
                 ContainerPhase::Exited => Phase::Exited,
             },
-            exit_code: standalone.exit_code.unwrap_or(0),
+            exit_code: standalone
+                .exit_code
+                .unwrap_or(if has_ended { UNKNOWN_EXIT } else { 0 }),
             error: standalone.error.clone(),
             has_run: task
                 .status
@@ -165,7 +171,9 @@ impl ContainerView {
                 (None, true) => Phase::Exited,
                 (None, false) => Phase::Created,
             },
-            exit_code: local.exit_code.unwrap_or(0),
+            exit_code: local
+                .exit_code
+                .unwrap_or(if has_ended { UNKNOWN_EXIT } else { 0 }),
             started_at: local.started_at,
             finished_at: local.finished_at,
             pid: local.pid.unwrap_or(0),
@@ -292,6 +300,21 @@ pub(crate) fn ended_container(response: &v1::GetTaskResponse) -> v1::Container {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unrecorded_exit_is_not_a_success() {
+        for (finished_at, exit_code, expect) in [(0, None, 0), (1, None, 255), (1, Some(0), 0)] {
+            let local = v1::Container {
+                finished_at,
+                exit_code,
+                ..v1::Container::default()
+            };
+            assert_eq!(
+                ContainerView::from_task(&local, None, (None, &[])).exit_code,
+                expect
+            );
+        }
+    }
 
     #[test]
     fn status_matches_docker_ps() {
