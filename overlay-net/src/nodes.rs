@@ -4,6 +4,7 @@
 //! `protocol` makes the decisions. Each task's socket is in the router's namespace and bound to a tunnel
 //! link, so only other nodes can reach it. The protocol needs IPv6 in the router.
 
+mod paths;
 mod protocol;
 mod quality;
 
@@ -18,9 +19,10 @@ use std::time::{Duration, Instant};
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use self::paths::MTU_STEPS;
+pub use self::paths::Unreachable;
 pub(crate) use self::protocol::CONFIRM_TIMEOUT;
-pub use self::protocol::Unreachable;
-use self::protocol::{Condition, Input, MTU_STEPS, Message, NodeProtocol, Output};
+use self::protocol::{Condition, Input, Message, NodeProtocol, Output, same_nodes};
 pub use self::quality::Defect;
 use crate::desired::{Tables, Tunnel};
 use crate::engine::NetStatus;
@@ -34,6 +36,9 @@ use crate::rtnl::{LinkState, RouteSocket};
 const QUEUE_CAPACITY: usize = 256;
 /// Size of the receive buffer: an upper bound on the length of a datagram.
 const MAX_DATAGRAM_LEN: usize = 60_000;
+/// Size of the socket's receive buffer. During a check, each node sends 8 probes of up to 2 KiB at once, and
+/// a probe that is dropped here would count as a lossy path.
+const RECEIVE_BUFFER: usize = 8 << 20;
 /// Maximum number of addresses per request. At 17 bytes each, they fit the smallest MTU between nodes; the
 /// packets are never fragmented.
 const ADDRESSES_PER_REQUEST: usize = 60;
@@ -52,9 +57,18 @@ pub(crate) struct Nodes {
 
 #[derive(Debug)]
 struct NodeRequest {
-    /// The condition to confirm. `None` probes the paths to all nodes.
-    condition: Option<Condition>,
-    done_tx: oneshot::Sender<()>,
+    action: Action,
+    /// Receives the unresponsive nodes when the request is done.
+    done_tx: oneshot::Sender<BTreeSet<IpAddr>>,
+}
+
+#[derive(Debug)]
+enum Action {
+    Confirm(Condition),
+    /// Wait for the packets that the other nodes, except these, have already sent.
+    Flush(BTreeSet<IpAddr>),
+    /// Probe the paths to all nodes.
+    Check,
 }
 
 /// The two paths to other nodes. Each has its own task.
@@ -76,7 +90,7 @@ struct Task {
     socket: Option<Socket>,
     /// The MTU of the tunnel link, which follows the host's, and when it was read.
     mtu: Option<(u32, Instant)>,
-    waiting: BTreeMap<u64, oneshot::Sender<()>>,
+    waiting: BTreeMap<u64, oneshot::Sender<BTreeSet<IpAddr>>>,
     ticket: u64,
     path_mtus: watch::Sender<PathMtus>,
     /// Channel for reporting backends that another node is about to stop but that are still active on this
@@ -144,13 +158,12 @@ impl Nodes {
         if addresses.is_empty() {
             return;
         }
+        let unresponsive = self.confirm(Condition::Unserved, &addresses).await;
         // Packets of earlier connections may still be queued for encryption on another node. Flush them with
-        // an empty request through the mesh, whose response queues behind them.
-        let flush_mesh = || submit_and_wait(&self.mesh_requests, Some(Condition::Unserved(Vec::new())));
-        // Flush once concurrently with the confirmation, so that a dead node costs one timeout instead of
-        // two. Flush again for packets sent just before the confirmation.
-        tokio::join!(self.confirm(Condition::Unserved, &addresses), flush_mesh());
-        flush_mesh().await;
+        // an empty request through the mesh, whose response queues behind them. Skip the unresponsive nodes,
+        // so that a dead node costs one timeout instead of two.
+        let except = unresponsive.into_iter().map(mesh_address).collect();
+        submit_and_wait(&self.mesh_requests, Action::Flush(except)).await;
     }
 
     /// Waits briefly until the nodes that share a network with these addresses route them to this node.
@@ -160,36 +173,43 @@ impl Nodes {
         self.confirm(Condition::Mine, &addresses).await;
     }
 
-    async fn confirm(&self, condition: fn(Vec<IpAddr>) -> Condition, addresses: &[IpAddr]) {
+    /// Has the other nodes confirm a condition, and returns those that are unresponsive.
+    async fn confirm(
+        &self,
+        condition: fn(Vec<IpAddr>) -> Condition,
+        addresses: &[IpAddr],
+    ) -> BTreeSet<IpAddr> {
+        let mut unresponsive = BTreeSet::new();
         if self.tables.borrow().others.tunnel().is_none() {
-            return;
+            return unresponsive;
         }
         let mut responses = Vec::new();
         for part in addresses.chunks(ADDRESSES_PER_REQUEST) {
-            responses.push(submit(&self.plain_requests, Some(condition(part.to_vec()))).await);
+            responses.push(submit(&self.plain_requests, Action::Confirm(condition(part.to_vec()))).await);
         }
         for response in responses {
-            let _ended = response.await;
+            unresponsive.extend(response.await.unwrap_or_default());
         }
+        unresponsive
     }
 
     /// Probes the paths to all other nodes. On return, the status contains the results.
     pub(crate) async fn probe_all(&self) {
         tokio::join!(
-            submit_and_wait(&self.plain_requests, None),
-            submit_and_wait(&self.mesh_requests, None)
+            submit_and_wait(&self.plain_requests, Action::Check),
+            submit_and_wait(&self.mesh_requests, Action::Check)
         );
     }
 }
 
-async fn submit_and_wait(task: &mpsc::Sender<NodeRequest>, condition: Option<Condition>) {
-    let _ended = submit(task, condition).await.await;
+async fn submit_and_wait(task: &mpsc::Sender<NodeRequest>, action: Action) {
+    let _ended = submit(task, action).await.await;
 }
 
 /// Queues a request. The returned receiver fails if the task has exited.
-async fn submit(task: &mpsc::Sender<NodeRequest>, condition: Option<Condition>) -> oneshot::Receiver<()> {
+async fn submit(task: &mpsc::Sender<NodeRequest>, action: Action) -> oneshot::Receiver<BTreeSet<IpAddr>> {
     let (done_tx, response) = oneshot::channel();
-    let _ended = task.send(NodeRequest { condition, done_tx }).await;
+    let _ended = task.send(NodeRequest { action, done_tx }).await;
     response
 }
 
@@ -221,7 +241,11 @@ impl Task {
     }
 
     fn set_tables(&mut self, tables: &Arc<Tables>) -> Input {
-        self.tables = Arc::clone(tables);
+        let before = std::mem::replace(&mut self.tables, Arc::clone(tables));
+        let is_unaffected = self.transport == Transport::Mesh && same_nodes(&before.others, &tables.others);
+        if is_unaffected && (self.socket.is_some() || self.protocol.tunnel().is_none()) {
+            return Input::Wake;
+        }
         let tables = match self.transport {
             Transport::Plain => Arc::clone(tables),
             Transport::Mesh => Arc::new(Tables {
@@ -240,12 +264,10 @@ impl Task {
         self.ticket += 1;
         self.waiting.insert(self.ticket, request.done_tx);
         let ticket = self.ticket;
-        match request.condition {
-            Some(condition) => Input::Confirm {
-                ticket,
-                about: condition,
-            },
-            None => Input::Check { ticket },
+        match request.action {
+            Action::Confirm(about) => Input::Confirm { ticket, about },
+            Action::Flush(except) => Input::Flush { ticket, except },
+            Action::Check => Input::Check { ticket },
         }
     }
 
@@ -259,9 +281,7 @@ impl Task {
                 return None;
             }
         };
-        let from = self
-            .protocol
-            .find_node(|node| next_hop(node, Family::V6) == from)?;
+        let from = self.protocol.sender(from)?;
         let (message, _padding) = postcard::take_from_bytes(bytes.get(..length)?).ok()?;
         Some(Input::Message { from, message })
     }
@@ -272,7 +292,7 @@ impl Task {
             Output::Done { ticket } => {
                 if let Some(done_tx) = self.waiting.remove(&ticket) {
                     // The caller may have stopped waiting.
-                    let _sent = done_tx.send(());
+                    let _sent = done_tx.send(self.protocol.unresponsive());
                 }
             }
             Output::TimedOut {
@@ -427,6 +447,8 @@ fn open(router: &std::path::Path, link: &str, tunnel: Tunnel) -> io::Result<Sock
         let link = link.map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
         let socket = std::net::UdpSocket::bind(SocketAddrV6::new(own, tunnel.port, 0, link.index))?;
         socket.set_nonblocking(true)?;
+        // Without the privilege to exceed the system's limit, the default size remains.
+        let _limited = rustix::net::sockopt::set_socket_recv_buffer_size_force(&socket, RECEIVE_BUFFER);
         crate::sys::disable_fragmentation(&socket)?;
         Ok((socket, link))
     };

@@ -116,7 +116,9 @@ impl NetSupervisor {
                     }
                     self.process_batch(CommandBatch::from_commands(commands.drain(..)), &nodes).await;
                 }
-                Some(addresses) = leaving.recv() => {
+                Some(mut addresses) = leaving.recv() => {
+                    // Apply all queued notices at once.
+                    addresses.extend(std::iter::from_fn(|| leaving.try_recv().ok()).take(QUEUE_CAPACITY).flatten());
                     if self.leaving.add(&addresses, &self.received, Instant::now()) {
                         tracing::info!(?addresses, "network tables are behind; draining backends at their node's request");
                         self.reapply(&nodes).await;

@@ -12,28 +12,15 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::quality::{Defect, PathQuality};
-use crate::desired::{Tables, Tunnel};
+use super::paths::{MTU_STEPS, Paths, Unreachable};
+use super::quality::Defect;
+use crate::desired::{OtherNodes, Tables, Tunnel};
+use crate::nft::Family;
+use crate::plan::tunnel::next_hop;
 
-/// Interval between probe rounds on a healthy path.
-const PROBE_INTERVAL: Duration = Duration::from_secs(10);
-/// Interval between retransmissions of a request. A response takes under a millisecond unless the node is
-/// busy.
-const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(100);
-/// Time after which a probe counts as unacknowledged.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Number of consecutive unacknowledged probes after which a node is unreachable.
-const MAX_MISSED_PROBES: u32 = 3;
-/// Probe sizes, as bytes below the link MTU. They match common overheads: another tunnel (VXLAN, GRE, IPsec,
-/// WireGuard, PPPoE), or a link with an MTU of 1,400 or 1,280.
-pub(super) const MTU_STEPS: [u32; 7] = [0, 8, 50, 80, 100, 120, 220];
-/// Number of rounds that must lose only the large probes before the path MTU is lowered. A single one may be
-/// chance.
-const MTU_CONFIRM_ROUNDS: u32 = 2;
-/// Number of back-to-back rounds in an on-demand check.
-const CHECK_ROUNDS: u32 = 6;
-/// Interval between those rounds, long enough for probes of every size to be acknowledged.
-const CHECK_ROUND_INTERVAL: Duration = Duration::from_millis(50);
+/// Delay before the first retransmission of a request. A response takes under a millisecond unless the node
+/// is busy, so the delay then doubles.
+const RETRANSMIT_DELAY: Duration = Duration::from_millis(100);
 /// Duration of an on-demand check if all nodes respond.
 const MIN_CHECK_TIME: Duration = Duration::from_millis(1_000);
 /// Duration of an on-demand check otherwise: long enough to declare a node unreachable.
@@ -69,15 +56,6 @@ pub(crate) enum Condition {
     Mine(Vec<IpAddr>),
 }
 
-/// The way in which a node is unreachable through the tunnel.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Unreachable {
-    /// Packets from the node arrive, but packets to it do not.
-    OneWay,
-    /// No packets from the node arrive either.
-    BothWays,
-}
-
 #[derive(Debug)]
 pub(super) enum Input {
     /// These tables were applied.
@@ -86,6 +64,8 @@ pub(super) enum Input {
     Message { from: IpAddr, message: Message },
     /// Have the other nodes confirm a condition.
     Confirm { ticket: u64, about: Condition },
+    /// Wait for the packets that the other nodes have already sent, by having them confirm an empty condition.
+    Flush { ticket: u64, except: BTreeSet<IpAddr> },
     /// Probe all paths now.
     Check { ticket: u64 },
     /// A deadline has passed.
@@ -121,7 +101,9 @@ pub(super) enum Output {
 #[derive(Debug, Default)]
 pub(super) struct NodeProtocol {
     tables: Arc<Tables>,
-    nodes: BTreeMap<IpAddr, Path>,
+    paths: Paths,
+    /// The nodes by the address that their messages come from.
+    senders: BTreeMap<IpAddr, IpAddr>,
     outgoing: BTreeMap<u64, OutgoingRequest>,
     deferred: Vec<DeferredRequest>,
     unreachable: BTreeMap<IpAddr, Unreachable>,
@@ -131,73 +113,6 @@ pub(super) struct NodeProtocol {
     checks: BTreeMap<u64, Instant>,
 }
 
-/// The state of the path to one node.
-#[derive(Debug)]
-struct Path {
-    probe_at: Instant,
-    number: u64,
-    missed_probes: u32,
-    /// While probes go unacknowledged, a message received after this time proves that the opposite direction
-    /// still works. Earlier ones do not count: on a busy machine, messages sent before an outage may be read
-    /// much later.
-    since: Instant,
-    received_at: Option<Instant>,
-    /// Whether the node failed to confirm a container's stop in time and has sent nothing since. Later
-    /// requests skip it.
-    late: bool,
-    /// Whether the node failed to confirm a container's start in time and has confirmed nothing since. Later
-    /// starts do not wait for it.
-    lagging: bool,
-    /// The `MTU_STEPS` index of the largest probe that was acknowledged in the last round.
-    largest_acked: Option<u8>,
-    /// Number of consecutive rounds in which only smaller probes were acknowledged.
-    reduced_rounds: u32,
-    /// The path MTU, as bytes below the link MTU.
-    mtu_reduction: u32,
-    quality: PathQuality,
-    /// Remaining rounds of an on-demand check.
-    check_rounds: u32,
-}
-
-impl Path {
-    /// Returns the delay between an acknowledged round and the next one.
-    fn pause(&self) -> Duration {
-        if self.check_rounds > 0 {
-            CHECK_ROUND_INTERVAL
-        } else if self.is_measured() {
-            PROBE_INTERVAL
-        } else {
-            PROBE_TIMEOUT
-        }
-    }
-
-    /// Returns whether the node is unreachable. The comparison is strict because `missed_probes` includes the
-    /// latest probe, which may still be acknowledged.
-    fn is_unreachable(&self) -> bool {
-        self.missed_probes > MAX_MISSED_PROBES
-    }
-
-    /// Returns whether enough rounds agree on the path MTU.
-    fn is_measured(&self) -> bool {
-        self.number > u64::from(MTU_CONFIRM_ROUNDS)
-            && (self.reduced_rounds == 0 || self.reduced_rounds >= MTU_CONFIRM_ROUNDS)
-    }
-
-    /// Updates the path MTU from the last round, in which at least one probe was acknowledged.
-    fn update_mtu(&mut self) {
-        let largest_acked = self.largest_acked.take();
-        if self.number == 0 || largest_acked == Some(0) {
-            (self.reduced_rounds, self.mtu_reduction) = (0, 0);
-            return;
-        }
-        self.reduced_rounds += 1;
-        if self.reduced_rounds >= MTU_CONFIRM_ROUNDS {
-            let step = largest_acked.map_or(MTU_STEPS.len() - 1, usize::from);
-            self.mtu_reduction = MTU_STEPS.get(step).copied().unwrap_or_default();
-        }
-    }
-}
-
 /// A request sent by this node.
 #[derive(Debug)]
 struct OutgoingRequest {
@@ -205,6 +120,7 @@ struct OutgoingRequest {
     /// The nodes that have not confirmed yet.
     nodes: BTreeSet<IpAddr>,
     retransmit_at: Instant,
+    retransmit_delay: Duration,
     until: Instant,
 }
 
@@ -223,45 +139,34 @@ impl NodeProtocol {
         match input {
             Input::Tables(tables) => self.set_tables(tables, now, &mut outputs),
             Input::Message { from, message } => self.receive(from, message, now, &mut outputs),
-            Input::Confirm { ticket, about } => self.start_request(ticket, about, now, &mut outputs),
+            Input::Confirm { ticket, about } => {
+                self.start_request(ticket, about, &BTreeSet::new(), now, &mut outputs);
+            }
+            Input::Flush { ticket, except } => {
+                self.start_request(
+                    ticket,
+                    Condition::Unserved(Vec::new()),
+                    &except,
+                    now,
+                    &mut outputs,
+                );
+            }
             Input::Check { ticket } => {
-                for path in self.nodes.values_mut() {
-                    (path.probe_at, path.check_rounds) = (now, CHECK_ROUNDS);
-                }
+                self.paths.begin_check(now);
                 self.checks.insert(ticket, now);
             }
             Input::Wake => {}
         }
         self.run_timers(now, &mut outputs);
-        let is_up = |node: &IpAddr| !self.tables.others.down.contains(node);
-        let mut unreachable = self.unreachable_nodes(now);
-        unreachable.retain(|node, _| is_up(node));
-        if unreachable != self.unreachable {
-            self.unreachable.clone_from(&unreachable);
-            outputs.push(Output::Unreachable(unreachable));
-        }
-        let mtu_reductions = self.nodes.iter().filter(|(_, path)| path.mtu_reduction > 0);
-        let mtu_reductions: BTreeMap<_, _> = mtu_reductions
-            .map(|(node, path)| (*node, path.mtu_reduction))
-            .collect();
-        if mtu_reductions != self.mtu_reductions {
-            self.mtu_reductions.clone_from(&mtu_reductions);
-            outputs.push(Output::MtuReductions(mtu_reductions));
-        }
-        let defects = self
-            .nodes
-            .iter()
-            .filter(|(node, path)| is_up(node) && !path.is_unreachable());
-        let degraded = defects.filter_map(|(node, path)| Some((*node, path.quality.defect(now)?)));
-        let degraded: BTreeMap<_, _> = degraded.collect();
-        if degraded != self.degraded {
-            self.degraded.clone_from(&degraded);
-            outputs.push(Output::Degraded(degraded));
-        }
+        let checks = self.checks.iter();
+        let done = checks.filter(|(_, since)| **since + self.check_duration() <= now);
+        let done: Vec<u64> = done.map(|(ticket, _)| *ticket).collect();
+        self.report_findings(!done.is_empty(), now, &mut outputs);
         // Complete checks last, so that the caller sees the updated status.
-        let wait = self.check_duration();
-        let done = self.checks.extract_if(.., |_, since| *since + wait <= now);
-        outputs.extend(done.map(|(ticket, _)| Output::Done { ticket }));
+        for ticket in done {
+            self.checks.remove(&ticket);
+            outputs.push(Output::Done { ticket });
+        }
         outputs
     }
 
@@ -270,13 +175,19 @@ impl NodeProtocol {
         self.tables.others.tunnel().copied()
     }
 
-    /// Returns the first node that satisfies the predicate.
-    pub(super) fn find_node(&self, holds: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
-        self.nodes.keys().copied().find(|node| holds(*node))
+    /// Returns the node whose messages come from this address.
+    pub(super) fn sender(&self, address: IpAddr) -> Option<IpAddr> {
+        self.senders.get(&address).copied()
+    }
+
+    /// Returns the nodes that requests do not wait for.
+    pub(super) fn unresponsive(&self) -> BTreeSet<IpAddr> {
+        let paths = self.paths.iter().filter(|(_, path)| !path.is_responsive());
+        paths.map(|(node, _)| node).collect()
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let tests = self.nodes.values().map(|path| path.probe_at);
+        let tests = self.paths.next_deadline().into_iter();
         let outgoing = self
             .outgoing
             .values()
@@ -287,9 +198,9 @@ impl NodeProtocol {
 
     /// Returns the expected duration of an on-demand check.
     fn check_duration(&self) -> Duration {
-        if self.nodes.is_empty() {
+        if self.senders.is_empty() {
             Duration::ZERO
-        } else if self.nodes.values().all(|path| path.check_rounds == 0) {
+        } else if self.paths.iter().all(|(_, path)| path.check_rounds == 0) {
             MIN_CHECK_TIME
         } else {
             MAX_CHECK_TIME
@@ -297,36 +208,19 @@ impl NodeProtocol {
     }
 
     fn set_tables(&mut self, tables: Arc<Tables>, now: Instant, outputs: &mut Vec<Output>) {
-        // Reset the path of a node that is no longer down. The probes lost while it was down say nothing
-        // about the path.
-        for returned in self.tables.others.down.difference(&tables.others.down) {
-            if self.nodes.get(returned).is_some_and(Path::is_unreachable) {
-                self.nodes.remove(returned);
-            }
+        let others = &tables.others;
+        if !same_nodes(&self.tables.others, others) {
+            let reachable = others.tunnel().map_or_else(BTreeSet::new, |tunnel| {
+                let same = |node: &&IpAddr| node.is_ipv4() == tunnel.address.is_ipv4();
+                others.nodes.keys().filter(same).copied().collect()
+            });
+            self.paths.set_nodes(&reachable, &others.down, now);
+            self.senders = reachable
+                .into_iter()
+                .map(|node| (next_hop(node, Family::V6), node))
+                .collect();
         }
         self.tables = tables;
-        let others = &self.tables.others;
-        let reachable = others.tunnel().map_or_else(BTreeSet::new, |tunnel| {
-            let same = |node: &&IpAddr| node.is_ipv4() == tunnel.address.is_ipv4();
-            others.nodes.keys().filter(same).copied().collect()
-        });
-        self.nodes.retain(|node, _| reachable.contains(node));
-        for node in reachable {
-            self.nodes.entry(node).or_insert_with(|| Path {
-                probe_at: now,
-                number: 0,
-                missed_probes: 0,
-                since: now,
-                received_at: None,
-                late: false,
-                lagging: false,
-                largest_acked: None,
-                reduced_rounds: 0,
-                mtu_reduction: 0,
-                quality: PathQuality::default(),
-                check_rounds: 0,
-            });
-        }
         for request in std::mem::take(&mut self.deferred) {
             if request.until > now {
                 self.confirm_or_defer(request, outputs);
@@ -335,26 +229,20 @@ impl NodeProtocol {
     }
 
     fn receive(&mut self, from: IpAddr, message: Message, now: Instant, outputs: &mut Vec<Output>) {
-        let Some(path) = self.nodes.get_mut(&from) else {
+        let known = self.paths.update(from, |path| {
+            (path.received_at, path.late) = (Some(now), false);
+            if let Message::Heard { number, step } = message {
+                path.record_ack(number, step, now);
+            }
+        });
+        if known.is_none() {
             return;
-        };
-        path.received_at = Some(now);
-        path.late = false;
-        if let Message::Heard { number, step } = message {
-            path.quality.record_ack(number, step, now);
         }
         match message {
             Message::Test { number, step } => outputs.push(Output::Send {
                 to: from,
                 message: Message::Heard { number, step },
             }),
-            Message::Heard { number, step } if number == path.number => {
-                if path.missed_probes > 0 {
-                    path.missed_probes = 0;
-                    path.probe_at = now + path.pause();
-                }
-                path.largest_acked = [path.largest_acked, step].into_iter().flatten().min();
-            }
             Message::Heard { .. } => {}
             Message::Ask { number, about } => {
                 let until = now + CONFIRM_TIMEOUT;
@@ -375,7 +263,7 @@ impl NodeProtocol {
                 self.confirm_or_defer(request, outputs);
             }
             Message::Agreed { number } => {
-                path.lagging = false;
+                self.paths.update(from, |path| path.lagging = false);
                 if let Some(outgoing) = self.outgoing.get_mut(&number) {
                     outgoing.nodes.remove(&from);
                 }
@@ -424,19 +312,26 @@ impl NodeProtocol {
 
     /// Sends a request to the other nodes. Skips those that are unreachable or let the previous request time
     /// out.
-    fn start_request(&mut self, ticket: u64, about: Condition, now: Instant, outputs: &mut Vec<Output>) {
-        let responsive = self
-            .nodes
+    fn start_request(
+        &mut self,
+        ticket: u64,
+        about: Condition,
+        except: &BTreeSet<IpAddr>,
+        now: Instant,
+        outputs: &mut Vec<Output>,
+    ) {
+        let asked = self
+            .paths
             .iter()
-            .filter(|(_, path)| !path.is_unreachable() && !path.late);
-        let mut nodes: BTreeSet<IpAddr> = responsive.map(|(node, _)| *node).collect();
+            .filter(|(node, path)| path.is_responsive() && !except.contains(node));
+        let mut nodes: BTreeSet<IpAddr> = asked.map(|(node, _)| node).collect();
         let mut timeout = CONFIRM_TIMEOUT;
         if let Condition::Mine(addresses) = &about {
             timeout = START_CONFIRM_TIMEOUT;
             nodes.retain(|node| self.shares_network(*node, addresses));
             // Send the request to a lagging node once, without waiting for it. Its response shows when it has
             // caught up.
-            let is_lagging = |node: &IpAddr| self.nodes.get(node).is_some_and(|path| path.lagging);
+            let is_lagging = |node: &IpAddr| self.paths.get(*node).is_some_and(|path| path.lagging);
             outputs.extend(nodes.extract_if(.., is_lagging).map(|to| Output::Send {
                 to,
                 message: Message::Ask {
@@ -453,6 +348,7 @@ impl NodeProtocol {
             about,
             nodes,
             retransmit_at: now,
+            retransmit_delay: RETRANSMIT_DELAY,
             until: now + timeout,
         };
         self.outgoing.insert(ticket, outgoing);
@@ -476,30 +372,10 @@ impl NodeProtocol {
     }
 
     fn run_timers(&mut self, now: Instant, outputs: &mut Vec<Output>) {
-        for (node, path) in self.nodes.iter_mut().filter(|(_, path)| path.probe_at <= now) {
-            if path.missed_probes == 0 {
-                path.update_mtu();
-            } else if path.missed_probes == 1 {
-                path.since = now + PROBE_TIMEOUT / 2;
-            }
-            path.number += 1;
-            path.missed_probes += 1;
-            path.check_rounds = path.check_rounds.saturating_sub(1);
-            if path.is_unreachable() {
-                path.quality = PathQuality::default();
-            } else {
-                path.quality.begin(path.number, MTU_STEPS.len(), now);
-            }
-            path.probe_at = now
-                + if path.is_unreachable() {
-                    PROBE_INTERVAL
-                } else {
-                    PROBE_TIMEOUT
-                };
-            let number = path.number;
+        while let Some((to, number)) = self.paths.begin_due_round(now) {
             let steps = (0..).zip(MTU_STEPS).map(|(step, _)| Some(step));
             outputs.extend(std::iter::once(None).chain(steps).map(|step| Output::Send {
-                to: *node,
+                to,
                 message: Message::Test { number, step },
             }));
         }
@@ -507,7 +383,7 @@ impl NodeProtocol {
         for (ticket, outgoing) in self.outgoing.extract_if(.., |_, outgoing| over(outgoing)) {
             for node in &outgoing.nodes {
                 // Probe the node immediately, to find out whether it is reachable at all.
-                self.nodes.entry(*node).and_modify(|path| {
+                self.paths.update(*node, |path| {
                     path.probe_at = now;
                     match outgoing.about {
                         Condition::Unserved(_) => path.late = true,
@@ -526,7 +402,8 @@ impl NodeProtocol {
             .iter_mut()
             .filter(|(_, outgoing)| outgoing.retransmit_at <= now)
         {
-            outgoing.retransmit_at = now + RETRANSMIT_INTERVAL;
+            outgoing.retransmit_at = now + outgoing.retransmit_delay;
+            outgoing.retransmit_delay *= 2;
             outputs.extend(outgoing.nodes.iter().map(|node| Output::Send {
                 to: *node,
                 message: Message::Ask {
@@ -537,34 +414,46 @@ impl NodeProtocol {
         }
     }
 
-    fn unreachable_nodes(&self, now: Instant) -> BTreeMap<IpAddr, Unreachable> {
-        let unreachable = self.nodes.iter().filter(|(_, path)| path.is_unreachable());
-        unreachable
-            .map(|(node, path)| {
-                let is_recent =
-                    |at: Instant| at > path.since && now.saturating_duration_since(at) < PROBE_INTERVAL * 2;
-                let received = path.received_at.is_some_and(is_recent);
-                (
-                    *node,
-                    if received {
-                        Unreachable::OneWay
-                    } else {
-                        Unreachable::BothWays
-                    },
-                )
-            })
-            .collect()
+    /// Reports the findings that have changed. Unless `all` is set, only paths with recent events count.
+    fn report_findings(&mut self, all: bool, now: Instant, outputs: &mut Vec<Output>) {
+        let (mut unreachable, mut mtu_reductions, mut degraded) = (false, false, false);
+        for (node, findings) in self.paths.take_findings(all, now) {
+            unreachable |= replace(&mut self.unreachable, node, findings.unreachable);
+            mtu_reductions |= replace(&mut self.mtu_reductions, node, findings.mtu_reduction);
+            degraded |= replace(&mut self.degraded, node, findings.defect);
+        }
+        outputs.extend(unreachable.then(|| Output::Unreachable(self.unreachable.clone())));
+        outputs.extend(mtu_reductions.then(|| Output::MtuReductions(self.mtu_reductions.clone())));
+        outputs.extend(degraded.then(|| Output::Degraded(self.degraded.clone())));
     }
+}
+
+/// Returns whether both have the same nodes and tunnels, whatever their containers.
+pub(super) fn same_nodes(old: &OtherNodes, new: &OtherNodes) -> bool {
+    (old.tunnel, old.mesh) == (new.tunnel, new.mesh)
+        && old.down == new.down
+        && old.keys == new.keys
+        && old.nodes.keys().eq(new.nodes.keys())
+}
+
+/// Sets or removes a node's entry. Returns whether that changed it.
+fn replace<T: Copy + PartialEq>(entries: &mut BTreeMap<IpAddr, T>, node: IpAddr, new: Option<T>) -> bool {
+    let old = match new {
+        Some(new) => entries.insert(node, new),
+        None => entries.remove(&node),
+    };
+    old != new
 }
 
 #[cfg(test)]
 mod tests {
     use super::{
-        CONFIRM_TIMEOUT, Condition, Defect, Input, MTU_STEPS, Message, NodeProtocol, Output, PROBE_INTERVAL,
-        PROBE_TIMEOUT, START_CONFIRM_TIMEOUT, Unreachable,
+        CONFIRM_TIMEOUT, Condition, Defect, Input, MTU_STEPS, Message, NodeProtocol, Output,
+        START_CONFIRM_TIMEOUT, Unreachable,
     };
     use crate::address::Addresses;
     use crate::desired::{Group, Network, Tables, Tunnel};
+    use crate::nodes::paths::{PROBE_INTERVAL, PROBE_TIMEOUT};
     use std::collections::{BTreeMap, BTreeSet};
     use std::net::IpAddr;
     use std::sync::Arc;
@@ -625,7 +514,7 @@ mod tests {
         for _ in 0..4 {
             outputs.extend(protocol.handle(Input::Wake, now));
             for step in answered {
-                let number = protocol.nodes[&NODE].number;
+                let number = protocol.paths.get(NODE).unwrap().number;
                 outputs.extend(protocol.handle(incoming(Message::Heard { number, step: *step }), now));
             }
             now = protocol.next_deadline().unwrap();
@@ -653,7 +542,7 @@ mod tests {
         let test = |ticket| Input::Check { ticket };
         let settled = |ticket| Output::Done { ticket };
         let outgoing = protocol.handle(test(1), now);
-        assert_eq!(outgoing, probes(protocol.nodes[&NODE].number));
+        assert_eq!(outgoing, probes(protocol.paths.get(NODE).unwrap().number));
         // One probe per round is lost.
         let (outputs, end) = rounds(&mut protocol, &ALL[..7], now);
         assert_eq!(outputs, []);
@@ -669,7 +558,7 @@ mod tests {
             now = protocol.next_deadline().unwrap();
             last = protocol.handle(Input::Wake, now);
         }
-        assert!(protocol.nodes[&NODE].is_unreachable() && now < end + PROBE_INTERVAL * 2);
+        assert!(protocol.paths.get(NODE).unwrap().is_unreachable() && now < end + PROBE_INTERVAL * 2);
         assert!(
             NodeProtocol::default().handle(test(3), now).contains(&settled(3)),
             "alone"
@@ -682,7 +571,7 @@ mod tests {
         assert_eq!(protocol.handle(tables(&[]), start), probes(1));
         let (outputs, mut now) = rounds(&mut protocol, &ALL, start);
         assert_eq!(outputs, []);
-        let before = protocol.nodes[&NODE].number;
+        let before = protocol.paths.get(NODE).unwrap().number;
         for number in 1..4 {
             assert_eq!(protocol.handle(Input::Wake, now), probes(before + number));
             now += PROBE_TIMEOUT;
@@ -701,7 +590,7 @@ mod tests {
             about: Condition::Unserved(vec![TASK]),
         };
         assert_eq!(protocol.handle(settle, now), [Output::Done { ticket: 1 }]);
-        let number = protocol.nodes[&NODE].number;
+        let number = protocol.paths.get(NODE).unwrap().number;
         let received = protocol.handle(incoming(Message::Heard { number, step }), now);
         assert_eq!(received, [Output::Unreachable(BTreeMap::new())]);
     }
@@ -913,5 +802,23 @@ mod tests {
         };
         assert!(late.ends_with(&[named, settled(3)]), "{late:?}");
         assert_eq!(protocol.handle(settle(4), start), [settled(4)], "not again");
+    }
+
+    #[test]
+    fn flush_skips_excepted_nodes() {
+        let (mut protocol, now) = (NodeProtocol::default(), Instant::now());
+        protocol.handle(tables(&[]), now);
+        let flush = |ticket, except| Input::Flush { ticket, except };
+        assert_eq!(
+            protocol.handle(flush(1, [NODE].into()), now),
+            [Output::Done { ticket: 1 }]
+        );
+        let about = Condition::Unserved(Vec::new());
+        assert_eq!(
+            protocol.handle(flush(2, BTreeSet::new()), now),
+            [sent(Message::Ask { number: 2, about })]
+        );
+        protocol.handle(Input::Wake, now + CONFIRM_TIMEOUT);
+        assert_eq!(protocol.unresponsive(), [NODE].into());
     }
 }

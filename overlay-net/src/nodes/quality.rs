@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// Number of rounds kept. This covers two minutes on a healthy path.
+/// Number of rounds kept. This covers two minutes on a lossy path.
 const MAX_ROUNDS: usize = 12;
 /// Time after which a missing response counts as lost. A response that arrives later corrects the count.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);

@@ -1,0 +1,331 @@
+//! The probed paths to the other nodes: when each is probed next, and its reachability, MTU and quality.
+//!
+//! Handling a message or a timer touches only one path. The more nodes there are, the less often each healthy
+//! path is probed, so that an idle node sends a constant number of probes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use super::quality::{Defect, PathQuality};
+
+/// Interval between probe rounds on a path with a problem, and on all paths of a small cluster.
+pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// Time after which a probe counts as unacknowledged.
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Number of consecutive unacknowledged probes after which a node is unreachable.
+const MAX_MISSED_PROBES: u32 = 3;
+/// Probe sizes, as bytes below the link MTU. They match common overheads: another tunnel (VXLAN, GRE, IPsec,
+/// WireGuard, PPPoE), or a link with an MTU of 1,400 or 1,280.
+pub(super) const MTU_STEPS: [u32; 7] = [0, 8, 50, 80, 100, 120, 220];
+/// Number of rounds that must lose only the large probes before the path MTU is lowered. A single one may be
+/// chance.
+const MTU_CONFIRM_ROUNDS: u32 = 2;
+/// Number of back-to-back rounds in an on-demand check.
+const CHECK_ROUNDS: u32 = 6;
+/// Interval between those rounds, long enough for probes of every size to be acknowledged.
+const CHECK_ROUND_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The way in which a node is unreachable through the tunnel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Unreachable {
+    /// Packets from the node arrive, but packets to it do not.
+    OneWay,
+    /// No packets from the node arrive either.
+    BothWays,
+}
+
+/// The paths to all other nodes.
+#[derive(Debug, Default)]
+pub(super) struct Paths {
+    paths: BTreeMap<IpAddr, Path>,
+    /// Each path's next probe round.
+    schedule: BTreeSet<(Instant, IpAddr)>,
+    /// The nodes whose findings may have changed.
+    changed: BTreeSet<IpAddr>,
+}
+
+/// What the probes show about one path.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    pub(super) unreachable: Option<Unreachable>,
+    /// The path MTU, as bytes below the link MTU.
+    pub(super) mtu_reduction: Option<u32>,
+    pub(super) defect: Option<Defect>,
+}
+
+/// The state of the path to one node.
+#[derive(Debug)]
+pub(super) struct Path {
+    pub(super) probe_at: Instant,
+    /// The number of the latest probe round.
+    pub(super) number: u64,
+    /// Interval between rounds while the path is healthy.
+    idle_interval: Duration,
+    /// Whether the managers have marked the node as down.
+    down: bool,
+    missed_probes: u32,
+    /// While probes go unacknowledged, a message received after this time proves that the opposite direction
+    /// still works. Earlier ones do not count: on a busy machine, messages sent before an outage may be read
+    /// much later.
+    since: Instant,
+    pub(super) received_at: Option<Instant>,
+    /// Whether the node failed to confirm a container's stop in time and has sent nothing since. Later
+    /// requests skip it.
+    pub(super) late: bool,
+    /// Whether the node failed to confirm a container's start in time and has confirmed nothing since. Later
+    /// starts do not wait for it.
+    pub(super) lagging: bool,
+    /// The `MTU_STEPS` index of the largest probe that was acknowledged in the last round.
+    largest_acked: Option<u8>,
+    /// Number of consecutive rounds in which only smaller probes were acknowledged.
+    reduced_rounds: u32,
+    /// The path MTU, as bytes below the link MTU.
+    mtu_reduction: u32,
+    quality: PathQuality,
+    /// Remaining rounds of an on-demand check.
+    pub(super) check_rounds: u32,
+}
+
+impl Paths {
+    /// Sets the nodes. Existing paths keep their state.
+    pub(super) fn set_nodes(&mut self, nodes: &BTreeSet<IpAddr>, down: &BTreeSet<IpAddr>, now: Instant) {
+        self.changed.extend(self.paths.keys());
+        // Reset the path of a node that is no longer down. The probes lost while it was down say nothing
+        // about the path.
+        self.paths.retain(|node, path| {
+            let has_returned = path.down && !down.contains(node);
+            nodes.contains(node) && !(has_returned && path.is_unreachable())
+        });
+        for (rank, node) in nodes.iter().enumerate() {
+            let path = self.paths.entry(*node).or_insert_with(|| Path::new(now));
+            // The intervals differ, so that the rounds are spread out. They average one round in two seconds.
+            path.idle_interval = PROBE_INTERVAL.max(Duration::from_secs((nodes.len() + 2 * rank) as u64));
+            path.down = down.contains(node);
+        }
+        self.schedule = self.iter().map(|(node, path)| (path.probe_at, node)).collect();
+    }
+
+    pub(super) fn get(&self, node: IpAddr) -> Option<&Path> {
+        self.paths.get(&node)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (IpAddr, &Path)> {
+        self.paths.iter().map(|(node, path)| (*node, path))
+    }
+
+    /// Changes the path to a node. Returns `None` if the node is unknown.
+    pub(super) fn update<T>(&mut self, node: IpAddr, change: impl FnOnce(&mut Path) -> T) -> Option<T> {
+        let path = self.paths.get_mut(&node)?;
+        self.schedule.remove(&(path.probe_at, node));
+        let result = change(path);
+        self.schedule.insert((path.probe_at, node));
+        self.changed.insert(node);
+        Some(result)
+    }
+
+    /// Starts an on-demand check of all paths.
+    pub(super) fn begin_check(&mut self, now: Instant) {
+        for path in self.paths.values_mut() {
+            (path.probe_at, path.check_rounds) = (now, CHECK_ROUNDS);
+        }
+        self.schedule = self.paths.keys().map(|node| (now, *node)).collect();
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.schedule.first().map(|(at, _)| *at)
+    }
+
+    /// Starts the next round that is due, and returns its node and number.
+    pub(super) fn begin_due_round(&mut self, now: Instant) -> Option<(IpAddr, u64)> {
+        let (_, node) = *self.schedule.first().filter(|(at, _)| *at <= now)?;
+        self.update(node, |path| (node, path.begin_round(now)))
+    }
+
+    /// Returns the findings that may have changed since the last call, or all of them.
+    pub(super) fn take_findings(&mut self, all: bool, now: Instant) -> Vec<(IpAddr, Findings)> {
+        if all {
+            self.changed.extend(self.paths.keys());
+        }
+        let changed = std::mem::take(&mut self.changed).into_iter();
+        changed
+            .map(|node| {
+                (
+                    node,
+                    self.get(node).map(|path| path.findings(now)).unwrap_or_default(),
+                )
+            })
+            .collect()
+    }
+}
+
+impl Path {
+    fn new(now: Instant) -> Self {
+        Self {
+            probe_at: now,
+            number: 0,
+            idle_interval: PROBE_INTERVAL,
+            down: false,
+            missed_probes: 0,
+            since: now,
+            received_at: None,
+            late: false,
+            lagging: false,
+            largest_acked: None,
+            reduced_rounds: 0,
+            mtu_reduction: 0,
+            quality: PathQuality::default(),
+            check_rounds: 0,
+        }
+    }
+
+    /// Returns whether requests wait for this node.
+    pub(super) fn is_responsive(&self) -> bool {
+        !self.is_unreachable() && !self.late
+    }
+
+    /// Records the acknowledgement of a probe.
+    pub(super) fn record_ack(&mut self, number: u64, step: Option<u8>, now: Instant) {
+        self.quality.record_ack(number, step, now);
+        if number != self.number {
+            return;
+        }
+        if self.missed_probes > 0 {
+            self.missed_probes = 0;
+            self.probe_at = now + self.pause(now);
+        }
+        self.largest_acked = [self.largest_acked, step].into_iter().flatten().min();
+    }
+
+    /// Starts a probe round and returns its number.
+    fn begin_round(&mut self, now: Instant) -> u64 {
+        if self.missed_probes == 0 {
+            self.update_mtu();
+        } else if self.missed_probes == 1 {
+            self.since = now + PROBE_TIMEOUT / 2;
+        }
+        self.number += 1;
+        self.missed_probes += 1;
+        self.check_rounds = self.check_rounds.saturating_sub(1);
+        if self.is_unreachable() {
+            self.quality = PathQuality::default();
+            self.probe_at = now
+                + if self.down {
+                    self.idle_interval
+                } else {
+                    PROBE_INTERVAL
+                };
+        } else {
+            self.quality.begin(self.number, MTU_STEPS.len(), now);
+            self.probe_at = now + PROBE_TIMEOUT;
+        }
+        self.number
+    }
+
+    /// Returns the delay between an acknowledged round and the next one.
+    fn pause(&self, now: Instant) -> Duration {
+        if self.check_rounds > 0 {
+            CHECK_ROUND_INTERVAL
+        } else if !self.is_measured() {
+            PROBE_TIMEOUT
+        } else if self.quality.defect(now) == Some(Defect::Lossy) {
+            PROBE_INTERVAL
+        } else {
+            self.idle_interval
+        }
+    }
+
+    fn findings(&self, now: Instant) -> Findings {
+        let is_recent =
+            |at: Instant| at > self.since && now.saturating_duration_since(at) < PROBE_INTERVAL * 2;
+        let mut findings = Findings {
+            mtu_reduction: Some(self.mtu_reduction).filter(|bytes| *bytes > 0),
+            ..Findings::default()
+        };
+        match (self.down, self.is_unreachable()) {
+            (true, _) => {}
+            (false, false) => findings.defect = self.quality.defect(now),
+            (false, true) if self.received_at.is_some_and(is_recent) => {
+                findings.unreachable = Some(Unreachable::OneWay);
+            }
+            (false, true) => findings.unreachable = Some(Unreachable::BothWays),
+        }
+        findings
+    }
+
+    /// Returns whether the node is unreachable. The comparison is strict because `missed_probes` includes the
+    /// latest probe, which may still be acknowledged.
+    pub(super) fn is_unreachable(&self) -> bool {
+        self.missed_probes > MAX_MISSED_PROBES
+    }
+
+    /// Returns whether enough rounds agree on the path MTU.
+    fn is_measured(&self) -> bool {
+        self.number > u64::from(MTU_CONFIRM_ROUNDS)
+            && (self.reduced_rounds == 0 || self.reduced_rounds >= MTU_CONFIRM_ROUNDS)
+    }
+
+    /// Updates the path MTU from the last round, in which at least one probe was acknowledged.
+    fn update_mtu(&mut self) {
+        let largest_acked = self.largest_acked.take();
+        if self.number == 0 || largest_acked == Some(0) {
+            (self.reduced_rounds, self.mtu_reduction) = (0, 0);
+            return;
+        }
+        self.reduced_rounds += 1;
+        if self.reduced_rounds >= MTU_CONFIRM_ROUNDS {
+            let step = largest_acked.map_or(MTU_STEPS.len() - 1, usize::from);
+            self.mtu_reduction = MTU_STEPS.get(step).copied().unwrap_or_default();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Paths;
+    use std::collections::BTreeSet;
+    use std::net::{IpAddr, Ipv4Addr};
+    use std::time::{Duration, Instant};
+
+    /// Acknowledges every round that is due before `end`, and returns the probed nodes.
+    fn probed_until(paths: &mut Paths, end: Instant) -> Vec<IpAddr> {
+        let mut probed = Vec::new();
+        while let Some(now) = paths.next_deadline().filter(|at| *at < end) {
+            let (node, number) = paths.begin_due_round(now).unwrap();
+            paths.update(node, |path| {
+                (0..7)
+                    .map(Some)
+                    .chain([None])
+                    .for_each(|step| path.record_ack(number, step, now));
+            });
+            assert!(
+                paths
+                    .take_findings(false, now)
+                    .iter()
+                    .map(|(node, _)| *node)
+                    .eq([node])
+            );
+            probed.push(node);
+        }
+        probed
+    }
+
+    #[test]
+    fn idle_probe_rate_does_not_grow_with_the_cluster() {
+        const SECONDS: u64 = 10_000;
+        for count in [1, 5, 40, 3_000] {
+            let nodes: BTreeSet<IpAddr> = (1..=count).map(|bits| Ipv4Addr::from_bits(bits).into()).collect();
+            let (mut paths, start) = (Paths::default(), Instant::now());
+            paths.set_nodes(&nodes, &BTreeSet::new(), start);
+            let measured = start + Duration::from_secs(2);
+            assert_eq!(probed_until(&mut paths, measured).len(), 3 * nodes.len());
+            let probed = probed_until(&mut paths, measured + Duration::from_secs(SECONDS));
+            assert!(
+                probed.len() as u64 <= SECONDS * 6 / 10,
+                "{count} nodes: {} rounds",
+                probed.len()
+            );
+            assert_eq!(BTreeSet::from_iter(probed), nodes);
+        }
+    }
+}
