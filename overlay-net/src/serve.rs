@@ -7,6 +7,7 @@
 
 pub mod answer;
 mod bind;
+mod checks;
 mod control;
 mod endpoint;
 mod exited;
@@ -23,7 +24,6 @@ mod wireguard;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
-use std::ops::Bound;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -32,6 +32,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
+use self::checks::Checks;
 use self::control::{Connection, Control};
 use self::endpoint::{Endpoint, Shared};
 use self::forward::Forwarder;
@@ -47,9 +48,6 @@ use crate::process::{DRAINING_NAME, NAME};
 /// Interval between checks for exited containers and freed ports. If `shoald` does not report an exit, our
 /// DNS sockets keep the container's namespace alive until the next check.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Each periodic check verifies the DNS redirects of only some containers, so that this many checks cover
-/// all. One container takes about 0.1 ms.
-const CHECKS_PER_SWEEP: usize = 3;
 /// Maximum number of parts in one update. A cluster with 5,000 services needs about 40.
 const MAX_UPDATE_PARTS: usize = 256;
 /// The update number of unsolicited replies. Real updates start at 1.
@@ -92,8 +90,7 @@ struct Server {
     router: Router,
     /// Userspace WireGuard devices, for kernels without WireGuard.
     devices: Devices,
-    /// The last container whose DNS redirect was checked. `None` restarts from the first.
-    last_checked: Option<EndpointId>,
+    checks: Checks,
 }
 
 /// The reason why the loop ends.
@@ -118,7 +115,7 @@ pub async fn run(start: Start, router: Router) -> io::Result<()> {
         gone: BTreeMap::new(),
         router,
         devices: Devices::default(),
-        last_checked: None,
+        checks: Checks::default(),
     };
     let (listener, predecessor) = match start {
         Start::Fresh(listener) => (listener, None),
@@ -192,8 +189,9 @@ impl Server {
                     }
                 },
                 _ = check.tick() => {
-                    self.remove_exited(control.is_disconnected());
-                    if let Some(reopened) = self.reopen() {
+                    let due = self.checks.next_sockets(&self.endpoints);
+                    self.remove_exited(&due, control.is_disconnected());
+                    if let Some(reopened) = self.reopen(&due) {
                         control.reply(&reopened).await;
                     }
                     self.restore_redirects();
@@ -299,9 +297,12 @@ impl Server {
         Ok(port)
     }
 
-    /// Reopens forcibly closed sockets. Returns a reply with their new ports, if there are any.
-    fn reopen(&mut self) -> Option<Reply> {
-        let broken = self.endpoints.extract_if(.., |_, endpoint| endpoint.is_broken());
+    /// Reopens the forcibly closed sockets of the `due` containers. Returns a reply with their new ports, if
+    /// there are any.
+    fn reopen(&mut self, due: &[EndpointId]) -> Option<Reply> {
+        let broken = self
+            .endpoints
+            .extract_if(.., |id, endpoint| due.contains(id) && endpoint.is_broken());
         self.broken.extend(broken.map(|(id, endpoint)| {
             let port = Some(endpoint.port());
             let client = endpoint.client();
@@ -327,14 +328,10 @@ impl Server {
         })
     }
 
-    /// Verifies the DNS redirect in the next group of containers. A redirect that a container deletes is
-    /// restored within three or four checks.
+    /// Verifies the DNS redirects of the containers that are due.
     fn restore_redirects(&mut self) {
-        let count = self.endpoints.len().div_ceil(CHECKS_PER_SWEEP);
-        let after = self.last_checked.take();
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let some = self.endpoints.range((from, Bound::Unbounded)).take(count);
-        for (id, endpoint) in some {
+        let due = self.checks.next_redirects(&self.endpoints, &self.router.path);
+        for (id, endpoint) in due.iter().filter_map(|id| self.endpoints.get_key_value(id)) {
             match redirect::restore(&endpoint.client(), endpoint.port()) {
                 Ok(false) => {}
                 Ok(true) => tracing::warn!(%id, "restored a deleted DNS redirect"),
@@ -342,7 +339,6 @@ impl Server {
                     tracing::warn!(%id, error = error_chain(&error), "cannot verify the DNS redirect");
                 }
             }
-            self.last_checked = Some(id.clone());
         }
     }
 
@@ -392,7 +388,7 @@ impl Server {
     async fn drain(self, successor: UnixStream, predecessor: Option<UnixStream>) -> io::Result<()> {
         tracing::info!("a successor has taken over");
         // Release all sockets, so that a port is free as soon as the successor closes it.
-        drop(self.adopted);
+        drop((self.adopted, self.checks));
         let mut tasks: Vec<_> = self.endpoints.into_values().map(Endpoint::into_tasks).collect();
         tasks.extend(self.ports.into_tasks());
         let rest = async {

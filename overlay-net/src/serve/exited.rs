@@ -7,19 +7,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::Server;
+use crate::desired::EndpointId;
 use crate::engine::remove_backends;
 use crate::error_chain::error_chain;
 use crate::message::DnsClient;
 use crate::namespace::NamespaceId;
 
 impl Server {
-    /// Closes the sockets of exited containers, which are all that keeps their namespaces alive.
-    pub(super) fn remove_exited(&mut self, disconnected: bool) {
+    /// Closes the sockets of exited containers, which are all that keeps their namespaces alive. While
+    /// `shoald` is connected and reports exits itself, only the `due` containers are checked.
+    pub(super) fn remove_exited(&mut self, due: &[EndpointId], disconnected: bool) {
         let gone =
             |client: &DnsClient| NamespaceId::from_path(&client.namespace).map_or(true, |id| id != client.id);
-        let served = self
-            .endpoints
-            .extract_if(.., |_, endpoint| gone(&endpoint.client()));
+        let served = self.endpoints.extract_if(.., |id, endpoint| {
+            (disconnected || due.contains(id)) && gone(&endpoint.client())
+        });
         let adopted = self.adopted.extract_if(.., |_, (client, _)| gone(client));
         let broken = self.broken.extract_if(.., |_, client| gone(client));
         // Keep the sockets, and with them the namespaces, until the backends are removed. A namespace that

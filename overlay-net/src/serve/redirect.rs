@@ -21,7 +21,7 @@ use crate::nft::{
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 const PORT: u16 = 53;
 /// The nftables table with the redirect.
-const TABLE: &str = "shoal-names";
+pub(super) const TABLE: &str = "shoal-names";
 const CHAIN: &str = "names";
 /// Before conntrack.
 const BEFORE_TRACKING: i32 = -350;
