@@ -5,7 +5,7 @@
 use crate::output::one_line;
 use crate::view::{node, task::Summary};
 use shoal_api::v1;
-use shoal_core::model::{NodeId, TaskState};
+use shoal_core::model::{DesiredState, NodeId, TaskState};
 use std::collections::BTreeSet;
 
 /// A node and its network faults.
@@ -40,7 +40,8 @@ impl Fault {
 }
 
 /// Returns a fault for each address that the managers assigned to a task on the node but that is not in
-/// `actual`. Only tasks that were running both `before` and `after` the check count.
+/// `actual`. Only tasks that were running both `before` and `after` the check count, and not if they were
+/// stopping or restarted meanwhile.
 pub(crate) fn missing_addresses(
     node: &NodeId,
     [before, after]: [&[Summary]; 2],
@@ -49,17 +50,19 @@ pub(crate) fn missing_addresses(
     let actual: BTreeSet<&str> = actual.iter().map(String::as_str).collect();
     let runs = |summary: &&Summary| {
         let task = &summary.task;
-        task.node.as_ref() == Some(node) && task.status.state == TaskState::Running
+        task.node.as_ref() == Some(node)
+            && task.status.state == TaskState::Running
+            && task.desired == DesiredState::Running
     };
     let still: BTreeSet<_> = after
         .iter()
         .filter(runs)
-        .map(|summary| &summary.task.id)
+        .map(|summary| (&summary.task.id, summary.task.status.attempt))
         .collect();
     let running = before
         .iter()
         .filter(runs)
-        .filter(|summary| still.contains(&summary.task.id));
+        .filter(|summary| still.contains(&(&summary.task.id, summary.task.status.attempt)));
     let actual = &actual;
     let faults = running.flat_map(|summary| {
         let attachments = summary.task.attachments.iter();
@@ -203,6 +206,16 @@ mod tests {
             named,
             ["a task of service web was assigned the address 10.0.0.2, but no container has it"]
         );
+    }
+
+    #[test]
+    fn ignores_tasks_that_are_stopping_or_restarted() {
+        let node = NodeId::mint(&mut IdGen::from_number(101));
+        let before = [running(&node, 1), running(&node, 2)];
+        let mut after = [running(&node, 1), running(&node, 2)];
+        after[0].task.desired = DesiredState::Shutdown;
+        after[1].task.status.attempt += 1;
+        assert_eq!(missing_addresses(&node, [&before, &after], &[]), []);
     }
 
     #[test]
