@@ -40,6 +40,8 @@ const CTA_PROTO_SRC_PORT: u16 = 2;
 const CTA_PROTO_DST_PORT: u16 = 3;
 /// Maximum number of client connections to list for closing. A healthy backend has fewer.
 const MAX_CLIENTS: usize = 65_536;
+/// Maximum number of other destinations to list, which bounds memory on a node with much egress.
+const MAX_DESTINATIONS: usize = 65_536;
 
 /// A conntrack netlink socket in one namespace.
 #[derive(Debug)]
@@ -54,6 +56,29 @@ pub(crate) struct BackendConnections {
     pub(crate) entries: Vec<ConntrackEntry>,
     /// The open TCP connections as their clients see them, at most `MAX_CLIENTS`.
     pub(crate) clients: Vec<Connection>,
+    /// The destinations of all other entries, before and after DNAT.
+    other_destinations: BTreeSet<IpAddr>,
+}
+
+impl BackendConnections {
+    /// Returns the destinations of all other connections, or `None` if there are too many.
+    pub(crate) fn into_other_destinations(self) -> Option<BTreeSet<IpAddr>> {
+        Some(self.other_destinations).filter(|all| all.len() < MAX_DESTINATIONS)
+    }
+
+    fn add(&mut self, list: &Attributes<'_>, family: Family, backends: &BTreeSet<IpAddr>) {
+        let backend = tuple_address(list, CTA_TUPLE_REPLY, source_kind(family), family);
+        if backend.is_some_and(|address| backends.contains(&address)) {
+            self.entries.extend(ConntrackEntry::read(list, family));
+            if self.clients.len() < MAX_CLIENTS {
+                self.clients.extend(client_connection(list, family));
+            }
+        } else if self.other_destinations.len() < MAX_DESTINATIONS {
+            let requested = tuple_address(list, CTA_TUPLE_ORIG, destination_kind(family), family);
+            self.other_destinations
+                .extend(backend.into_iter().chain(requested));
+        }
+    }
 }
 
 /// Identifies a connection by its reply tuple, which contains the backend's address.
@@ -97,13 +122,8 @@ impl Conntrack {
             |found, _, body| {
                 let family = body.first().copied().and_then(parse_family);
                 let list = body.get(ANY_FAMILY.len()..).map(attributes);
-                if let (Some(family), Some(list)) = (family, list)
-                    && reply_source(&list, family).is_some_and(|address| backends.contains(&address))
-                {
-                    found.entries.extend(ConntrackEntry::read(&list, family));
-                    if found.clients.len() < MAX_CLIENTS {
-                        found.clients.extend(client_connection(&list, family));
-                    }
+                if let (Some(family), Some(list)) = (family, list) {
+                    found.add(&list, family, backends);
                 }
             },
         )
@@ -161,12 +181,22 @@ fn parse_family(number: u8) -> Option<Family> {
     Family::ALL.into_iter().find(|family| family.number() == number)
 }
 
-fn reply_source(list: &Attributes<'_>, family: Family) -> Option<IpAddr> {
-    let tuple = attributes(list.clone().get(CTA_TUPLE_REPLY)?);
-    let kind = match family {
+fn source_kind(family: Family) -> u16 {
+    match family {
         Family::V4 => CTA_IP_V4_SRC,
         Family::V6 => CTA_IP_V6_SRC,
-    };
+    }
+}
+
+fn destination_kind(family: Family) -> u16 {
+    match family {
+        Family::V4 => CTA_IP_V4_DST,
+        Family::V6 => CTA_IP_V6_DST,
+    }
+}
+
+fn tuple_address(list: &Attributes<'_>, tuple: u16, kind: u16, family: Family) -> Option<IpAddr> {
+    let tuple = attributes(list.clone().get(tuple)?);
     Word::new(attributes(tuple.get(CTA_TUPLE_IP)?).get(kind)?).address(family)
 }
 
@@ -187,17 +217,13 @@ fn client_connection(list: &Attributes<'_>, family: Family) -> Option<Connection
         return None;
     }
     let addresses = attributes(tuple.get(CTA_TUPLE_IP)?);
-    let (source, destination) = match family {
-        Family::V4 => (CTA_IP_V4_SRC, CTA_IP_V4_DST),
-        Family::V6 => (CTA_IP_V6_SRC, CTA_IP_V6_DST),
-    };
     let end = |address, port| {
         let address = Word::new(addresses.clone().get(address)?).address(family)?;
         Some(SocketAddr::new(address, u16_be(protocol.clone().get(port)?)?))
     };
     Some(Connection {
-        from: end(source, CTA_PROTO_SRC_PORT)?,
-        to: end(destination, CTA_PROTO_DST_PORT)?,
+        from: end(source_kind(family), CTA_PROTO_SRC_PORT)?,
+        to: end(destination_kind(family), CTA_PROTO_DST_PORT)?,
     })
 }
 
@@ -266,6 +292,19 @@ mod tests {
             (busy.count().unwrap(), quiet.count().unwrap()),
             (Some(1), Some(0))
         );
+    }
+
+    #[test]
+    fn lists_destinations_of_other_connections() {
+        let mut conntrack = Namespace::unnamed()
+            .unwrap()
+            .enter(Conntrack::open)
+            .unwrap()
+            .unwrap();
+        track(&mut conntrack, RUNNING, ESTABLISHED);
+        let mut others = |backend| find(&mut conntrack, backend).into_other_destinations().unwrap();
+        assert_eq!(others(STOPPED), [VIP, RUNNING].map(IpAddr::from).into());
+        assert_eq!(others(RUNNING), BTreeSet::new());
     }
 
     #[test]

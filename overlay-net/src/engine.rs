@@ -5,6 +5,7 @@
 //! reports an external change or rejects a request, it reads the kernel's state again and replans.
 
 mod background;
+mod destinations;
 mod endpoints;
 mod fast_path;
 mod flush;
@@ -15,12 +16,14 @@ mod mesh;
 mod observe;
 mod offline;
 mod purge;
+mod repair;
 mod status;
 mod thread;
 mod verify;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -42,17 +45,10 @@ use self::watch::Watch;
 use crate::desired::{Desired, EndpointId, Revision, Tables, Tag};
 use crate::error_chain::error_chain;
 use crate::namespace::Namespace;
-use crate::observed::{Observed, Side};
+use crate::observed::Observed;
 use crate::plan::{Change, Scope, plan};
 use crate::wireguard::MeshConfig;
 
-/// Delay between a notification and the repair, so that one read covers a burst of changes.
-const DEBOUNCE: Duration = Duration::from_millis(10);
-/// Delay before a repair while another program keeps undoing our changes.
-const REPAIR_BACKOFF: Duration = Duration::from_secs(1);
-/// Number of repairs within [`BACKOFF_WINDOW`] that triggers [`REPAIR_BACKOFF`].
-const BACKOFF_THRESHOLD: usize = 5;
-const BACKOFF_WINDOW: Duration = Duration::from_secs(10);
 /// Delay before retrying a reconciliation that failed or did not converge.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of consecutive observe-and-plan passes. Convergence takes one pass that makes changes and
@@ -171,7 +167,7 @@ impl Engine {
     ) -> Result<Self, KernelError> {
         let kernel = Kernel::open(tag, router, mesh)?;
         let watch = Watch::open(&kernel)?;
-        let flusher = ConntrackFlusher::start(&kernel.host.namespace, &kernel.router.namespace)?;
+        let flusher = ConntrackFlusher::start(&kernel)?;
         let fast_path = FastPath::start(&kernel.router.namespace)?;
         let observed = Observed {
             timeout_policies: kernel.timeout_policies,
@@ -258,6 +254,8 @@ impl Engine {
         if scope.whole || scope.nodes {
             self.mesh.failure = None;
         }
+        self.flusher
+            .expedite(|addresses| scope.whole || scope.nodes || !addresses.is_disjoint(&scope.locations));
         let mut applied_count = 0;
         let mut failed_links = BTreeSet::new();
         for (index, change) in changes.iter().enumerate() {
@@ -267,6 +265,7 @@ impl Engine {
             {
                 continue;
             }
+            self.queue_flush(change, scope);
             match (self.execute_change(change), endpoint) {
                 (Ok(()), _) => applied_count += 1,
                 (Err(error), Some(id)) => {
@@ -281,13 +280,18 @@ impl Engine {
                     // Queue the plan's remaining conntrack flushes before giving up. They are for backends
                     // that have already been removed, so the next plan would not contain them.
                     let later = changes.iter().skip(index + 1);
-                    later.for_each(|change| self.queue_flush(change));
+                    later.for_each(|change| self.queue_flush(change, scope));
                     return Err(error);
                 }
             }
         }
         let links = changes.iter().flat_map(Change::new_router_links);
-        self.kernel.wait_for_carrier(links.collect())?;
+        for link in self.kernel.wait_for_carrier(links.collect())? {
+            // The kernel chose this id, which identifies the container in notifications.
+            if let Some(cached) = self.observed.router.links.get_mut(&link.index) {
+                cached.peer_nsid = link.peer_nsid;
+            }
+        }
         if applied_count > 0 {
             self.update_fast_path();
         }
@@ -302,7 +306,6 @@ impl Engine {
     }
 
     fn execute_change(&mut self, change: &Change) -> Result<(), KernelError> {
-        self.queue_flush(change);
         self.kernel.execute(change)?;
         self.observed
             .apply(change)
@@ -310,10 +313,14 @@ impl Engine {
     }
 
     /// Queues a conntrack flush if `change` asks for one.
-    fn queue_flush(&self, change: &Change) {
+    fn queue_flush(&self, change: &Change, scope: &Scope) {
         if let Change::FlushConntrack { addresses } = change {
+            let is_released = |address: &IpAddr| {
+                scope.locations.contains(address) && self.desired.tables.others.node_of(*address).is_none()
+            };
             self.flusher.flush(FlushRequest {
                 backends: addresses.clone(),
+                urgent: !addresses.iter().all(is_released),
                 host: self.desired.tables.node.host.iter().collect(),
                 endpoints: self.desired.endpoints.clone(),
                 namespaces: self.kernel.endpoints.clone(),
@@ -360,6 +367,7 @@ impl Engine {
     }
 
     fn reconcile_once(&mut self, selection: &Selection, scope: &Scope) -> Result<usize, KernelError> {
+        self.status.full_checks += 1;
         self.kernel.observe(selection, &mut self.observed)?;
         let changes = plan(&self.kernel.tag, &self.desired, &self.observed, scope);
         let applied_count = self.execute(&changes, scope)?;
@@ -368,85 +376,6 @@ impl Engine {
         }
         self.update_status();
         Ok(applied_count)
-    }
-
-    /// Reads kernel notifications and schedules a repair if they report external changes.
-    fn handle_notifications(&mut self, now: Instant) {
-        let (tag, selection) = (&self.kernel.tag, &mut self.pending);
-        if let Err(error) = self.watch.drain(tag, &self.desired, &self.observed, selection) {
-            tracing::warn!(%error, "cannot read kernel notifications; reading the full state");
-            self.pending.all = true;
-        }
-        if !self.pending.is_empty() && (self.observe_at.is_none() || self.pending.urgent) {
-            self.repairs
-                .retain(|repair| now.saturating_duration_since(*repair) < BACKOFF_WINDOW);
-            let backing_off = self.repairs.len() >= BACKOFF_THRESHOLD;
-            let wait = match (backing_off, self.pending.urgent) {
-                (true, _) => REPAIR_BACKOFF,
-                (false, true) => Duration::ZERO,
-                (false, false) => DEBOUNCE,
-            };
-            let at = now + wait;
-            self.observe_at = Some(self.observe_at.map_or(at, |planned| planned.min(at)));
-        }
-    }
-
-    /// Returns when [`Engine::run_due`] next has work to do.
-    fn next_deadline(&self) -> Option<Instant> {
-        let deadlines = self.observe_at.into_iter().chain(self.sweep_at);
-        let deadlines = deadlines.chain(self.retry_at).chain(self.mesh.poll_at);
-        deadlines.chain([self.legacy_poll_at]).min()
-    }
-
-    /// Runs the timers that have expired.
-    fn run_due(&mut self, now: Instant) {
-        if self.legacy_poll_at <= now {
-            self.legacy_poll_at = now + LEGACY_POLL_INTERVAL;
-            self.poll_legacy();
-        }
-        self.poll_mesh(now);
-        let sweep = self.sweep_at.is_some_and(|at| at <= now);
-        let rejected = self.retry_at.is_some_and(|at| at <= now);
-        if !sweep && !rejected && self.observe_at.is_none_or(|at| at > now) {
-            return;
-        }
-        if rejected {
-            self.pending.endpoints.extend(self.rejected.keys().cloned());
-            // Read the links again too: the missing parent of a macvlan or ipvlan network may exist by now.
-            self.pending.links.extend([Side::Router, Side::Host]);
-        }
-        let mut selection = std::mem::take(&mut self.pending);
-        self.observe_at = None;
-        let scope = Scope {
-            sweep,
-            ..Scope::whole()
-        };
-        if sweep {
-            self.sweep_at = None;
-            selection.all = true;
-        }
-        let before = self.observed.endpoints.len();
-        let crossing = self.overlapping_routes();
-        let mesh = self.observed.mesh.is_some();
-        match self.reconcile(&selection, &scope) {
-            Ok(0) => {}
-            // Adapting to another program's routes is not a repair, so it does not count towards the backoff.
-            Ok(changes) if self.overlapping_routes() != crossing => {
-                tracing::info!(changes, "adapted to a change in the host's routes");
-            }
-            Ok(_) if self.observed.mesh.is_some() && !mesh => {
-                tracing::info!("encrypted mesh device is ready");
-            }
-            Ok(changes) if self.observed.endpoints.len() == before => {
-                tracing::warn!(changes, "repaired external changes to the network");
-                self.status.healed += 1;
-                self.repairs.push(now);
-            }
-            Ok(_) => {}
-            Err(error) => {
-                tracing::error!(%error, "cannot reconcile the node's network; retrying");
-            }
-        }
     }
 }
 

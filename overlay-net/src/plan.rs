@@ -7,6 +7,7 @@
 mod bridging;
 mod cross_node;
 mod data_ports;
+pub(crate) mod destinations;
 mod endpoints;
 mod firewall;
 mod foreign;

@@ -4,22 +4,20 @@
 //! Runs in the namespace of the sockets. On a kernel without `INET_DIAG_DESTROY`, such clients wait for their
 //! own timeouts.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use rustix::io::Errno;
 
-use crate::netlink::{Batch, NetlinkError, Protocol, Socket};
+use crate::netlink::{Batch, Message, NetlinkError, Protocol, Socket};
 use crate::nft::Family;
 
-/// `SOCK_DIAG_BY_FAMILY`.
-const LIST: u16 = 20;
-/// The state mask that selects `TCP_SYN_RECV` sockets.
-const HALF_OPEN: u32 = 1 << 3;
-/// Length of `struct inet_diag_req_v2`.
-const REQUEST_LENGTH: usize = 56;
-/// The offsets of both ends' ports and addresses in `struct inet_diag_msg`.
-const ENDS: std::ops::Range<usize> = 4..40;
+/// `TCPDIAG_GETSOCK`. Unlike its successor `SOCK_DIAG_BY_FAMILY`, it lists both families at once.
+const GET_TCP: u16 = 18;
+/// `TCP_SYN_RECV`.
+const HALF_OPEN: u8 = 3;
+/// The offset of the socket's cookie, which follows its family, ports, addresses and link in both
+/// `struct inet_diag_req` and `struct inet_diag_msg`.
+const COOKIE_OFFSET: usize = 44;
 /// `SOCK_DESTROY`.
 const DESTROY: u16 = 21;
 /// `IPPROTO_TCP`.
@@ -33,6 +31,10 @@ pub(crate) struct Connection {
     /// The address that the client connected to: a VIP or a backend.
     pub(crate) to: SocketAddr,
 }
+
+/// A connection in `SYN_RECV`, as the start of its `struct inet_diag_msg`.
+#[derive(Debug)]
+pub(crate) struct Handshake([u8; COOKIE_OFFSET]);
 
 /// Destroys the client sockets of these connections in the calling thread's namespace. Ignores those that are
 /// already closed.
@@ -48,18 +50,39 @@ pub(crate) fn destroy(connections: &[Connection]) -> Result<(), NetlinkError> {
     }
 }
 
-/// Returns the raw addresses and ports of the connections in `SYN_RECV` in the calling thread's namespace.
-pub(crate) fn half_open() -> Result<BTreeSet<Vec<u8>>, NetlinkError> {
+/// Lists the pending handshakes in the calling thread's namespace. This walks the machine's whole table of
+/// connections.
+pub(crate) fn half_open() -> Result<Vec<Handshake>, NetlinkError> {
+    let any = Handshake([0; COOKIE_OFFSET]);
+    let each = |found: &mut Vec<_>, _, body: &[u8]| found.extend(body.first_chunk().copied().map(Handshake));
+    Socket::open(Protocol::SocketDiag)?.dump(GET_TCP, &any.request(), |_| {}, Vec::new, each)
+}
+
+/// Returns those of the handshakes that are still pending, by looking up each of them.
+pub(crate) fn still_half_open(handshakes: Vec<Handshake>) -> Result<Vec<Handshake>, NetlinkError> {
     let mut socket = Socket::open(Protocol::SocketDiag)?;
-    let mut all = BTreeSet::new();
-    for family in Family::ALL {
-        let mut request = vec![family.number(), TCP, 0, 0];
-        request.extend_from_slice(&HALF_OPEN.to_ne_bytes());
-        request.resize(REQUEST_LENGTH, 0);
-        let each = |found: &mut Vec<_>, _, body: &[u8]| found.extend(body.get(ENDS).map(<[u8]>::to_vec));
-        all.extend(socket.dump(LIST, &request, |_| {}, Vec::new, each)?);
+    let mut pending = Vec::new();
+    for handshake in handshakes {
+        let found = socket.get(GET_TCP, &handshake.request(), |_: &mut Message<'_>| {})?;
+        if found.is_some_and(|(_, body)| body.get(1) == Some(&HALF_OPEN)) {
+            pending.push(handshake);
+        }
     }
-    Ok(all)
+    Ok(pending)
+}
+
+impl Handshake {
+    /// Encodes a `struct inet_diag_req`.
+    fn request(&self) -> Vec<u8> {
+        let mut bytes = self.0.to_vec();
+        // No address lengths and no extensions.
+        bytes[1..4].fill(0);
+        // No socket cookie.
+        bytes.extend_from_slice(&[0xff; 8]);
+        bytes.extend_from_slice(&(1_u32 << HALF_OPEN).to_ne_bytes());
+        bytes.extend_from_slice(&[0; 4]);
+        bytes
+    }
 }
 
 /// Encodes a `struct inet_diag_req_v2`.

@@ -115,4 +115,6 @@ fn add_network(page: &mut Page, network: &NetStatus) {
     page.gauge("shoal_network_problems", help, count(network.problems.len()));
     let help = "Times that a part of the network was repaired after an external change";
     page.counter("shoal_network_repairs", help, number(network.healed));
+    let help = "Times that the node's whole network was compared with the desired state";
+    page.counter("shoal_network_full_checks", help, number(network.full_checks));
 }

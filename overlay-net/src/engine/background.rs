@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::KernelError;
 
@@ -63,6 +63,13 @@ impl<T> Background<T> {
     pub(super) fn put(&self, make: impl FnOnce(Option<T>) -> T) {
         self.mailbox.put(make);
     }
+
+    /// Changes the pending item, if there is one. Wakes the thread if `change` returns true.
+    pub(super) fn modify(&self, change: impl FnOnce(&mut T) -> bool) {
+        if self.mailbox.lock().item.as_mut().is_some_and(change) {
+            self.mailbox.changed.notify_one();
+        }
+    }
 }
 
 impl<T> Drop for Background<T> {
@@ -104,6 +111,12 @@ impl<T> Mailbox<T> {
     fn close(&self) {
         self.lock().closed = true;
         self.changed.notify_one();
+    }
+
+    /// Lets items accumulate for `duration`, unless the pending one is urgent or the mailbox is closed.
+    pub(super) fn pause(&self, duration: Duration, is_urgent: impl Fn(&T) -> bool) {
+        let waits = |state: &mut State<T>| !state.closed && !state.item.as_ref().is_some_and(&is_urgent);
+        drop(self.changed.wait_timeout_while(self.lock(), duration, waits));
     }
 
     /// Waits for an item, until `deadline` if there is one.

@@ -1,30 +1,43 @@
 //! Closes client sockets connected to stopped backends and flushes their conntrack entries.
 //!
-//! This runs on a background thread so that it does not delay network updates: its cost grows with the size
-//! of the conntrack table, which is large under load. Requests that arrive during a flush are merged into
-//! one. A flush cannot hit a new container, because a released address is not reused until long after.
+//! Finding them takes a scan of the machine's whole conntrack table. That runs on a background thread, and
+//! only if `destinations` shows that a backend may have connections. Requests that arrive during a scan or
+//! shortly after it are merged into one. The delay cannot hit a new container, because a released address
+//! is quarantined for much longer, and requests for other addresses are not delayed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use super::KernelError;
 use super::background::{Background, Next};
-use super::kernel::NamespaceRef;
-use crate::conntrack::{BackendConnections, Conntrack};
+use super::destinations::Destinations;
+use super::kernel::{Kernel, NamespaceRef};
+use crate::conntrack::Conntrack;
 use crate::desired::{Endpoint, EndpointId};
 use crate::namespace::{Namespace, NamespaceError};
 use crate::netlink::NetlinkError;
 use crate::sockets::{self, Connection};
 
+/// The pause after a scan, as a multiple of its duration. This limits scans to 5 % of a core.
+const PAUSE_FACTOR: u32 = 20;
+/// Maximum pause after a scan, far below the quarantine of released addresses.
+const MAX_PAUSE: Duration = Duration::from_secs(1);
+
 /// A handle to the flush thread.
 #[derive(Debug)]
-pub(super) struct ConntrackFlusher(Background<FlushRequest>);
+pub(super) struct ConntrackFlusher {
+    thread: Background<FlushRequest>,
+    destinations: Arc<Mutex<Destinations>>,
+}
 
 /// The stopped backends, and the namespaces that may contain their clients.
 #[derive(Debug)]
 pub(super) struct FlushRequest {
     pub(super) backends: BTreeSet<IpAddr>,
+    /// Whether an address may soon have new connections, which a delayed flush would break.
+    pub(super) urgent: bool,
     /// The host's addresses as containers see them.
     pub(super) host: BTreeSet<IpAddr>,
     pub(super) endpoints: BTreeMap<EndpointId, Arc<Endpoint>>,
@@ -36,6 +49,7 @@ struct ConntrackSockets {
     host: Namespace,
     host_conntrack: Conntrack,
     router_conntrack: Conntrack,
+    destinations: Arc<Mutex<Destinations>>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -47,7 +61,9 @@ enum FlushError {
 }
 
 impl ConntrackFlusher {
-    pub(super) fn start(host: &Namespace, router: &Namespace) -> Result<Self, KernelError> {
+    pub(super) fn start(kernel: &Kernel) -> Result<Self, KernelError> {
+        let (host, router) = (&kernel.host.namespace, &kernel.router.namespace);
+        let destinations = Arc::new(Mutex::new(router.enter(|| Destinations::record(&kernel.tag))?));
         let opened = |namespace: &Namespace| -> Result<Conntrack, FlushError> {
             Ok(namespace.enter(Conntrack::open)??)
         };
@@ -56,24 +72,49 @@ impl ConntrackFlusher {
                 host: host.clone(),
                 host_conntrack: opened(host)?,
                 router_conntrack: opened(router)?,
+                destinations: Arc::clone(&destinations),
             })
         };
         let mut sockets = open().map_err(|error| KernelError(format!("open conntrack sockets: {error}")))?;
-        let thread = Background::start("overlay-forget", move |mailbox| {
+        let thread = Background::<FlushRequest>::start("overlay-forget", move |mailbox| {
             while let Next::Item(request) = mailbox.next(None) {
+                if !lock(&sockets.destinations).may_contain(&request.backends) {
+                    continue;
+                }
+                let start = Instant::now();
                 sockets.flush(&request);
+                let pause = MAX_PAUSE.min(start.elapsed() * PAUSE_FACTOR);
+                mailbox.pause(pause, |pending| pending.urgent);
             }
-        });
-        thread.map(Self)
+        })?;
+        Ok(Self { thread, destinations })
     }
 
     /// Queues a flush. Does not block.
     pub(super) fn flush(&self, request: FlushRequest) {
-        self.0.put(|pending| match pending {
+        self.thread.put(|pending| match pending {
             None => request,
             Some(before) => before.merge(request),
         });
     }
+
+    /// Makes the pending flush urgent if `may_return` holds for its addresses.
+    pub(super) fn expedite(&self, may_return: impl FnOnce(&BTreeSet<IpAddr>) -> bool) {
+        self.thread.modify(|pending| {
+            pending.urgent = pending.urgent || may_return(&pending.backends);
+            pending.urgent
+        });
+    }
+
+    /// Returns false only if no connection leads to any of these addresses.
+    pub(super) fn may_have_connections(&self, addresses: &BTreeSet<IpAddr>) -> bool {
+        lock(&self.destinations).may_contain(addresses)
+    }
+}
+
+fn lock(destinations: &Mutex<Destinations>) -> MutexGuard<'_, Destinations> {
+    // Ignoring a poisoned lock is safe: an interrupted scan leaves every address possible.
+    destinations.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl FlushRequest {
@@ -81,7 +122,12 @@ impl FlushRequest {
     fn merge(self, later: Self) -> Self {
         let mut backends = self.backends;
         backends.extend(&later.backends);
-        Self { backends, ..later }
+        let urgent = self.urgent || later.urgent;
+        Self {
+            backends,
+            urgent,
+            ..later
+        }
     }
 
     /// Groups connections by the client's endpoint. `None` is the host.
@@ -107,26 +153,38 @@ impl ConntrackSockets {
     /// Closes the client sockets of the requested backends and deletes their conntrack entries. Failures are
     /// only logged; the clients then hang until their own timeouts.
     fn flush(&mut self, request: &FlushRequest) {
-        let found = match self.router_conntrack.find_by_backends(&request.backends) {
-            Ok(found) => found,
-            Err(error) => {
-                tracing::warn!(%error, "cannot list connections to a stopped backend");
-                BackendConnections::default()
-            }
-        };
-        for (endpoint_id, connections) in request.by_endpoint(found.clients) {
+        let recent = lock(&self.destinations).begin_scan();
+        let recent = recent.map(|recent| Some(&recent - &request.backends));
+        let mut remaining = Some(BTreeSet::new());
+        for result in [recent, self.flush_router(request), self.flush_host(request)] {
+            let found = result.unwrap_or_else(|error| {
+                tracing::warn!(%error, "cannot flush conntrack entries of a stopped backend");
+                None
+            });
+            remaining = remaining.zip(found).map(|(all, found)| &all | &found);
+        }
+        if let Some(remaining) = remaining {
+            lock(&self.destinations).finish_scan(remaining);
+        }
+    }
+
+    /// Flushes the router's connections, and returns the destinations of the remaining ones.
+    fn flush_router(&mut self, request: &FlushRequest) -> Result<Option<BTreeSet<IpAddr>>, NetlinkError> {
+        let mut found = self.router_conntrack.find_by_backends(&request.backends)?;
+        for (endpoint_id, connections) in request.by_endpoint(std::mem::take(&mut found.clients)) {
             if let Err(error) = self.close_sockets(request, endpoint_id, &connections) {
                 tracing::warn!(?endpoint_id, %error, "cannot close client sockets of a stopped backend");
             }
         }
-        let router = self.router_conntrack.delete(&found.entries);
-        let host = self.host_conntrack.find_by_backends(&request.backends);
-        let host = host.and_then(|found| self.host_conntrack.delete(&found.entries));
-        for result in [router, host] {
-            if let Err(error) = result {
-                tracing::warn!(%error, "cannot flush conntrack entries of a stopped backend");
-            }
-        }
+        self.router_conntrack.delete(&found.entries)?;
+        Ok(found.into_other_destinations())
+    }
+
+    /// Flushes the host's connections, and returns the destinations of the remaining ones.
+    fn flush_host(&mut self, request: &FlushRequest) -> Result<Option<BTreeSet<IpAddr>>, NetlinkError> {
+        let found = self.host_conntrack.find_by_backends(&request.backends)?;
+        self.host_conntrack.delete(&found.entries)?;
+        Ok(found.into_other_destinations())
     }
 
     /// Closes the client sockets of these connections, which all belong to one namespace.
@@ -160,6 +218,7 @@ mod tests {
     fn merges_pending_requests() {
         let request = |backend: &str| FlushRequest {
             backends: BTreeSet::from([backend.parse().unwrap()]),
+            urgent: backend.ends_with('2'),
             host: BTreeSet::new(),
             endpoints: BTreeMap::new(),
             namespaces: BTreeMap::new(),
@@ -167,5 +226,6 @@ mod tests {
         let joined = request("10.0.0.2").merge(request("10.0.0.3"));
         let backends: Vec<String> = joined.backends.iter().map(ToString::to_string).collect();
         assert_eq!(backends, ["10.0.0.2", "10.0.0.3"]);
+        assert!(joined.urgent);
     }
 }

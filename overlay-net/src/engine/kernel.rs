@@ -21,7 +21,7 @@ use crate::nft::{Family, NftSocket, Operation, TableName};
 use crate::observed::{Location, Side};
 use crate::plan::mesh::MESH_LINK;
 use crate::plan::{self, Change, Setting};
-use crate::rtnl::{Request, RouteSocket};
+use crate::rtnl::{LinkState, Request, RouteSocket};
 use crate::wireguard::{Device, DeviceError, Kind, MeshConfig, PeerChange};
 
 /// Access to the host, router and endpoint namespaces.
@@ -230,22 +230,24 @@ impl Kernel {
         Ok(link.map(|link| link.index))
     }
 
-    /// Waits until each of these router links has a carrier or is gone.
-    pub(super) fn wait_for_carrier(&mut self, mut links: Vec<u32>) -> Result<(), ChangeError> {
+    /// Waits until each of these router links has a carrier or is gone. Returns those that exist.
+    pub(super) fn wait_for_carrier(&mut self, mut links: Vec<u32>) -> Result<Vec<LinkState>, ChangeError> {
         let Self { router, carriers, .. } = self;
+        let mut states = BTreeMap::new();
         let ready = || {
-            let mut waiting = Vec::new();
-            for link in &links {
-                let state = router.links.link_by_index(*link)?;
-                waiting.extend(state.filter(|state| !state.has_carrier).map(|state| state.index));
+            for link in std::mem::take(&mut links) {
+                if let Some(state) = router.links.link_by_index(link)? {
+                    links.extend((!state.has_carrier).then_some(link));
+                    states.insert(link, state);
+                }
             }
-            links = waiting;
             Ok(links.is_empty())
         };
         wait(carriers, ready).map_err(|source| ChangeError::Netlink {
             change: "wait for a link",
             source,
-        })
+        })?;
+        Ok(states.into_values().collect())
     }
 
     fn write_sysctl(&mut self, side: Side, setting: &Setting, value: &str) -> Result<(), ChangeError> {

@@ -113,6 +113,7 @@ impl Engine {
     /// Rotates this node's key when it is old or a rotation was requested, after the next key has been
     /// announced to the other nodes.
     pub(super) fn rotate_own_key(&mut self, now: Instant) {
+        self.record_key_use();
         let others = &self.desired.tables.others;
         let (alone, announced) = (
             others.mesh().is_none(),
@@ -122,9 +123,6 @@ impl Engine {
             return;
         };
         let clock = SystemTime::now();
-        if !alone {
-            device.keys().record_use(clock);
-        }
         if device.keys().is_old(clock)
             && let Err(error) = device.keys().prepare()
         {
@@ -159,6 +157,13 @@ impl Engine {
         ) && let Err(error) = self.execute_change(&Change::Peers(vec![PeerChange::Listen(mesh.port)]))
         {
             self.record_mesh_failure(error.to_string());
+        }
+    }
+
+    /// Records that the key is in use, so that the next start can detect a clock that was set back.
+    pub(super) fn record_key_use(&mut self) {
+        if let (Some(device), Some(_)) = (&mut self.kernel.device, self.desired.tables.others.mesh()) {
+            device.keys().record_use(SystemTime::now());
         }
     }
 

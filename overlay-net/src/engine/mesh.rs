@@ -9,8 +9,10 @@ use super::{Engine, MeshStatus, RETRY_INTERVAL};
 use crate::plan::mesh::MESH_LINK;
 use crate::wireguard::Device;
 
-/// WireGuard peers rekey every two minutes.
+/// Interval between polls of a small device. WireGuard peers rekey every two minutes.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// A poll reads all allowed IPs, so each this many extend the interval by [`POLL_INTERVAL`].
+const ADDRESSES_PER_INTERVAL: usize = 500;
 
 /// Number of consecutive polls, one second apart, after which a missing device is reported.
 const MAX_MISSED_POLLS: u32 = 3;
@@ -24,6 +26,10 @@ pub(super) struct MeshMonitor {
     pub(super) poll_at: Option<Instant>,
     /// Number of consecutive polls that found no device.
     missed_polls: u32,
+    /// Whether a poll has found a device that is yet to be configured.
+    pub(super) is_new: bool,
+    /// When the use of the key is recorded next.
+    record_use_at: Option<Instant>,
 }
 
 impl Engine {
@@ -47,15 +53,21 @@ impl Engine {
     /// Polls the device if a poll is due, and schedules a repair if it has changed.
     pub(super) fn poll_mesh(&mut self, now: Instant) {
         if self.mesh.poll_at.is_some_and(|at| at > now) {
+            if self.mesh.record_use_at.is_none_or(|at| at <= now) {
+                self.mesh.record_use_at = Some(now + POLL_INTERVAL);
+                self.record_key_use();
+            }
             return;
         }
-        self.mesh.poll_at = Some(now + POLL_INTERVAL);
-        let before = self.observed.mesh.clone();
+        let before = self.observed.mesh.take();
         let handshakes = self.kernel.observe_mesh(&mut self.observed);
+        let peers = self.observed.mesh.iter().flat_map(|device| device.peers.values());
+        self.mesh.poll_at = Some(now + poll_interval(peers.map(|peer| peer.addresses.len()).sum()));
         let wanted = self.desired.tables.others.mesh().is_some();
         if wanted && self.observed.mesh != before {
             self.pending.links.insert(crate::observed::Side::Router);
             self.observe_at = Some(now);
+            self.mesh.is_new = before.is_none();
         }
         let missing = wanted && self.kernel.device.is_some() && self.observed.mesh.is_none();
         if missing {
@@ -101,6 +113,11 @@ impl Engine {
     }
 }
 
+fn poll_interval(addresses: usize) -> Duration {
+    let factor = addresses.div_ceil(ADDRESSES_PER_INTERVAL).max(1);
+    POLL_INTERVAL.saturating_mul(u32::try_from(factor).unwrap_or(u32::MAX))
+}
+
 /// Returns the device's status without any handshakes.
 pub(super) fn initial_status(device: &Device) -> MeshStatus {
     MeshStatus {
@@ -108,5 +125,21 @@ pub(super) fn initial_status(device: &Device) -> MeshStatus {
         next_key: device.next_key(),
         kind: device.kind(),
         handshakes: BTreeMap::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{POLL_INTERVAL, poll_interval};
+
+    #[test]
+    fn polls_read_a_bounded_number_of_addresses_per_second() {
+        assert_eq!(poll_interval(0), POLL_INTERVAL);
+        for addresses in [50, 500, 501, 5_000, 100_000] {
+            assert!(
+                addresses as u64 <= 50 * poll_interval(addresses).as_secs(),
+                "{addresses}"
+            );
+        }
     }
 }

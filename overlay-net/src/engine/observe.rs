@@ -23,8 +23,8 @@ pub(super) struct Selection {
     pub(super) links: BTreeSet<Side>,
     /// The nftables tables in these namespaces.
     pub(super) tables: BTreeSet<Side>,
-    /// The sysctls.
-    pub(super) settings: bool,
+    /// The router's links that notifications were about. The engine resolves them before it reads anything.
+    pub(super) router_links: BTreeSet<u32>,
     /// These endpoints.
     pub(super) endpoints: BTreeSet<EndpointId>,
     /// Whether to repair without the debounce delay, because packets are being misrouted.
@@ -42,6 +42,10 @@ impl Selection {
     pub(super) fn is_empty(&self) -> bool {
         *self == Self::default()
     }
+
+    pub(super) fn has_only_endpoints(&self) -> bool {
+        !self.all && self.links.is_empty() && self.tables.is_empty()
+    }
 }
 
 impl Kernel {
@@ -51,7 +55,7 @@ impl Kernel {
         selection: &Selection,
         observed: &mut Observed,
     ) -> Result<(), ChangeError> {
-        if selection.all || selection.settings || !selection.links.is_empty() {
+        if selection.all || !selection.links.is_empty() {
             self.observe_settings(observed)?;
         }
         for side in [Side::Host, Side::Router] {

@@ -37,6 +37,8 @@ pub struct NetStatus {
     pub routes: Vec<HostRoute>,
     /// Number of repairs after external changes.
     pub healed: u64,
+    /// Number of times that the whole desired state was compared with the kernel's.
+    pub full_checks: u64,
     /// The state of `shoal-net`.
     pub names: NamesState,
     /// Published ports that could not be bound, each with the process that uses it or the error. They forward
@@ -193,6 +195,9 @@ impl NetStatus {
         ports_taken: BTreeMap<PortKey, String>,
         dns_failures: &BTreeMap<EndpointId, String>,
     ) -> bool {
+        if self.names == names && self.ports_taken == ports_taken && self.dns_failures == *dns_failures {
+            return false;
+        }
         let before = self.external_problems();
         let mut new = Self {
             names,

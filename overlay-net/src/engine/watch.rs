@@ -3,19 +3,21 @@
 //!
 //! There are two pairs of listeners (rtnetlink and nftables): one in the host and one in the router. The
 //! router's pair also receives events from all endpoint namespaces, because their veth links give them ids in
-//! the router. Changes made by this process are ignored.
+//! the router. Changes made by this process are ignored, and so are notifications that cannot contradict the
+//! cached state, such as those of ARP.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::os::fd::{AsFd as _, BorrowedFd};
 
 use super::kernel::{ChangeError, Kernel, Sockets};
 use super::observe::Selection;
 use crate::address::Prefix;
 use crate::desired::{Desired, EndpointId, Tag};
-use crate::netlink::{Listener, NetlinkError, Notification, Protocol, attributes, u32_ne};
+use crate::netlink::{Listener, NetlinkError, Notification, Protocol, attributes, u16_ne, u32_ne};
+use crate::nft::Word;
 use crate::observed::{NamespaceState, Observed, Side};
 use crate::plan;
-use crate::rtnl::read_route;
+use crate::rtnl::{RTPROT_SHOAL, read_route};
 
 /// `RTNLGRP_*` for links, neighbours, addresses, routes, rules and netconf, in both families.
 const LINK_GROUPS: [u32; 10] = [1, 3, 5, 7, 8, 9, 11, 19, 24, 25];
@@ -33,8 +35,20 @@ const RTM_DELRULE: u16 = 33;
 const RTM_NEWNETCONF: u16 = 80;
 const IFF_UP: u32 = 1;
 const IFLA_MTU: u16 = 4;
-const IFLA_IFALIAS: u16 = 20;
 const NUD_PERMANENT: u16 = 0x80;
+const NDA_DST: u16 = 1;
+const AF_BRIDGE: u8 = 7;
+const RTPROT_KERNEL: u8 = 2;
+const NETCONFA_IFINDEX: u16 = 1;
+
+/// The part of the router's cached state that a notification may contradict.
+#[derive(Debug, PartialEq, Eq)]
+enum Outdated {
+    /// The link with this index, or one of its entries.
+    Link(u32),
+    /// Anything.
+    Namespace,
+}
 
 /// The listeners in the host and router namespaces.
 #[derive(Debug)]
@@ -113,14 +127,14 @@ impl Watch {
             own,
             endpoint_port_id,
         } = self;
-        let endpoints = endpoints_by_nsid(tag, observed);
         let ours = plan::table(tag, crate::nft::Family::V4).name;
         let is_external = |notification: &Notification<'_>| !own.contains(&notification.port_id);
         let complete = [
             host.links.drain(|notification| {
                 if notification.namespace.is_none()
                     && is_external(&notification)
-                    && (is_relevant(&notification) || changes_mtu(&notification, &observed.host))
+                    && (is_relevant(&notification, &observed.host)
+                        || changes_mtu(&notification, &observed.host))
                 {
                     selection.links.insert(Side::Host);
                     selection.urgent |= is_overlapping_route(&notification, &desired.tables.node.pools);
@@ -135,12 +149,22 @@ impl Watch {
                 }
             })?,
             router.links.drain(|notification| match notification.namespace {
-                None if is_external(&notification) && is_relevant(&notification) => {
-                    selection.links.insert(Side::Router);
-                    selection.endpoints.extend(endpoint_of_link(tag, &notification));
+                None if is_external(&notification) => {
+                    match outdated_in_router(&notification, &observed.router) {
+                        Some(Outdated::Link(index)) => drop(selection.router_links.insert(index)),
+                        Some(Outdated::Namespace) => drop(selection.links.insert(Side::Router)),
+                        None => {}
+                    }
                 }
-                Some(id) if notification.port_id != *endpoint_port_id && is_relevant(&notification) => {
-                    selection.endpoints.extend(endpoints.get(&id).cloned());
+                Some(nsid) if notification.port_id != *endpoint_port_id => {
+                    let id = endpoint_by_nsid(tag, observed, nsid);
+                    let is_outdated = |id: &EndpointId| {
+                        observed
+                            .endpoints
+                            .get(id)
+                            .is_some_and(|state| is_relevant(&notification, state))
+                    };
+                    selection.endpoints.extend(id.filter(is_outdated));
                 }
                 _ => {}
             })?,
@@ -158,46 +182,86 @@ impl Watch {
     }
 }
 
-/// Maps the namespace ids that endpoints have in the router to endpoint ids.
-fn endpoints_by_nsid(tag: &Tag, observed: &Observed) -> BTreeMap<u32, EndpointId> {
+/// Returns the endpoint whose namespace has this id in the router.
+fn endpoint_by_nsid(tag: &Tag, observed: &Observed, nsid: u32) -> Option<EndpointId> {
+    // The kernel reuses ids, so the link of an exited container may have the same one.
     let links = observed.router.links.values();
-    links
-        .filter_map(|link| {
-            Some((
-                link.peer_nsid?,
-                plan::endpoint_of(tag, &link.alias)?.parse().ok()?,
-            ))
-        })
-        .collect()
+    let mut ids = links
+        .filter(|link| link.peer_nsid == Some(nsid))
+        .filter_map(|link| plan::endpoint_of(tag, &link.alias)?.parse::<EndpointId>().ok());
+    ids.rfind(|id| observed.endpoints.contains_key(id))
 }
 
-/// Returns the endpoint whose router link was deleted, which usually means that its namespace is gone.
-fn endpoint_of_link(tag: &Tag, notification: &Notification<'_>) -> Option<EndpointId> {
-    let list = attributes(
-        notification
-            .body
-            .get(16..)
-            .filter(|_| notification.kind == RTM_DELLINK)?,
-    );
-    plan::endpoint_of(tag, list.text(IFLA_IFALIAS)?)?.parse().ok()
-}
-
-/// Returns whether the notification may report a deleted or changed object.
-fn is_relevant(notification: &Notification<'_>) -> bool {
+/// Returns whether the notification may report a deleted or changed object of this namespace.
+fn is_relevant(notification: &Notification<'_>, state: &NamespaceState) -> bool {
     match notification.kind {
-        RTM_DELLINK | RTM_DELADDR | RTM_DELROUTE | RTM_DELNEIGH | RTM_DELRULE | RTM_NEWNETCONF
-        | RTM_NEWROUTE => true,
-        RTM_NEWLINK => notification
-            .body
-            .get(8..)
-            .and_then(u32_ne)
-            .is_none_or(|flags| flags & IFF_UP == 0),
-        RTM_NEWNEIGH => {
-            let state = notification.body.get(8..).and_then(crate::netlink::u16_ne);
-            state.is_none_or(|state| state & NUD_PERMANENT == 0)
-        }
+        RTM_DELLINK | RTM_DELADDR | RTM_DELROUTE | RTM_DELRULE | RTM_NEWNETCONF | RTM_NEWROUTE => true,
+        RTM_NEWLINK => number_at(notification, 8).is_none_or(|flags| flags & IFF_UP == 0),
+        RTM_NEWNEIGH | RTM_DELNEIGH => removes_permanent_entry(notification, state).unwrap_or(true),
         _ => false,
     }
+}
+
+/// Classifies a notification from the router. Unlike in other namespaces, the plan does not depend on objects
+/// that the kernel adds there by itself.
+fn outdated_in_router(notification: &Notification<'_>, state: &NamespaceState) -> Option<Outdated> {
+    if !is_relevant(notification, state) {
+        return None;
+    }
+    let cached = number_at(notification, 4).filter(|index| state.links.contains_key(index));
+    let protocol = notification.body.get(5).copied();
+    match notification.kind {
+        RTM_NEWLINK if cached.is_none() => Some(Outdated::Namespace),
+        RTM_NEWLINK => {
+            // A link is down while the engine creates it. Its creation marks all flags as changed.
+            let changed = number_at(notification, 12)?;
+            cached
+                .filter(|_| changed & IFF_UP != 0 && changed != u32::MAX)
+                .map(Outdated::Link)
+        }
+        RTM_DELLINK | RTM_DELADDR | RTM_NEWNEIGH | RTM_DELNEIGH => cached.map(Outdated::Link),
+        RTM_NEWROUTE if protocol == Some(RTPROT_KERNEL) => None,
+        RTM_DELROUTE if protocol != Some(RTPROT_SHOAL) => None,
+        RTM_DELROUTE => match read_route(notification.body) {
+            Some(deleted) => {
+                let route = state
+                    .routes_to(deleted.route.to)
+                    .find(|route| route.via.link() == deleted.route.via.link())?;
+                Some(route.via.link().map_or(Outdated::Namespace, Outdated::Link))
+            }
+            None => Some(Outdated::Namespace),
+        },
+        // The router has no sysctls for single links. Negative indexes stand for `all` and `default`.
+        RTM_NEWNETCONF => {
+            let link = attributes(notification.body.get(4..)?)
+                .get(NETCONFA_IFINDEX)
+                .and_then(u32_ne);
+            link.is_none_or(|link| link.cast_signed() < 0)
+                .then_some(Outdated::Namespace)
+        }
+        _ => Some(Outdated::Namespace),
+    }
+}
+
+/// Returns whether a cached neighbour or FDB entry was deleted or is no longer permanent. Returns `None` if
+/// the notification is malformed.
+fn removes_permanent_entry(notification: &Notification<'_>, state: &NamespaceState) -> Option<bool> {
+    let (header, list) = notification.body.split_at_checked(12)?;
+    if notification.kind == RTM_NEWNEIGH && u16_ne(&header[8..])? & NUD_PERMANENT != 0 {
+        return Some(false);
+    }
+    let link = u32_ne(&header[4..])?;
+    if header[0] == AF_BRIDGE {
+        return Some(state.forwardings.iter().any(|entry| entry.link == link));
+    }
+    let address = attributes(list).get(NDA_DST)?;
+    let mut neighbours = state.neighbours.iter();
+    Some(neighbours.any(|known| known.link == link && Word::from(known.address).as_bytes() == address))
+}
+
+/// Reads a four-byte field of the notification's header.
+fn number_at(notification: &Notification<'_>, offset: usize) -> Option<u32> {
+    u32_ne(notification.body.get(offset..)?)
 }
 
 /// Returns whether the MTU of a known link changed.

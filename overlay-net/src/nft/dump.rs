@@ -212,7 +212,12 @@ impl NftSocket {
         )
     }
 
-    fn elements(&mut self, table: &TableName, set: &str) -> Result<BTreeMap<Key, Data>, NetlinkError> {
+    /// Dumps the elements of a set.
+    pub(crate) fn elements(
+        &mut self,
+        table: &TableName,
+        set: &str,
+    ) -> Result<BTreeMap<Key, Data>, NetlinkError> {
         let header = wire::header(table.family.number(), 0);
         self.0.dump(
             nft(wire::NFT_MSG_GETSETELEM),

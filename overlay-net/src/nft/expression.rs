@@ -282,6 +282,14 @@ impl Expression {
         })
     }
 
+    /// Adds the key to a dynamic set. Continues the rule only if that fails, as it does when the set is full.
+    pub fn add_or_continue(set: &str, key: Register) -> Self {
+        // The operation is NFT_DYNSET_OP_ADD, and the flag is NFT_DYNSET_F_INV.
+        Self::new("dynset", |m| {
+            m.text(1, set).u32_be(3, 0).u32_be(4, key.number()).u32_be(9, 1);
+        })
+    }
+
     /// Loads a map's value for the key. The rule stops if there is none.
     pub fn map_lookup(map: &str, key: Register, into: Register) -> Self {
         Self::new("lookup", |m| {

@@ -144,6 +144,8 @@ pub struct SetDefinition {
     pub key_length: u32,
     /// Whether keys are interval bounds.
     pub intervals: bool,
+    /// Whether rules add elements.
+    pub dynamic: bool,
     /// The value type.
     pub value: SetValue,
 }
@@ -220,6 +222,7 @@ impl SetDefinition {
             key_type,
             key_length,
             intervals: false,
+            dynamic: false,
             value,
         }
     }
@@ -231,7 +234,8 @@ impl SetDefinition {
             SetValue::Verdict | SetValue::Word { .. } => wire::NFT_SET_MAP,
         };
         let intervals = if self.intervals { wire::NFT_SET_INTERVAL } else { 0 };
-        map | intervals
+        let dynamic = if self.dynamic { wire::NFT_SET_EVAL } else { 0 };
+        map | intervals | dynamic
     }
 }
 

@@ -48,10 +48,7 @@ impl NftSocket {
         wrap_transaction(&mut batch, |batch| {
             for family in super::Family::ALL {
                 let header = wire::header(family.number(), 0);
-                batch.message(nft(wire::NFT_MSG_NEWTABLE), wire::CREATE, &header, |m| {
-                    m.text(wire::NFTA_TABLE_NAME, name);
-                    m.u32_be(wire::NFTA_TABLE_FLAGS, wire::NFT_TABLE_F_OWNER);
-                });
+                write_owned_table(batch, &header, name);
                 batch.message(nft(wire::NFT_MSG_NEWCHAIN), wire::CREATE, &header, |m| {
                     m.text(wire::NFTA_CHAIN_TABLE, name)
                         .text(wire::NFTA_CHAIN_NAME, "guard");
@@ -71,6 +68,31 @@ impl NftSocket {
             }
         });
         self.0.send_all(&batch)
+    }
+
+    /// Creates a table that only this socket can change and that disappears when the socket closes.
+    pub(crate) fn create_owned_table(
+        &mut self,
+        table: &TableName,
+        contents: &[Operation],
+    ) -> Result<(), NetlinkError> {
+        let (mut batch, mut sets) = (Batch::new(), 0);
+        wrap_transaction(&mut batch, |batch| {
+            write_owned_table(batch, &wire::header(table.family.number(), 0), &table.name);
+            for operation in contents {
+                write(batch, table, operation, &mut sets);
+            }
+        });
+        self.0.send_all(&batch)
+    }
+
+    /// Returns whether a set has this key.
+    pub(crate) fn contains(&mut self, table: &TableName, set: &str, key: Key) -> Result<bool, NetlinkError> {
+        let header = wire::header(table.family.number(), 0);
+        let found = self.0.get(nft(wire::NFT_MSG_GETSETELEM), &header, |m| {
+            write_elements(m, &table.name, set, std::iter::once((&key, &Data::None)));
+        })?;
+        Ok(found.is_some())
     }
 }
 
@@ -166,6 +188,13 @@ fn write(batch: &mut Batch, table: &TableName, operation: &Operation, sets: &mut
             }
         }
     }
+}
+
+fn write_owned_table(batch: &mut Batch, header: &[u8], name: &str) {
+    batch.message(nft(wire::NFT_MSG_NEWTABLE), wire::CREATE, header, |m| {
+        m.text(wire::NFTA_TABLE_NAME, name);
+        m.u32_be(wire::NFTA_TABLE_FLAGS, wire::NFT_TABLE_F_OWNER);
+    });
 }
 
 fn write_base(message: &mut Message<'_>, base: &BaseChain) {

@@ -59,6 +59,7 @@ pub(crate) const NFTA_SET_ID: u16 = 10;
 pub(crate) const NFT_SET_ANONYMOUS: u32 = 0x1;
 pub(crate) const NFT_SET_INTERVAL: u32 = 0x4;
 pub(crate) const NFT_SET_MAP: u32 = 0x8;
+pub(crate) const NFT_SET_EVAL: u32 = 0x20;
 pub(crate) const NFT_DATA_VERDICT: u32 = 0xffff_ff00;
 
 pub(crate) const NFTA_SET_ELEM_LIST_TABLE: u16 = 1;

@@ -10,6 +10,7 @@
     reason = "a test fails by panicking"
 )]
 
+mod churn;
 mod cluster;
 mod dns;
 mod dns_repair;
