@@ -78,7 +78,9 @@ fn rules(net: &Netns) -> Result<BTreeSet<String>> {
     for object in listing["nftables"].as_array().context("no list")? {
         let location =
             |object: &Value, name: &str| format!("{} {} {}", object["family"], object["table"], object[name]);
-        if let Some(set) = object.get("map").or(object.get("set")) {
+        if let Some(set) = object.get("map").or(object.get("set"))
+            && !is_filled_by_traffic(set)
+        {
             let elements = set["elem"].as_array();
             found.extend(
                 elements
@@ -94,6 +96,14 @@ fn rules(net: &Netns) -> Result<BTreeSet<String>> {
         }
     }
     Ok(found)
+}
+
+/// Returns whether the set records the destinations of connections. It is bounded, and each conntrack scan
+/// empties it.
+fn is_filled_by_traffic(set: &Value) -> bool {
+    set["table"]
+        .as_str()
+        .is_some_and(|table| table.ends_with("-destinations"))
 }
 
 /// Returns whether the rule is in a chain that picks one of N backends. Such a chain is created for the first

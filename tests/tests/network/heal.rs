@@ -145,13 +145,13 @@ fn router_network_is_repaired() -> Result<()> {
     let net = fixture.host.router()?;
     let tables = net.run("nft", "list tables")?;
     let mut commands = vec!["nft flush ruleset".to_owned()];
-    // Skip the `-guard` tables. They are owned by an open netlink socket, so other processes cannot delete
-    // them.
-    for table in tables.lines().filter(|table| !table.ends_with("-guard")) {
+    // Other processes cannot change a table that an open netlink socket owns.
+    let is_unowned = |table: &&str| !table.ends_with("-guard") && !table.ends_with("-destinations");
+    for table in tables.lines().filter(is_unowned) {
         commands.push(format!("nft delete {table}"));
     }
     // Flush every map, set and chain of every table.
-    for table in tables.lines().filter(|table| !table.ends_with("-guard")) {
+    for table in tables.lines().filter(is_unowned) {
         let listed = net.run("nft", &format!("list {table}"))?;
         let name = table.trim_start_matches("table ");
         for line in listed.lines() {
