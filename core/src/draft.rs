@@ -6,7 +6,8 @@
 
 use crate::{
     allocator::{
-        AddressAllocator, AddressesExhausted, PendingServices, RequestedPorts, TableProgress, reserved,
+        AddressAllocator, AddressesExhausted, GROWTH_RETRY_INTERVAL, PendingServices, RequestedPorts,
+        TableProgress, reserved,
     },
     model::{
         Attachment, IdGen, Network, NetworkId, Node, ResolvedNetworkUse, Service, Task, TaskId, Timestamp,
@@ -111,7 +112,15 @@ impl<'a> Draft<'a> {
             .iter()
             .copied()
             .filter(|id| static_attachment(id).is_none());
-        let mut allocated = self.allocator.allocate(&self.view, others, self.now)?.into_iter();
+        let allocated = self.allocator.allocate(&self.view, others, self.now);
+        let with_growth_retry = |mut exhausted: AddressesExhausted| {
+            if exhausted.growth_blocker.is_some() {
+                let retry_at = self.now.after(GROWTH_RETRY_INTERVAL);
+                exhausted.retry_at = Some(exhausted.retry_at.map_or(retry_at, |at| at.min(retry_at)));
+            }
+            exhausted
+        };
+        let mut allocated = allocated.map_err(with_growth_retry)?.into_iter();
         let attachments = networks
             .iter()
             .map(|id| static_attachment(id).or_else(|| allocated.next()));

@@ -8,6 +8,9 @@ mod containers;
 #[path = "planning/data.rs"]
 mod data;
 #[cfg(test)]
+#[path = "planning/growth.rs"]
+mod growth;
+#[cfg(test)]
 #[path = "planning/identity.rs"]
 mod identity;
 #[cfg(test)]

@@ -9,6 +9,7 @@ use crate::{
     calls::{App, Call, served},
     error::ApiError,
 };
+use ipnet::IpNet;
 use shoal_api::v1;
 use shoal_core::model::{DEFAULT_BRIDGE, Network};
 use shoal_docker_json::{Dialect, network};
@@ -101,6 +102,16 @@ impl NetworkSummary {
             self.host_gateway.into_iter().collect()
         }
     }
+}
+
+/// Returns the gateway in `subnet`, or else the first one of its IP family.
+pub(crate) fn gateway_of(subnet: IpNet, gateways: &[IpAddr]) -> Option<IpAddr> {
+    let of_family = gateways
+        .iter()
+        .filter(|gateway| gateway.is_ipv4() == subnet.addr().is_ipv4());
+    of_family
+        .min_by_key(|gateway| !subnet.contains(*gateway))
+        .copied()
 }
 
 /// Lists the networks that this node can use. Returns none if no manager is available.

@@ -8,8 +8,9 @@
 //! Used through a plan's draft or a request's transaction, which write each changed network once.
 
 use super::{
+    growth::{self, GrowthBlocker},
     quarantine::{QUARANTINE_PERIOD, TableProgress},
-    ranges::{addresses, dynamic_ranges},
+    ranges::{addresses, capacity, dynamic_ranges},
 };
 use crate::{
     model::{Attachment, Network, NetworkId, NodeId, QuarantinedRange, ResolvedNetworkUse, Timestamp},
@@ -34,6 +35,8 @@ pub(crate) struct AddressesExhausted {
     /// A node that has not confirmed dropping a released address, and so keeps it in quarantine past the
     /// normal period.
     pub(crate) lagging_node: Option<NodeId>,
+    /// Why the network did not grow, if it should have.
+    pub(crate) growth_blocker: Option<GrowthBlocker>,
 }
 
 /// Allocation state of the networks in which a transaction has allocated or released addresses.
@@ -46,6 +49,7 @@ pub(crate) struct AddressAllocator {
 
 #[derive(Debug)]
 struct Pool {
+    /// The network, with the subnets that this transaction has added.
     network: Arc<Network>,
     /// Inclusive ranges of the numbers available for dynamic allocation.
     dynamic_ranges: Vec<(u32, u32)>,
@@ -74,29 +78,16 @@ impl AddressAllocator {
         self.progress = progress;
     }
 
-    /// Allocates one address in each network, or none if any network is full. The caller must then add the
-    /// task or service that gets the addresses to the view.
+    /// Allocates one address in each network, or none if any network is full and does not grow. The caller
+    /// must then add the task or service that gets the addresses to the view.
     pub(crate) fn allocate<'a>(
         &mut self,
         view: &StoreView,
-        networks: impl Iterator<Item = &'a NetworkId> + Clone,
+        networks: impl Iterator<Item = &'a NetworkId>,
         now: Timestamp,
     ) -> Result<Vec<Attachment>, AddressesExhausted> {
-        let mut attachments = Vec::new();
-        for network in networks.clone() {
-            let exhausted = || AddressesExhausted {
-                network: network.clone(),
-                retry_at: None,
-                lagging_node: None,
-            };
-            let pool = self.pool(view, network).ok_or_else(exhausted)?;
-            let number = pool.next(view, now)?;
-            attachments.push(Attachment {
-                network: network.clone(),
-                number,
-                addresses: addresses(&pool.network, number),
-            });
-        }
+        let attachments = networks.map(|network| self.next(view, network, now));
+        let attachments = attachments.collect::<Result<Vec<_>, _>>()?;
         for attachment in &attachments {
             if let Some(pool) = self.pools.get_mut(&attachment.network) {
                 pool.last = attachment.number;
@@ -147,13 +138,12 @@ impl AddressAllocator {
     ) -> Option<String> {
         let mut parts = Vec::new();
         for used in networks {
-            let Some(pool) = self.pool(view, &used.network) else {
+            let next = self.next(view, &used.network, now);
+            let (Err(exhausted), Some(network)) = (next, view.network(&used.network)) else {
                 continue;
             };
-            let Err(exhausted) = pool.next(view, now) else {
-                continue;
-            };
-            let name = &pool.network.spec.name;
+            let name = &network.spec.name;
+            let blocker = exhausted.growth_blocker.map(|blocker| format!("; {blocker}"));
             let when = exhausted.retry_at.map_or_else(
                 || "none was released recently".to_owned(),
                 |at| {
@@ -164,8 +154,9 @@ impl AddressAllocator {
                 },
             );
             parts.push(format!(
-                "network {name:?} has no free address ({} in total); {when}",
-                pool.size()
+                "network {name:?} has no free address ({} in total){}; {when}",
+                capacity(network),
+                blocker.unwrap_or_default()
             ));
         }
         (!parts.is_empty()).then(|| parts.join("; "))
@@ -177,6 +168,7 @@ impl AddressAllocator {
         changed
             .filter_map(|(id, pool)| {
                 let mut network = Network::clone(view.network(id)?);
+                network.status.more.clone_from(&pool.network.status.more);
                 network.status.last = pool.last;
                 network.status.resting.clone_from(&pool.quarantined);
                 network
@@ -202,6 +194,50 @@ impl AddressAllocator {
     pub(crate) fn lagging_node(&self, network: &Network, now: Timestamp) -> Option<&NodeId> {
         let mut quarantined = network.status.resting.iter();
         quarantined.find_map(|range| self.progress.awaited(range, now))
+    }
+
+    /// Returns the network's next free address, and grows the network if it has none.
+    fn next(
+        &mut self,
+        view: &StoreView,
+        id: &NetworkId,
+        now: Timestamp,
+    ) -> Result<Attachment, AddressesExhausted> {
+        let missing = || AddressesExhausted {
+            network: id.clone(),
+            retry_at: None,
+            lagging_node: None,
+            growth_blocker: None,
+        };
+        // Each round adds a subnet, and a network has a limited number of them.
+        loop {
+            let pool = self.pool(view, id).ok_or_else(missing)?;
+            if let Some(exhausted) = &pool.exhausted {
+                return Err(exhausted.clone());
+            }
+            if let Some(number) = pool.next(view, now) {
+                return Ok(Attachment {
+                    network: id.clone(),
+                    number,
+                    addresses: addresses(&pool.network, number),
+                });
+            }
+            // Include the subnets that this transaction has added to any network.
+            let mut current = view.clone();
+            for network in self.changed_networks(view, now) {
+                current.put(network.into());
+            }
+            let grown = growth::grow(&current, current.network(id).ok_or_else(missing)?);
+            let pool = self.pool(view, id).ok_or_else(missing)?;
+            match grown {
+                Ok(Some(network)) => {
+                    pool.dynamic_ranges = dynamic_ranges(&network);
+                    pool.network = Arc::new(network);
+                    pool.changed = true;
+                }
+                refused => pool.exhausted = Some(pool.exhaustion(refused.err(), now)),
+            }
+        }
     }
 
     fn pool(&mut self, view: &StoreView, id: &NetworkId) -> Option<&mut Pool> {
@@ -234,11 +270,6 @@ impl Pool {
         self.dynamic_ranges.last().map_or(0, |(_, last)| *last)
     }
 
-    fn size(&self) -> u32 {
-        let sizes = self.dynamic_ranges.iter().map(|(first, last)| last - first + 1);
-        sizes.fold(0, u32::saturating_add)
-    }
-
     /// Returns the first dynamically allocatable number at or after `number`.
     fn next_dynamic(&self, number: u32) -> Option<u32> {
         let index = self.dynamic_ranges.partition_point(|(_, last)| *last < number);
@@ -247,31 +278,22 @@ impl Pool {
             .map(|(first, _)| number.max(*first))
     }
 
-    fn next(&mut self, view: &StoreView, now: Timestamp) -> Result<u32, AddressesExhausted> {
-        if let Some(exhausted) = &self.exhausted {
-            return Err(exhausted.clone());
-        }
+    fn next(&self, view: &StoreView, now: Timestamp) -> Option<u32> {
         let start = self.last.saturating_add(1);
-        let found = self
-            .search(view, start, self.highest(), now)
-            .or_else(|| self.search(view, 1, self.last.min(self.highest()), now));
-        found.ok_or_else(|| {
-            let ends = self
-                .quarantined
-                .iter()
-                .filter_map(|range| self.progress.next_check(range, now));
-            let exhausted = AddressesExhausted {
-                network: self.network.id.clone(),
-                retry_at: ends.min(),
-                lagging_node: self
-                    .quarantined
-                    .iter()
-                    .find_map(|range| self.progress.overdue(range, now))
-                    .cloned(),
-            };
-            self.exhausted = Some(exhausted.clone());
-            exhausted
-        })
+        self.search(view, start, self.highest(), now)
+            .or_else(|| self.search(view, 1, self.last.min(self.highest()), now))
+    }
+
+    fn exhaustion(&self, growth_blocker: Option<GrowthBlocker>, now: Timestamp) -> AddressesExhausted {
+        let ranges = || self.quarantined.iter();
+        let ends = ranges().filter_map(|range| self.progress.next_check(range, now));
+        let lagging_node = ranges().find_map(|range| self.progress.overdue(range, now));
+        AddressesExhausted {
+            network: self.network.id.clone(),
+            retry_at: ends.min(),
+            lagging_node: lagging_node.cloned(),
+            growth_blocker,
+        }
     }
 
     /// Returns the first free number in `from..=to`, skipping whole ranges of allocated and quarantined

@@ -174,6 +174,14 @@ pub(crate) fn dynamic_ranges(network: &Network) -> Vec<(u32, u32)> {
     runs
 }
 
+/// Returns the count of numbers available for dynamic allocation.
+pub(super) fn capacity(network: &Network) -> u32 {
+    let sizes = dynamic_ranges(network)
+        .into_iter()
+        .map(|(first, last)| last - first + 1);
+    sizes.fold(0, u32::saturating_add)
+}
+
 /// Returns the intersection of two lists of inclusive ranges.
 fn intersect(one: &[(u32, u32)], other: &[(u32, u32)]) -> Vec<(u32, u32)> {
     let pairs = one

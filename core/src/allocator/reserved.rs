@@ -43,7 +43,11 @@ pub(crate) fn reserve(
             continue;
         };
         let at = |rejection: Rejection| rejection.with_field(format!("task.networks[{n}].addresses"));
-        for attachment in static_attachments(network, used.addresses).map_err(at)? {
+        for mut attachment in static_attachments(network, used.addresses).map_err(at)? {
+            if used.addresses.v4.is_none() && holds_only_ipv6(view, preemptible.owner, &attachment) {
+                // The network may have grown to include this number. Keep the task's IPv4 address.
+                attachment.addresses.v4 = None;
+            }
             if let Some(user) = conflicting_service(view, &attachment, preemptible) {
                 let addresses: Vec<String> = attachment
                     .addresses
@@ -73,6 +77,15 @@ pub(crate) fn reserve(
         }
     }
     Ok(all)
+}
+
+/// Returns whether the service has reserved the attachment's number without an IPv4 address.
+fn holds_only_ipv6(view: &StoreView, service: Option<&ServiceId>, attachment: &Attachment) -> bool {
+    let service = service.and_then(|id| view.service(id));
+    let mut held = service.into_iter().flat_map(|service| &service.endpoint.reserved);
+    held.any(|held| {
+        (&held.network, held.number, held.addresses.v4) == (&attachment.network, attachment.number, None)
+    })
 }
 
 /// Reserves an IPv4 address for a service whose static IPv6 address has a number beyond the IPv4 subnets.

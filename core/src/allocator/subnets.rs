@@ -1,6 +1,6 @@
 //! Allocates subnets: the first one in the address pools that overlaps no other network and no host route.
 //!
-//! Called by `request` when a network is created. User-specified subnets are only checked.
+//! Called when a network is created or grows. User-specified subnets are only checked.
 
 use crate::{
     model::{Network, NodeId},

@@ -442,7 +442,12 @@ fn stack_updated(old: &Stack, new: &Stack) -> Option<Attributes> {
 }
 
 fn network_updated(old: &Network, new: &Network) -> Option<Attributes> {
-    Changes::default().finish(old.spec != new.spec)
+    let mut changes = Changes::default();
+    let [was, is] = [old, new].map(|network| network.status.ranges().collect::<Vec<_>>());
+    changes.add(["subnets.old", "subnets.new"], was, is, |subnets| {
+        Vec::from_iter(subnets.iter().map(ToString::to_string)).join(",")
+    });
+    changes.finish(old.spec != new.spec)
 }
 
 fn payload_updated(old: &Payload, new: &Payload) -> Option<Attributes> {

@@ -112,20 +112,22 @@ fn standalone_change(entry: &[Event], change: &Event, service: &Service) -> Opti
 }
 
 fn local_network_event(change: &Event, network: &Network) -> Option<ObjectEvent> {
-    let action = match visible_change(change)? {
-        EventKind::Created => "create",
-        EventKind::Removed => "destroy",
-        EventKind::Updated => return None,
+    let (action, mut attributes) = match visible_change(change)? {
+        EventKind::Created => ("create", Attributes::new()),
+        EventKind::Removed => ("destroy", Attributes::new()),
+        // Docker's local networks never change, so only growth is reported.
+        EventKind::Updated => {
+            let changes = update_attributes(change.old.as_ref()?, &change.object);
+            ("update", changes.filter(|changes| !changes.is_empty())?)
+        }
     };
-    let attributes = [
-        ("name", network.spec.name.clone()),
-        ("type", network.spec.driver.name().to_owned()),
-    ];
+    attributes.insert("name", network.spec.name.clone());
+    attributes.insert("type", network.spec.driver.name().to_owned());
     Some(ObjectEvent {
         kind: "network",
         action,
         id: network.id.to_string(),
-        attributes: attributes.into(),
+        attributes,
         is_cluster_scope: false,
     })
 }

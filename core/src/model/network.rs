@@ -173,7 +173,8 @@ pub struct NetworkStatus {
     /// The network's primary subnets. They overlap no other network.
     pub v4: Option<Ipv4Net>,
     pub v6: Option<Ipv6Net>,
-    /// Additional user-specified subnets.
+    /// Further subnets in the order of their address numbers: user-specified ones, or those that the
+    /// allocator added when the network was full.
     #[serde(default)]
     pub more: Vec<IpNet>,
     /// The last allocated address number. The next search starts after it.

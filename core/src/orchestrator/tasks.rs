@@ -206,9 +206,14 @@ fn no_address_detail(view: &StoreView, exhausted: &AddressesExhausted) -> String
         .lagging_node
         .as_ref()
         .map(|node| format!(", and {}", lagging_node_message(view, node)));
+    let blocker = exhausted
+        .growth_blocker
+        .as_ref()
+        .map(|blocker| format!("; {blocker}"));
     format!(
-        "network {name:?} has no address free{}",
-        lagging.unwrap_or_default()
+        "network {name:?} has no address free{}{}",
+        lagging.unwrap_or_default(),
+        blocker.unwrap_or_default()
     )
 }
 

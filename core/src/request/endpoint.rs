@@ -157,9 +157,16 @@ pub(super) fn no_address_error(
 ) -> Rejection {
     let network = view.network(&exhausted.network);
     let name = network.map_or("", |network| network.spec.name.as_str());
+    let blocker = exhausted
+        .growth_blocker
+        .as_ref()
+        .map(|blocker| format!("; {blocker}"));
     let rejection = Rejection::new(
         RejectionCode::Exhausted,
-        format!("network {name:?} has no address free for the service's VIP"),
+        format!(
+            "network {name:?} has no address free for the service's VIP{}",
+            blocker.unwrap_or_default()
+        ),
     );
     if let Some(node) = &exhausted.lagging_node {
         return rejection.with_hint(allocator::lagging_node_hint(view, node));
@@ -170,6 +177,9 @@ pub(super) fn no_address_error(
             rejection.with_hint(format!(
                 "released addresses are quarantined for a while: try again in {seconds} s"
             ))
+        }
+        None if exhausted.growth_blocker.is_some() => {
+            rejection.with_hint("scale down a service that uses it, or remove unused networks")
         }
         None => {
             rejection.with_hint("scale down a service that uses it, or use a network with a larger subnet")

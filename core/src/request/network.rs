@@ -1,7 +1,7 @@
 //! Creates and removes networks.
 //!
-//! A network's subnets are fixed at creation. A removed network is deleted at once if it has no addresses in
-//! use. Otherwise its name is freed at once, and the planner deletes it after the last quarantine ends.
+//! A removed network is deleted at once if it has no addresses in use. Otherwise its name is freed at once,
+//! and the planner deletes it after the last quarantine ends.
 
 mod options;
 mod owner;

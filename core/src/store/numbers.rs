@@ -19,6 +19,8 @@ pub(super) struct AddressIndex {
     holders: OrdSet<(NetworkId, u32, AddressHolder)>,
     /// Maximal runs of consecutive held numbers, mapping the first to the last.
     runs: OrdMap<(NetworkId, u32), u32>,
+    /// The count of held numbers of each network that has any.
+    counts: OrdMap<NetworkId, u32>,
 }
 
 /// Returns the addresses that a task holds. A finished task holds none.
@@ -73,6 +75,10 @@ impl AddressIndex {
             .map_or(number, |(_, last)| last.saturating_add(1))
     }
 
+    pub(super) fn count(&self, network: &NetworkId) -> u32 {
+        self.counts.get(network).copied().unwrap_or(0)
+    }
+
     fn change(&mut self, holder: &AddressHolder, old: &[Attachment], new: &[Attachment]) {
         if old == new {
             return;
@@ -90,6 +96,7 @@ impl AddressIndex {
         if self.run_with(network, number).is_some() {
             return;
         }
+        self.counts.insert(network.clone(), self.count(network) + 1);
         let before = number
             .checked_sub(1)
             .and_then(|before| self.run_with(network, before));
@@ -104,6 +111,10 @@ impl AddressIndex {
         let still = self.of_number(network, number).next().is_some();
         let Some((first, last)) = self.run_with(network, number).filter(|_| !still) else {
             return;
+        };
+        match self.count(network) {
+            0 | 1 => self.counts.remove(network),
+            count => self.counts.insert(network.clone(), count - 1),
         };
         self.runs.remove(&(network.clone(), first));
         if first < number {

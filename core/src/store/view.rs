@@ -333,6 +333,11 @@ impl StoreView {
         self.indexes.numbers.of_number(network, number)
     }
 
+    /// Returns how many of the network's address numbers are held.
+    pub(crate) fn held_count(&self, network: &NetworkId) -> u32 {
+        self.indexes.numbers.count(network)
+    }
+
     /// Returns the first address number at or after `number` that is not held.
     pub(crate) fn free_number(&self, network: &NetworkId, number: u32) -> u32 {
         self.indexes.numbers.free_from(network, number)

@@ -1,6 +1,6 @@
 //! Lists and inspects networks.
 
-use super::{NetworkSummary, PREDEFINED, all, get, not_found};
+use super::{NetworkSummary, PREDEFINED, all, gateway_of, get, not_found};
 use crate::{
     calls::App,
     containers::{self, view::network::endpoint_id},
@@ -110,7 +110,7 @@ fn load_balancer(summary: &NetworkSummary) -> Option<(String, Value)> {
     Some((key, entry))
 }
 
-/// Writes a predefined network. `bridge` has the subnet of `ingress`, which is among `networks` once the node
+/// Writes a predefined network. `bridge` has the subnets of `ingress`, which is among `networks` once the node
 /// is in a cluster.
 fn predefined((name, driver): (&str, &str), networks: &[NetworkSummary]) -> Value {
     let mut details = write_predefined(name, driver);
@@ -118,8 +118,14 @@ fn predefined((name, driver): (&str, &str), networks: &[NetworkSummary]) -> Valu
         return details;
     }
     let ingress = networks.iter().filter(|summary| summary.network.spec.ingress);
-    let configs = ingress
-        .map(|ingress| json!({"Subnet": ingress.network.status.v4, "Gateway": ingress.gateways().first()}));
+    let configs = ingress.flat_map(|ingress| {
+        let subnets = ingress
+            .network
+            .status
+            .ranges()
+            .filter(|subnet| subnet.addr().is_ipv4());
+        subnets.map(|subnet| json!({"Subnet": subnet, "Gateway": gateway_of(subnet, &ingress.gateways())}))
+    });
     details["IPAM"]["Config"] = configs.collect();
     details["Options"] = json!({"com.docker.network.bridge.default_bridge": "true", ENABLE_ICC: "true"});
     details

@@ -28,8 +28,12 @@ pub(super) fn check(view: &StoreView, events: &[&Event]) -> Result<(), String> {
             }
             Object::Network(network) => {
                 addresses = true;
-                if event.kind == EventKind::Created {
-                    check_routes(view, network)?;
+                let before = match &event.old {
+                    Some(Object::Network(old)) => old.status.ranges().collect(),
+                    _ => Vec::new(),
+                };
+                if event.kind != EventKind::Removed {
+                    check_subnets(view, network, &before)?;
                 }
             }
             Object::Cluster(_)
@@ -52,14 +56,30 @@ fn first_error(faults: Vec<String>) -> Result<(), String> {
     faults.into_iter().next().map_or(Ok(()), Err)
 }
 
-/// Checks that a network's subnets do not overlap any node's routes. Ignores very broad routes: those shorter
-/// than /8, such as the default route, and those larger than the address pool that the subnet came from.
-fn check_routes(view: &StoreView, network: &Network) -> Result<(), String> {
+/// Checks that a network keeps the subnets that it had `before`, and gains none if the user chose them.
+fn check_subnets(view: &StoreView, network: &Network, before: &[IpNet]) -> Result<(), String> {
+    let after: Vec<IpNet> = network.status.ranges().collect();
+    let may_gain = before.is_empty() || network.spec.subnets.is_empty();
+    match after.strip_prefix(before) {
+        Some(added) if may_gain || added.is_empty() => check_routes(view, network, added),
+        Some(_) | None => {
+            let name = &network.spec.name;
+            Err(format!(
+                "the subnets of network {name} changed from {before:?} to {after:?}"
+            ))
+        }
+    }
+}
+
+/// Checks that a network's new subnets do not overlap any node's routes. Ignores very broad routes: those
+/// shorter than /8, such as the default route, and those larger than the address pool that the subnet came
+/// from.
+fn check_routes(view: &StoreView, network: &Network, added: &[IpNet]) -> Result<(), String> {
     let overlap = |one: &IpNet, other: &IpNet| one.contains(other) || other.contains(one);
     let pools: Vec<IpNet> = view
         .cluster()
         .map_or_else(Vec::new, |cluster| cluster.spec.pools.iter().collect());
-    for range in network.status.ranges() {
+    for &range in added {
         let contains_pool = |route: &IpNet| {
             let mut enclosing = pools
                 .iter()

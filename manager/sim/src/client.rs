@@ -8,11 +8,11 @@ mod networks;
 use super::rng::Rng;
 use shoal_core::{
     model::{
-        Availability, Bytes, Cluster, ClusterId, ClusterSpec, ClusterStatus, ContainerSpec, CpuNanos,
-        Dependency, FailureAction, IdGen, Labels, Meta, Mode, Mount, MountSource, Node, NodeId, NodeSpec,
-        NodeState, NodeStatus, Placement, RequestId, Resources, RestartCondition, RestartPolicy, Role,
-        Service, ServiceSpec, StackSpec, StartCondition, TaskSpec, Timestamp, UpdateConfig, UpdateOrder,
-        WallTime,
+        AddressPools, Availability, Bytes, Cluster, ClusterId, ClusterSpec, ClusterStatus, ContainerSpec,
+        CpuNanos, Dependency, FailureAction, IdGen, Labels, Meta, Mode, Mount, MountSource, Node, NodeId,
+        NodeSpec, NodeState, NodeStatus, Placement, RequestId, Resources, RestartCondition, RestartPolicy,
+        Role, Service, ServiceSpec, StackSpec, StartCondition, TaskSpec, Timestamp, UpdateConfig,
+        UpdateOrder, WallTime,
     },
     rejection::RejectionCode,
     request::{Request, Response},
@@ -64,7 +64,14 @@ impl Client {
         let cluster = Cluster {
             id: ClusterId::mint(&mut ids),
             meta: Meta::default(),
-            spec: ClusterSpec::default(),
+            spec: ClusterSpec {
+                // Six addresses per subnet, so that networks have to grow.
+                pools: AddressPools {
+                    v4_subnet_length: 29,
+                    ..AddressPools::default()
+                },
+                ..ClusterSpec::default()
+            },
             status: ClusterStatus::default(),
         };
         let first = node(NodeId::mint(&mut ids), Role::Manager);

@@ -100,6 +100,7 @@ impl Worker {
                 },
                 engine_version: "0.1.0".to_owned(),
                 engine_labels: labels,
+                model_version: shoal_core::store::ENTRY_VERSION,
                 volumes: ["data".to_owned()].into(),
                 encryption: Some(NodeEncryption {
                     key: PublicKey([7; 32]),

@@ -11,6 +11,7 @@ mod durability;
 mod encrypted;
 mod examples;
 mod faults;
+mod growth;
 mod host_users;
 mod identity;
 mod images;

@@ -5,6 +5,7 @@
 
 use super::PlanResult;
 use crate::{
+    allocator::node_network_usage,
     limits::{MAX_NODE_BYTES, MAX_NODE_CONTAINERS, MAX_NODE_NETWORKS, MAX_NODE_PORTS, encoded_bytes},
     model::{NetworkSpec, NodeId},
     rejection::{Rejection, RejectionCode},
@@ -41,13 +42,11 @@ pub(super) fn check_count(containers: usize) -> PlanResult<()> {
 
 /// Rejects a network beyond the node's limit, or one that takes more of the cluster's pools than usual.
 pub(super) fn check_network(view: &StoreView, node: &NodeId, spec: &NetworkSpec) -> PlanResult<()> {
-    let owned = view.networks().filter(|network| {
-        let is_kept = !network.status.removed || view.holders(&network.id).next().is_some();
-        network.spec.node.as_ref() == Some(node) && is_kept
-    });
-    let found = owned.count() + 1;
+    let found = node_network_usage(view, node) + 1;
     if found > MAX_NODE_NETWORKS {
-        return Err(exceeded("networks", MAX_NODE_NETWORKS, found).with_hint("remove unused networks"));
+        let hint =
+            "remove unused networks; one that has grown counts once for each subnet of the default size";
+        return Err(exceeded("networks", MAX_NODE_NETWORKS, found).with_hint(hint));
     }
     let Some(pools) = view.cluster().map(|cluster| &cluster.spec.pools) else {
         return Ok(());

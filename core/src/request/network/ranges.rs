@@ -76,10 +76,14 @@ pub(super) fn allocate(tx: &mut Transaction<'_>, spec: &NetworkSpec) -> PlanResu
     Ok(status)
 }
 
-/// Stores the requested subnets. The first of each family becomes the primary one.
+/// Stores the requested subnets. The first of each family becomes the primary one. A family without any
+/// keeps the subnets that it inherited.
 fn set_requested(status: &mut NetworkStatus, subnets: &[IpNet]) {
     let (mut v4, mut v6) = (None, None);
-    status.more.clear();
+    let is_requested = |is_v4| subnets.iter().any(|subnet| subnet.addr().is_ipv4() == is_v4);
+    status
+        .more
+        .retain(|inherited| !is_requested(inherited.addr().is_ipv4()));
     for subnet in subnets {
         match subnet {
             IpNet::V4(net) if v4.is_none() => v4 = Some(*net),

@@ -3,7 +3,10 @@
 //! As in Docker, an endpoint has addresses, gateways and an id only while its container runs.
 
 use super::{ContainerView, Phase};
-use crate::{containers::links::is_links_network, networks::NetworkSummary};
+use crate::{
+    containers::links::is_links_network,
+    networks::{NetworkSummary, gateway_of},
+};
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 use shoal_core::model::{
@@ -214,9 +217,9 @@ impl ContainerView {
         let of_family = |is_v6: bool| {
             let found = endpoint.cidr(is_v6).split_once('/').filter(|_| is_attached);
             let (address, length) = found.unwrap_or_default();
-            let mut gateways = endpoint.gateways.iter().filter(|_| found.is_some());
-            let gateway = gateways.find(|gateway| gateway.is_ipv6() == is_v6);
-            let gateway = gateway.map(ToString::to_string).unwrap_or_default();
+            let subnet = found.and_then(|_| endpoint.cidr(is_v6).parse().ok());
+            let gateway = subnet.and_then(|subnet| gateway_of(subnet, &endpoint.gateways));
+            let gateway = gateway.map(|gateway| gateway.to_string()).unwrap_or_default();
             (address, length.parse::<u8>().unwrap_or(0), gateway)
         };
         let ((v4, v4_length, v4_gateway), (v6, v6_length, v6_gateway)) = (of_family(false), of_family(true));
