@@ -179,3 +179,17 @@ fn is_predefined(name: &str) -> bool {
 fn not_found(reference: &str) -> ApiError {
     ApiError::not_found(format!("network {reference} not found"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::gateway_of;
+
+    #[test]
+    fn gateway_belongs_to_the_subnet_if_possible() {
+        let gateways = ["fd00::1", "10.0.0.1", "10.0.8.1"].map(|gateway| gateway.parse().unwrap());
+        let of = |subnet: &str| gateway_of(subnet.parse().unwrap(), &gateways);
+        assert_eq!(of("10.0.8.7/22"), Some(gateways[2]));
+        assert_eq!(of("10.0.4.7/22"), Some(gateways[1]));
+        assert_eq!(of("fd00::7/64"), Some(gateways[0]));
+    }
+}

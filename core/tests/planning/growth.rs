@@ -19,7 +19,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 /// Longer than the interval at which a blocked network tries to grow again.
 const RETRY: Duration = Duration::from_secs(6);
 
-/// Creates a cluster of one worker whose subnets have six addresses. `ingress` takes an eighth of the pool.
+/// Creates a cluster of one worker whose subnets have six addresses. `ingress` prefers an eighth of the pool.
 fn small(pool: &str, version: u32) -> (World, NodeId) {
     let pools = AddressPools {
         v4: vec![pool.parse().unwrap()],
@@ -153,10 +153,10 @@ fn ingress_grows_until_the_pools_are_exhausted() {
     let (mut world, _) = small("10.0.0.0/27", ENTRY_VERSION);
     add_network(&mut world, "unused", &[]);
     run(&mut world, service("web", 22, &[]));
-    assert_eq!(running(&world), 20);
+    assert_eq!(running(&world), 18);
     let reason = why(&world, "web");
     assert!(
-        reason.contains("(20 in total); it cannot grow because the address pools have no free /29 subnet"),
+        reason.contains("(18 in total); it cannot grow because the address pools have no free /29 subnet"),
         "{reason}"
     );
     let reference = "unused".to_owned();
