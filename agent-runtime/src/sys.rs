@@ -59,6 +59,24 @@ pub(crate) fn exit_status(process: BorrowedFd<'_>) -> Option<i32> {
     (result == 0 && info.mask & PIDFD_INFO_EXIT != 0).then_some(info.exit_code)
 }
 
+/// Returns whether the calling thread has the scheduling policy `SCHED_OTHER`.
+pub(crate) fn has_default_policy() -> bool {
+    // SAFETY: the call takes no pointer.
+    let policy = unsafe { libc::syscall(libc::SYS_sched_getscheduler, 0) };
+    policy == libc::c_long::from(libc::SCHED_OTHER)
+}
+
+/// Sets `SCHED_RESET_ON_FORK` for the calling thread: its children do not inherit a negative nice value.
+pub(crate) fn reset_priority_on_fork() -> io::Result<()> {
+    let policy = libc::SCHED_OTHER | libc::SCHED_RESET_ON_FORK;
+    let priority: libc::c_int = 0;
+    // SAFETY: the kernel's `struct sched_param` is one `int`, which outlives the call.
+    match unsafe { libc::syscall(libc::SYS_sched_setscheduler, 0, policy, &raw const priority) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
 /// Registers a descriptor with the event loop.
 pub(crate) fn register_fd(descriptor: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: an `OwnedFd` refers to the same open descriptor for as long as the `AsyncFd` holds it.

@@ -2,6 +2,7 @@
 
 use anyhow::Context;
 use rustix::fs::Mode;
+use shoal_agent_runtime::priority;
 use shoal_node::args::{NodeArgs, NodeCommand};
 use shoal_node::config::NodeConfig;
 use shoal_node::{core_dump, daemon, down, file_limit, log, manual};
@@ -43,9 +44,12 @@ fn run(args: NodeArgs) -> anyhow::Result<()> {
     log::init(&config);
     file_limit::raise();
     core_dump::disable();
+    priority::raise_session();
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads.min(MAX_WORKER_THREADS))
+        // Only the event loop's threads park. Those for blocking work keep the default priority.
+        .on_thread_park(priority::raise_thread)
         .enable_all()
         .build()?;
     let result = runtime.block_on(async {
