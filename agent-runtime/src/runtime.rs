@@ -244,3 +244,10 @@ impl ContainerEntry {
         }
     }
 }
+
+/// Runs blocking work outside the event loop.
+async fn unblock<T: Send + 'static>(
+    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> std::io::Result<T> {
+    tokio::task::spawn_blocking(work).await?
+}

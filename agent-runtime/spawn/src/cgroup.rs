@@ -8,6 +8,7 @@ mod block_io;
 mod v1;
 
 use std::fs;
+use std::io::{self, Write as _};
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
@@ -98,7 +99,7 @@ pub(crate) fn apply_limits(cgroup: &Cgroup, mut resources: LinuxResources) -> Re
 /// Joins every v1 hierarchy. For v2, see [`open_v2`].
 pub(crate) fn join_v1(cgroup: &Cgroup) -> Result<(), Failure> {
     for dir in cgroup.directories() {
-        fs::write(dir.join("tasks"), "0").context(format_args!("joining cgroup {}", dir.display()))?;
+        write_file(&dir.join("tasks"), "0").context(format_args!("joining cgroup {}", dir.display()))?;
     }
     Ok(())
 }
@@ -198,6 +199,16 @@ fn directory(hierarchy: &Hierarchy, path: &str) -> PathBuf {
     hierarchy.mount_point.join(path.trim_start_matches('/'))
 }
 
+/// Writes a control file. `fs::write` would truncate it, which takes the write lock of the whole hierarchy.
+fn write_file(path: &Path, value: &str) -> io::Result<()> {
+    let mut file = fs::File::options()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(path)?;
+    file.write_all(value.as_bytes())
+}
+
 fn open_directory(path: &Path) -> Result<OwnedFd, Failure> {
     openat(
         CWD,
@@ -213,7 +224,10 @@ fn open_directory(path: &Path) -> Result<OwnedFd, Failure> {
 fn enable_controllers(root: &Path, directory: &Path) {
     let available = fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default();
     for controller in available.split_ascii_whitespace() {
-        let _best_effort = fs::write(directory.join("cgroup.subtree_control"), format!("+{controller}"));
+        let _best_effort = write_file(
+            &directory.join("cgroup.subtree_control"),
+            &format!("+{controller}"),
+        );
     }
 }
 
@@ -228,7 +242,7 @@ fn inherit_cpuset(hierarchy: &Hierarchy, directory: &Path) -> Result<(), Failure
         if own.trim().is_empty() {
             let inherited = fs::read_to_string(parent.join(name))
                 .context(format_args!("reading {name} of the parent"))?;
-            fs::write(directory.join(name), inherited.trim()).context(format_args!("setting {name}"))?;
+            write_file(&directory.join(name), inherited.trim()).context(format_args!("setting {name}"))?;
         }
     }
     Ok(())

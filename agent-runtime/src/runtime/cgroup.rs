@@ -15,8 +15,8 @@ use shoal_run_dir::pid::has_ended;
 use shoal_run_dir::request::{Cgroup, Hierarchy};
 use tokio::time::Instant;
 
-use super::freezer;
 use super::process::Process;
+use super::{freezer, unblock};
 use crate::host::{CgroupHierarchy, CgroupLayout, CgroupVersion};
 
 /// How long to wait for processes to exit after SIGKILL. That takes milliseconds, unless they are blocked on
@@ -107,23 +107,32 @@ pub(super) async fn kill_all(cgroup: &Cgroup) -> Result<(), StuckProcess> {
     }
 }
 
-/// Removes the cgroup from every hierarchy, and its parent if that is now empty.
-pub(super) async fn remove(cgroup: &Cgroup) -> io::Result<()> {
-    let deadline = Instant::now() + REMOVE_TIMEOUT;
-    for directory in cgroup.directories() {
-        loop {
-            match remove_tree(&directory, MAX_DEPTH) {
-                Ok(()) => break,
-                Err(error) if Instant::now() >= deadline => return Err(error),
-                Err(_busy) => tokio::time::sleep(POLL_INTERVAL).await,
+/// Removes the cgroup from every hierarchy, and its parent if that is now empty. Fails if it is in use.
+pub(super) async fn try_remove(cgroup: &Cgroup) -> io::Result<()> {
+    let directories: Vec<_> = cgroup.directories().collect();
+    // Each `rmdir` waits for a lock that the whole machine shares.
+    unblock(move || {
+        for directory in directories {
+            remove_tree(&directory, MAX_DEPTH)?;
+            if let Some(parent) = directory.parent() {
+                // Fails if other containers remain.
+                let _not_empty = fs::remove_dir(parent);
             }
         }
-        if let Some(parent) = directory.parent() {
-            // Fails if other containers remain.
-            let _not_empty = fs::remove_dir(parent);
+        Ok(())
+    })
+    .await
+}
+
+/// Like [`try_remove`], but waits for the cgroup to become unused.
+pub(super) async fn remove(cgroup: &Cgroup) -> io::Result<()> {
+    let deadline = Instant::now() + REMOVE_TIMEOUT;
+    loop {
+        match try_remove(cgroup).await {
+            Err(_busy) if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
+            result => return result,
         }
     }
-    Ok(())
 }
 
 /// Returns the sorted PIDs of the live processes in the cgroup and its descendants.
@@ -158,15 +167,20 @@ fn children(directory: &Path) -> Vec<PathBuf> {
 }
 
 fn remove_tree(directory: &Path, depth: usize) -> io::Result<()> {
+    let remove = || match fs::remove_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    };
+    // Few cgroups have children, and listing one is expensive.
+    if remove().is_ok() {
+        return Ok(());
+    }
     if depth > 0 {
         for child in children(directory) {
             remove_tree(&child, depth - 1)?;
         }
     }
-    match fs::remove_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
-    }
+    remove()
 }
 
 /// Filters `/proc/self/mountinfo` to the cgroup mounts that are reachable by their path. A mount can be

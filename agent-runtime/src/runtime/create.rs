@@ -20,7 +20,7 @@ use crate::payloads::PayloadFiles;
 
 use super::bundle::{self, BundleInputs, io_error};
 use super::client::{self, ShimClient, unexpected};
-use super::{Inner, Runtime};
+use super::{Inner, Runtime, unblock};
 
 /// Error from creating a container. Any partial state is rolled back.
 #[derive(Debug, thiserror::Error)]
@@ -150,9 +150,11 @@ impl Runtime {
         let spec = Arc::new(spec);
         let rootfs = self.write_bundle(&spec, directory, rootfs).await?;
         self.inner.crash_point("shoald.create.4-bundle-written");
+        let (inner, id) = (Arc::clone(&self.inner), spec.id.clone());
+        let launched = unblock(move || launch_shim(&inner, &id, rootfs)).await;
+        launched.map_err(io_error(&spec, "starting its shim"))?.detach();
         let spawn = self.inner.spawn.descriptor();
         let spawn = spawn.map_err(io_error(&spec, "copying shoal-spawn into memory"))?;
-        launch_shim(&self.inner, &spec, directory, rootfs).map_err(io_error(&spec, "starting its shim"))?;
         self.inner.crash_point("shoald.create.5-shim-running");
         let shim = ShimClient::connect(directory.path())
             .await
@@ -291,24 +293,40 @@ fn check_existing(directory: &RunDir, spec: &ContainerSpec) -> Existing {
 }
 
 /// Starts the shim in the run directory, passing the listening socket as stdin and the snapshot's lock as
-/// stdout.
-fn launch_shim(
-    inner: &Inner,
-    spec: &ContainerSpec,
-    directory: &RunDir,
-    rootfs: Rootfs,
-) -> std::io::Result<()> {
+/// stdout. Blocks until the new process has been scheduled and has called `execve`.
+fn launch_shim(inner: &Inner, id: &ContainerId, rootfs: Rootfs) -> std::io::Result<LaunchedShim> {
+    // The first call copies `shoal-spawn`, so make it here rather than on the event loop.
+    inner.spawn.descriptor()?;
+    let directory = inner.run_dir(id);
     let listener = client::listen_in(directory.path())?;
-    let mut child = tokio::process::Command::new(&inner.config.shim)
+    let child = tokio::process::Command::new(&inner.config.shim)
         .arg(&inner.config.tag)
-        .arg(spec.id.as_str())
+        .arg(id.as_str())
         .current_dir(directory.path())
         .env_clear()
         .stdin(Stdio::from(listener))
         .stdout(Stdio::from(rootfs.lock))
         .stderr(Stdio::null())
         .spawn()?;
-    // The shim outlives the daemon, but the daemon must reap it if it exits first.
-    tokio::spawn(async move { child.wait().await });
-    Ok(())
+    Ok(LaunchedShim(Some(child)))
+}
+
+/// A new shim. Dropping it kills the shim, because the creation was cancelled while it was being launched.
+struct LaunchedShim(Option<tokio::process::Child>);
+
+impl LaunchedShim {
+    fn detach(mut self) {
+        if let Some(mut child) = self.0.take() {
+            // The shim outlives the daemon, but the daemon must reap it if it exits first.
+            tokio::spawn(async move { child.wait().await });
+        }
+    }
+}
+
+impl Drop for LaunchedShim {
+    fn drop(&mut self) {
+        if let Some(child) = &mut self.0 {
+            let _already_exited = child.start_kill();
+        }
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use shoal_images::image::ImageConfig;
 use shoal_run_dir::layout::{self, CONTAINERS, RunDir};
@@ -12,7 +13,7 @@ use crate::container::signal::Signal;
 use crate::container::spec::ContainerSpec;
 use crate::container::status::{ContainerState, ContainerStatus};
 
-use super::{Inner, Runtime, bundle, exit_monitor, freezer};
+use super::{Inner, Runtime, bundle, exit_monitor, freezer, unblock};
 
 /// Error from listing containers.
 #[derive(Debug, thiserror::Error)]
@@ -31,23 +32,26 @@ pub enum ListError {
 impl Runtime {
     /// Returns all containers sorted by ID, including exited ones that have not been removed. Omits internal
     /// containers.
-    #[expect(
-        clippy::unused_async,
-        reason = "async so that a remote runtime could offer the same API"
-    )]
     pub async fn list(&self) -> Result<Vec<ContainerStatus>, ListError> {
-        let mut ids = self.inner.container_ids()?;
-        {
-            let internal = self.inner.internal();
-            ids.retain(|id| !internal.contains(id));
-        }
-        ids.iter()
-            .filter_map(|id| self.inner.status(id).transpose())
-            .collect()
+        let inner = Arc::clone(&self.inner);
+        let listed = unblock(move || Ok(inner.list())).await;
+        listed.map_err(|source| ListError::Read {
+            path: self.inner.config.run_dir.clone(),
+            source,
+        })?
     }
 }
 
 impl Inner {
+    fn list(&self) -> Result<Vec<ContainerStatus>, ListError> {
+        let mut ids = self.container_ids()?;
+        {
+            let internal = self.internal();
+            ids.retain(|id| !internal.contains(id));
+        }
+        ids.iter().filter_map(|id| self.status(id).transpose()).collect()
+    }
+
     /// Returns the sorted IDs of all containers that have a run directory.
     pub(super) fn container_ids(&self) -> Result<Vec<ContainerId>, ListError> {
         let path = self.config.run_dir.join(CONTAINERS);

@@ -77,14 +77,18 @@ impl Runtime {
         kill_main_process(&directory).map_err(failed("the main process"))?;
         freezer::thaw(&group).map_err(failed("the cgroup freeze"))?;
         self.stop_shim(id, &directory).await.map_err(failed("the shim"))?;
-        cgroup::kill_all(&group)
-            .await
-            .map_err(|stuck| RemoveError::Stuck {
+        // Usually no process is left, and removing the cgroup proves that.
+        let is_removed = cgroup::try_remove(&group).await.is_ok();
+        if !is_removed && let Err(stuck) = cgroup::kill_all(&group).await {
+            return Err(RemoveError::Stuck {
                 id: id.clone(),
                 pid: stuck.0,
-            })?;
+            });
+        }
         self.inner.crash_point("shoald.remove.2-killed");
-        cgroup::remove(&group).await.map_err(failed("the cgroup"))?;
+        if !is_removed {
+            cgroup::remove(&group).await.map_err(failed("the cgroup"))?;
+        }
         self.inner.crash_point("shoald.remove.3-cgroup-gone");
         let released = self.inner.snapshots.release(id.as_str()).await;
         released
@@ -92,7 +96,7 @@ impl Runtime {
             .map_err(failed("the snapshot"))?;
         self.inner.crash_point("shoald.remove.4-snapshot-released");
         let volumes = volumes::volume_names(&directory);
-        match fs::remove_dir_all(directory.path()) {
+        match tokio::fs::remove_dir_all(directory.path()).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             other => other.map_err(failed("the run directory"))?,
         }

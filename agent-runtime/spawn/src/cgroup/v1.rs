@@ -3,13 +3,12 @@
 //! `libcgroups` writes the same values, but parses `/proc` again for every controller. It remains the
 //! fallback for limits that are not handled here: see [`supports`].
 
-use std::fs;
 use std::path::Path;
 
 use oci_spec::runtime::{LinuxCpu, LinuxDeviceCgroup, LinuxMemory, LinuxResources};
 use shoal_run_dir::request::Cgroup;
 
-use super::missing_controller;
+use super::{missing_controller, write_file};
 use crate::devices;
 use crate::failure::{Context, Failure};
 
@@ -99,7 +98,7 @@ fn allow_devices(dir: &Path, rules: &[LinuxDeviceCgroup]) -> Result<(), Failure>
 }
 
 fn write(dir: &Path, name: &str, value: &str) -> Result<(), Failure> {
-    fs::write(dir.join(name), value).context(format_args!("setting {name} to {value}"))
+    write_file(&dir.join(name), value).context(format_args!("setting {name} to {value}"))
 }
 
 #[cfg(test)]
