@@ -41,6 +41,7 @@ pub mod task;
 mod task_runner;
 #[cfg(test)]
 mod testing;
+mod throttle;
 pub mod translate;
 mod volumes;
 mod worker;

@@ -14,6 +14,7 @@ use crate::ports;
 use crate::runtime::TaskRuntime;
 use crate::storage::Storage;
 use crate::task::{ExistingContainer, Failure, ImageFacts, StartedProcess};
+use crate::throttle::Throttle;
 use crate::translate;
 use futures::StreamExt;
 use shoal_agent_runtime::{
@@ -24,8 +25,10 @@ use shoal_core::error_chain;
 use shoal_core::model::{Hook, NetworkMode, TaskId, is_project_image};
 use shoal_images::image::{Digest, ImageConfig, Progress, Reference};
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long to keep reading after a probe or hook exits. Output may arrive late, but child processes could
@@ -46,6 +49,9 @@ pub struct NodeRuntime {
     payloads: PayloadCache,
     docker: DockerSocket,
     storage: Storage,
+    creations: Arc<Throttle>,
+    /// Separate from `creations`, so that a backlog of starts does not delay stops.
+    removals: Arc<Throttle>,
 }
 
 impl NodeRuntime {
@@ -64,6 +70,8 @@ impl NodeRuntime {
             payloads,
             docker,
             storage,
+            creations: Arc::default(),
+            removals: Arc::default(),
         }
     }
 
@@ -267,7 +275,8 @@ impl TaskRuntime for NodeRuntime {
         }
         spec.payloads = payloads::files(task);
         let payloads = self.payloads.get(id, task);
-        let created = self.runtime.create_with(spec, payloads.as_deref()).await;
+        let creating = Box::pin(self.runtime.create_with(spec, payloads.as_deref()));
+        let created = self.creations.run(creating).await;
         created.map_err(|error| Failure {
             message: error_chain(&error),
             exit_code: match &error {
@@ -413,10 +422,8 @@ impl TaskRuntime for NodeRuntime {
             Some(task) => self.anonymous_volumes(id, task).await,
             None => None,
         };
-        self.runtime
-            .remove(id)
-            .await
-            .map_err(|error| to_failure(&error))?;
+        let removed = self.removals.run(Box::pin(self.runtime.remove(id))).await;
+        removed.map_err(|error| to_failure(&error))?;
         let volumes = match volumes {
             Some(volumes) => volumes,
             None => self.find_anonymous_volumes(id).await,
@@ -462,6 +469,14 @@ impl TaskRuntime for NodeRuntime {
             tracing::warn!(error = %error_chain(&error), "cannot list container logs; orphaned ones are kept");
             Vec::new()
         })
+    }
+
+    async fn orphaned_log_sizes(&self) -> BTreeMap<ContainerId, u64> {
+        let logs = self.runtime.orphaned_logs().await.unwrap_or_else(|error| {
+            tracing::warn!(error = %error_chain(&error), "cannot measure the logs of removed containers");
+            Vec::new()
+        });
+        logs.into_iter().map(|log| (log.id, log.bytes)).collect()
     }
 
     async fn remove_logs(&self, id: &ContainerId) {

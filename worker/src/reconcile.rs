@@ -46,34 +46,37 @@ pub enum Action {
 
 /// Returns the actions that bring the observed state to the desired one.
 pub fn reconcile(desired: &BTreeMap<TaskId, AssignedTask>, observed: &Observed<'_>) -> Vec<Action> {
-    let assigned = desired
-        .iter()
-        .filter_map(|(id, task)| match observed.runners.get(id) {
-            None => Some(Action::Start(id.clone())),
-            // The task was assigned again while its old runner is cleaning up. It starts once that runner has
-            // exited.
-            Some(runner) if runner.leaving => None,
-            Some(runner)
-                if runner.desired < task.desired
-                    || runner.hold != task.hold
-                    || runner.settings != task.live_settings() =>
-            {
-                Some(Action::SetDesired(id.clone(), task.desired, task.hold))
-            }
-            Some(_) => None,
-        });
-    let unassigned = observed
-        .runners
-        .iter()
-        .filter(|(id, runner)| !runner.leaving && !desired.contains_key(id))
-        .map(|(id, _)| Action::Release(id.clone()));
+    let unassigned = observed.runners.keys().filter(|id| !desired.contains_key(id));
+    let tasks = (desired.keys().chain(unassigned))
+        .filter_map(|id| reconcile_task(id, desired.get(id), observed.runners.get(id)));
     let orphans = observed
         .containers
         .unwrap_or_default()
         .iter()
         .filter(|container| is_orphan(container, desired, observed.runners))
         .map(|container| Action::RemoveOrphan((*container).clone()));
-    assigned.chain(unassigned).chain(orphans).collect()
+    tasks.chain(orphans).collect()
+}
+
+/// Returns the action that one task needs, given its assignment and its runner.
+pub fn reconcile_task(
+    id: &TaskId,
+    task: Option<&AssignedTask>,
+    runner: Option<&RunnerState>,
+) -> Option<Action> {
+    match (task, runner) {
+        (None, None) => None,
+        (Some(_), None) => Some(Action::Start(id.clone())),
+        // If the task was assigned again, it starts once its old runner has exited.
+        (_, Some(runner)) if runner.leaving => None,
+        (None, Some(_)) => Some(Action::Release(id.clone())),
+        (Some(task), Some(runner)) => {
+            let has_changed = runner.desired < task.desired
+                || runner.hold != task.hold
+                || runner.settings != task.live_settings();
+            has_changed.then(|| Action::SetDesired(id.clone(), task.desired, task.hold))
+        }
+    }
 }
 
 fn is_orphan(

@@ -11,6 +11,7 @@ use crate::task::{ExistingContainer, Failure, ImageFacts, StartedProcess};
 use shoal_agent_runtime::{ContainerId, Exit, Signal};
 use shoal_core::model::{Hook, TaskId};
 use shoal_images::image::Progress;
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::path::PathBuf;
 
@@ -76,5 +77,7 @@ pub trait TaskRuntime: Send + Sync + 'static {
     fn list(&self) -> impl Future<Output = Result<Vec<(ContainerId, ExistingContainer)>, Failure>> + Send;
     /// Returns the containers that have logs on this node.
     fn logged(&self) -> impl Future<Output = Vec<ContainerId>> + Send;
+    /// Returns the sizes in bytes of the logs of removed containers.
+    fn orphaned_log_sizes(&self) -> impl Future<Output = BTreeMap<ContainerId, u64>> + Send;
     fn remove_logs(&self, id: &ContainerId) -> impl Future<Output = ()> + Send;
 }

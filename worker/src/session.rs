@@ -5,6 +5,7 @@
 //! `CUT_OFF_AFTER` without a session, the worker acts autonomously (`Connectivity::CutOff`).
 
 mod conversation;
+pub(crate) mod thread;
 
 use crate::assignment::AssignmentUpdate;
 use crate::assignment::Position;

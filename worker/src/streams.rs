@@ -22,6 +22,7 @@ use shoal_core::error_chain;
 use shoal_core::model::TaskId;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -45,6 +46,8 @@ pub(crate) struct Streams {
     tasks: TaskStreams,
     local: LocalService,
     permits: Arc<Semaphore>,
+    /// The daemon's main event loop. Streams must not run on the session's.
+    executor: Handle,
 }
 
 /// Serves logs, exec and attach for this node's tasks, through a manager or directly.
@@ -105,6 +108,7 @@ impl Streams {
             },
             local,
             permits: Arc::new(Semaphore::new(MAX_STREAMS)),
+            executor: Handle::current(),
         }
     }
 
@@ -154,7 +158,7 @@ impl ServeStreams for Streams {
         } else {
             request.manager.clone()
         };
-        tokio::spawn(async move {
+        self.executor.spawn(async move {
             let permit = Arc::clone(&streams.permits).try_acquire_owned();
             let mut attached = match streams.attach(request.stream, address).await {
                 Ok(attached) => attached,

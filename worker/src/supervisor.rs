@@ -6,6 +6,7 @@
 
 mod cleanup;
 mod old_logs;
+mod staging;
 
 use crate::assignment::{
     AssignedTask, AssignmentSet, AssignmentUpdate, ChangedTasks, LiveSettings, Position, UpdateError,
@@ -17,11 +18,11 @@ use crate::crash;
 use crate::disk::{Disk, StoredState};
 use crate::network::{NetworkHub, PortConflicts};
 use crate::pauses::PausedContainers;
-use crate::reconcile::{Action, Observed, RunnerState, reconcile};
+use crate::reconcile::{Action, Observed, RunnerState, reconcile, reconcile_task};
 use crate::runtime::TaskRuntime;
 use crate::task::{Connectivity, ExistingContainer, Origin, Report, origin};
 use crate::task_runner::{RunnerCommand, RunnerContext, panic_message, run_task};
-use old_logs::old_logs;
+use old_logs::{PRUNE_THRESHOLD, old_logs};
 use shoal_agent_runtime::ContainerId;
 use shoal_core::error_chain;
 use shoal_core::model::{DesiredState, TaskId, TaskState, WallTime};
@@ -149,7 +150,7 @@ impl<R: TaskRuntime> Supervisor<R> {
                     Some(message) => self.handle(message).await,
                     None => break,
                 },
-                Some(ended) = self.runners.join_next_with_id() => self.runner_exited(ended).await,
+                Some(ended) = self.runners.join_next_with_id() => self.runners_exited(ended).await,
                 Ok(()) = link.changed() => self.has_full_set &= *link.borrow_and_update() == Connectivity::Session,
                 _ = sweep.tick() => self.sweep().await,
             }
@@ -174,7 +175,7 @@ impl<R: TaskRuntime> Supervisor<R> {
     async fn update(&mut self, mut update: AssignmentUpdate) -> Result<(), ApplyUpdateError> {
         crash::reached("worker.assign.1-received");
         let (tables, full) = update.take_tables();
-        let mut next = self.set.clone();
+        let mut next = staging::affected_by(&self.set, &update);
         let touched = next.apply(update)?;
         let tables = self.shared.network.effective_diff(tables, full);
         let disk = &self.shared.disk;
@@ -183,7 +184,7 @@ impl<R: TaskRuntime> Supervisor<R> {
             return Err(ApplyUpdateError::Disk(error_chain(&error)));
         }
         crash::reached("worker.assign.2-on-disk");
-        self.set = next;
+        staging::commit(&mut self.set, next, &touched);
         self.shared.network.update(self.set.at, &tables).await;
         crash::reached("worker.tables.1-in-force");
         if full {
@@ -191,12 +192,12 @@ impl<R: TaskRuntime> Supervisor<R> {
             self.shared.board.requeue_newer(&self.set);
             self.retire_orphan_logs().await;
             self.remove_orphan_layers().await;
+            let containers = self.containers().await;
+            self.reconcile(containers).await;
+        } else {
+            self.reconcile_tasks(&[touched.put, touched.removed].concat())
+                .await;
         }
-        let containers = match full {
-            true => self.containers().await,
-            false => None,
-        };
-        self.reconcile(containers).await;
         crash::reached("worker.assign.3-reconciled");
         Ok(())
     }
@@ -234,59 +235,63 @@ impl<R: TaskRuntime> Supervisor<R> {
     }
 
     async fn reconcile(&mut self, containers: Option<Vec<ContainerId>>) {
-        let runners = self.runner_states();
+        let states = self.entries.keys();
+        let runners = states
+            .filter_map(|id| Some((id.clone(), self.runner_state(id)?)))
+            .collect();
         let observed = Observed {
             runners: &runners,
             containers: containers.as_deref(),
         };
         for action in reconcile(&self.set.tasks, &observed) {
-            match action {
-                Action::Start(id) => self.start_runner(&id),
-                Action::SetDesired(id, desired, hold) => {
-                    let task = self.set.tasks.get(&id);
-                    let settings = task.map(AssignedTask::live_settings).unwrap_or_default();
-                    if let Some(entry) = self.entries.get_mut(&id) {
-                        entry.desired = desired;
-                        entry.hold = hold;
-                        entry.settings.clone_from(&settings);
-                    }
-                    self.send_command(
-                        &id,
-                        RunnerCommand::SetDesired(desired, hold, Some(Box::new(settings))),
-                    )
-                    .await;
-                }
-                Action::Release(id) => {
-                    if let Some(entry) = self.entries.get_mut(&id) {
-                        entry.leaving = true;
-                    }
-                    self.send_command(&id, RunnerCommand::Release).await;
-                }
-                Action::RemoveOrphan(container) => self.remove_orphan(container),
+            self.perform(action).await;
+        }
+    }
+
+    /// Reconciles only these tasks, so that the cost of a change does not depend on the node's other tasks.
+    async fn reconcile_tasks(&mut self, ids: &[TaskId]) {
+        for id in ids {
+            let action = reconcile_task(id, self.set.tasks.get(id), self.runner_state(id).as_ref());
+            if let Some(action) = action {
+                self.perform(action).await;
             }
         }
     }
 
-    fn runner_states(&self) -> BTreeMap<TaskId, RunnerState> {
-        let attempt = |id| {
-            self.shared
-                .board
-                .get(id)
-                .map_or(0, |posted| posted.report.attempt)
-        };
-        self.entries
-            .iter()
-            .map(|(id, entry)| {
-                let state = RunnerState {
-                    desired: entry.desired,
-                    hold: entry.hold,
-                    settings: entry.settings.clone(),
-                    attempt: attempt(id),
-                    leaving: entry.leaving,
-                };
-                (id.clone(), state)
-            })
-            .collect()
+    async fn perform(&mut self, action: Action) {
+        match action {
+            Action::Start(id) => self.start_runner(&id),
+            Action::SetDesired(id, desired, hold) => {
+                let task = self.set.tasks.get(&id);
+                let settings = task.map(AssignedTask::live_settings).unwrap_or_default();
+                if let Some(entry) = self.entries.get_mut(&id) {
+                    entry.desired = desired;
+                    entry.hold = hold;
+                    entry.settings.clone_from(&settings);
+                }
+                let command = RunnerCommand::SetDesired(desired, hold, Some(Box::new(settings)));
+                self.send_command(&id, command).await;
+            }
+            Action::Release(id) => {
+                if let Some(entry) = self.entries.get_mut(&id) {
+                    entry.leaving = true;
+                }
+                self.send_command(&id, RunnerCommand::Release).await;
+            }
+            Action::RemoveOrphan(container) => self.remove_orphan(container),
+        }
+    }
+
+    fn runner_state(&self, id: &TaskId) -> Option<RunnerState> {
+        let entry = self.entries.get(id)?;
+        let posted = self.shared.board.get(id);
+        Some(RunnerState {
+            desired: entry.desired,
+            hold: entry.hold,
+            settings: entry.settings.clone(),
+            attempt: posted.map_or(0, |posted| posted.report.attempt),
+            leaving: entry.leaving,
+        })
     }
 
     fn start_runner(&mut self, id: &TaskId) {
@@ -322,28 +327,39 @@ impl<R: TaskRuntime> Supervisor<R> {
 
     async fn send_command(&self, id: &TaskId, command: RunnerCommand) {
         if let Some(entry) = self.entries.get(id) {
-            // Sending fails only if the runner has exited, which `runner_exited` handles.
+            // Sending fails only if the runner has exited, which `runners_exited` handles.
             drop(entry.commands.send(command).await);
         }
     }
 
-    async fn runner_exited(&mut self, ended: Result<(Id, TaskId), JoinError>) {
-        match ended {
-            Ok((runner, id)) => {
-                self.task_by_runner.remove(&runner);
-                crash::reached("worker.forget.1-keeper-gone");
-                self.retire(&id).await;
+    /// Handles the exit of a runner, and of all others that have exited by now.
+    async fn runners_exited(&mut self, first: Result<(Id, TaskId), JoinError>) {
+        let (mut finished, mut panicked) = (Vec::new(), Vec::new());
+        let mut next = Some(first);
+        while let Some(ended) = next {
+            match ended {
+                Ok((runner, id)) => {
+                    self.task_by_runner.remove(&runner);
+                    crash::reached("worker.forget.1-keeper-gone");
+                    finished.push(id);
+                }
+                Err(error) => {
+                    if let Some(id) = self.task_by_runner.remove(&error.id()) {
+                        let panic = error.try_into_panic();
+                        let text =
+                            panic.map_or_else(|_| "cancelled".to_owned(), |panic| panic_message(&*panic));
+                        self.runner_panicked(&id, &text).await;
+                        panicked.push(id);
+                    }
+                }
             }
-            Err(error) => {
-                let Some(id) = self.task_by_runner.remove(&error.id()) else {
-                    return;
-                };
-                let panic = error.try_into_panic();
-                let text = panic.map_or_else(|_| "cancelled".to_owned(), |panic| panic_message(&*panic));
-                self.runner_panicked(&id, &text).await;
-            }
+            next = self.runners.try_join_next_with_id();
         }
-        self.reconcile(None).await;
+        self.retire(&finished).await;
+        self.reconcile_tasks(&[finished, panicked].concat()).await;
+        if self.logs.len() > PRUNE_THRESHOLD {
+            self.prune_logs().await;
+        }
     }
 
     /// Handles a panicked runner: marks the task as failed, so that its container is removed. The worker
@@ -381,7 +397,12 @@ impl<R: TaskRuntime> Supervisor<R> {
             self.reconcile(containers).await;
             self.remove_orphan_layers().await;
         }
-        let old = old_logs(&self.logs, clock::wall());
+        self.prune_logs().await;
+    }
+
+    async fn prune_logs(&mut self) {
+        let sizes = self.shared.runtime.orphaned_log_sizes().await;
+        let old = old_logs(&self.logs, &sizes, clock::wall());
         for id in &old {
             self.shared.runtime.remove_logs(id).await;
             self.logs.remove(id);

@@ -20,7 +20,7 @@ use crate::node_runtime::NodeRuntime;
 use crate::pauses::PausedContainers;
 use crate::payloads::PayloadCache;
 use crate::runtime::TaskRuntime;
-use crate::session::{Contact, LeaveState, SessionContext, keep_open};
+use crate::session::{self, Contact, LeaveState, SessionContext, keep_open};
 use crate::storage::{DiskMaintenance, Storage};
 use crate::streams::Streams;
 use crate::supervisor::{Supervisor, SupervisorConfig};
@@ -201,7 +201,7 @@ impl Worker {
             identity: NodeIdentity(description),
             membership: member,
             leaving,
-            session: tokio::spawn(keep_open(session_context, link)),
+            session: session::thread::spawn(keep_open(session_context, link)),
             supervisor: tokio::spawn(supervisor.run(inbox)),
             _describing: describing,
         })

@@ -28,6 +28,9 @@ use tonic::transport::Channel;
 const UP_QUEUE: usize = 16;
 /// A manager that sends no welcome within this time is considered not to be serving.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a new session waits for a busy supervisor to report its position. It then requests the full set,
+/// because no heartbeat is sent before the session is open.
+const POSITION_TIMEOUT: Duration = Duration::from_millis(500);
 /// Bounds on the heartbeat period that a manager may request.
 const MIN_HEARTBEAT_PERIOD: Duration = Duration::from_millis(100);
 const MAX_HEARTBEAT_PERIOD: Duration = Duration::from_secs(60);
@@ -110,12 +113,15 @@ impl<'a> Session<'a> {
         let (up, queue) = mpsc::channel(UP_QUEUE);
         let description = context.description.borrow().clone();
         let local_address = description.address.clone();
-        let resume = *context.resume.borrow();
+        let held = tokio::time::timeout(POSITION_TIMEOUT, current_position(context)).await;
+        let (held, resume) = held
+            .map(|held| (held, *context.resume.borrow()))
+            .unwrap_or_default();
         let membership = context.membership.borrow().position();
         let hello = v1::Hello {
             api_version: API_VERSION,
             description: Some(description.into()),
-            held: Some(position_to_wire(current_position(context).await)),
+            held: Some(position_to_wire(held)),
             // A history ID of 0 came from a manager of an earlier release, which would not notice a restore
             // from a backup. Request the full set in that case.
             resume_version: if resume.history == 0 { 0 } else { resume.version },

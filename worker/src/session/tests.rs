@@ -78,6 +78,10 @@ struct Rig {
 /// Starts a session against the fake manager, with a supervisor that keeps the assignment set and forwards
 /// each update to the test.
 async fn rig() -> Rig {
+    rig_with(Arc::new(Position::default)).await
+}
+
+async fn rig_with(applied_position: Arc<dyn Fn() -> Position + Send + Sync>) -> Rig {
     let (sessions, accepted) = mpsc::channel(4);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -115,14 +119,14 @@ async fn rig() -> Rig {
         supervisor,
         streams: Arc::new(NoStreams),
         description,
-        applied_position: Arc::new(Position::default),
+        applied_position,
         contact: watch::Sender::new(Contact::Lost(String::new())),
         membership: watch::Sender::default(),
         leaving: watch::Sender::default().subscribe(),
         start_reported: Arc::default(),
         resume: watch::Sender::default(),
     };
-    tokio::spawn(keep_open(parts, link));
+    thread::spawn(keep_open(parts, link));
     Rig {
         sessions: accepted,
         board,
@@ -338,6 +342,24 @@ async fn merges_reports_and_resends_after_reconnect() {
         2,
         "the reports were never acknowledged"
     );
+}
+
+#[tokio::test]
+async fn sends_heartbeats_while_the_main_event_loop_is_blocked() {
+    let (sent, heartbeats) = std::sync::mpsc::channel();
+    let mut rig = rig_with(Arc::new(move || {
+        // The test may have ended.
+        let _ended = sent.send(());
+        Position::default()
+    }))
+    .await;
+    let (mut manager, _) = rig.accept().await;
+    assert!(matches!(manager.next().await, Up::Heartbeat(_)));
+    heartbeats.try_iter().for_each(drop);
+    for _ in 0..3 {
+        // This blocks the test's only thread.
+        heartbeats.recv_timeout(Duration::from_secs(20)).unwrap();
+    }
 }
 
 #[tokio::test]

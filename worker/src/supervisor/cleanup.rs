@@ -10,26 +10,36 @@ use crate::name::{container_in, task_of};
 use crate::runtime::TaskRuntime;
 use shoal_agent_runtime::ContainerId;
 use shoal_core::error_chain;
-use shoal_core::model::{ContainerIdFormat, TaskId};
+use shoal_core::model::{ContainerIdFormat, TaskId, WallTime};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl<R: TaskRuntime> Supervisor<R> {
-    /// Forgets a task that is gone: removes its report and starts its logs' retention period.
-    pub(super) async fn retire(&mut self, id: &TaskId) {
-        let posted = self.shared.board.get(id);
-        let layer = posted.as_ref().and_then(|posted| posted.task.layer());
-        let containers = match posted {
-            Some(posted) => (0..=posted.report.attempt)
-                .filter_map(|attempt| posted.task.container(attempt))
-                .collect(),
-            None => possible_containers(id, 0),
-        };
-        let now = clock::wall();
-        if let Err(error) = self.shared.disk.retire(id, &containers, now).await {
-            tracing::warn!(task = %id, error = %error_chain(&error), "cannot record a task's removal");
+    /// Forgets tasks that are gone: removes their reports and starts their logs' retention period. The writes
+    /// are concurrent, so that they share a sync.
+    pub(super) async fn retire(&mut self, ids: &[TaskId]) {
+        let (shared, now) = (&self.shared, clock::wall());
+        let writes = ids.iter().map(|id| async move {
+            let containers = match shared.board.get(id) {
+                Some(posted) => (0..=posted.report.attempt)
+                    .filter_map(|attempt| posted.task.container(attempt))
+                    .collect(),
+                None => possible_containers(id, 0),
+            };
+            if let Err(error) = shared.disk.retire(id, &containers, now).await {
+                tracing::warn!(task = %id, error = %error_chain(&error), "cannot record a task's removal");
+            }
+            containers
+        });
+        let stored = futures::future::join_all(writes).await;
+        for (id, containers) in ids.iter().zip(stored) {
+            crash::reached("worker.forget.2-on-disk");
+            self.forget(id, containers, now);
         }
-        crash::reached("worker.forget.2-on-disk");
+    }
+
+    fn forget(&mut self, id: &TaskId, containers: Vec<ContainerId>, now: WallTime) {
+        let layer = self.shared.board.get(id).and_then(|posted| posted.task.layer());
         self.shared.board.forget(id);
         for container in containers {
             self.shared.board.events().destroyed(&container);

@@ -9,17 +9,34 @@ use std::time::Duration;
 const LOG_RETENTION: Duration = Duration::from_secs(24 * 3600);
 const MAX_LOGS: usize = 1000;
 
-/// Returns the logs past their retention period, and the oldest ones beyond `MAX_LOGS`.
-pub(super) fn old_logs(logs: &BTreeMap<ContainerId, WallTime>, now: WallTime) -> Vec<ContainerId> {
+/// Maximum total size of those logs. The newest are exempt, because they explain why a task has just failed.
+const MAX_BYTES: u64 = 1 << 30;
+const MIN_LOGS: usize = 10;
+
+/// Number of logs that triggers a deletion before the next sweep. The margin makes deletions come in batches.
+pub(super) const PRUNE_THRESHOLD: usize = MAX_LOGS + 50;
+
+/// Returns the logs past their retention period, and the oldest ones beyond `MAX_LOGS` or `MAX_BYTES`.
+pub(super) fn old_logs(
+    logs: &BTreeMap<ContainerId, WallTime>,
+    sizes: &BTreeMap<ContainerId, u64>,
+    now: WallTime,
+) -> Vec<ContainerId> {
     let retention = i64::try_from(LOG_RETENTION.as_nanos()).unwrap_or(i64::MAX);
     let mut by_age: Vec<_> = logs.iter().map(|(id, at)| (*at, id)).collect();
     by_age.sort();
-    let surplus = by_age.len().saturating_sub(MAX_LOGS);
+    let mut bytes = 0_u64;
+    let kept = by_age.iter().rev().enumerate().take_while(|(rank, (at, id))| {
+        bytes = bytes.saturating_add(sizes.get(*id).copied().unwrap_or(0));
+        *rank < MAX_LOGS
+            && (*rank < MIN_LOGS || bytes <= MAX_BYTES)
+            && now.0.saturating_sub(at.0) <= retention
+    });
+    let surplus = by_age.len() - kept.count();
     by_age
         .into_iter()
-        .enumerate()
-        .filter(|(rank, (at, _))| *rank < surplus || now.0.saturating_sub(at.0) > retention)
-        .map(|(_, (_, id))| id.clone())
+        .take(surplus)
+        .map(|(_, id)| id.clone())
         .collect()
 }
 
@@ -41,7 +58,7 @@ mod tests {
             (container(1), WallTime(now.0 - day - 1)),
             (container(2), WallTime(now.0 - day)),
         ]);
-        assert_eq!(old_logs(&logs, now), [container(1)]);
+        assert_eq!(old_logs(&logs, &BTreeMap::new(), now), [container(1)]);
         let number = |n: usize| u32::try_from(n).unwrap();
         let many = (0..MAX_LOGS + 2)
             .map(|n| {
@@ -51,6 +68,23 @@ mod tests {
                 )
             })
             .collect();
-        assert_eq!(old_logs(&many, now), [container(0), container(1)]);
+        assert_eq!(
+            old_logs(&many, &BTreeMap::new(), now),
+            [container(0), container(1)]
+        );
+    }
+
+    #[test]
+    fn oldest_logs_make_room_for_the_newest() {
+        let logs: BTreeMap<_, _> = (0..21).map(|n| (container(n), WallTime(n.into()))).collect();
+        let old = |size| {
+            old_logs(
+                &logs,
+                &logs.keys().map(|id| (id.clone(), size)).collect(),
+                WallTime(21),
+            )
+        };
+        assert_eq!(old(MAX_BYTES / 20), [container(0)]);
+        assert_eq!(old(MAX_BYTES).len(), logs.len() - MIN_LOGS);
     }
 }
