@@ -19,7 +19,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
 use http_body::Body as HttpBody;
 pub(crate) use leader::LeaderRouter;
-pub(crate) use node::NodeRouter;
+pub(crate) use node::{NodeRouter, connect_to_node};
 pub(crate) use relay::RelayReceiver;
 use shoal_api::access::{Route, route};
 use std::{

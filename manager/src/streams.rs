@@ -15,7 +15,6 @@ mod peer_managers;
 mod tests;
 
 pub use attach::{CallerNode, StreamsService};
-pub(crate) use broker::WorkerPipe;
 pub use broker::{OpenStreamError, StreamBroker};
 pub use exec::ExecService;
 pub use logs::LogsService;

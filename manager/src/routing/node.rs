@@ -4,11 +4,7 @@
 //! The stream carries an HTTP/2 connection, so every kind of call works as if it were made to the node
 //! directly. The connection is cached for a while, since calls to a node tend to come in bursts.
 
-use crate::{
-    driver::DriverHandle,
-    services::read_error_status,
-    streams::{StreamBroker, WorkerPipe},
-};
+use crate::{driver::DriverHandle, services::read_error_status, streams::StreamBroker};
 use http::{HeaderName, Request, Response, header::HOST};
 use hyper_util::rt::TokioIo;
 use shoal_api::{
@@ -154,11 +150,8 @@ impl NodeRouter {
             cached.last_used = Instant::now();
             return Ok(cached.clone());
         }
-        let local = stream_request::Request::Local(LocalStreamRequest {});
-        let pipe = self.broker.open(node, local).await?;
         let failure = Arc::default();
-        let channel = connect_over_pipe(pipe, Arc::clone(&failure)).await;
-        let channel = channel.map_err(|error| Status::unavailable(error.to_string()))?;
+        let channel = connect(&self.broker, node, Arc::clone(&failure)).await?;
         let connection = NodeConnection {
             channel,
             failure,
@@ -168,6 +161,11 @@ impl NodeRouter {
         tokio::spawn(evict_when_idle(Arc::clone(&self.connections), node.clone()));
         Ok(connection)
     }
+}
+
+/// Opens a connection to a node's `Local` service that no other call shares.
+pub(crate) async fn connect_to_node(broker: &StreamBroker, node: &NodeId) -> Result<Channel, Status> {
+    connect(broker, node, Arc::default()).await
 }
 
 /// A tower service that sends every call to one node.
@@ -219,10 +217,13 @@ async fn evict_when_idle(connections: Arc<Connections>, node: NodeId) {
 }
 
 /// Creates an HTTP/2 client on a stream to a worker.
-async fn connect_over_pipe(
-    pipe: WorkerPipe,
+async fn connect(
+    broker: &StreamBroker,
+    node: &NodeId,
     failure: Arc<Mutex<Option<Details>>>,
-) -> Result<Channel, tonic::transport::Error> {
+) -> Result<Channel, Status> {
+    let local = stream_request::Request::Local(LocalStreamRequest {});
+    let pipe = broker.open(node, local).await?;
     let (ours, theirs) = tokio::io::duplex(CHUNK_BYTES);
     let (reader, writer) = tokio::io::split(theirs);
     tokio::spawn(copy_from_node(pipe.up, writer, failure));
@@ -235,6 +236,7 @@ async fn connect_over_pipe(
     Endpoint::from_static("http://node.shoal")
         .connect_with_connector(connector)
         .await
+        .map_err(|error| Status::unavailable(error.to_string()))
 }
 
 async fn copy_from_node(

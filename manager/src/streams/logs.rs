@@ -5,6 +5,7 @@
 //! tasks of the service are added as they appear, and a node that returns is read again.
 
 mod cursor;
+mod source;
 mod task_log;
 
 use super::{
@@ -28,6 +29,7 @@ use shoal_core::{
     model::{ServiceId, Slot, Task, TaskId, WallTime},
     store::{Event, EventKind, Object, StoreView},
 };
+use source::LogSource;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -40,9 +42,9 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-/// Maximum number of concurrent worker streams for a request that does not follow. Enough to keep all nodes
+/// Maximum number of logs read at once for a request that does not follow. Enough to keep all nodes
 /// busy, while leaving capacity for other requests.
-const MAX_CONCURRENT_STREAMS: usize = 16;
+const MAX_CONCURRENT_STREAMS: usize = 64;
 
 type LogSender = mpsc::Sender<Result<LogsResponse, Status>>;
 
@@ -80,9 +82,10 @@ impl Logs for LogsService {
         let target = log_target::resolve_target(&scope.view(view.clone()), &reference);
         let target = target.map_err(|rejection| scope.lookup_error(rejection))?;
         let (output, received) = mpsc::channel(STREAM_CHUNKS);
+        let is_shared = matches!(&target, LogTarget::Service(service) if service.spec.own.is_none());
         let mut reader = LogReader {
             handle: self.handle.clone(),
-            broker: self.broker.clone(),
+            source: Arc::new(LogSource::new(self.broker.clone(), is_shared)),
             cursors: cursors.into_iter().collect(),
             options,
             output,
@@ -121,7 +124,7 @@ struct LogReader {
     handle: DriverHandle,
     /// Where an interrupted request stopped, by task id.
     cursors: BTreeMap<String, LogCursor>,
-    broker: StreamBroker,
+    source: Arc<LogSource>,
     options: LogOptions,
     output: LogSender,
     permits: Arc<Semaphore>,
@@ -147,7 +150,7 @@ impl LogReader {
         let before = before.filter(|(id, _)| has_ended(id));
         let log = TaskLog {
             handle: self.handle.clone(),
-            broker: self.broker.clone(),
+            source: Arc::clone(&self.source),
             head: batch_header(view, &task, self.options.details),
             cursor: self.cursors.remove(task.id.as_str()),
             task,
@@ -206,6 +209,11 @@ impl LogReader {
                 // A task that has just started is read from its first line.
                 self.options.tail = None;
                 self.add_task(&handle.view(), task);
+            }
+            for event in events.iter().filter(|event| event.kind == EventKind::Removed) {
+                if let Object::Task(task) = &event.object {
+                    self.added.remove(&task.id);
+                }
             }
         }
     }

@@ -20,6 +20,7 @@ mod joining;
 mod logs;
 mod machines;
 mod managers;
+mod many_logs;
 mod names;
 mod nodes;
 mod pausing;

@@ -5,14 +5,11 @@
 use super::{
     LogSender,
     cursor::{ALL_LINES, CursorTracker},
+    source::{LogSource, LogStream, StreamError},
 };
-use crate::{
-    driver::{DriverHandle, wall_now},
-    streams::broker::{StreamBroker, WorkerPipe},
-};
+use crate::driver::{DriverHandle, wall_now};
 use shoal_api::v1::{
-    LogCursor, LogLine, LogNotice, LogOptions, LogStreamRequest, LogsResponse, TaskLines,
-    logs_response::Response, stream_request::Request, stream_up::Up,
+    LogCursor, LogNotice, LogOptions, LogStreamRequest, LogsResponse, TaskLines, logs_response::Response,
 };
 use shoal_core::model::{NodeId, NodeState, Task};
 use std::{sync::Arc, time::Duration};
@@ -25,7 +22,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 pub(super) struct TaskLog {
     pub(super) handle: DriverHandle,
-    pub(super) broker: StreamBroker,
+    pub(super) source: Arc<LogSource>,
     pub(super) task: Arc<Task>,
     /// The fields that precede every batch of lines.
     pub(super) head: TaskLines,
@@ -34,15 +31,6 @@ pub(super) struct TaskLog {
     pub(super) output: LogSender,
     /// The log of the slot's next task is not forwarded until this sender is dropped.
     pub(super) end: Option<oneshot::Sender<()>>,
-}
-
-/// The reason why a stream from a node ended before the log did.
-enum StreamError {
-    /// The node could not be reached, or the connection broke.
-    Interrupted(String),
-    /// The node cannot read the log.
-    Failed(String),
-    ClientGone,
 }
 
 impl TaskLog {
@@ -112,11 +100,11 @@ impl TaskLog {
             self.send_lines(self.head.clone()).await?;
         }
         let mut tracker = CursorTracker::new(self.cursor, options.tail.is_some());
-        let mut pipe = self.open(node, options).await?;
+        let mut stream = self.open(node, options).await?;
         // Apply `tail` to the first stream only. If that has no lines, the log is empty, and all lines of a
         // later stream are new.
         self.options.tail = None;
-        while let Some(mut lines) = next_lines(&mut pipe).await? {
+        while let Some(mut lines) = stream.next_lines().await? {
             if self.options.follow {
                 lines.retain(|line| tracker.accept(line));
                 self.cursor = tracker.cursor();
@@ -139,9 +127,9 @@ impl TaskLog {
             tail: Some(1),
             ..LogOptions::default()
         };
-        let mut pipe = self.open(node, options).await?;
+        let mut stream = self.open(node, options).await?;
         let mut wall = 0;
-        while let Some(lines) = next_lines(&mut pipe).await? {
+        while let Some(lines) = stream.next_lines().await? {
             wall = lines.last().map_or(wall, |line| line.wall);
         }
         Ok(LogCursor {
@@ -150,13 +138,12 @@ impl TaskLog {
         })
     }
 
-    async fn open(&self, node: &NodeId, options: LogOptions) -> Result<WorkerPipe, StreamError> {
+    async fn open(&self, node: &NodeId, options: LogOptions) -> Result<LogStream, StreamError> {
         let request = LogStreamRequest {
             task: self.task.id.to_string(),
             options: Some(options),
         };
-        let opened = self.broker.open(node, Request::Logs(request)).await;
-        opened.map_err(|error| StreamError::Interrupted(error.to_string()))
+        self.source.open(node, request).await
     }
 
     async fn send_lines(&self, mut lines: TaskLines) -> Result<(), StreamError> {
@@ -182,19 +169,5 @@ impl TaskLog {
             .send(Ok(response))
             .await
             .or(Err(StreamError::ClientGone))
-    }
-}
-
-async fn next_lines(pipe: &mut WorkerPipe) -> Result<Option<Vec<LogLine>>, StreamError> {
-    loop {
-        let message = pipe.up.message().await.map_err(|error| {
-            StreamError::Interrupted(format!("the connection to the node broke: {}", error.message()))
-        })?;
-        match message.map(|message| message.up) {
-            None => return Ok(None),
-            Some(Some(Up::LogLines(batch))) => return Ok(Some(batch.lines)),
-            Some(Some(Up::Failed(failed))) => return Err(StreamError::Failed(failed.message)),
-            Some(_) => {}
-        }
     }
 }
