@@ -25,6 +25,9 @@ use tokio_util::sync::CancellationToken;
 /// How long open calls may take to finish at shutdown. Followed logs and watches never finish on their own.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Interval at which free memory is returned to the kernel. That takes about a millisecond.
+const TRIM_INTERVAL: Duration = Duration::from_secs(30);
+
 /// A failure to start the daemon, or a fatal error while it runs.
 #[derive(Debug, thiserror::Error)]
 pub enum DaemonError {
@@ -81,6 +84,7 @@ pub async fn run(config: NodeConfig) -> Result<(), DaemonError> {
     if let Some(address) = config.metrics_address {
         tokio::spawn(metrics::serve(address, metrics, Arc::clone(&roles), stop.clone()));
     }
+    tokio::spawn(trim_heap());
     tracing::info!(socket = %config.socket_path().display(), "serving");
     notify::ready();
     let result = tokio::select! {
@@ -103,6 +107,13 @@ pub async fn run(config: NodeConfig) -> Result<(), DaemonError> {
             source,
         }),
         Some(_) | None => Ok(()),
+    }
+}
+
+async fn trim_heap() {
+    loop {
+        tokio::time::sleep(TRIM_INTERVAL).await;
+        drop(tokio::task::spawn_blocking(shoal_overlay_net::memory::release_free_pages).await);
     }
 }
 

@@ -26,6 +26,7 @@ mod output;
 mod programs;
 mod pulls;
 mod report;
+mod rounds;
 mod services;
 mod simulated;
 mod stacks;
@@ -52,6 +53,7 @@ enum Benchmark {
     Start,
     Output,
     Memory,
+    Rounds,
     Pulls,
     Clients,
     Network,
@@ -102,9 +104,13 @@ impl Benchmark {
     /// Returns the heading under which the figures appear.
     fn section(self) -> &'static str {
         match self {
-            Self::Containers | Self::Services | Self::Stacks | Self::Start | Self::Output | Self::Memory => {
-                "One node"
-            }
+            Self::Containers
+            | Self::Services
+            | Self::Stacks
+            | Self::Start
+            | Self::Output
+            | Self::Memory
+            | Self::Rounds => "One node",
             Self::Pulls | Self::Clients => "Images and Docker's client",
             Self::Network | Self::Tables => "Networks on one node",
             Self::TaskStarts
@@ -127,6 +133,7 @@ impl Benchmark {
             Self::Network => network::measure(dist, report).context("network"),
             Self::Tables => tables::measure(dist, report).context("tables"),
             Self::Memory => memory::measure(dist, report).context("memory"),
+            Self::Rounds => rounds::measure(dist, report).context("rounds"),
             Self::Start => cluster::measure_start(dist, report).context("start"),
             Self::Placements => simulated::measure(report).context("placements"),
             Self::Sessions => simulated::measure_sessions(report).context("sessions"),

@@ -4,7 +4,7 @@
 //! state. A subscriber that falls too far behind must resync; the publisher never waits.
 
 use super::{
-    history::{EventGap, EventHistory, EventPage},
+    history::{EventGap, EventHistory, EventPage, size_limit},
     wall_now,
 };
 use postcard::ser_flavors::Size;
@@ -120,7 +120,8 @@ impl Inner {
                 bytes,
             });
         }
-        while self.history.len() > MAX_EVENTS || self.bytes > MAX_EVENT_BYTES {
+        let max_bytes = size_limit(&self.view, MAX_EVENT_BYTES);
+        while self.history.len() > MAX_EVENTS || self.bytes > max_bytes {
             let Some(oldest) = self.history.pop_front() else {
                 break;
             };
@@ -312,8 +313,8 @@ mod tests {
             assert_eq!(all.sum::<usize>(), inner.bytes);
             (inner.floor, inner.bytes)
         };
-        assert!(bytes <= MAX_EVENT_BYTES, "{bytes}");
-        assert!((1500..1900).contains(&floor), "{floor}");
+        assert!(bytes <= MAX_EVENT_BYTES / 4, "{bytes}");
+        assert!((1875..1975).contains(&floor), "{floor}");
         assert_eq!(log.subscribe(Some(floor - 1)).unwrap_err(), NeedsResync);
         let missed = log.subscribe(Some(floor)).unwrap().missed;
         assert_eq!(missed.len(), usize::try_from(2000 - floor).unwrap());

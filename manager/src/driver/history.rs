@@ -11,10 +11,19 @@ use shoal_core::{
 };
 use std::{collections::VecDeque, sync::Arc};
 
-/// This limit and the next cover several hours at one deployment per minute. Both are documented in
-/// `docs/watching.md`.
+/// This limit and the next are documented in `docs/watching.md`.
 const MAX_EVENTS: usize = 20_000;
 const MAX_EVENT_BYTES: usize = 8 << 20;
+
+/// Number of nodes from which a history may use its maximum size.
+const FULL_SIZE_NODES: usize = 16;
+
+/// Returns the size limit of a history in this cluster. A small cluster has fewer events and usually less
+/// memory, so it gets as little as a quarter of `max_bytes`.
+pub(super) fn size_limit(view: &StoreView, max_bytes: usize) -> usize {
+    let nodes = view.node_count().clamp(FULL_SIZE_NODES / 4, FULL_SIZE_NODES);
+    max_bytes / FULL_SIZE_NODES * nodes
+}
 
 #[derive(Debug)]
 pub(super) struct EventHistory {
@@ -75,7 +84,8 @@ impl EventHistory {
             self.bytes += event.approximate_size();
             self.retained.push_back(Arc::new(event));
         }
-        while self.retained.len() > MAX_EVENTS || self.bytes > MAX_EVENT_BYTES {
+        let max_bytes = size_limit(after, MAX_EVENT_BYTES);
+        while self.retained.len() > MAX_EVENTS || self.bytes > max_bytes {
             let Some(oldest) = self.retained.pop_front() else {
                 break;
             };
@@ -203,7 +213,7 @@ mod tests {
         let mut store = Store::new();
         let mut history = EventHistory::new(store.view(), WallTime(0));
         record(&mut history, &mut store, 1..=30, 1000);
-        assert!(history.retained.len() <= MAX_EVENTS && history.bytes <= MAX_EVENT_BYTES);
+        assert!(history.retained.len() <= MAX_EVENTS && history.bytes <= MAX_EVENT_BYTES / 4);
         let lost = history.after(1, 10, 30).unwrap_err();
         assert!(lost.index > 1, "{lost:?}");
         assert_eq!(history.since(WallTime(1), 30), (lost.index, Some(lost)));

@@ -25,7 +25,7 @@ const MEMBERS: &str = "members";
 
 /// The page cache size. The log is compacted and mostly appended to, so redb's default of 1 GiB would waste
 /// memory.
-const CACHE_BYTES: usize = 4 << 20;
+const CACHE_BYTES: usize = 1 << 20;
 
 /// How long to wait for the file lock. After we close the file, a child forked by another thread still holds
 /// the lock until it execs. If another shoald holds it, the wait times out.
