@@ -6,10 +6,12 @@
 mod connect;
 mod error;
 mod failover;
+mod peers;
 #[cfg(test)]
 mod tests;
 
 pub use error::CallError;
+pub use peers::Peers;
 
 use crate::identity::{
     IdentityError, JoinToken, LiveCredentials, client_config, joining_config, manager_server_name,

@@ -6,6 +6,7 @@
 
 mod external;
 mod leaf;
+mod node_tls;
 mod peer;
 mod root;
 #[cfg(test)]
@@ -15,6 +16,7 @@ mod token;
 
 pub use external::{BadCertificate, ExternalRequest, check_external_root};
 pub use leaf::{Credentials, NewKey, key_digest, renewal_time};
+pub(crate) use node_tls::node_client_config;
 pub use peer::{Identity, Principal, Validity, client_name};
 pub use root::{Root, root_digest};
 pub use tls::{LiveCredentials, client_config, joining_config, manager_server_name, server_config};

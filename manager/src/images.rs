@@ -1,14 +1,17 @@
 //! Determines which nodes have an image, which may read it, and which one is pulling it from its registry.
 //!
-//! These are pure functions of the store. `images::finder` also queries nodes, and `services::images` serves
-//! the nodes that need an image.
+//! These are pure functions of the store. `images::finder` also queries nodes, `images::distributor`
+//! schedules transfers, and `services::images` serves the nodes that need an image.
 
+mod distributor;
 mod finder;
 mod platforms;
 mod project_files;
+mod sources;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use distributor::{ImageDistributor, SourceAssignment};
 pub(crate) use finder::{ImageFinder, ImageLocation, NamedImage};
 pub(crate) use platforms::{is_mixed, keep_platforms};
 pub(crate) use project_files::retain_project_files;

@@ -27,6 +27,7 @@ mod root;
 mod service;
 mod smooth;
 mod terminal;
+mod transfers;
 mod wait;
 
 pub use cluster::{cluster, cluster_with, finish, join, leader, named, nodes, wait_nodes};

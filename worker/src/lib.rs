@@ -19,6 +19,7 @@ mod hooks;
 mod host_paths;
 mod image_fetch;
 mod image_gc;
+mod image_server;
 pub mod local;
 pub mod membership;
 pub mod name;
@@ -47,5 +48,6 @@ mod volumes;
 mod worker;
 
 pub use image_gc::ImageLimits;
+pub use image_server::ImageServer;
 pub use session::Contact;
 pub use worker::{NodeIdentity, Worker, WorkerConfig, WorkerError};

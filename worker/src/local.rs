@@ -22,6 +22,7 @@ mod stopping;
 mod target;
 mod volumes;
 
+pub(crate) use images::read_blob;
 pub(crate) use volumes::is_anonymous;
 
 use crate::board::Board;
@@ -347,7 +348,15 @@ impl Local for LocalService {
     }
 
     async fn image_blob(&self, request: Request<v1::ImageBlobRequest>) -> Result<Response<Blob>, Status> {
-        self.read_blob(&request.into_inner()).await.map(Response::new)
+        let blob = read_blob(self.runtime.images(), request.get_ref()).await;
+        blob.map(Response::new)
+    }
+
+    async fn image_grant(
+        &self,
+        request: Request<v1::ImageGrantRequest>,
+    ) -> Result<Response<v1::ImageGrantResponse>, Status> {
+        self.grant_image(request.get_ref()).await.map(Response::new)
     }
 
     async fn volume_create(

@@ -60,16 +60,13 @@ impl ProjectFiles {
         let reference: Reference = image.parse().map_err(|error| error_chain(&error))?;
         let digest = project_digest(image).ok_or_else(|| format!("{image} is not a project files image"))?;
         let digest: Digest = digest.parse().map_err(|error| error_chain(&error))?;
-        if self.images.config(&digest).await.is_ok() {
-            return Ok(());
-        }
         let copied = self
             .fetcher
             .copy(&self.images, (&reference, &digest), progress)
             .await;
         match copied.map_err(|error| error_chain(&error))? {
-            None => Ok(()),
-            Some(_no_holder) => Err(format!(
+            true => Ok(()),
+            false => Err(format!(
                 "no reachable node has the shipped project files {digest}: deploy the stack again to send them"
             )),
         }

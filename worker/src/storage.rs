@@ -1,4 +1,5 @@
-//! Sets up the worker's disk-related components: bind sources, project files and image garbage collection.
+//! Sets up the worker's disk-related components: bind sources, project files, and image transfers and garbage
+//! collection.
 //!
 //! Called once at worker startup.
 
@@ -9,6 +10,7 @@ use crate::docker_socket::DockerSocket;
 use crate::host_paths::{self, HostPaths};
 use crate::image_fetch::ImageFetcher;
 use crate::image_gc::{ImageLimits, run_image_gc};
+use crate::image_server::ImageServer;
 use crate::project_files::ProjectFiles;
 use crate::worker::{WorkerConfig, WorkerError};
 use futures::future::BoxFuture;
@@ -25,6 +27,8 @@ pub(crate) type DiskMaintenance = (watch::Receiver<Option<NodeProblem>>, BoxFutu
 pub(crate) struct Storage {
     pub(crate) host_paths: HostPaths,
     pub(crate) project_files: ProjectFiles,
+    pub(crate) image_fetcher: ImageFetcher,
+    pub(crate) image_server: ImageServer,
 }
 
 impl Storage {
@@ -38,9 +42,11 @@ impl Storage {
         let file = runtime.config().state_dir.join("host-paths.json");
         let docker = DockerSocket::new(&config.facts.run_dir);
         let host_paths = HostPaths::open(file, description.clone(), docker, Arc::clone(dial)).await;
-        let fetcher = ImageFetcher::new(Arc::clone(dial));
+        let fetcher = ImageFetcher::new(Arc::clone(dial), config.peers.clone());
         Ok(Self {
             host_paths: host_paths.map_err(WorkerError::HostPaths)?,
+            image_fetcher: fetcher.clone(),
+            image_server: ImageServer::new(runtime.images().clone(), config.peers.clone()),
             project_files: ProjectFiles::new(runtime.images().clone(), fetcher, config.facts.role.clone()),
         })
     }

@@ -7,8 +7,8 @@ use crate::dial::Dial;
 use crate::disk::{Disk, DiskError, StoredState};
 use crate::docker_socket::DockerSocket;
 use crate::events::NodeEvents;
-use crate::image_fetch::ImageFetcher;
 use crate::image_gc::ImageLimits;
+use crate::image_server::ImageServer;
 use crate::local::{LocalService, NodeFacts, WorkerView};
 use crate::membership::Membership;
 use crate::name::task_of;
@@ -29,6 +29,7 @@ use crate::volumes;
 use futures::future::BoxFuture;
 use shoal_agent_runtime::volumes::VolumeError;
 use shoal_agent_runtime::{ContainerId, Runtime};
+use shoal_api::call::Peers;
 use shoal_core::model::{Bytes, CpuNanos, GenericResources, NodeDescription, NodeId, Platform, Resources};
 use shoal_overlay_net::wireguard::{KeyError, Keys};
 use shoal_overlay_net::{Net, NetConfig};
@@ -67,6 +68,8 @@ pub struct WorkerConfig {
     pub net: NetConfig,
     /// Thresholds for image garbage collection.
     pub images: ImageLimits,
+    /// Direct connections to other nodes. Without them, all images pass through a manager.
+    pub peers: Option<Peers>,
     pub events: NodeEvents,
     /// Whether managers know that the daemon has started. It outlives the worker, so that a change of clusters
     /// does not start stopped containers whose restart policy is `always`.
@@ -216,6 +219,10 @@ impl Worker {
         self.identity.clone()
     }
 
+    pub fn image_server(&self) -> ImageServer {
+        self.view.storage.image_server.clone()
+    }
+
     /// Subscribes to the session state.
     pub fn contact(&self) -> watch::Receiver<Contact> {
         self.view.contact.clone()
@@ -295,7 +302,7 @@ fn node_runtime(
     NodeRuntime::new(
         runtime.clone(),
         config.side.host_v4().into(),
-        ImageFetcher::new(Arc::clone(dial)),
+        storage.image_fetcher.clone(),
         PayloadCache::new(Arc::clone(dial)),
         DockerSocket::new(&config.facts.run_dir),
         storage.clone(),

@@ -24,7 +24,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use subtle::ConstantTimeEq;
 
 /// HTTP/2, as required by gRPC.
-const ALPN: &[u8] = b"h2";
+pub(super) const ALPN: &[u8] = b"h2";
 
 /// A key and certificate for TLS that can be replaced in place on renewal.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ impl LiveCredentials {
         Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn roots(&self) -> Result<Arc<RootCertStore>, IdentityError> {
+    pub(super) fn roots(&self) -> Result<Arc<RootCertStore>, IdentityError> {
         root_store(self.root.clone())
     }
 }
@@ -97,7 +97,7 @@ pub(super) fn root_store(root: CertificateDer<'static>) -> Result<Arc<RootCertSt
     Ok(Arc::new(roots))
 }
 
-/// Returns the TLS config of a manager's server.
+/// Returns the TLS config of a node's server.
 pub fn server_config(credentials: &Arc<LiveCredentials>) -> Result<Arc<ServerConfig>, IdentityError> {
     let verifier = WebPkiClientVerifier::builder_with_provider(credentials.roots()?, provider())
         .allow_unauthenticated()

@@ -1,5 +1,5 @@
-//! Handles calls addressed to a single node by forwarding them to its worker. Workers do not listen, so the
-//! manager asks the worker to open a stream to it.
+//! Handles calls addressed to a single node by forwarding them to its worker. Workers may be unreachable, so
+//! the manager asks the worker to open a stream to it.
 //!
 //! The stream carries an HTTP/2 connection, so every kind of call works as if it were made to the node
 //! directly. The connection is cached for a while, since calls to a node tend to come in bursts.

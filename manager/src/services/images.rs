@@ -1,14 +1,14 @@
 //! The `Images` service, which gives a node the images of its tasks from other nodes.
 //!
-//! The data passes through a manager because workers have no listener and may be behind a firewall or NAT,
-//! while every node can reach a manager. Chunks are forwarded with backpressure and never stored. A node that
-//! should pull from the registry gets the stored login.
+//! The leader assigns a source, which the node reads from directly if it can. Otherwise a manager relays the
+//! data, since every node can reach one even behind a firewall or NAT. Chunks are forwarded with backpressure
+//! and never stored. A node that should pull from the registry gets the stored login.
 
 use super::{control::write::parse_request_id, write_error_status};
 use crate::{
     access::caller_node,
     driver::DriverHandle,
-    images::{ImageFinder, ImageLocation, task_needing},
+    images::{ImageDistributor, ImageFinder, ImageLocation, SourceAssignment, task_needing},
     routing::NodeRouter,
 };
 use shoal_api::{
@@ -27,11 +27,13 @@ pub(crate) struct ImagesService {
     handle: DriverHandle,
     nodes: NodeRouter,
     finder: ImageFinder,
+    distributor: ImageDistributor,
 }
 
 impl ImagesService {
     pub(crate) fn new(handle: DriverHandle, nodes: NodeRouter, finder: ImageFinder) -> Self {
         Self {
+            distributor: ImageDistributor::new(finder.clone(), nodes.clone()),
             handle,
             nodes,
             finder,
@@ -86,20 +88,53 @@ impl Images for ImagesService {
                 ..v1::ImageFindResponse::default()
             }));
         };
-        let (found, tag_is_from_registry) = tokio::join!(
-            self.finder.find((&node, task.clone()), &message.image, &failed),
-            async { !message.tag.is_empty() && !self.finder.is_loaded(&message.tag, &node).await },
-        );
+        let finding = async {
+            if message.assign {
+                return self
+                    .distributor
+                    .assign((&node, &task), &message.image, failed)
+                    .await;
+            }
+            SourceAssignment::Other(
+                self.finder
+                    .find((&node, task.clone()), &message.image, &failed)
+                    .await,
+            )
+        };
+        let (found, tag_is_from_registry) = tokio::join!(finding, async {
+            !message.tag.is_empty() && !self.finder.is_loaded(&message.tag, &node).await
+        });
         let mut response = v1::ImageFindResponse {
             tag_is_from_registry,
             ..v1::ImageFindResponse::default()
         };
         match found {
-            ImageLocation::Nodes(nodes) => response.nodes = nodes.iter().map(ToString::to_string).collect(),
-            ImageLocation::PulledBy(node) => response.fetched_by = self.node_name(&node),
-            ImageLocation::Registry => response.login = self.login(&task, &message.image),
+            SourceAssignment::Source(source, address) => {
+                response.nodes = vec![source.to_string()];
+                response.source_address = address.unwrap_or_default();
+            }
+            SourceAssignment::Busy => response.busy = true,
+            SourceAssignment::Other(ImageLocation::Nodes(nodes)) => {
+                response.nodes = nodes.iter().map(ToString::to_string).collect();
+            }
+            SourceAssignment::Other(ImageLocation::PulledBy(node)) => {
+                response.fetched_by = self.node_name(&node);
+            }
+            SourceAssignment::Other(ImageLocation::Registry) => {
+                response.login = self.login(&task, &message.image);
+            }
         }
         Ok(Response::new(response))
+    }
+
+    async fn finish(
+        &self,
+        request: Request<v1::ImageFinishRequest>,
+    ) -> Result<Response<v1::ImageFinishResponse>, Status> {
+        let message = request.get_ref();
+        let (node, _) = self.authorize(&request, &message.image)?;
+        self.distributor.finish(&node, &message.image, message.succeeded);
+        Ok(Response::new(v1::ImageFinishResponse {}))
     }
 
     async fn keep_login(

@@ -20,8 +20,8 @@ use shoal_api::call::Managers;
 use shoal_api::identity::LiveCredentials;
 use shoal_core::error_chain;
 use shoal_core::model::Role;
-use shoal_worker::NodeIdentity;
 use shoal_worker::membership::{KnownManager, Membership as SessionMembership};
+use shoal_worker::{ImageServer, NodeIdentity};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,6 +74,8 @@ pub(super) struct RoleManager {
     pub(super) location: Location,
     /// The host name and address that the worker reports.
     pub(super) reported: NodeIdentity,
+    /// Uses the manager's port while this node is a worker.
+    pub(super) image_server: ImageServer,
     pub(super) reconnects: mpsc::Receiver<ReconnectCall>,
     pub(super) key_lock: KeyLock,
     pub(super) live: Arc<LiveCredentials>,
@@ -129,6 +131,7 @@ impl RoleManager {
                 Input::UnlockKey(key) => self.key_lock.desired = key,
             }
         }
+        self.image_server.set_address(None).await;
         if let ManagerState::Running(manager) = self.manager {
             manager.stop().await;
         }
@@ -153,12 +156,15 @@ impl RoleManager {
         }
     }
 
-    /// Starts or stops the manager to match the role.
+    /// Starts or stops the manager to match the role. On a worker, the image server gets the manager's port.
     async fn reconcile_manager(&mut self) {
         let removed = matches!(
             *self.remote_membership.borrow(),
             SessionMembership::Removed { .. }
         );
+        let serves_images = self.identity.membership.role == Role::Worker && !removed;
+        let address = serves_images.then_some(self.location.configured.listen);
+        self.image_server.set_address(address).await;
         match (self.identity.membership.role, &self.manager) {
             (Role::Manager, ManagerState::None) if !removed => self.start_manager().await,
             (Role::Worker, ManagerState::Running(_) | ManagerState::Failed(_)) => {

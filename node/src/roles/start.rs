@@ -13,7 +13,7 @@ use crate::location::Location;
 use crate::manager_link::ManagerLink;
 use crate::router::ManagerRoute;
 use futures::{FutureExt, future::join};
-use shoal_api::call::Managers;
+use shoal_api::call::{Managers, Peers};
 use shoal_api::identity::LiveCredentials;
 use shoal_api::v1::Node;
 use shoal_core::model::Role;
@@ -89,11 +89,10 @@ impl Roles {
                 listen = Some(identity.membership.listen.unwrap_or(self.config.listen));
             }
         }
-        let membership = &identity.membership;
-        let role = watch::Sender::new(membership.role);
+        let (membership, role) = (&identity.membership, watch::Sender::new(identity.membership.role));
         let started = async {
             let managers = Managers::new(addresses(membership, listen), &live, &membership.cluster)?;
-            let worker = self.start_worker(membership, &location, role.subscribe(), managers.clone());
+            let worker = self.start_worker(membership, &location, role.subscribe(), managers.clone(), &live);
             Ok((worker.await?, managers))
         };
         let (worker, managers) = match started.await {
@@ -111,6 +110,7 @@ impl Roles {
         let role_manager = RoleManager {
             location,
             reported: worker.identity(),
+            image_server: worker.image_server(),
             reconnects,
             host,
             live,
@@ -149,6 +149,7 @@ impl Roles {
         location: &Location,
         role: watch::Receiver<Role>,
         managers: Managers,
+        live: &Arc<LiveCredentials>,
     ) -> Result<Worker, RolesError> {
         let facts = NodeFacts {
             node_id: membership.node.to_string(),
@@ -172,6 +173,7 @@ impl Roles {
             },
             net: self.net.clone(),
             images: self.config.images,
+            peers: Some(Peers::new(live, &membership.cluster)?),
             events: self.events.clone(),
             start_reported: Arc::clone(&self.start_reported),
         };

@@ -14,6 +14,7 @@ mod faults;
 mod growth;
 mod host_users;
 mod identity;
+mod image_sources;
 mod images;
 mod init_flags;
 mod joining;

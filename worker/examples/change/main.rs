@@ -83,6 +83,7 @@ async fn measure_session(dir: &Path, programs: &Path, net: NetConfig) -> Outcome
     })
     .await?;
     let config = WorkerConfig {
+        peers: None,
         events: Default::default(),
         start_reported: Default::default(),
         hostname: "example".to_owned(),

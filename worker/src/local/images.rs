@@ -6,13 +6,13 @@ use super::{Blob, LocalService, Progress, error_status, progress};
 use crate::clock;
 use crate::project_files::is_project_files;
 use futures::{Stream, StreamExt};
-use shoal_api::convert::{Details, status};
+use shoal_api::convert::{Details, Malformed, status};
 use shoal_api::limits::CHUNK_BYTES;
 use shoal_api::v1::{self, ErrorCode, image_import_request};
 use shoal_core::error_chain;
 use shoal_images::image::{
-    Credential, Digest, ImageDetails, ImageRemoveError, ImageSummary, ImportSpec, LoadedImage, LookupError,
-    Reference, RemovalEvent,
+    Credential, Digest, ImageDetails, ImageRemoveError, ImageSummary, Images, ImportSpec, LoadedImage,
+    LookupError, Reference, RemovalEvent,
 };
 use std::io;
 use std::time::Duration;
@@ -283,25 +283,30 @@ impl LocalService {
         })
     }
 
-    /// Streams an image blob in chunks, starting at an offset.
-    pub(super) async fn read_blob(&self, request: &v1::ImageBlobRequest) -> Result<Blob, Status> {
-        let digest = |field: &str, text: &str| {
-            let parsed: Result<Digest, _> = text.parse();
-            parsed.map_err(|error| {
-                status(Details::new(ErrorCode::Invalid, error_chain(&error)).with_field(field))
-            })
+    /// Allows another node to read an image directly. Fails with `NotFound` if the image is missing.
+    pub(super) async fn grant_image(
+        &self,
+        request: &v1::ImageGrantRequest,
+    ) -> Result<v1::ImageGrantResponse, Status> {
+        let node = request
+            .node
+            .parse()
+            .map_err(|error| Malformed::new("node", error))?;
+        let image = parse_digest("image", &request.image)?;
+        let config = self.runtime.images().config(&image).await;
+        config.map_err(|error| error_status(lookup_code(&error), &error))?;
+        let server = self
+            .worker
+            .borrow()
+            .as_ref()
+            .map(|worker| worker.storage.image_server.clone());
+        let port = match server {
+            Some(server) => server.grant(node, image).await,
+            None => None,
         };
-        let (image, blob) = (digest("image", &request.image)?, digest("blob", &request.blob)?);
-        let file = self.runtime.images().open_blob(&image, &blob).await;
-        let file = file.map_err(|error| error_status(lookup_code(&error), &error))?;
-        let mut file = tokio::fs::File::from_std(file);
-        file.seek(io::SeekFrom::Start(request.offset)).await?;
-        let chunks = ReaderStream::with_capacity(file, CHUNK_BYTES);
-        let chunks = chunks.map(|chunk| match chunk {
-            Ok(data) => Ok(v1::ImageBytes { data }),
-            Err(error) => Err(error_status(ErrorCode::Internal, &error)),
-        });
-        Ok(chunks.boxed())
+        Ok(v1::ImageGrantResponse {
+            port: port.map_or(0, u32::from),
+        })
     }
 
     pub(super) fn summary(&self, image: ImageSummary) -> v1::Image {
@@ -318,6 +323,29 @@ impl LocalService {
             containers: u32::try_from(image.containers).unwrap_or(u32::MAX),
         }
     }
+}
+
+/// Streams an image blob in chunks, starting at an offset.
+pub(crate) async fn read_blob(images: &Images, request: &v1::ImageBlobRequest) -> Result<Blob, Status> {
+    let (image, blob) = (
+        parse_digest("image", &request.image)?,
+        parse_digest("blob", &request.blob)?,
+    );
+    let file = images.open_blob(&image, &blob).await;
+    let file = file.map_err(|error| error_status(lookup_code(&error), &error))?;
+    let mut file = tokio::fs::File::from_std(file);
+    file.seek(io::SeekFrom::Start(request.offset)).await?;
+    let chunks = ReaderStream::with_capacity(file, CHUNK_BYTES);
+    let chunks = chunks.map(|chunk| match chunk {
+        Ok(data) => Ok(v1::ImageBytes { data }),
+        Err(error) => Err(error_status(ErrorCode::Internal, &error)),
+    });
+    Ok(chunks.boxed())
+}
+
+fn parse_digest(field: &str, text: &str) -> Result<Digest, Status> {
+    let parsed: Result<Digest, _> = text.parse();
+    parsed.map_err(|error| status(Details::new(ErrorCode::Invalid, error_chain(&error)).with_field(field)))
 }
 
 fn image_to_proto(details: &ImageDetails) -> v1::Image {

@@ -21,7 +21,7 @@ pub(crate) struct JoinArgs {
     /// Join token from `shoal cluster join-token` (not needed for an existing member)
     #[arg(long, default_value = "", hide_default_value = true)]
     token: String,
-    /// Listen address if this node becomes a manager: IP|INTERFACE[:PORT] (default: the daemon's setting)
+    /// Listen address for a manager or for image transfers: IP|INTERFACE[:PORT] (default: the daemon's setting)
     #[arg(long, value_name = "ADDRESS", default_value = "", hide_default_value = true)]
     listen_addr: String,
     /// Address advertised to other nodes: HOST|INTERFACE[:PORT] (default: the local address used to reach the

@@ -137,6 +137,21 @@ async fn one_node_pulls_while_the_other_waits() {
     let second = for_two.find(find(&image)).await.unwrap().into_inner();
     assert_eq!((second.fetched_by.as_str(), second.nodes.len()), ("one", 0));
 
+    // The first node is a source as soon as it reports the image, before its task runs.
+    let finish = v1::ImageFinishRequest {
+        image: image.clone(),
+        succeeded: true,
+    };
+    for_one.finish(finish).await.unwrap();
+    let assign = v1::ImageFindRequest {
+        assign: true,
+        ..find(&image)
+    };
+    let assigned = for_two.find(assign).await.unwrap().into_inner();
+    assert_eq!(assigned.nodes, [manager.node.to_string()]);
+    assert_eq!(assigned.source_address, manager.address.to_string());
+
+    // An older node does not ask for an assignment, and gets the nodes that run the image.
     report(&one, &task, v1::TaskState::Running).await;
     let nodes = wait_for("the first node has it", async || {
         let found = for_two.find(find(&image)).await.unwrap().into_inner();
