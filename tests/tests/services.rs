@@ -581,6 +581,7 @@ fn metrics_match_cli_and_logs_can_be_filtered() -> Result<()> {
     let more = [
         "shoal_image_store_bytes",
         "shoal_raft_applied_index",
+        "shoal_raft_term",
         "shoal_raft_applied_entries_total",
         "process_open_fds",
         "process_resident_memory_bytes",

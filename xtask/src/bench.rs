@@ -64,6 +64,8 @@ enum Benchmark {
     Churn,
     Encryption,
     Writes,
+    Scale,
+    Distribution,
     Placements,
     Sessions,
 }
@@ -119,6 +121,7 @@ impl Benchmark {
             | Self::Churn
             | Self::Encryption
             | Self::Writes => "Three managers on one machine",
+            Self::Scale | Self::Distribution => "Many nodes on one machine",
             Self::Placements | Self::Sessions => "Simulation, without network or disk",
         }
     }
@@ -143,6 +146,8 @@ impl Benchmark {
             Self::TaskStarts => hosts::measure_starts(dist, report).context("starts on three hosts"),
             Self::Updates => hosts::measure_updates(dist, report).context("updates under load"),
             Self::Encryption => hosts::measure_encryption(dist, report).context("an encrypted network"),
+            Self::Scale => hosts::measure_scale(dist, report).context("a large service"),
+            Self::Distribution => hosts::measure_distribution(dist, report).context("image distribution"),
             Self::Writes => hosts::measure_writes(dist, report).context("writes to three hosts"),
         }
     }

@@ -29,6 +29,8 @@ pub(super) fn add(page: &mut Page, handle: &DriverHandle) {
     let leads = handle.leader().borrow().established;
     let help = "Whether this manager leads the cluster";
     page.gauge("shoal_manager_leader", help, f64::from(u8::from(leads)));
+    let help = "Raft term, which increases with every election";
+    page.gauge("shoal_raft_term", help, number(handle.leader().borrow().term));
     let measures = handle.metrics();
     let help = "Index up to which the log is committed";
     page.gauge("shoal_raft_committed_index", help, number(measures.committed()));

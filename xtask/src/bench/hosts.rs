@@ -1,5 +1,5 @@
 //! Benchmarks on three manager hosts: host loss, updates under load, scaling, traffic between hosts, writes
-//! and memory.
+//! and memory. `scale` and `distribution` add many workers.
 //!
 //! The hosts are namespaces on a virtual switch, as in the tests. Docker Swarm is measured in the same run if
 //! `SHOAL_BENCH_SWARM` names a program that runs a command on one of its three managers (`PROGRAM 1 docker
@@ -7,8 +7,11 @@
 //! Debian's package.
 
 mod churn;
+mod distribution;
 mod encryption;
+mod large;
 mod loss;
+mod scale;
 mod scaling;
 mod starts;
 mod swarm;
@@ -25,7 +28,9 @@ use shoal_tests::{Host, HostOptions, Lan, WAIT_TIMEOUT, json_lines, text, until}
 use std::{collections::BTreeMap, path::Path};
 use swarm::Swarm;
 
+pub(crate) use distribution::measure as measure_distribution;
 pub(crate) use encryption::require_wireguard_go;
+pub(crate) use scale::measure as measure_scale;
 pub(crate) use writes::require_etcd;
 
 const NAMES: [&str; 3] = ["one", "two", "three"];

@@ -55,7 +55,7 @@ impl Swarm {
         command.output().with_context(|| self.program.clone())
     }
 
-    fn run(&self, host: usize, args: &[&str]) -> Result<String> {
+    pub(super) fn run(&self, host: usize, args: &[&str]) -> Result<String> {
         let output = self.output(host, args)?;
         ensure!(
             output.status.success(),
@@ -63,6 +63,15 @@ impl Swarm {
             String::from_utf8_lossy(&output.stderr)
         );
         Ok(String::from_utf8(output.stdout)?)
+    }
+
+    pub(super) fn image(&self) -> &str {
+        &self.image
+    }
+
+    /// Returns the number of nodes: the three managers and any workers.
+    pub(super) fn node_count(&self) -> Result<usize> {
+        Ok(self.run(1, &["docker", "node", "ls", "-q"])?.lines().count())
     }
 
     /// Returns the numbers of the leader's host and of another host.
