@@ -78,10 +78,13 @@ struct Rig {
 /// Starts a session against the fake manager, with a supervisor that keeps the assignment set and forwards
 /// each update to the test.
 async fn rig() -> Rig {
-    rig_with(Arc::new(Position::default)).await
+    rig_with(tokio::spawn, Arc::new(Position::default)).await
 }
 
-async fn rig_with(applied_position: Arc<dyn Fn() -> Position + Send + Sync>) -> Rig {
+async fn rig_with(
+    spawn: fn(BoxFuture<'static, ()>) -> tokio::task::JoinHandle<()>,
+    applied_position: Arc<dyn Fn() -> Position + Send + Sync>,
+) -> Rig {
     let (sessions, accepted) = mpsc::channel(4);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -126,7 +129,7 @@ async fn rig_with(applied_position: Arc<dyn Fn() -> Position + Send + Sync>) -> 
         start_reported: Arc::default(),
         resume: watch::Sender::default(),
     };
-    thread::spawn(keep_open(parts, link));
+    spawn(Box::pin(keep_open(parts, link)));
     Rig {
         sessions: accepted,
         board,
@@ -347,11 +350,14 @@ async fn merges_reports_and_resends_after_reconnect() {
 #[tokio::test]
 async fn sends_heartbeats_while_the_main_event_loop_is_blocked() {
     let (sent, heartbeats) = std::sync::mpsc::channel();
-    let mut rig = rig_with(Arc::new(move || {
-        // The test may have ended.
-        let _ended = sent.send(());
-        Position::default()
-    }))
+    let mut rig = rig_with(
+        thread::spawn,
+        Arc::new(move || {
+            // The test may have ended.
+            let _ended = sent.send(());
+            Position::default()
+        }),
+    )
     .await;
     let (mut manager, _) = rig.accept().await;
     assert!(matches!(manager.next().await, Up::Heartbeat(_)));
