@@ -116,7 +116,7 @@ fn full_network_doubles_around_other_networks_and_routes() {
     add_network(&mut world, "app", &[]);
     add_network(&mut world, "other", &[]);
     add_node(&mut world, "two", |two| {
-        two.routes = vec!["10.0.0.160/28".parse().unwrap()]
+        two.routes = vec!["10.0.0.160/28".parse().unwrap()];
     });
     run(&mut world, service("web", 20, &["app"]));
     assert_eq!(running(&world), 20);
@@ -364,6 +364,7 @@ fn converge(world: &mut World) {
 
 /// `SHOAL_REPLICAS=100000` runs it with the largest service.
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the test reads its size")]
 fn large_service_scales_and_updates_on_a_default_network() {
     let replicas = std::env::var("SHOAL_REPLICAS").map_or(3000, |count| count.parse().unwrap());
     let mut world = World::new(1);
