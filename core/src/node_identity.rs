@@ -74,7 +74,9 @@ fn holder<'v>(view: &'v StoreView, id: &NodeId, value: &str, field: Field) -> Op
     if value.is_empty() || held(view, id, field) == Some(value) {
         return None;
     }
-    let holder = view.nodes().find(|node| held_by(node, field) == Some(value))?;
+    let holder = view
+        .nodes_known_as(value)
+        .find(|node| held_by(node, field) == Some(value))?;
     Some(&holder.id)
 }
 

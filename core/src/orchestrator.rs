@@ -5,6 +5,7 @@
 //! `drain` the order in which running tasks leave a node. The planner calls them for dirty objects. They
 //! write tasks into its draft and never schedule them.
 
+pub(crate) mod census;
 pub(crate) mod drain;
 pub(crate) mod eviction;
 pub(crate) mod global;

@@ -9,6 +9,7 @@
 
 mod applied_tables;
 mod awaiting;
+mod backlog;
 mod dirty;
 mod moved_managers;
 mod sessions;
@@ -21,7 +22,7 @@ use crate::{
     draft::Draft,
     liveness::{Liveness, heartbeat_period},
     model::{IdGen, Mode, NetworkId, NodeId, Service, ServiceId, Slot, Timestamp, WallTime},
-    orchestrator::{drain, global, job, replicated, slot, slot::SlotState, standalone},
+    orchestrator::{census::Census, drain, global, job, replicated, slot, slot::SlotState, standalone},
     reaper,
     scheduler::Scheduler,
     store::{Change, Event, StoreView},
@@ -32,6 +33,10 @@ use dirty::{DirtySet, Timer};
 use moved_managers::MovedManagers;
 use sessions::SessionInputs;
 use std::time::Duration;
+
+/// One batch of reports or of a service's slots takes at most this fraction of a turn's budget. The rest lets the
+/// same turn reconcile and schedule the batch's tasks, and serve other services.
+const BATCHES_PER_TURN: usize = 3;
 
 /// The changes that one call of `Planner::turn` proposes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -162,7 +167,8 @@ impl Planner {
         self.dirty.nodes.extend(awaited);
         let verdicts = self.liveness.evaluate(ctx.now, self.period);
         let nodes = self.sessions.write_verdicts(&mut draft, &verdicts);
-        let (changed, reports_taken, used) = self.sessions.write(&mut draft, ctx.budget);
+        let batch = ctx.budget.div_ceil(BATCHES_PER_TURN);
+        let (changed, reports_taken, used) = self.sessions.write(&mut draft, batch);
         if !(nodes.is_empty() && changed.is_empty()) {
             // Recompute the progress: address quarantines no longer wait for a node that this turn declares
             // down.
@@ -174,7 +180,7 @@ impl Planner {
         self.dirty.fire(ctx.now);
         let mut left = ctx.budget.saturating_sub(used);
         while left > 0 {
-            let used = self.step(&mut draft, left);
+            let used = self.step(&mut draft, left, batch);
             if used == 0 {
                 break;
             }
@@ -188,13 +194,14 @@ impl Planner {
         }
     }
 
-    /// Performs one unit of work and returns its cost, or 0 if there was none.
-    fn step(&mut self, draft: &mut Draft<'_>, budget: usize) -> usize {
+    /// Performs one unit of work and returns its cost, or 0 if there was none. `batch` limits the slots of one
+    /// service that it changes or marks.
+    fn step(&mut self, draft: &mut Draft<'_>, budget: usize, batch: usize) -> usize {
         if let Some(node) = self.dirty.nodes.pop_first() {
             return self.dirty.expand_node(draft.view(), &node, &mut self.scheduler);
         }
-        if let Some(service) = self.dirty.sweeps.pop_first() {
-            return self.dirty.expand_service(draft.view(), &service);
+        if let Some(cost) = self.dirty.expand_next_service(draft.view(), batch) {
+            return cost;
         }
         if let Some(service) = self.dirty.dependencies.pop_first() {
             self.reconcile_dependencies(draft, &service);
@@ -205,23 +212,14 @@ impl Planner {
             self.mark_touched(draft, ChangeSource::Other);
             return 1;
         }
-        if let Some(service) = self.dirty.services.pop_first() {
-            let before = draft.len();
-            self.reconcile_service(draft, &service, budget);
-            self.mark_touched(draft, ChangeSource::Other);
-            return 1 + draft.len().saturating_sub(before);
+        if let Some(service) = self.dirty.backlog.pop_ready(&mut self.dirty.services) {
+            return self.run_batch(draft, &service, batch, Self::reconcile_service);
         }
-        if let Some(service) = self.dirty.updates.pop_first() {
-            let before = draft.len();
-            self.reconcile_update(draft, &service, budget);
-            self.mark_touched(draft, ChangeSource::Other);
-            return 1 + draft.len().saturating_sub(before);
+        if let Some(service) = self.dirty.backlog.pop_ready(&mut self.dirty.updates) {
+            return self.run_batch(draft, &service, batch, Self::reconcile_update);
         }
-        if let Some(service) = self.dirty.drains.pop_first() {
-            let before = draft.len();
-            self.reconcile_drain(draft, &service, budget);
-            self.mark_touched(draft, ChangeSource::Other);
-            return 1 + draft.len().saturating_sub(before);
+        if let Some(service) = self.dirty.backlog.pop_ready(&mut self.dirty.drains) {
+            return self.run_batch(draft, &service, batch, Self::reconcile_drain);
         }
         if let Some(service) = self.dirty.revisions.pop_first() {
             reaper::reap_revisions(draft, &service);
@@ -239,7 +237,32 @@ impl Planner {
             self.mark_touched(draft, ChangeSource::Scheduler);
             return used.max(1);
         }
-        0
+        usize::from(self.dirty.backlog.resume())
+    }
+
+    /// Runs a component that decides about a whole service, and returns its cost. A service that fills its batch
+    /// continues after all other work.
+    fn run_batch(
+        &mut self,
+        draft: &mut Draft<'_>,
+        id: &ServiceId,
+        batch: usize,
+        reconcile: fn(&mut Self, &mut Draft<'_>, &Service, &Census, usize),
+    ) -> usize {
+        let Some(service) = draft.view().service(id).cloned() else {
+            return 1;
+        };
+        let census = self.dirty.censuses.remove(id).unwrap_or_default();
+        census.debug_verify(draft.view(), &service);
+        let before = draft.len();
+        reconcile(self, draft, &service, &census, batch);
+        self.dirty.censuses.insert(id.clone(), census);
+        self.mark_touched(draft, ChangeSource::Other);
+        let changes = draft.len().saturating_sub(before);
+        if changes >= batch {
+            self.dirty.backlog.defer(id, None);
+        }
+        1 + changes
     }
 
     fn reconcile_slot(&mut self, draft: &mut Draft<'_>, id: &ServiceId, slot: &Slot) {
@@ -248,6 +271,8 @@ impl Planner {
             None => reaper::remove_slot(draft, id, slot),
             Some(service) => {
                 let outcome = slot::reconcile(draft, &service, slot, self.dirty.awaiting.detail(id));
+                let census = self.dirty.censuses.entry(id.clone()).or_default();
+                census.record(draft.view(), &service, slot);
                 let is_counted = match service.spec.mode {
                     Mode::Replicated { .. } => outcome.state == SlotState::Vacant,
                     // A finished task lets the job start the next one within its concurrency limit.
@@ -300,33 +325,32 @@ impl Planner {
         }
     }
 
-    fn reconcile_service(&mut self, draft: &mut Draft<'_>, id: &ServiceId, budget: usize) {
-        let Some(service) = draft.view().service(id).cloned() else {
-            return;
-        };
+    fn reconcile_service(&mut self, draft: &mut Draft<'_>, service: &Service, census: &Census, batch: usize) {
+        let id = &service.id;
         if let Some(standalone) = &service.spec.own {
-            return standalone::reconcile(draft, &service, standalone);
+            return standalone::reconcile(draft, service, standalone);
         }
-        match service.spec.mode {
+        let is_done = match service.spec.mode {
             Mode::Replicated { replicas } => {
-                if !replicated::reconcile(draft, &service, replicas, budget) {
-                    self.dirty.services.insert(id.clone());
-                }
+                let surplus = self.dirty.surplus.entry(id.clone()).or_default();
+                replicated::reconcile(draft, (service, replicas), &census.replicas, surplus, batch)
             }
             Mode::ReplicatedJob {
                 completions,
                 concurrent,
-            } => {
-                if !job::reconcile(draft, &service, (completions, concurrent), budget) {
-                    self.dirty.services.insert(id.clone());
-                }
-            }
+            } => job::reconcile(draft, service, (completions, concurrent), &census.job, batch),
             Mode::Global | Mode::GlobalJob => {
                 let slots = global::slots(draft.view(), id);
                 self.dirty
                     .slots
                     .extend(slots.into_iter().map(|slot| (id.clone(), slot)));
+                true
             }
+        };
+        if is_done {
+            self.dirty.surplus.remove(id);
+        } else {
+            self.dirty.services.insert(id.clone());
         }
     }
 
@@ -371,30 +395,30 @@ impl Planner {
         draft.put_service(next);
     }
 
-    fn reconcile_update(&mut self, draft: &mut Draft<'_>, id: &ServiceId, budget: usize) {
-        let Some(service) = draft.view().service(id).cloned() else {
-            return;
-        };
-        let before = draft.len();
-        if let Some(at) = updater::reconcile(draft, &service, budget) {
+    fn reconcile_update(&mut self, draft: &mut Draft<'_>, service: &Service, census: &Census, batch: usize) {
+        let (id, before) = (&service.id, draft.len());
+        if let Some(at) = updater::reconcile(draft, service, &census.update, batch) {
             self.dirty.wake_at(at, Timer::Update(id.clone()));
         } else if draft.len() != before {
             self.dirty.updates.insert(id.clone());
         }
         // Recheck the service after a rollback, or once its slots no longer need to keep history for the
         // updater.
+        let phase = |service: &Service| {
+            (
+                service.revision,
+                service.update.as_ref().map(|update| update.state),
+            )
+        };
         let next = draft.view().service(id).cloned();
-        if let Some(next) = next
-            && (next.revision, slot::is_updating(&next)) != (service.revision, slot::is_updating(&service))
-        {
+        if let Some(next) = next.filter(|next| phase(next) != phase(service)) {
             self.dirty.mark_service(&next);
         }
     }
 
-    fn reconcile_drain(&mut self, draft: &mut Draft<'_>, id: &ServiceId, budget: usize) {
-        let service = draft.view().service(id).cloned();
-        let progress = service.map(|service| drain::reconcile(draft, &service, budget));
-        let progress = progress.unwrap_or_default();
+    fn reconcile_drain(&mut self, draft: &mut Draft<'_>, service: &Service, census: &Census, batch: usize) {
+        let id = &service.id;
+        let progress = drain::reconcile(draft, service, &census.drain, batch);
         if !progress.is_pending {
             self.dirty.draining.remove(id);
         }

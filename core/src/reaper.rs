@@ -8,14 +8,14 @@ use crate::{
     containers,
     draft::Draft,
     model::{
-        DesiredState, Mode, NODE_DOWN, NetworkId, PayloadKey, REMOVE_AT_END, RestartCondition, Service,
-        ServiceId, Slot, Task, TaskState, Timestamp, WaitCode,
+        DesiredState, Mode, NODE_DOWN, NetworkId, PayloadKey, REMOVE_AT_END, RestartCondition, RevisionKey,
+        Service, ServiceId, Slot, Task, TaskState, Timestamp, WaitCode,
     },
     orchestrator::tasks::{TaskNode, is_live, slot_tasks, stop, task_node},
     store::{ObjectKey, StoreView},
     waiting,
 };
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 /// How long a node must be down before its tasks are orphaned, as in Swarm.
 pub const ORPHAN_AFTER: Duration = Duration::from_secs(24 * 3600);
@@ -107,24 +107,24 @@ pub(crate) fn reap_revisions(draft: &mut Draft<'_>, id: &ServiceId) {
     if numbers.len() <= kept {
         return;
     }
-    let referenced = referenced_revisions(view, id);
     let current = service.map(|service| service.revision);
     // Keep the rollback targets.
     let previous = service.and_then(|service| service.previous_revision);
     let of_previous_spec = service.and_then(|service| Some(service.previous_spec.as_ref()?.revision));
+    let key = |number: &u64| RevisionKey {
+        service: id.clone(),
+        number: *number,
+    };
     let unreferenced: Vec<u64> = numbers
         .into_iter()
-        .filter(|number| !referenced.contains(number))
+        .filter(|number| !view.has_tasks_of_revision(&key(number)))
         .filter(|number| ![current, previous, of_previous_spec].contains(&Some(*number)))
         .collect();
     for number in unreferenced
         .iter()
         .take(unreferenced.len().saturating_sub(kept.saturating_sub(1)))
     {
-        let key = crate::model::RevisionKey {
-            service: id.clone(),
-            number: *number,
-        };
+        let key = key(number);
         let payloads = draft
             .view()
             .revision(&key)
@@ -161,10 +161,6 @@ pub(crate) fn reap_network(draft: &mut Draft<'_>, id: &NetworkId) -> Option<Time
         draft.delete(ObjectKey::Network(id.clone()));
     }
     quarantined_until
-}
-
-fn referenced_revisions(view: &StoreView, id: &ServiceId) -> BTreeSet<u64> {
-    view.tasks_of_service(id).map(|task| task.revision).collect()
 }
 
 fn delete_if_stopped(draft: &mut Draft<'_>, task: &Task) {

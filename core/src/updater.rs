@@ -4,21 +4,23 @@
 //! services with an update in progress. Restarting failed tasks remains the orchestrator's job.
 
 mod progress;
+mod stage;
+
+pub(crate) use progress::UpdateProgress;
 
 use crate::{
     draft::Draft,
     model::{
-        Availability, DesiredState, FailureAction, Service, Task, TaskState, Timestamp, UpdateConfig,
+        Availability, DesiredState, FailureAction, Service, Slot, Task, TaskState, Timestamp, UpdateConfig,
         UpdateOrder, UpdateState, UpdateStatus,
     },
     orchestrator::{
-        slot::{is_desired, is_updating},
-        tasks::{InheritedState, create, has_unschedulable_node, stop},
+        slot::{current_task, is_desired, is_updating},
+        tasks::{InheritedState, create, has_unschedulable_node, slot_tasks, stop},
     },
     rollback,
     store::StoreView,
 };
-use progress::{OldSlot, UpdateProgress};
 
 /// Advances a service's update, replacing at most `budget` slots. Returns when to run again even if nothing
 /// changes.
@@ -30,16 +32,23 @@ use progress::{OldSlot, UpdateProgress};
 ///   one has stopped. With start-first, create the new one; the slot orchestrator stops the old one once it
 ///   runs.
 /// - No old slot is left: monitor the last one, then finish.
-pub(crate) fn reconcile(draft: &mut Draft<'_>, service: &Service, budget: usize) -> Option<Timestamp> {
+pub(crate) fn reconcile(
+    draft: &mut Draft<'_>,
+    service: &Service,
+    progress: &UpdateProgress,
+    budget: usize,
+) -> Option<Timestamp> {
     let update = service.update.as_ref().filter(|_| is_updating(service))?;
     let config = config(service, update);
-    let progress = UpdateProgress::of(draft.view(), service, (update, config));
     if let Some(failed) = progress.too_many_failures(config) {
-        fail(draft, service, config, failed);
+        let failed = draft.view().task(failed)?.clone();
+        fail(draft, service, config, &failed);
         return None;
     }
+    let (in_progress, skipped) = progress.in_progress_and_skipped(draft.view(), service);
+    let is_stalled = progress.old().next().is_none() && in_progress == 0;
     let mut annotated = update.clone();
-    annotated.set_blocked(blocked(draft.view(), &progress).as_deref());
+    annotated.set_blocked(blocked(draft.view(), progress).filter(|_| is_stalled).as_deref());
     if annotated != *update {
         draft.put_service(Service {
             update: Some(annotated),
@@ -47,29 +56,29 @@ pub(crate) fn reconcile(draft: &mut Draft<'_>, service: &Service, budget: usize)
         });
         return None;
     }
-    if service.awaits_dependencies && !progress.old.is_empty() {
-        // The new revision is waiting for its dependencies. Keep the running tasks, and replace only slots
-        // that have none. If no old slot is left, the update finishes without waiting for dependencies.
-        for old in progress.old.iter().filter(|old| old.is_idle).take(budget) {
-            replace(draft, service, old, UpdateOrder::StopFirst);
-        }
-        return None;
-    }
-    if progress.old.is_empty() {
-        let waits = progress.in_progress > 0
-            || !progress.blocking_nodes.is_empty()
-            || (progress.skipped > 0 && progress.delay_ends.is_empty());
+    if progress.old().next().is_none() {
+        let waits = in_progress > 0
+            || progress.blocking_nodes().len() > 0
+            || (skipped > 0 && !progress.has_replaced_any());
         return if waits {
             None
         } else {
             monitor_last(draft, service, update, config)
         };
     }
-    let delayed = progress.delay_ends.iter().filter(|until| **until > draft.now);
-    let (delayed, retry_at) = (delayed.clone().count(), delayed.min().copied());
-    let free = parallelism(config).saturating_sub(progress.in_progress + delayed);
-    for old in progress.old.iter().take(free.min(budget)) {
-        replace(draft, service, old, order(service, config));
+    if service.awaits_dependencies {
+        // The new revision is waiting for its dependencies. Keep the running tasks, and replace only slots
+        // that have none. If no old slot is left, the update finishes without waiting for dependencies.
+        for slot in progress.old_and_idle().take(budget) {
+            replace(draft, service, slot, UpdateOrder::StopFirst);
+        }
+        return None;
+    }
+    let retry_at = progress.delay_ends_after(draft.now).next();
+    let delayed = progress.delay_ends_after(draft.now).count();
+    let free = parallelism(config).saturating_sub(in_progress + delayed);
+    for slot in progress.old().take(free.min(budget)) {
+        replace(draft, service, slot, order(service, config));
     }
     retry_at.filter(|_| free == 0)
 }
@@ -90,12 +99,10 @@ pub(crate) fn order(service: &Service, config: &UpdateConfig) -> UpdateOrder {
     }
 }
 
-/// Returns why the update cannot finish, once only tasks on paused or unreachable nodes are left to replace.
+/// Describes the paused or unreachable nodes whose old tasks keep the update from finishing.
 fn blocked(view: &StoreView, progress: &UpdateProgress) -> Option<String> {
-    if !progress.old.is_empty() || progress.in_progress > 0 {
-        return None;
-    }
-    let node = view.node(progress.blocking_nodes.first()?)?;
+    let mut nodes = progress.blocking_nodes();
+    let node = view.node(nodes.next()?)?;
     let name = node
         .description
         .as_ref()
@@ -106,7 +113,7 @@ fn blocked(view: &StoreView, progress: &UpdateProgress) -> Option<String> {
             format!("node {name} does not respond and keeps its old task")
         }
     };
-    Some(match progress.blocking_nodes.len() - 1 {
+    Some(match nodes.len() {
         0 => reason,
         others => format!("{reason} (and {others} more)"),
     })
@@ -122,24 +129,23 @@ pub(crate) fn config<'a>(service: &'a Service, update: &UpdateStatus) -> &'a Upd
     }
 }
 
-fn replace(draft: &mut Draft<'_>, service: &Service, old: &OldSlot, order: UpdateOrder) {
-    let has_successor = is_desired(draft.view(), service, &old.slot);
+fn replace(draft: &mut Draft<'_>, service: &Service, slot: &Slot, order: UpdateOrder) {
+    let has_successor = is_desired(draft.view(), service, slot);
+    let tasks = slot_tasks(draft.view(), service, slot);
+    let live = current_task(service, &tasks);
     // Only a running task is worth keeping until its replacement has started.
-    let serving = old
-        .live
-        .as_ref()
-        .filter(|live| has_successor && live.status.state == TaskState::Running);
+    let serving = live.filter(|live| has_successor && live.status.state == TaskState::Running);
     // If the old task's node is unschedulable (paused, for example), the new task needs another node. Keep
     // the old task running until the new one has a node, even with stop-first.
     let awaits_node = order == UpdateOrder::StopFirst
         && service.endpoint.reserved.is_empty()
         && serving.is_some_and(|live| has_unschedulable_node(draft.view(), live));
     let stays = awaits_node || (order == UpdateOrder::StartFirst && serving.is_some());
-    if let Some(live) = old.live.as_ref().filter(|_| !stays) {
+    if let Some(live) = live.filter(|_| !stays) {
         stop(draft, live, DesiredState::Shutdown, "replaced by the update");
     }
     if has_successor {
-        create(draft, service, &old.slot, InheritedState::default());
+        create(draft, service, slot, InheritedState::default());
     }
 }
 

@@ -4,18 +4,19 @@
 //! whatever caused its start. A replacement that has stalled no longer counts, so a drain always ends.
 
 use super::{
+    census::set_member,
     eviction::{Eviction, eviction_reason},
     slot,
     tasks::{create, is_unplaceable, slot_tasks},
 };
 use crate::{
     draft::Draft,
-    model::{Mode, REMOVE_AT_END, Service, Task, TaskState, Timestamp, UpdateOrder},
+    model::{Mode, REMOVE_AT_END, Service, Slot, Task, TaskState, Timestamp, UpdateOrder},
     restart,
     store::StoreView,
     updater,
 };
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 /// Longest wait for a replacement to reach its next state. Allows for a large image or a slow first health check.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5 * 60);
@@ -32,49 +33,71 @@ pub(crate) struct DrainProgress {
     pub(crate) retry_at: Option<Timestamp>,
 }
 
+/// The slots of a service that matter to a drain.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct DrainSlots {
+    /// Slots whose running task must leave its node.
+    leaving: BTreeSet<Slot>,
+    /// Slots whose current task is not running yet.
+    starting: BTreeSet<Slot>,
+}
+
+impl DrainSlots {
+    pub(super) fn record(&mut self, view: &StoreView, service: &Service, slot: &Slot, tasks: &[Arc<Task>]) {
+        let current = slot::current_task(service, tasks);
+        let is_leaving = current.is_some_and(|task| planned_eviction(view, service, task).is_some());
+        let is_starting = current.is_some_and(|task| task.status.state != TaskState::Running);
+        set_member(&mut self.leaving, slot.clone(), is_leaving);
+        set_member(&mut self.starting, slot.clone(), is_starting);
+    }
+}
+
 /// Starts moving as many replicas as the parallelism and `budget` allow.
-pub(crate) fn reconcile(draft: &mut Draft<'_>, service: &Service, budget: usize) -> DrainProgress {
-    let view = draft.view();
-    let slots: BTreeSet<_> = view
-        .tasks_of_service(&service.id)
-        .map(|task| &task.slot)
-        .collect();
-    let (mut queued, mut starting) = (Vec::new(), Vec::new());
-    for slot in slots {
-        let tasks = slot_tasks(view, service, slot);
-        let Some(current) = slot::current_task(service, &tasks) else {
-            continue;
-        };
-        if let Some(eviction) = planned_eviction(view, service, current) {
-            // Detect a replacement that was already tried and has ended. The replica then moves stop-first,
-            // because start-first would retry forever.
-            let was_tried = tasks.iter().any(|task| {
-                task.sequence > current.sequence
-                    && task.revision == service.revision
-                    && restart::ended_by_itself(task)
-            });
-            queued.push((current.clone(), eviction, was_tried));
-        } else if current.status.state != TaskState::Running {
-            starting.extend(awaited_until(current, draft.now));
-        }
+pub(crate) fn reconcile(
+    draft: &mut Draft<'_>,
+    service: &Service,
+    slots: &DrainSlots,
+    budget: usize,
+) -> DrainProgress {
+    let parallelism = updater::parallelism(&service.spec.update);
+    let awaited = slots.starting.iter().filter_map(|slot| {
+        let tasks = slot_tasks(draft.view(), service, slot);
+        awaited_until(slot::current_task(service, &tasks)?, draft.now)
+    });
+    // Count the starting replicas only if they can limit this pass.
+    let may_limit = parallelism < slots.starting.len() + budget;
+    let awaited: Vec<_> = awaited.take(if may_limit { parallelism } else { 0 }).collect();
+    let free = (parallelism - awaited.len()).min(budget);
+    for slot in slots.leaving.iter().take(free) {
+        start_move(draft, service, slot);
     }
-    let config = &service.spec.update;
-    let free = updater::parallelism(config)
-        .saturating_sub(starting.len())
-        .min(budget);
-    let starts_first = updater::order(service, config) == UpdateOrder::StartFirst;
-    for (task, eviction, was_tried) in queued.iter().take(free) {
-        if starts_first && !was_tried {
-            let inherited = slot::inherited_on_move(draft.view(), service, task);
-            create(draft, service, &task.slot, inherited);
-        } else {
-            slot::relocate(draft, service, task, *eviction);
-        }
-    }
-    let is_pending = queued.len() > free;
+    let is_pending = slots.leaving.len() > free;
     DrainProgress {
         is_pending,
-        retry_at: starting.into_iter().min().filter(|_| is_pending),
+        retry_at: awaited.into_iter().min().filter(|_| is_pending),
+    }
+}
+
+fn start_move(draft: &mut Draft<'_>, service: &Service, slot: &Slot) {
+    let tasks = slot_tasks(draft.view(), service, slot);
+    let Some(current) = slot::current_task(service, &tasks) else {
+        return;
+    };
+    let Some(eviction) = planned_eviction(draft.view(), service, current) else {
+        return;
+    };
+    // Detect a replacement that was already tried and has ended. The replica then moves stop-first, because
+    // start-first would retry forever.
+    let was_tried = tasks.iter().any(|task| {
+        task.sequence > current.sequence
+            && task.revision == service.revision
+            && restart::ended_by_itself(task)
+    });
+    if updater::order(service, &service.spec.update) == UpdateOrder::StartFirst && !was_tried {
+        let inherited = slot::inherited_on_move(draft.view(), service, current);
+        create(draft, service, slot, inherited);
+    } else {
+        slot::relocate(draft, service, current, eviction);
     }
 }
 

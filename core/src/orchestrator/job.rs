@@ -4,15 +4,17 @@
 //! slot again. The slot orchestrator restarts failed tasks.
 
 use super::{
+    census::set_member,
+    replicated::free_numbers,
     slot::{SlotState, state_of},
-    tasks::{InheritedState, create, for_each_replica, is_live, is_stopping, slot_tasks, stop},
+    tasks::{InheritedState, create, is_live, is_stopping, slot_tasks, stop},
 };
 use crate::{
     draft::Draft,
-    model::{DesiredState, Service, Slot, Task},
+    model::{DesiredState, Mode, Service, Slot, Task},
     store::StoreView,
 };
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// Returns whether the task belongs to the current run. Tasks from earlier runs of a job or standalone
 /// container are history.
@@ -42,79 +44,70 @@ pub(crate) fn end_earlier_runs(draft: &mut Draft<'_>, service: &Service, slot: &
     }
 }
 
-/// The state of a job slot that has tasks.
-#[derive(Debug, Default)]
-struct JobSlot {
-    /// Whether the slot needs no new task in this run.
-    is_taken: bool,
-    /// Whether one of its tasks is running, will run, or is still stopping.
-    is_busy: bool,
+/// The slots of a replicated job, by number. A slot is busy if one of its tasks is running, will run, or is
+/// still stopping.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct JobSlots {
+    /// Busy slots that have their task of the current run.
+    running: BTreeSet<u32>,
+    /// Slots that are busy only with a task of an earlier run.
+    held: BTreeSet<u32>,
+    /// Slots that are busy or need no new task in this run.
+    closed: BTreeSet<u32>,
+    /// Slots beyond the job's completions whose tasks are not yet marked for removal.
+    surplus: BTreeSet<u32>,
 }
 
-/// Fills a replicated job's slots, lowest first and at most `concurrent` at a time. Creates or removes at
-/// most `budget` slots, and returns false if work remains.
+impl JobSlots {
+    pub(super) fn record(&mut self, view: &StoreView, service: &Service, number: u32, tasks: &[Arc<Task>]) {
+        let Mode::ReplicatedJob { completions, .. } = service.spec.mode else {
+            *self = Self::default();
+            return;
+        };
+        let is_busy = tasks.iter().any(|task| is_live(task) || is_stopping(view, task));
+        let current_run_tasks = tasks.iter().filter(|task| in_current_run(service, task));
+        let is_taken = state_of(view, current_run_tasks) != SlotState::Vacant;
+        let is_kept = tasks.iter().any(|task| task.desired != DesiredState::Remove);
+        set_member(&mut self.running, number, is_busy && is_taken);
+        set_member(&mut self.held, number, is_busy && !is_taken);
+        set_member(&mut self.closed, number, is_busy || is_taken);
+        set_member(&mut self.surplus, number, is_kept && number > completions);
+    }
+}
+
+/// Fills a replicated job's slots, lowest first and at most `concurrent` at a time, after removing an earlier
+/// run's surplus slots. Creates or removes at most `budget` slots, and returns false if work remains.
 pub(crate) fn reconcile(
     draft: &mut Draft<'_>,
     service: &Service,
     (completions, concurrent): (u32, u32),
+    slots: &JobSlots,
     budget: usize,
 ) -> bool {
-    let mut left = budget;
-    if !remove_surplus(draft, service, completions, &mut left) {
+    for number in slots.surplus.iter().take(budget) {
+        for task in slot_tasks(draft.view(), service, &Slot::Replica(*number)) {
+            stop(
+                draft,
+                &task,
+                DesiredState::Remove,
+                "the job has fewer completions",
+            );
+        }
+    }
+    if !slots.surplus.is_empty() {
         return false;
     }
-    let slots = job_slots(draft.view(), service);
-    let max_concurrent = usize::try_from(concurrent).unwrap_or(usize::MAX);
-    let runs = slots.iter().filter(|(_, slot)| slot.is_taken && slot.is_busy);
+    let idle = usize::try_from(concurrent)
+        .unwrap_or(usize::MAX)
+        .saturating_sub(slots.running.len());
     // Fill the slots in which a task of an earlier run is still stopping. The new task waits for that one, so
     // creating it adds no running task. Limit them, since there may be more such slots than this run's
     // concurrency allows.
-    let held = slots
-        .iter()
-        .filter(|(number, slot)| *number <= completions && !slot.is_taken && slot.is_busy)
-        .map(|(number, _)| *number)
-        .take(max_concurrent.saturating_sub(runs.count()));
-    let busy = slots.iter().filter(|(_, slot)| slot.is_busy).count();
-    let free = max_concurrent.saturating_sub(busy);
-    let mut existing = slots.iter().peekable();
-    let is_open = |number: &u32| {
-        let slot = existing.next_if(|(other, _)| other == number);
-        slot.is_none_or(|(_, slot)| !slot.is_taken && !slot.is_busy)
-    };
-    let open = held.chain((1..=completions).filter(is_open).take(free));
-    // Take one more than the budget to detect remaining work.
-    let open: Vec<u32> = open.take(left.saturating_add(1)).collect();
-    for number in open.iter().take(left) {
-        create(draft, service, &Slot::Replica(*number), InheritedState::default());
+    let held = slots.held.range(..=completions).copied().take(idle);
+    let free = free_numbers(&slots.closed).take_while(|number| *number <= completions);
+    let mut open = held.chain(free.take(idle.saturating_sub(slots.held.len())));
+    for number in open.by_ref().take(budget) {
+        create(draft, service, &Slot::Replica(number), InheritedState::default());
     }
-    open.len() <= left
-}
-
-/// Returns the slots that have tasks, sorted by number.
-fn job_slots(view: &StoreView, service: &Service) -> Vec<(u32, JobSlot)> {
-    let mut slots = Vec::new();
-    for_each_replica(view, service, |number, tasks| {
-        let is_busy = tasks.iter().any(|task| is_live(task) || is_stopping(view, task));
-        let current_run_tasks = tasks.iter().copied().filter(|task| in_current_run(service, task));
-        let is_taken = state_of(view, current_run_tasks) != SlotState::Vacant;
-        slots.push((number, JobSlot { is_taken, is_busy }));
-    });
-    slots
-}
-
-/// Removes an earlier run's slots beyond `completions`. Returns false if some remain.
-fn remove_surplus(draft: &mut Draft<'_>, service: &Service, completions: u32, left: &mut usize) -> bool {
-    let is_surplus = |task: &&Arc<Task>| {
-        let beyond = matches!(task.slot, Slot::Replica(number) if number > completions);
-        beyond && task.desired != DesiredState::Remove
-    };
-    let surplus = draft.view().tasks_of_service(&service.id).filter(is_surplus);
-    // Take one more than the budget to detect remaining work.
-    let surplus: Vec<_> = surplus.take(left.saturating_add(1)).cloned().collect();
-    let is_all = surplus.len() <= *left;
-    for task in surplus.iter().take(*left) {
-        stop(draft, task, DesiredState::Remove, "the job has fewer completions");
-    }
-    *left = left.saturating_sub(surplus.len());
-    is_all
+    open.next().is_none()
 }

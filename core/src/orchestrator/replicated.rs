@@ -4,38 +4,72 @@
 //! running first, then those on the nodes with the most replicas, then the highest numbers.
 
 use super::{
+    census::set_member,
     slot::{SlotState, state_of},
     tasks::{InheritedState, create, for_each_replica, is_live, slot_tasks, stop},
 };
 use crate::{
     draft::Draft,
-    model::{DesiredState, NodeId, Service, Slot, TaskState},
+    model::{DesiredState, NodeId, Service, Slot, Task, TaskState},
     store::StoreView,
 };
-use std::{cmp::Ordering, collections::BTreeMap};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+/// The numbers of a service's slots that are not vacant.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct ReplicaSlots(BTreeSet<u32>);
+
+impl ReplicaSlots {
+    pub(super) fn record(&mut self, view: &StoreView, number: u32, tasks: &[Arc<Task>]) {
+        set_member(
+            &mut self.0,
+            number,
+            state_of(view, tasks.iter()) != SlotState::Vacant,
+        );
+    }
+}
 
 /// Brings the number of slots to `replicas`. Creates or removes at most `budget` slots, and returns false if
 /// work remains.
-pub(crate) fn reconcile(draft: &mut Draft<'_>, service: &Service, replicas: u32, budget: usize) -> bool {
-    let slots = occupied(draft.view(), service);
+///
+/// `surplus` carries the slots chosen for removal from one call to the next, because choosing them ranks all
+/// slots.
+pub(crate) fn reconcile(
+    draft: &mut Draft<'_>,
+    (service, replicas): (&Service, u32),
+    ReplicaSlots(slots): &ReplicaSlots,
+    surplus: &mut Vec<u32>,
+    budget: usize,
+) -> bool {
     let desired = usize::try_from(replicas).unwrap_or(usize::MAX);
     let difference = desired.abs_diff(slots.len());
-    match slots.len().cmp(&desired) {
-        Ordering::Equal => {}
-        Ordering::Less => {
-            for number in free_numbers(&slots, difference.min(budget)) {
-                create(draft, service, &Slot::Replica(number), InheritedState::default());
-            }
+    if slots.len() <= desired {
+        for number in free_numbers(slots).take(difference.min(budget)) {
+            create(draft, service, &Slot::Replica(number), InheritedState::default());
         }
-        Ordering::Greater => {
-            for number in slots_to_remove(slots, difference.min(budget)) {
-                for task in slot_tasks(draft.view(), service, &Slot::Replica(number)) {
-                    stop(draft, &task, DesiredState::Remove, "its service was scaled down");
-                }
+    } else {
+        if surplus.len() != difference {
+            *surplus = slots_to_remove(occupied(draft.view(), service), difference);
+        }
+        for number in surplus.drain(..surplus.len().min(budget)) {
+            for task in slot_tasks(draft.view(), service, &Slot::Replica(number)) {
+                stop(draft, &task, DesiredState::Remove, "its service was scaled down");
             }
         }
     }
     difference <= budget
+}
+
+/// Returns the slot numbers that are not in `taken`, in ascending order.
+pub(super) fn free_numbers(taken: &BTreeSet<u32>) -> impl Iterator<Item = u32> {
+    let count = u32::try_from(taken.len()).unwrap_or(u32::MAX);
+    let has_no_gaps = taken.last() == Some(&count);
+    let first = if has_no_gaps { count.saturating_add(1) } else { 1 };
+    let mut taken = taken.range(first..).copied().peekable();
+    (first..=u32::MAX).filter(move |number| taken.next_if_eq(number).is_none())
 }
 
 /// The properties of an occupied slot that rank it for scale-down.
@@ -60,13 +94,6 @@ fn occupied<'a>(view: &'a StoreView, service: &Service) -> Vec<OccupiedSlot<'a>>
         }));
     });
     slots
-}
-
-/// Returns the lowest `count` numbers that are not among `slots`, which are sorted.
-fn free_numbers(slots: &[OccupiedSlot<'_>], count: usize) -> Vec<u32> {
-    let mut taken = slots.iter().map(|slot| slot.number).peekable();
-    let free = (1..=u32::MAX).filter(|number| taken.next_if_eq(number).is_none());
-    free.take(count).collect()
 }
 
 /// Returns the numbers of the `count` slots to remove first.

@@ -4,13 +4,13 @@
 //! converged object changes nothing, but none may be missed. All queues are sorted, so the order of work is
 //! deterministic.
 
-use super::{ChangeSource, awaiting::DependencyWaits, sessions::is_watched};
+use super::{ChangeSource, awaiting::DependencyWaits, backlog::Backlog, sessions::is_watched};
 use crate::{
     allocator::AddressesExhausted,
     dependencies,
     draft::TaskChange,
-    model::{NetworkId, Node, NodeId, Service, ServiceId, Slot, Task, Timestamp},
-    orchestrator::{global, sharing, slot, tasks::is_live},
+    model::{Mode, NetworkId, Node, NodeId, REMOVE_AT_END, Service, ServiceId, Slot, Task, Timestamp},
+    orchestrator::{census::Census, global, sharing, slot, tasks::is_live},
     scheduler::Scheduler,
     store::{AddressHolder, Event, EventKind, Object, StoreView, held_by_task},
 };
@@ -36,6 +36,11 @@ pub(crate) struct DirtySet {
     /// Services for which every slot needs reconciling.
     pub(crate) sweeps: BTreeSet<ServiceId>,
     pub(crate) slots: BTreeSet<(ServiceId, Slot)>,
+    pub(super) backlog: Backlog,
+    /// The state of each service's slots when they were last reconciled.
+    pub(super) censuses: BTreeMap<ServiceId, Census>,
+    /// The slots that an unfinished scale-down will remove next.
+    pub(super) surplus: BTreeMap<ServiceId, Vec<u32>>,
     /// Services whose slot count needs reconciling.
     pub(crate) services: BTreeSet<ServiceId>,
     pub(crate) updates: BTreeSet<ServiceId>,
@@ -93,6 +98,7 @@ impl DirtySet {
             && self.dependencies.is_empty()
             && self.sweeps.is_empty()
             && self.slots.is_empty()
+            && self.backlog.is_empty()
             && self.services.is_empty()
             && self.updates.is_empty()
             && self.drains.is_empty()
@@ -241,11 +247,13 @@ impl DirtySet {
                 if event.kind == EventKind::Removed {
                     self.globals.remove(&service.id);
                 }
-                if view.service(&service.id).is_some() {
+                if view.service(&service.id).is_none() {
+                    self.service_gone(view, service);
+                } else if matches!(&event.old, Some(Object::Service(old)) if is_only_scaled(old, service)) {
+                    self.mark_service_without_slots(service);
+                } else {
                     self.mark_service(service);
                     self.mark_displaced_tasks(view, service);
-                } else {
-                    self.service_gone(view, service);
                 }
             }
             Object::Cluster(_) => self
@@ -277,6 +285,12 @@ impl DirtySet {
 
     /// Marks a service and all its slots dirty.
     pub(crate) fn mark_service(&mut self, service: &Service) {
+        self.sweeps.insert(service.id.clone());
+        self.mark_service_without_slots(service);
+    }
+
+    fn mark_service_without_slots(&mut self, service: &Service) {
+        self.surplus.remove(&service.id);
         if service.awaits_dependencies {
             self.dependencies.insert(service.id.clone());
         }
@@ -305,7 +319,6 @@ impl DirtySet {
             self.updating.remove(&service.id);
         }
         self.wake_recovering(&service.spec.name);
-        self.sweeps.insert(service.id.clone());
         self.services.insert(service.id.clone());
         self.revisions.insert(service.id.clone());
     }
@@ -313,6 +326,8 @@ impl DirtySet {
     /// Handles a deleted service: its tasks and revisions need cleanup, and its addresses are released.
     pub(crate) fn service_gone(&mut self, view: &StoreView, service: &Service) {
         self.awaiting.remove(&service.id);
+        self.censuses.remove(&service.id);
+        self.surplus.remove(&service.id);
         self.draining.remove(&service.id);
         self.updating.remove(&service.id);
         self.wake_recovering(&service.spec.name);
@@ -444,7 +459,13 @@ impl DirtySet {
     ) -> usize {
         scheduler.node_changed(node);
         // Tasks on a down node count as stopped, which may unblock updates, recoveries and removals.
-        self.updates.extend(self.updating.iter().cloned());
+        for service in &self.updating {
+            self.updates.insert(service.clone());
+            let census = self.censuses.get(service).into_iter();
+            let unscheduled = census.flat_map(|census| census.update.unscheduled());
+            self.slots
+                .extend(unscheduled.map(|slot| (service.clone(), slot.clone())));
+        }
         self.slots
             .extend(std::mem::take(&mut self.recovering).into_values().flatten());
         self.removals
@@ -470,14 +491,38 @@ impl DirtySet {
         cost
     }
 
-    /// Marks all slots of a service, and returns the cost.
-    pub(crate) fn expand_service(&mut self, view: &StoreView, id: &ServiceId) -> usize {
-        let mut cost = 1;
-        for task in view.tasks_of_service(id) {
-            self.slots.insert((task.service.clone(), task.slot.clone()));
-            cost += 1;
+    /// Marks the next `batch` slots of a service that is being swept. Returns the cost, or `None` if no sweep is
+    /// due.
+    pub(crate) fn expand_next_service(&mut self, view: &StoreView, batch: usize) -> Option<usize> {
+        let first = self.sweeps.pop_first().map(|id| (id, Slot::Replica(0)));
+        let (id, from) = first.or_else(|| self.backlog.pop_sweep())?;
+        self.backlog.forget(&id);
+        let (mut marked, mut last) = (0, None);
+        for task in view.tasks_from_slot(&id, from) {
+            if last.replace(&task.slot) == Some(&task.slot) {
+                continue;
+            }
+            if marked == batch {
+                self.backlog.defer(&id, Some(task.slot.clone()));
+                break;
+            }
+            self.slots.insert((id.clone(), task.slot.clone()));
+            marked += 1;
         }
-        cost
+        Some(1 + marked)
+    }
+}
+
+/// Returns whether only the replica count changed, which affects no existing slot of an ordinary service.
+fn is_only_scaled(old: &Service, new: &Service) -> bool {
+    let is_replicated = |service: &Service| matches!(service.spec.mode, Mode::Replicated { .. });
+    let is_ordinary = new.spec.own.is_none() && !new.spec.labels.contains_key(REMOVE_AT_END);
+    is_replicated(old) && is_replicated(new) && is_ordinary && old.spec.mode != new.spec.mode && {
+        let mut unscaled = new.clone();
+        unscaled.meta = old.meta;
+        unscaled.spec.mode = old.spec.mode;
+        unscaled.previous_spec.clone_from(&old.previous_spec);
+        unscaled == *old
     }
 }
 

@@ -189,15 +189,18 @@ impl SessionInputs {
     /// Writes the queued node changes and task reports into the draft. Returns the changed nodes, the tickets
     /// of the completed report batches, and how much of `budget` was used.
     pub(crate) fn write(&mut self, draft: &mut Draft<'_>, budget: usize) -> (Vec<NodeId>, Vec<u64>, usize) {
-        let mut changed = Vec::new();
-        for (id, transition) in std::mem::take(&mut self.nodes) {
+        let (mut changed, mut used) = (Vec::new(), 0);
+        while used < budget
+            && let Some((id, transition)) = self.nodes.pop_first()
+        {
+            used += 1;
             if apply_transition(draft, &id, transition) {
                 changed.push(id.clone());
             }
             self.hand_over_address(draft, &id, &mut changed);
         }
         self.retry_claims(draft, &mut changed);
-        let (mut taken, mut used) = (Vec::new(), changed.len());
+        let mut taken = Vec::new();
         while used < budget {
             let Some(batch) = self.batches.front_mut() else {
                 break;
@@ -281,7 +284,7 @@ impl SessionInputs {
         let has_address = |node: &&Arc<Node>| self::address(node) == Some(address);
         let (gone, live): (Vec<_>, Vec<_>) = draft
             .view()
-            .nodes()
+            .nodes_known_as(address)
             .filter(has_address)
             .cloned()
             .partition(|node| node.status.state == NodeState::Down);

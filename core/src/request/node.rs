@@ -163,13 +163,15 @@ fn holder<'v>(
     value: &str,
     field: impl Fn(&NodeDescription) -> &String,
 ) -> Option<&'v Arc<Node>> {
-    let mut live = view.nodes().filter(|node| node.status.state != NodeState::Down);
+    let mut live = view
+        .nodes_known_as(value)
+        .filter(|node| node.status.state != NodeState::Down);
     let matches = |node: &&Arc<Node>| {
         node.description
             .as_ref()
             .is_some_and(|described| field(described) == value)
     };
-    live.find(matches).filter(|_| !value.is_empty())
+    live.find(matches)
 }
 
 fn check_hostname_free(view: &StoreView, hostname: &str) -> PlanResult<()> {

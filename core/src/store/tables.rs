@@ -12,7 +12,8 @@ use super::{
     view::{StoreView, hash_of},
 };
 use crate::model::{
-    Meta, Network, Payload, PayloadId, PayloadKind, RequestId, Revision, Service, Task, Version, WallTime,
+    Meta, Network, Node, NodeId, Payload, PayloadId, PayloadKind, RequestId, Revision, Role, Service, Task,
+    Version, WallTime,
 };
 use std::{sync::Arc, time::Duration};
 
@@ -184,7 +185,10 @@ impl StoreView {
         match object {
             Object::Cluster(cluster) => self.cluster = Some(cluster),
             Object::Node(node) => {
-                self.nodes.insert(node.id.clone(), node);
+                if let Some(old) = self.nodes.insert(node.id.clone(), node.clone()) {
+                    self.unindex_node(&old);
+                }
+                self.index_node(&node);
             }
             Object::User(user) => {
                 self.users.insert(user.name.clone(), user);
@@ -208,21 +212,7 @@ impl StoreView {
                 }
                 self.index_service(service);
             }
-            Object::Task(task) => {
-                let old = self.tasks.insert(task.id.clone(), task.clone());
-                self.indexes.numbers.task(&task.id, old.as_deref(), Some(&task));
-                match old {
-                    // Remove the old index entries only if their keys change. Otherwise `index_task`
-                    // overwrites them.
-                    Some(old)
-                        if old.slot != task.slot || old.node != task.node || old.service != task.service =>
-                    {
-                        self.unindex_task(&old);
-                    }
-                    Some(_) | None => {}
-                }
-                self.index_task(task);
-            }
+            Object::Task(task) => self.put_task(task),
             Object::Network(network) => self.put_network(network),
             Object::Payload(payload) => {
                 if let Some(old) = self.payloads.insert(payload.id.clone(), payload.clone()) {
@@ -246,6 +236,52 @@ impl StoreView {
         }
     }
 
+    fn put_task(&mut self, task: Arc<Task>) {
+        let old = self.tasks.insert(task.id.clone(), task.clone());
+        self.indexes.numbers.task(&task.id, old.as_deref(), Some(&task));
+        if old.as_ref().map(|old| old.revision_key()) != Some(task.revision_key()) {
+            *self
+                .indexes
+                .revision_tasks
+                .entry(task.revision_key())
+                .or_default() += 1;
+            if let Some(old) = &old {
+                self.uncount_task(old);
+            }
+        }
+        // Remove the old index entries only if their keys change. Otherwise `index_task` overwrites them.
+        if let Some(old) = old
+            && (old.slot != task.slot || old.node != task.node || old.service != task.service)
+        {
+            self.unindex_task(&old);
+        }
+        self.index_task(task);
+    }
+
+    fn uncount_task(&mut self, task: &Task) {
+        let (counts, key) = (&mut self.indexes.revision_tasks, task.revision_key());
+        match counts.get_mut(&key) {
+            Some(count @ 2..) => *count -= 1,
+            Some(_) | None => {
+                counts.remove(&key);
+            }
+        }
+    }
+
+    fn index_node(&mut self, node: &Node) {
+        if node.spec.role == Role::Manager || node.manager.is_some() {
+            self.indexes.managers.insert(node.id.clone());
+        }
+        self.indexes.node_names.extend(node_name_keys(node));
+    }
+
+    fn unindex_node(&mut self, node: &Node) {
+        self.indexes.managers.remove(&node.id);
+        for key in node_name_keys(node) {
+            self.indexes.node_names.remove(&key);
+        }
+    }
+
     fn put_network(&mut self, network: Arc<Network>) {
         if let Some(old) = self.networks.insert(network.id.clone(), network.clone()) {
             let name = (Arc::from(old.spec.name.as_str()), old.id.clone());
@@ -260,7 +296,11 @@ impl StoreView {
     pub(crate) fn delete(&mut self, key: &ObjectKey) -> Option<Object> {
         match key {
             ObjectKey::Cluster => self.cluster.take().map(Object::Cluster),
-            ObjectKey::Node(id) => self.nodes.remove(id).map(Object::Node),
+            ObjectKey::Node(id) => {
+                let node = self.nodes.remove(id)?;
+                self.unindex_node(&node);
+                Some(Object::Node(node))
+            }
             ObjectKey::User(name) => self.users.remove(name).map(Object::User),
             ObjectKey::Revision(key) => {
                 let revision = self.revisions.remove(key)?;
@@ -276,6 +316,7 @@ impl StoreView {
             ObjectKey::Task(id) => {
                 let task = self.tasks.remove(id)?;
                 self.indexes.numbers.task(id, Some(&task), None);
+                self.uncount_task(&task);
                 self.unindex_task(&task);
                 Some(Object::Task(task))
             }
@@ -395,6 +436,13 @@ impl StoreView {
         }
         fresh
     }
+}
+
+fn node_name_keys(node: &Node) -> impl Iterator<Item = (u64, NodeId)> {
+    let names = node.description.iter().flat_map(|it| [&it.hostname, &it.address]);
+    names
+        .filter(|name| !name.is_empty())
+        .map(|name| (hash_of(name), node.id.clone()))
 }
 
 fn payload_name_key(payload: &Payload) -> (PayloadKind, u64, PayloadId) {

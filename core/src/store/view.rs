@@ -56,6 +56,12 @@ pub(super) struct Header {
 /// not depend on the order of changes. Names are `Arc<str>` because each change copies part of the map.
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct Indexes {
+    /// Nodes that have the manager role or are still Raft members.
+    pub(super) managers: OrdSet<NodeId>,
+    /// Keyed by the hashes of each node's host name and address.
+    pub(super) node_names: OrdSet<(u64, NodeId)>,
+    /// The number of tasks of each revision that has any.
+    pub(super) revision_tasks: OrdMap<RevisionKey, usize>,
     /// Excludes standalone containers.
     pub(super) service_names: OrdMap<(Arc<str>, ServiceId), Arc<Service>>,
     /// Standalone containers, whose names are unique per node.
@@ -126,6 +132,21 @@ impl StoreView {
 
     pub fn nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
         self.nodes.values()
+    }
+
+    /// Returns the nodes that have the manager role or are still Raft members.
+    pub fn managers(&self) -> impl Iterator<Item = &Arc<Node>> {
+        self.indexes.managers.iter().filter_map(|id| self.node(id))
+    }
+
+    /// Returns the nodes whose host name or address may be `name`. The caller compares the field that it needs.
+    pub(crate) fn nodes_known_as(&self, name: &str) -> impl Iterator<Item = &Arc<Node>> + use<'_> {
+        let hash = hash_of(name);
+        self.indexes
+            .node_names
+            .range((hash, NodeId::LOWEST)..)
+            .take_while(move |(found, _)| *found == hash)
+            .filter_map(|(_, id)| self.node(id))
     }
 
     pub fn node_count(&self) -> usize {
@@ -225,10 +246,23 @@ impl StoreView {
 
     /// Returns a service's tasks, sorted by slot and then id.
     pub fn tasks_of_service(&self, service: &ServiceId) -> impl Iterator<Item = &Arc<Task>> {
+        self.tasks_from_slot(service, Slot::Replica(0))
+    }
+
+    pub(crate) fn has_tasks_of_revision(&self, revision: &RevisionKey) -> bool {
+        self.indexes.revision_tasks.contains_key(revision)
+    }
+
+    /// Like `tasks_of_service`, but skips the slots before `first`.
+    pub(crate) fn tasks_from_slot(
+        &self,
+        service: &ServiceId,
+        first: Slot,
+    ) -> impl Iterator<Item = &Arc<Task>> {
         let service = service.clone();
         self.indexes
             .slot_tasks
-            .range((service.clone(), Slot::Replica(0), TaskId::LOWEST)..)
+            .range((service.clone(), first, TaskId::LOWEST)..)
             .take_while(move |((of, _, _), _)| *of == service)
             .map(|(_, task)| task)
     }
