@@ -113,6 +113,15 @@ impl Managers {
         }))
     }
 
+    /// Returns a separate client that offers this ALPN protocol name before the usual one.
+    #[must_use]
+    pub fn offering(&self, protocol: &[u8]) -> Self {
+        Self::with_target(
+            self.0.addresses.borrow().clone(),
+            self.0.target.offering(protocol),
+        )
+    }
+
     /// Replaces the addresses. Open connections are not affected.
     pub fn set(&self, addresses: Vec<String>) {
         self.0.addresses.send_if_modified(|known| {

@@ -7,6 +7,7 @@
 
 mod assignment;
 mod batch;
+mod merge;
 mod names;
 pub mod report;
 mod scope;

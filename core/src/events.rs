@@ -13,7 +13,7 @@ mod tests;
 
 pub use derive::from_changes;
 pub use filter::{EventFilter, FilterError};
-pub use node::{NodeChange, ObjectEvent, StandaloneChange, changes_for_node, exec_command_line};
+pub use node::{NodeChange, ObjectEvent, StandaloneChange, audience, changes_for_node, exec_command_line};
 pub use removed::RemovedOwners;
 
 use crate::model::{Labels, WallTime};

@@ -306,7 +306,7 @@ pub(crate) fn parse_epoch(headers: &HeaderMap) -> Option<u64> {
 const WORKER_RIGHTS: &[Access] = &[Access::Worker, Access::Owner];
 const MANAGER_RIGHTS: &[Access] = &[Access::Worker, Access::Owner, Access::Manager];
 
-fn is_removed(view: &StoreView, node: &NodeId) -> bool {
+pub(crate) fn is_removed(view: &StoreView, node: &NodeId) -> bool {
     let cluster = view.cluster();
     cluster.is_some_and(|cluster| cluster.status.removed_nodes.contains_key(node))
 }

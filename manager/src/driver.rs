@@ -1,12 +1,14 @@
-//! Runs the state machine: one task owns it, one thread owns the disk, and all other code uses handles.
+//! Runs the state machine: one thread owns it, another owns the disk, and all other code uses handles.
 //!
-//! The loop takes the next input, runs one step and executes its outputs in order. It makes no decisions. The
+//! The loop takes the waiting inputs, runs a step and executes its outputs in order. It makes no decisions. The
 //! RPC services hold a `DriverHandle`; `shoald` starts the driver and waits for it to exit.
 
 mod disk;
 mod events;
 mod handle;
 mod history;
+mod inbox;
+mod lag;
 mod metrics;
 mod sessions;
 #[cfg(test)]
@@ -19,17 +21,19 @@ pub use metrics::ManagerMetrics;
 
 use crate::{
     crash,
+    dedicated::DedicatedThread,
     storage::{DiskSpace, LogStore, Storage, StorageError},
     transport::Outbox,
 };
 use disk::{DiskEvent, DiskWriter};
 use events::EventLog;
-use handle::Command;
+use inbox::{COMMAND_QUEUE_LEN, Inbox, RAFT_QUEUE_LEN};
+use lag::LagMonitor;
 use sessions::SessionSenders;
 use shoal_core::{model::WallTime, request::Response, store::StoreView};
 use shoal_machine::{
-    Codec, Input, MachineConfig, Now, Output, Planning, ProposeError, ProposedWrite, ReadError, RestoreError,
-    SnapshotError, StateMachine, StopReason, TICK, Token, restore,
+    Codec, Input, MachineConfig, Now, Output, Planning, ProposeError, ReadError, RestoreError, SnapshotError,
+    StateMachine, StopReason, Token, restore,
 };
 use std::{
     collections::BTreeMap,
@@ -39,17 +43,7 @@ use std::{
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task::JoinHandle,
-    time::{MissedTickBehavior, interval, sleep_until},
 };
-
-/// Capacity of the command queue. When it is full, callers wait.
-const COMMAND_QUEUE_LEN: usize = 1024;
-
-/// Capacity of the queue of messages from other members. Raft has no more than this in flight from each.
-const MEMBER_QUEUE_LEN: usize = 256;
-
-/// Maximum number of queued commands handled at once. This bounds the delay of ticks and Raft messages.
-const MAX_COMMAND_BATCH: usize = 64;
 
 /// Ticks between free space checks: once per second. Other processes may fill the disk while the manager is
 /// idle.
@@ -78,6 +72,8 @@ pub enum StartError {
     Snapshot(#[from] SnapshotError),
     #[error(transparent)]
     Restore(#[from] RestoreError),
+    #[error("cannot start a thread")]
+    Thread(#[source] std::io::Error),
 }
 
 /// The reason why a manager exited.
@@ -96,8 +92,15 @@ pub fn start(mut config: DriverConfig) -> Result<(DriverHandle, JoinHandle<Drive
     let restored = restore(config.storage.restore()?, &config.first_voters, codec.as_ref())?;
     let machine = StateMachine::new(config.machine, codec, config.planning, restored)?;
     let events = Arc::new(EventLog::new(machine.view(), machine.digest()));
-    let (commands, command_rx) = mpsc::channel(COMMAND_QUEUE_LEN);
-    let (members, member_rx) = mpsc::channel(MEMBER_QUEUE_LEN);
+    let thread = DedicatedThread::start("shoald-driver").map_err(StartError::Thread)?;
+    let (requests, request_rx) = mpsc::channel(COMMAND_QUEUE_LEN);
+    let (sessions, session_rx) = mpsc::channel(COMMAND_QUEUE_LEN);
+    let (raft, raft_rx) = mpsc::channel(RAFT_QUEUE_LEN);
+    let inbox = Inbox {
+        raft: raft_rx,
+        sessions: session_rx,
+        requests: request_rx,
+    };
     let (leader, leader_rx) = watch::channel(LeaderState::default());
     let space = config.storage.space();
     let metrics = ManagerMetrics::default();
@@ -110,6 +113,8 @@ pub fn start(mut config: DriverConfig) -> Result<(DriverHandle, JoinHandle<Drive
         readers: BTreeMap::new(),
         next_token: 0,
         ticks: 0,
+        next_tick: Instant::now(),
+        lag: LagMonitor::start(),
         clock_origin: Instant::now(),
         leader,
         space,
@@ -118,9 +123,9 @@ pub fn start(mut config: DriverConfig) -> Result<(DriverHandle, JoinHandle<Drive
         metrics: metrics.clone(),
         machine,
     };
-    let task = tokio::spawn(driver.run(member_rx, command_rx));
+    let task = tokio::spawn(thread.run(driver.run(inbox)));
     Ok((
-        DriverHandle::new(commands, members, events, leader_rx, metrics),
+        DriverHandle::new(requests, sessions, raft, events, leader_rx, metrics),
         task,
     ))
 }
@@ -136,6 +141,8 @@ struct Driver {
     readers: BTreeMap<Token, oneshot::Sender<Result<StoreView, ReadError>>>,
     next_token: u64,
     ticks: u32,
+    next_tick: Instant,
+    lag: LagMonitor,
     /// The origin of the monotonic clock passed to the state machine.
     clock_origin: Instant,
     leader: watch::Sender<LeaderState>,
@@ -148,144 +155,19 @@ struct Driver {
 }
 
 impl Driver {
-    async fn run(mut self, members: mpsc::Receiver<Input>, commands: mpsc::Receiver<Command>) -> DriverExit {
-        let exit = self.run_loop(members, commands).await;
+    async fn run(mut self, inbox: Inbox) -> DriverExit {
+        let exit = self.run_loop(inbox).await;
         self.disk.close().await;
         exit
     }
 
-    async fn run_loop(
-        &mut self,
-        mut members: mpsc::Receiver<Input>,
-        mut commands: mpsc::Receiver<Command>,
-    ) -> DriverExit {
-        let mut batch = Vec::new();
-        let mut ticks = interval(TICK);
-        // Do not replay ticks missed during a stall: they would trigger timeouts only because the process was
-        // asleep.
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            let deadline = self.machine.next_deadline().map(|at| self.instant(at));
-            let wake = async {
-                match deadline {
-                    Some(at) => sleep_until(at.into()).await,
-                    None => std::future::pending().await,
-                }
-            };
-            let exit = tokio::select! {
-                biased;
-                _ = ticks.tick() => self.tick(),
-                event = self.disk.next() => self.handle_disk_event(event),
-                Some(input) = members.recv() => self.step(input),
-                1.. = commands.recv_many(&mut batch, MAX_COMMAND_BATCH) => self.handle_commands(batch.drain(..)),
-                () = wake => self.step(Input::Wake),
-            };
-            if let Some(exit) = exit {
-                return exit;
-            }
-        }
-    }
-
-    fn tick(&mut self) -> Option<DriverExit> {
+    fn tick(&mut self, now: Instant) -> Option<DriverExit> {
+        self.sessions.flush();
         self.ticks = self.ticks.wrapping_add(1);
-        let exit = if self.ticks.is_multiple_of(SPACE_CHECK_TICKS) {
-            self.check_space()
-        } else {
-            None
-        };
-        exit.or_else(|| self.step(Input::Tick))
-    }
-
-    /// Handles commands, passing consecutive writes to the state machine together so that they share a batch
-    /// and its sync.
-    fn handle_commands(&mut self, commands: impl Iterator<Item = Command>) -> Option<DriverExit> {
-        let mut writes = Vec::new();
-        for command in commands {
-            if !matches!(command, Command::Propose { .. })
-                && let Some(exit) = self.propose(&mut writes)
-            {
-                return Some(exit);
-            }
-            if let Some(exit) = self.handle_command(command, &mut writes) {
-                return Some(exit);
-            }
-        }
-        self.propose(&mut writes)
-    }
-
-    fn propose(&mut self, writes: &mut Vec<ProposedWrite>) -> Option<DriverExit> {
-        if writes.is_empty() {
-            return None;
-        }
-        if let Some(exit) = self.check_space() {
-            return Some(exit);
-        }
-        let outputs = self.machine.propose_all(writes.drain(..), self.now());
-        self.perform_all(outputs)
-    }
-
-    fn handle_command(&mut self, command: Command, writes: &mut Vec<ProposedWrite>) -> Option<DriverExit> {
-        match command {
-            Command::Propose { request, id, reply } => {
-                let token = self.await_reply(reply);
-                crash::reached("manager.write.1-asked");
-                writes.push(ProposedWrite { token, request, id });
-                None
-            }
-            Command::ChangeMembers { change, force, reply } => {
-                let token = self.await_reply(reply);
-                self.step(Input::ChangeMembers { token, change, force })
-            }
-            Command::TransferLeadership { to, reply } => {
-                let token = self.await_reply(reply);
-                self.step(Input::TransferLeadership { token, to })
-            }
-            Command::Members { reply } => {
-                // An error means that the caller is gone.
-                drop(reply.send(self.machine.progress(self.now())));
-                None
-            }
-            Command::Read { reply } => {
-                let token = self.next_token();
-                self.readers.insert(token, reply);
-                self.step(Input::Read { token })
-            }
-            Command::OpenSession {
-                node,
-                description,
-                number,
-                messages,
-            } => {
-                self.sessions.open(node.clone(), number, messages);
-                self.step(Input::SessionOpened { node, description })
-            }
-            Command::CloseSession {
-                node,
-                number,
-                goodbye,
-            } => {
-                if self.sessions.close(&node, number) {
-                    self.step(Input::SessionClosed { node, goodbye })
-                } else {
-                    None
-                }
-            }
-            // Drop reports from a session that a newer one has replaced. Their acknowledgement would go to
-            // the new session and confirm unrelated reports, because sequence numbers restart in each
-            // session.
-            Command::Reports { node, number, .. } if !self.sessions.is_current(&node, number) => None,
-            Command::Reports {
-                node,
-                number: _,
-                sequence,
-                reports,
-            } => self.step(Input::Reports {
-                node,
-                sequence,
-                reports,
-            }),
-            Command::Input(input) => self.step(*input),
-        }
+        let checks_space = self.ticks.is_multiple_of(SPACE_CHECK_TICKS);
+        let exit = self.lag.check(now).then(|| self.step(Input::Lagging)).flatten();
+        exit.or_else(|| checks_space.then(|| self.check_space()).flatten())
+            .or_else(|| self.step(Input::Tick))
     }
 
     fn next_token(&mut self) -> Token {
@@ -322,6 +204,7 @@ impl Driver {
             }
             DiskEvent::Failed(error) => Some(DriverExit::Storage(error)),
             DiskEvent::SnapshotSaved { index, bytes } => self.step(Input::SnapshotSaved { index, bytes }),
+            DiskEvent::SnapshotEncoded(snapshot) => self.step(Input::SnapshotEncoded(snapshot)),
             DiskEvent::SnapshotNotSaved { index, error } => {
                 tracing::warn!(index, %error, "cannot save snapshot; will retry");
                 self.step(Input::SnapshotNotSaved { index })
@@ -390,6 +273,7 @@ impl Driver {
         match output {
             Output::Persist(batch) => self.disk.write(*batch),
             Output::SaveSnapshot(job) => self.disk.save_snapshot(*job),
+            Output::EncodeSnapshot(job) => self.disk.encode_snapshot(*job),
             Output::Send(messages) => self.outbox.send(messages),
             Output::Peer { to, message } => self.outbox.send_peer(to, *message),
             Output::Reply { token, result } => self.send_reply(token, result),
@@ -421,6 +305,9 @@ impl Driver {
                 established,
                 sole_voter,
             } => {
+                if established && !self.leader.borrow().established {
+                    tracing::info!(term, "this manager became the leader");
+                }
                 self.leader.send_replace(LeaderState {
                     leader,
                     term,

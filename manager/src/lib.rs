@@ -7,6 +7,7 @@ pub mod access;
 pub mod authority;
 pub mod bootstrap;
 pub mod crash;
+mod dedicated;
 pub mod driver;
 mod images;
 mod joining;

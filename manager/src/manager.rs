@@ -15,19 +15,17 @@ use crate::{
     access::{AccessGuard, guarded},
     authority::CertificateAuthority,
     bootstrap::{self, BootstrapConfig, BootstrapError, BootstrappedCluster},
+    dedicated::DedicatedThread,
     driver::{self, DriverConfig, DriverExit, DriverHandle},
     images::retain_project_files,
     membership::{Announcer, Discovery, MembershipReconciler},
     resolver::ImageResolver,
     routing::{LeaderRouter, NodeRouter, RelayReceiver, Router},
     server::{self, Connection},
-    services::{
-        control::ManagerInfo,
-        dispatcher::{Roster, sync_roster},
-    },
+    services::{control::ManagerInfo, dispatcher::sync_roster},
     storage::StorageError,
     streams::{PeerManagers, StreamBroker},
-    transport::{ManagerAddresses, Outbox, Transport},
+    transport::{ManagerAddresses, Outbox, RAFT_PROTOCOL, Transport},
 };
 use mount::{ServiceDeps, build_services};
 use shoal_api::{
@@ -43,7 +41,7 @@ use tokio::{
     task::{JoinHandle, JoinSet},
     time::{sleep, timeout},
 };
-use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt as _};
 use tokio_util::sync::CancellationToken;
 use tonic::{service::Routes, transport::Server};
 
@@ -161,6 +159,7 @@ impl Manager {
         let key_digest = config.credentials.key_digest()?;
         let raft_id = opened.member.raft_id;
         let outbox = Outbox::default();
+        let raft_thread = DedicatedThread::start("shoald-raft").map_err(driver::StartError::Thread)?;
         let (handle, driver) = driver::start(DriverConfig {
             machine: MachineConfig::new(raft_id, rand::random(), IdGen::new(rand::random())),
             first_voters: opened.member.first_voters(),
@@ -185,7 +184,7 @@ impl Manager {
             streams_shutdown: shutdown.child_token(),
             peers_shutdown: CancellationToken::new(),
         };
-        let (roster, roster_rx) = watch::channel(Roster::default());
+        let (roster, roster_rx) = watch::channel(());
         let deps = ServiceDeps {
             authority: CertificateAuthority::new(
                 components.handle.clone(),
@@ -209,9 +208,17 @@ impl Manager {
         let routes = build_services(&components, &guard, deps);
         let router = components.router(&guard, routes.clone());
         let routes = guarded(routes, Arc::clone(&guard), router);
-        let connections = server::accept(listener, tls, Arc::clone(&guard), shutdown.child_token());
-        let server = serve(routes.clone(), connections, shutdown.clone());
-        let tasks = components.spawn_tasks(outbox, roster, announcer);
+        let incoming = server::accept(listener, tls, Arc::clone(&guard), shutdown.child_token());
+        let server = tokio::spawn(serve(routes.clone(), incoming.others.map(Ok), shutdown.clone()));
+        let mut tasks = components.spawn_tasks(roster, announcer);
+        let raft = exchange_raft(
+            components.transport(),
+            outbox,
+            routes.clone(),
+            incoming.raft,
+            shutdown.clone(),
+        );
+        tasks.spawn(raft_thread.run(raft));
         Ok(Self {
             components,
             routes,
@@ -318,29 +325,42 @@ async fn open_blocking(config: &ManagerConfig, cluster: &ClusterId) -> Result<Op
     }
 }
 
-fn serve(
+async fn serve(
     routes: Routes,
-    connections: ReceiverStream<io::Result<Connection>>,
+    connections: impl Stream<Item = io::Result<Connection>>,
     shutdown: CancellationToken,
-) -> JoinHandle<Result<(), tonic::transport::Error>> {
-    let serving = Server::builder()
+) -> Result<(), tonic::transport::Error> {
+    Server::builder()
         .max_concurrent_streams(Some(MAX_STREAMS_PER_CONNECTION))
         .http2_keepalive_interval(Some(KEEP_ALIVE))
         .http2_keepalive_timeout(Some(KEEP_ALIVE))
         .add_routes(routes)
-        .serve_with_incoming_shutdown(connections, shutdown.cancelled_owned());
-    tokio::spawn(serving)
+        .serve_with_incoming_shutdown(connections, shutdown.cancelled_owned())
+        .await
+}
+
+/// Sends and receives the messages between managers until dropped.
+async fn exchange_raft(
+    transport: Transport,
+    outbox: Outbox,
+    routes: Routes,
+    connections: impl Stream<Item = Connection>,
+    shutdown: CancellationToken,
+) {
+    let connections = connections.filter_map(|connection| {
+        let log_error = |error: &io::Error| tracing::warn!(%error, "cannot serve a manager's connection");
+        connection
+            .move_to_current_runtime()
+            .inspect_err(log_error)
+            .ok()
+            .map(Ok)
+    });
+    let ((), _served) = tokio::join!(transport.run(outbox), serve(routes, connections, shutdown));
 }
 
 impl Components {
-    fn spawn_tasks(
-        &self,
-        outbox: Outbox,
-        roster: watch::Sender<Roster>,
-        announcer: Announcer,
-    ) -> JoinSet<()> {
+    fn spawn_tasks(&self, roster: watch::Sender<()>, announcer: Announcer) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
-        tasks.spawn(self.transport().run(outbox));
         tasks.spawn(self.membership.clone().run());
         tasks.spawn(
             self.discovery
@@ -358,7 +378,7 @@ impl Components {
             cluster: self.cluster.clone(),
             raft_id: self.raft_id,
             handle: self.handle.clone(),
-            managers: self.managers.clone(),
+            managers: self.managers.offering(RAFT_PROTOCOL),
             addresses: self.addresses.clone(),
         }
     }

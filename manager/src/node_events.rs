@@ -1,10 +1,13 @@
-//! Notifies consumers when a node or the cluster object changes.
+//! Notifies consumers when a manager's node or the cluster object changes.
 //!
 //! Used by the transport, the membership reconciler and sessions. It yields the whole state rather than
 //! individual events, so no change can be missed.
 
 use crate::driver::{DriverHandle, LiveEvents};
-use shoal_core::store::{Event, Object, StoreView};
+use shoal_core::{
+    model::Role,
+    store::{Event, Object, StoreView},
+};
 
 #[derive(Debug)]
 pub(crate) struct NodeEvents {
@@ -18,7 +21,7 @@ impl NodeEvents {
         Self { handle, live: None }
     }
 
-    /// Returns the current state on the first call, and afterwards the state after the next change to a node
+    /// Returns the current state on the first call, and afterwards the state after the next change to a manager
     /// or the cluster. Cancel safe.
     pub(crate) async fn next(&mut self) -> StoreView {
         loop {
@@ -30,7 +33,7 @@ impl NodeEvents {
                 return self.handle.view();
             };
             match live.next().await {
-                Ok(events) if events.iter().any(concerns_nodes) => return self.handle.view(),
+                Ok(events) if events.iter().any(concerns_managers) => return self.handle.view(),
                 Ok(_) => {}
                 Err(_missed) => self.live = None,
             }
@@ -38,6 +41,13 @@ impl NodeEvents {
     }
 }
 
-fn concerns_nodes(event: &Event) -> bool {
-    matches!(event.object, Object::Node(_) | Object::Cluster(_))
+fn concerns_managers(event: &Event) -> bool {
+    event
+        .old
+        .iter()
+        .chain([&event.object])
+        .any(|object| match object {
+            Object::Node(node) => node.spec.role == Role::Manager || node.manager.is_some(),
+            other => matches!(other, Object::Cluster(_)),
+        })
 }

@@ -7,12 +7,17 @@ mod limits;
 #[cfg(test)]
 mod tests;
 
-use crate::access::{AccessGuard, Peer};
+use crate::{
+    access::{AccessGuard, Peer},
+    transport::RAFT_PROTOCOL,
+};
 use futures::future::{BoxFuture, FutureExt as _, MaybeDone, maybe_done};
 use limits::{ANONYMOUS_LIFETIME, ConnectionExpiry, ConnectionLimits, ConnectionSlot};
-use shoal_api::identity::{Identity, Validity};
+use shoal_api::identity::{Identity, Principal, Validity};
+use shoal_core::model::Role;
 use std::{
     fmt, io,
+    os::fd::AsFd as _,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -39,6 +44,10 @@ const MAX_HANDSHAKES: usize = 256;
 /// Maximum number of accepted connections that the server has not yet picked up.
 const BACKLOG: usize = 64;
 
+/// Length of the kernel's listen queue. All workers of a failed manager connect at once, and one that does not fit
+/// waits a second before it tries again. The kernel caps the value at `net.core.somaxconn`.
+const LISTEN_QUEUE_LEN: i32 = 4096;
+
 /// The delay after `accept` fails (out of file descriptors), so that the loop does not spin.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
@@ -52,21 +61,61 @@ pub struct Connection {
     _slot: ConnectionSlot,
 }
 
+/// The accepted connections, by the thread that serves them.
+#[derive(Debug)]
+pub struct Incoming {
+    /// Connections on which other managers send Raft messages.
+    pub raft: ReceiverStream<Connection>,
+    pub others: ReceiverStream<Connection>,
+}
+
+#[derive(Clone)]
+struct ReadyQueues {
+    raft: mpsc::Sender<Connection>,
+    others: mpsc::Sender<Connection>,
+}
+
+impl ReadyQueues {
+    async fn push(&self, connection: Connection) {
+        let is_manager = matches!(&connection.peer, Peer::Certified { identity, .. }
+            if matches!(identity.party, Principal::Node { role: Role::Manager, .. }));
+        let is_raft = is_manager && connection.stream.get_ref().1.alpn_protocol() == Some(RAFT_PROTOCOL);
+        let queue = if is_raft { &self.raft } else { &self.others };
+        // An error means that the server has stopped.
+        drop(queue.send(connection).await);
+    }
+}
+
 /// Accepts connections until shutdown.
 pub fn accept(
     listener: TcpListener,
-    config: Arc<rustls::ServerConfig>,
+    mut config: Arc<rustls::ServerConfig>,
     guard: Arc<AccessGuard>,
     shutdown: CancellationToken,
-) -> ReceiverStream<io::Result<Connection>> {
-    let (ready, connections) = mpsc::channel(BACKLOG);
+) -> Incoming {
+    if let Err(error) = rustix::net::listen(&listener, LISTEN_QUEUE_LEN) {
+        tracing::warn!(%error, "cannot lengthen the listen queue");
+    }
+    Arc::make_mut(&mut config)
+        .alpn_protocols
+        .insert(0, RAFT_PROTOCOL.to_vec());
+    let ((raft, raft_rx), (others, others_rx)) = (mpsc::channel(BACKLOG), mpsc::channel(BACKLOG));
     let acceptor = TlsAcceptor::from(config);
     let handshakes = Arc::new(Semaphore::new(MAX_HANDSHAKES));
     tokio::spawn(async move {
-        let accepting = accept_all(listener, acceptor, guard, handshakes, ready);
+        let accepting = accept_all(
+            listener,
+            acceptor,
+            guard,
+            handshakes,
+            ReadyQueues { raft, others },
+        );
         shutdown.run_until_cancelled(accepting).await;
     });
-    ReceiverStream::new(connections)
+    Incoming {
+        raft: ReceiverStream::new(raft_rx),
+        others: ReceiverStream::new(others_rx),
+    }
 }
 
 async fn accept_all(
@@ -74,7 +123,7 @@ async fn accept_all(
     acceptor: TlsAcceptor,
     guard: Arc<AccessGuard>,
     handshakes: Arc<Semaphore>,
-    ready: mpsc::Sender<io::Result<Connection>>,
+    ready: ReadyQueues,
 ) {
     let limits = ConnectionLimits::default();
     // The semaphore is never closed.
@@ -96,8 +145,7 @@ async fn accept_all(
         let guard = Arc::clone(&guard);
         tokio::spawn(async move {
             match timeout(HANDSHAKE_TIMEOUT, handshake(acceptor, socket, &limits, guard)).await {
-                // An error means that the server has stopped.
-                Ok(Ok(connection)) => drop(ready.send(Ok(connection)).await),
+                Ok(Ok(connection)) => ready.push(connection).await,
                 Ok(Err(error)) => tracing::debug!(%from, %error, "TLS handshake failed"),
                 Err(_elapsed) => tracing::debug!(%from, "TLS handshake timed out"),
             }
@@ -143,6 +191,15 @@ async fn handshake(
         revoked: maybe_done(async move { guard.revoked(&watched).await }.boxed()),
         _slot: slot,
     })
+}
+
+impl Connection {
+    /// Registers the socket with the current runtime instead of the one that accepted it.
+    pub(crate) fn move_to_current_runtime(mut self) -> io::Result<Self> {
+        let (socket, _) = self.stream.get_mut();
+        *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+        Ok(self)
+    }
 }
 
 impl fmt::Debug for Connection {

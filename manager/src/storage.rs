@@ -23,7 +23,11 @@ use redb_log::RedbLog;
 use sealing::DataKey;
 use shoal_machine::{DiskState, PersistBatch, SavedSnapshot};
 use snapshot_files::SnapshotFiles;
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::Path,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
 
 /// The file name of the log.
 pub(crate) const LOG_FILE: &str = "log.redb";
@@ -32,8 +36,27 @@ pub(crate) const LOG_FILE: &str = "log.redb";
 #[derive(Debug)]
 pub struct Storage {
     log: RedbLog,
-    snapshots: SnapshotFiles,
+    snapshots: SnapshotStore,
     space: DiskSpace,
+}
+
+/// The snapshot files of a `Storage`, which one thread can write while another writes the log. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct SnapshotStore(Arc<Mutex<SnapshotFiles>>);
+
+impl SnapshotStore {
+    pub(crate) fn keep_old(&self, count: u32) {
+        self.lock().keep_old(count);
+    }
+
+    pub(crate) fn save(&self, snapshot: &SavedSnapshot) -> Result<(), StorageError> {
+        self.lock().save(snapshot)
+    }
+
+    /// Locks the files. Ignoring poisoning is safe: each file is written atomically.
+    fn lock(&self) -> MutexGuard<'_, SnapshotFiles> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl Storage {
@@ -44,7 +67,10 @@ impl Storage {
         let key = DataKey::load_or_create(&dir.join("key"), owner, wrapping)?;
         Ok(Self {
             log: RedbLog::open(&dir.join(LOG_FILE), key.clone())?,
-            snapshots: SnapshotFiles::open(&dir.join("snapshots"), key)?,
+            snapshots: SnapshotStore(Arc::new(Mutex::new(SnapshotFiles::open(
+                &dir.join("snapshots"),
+                key,
+            )?))),
             space: DiskSpace::new(dir),
         })
     }
@@ -64,6 +90,10 @@ impl Storage {
         self.space.clone()
     }
 
+    pub(crate) fn snapshots(&self) -> SnapshotStore {
+        self.snapshots.clone()
+    }
+
     /// Sets how many snapshots besides the newest are kept after the next save. At least one older snapshot
     /// is always kept.
     pub fn keep_old_snapshots(&mut self, count: u32) {
@@ -79,7 +109,7 @@ impl Storage {
 impl LogStore for Storage {
     fn restore(&mut self) -> Result<DiskState, StorageError> {
         Ok(DiskState {
-            snapshot: self.snapshots.newest()?,
+            snapshot: self.snapshots.lock().newest()?,
             ..self.log.read()?
         })
     }

@@ -25,6 +25,10 @@ use tokio::task::JoinSet;
 const RAFT_ID_HEADER: &str = "shoal-raft-id";
 const ADDRESS_HEADER: &str = "shoal-address";
 
+/// The ALPN name of connections that carry only these messages. It means HTTP/2, and lets the receiver serve them
+/// on a thread of their own.
+pub(crate) const RAFT_PROTOCOL: &[u8] = b"shoal-raft";
+
 /// Sends messages to the other members.
 #[derive(Clone, Debug)]
 pub(crate) struct Transport {
@@ -39,19 +43,27 @@ impl Transport {
     /// Sends all messages from the outbox until dropped.
     pub(crate) async fn run(self, outbox: Outbox) {
         let mut members = JoinSet::new();
-        members.spawn(sync_addresses(self.handle.clone(), self.addresses.clone()));
+        members.spawn(self.clone().sync_addresses(outbox.clone()));
         loop {
             let mailbox = outbox.next_mailbox().await;
             let link = Arc::new(MemberLink::new(self.clone(), mailbox));
             members.spawn(link.run());
         }
     }
-}
 
-/// Keeps the manager addresses in sync with the store.
-async fn sync_addresses(handle: DriverHandle, addresses: ManagerAddresses) {
-    let mut events = NodeEvents::new(handle);
-    loop {
-        addresses.update_from_store(&events.next().await);
+    /// Keeps the manager addresses in sync with the store, and has a link created for each manager.
+    async fn sync_addresses(self, outbox: Outbox) {
+        let mut events = NodeEvents::new(self.handle);
+        loop {
+            self.addresses.update_from_store(&events.next().await);
+            for member in self
+                .addresses
+                .all()
+                .into_keys()
+                .filter(|member| *member != self.raft_id)
+            {
+                outbox.mailbox(member);
+            }
+        }
     }
 }

@@ -47,6 +47,14 @@ impl Target {
         Self { tls, name }
     }
 
+    pub(super) fn offering(&self, protocol: &[u8]) -> Self {
+        let mut target = self.clone();
+        Arc::make_mut(&mut target.tls)
+            .alpn_protocols
+            .insert(0, protocol.to_vec());
+        target
+    }
+
     pub(super) async fn connect(&self, address: String, timeouts: Timeouts) -> Result<Connection, CallError> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|_unreadable| CallError::Address(address.clone()))?

@@ -11,7 +11,7 @@ use crate::{
     },
     store::{Event, EventKind, Object, StoreView},
 };
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// A store change that concerns a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +69,16 @@ pub fn changes_for_node(entry: &[Event], view: &StoreView, node: &NodeId) -> Vec
         _ => None,
     };
     entry.iter().filter_map(select).collect()
+}
+
+/// Returns the nodes for which `changes_for_node` may select something from `events`.
+pub fn audience<'a>(events: &'a [Event], view: &'a StoreView) -> BTreeSet<&'a NodeId> {
+    let owners = events.iter().filter_map(|change| match &change.object {
+        Object::Service(service) => service.spec.own.as_ref().map(|own| &own.node),
+        Object::Network(network) => network.spec.node.as_ref(),
+        _ => None,
+    });
+    owners.chain(view.managers().map(|node| &node.id)).collect()
 }
 
 /// Returns a command as it follows `exec_create: ` and `exec_start: `. As in Docker, a space follows the

@@ -17,6 +17,10 @@ pub(crate) const MAX_ELECTION_TICKS: usize = 20;
 /// 100 ms, so that five heartbeats fit in the shortest election timeout.
 pub(crate) const HEARTBEAT_TICKS: usize = 2;
 
+/// A follower answers heartbeats during a disk write for this long (5 s), so that slow disks do not depose the
+/// leader. It then falls silent, which stops the leader from filling its memory with entries.
+pub(crate) const MAX_WRITE_TICKS: usize = 100;
+
 /// A peer counts as responsive if a message from it arrived within this time. Equals the shortest election
 /// timeout.
 pub(crate) const PEER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -57,6 +61,10 @@ const TURN_STEPS: usize = 1_000;
 /// Maximum time for which leftover planner work is postponed in favor of other inputs. This guarantees
 /// progress on a leader that is never idle.
 pub(crate) const MAX_BACKLOG_PAUSE: Duration = Duration::from_millis(20);
+
+/// Leftover planner work pauses while this much is proposed but not applied: about two turns. It bounds the work
+/// that a user's write waits for on the followers.
+pub(crate) const MAX_BACKLOG_BYTES_IN_FLIGHT: usize = 128 << 10;
 
 /// Maximum number of planner runs (turns) per call of `step`. A turn can build on the previous one (create a
 /// task, then schedule it), and all of them share one disk sync.

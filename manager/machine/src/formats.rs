@@ -23,7 +23,7 @@ impl StateMachine {
 /// Returns the newest format that a member supports, or the oldest format if the member has not announced
 /// one.
 fn supported_version(view: &StoreView, raft_id: u64) -> u32 {
-    let managers = view.nodes().filter_map(|node| node.manager.as_ref());
+    let managers = view.managers().filter_map(|node| node.manager.as_ref());
     let manager = managers.into_iter().find(|manager| manager.raft_id == raft_id);
     manager.map_or(OLDEST_VERSION, |manager| {
         manager.entry_version.max(OLDEST_VERSION)

@@ -97,7 +97,12 @@ impl StateMachine {
         {
             return;
         }
-        if let Some(successor) = self.successor(now, |member| !self.handover.is_backed_off(member, now)) {
+        // If all disks are slow, a handover gains nothing. Require a successor that has written the whole log.
+        let is_better = |member| {
+            self.handover.disk_full || self.member.acknowledged(member) >= Some(self.member.last_index())
+        };
+        let is_eligible = |member| is_better(member) && !self.handover.is_backed_off(member, now);
+        if let Some(successor) = self.successor(now, is_eligible) {
             self.handover.set_target(successor, now);
             self.member.transfer(successor);
         }

@@ -4,10 +4,11 @@
 //! simulator does the same with a seeded world. These two enums are the entire interface.
 
 use super::{
+    codec::Codec,
     config::READ_TIMEOUT,
     members::{MemberChange, MemberChangeError},
 };
-use raft::eraftpb::{ConfState, Entry as RaftEntry, HardState, Message, Snapshot};
+use raft::eraftpb::{ConfState, Entry as RaftEntry, HardState, Message, Snapshot, SnapshotMetadata};
 use shoal_core::{
     dispatcher::{Assignments, Position, SessionStart, TaskReport},
     model::{NodeDescription, NodeId, RequestId, WallTime},
@@ -42,6 +43,10 @@ pub enum Input {
     SnapshotSaved { index: u64, bytes: usize },
     /// The snapshot could not be written. The state machine retries later.
     SnapshotNotSaved { index: u64 },
+    /// The result of `EncodeSnapshot`.
+    SnapshotEncoded(Box<Snapshot>),
+    /// The I/O layer is overloaded, so workers' heartbeats and connections may be waiting in it.
+    Lagging,
     /// A message to this member could not be sent.
     Unreachable { member: u64 },
     /// The delivery result of a snapshot message to this member.
@@ -105,20 +110,14 @@ pub enum Input {
     Stop,
 }
 
-/// A user's write within a batch. It is handled like `Input::Propose`.
-#[derive(Debug)]
-pub struct ProposedWrite {
-    pub token: Token,
-    pub request: Box<Request>,
-    pub id: Option<RequestId>,
-}
-
 #[derive(Debug)]
 pub enum Output {
     /// Write the batch atomically, then send `Persisted`. Later batches may be written together.
     Persist(Box<PersistBatch>),
     /// Write a snapshot in parallel with the log, then send `SnapshotSaved` or `SnapshotNotSaved`.
     SaveSnapshot(Box<SnapshotJob>),
+    /// Call `SnapshotJob::encode` for a follower outside the state machine's loop, then send `SnapshotEncoded`.
+    EncodeSnapshot(Box<SnapshotJob>),
     /// Send these Raft messages in order, each to the member in its `to` field.
     Send(Vec<Message>),
     /// Send a message to another manager's state machine.
@@ -198,6 +197,20 @@ pub struct SnapshotJob {
     pub conf_state: ConfState,
     /// A cheap clone that shares its data with the applied state. Write `store.export()`.
     pub store: Store,
+}
+
+impl SnapshotJob {
+    /// Encodes the state as a Raft snapshot.
+    pub fn encode(self, codec: &dyn Codec) -> Snapshot {
+        Snapshot {
+            data: codec.encode_snapshot(&self.store.export()),
+            metadata: Some(SnapshotMetadata {
+                conf_state: Some(self.conf_state),
+                index: self.index,
+                term: self.term,
+            }),
+        }
+    }
 }
 
 /// The persisted state with which a member starts.

@@ -32,8 +32,8 @@ pub use bugs::{Bug, BugSelection};
 pub use codec::{Codec, CodecError};
 pub use config::{MAX_SYSTEM_ENTRY_BYTES, MAX_USER_CHANGES, MAX_USER_ENTRY_BYTES, MachineConfig, TICK};
 pub use io::{
-    Input, Now, Output, PeerMessage, PersistBatch, ProposeError, ProposedWrite, ReadError, RestoreError,
-    RestoredSnapshot, RestoredState, SnapshotJob, StopReason, Token,
+    Input, Now, Output, PeerMessage, PersistBatch, ProposeError, ReadError, RestoreError, RestoredSnapshot,
+    RestoredState, SnapshotJob, StopReason, Token,
 };
 pub use members::{MemberChange, MemberChangeError, MemberProgress};
 pub use planning::{CorePlanning, PlannedRequest, Planning};
@@ -141,22 +141,18 @@ impl StateMachine {
     /// Handles one input and returns the resulting outputs. Call it with `Tick` first, so that a sole voter
     /// becomes leader immediately.
     pub fn step(&mut self, input: Input, now: Now) -> Vec<Output> {
-        if self.stopping == ShutdownState::Done {
-            return Vec::new();
-        }
-        self.detect_stall(now);
-        self.handle(input, now);
-        self.advance(now)
+        self.step_all([input], now)
     }
 
-    /// Handles several user writes like `Input::Propose`, sharing one disk batch.
-    pub fn propose_all(&mut self, writes: impl IntoIterator<Item = ProposedWrite>, now: Now) -> Vec<Output> {
+    /// Handles several writes, reads or session messages at once, so that they share one planner run and one disk
+    /// batch. Raft messages need a step each.
+    pub fn step_all(&mut self, inputs: impl IntoIterator<Item = Input>, now: Now) -> Vec<Output> {
         if self.stopping == ShutdownState::Done {
             return Vec::new();
         }
         self.detect_stall(now);
-        for ProposedWrite { token, request, id } in writes {
-            self.enqueue_request(token, request, id);
+        for input in inputs {
+            self.handle(input, now);
         }
         self.advance(now)
     }
@@ -169,7 +165,7 @@ impl StateMachine {
         self.run_leader_work(now);
         self.request_read_index(now);
         self.process_raft_work(now);
-        self.offer_snapshot();
+        self.prepare_requested_snapshot();
         self.reply_to_member_changes();
         self.finish_reads();
         self.finish_transfer();
@@ -253,7 +249,7 @@ impl StateMachine {
         let Leadership::Leading(leading) = &self.leadership else {
             return None;
         };
-        if !self.may_propose() || self.backlog_waits_for_disk() {
+        if !self.may_propose() || self.planner_must_wait() {
             return None;
         }
         // Wake at once if there is work. Requests that wait for a disk write do not count, since
@@ -281,6 +277,11 @@ impl StateMachine {
             }
             Input::SnapshotSaved { index, bytes } => self.snapshot_saved(index, bytes, now),
             Input::SnapshotNotSaved { index } => self.snapshots.clear_saving(index),
+            Input::SnapshotEncoded(snapshot) => self.offer_snapshot(*snapshot),
+            Input::Lagging => {
+                self.vouch_for_sessions(now);
+                self.restart_liveness(now);
+            }
             Input::Unreachable { member } => self.member.unreachable(member),
             Input::SnapshotSent { member, delivered } => self.member.snapshot_sent(member, delivered),
             Input::Propose { token, request, id } => self.enqueue_request(token, request, id),
@@ -435,6 +436,11 @@ impl StateMachine {
             return;
         }
         self.handover.restart_write_timers(now);
+        self.restart_liveness(now);
+    }
+
+    /// Gives every node a new grace period, because this leader may have missed heartbeats.
+    fn restart_liveness(&mut self, now: Now) {
         if let Leadership::Leading(leading) = &self.leadership {
             self.planning
                 .restart_liveness(&leading.overlay, leading.cluster_time(now));

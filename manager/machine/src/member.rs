@@ -7,7 +7,7 @@ use super::{
     bugs::{Bug, BugSelection},
     config::{
         ELECTION_TICKS, HEARTBEAT_TICKS, MAX_APPEND_BYTES, MAX_APPENDS_IN_FLIGHT, MAX_ELECTION_TICKS,
-        MachineConfig,
+        MAX_WRITE_TICKS, MachineConfig,
     },
     io::{PersistBatch, RestoreError, RestoredState},
     log::MemoryLog,
@@ -29,6 +29,8 @@ pub(crate) struct RaftMember {
     commits: CommitIndexes,
     /// Messages held until all batches up to the given number are on disk.
     held: VecDeque<(u64, Vec<Message>)>,
+    /// Ticks since the current synced write began.
+    write_ticks: usize,
     /// The number of the last `Ready`.
     last_ready: u64,
     timeouts: ElectionTimeouts,
@@ -132,6 +134,7 @@ impl RaftMember {
                 syncing: commit,
             },
             held: VecDeque::new(),
+            write_ticks: 0,
             last_ready: 0,
             timeouts: ElectionTimeouts {
                 seed: config.seed,
@@ -194,6 +197,7 @@ impl RaftMember {
     /// Advances Raft's clock, except while a snapshot is being written. Raft cannot campaign then, because it
     /// would look up entries that the snapshot has replaced.
     pub(crate) fn tick(&mut self) {
+        self.write_ticks += usize::from(self.is_writing());
         if self.applied_early.is_none() {
             self.node.tick();
             self.override_election_timeout();
@@ -343,6 +347,7 @@ impl RaftMember {
             self.commits.written = batch.commit.unwrap_or(self.commits.written);
             if batch.sync {
                 self.commits.durable = self.commits.written;
+                self.write_ticks = 0;
             }
         }
         let synced = self
@@ -473,7 +478,7 @@ impl RaftMember {
 
     /// Queues `batch` for writing and holds `after_persist` until it is on disk. If no write is pending, the
     /// messages are sent immediately.
-    fn hold(&mut self, batch: PersistBatch, after_persist: Vec<Message>, work: &mut RaftWork) {
+    fn hold(&mut self, batch: PersistBatch, mut after_persist: Vec<Message>, work: &mut RaftWork) {
         let empty = PersistBatch {
             number: batch.number,
             ..PersistBatch::default()
@@ -486,6 +491,15 @@ impl RaftMember {
                 sync: batch.sync,
             });
             work.persist = Some(batch);
+        }
+        if self.is_writing() && self.write_ticks < MAX_WRITE_TICKS {
+            // A heartbeat response acknowledges no entry, so it need not wait if its commit index is durable.
+            let is_response =
+                |message: &mut Message| message.get_msg_type() == MessageType::MsgHeartbeatResponse;
+            for mut response in after_persist.extract_if(.., is_response) {
+                response.commit = response.commit.min(self.commits.durable);
+                work.send.push(response);
+            }
         }
         if !after_persist.is_empty() {
             self.held.push_back((number, after_persist));

@@ -138,6 +138,14 @@ impl StateMachine {
         }
     }
 
+    /// Sends a heartbeat on behalf of each local session that was alive until recently. It confirms no network
+    /// tables. The I/O layer closes the session of a dead node once its connection times out.
+    pub(crate) fn vouch_for_sessions(&mut self, now: Now) {
+        for (node, _) in self.sessions.alive(self.heartbeat_period(), now) {
+            self.heartbeat(node, Some(Position::default()), now);
+        }
+    }
+
     /// Sends each local session the assignment changes caused by `events`.
     pub(crate) fn assign(&mut self, view: &StoreView, events: &[Event]) {
         for (node, assignments) in self.sessions.assigned.handle(view, events) {

@@ -10,8 +10,8 @@ use super::{
         MAX_RETAINED_ENTRIES,
     },
 };
-use raft::eraftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
-use shoal_core::store::{Object, Store, StoreExport};
+use raft::eraftpb::{Message, MessageType, Snapshot};
+use shoal_core::store::{Object, Store};
 use std::{collections::BTreeMap, time::Duration};
 
 #[derive(Debug)]
@@ -22,6 +22,8 @@ pub(crate) struct Snapshots {
     saved_bytes: usize,
     /// The index of the snapshot being written.
     saving: Option<u64>,
+    /// Whether a snapshot for a follower is being encoded.
+    is_encoding: bool,
     /// The start time of the last snapshot, in the caller's monotonic nanoseconds.
     started_ns: u64,
     /// The index and decoded store of a received snapshot that Raft has not yet returned for installation.
@@ -38,6 +40,7 @@ impl Snapshots {
             saved,
             saved_bytes,
             saving: None,
+            is_encoding: false,
             started_ns: 0,
             received: None,
             followers: BTreeMap::new(),
@@ -163,9 +166,10 @@ impl StateMachine {
         needed
     }
 
-    /// Creates the snapshot that Raft requested for a lagging follower.
-    pub(crate) fn offer_snapshot(&mut self) {
-        if !self.member.log().take_snapshot_request() {
+    /// Has the I/O layer encode the snapshot that Raft requested for a lagging follower. Encoding a large state
+    /// here would delay heartbeats.
+    pub(crate) fn prepare_requested_snapshot(&mut self) {
+        if !self.member.log().take_snapshot_request() || self.snapshots.is_encoding {
             return;
         }
         let index = self.store.view().index();
@@ -176,14 +180,18 @@ impl StateMachine {
         if self.config.bugs.has(Bug::SnapshotWithoutLearners) {
             conf_state.learners.clear();
         }
-        let snapshot = Snapshot {
-            data: self.codec.encode_snapshot(&self.export()),
-            metadata: Some(SnapshotMetadata {
-                conf_state: Some(conf_state),
-                index,
-                term,
-            }),
+        let job = SnapshotJob {
+            index,
+            term,
+            conf_state,
+            store: self.store_for_follower(),
         };
+        self.snapshots.is_encoding = true;
+        self.outputs.push(Output::EncodeSnapshot(Box::new(job)));
+    }
+
+    pub(crate) fn offer_snapshot(&mut self, snapshot: Snapshot) {
+        self.snapshots.is_encoding = false;
         self.member.offer_snapshot(snapshot);
     }
 
@@ -227,12 +235,13 @@ impl StateMachine {
         self.resync_all_sessions();
     }
 
-    fn export(&self) -> StoreExport {
-        let mut export = self.store.export();
-        if self.config.bugs.has(Bug::SnapshotMissesTable) {
-            export.objects.retain(|object| !matches!(object, Object::Task(_)));
-            export.digest_version = 0;
+    fn store_for_follower(&self) -> Store {
+        if !self.config.bugs.has(Bug::SnapshotMissesTable) {
+            return self.store.clone();
         }
-        export
+        let mut export = self.store.export();
+        export.objects.retain(|object| !matches!(object, Object::Task(_)));
+        export.digest_version = 0;
+        Store::import(export).unwrap_or_default()
     }
 }

@@ -6,7 +6,7 @@
 
 use super::{
     Leadership, Now, StateMachine,
-    config::{MAX_BACKLOG_PAUSE, MAX_SYSTEM_ENTRY_BYTES, TURNS_PER_STEP},
+    config::{MAX_BACKLOG_BYTES_IN_FLIGHT, MAX_BACKLOG_PAUSE, MAX_SYSTEM_ENTRY_BYTES, TURNS_PER_STEP},
     propose::Origin,
 };
 use shoal_core::{planner::TurnContext, store::Change};
@@ -35,7 +35,7 @@ impl StateMachine {
 
     /// Returns whether the planner should skip this step in favor of other work.
     fn backlog_yields(&mut self, now: Now) -> bool {
-        if self.backlog_waits_for_disk() {
+        if self.planner_must_wait() {
             return true;
         }
         let Backlog::Paused { since } = &mut self.backlog else {
@@ -45,10 +45,16 @@ impl StateMachine {
         Duration::from_nanos(paused) < MAX_BACKLOG_PAUSE
     }
 
-    /// Returns whether leftover planner work must wait for the current disk write. User requests are proposed
-    /// only between writes, so back-to-back planner writes would starve them.
-    pub(crate) fn backlog_waits_for_disk(&self) -> bool {
-        self.backlog != Backlog::None && self.member.is_writing()
+    /// Returns whether the planner must wait for the current disk write or for the followers.
+    ///
+    /// User requests are proposed only between writes, so back-to-back planner writes would starve them. They also
+    /// commit only after all earlier entries.
+    pub(crate) fn planner_must_wait(&self) -> bool {
+        let has_backlog = self.backlog != Backlog::None;
+        let is_far_ahead = matches!(&self.leadership,
+            Leadership::Leading(leading) if leading.bytes_in_flight >= MAX_BACKLOG_BYTES_IN_FLIGHT);
+        (self.member.is_writing() && (has_backlog || !self.requests.is_empty()))
+            || (has_backlog && is_far_ahead)
     }
 
     pub(crate) fn resume_backlog(&mut self) {

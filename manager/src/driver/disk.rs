@@ -2,13 +2,15 @@
 //!
 //! Batches that queue up during a sync are written together. Batches that need no sync are deferred until the
 //! next one that does. A full disk is reported once, and the same batches are retried until there is space.
-//! Any other failure stops the manager, since the disk's contents are then unknown.
+//! Any other failure stops the manager, since the disk's contents are then unknown. Snapshots are encoded and
+//! written on other threads, so they delay no entry.
 
 use super::metrics::ManagerMetrics;
 use crate::{
     crash,
-    storage::{LogStore, Storage, StorageError},
+    storage::{LogStore, SnapshotStore, Storage, StorageError},
 };
+use raft::eraftpb::Snapshot;
 use shoal_machine::{Codec, PersistBatch, SavedSnapshot, SnapshotJob};
 use std::{
     sync::{
@@ -19,7 +21,10 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
-use tokio::{sync::mpsc, task::JoinHandle};
+use tokio::{
+    sync::mpsc,
+    task::{JoinHandle, JoinSet},
+};
 
 /// Maximum number of batches per transaction. The state machine has at most this many entries in flight.
 const MAX_BATCHES_PER_TXN: usize = 256;
@@ -29,21 +34,15 @@ const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(super) struct DiskWriter {
-    jobs: blocking::Sender<Job>,
+    jobs: blocking::Sender<PersistBatch>,
+    finished: mpsc::UnboundedSender<DiskEvent>,
     /// Unbounded, because the state machine bounds the writes in flight.
     done: mpsc::UnboundedReceiver<DiskEvent>,
     waiting_for_space: Arc<AtomicBool>,
     codec: fn() -> Box<dyn Codec>,
     writer: JoinHandle<()>,
-}
-
-#[derive(Debug)]
-enum Job {
-    Write(PersistBatch),
-    Snapshot {
-        snapshot: SavedSnapshot,
-        max_snapshots: u32,
-    },
+    snapshots: SnapshotStore,
+    saving: JoinSet<()>,
 }
 
 #[derive(Debug)]
@@ -64,6 +63,7 @@ pub(super) enum DiskEvent {
         index: u64,
         bytes: usize,
     },
+    SnapshotEncoded(Box<Snapshot>),
     SnapshotNotSaved {
         index: u64,
         error: StorageError,
@@ -75,16 +75,20 @@ impl DiskWriter {
         let (jobs, received) = blocking::channel();
         let (finished, done) = mpsc::unbounded_channel();
         let waiting_for_space = Arc::new(AtomicBool::new(false));
+        let snapshots = storage.snapshots();
         let writer = WriterThread {
             storage,
             jobs: received,
-            done: finished,
+            done: finished.clone(),
             waiting_for_space: Arc::clone(&waiting_for_space),
             metrics,
             deferred: Vec::new(),
         };
         Self {
             jobs,
+            finished,
+            snapshots,
+            saving: JoinSet::new(),
             done,
             waiting_for_space,
             codec,
@@ -95,6 +99,7 @@ impl DiskWriter {
     /// Closes the log and returns once it can be reopened.
     pub(super) async fn close(self) {
         drop((self.jobs, self.done));
+        self.saving.join_all().await;
         if let Err(error) = self.writer.await {
             tracing::error!(%error, "log writer thread failed");
         }
@@ -108,28 +113,43 @@ impl DiskWriter {
         }
     }
 
-    pub(super) fn write(&self, batch: PersistBatch) {
-        self.send(Job::Write(batch));
+    pub(super) fn try_next(&mut self) -> Option<DiskEvent> {
+        self.done.try_recv().ok()
     }
 
-    /// Encodes the snapshot off the driver loop, then queues it for writing.
-    pub(super) fn save_snapshot(&self, job: SnapshotJob) {
-        let (jobs, codec) = (self.jobs.clone(), self.codec);
-        tokio::task::spawn_blocking(move || {
-            let data = codec().encode_snapshot(&job.store.export());
-            let (index, term, conf_state) = (job.index, job.term, job.conf_state);
-            let snapshot = SavedSnapshot {
-                index,
-                term,
-                conf_state,
-                data,
-            };
+    pub(super) fn write(&self, batch: PersistBatch) {
+        // The writer exits only when this sender is dropped or after a failure that it has reported.
+        if self.jobs.send(batch).is_err() {
+            tracing::debug!("dropping write: the log is closed");
+        }
+    }
+
+    pub(super) fn save_snapshot(&mut self, job: SnapshotJob) {
+        let (snapshots, finished, codec) = (self.snapshots.clone(), self.finished.clone(), self.codec);
+        while self.saving.try_join_next().is_some() {}
+        self.saving.spawn_blocking(move || {
             let cluster = job.store.view().cluster();
-            let max_snapshots = cluster.map_or(0, |cluster| cluster.spec.max_snapshots);
-            drop(jobs.send(Job::Snapshot {
-                snapshot,
-                max_snapshots,
+            snapshots.keep_old(cluster.map_or(0, |cluster| cluster.spec.max_snapshots));
+            let snapshot = SavedSnapshot {
+                index: job.index,
+                term: job.term,
+                data: codec().encode_snapshot(&job.store.export()),
+                conf_state: job.conf_state,
+            };
+            let (index, bytes) = (snapshot.index, snapshot.data.len());
+            drop(finished.send(match snapshots.save(&snapshot) {
+                Ok(()) => DiskEvent::SnapshotSaved { index, bytes },
+                Err(error) => DiskEvent::SnapshotNotSaved { index, error },
             }));
+        });
+    }
+
+    /// Encodes a snapshot for a follower.
+    pub(super) fn encode_snapshot(&self, job: SnapshotJob) {
+        let (finished, codec) = (self.finished.clone(), self.codec);
+        tokio::task::spawn_blocking(move || {
+            let snapshot = Box::new(job.encode(codec().as_ref()));
+            drop(finished.send(DiskEvent::SnapshotEncoded(snapshot)));
         });
     }
 
@@ -137,18 +157,11 @@ impl DiskWriter {
     pub(super) fn is_waiting_for_space(&self) -> bool {
         self.waiting_for_space.load(Ordering::Acquire)
     }
-
-    fn send(&self, job: Job) {
-        // The writer exits only when this sender is dropped or after a failure that it has reported.
-        if self.jobs.send(job).is_err() {
-            tracing::debug!("dropping write: the log is closed");
-        }
-    }
 }
 
 struct WriterThread {
     storage: Storage,
-    jobs: blocking::Receiver<Job>,
+    jobs: blocking::Receiver<PersistBatch>,
     done: mpsc::UnboundedSender<DiskEvent>,
     waiting_for_space: Arc<AtomicBool>,
     metrics: ManagerMetrics,
@@ -158,27 +171,12 @@ struct WriterThread {
 
 impl WriterThread {
     fn run(mut self) {
-        let mut next_job = None;
-        while let Some(job) = next_job.take().or_else(|| self.jobs.recv().ok()) {
-            match job {
-                Job::Write(batch) => {
-                    next_job = self.gather(batch);
-                    if !self.write_or_defer() {
-                        return;
-                    }
-                }
-                Job::Snapshot {
-                    snapshot,
-                    max_snapshots,
-                } => {
-                    self.storage.keep_old_snapshots(max_snapshots);
-                    let (index, bytes) = (snapshot.index, snapshot.data.len());
-                    let done = match self.storage.save_snapshot(&snapshot) {
-                        Ok(()) => DiskEvent::SnapshotSaved { index, bytes },
-                        Err(error) => DiskEvent::SnapshotNotSaved { index, error },
-                    };
-                    drop(self.done.send(done));
-                }
+        while let Ok(batch) = self.jobs.recv() {
+            self.deferred.push(batch);
+            let room = MAX_BATCHES_PER_TXN.saturating_sub(self.deferred.len());
+            self.deferred.extend(self.jobs.try_iter().take(room));
+            if !self.write_or_defer() {
+                return;
             }
         }
         if !self.deferred.is_empty()
@@ -186,19 +184,6 @@ impl WriterThread {
         {
             tracing::debug!(%error, "cannot write deferred batches while closing the log");
         }
-    }
-
-    /// Collects all queued batches up to the next job of another kind, and returns that job.
-    fn gather(&mut self, first: PersistBatch) -> Option<Job> {
-        self.deferred.push(first);
-        while self.deferred.len() < MAX_BATCHES_PER_TXN {
-            match self.jobs.try_recv() {
-                Ok(Job::Write(batch)) => self.deferred.push(batch),
-                Ok(other) => return Some(other),
-                Err(_) => break,
-            }
-        }
-        None
     }
 
     /// Writes the collected batches if any needs a sync, and otherwise defers them. Most batches without a

@@ -10,15 +10,16 @@ use super::{
 use postcard::ser_flavors::Size;
 use shoal_core::{
     dispatcher::Position,
-    model::{Timestamp, WallTime},
+    events::audience,
+    model::{NodeId, Timestamp, WallTime},
     store::{Event, StoreView},
 };
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Instant,
 };
-use tokio::sync::{broadcast, watch};
+use tokio::sync::{broadcast, mpsc, watch};
 
 /// Maximum number of events retained for resuming clients. Covers a brief disconnect at full load.
 const MAX_EVENTS: usize = 10_000;
@@ -65,6 +66,8 @@ struct Inner {
     floor_wall: Option<WallTime>,
     /// The events shown by `shoal events`. They are retained for longer than `history`.
     cluster_events: EventHistory,
+    /// Subscribers to the batches that concern one node. One that must resync is dropped.
+    by_node: BTreeMap<NodeId, Vec<mpsc::Sender<Arc<Vec<Event>>>>>,
 }
 
 #[derive(Debug)]
@@ -90,12 +93,22 @@ pub struct Subscription {
 }
 
 #[derive(Debug)]
-pub struct LiveEvents(broadcast::Receiver<Batch>);
+pub struct LiveEvents(Source);
+
+#[derive(Debug)]
+enum Source {
+    All(broadcast::Receiver<Batch>),
+    Node(mpsc::Receiver<Arc<Vec<Event>>>),
+}
 
 impl LiveEvents {
-    /// Returns the next batch of events. Returns `NeedsResync` once if events may have been missed.
+    /// Returns the next batch of events. After `NeedsResync`, the caller must subscribe again.
     pub async fn next(&mut self) -> Result<Arc<Vec<Event>>, NeedsResync> {
-        match self.0.recv().await {
+        let batch = match &mut self.0 {
+            Source::All(batches) => batches.recv().await,
+            Source::Node(batches) => Ok(batches.recv().await),
+        };
+        match batch {
             Ok(Some(events)) => Ok(events),
             Ok(None) | Err(broadcast::error::RecvError::Lagged(_)) => Err(NeedsResync),
             // The manager is stopping. Wait here until the caller's task is cancelled.
@@ -109,6 +122,30 @@ impl Inner {
         self.view = view;
         self.digest = digest;
         self.published = Instant::now();
+    }
+
+    /// Returns the events after the given index, or none if it is `None`.
+    fn missed(&self, after: Option<u64>) -> Result<Vec<Event>, NeedsResync> {
+        let after = after.unwrap_or_else(|| self.view.index());
+        if after < self.floor || after > self.view.index() {
+            return Err(NeedsResync);
+        }
+        let seen = self
+            .history
+            .partition_point(|retained| retained.event.index <= after);
+        Ok(self
+            .history
+            .range(seen..)
+            .map(|retained| retained.event.clone())
+            .collect())
+    }
+
+    fn notify_nodes(&mut self, events: &Arc<Vec<Event>>) {
+        for node in audience(events, &self.view) {
+            if let Some(subscribers) = self.by_node.get_mut(node) {
+                subscribers.retain(|subscriber| subscriber.try_send(Arc::clone(events)).is_ok());
+            }
+        }
     }
 
     fn retain(&mut self, events: &[Event]) {
@@ -147,6 +184,7 @@ impl EventLog {
                 bytes: 0,
                 floor,
                 floor_wall: None,
+                by_node: BTreeMap::new(),
             }),
             live,
         }
@@ -176,8 +214,10 @@ impl EventLog {
         self.applied.send_replace(view.index());
         inner.set(view, digest);
         inner.retain(&events);
+        let events = Arc::new(events);
+        inner.notify_nodes(&events);
         // An error means that there are no subscribers.
-        drop(self.live.send(Some(Arc::new(events))));
+        drop(self.live.send(Some(events)));
     }
 
     /// Publishes a state that advanced only by entries without changes.
@@ -195,6 +235,7 @@ impl EventLog {
         inner.cluster_events = EventHistory::new(&view, wall_now());
         self.applied.send_replace(view.index());
         inner.history.clear();
+        inner.by_node.clear();
         inner.bytes = 0;
         inner.set(view, digest);
         drop(self.live.send(None));
@@ -203,20 +244,31 @@ impl EventLog {
     /// Subscribes to events after the given index, or after the current state if it is `None`.
     pub(super) fn subscribe(&self, after: Option<u64>) -> Result<Subscription, NeedsResync> {
         let inner = self.lock();
-        let after = after.unwrap_or_else(|| inner.view.index());
-        if after < inner.floor || after > inner.view.index() {
-            return Err(NeedsResync);
-        }
-        let missed = inner
-            .history
-            .iter()
-            .filter(|retained| retained.event.index > after)
-            .map(|retained| retained.event.clone())
-            .collect();
+        Ok(Subscription {
+            view: inner.view.clone(),
+            missed: inner.missed(after)?,
+            live: LiveEvents(Source::All(self.live.subscribe())),
+        })
+    }
+
+    /// Like `subscribe`, but only batches whose `audience` includes the node wake the subscriber.
+    pub(super) fn subscribe_node(
+        &self,
+        node: &NodeId,
+        after: Option<u64>,
+    ) -> Result<Subscription, NeedsResync> {
+        let mut inner = self.lock();
+        let missed = inner.missed(after)?;
+        let (subscriber, batches) = mpsc::channel(MAX_SUBSCRIBER_LAG);
+        inner.by_node.retain(|_, subscribers| {
+            subscribers.retain(|subscriber| !subscriber.is_closed());
+            !subscribers.is_empty()
+        });
+        inner.by_node.entry(node.clone()).or_default().push(subscriber);
         Ok(Subscription {
             view: inner.view.clone(),
             missed,
-            live: LiveEvents(self.live.subscribe()),
+            live: LiveEvents(Source::Node(batches)),
         })
     }
 

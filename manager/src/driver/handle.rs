@@ -20,8 +20,8 @@ use std::sync::{
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// Capacity of a session's outgoing queue. Diffs are small, and the reader only applies them.
-const SESSION_QUEUE_LEN: usize = 256;
+/// Capacity of a session's outgoing queue. Further diffs are merged.
+const SESSION_QUEUE_LEN: usize = 16;
 
 /// The reason why a write failed or has an unknown outcome.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -102,9 +102,9 @@ pub(super) enum Command {
 
 #[derive(Clone, Debug)]
 pub struct DriverHandle {
-    commands: mpsc::Sender<Command>,
-    /// The queue for messages from other members. The driver reads it before `commands`.
-    members: mpsc::Sender<Input>,
+    requests: mpsc::Sender<Command>,
+    session_messages: mpsc::Sender<Command>,
+    raft: mpsc::Sender<Input>,
     events: Arc<EventLog>,
     leader: watch::Receiver<LeaderState>,
     sessions: Arc<AtomicU64>,
@@ -122,15 +122,17 @@ pub struct SessionFeed {
 
 impl DriverHandle {
     pub(super) fn new(
-        commands: mpsc::Sender<Command>,
-        members: mpsc::Sender<Input>,
+        requests: mpsc::Sender<Command>,
+        session_messages: mpsc::Sender<Command>,
+        raft: mpsc::Sender<Input>,
         events: Arc<EventLog>,
         leader: watch::Receiver<LeaderState>,
         metrics: ManagerMetrics,
     ) -> Self {
         Self {
-            commands,
-            members,
+            requests,
+            session_messages,
+            raft,
             events,
             leader,
             sessions: Arc::new(AtomicU64::new(0)),
@@ -208,6 +210,11 @@ impl DriverHandle {
         self.events.subscribe(after)
     }
 
+    /// Like `subscribe`, but the live events omit the batches that cannot concern the node's event journal.
+    pub fn subscribe_node(&self, node: &NodeId, after: Option<u64>) -> Result<Subscription, NeedsResync> {
+        self.events.subscribe_node(node, after)
+    }
+
     /// Returns a fingerprint of the log up to `index`, for detecting a restore from a backup. Returns `None`
     /// if the events at that index are not retained.
     pub fn history_at(&self, index: u64) -> Option<u64> {
@@ -247,7 +254,7 @@ impl DriverHandle {
         let number = self.sessions.fetch_add(1, Ordering::Relaxed);
         let (messages, received) = mpsc::channel(SESSION_QUEUE_LEN);
         let description = Box::new(description);
-        self.command(Command::OpenSession {
+        self.session_command(Command::OpenSession {
             node: node.clone(),
             description,
             number,
@@ -264,20 +271,28 @@ impl DriverHandle {
 
     /// Hands over leadership if another member can take it, then stops the driver.
     pub async fn stop(&self) {
-        drop(self.input(Input::Stop).await);
+        drop(self.command(Command::Input(Box::new(Input::Stop))).await);
     }
 
-    /// Submits a message from another member, or the delivery result of a message to it.
+    /// Submits a Raft message from another member, or the delivery result of a message to it.
     pub(crate) async fn member_input(&self, input: Input) -> Result<(), WriteError> {
-        self.members.send(input).await.or(Err(WriteError::Stopped))
+        self.raft.send(input).await.or(Err(WriteError::Stopped))
     }
 
-    pub(super) async fn input(&self, input: Input) -> Result<(), WriteError> {
-        self.command(Command::Input(Box::new(input))).await
+    /// Submits a message of a worker's session on this or another manager.
+    pub(crate) async fn session_input(&self, input: Input) -> Result<(), WriteError> {
+        self.session_command(Command::Input(Box::new(input))).await
+    }
+
+    async fn session_command(&self, command: Command) -> Result<(), WriteError> {
+        self.session_messages
+            .send(command)
+            .await
+            .or(Err(WriteError::Stopped))
     }
 
     async fn command(&self, command: Command) -> Result<(), WriteError> {
-        self.commands.send(command).await.or(Err(WriteError::Stopped))
+        self.requests.send(command).await.or(Err(WriteError::Stopped))
     }
 }
 
@@ -294,20 +309,22 @@ impl SessionFeed {
 
     pub async fn heartbeat(&self, applied_tables: Option<Position>) -> Result<(), WriteError> {
         let node = self.node.clone();
-        self.handle.input(Input::Heartbeat { node, applied_tables }).await
+        self.handle
+            .session_input(Input::Heartbeat { node, applied_tables })
+            .await
     }
 
     pub async fn update_description(&self, description: NodeDescription) -> Result<(), WriteError> {
         let (node, description) = (self.node.clone(), Box::new(description));
         self.handle
-            .input(Input::DescriptionChanged { node, description })
+            .session_input(Input::DescriptionChanged { node, description })
             .await
     }
 
     /// Requests full assignments because the worker could not apply a diff.
     pub async fn resync(&self) -> Result<(), WriteError> {
         self.handle
-            .input(Input::Resync {
+            .session_input(Input::Resync {
                 node: self.node.clone(),
             })
             .await
@@ -316,7 +333,7 @@ impl SessionFeed {
     /// Submits task reports. They are acknowledged by `ReportsTaken` with this or a later sequence number.
     pub async fn reports(&self, sequence: u64, reports: Vec<TaskReport>) -> Result<(), WriteError> {
         self.handle
-            .command(Command::Reports {
+            .session_command(Command::Reports {
                 node: self.node.clone(),
                 number: self.number,
                 sequence,
@@ -330,7 +347,7 @@ impl SessionFeed {
         let (node, number) = (self.node.clone(), self.number);
         drop(
             self.handle
-                .command(Command::CloseSession {
+                .session_command(Command::CloseSession {
                     node,
                     number,
                     goodbye,
@@ -346,11 +363,11 @@ impl DriverHandle {
     /// states to it.
     pub(crate) fn stopped(view: StoreView, leader: LeaderState) -> (Self, impl Fn(StoreView) + Send) {
         let events = Arc::new(EventLog::new(view, [0; 32]));
-        let (commands, members) = (mpsc::channel(1).0, mpsc::channel(1).0);
         let leader = watch::channel(leader).1;
         let handle = Self::new(
-            commands,
-            members,
+            mpsc::channel(1).0,
+            mpsc::channel(1).0,
+            mpsc::channel(1).0,
             Arc::clone(&events),
             leader,
             ManagerMetrics::default(),

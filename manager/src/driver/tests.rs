@@ -312,3 +312,36 @@ async fn unsynced_batch_is_written_with_next_batch_or_on_close() {
     disk.close().await;
     assert_eq!(storage().restore().unwrap().hard_state.commit, 7);
 }
+
+#[tokio::test]
+async fn commits_writes_while_the_shared_runtime_is_blocked() {
+    let dir = tempfile::tempdir().unwrap();
+    let (handle, task) = open(dir.path());
+    wait_until_leader(&handle).await;
+    let write = || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .build()
+            .unwrap();
+        runtime.block_on(async { timeout(TIMEOUT, handle.propose(bootstrap(), None)).await })
+    };
+    // Joining the thread blocks this test's only runtime thread.
+    let written = std::thread::scope(|scope| scope.spawn(write).join());
+    written.unwrap().unwrap().unwrap();
+    stop(handle, task).await;
+}
+
+#[tokio::test]
+async fn worker_feed_is_not_woken_by_other_objects() {
+    use futures::FutureExt as _;
+    let dir = tempfile::tempdir().unwrap();
+    let (handle, task) = open(dir.path());
+    wait_until_leader(&handle).await;
+    handle.propose(bootstrap(), None).await.unwrap();
+    let worker = NodeId::mint(&mut IdGen::from_number(3));
+    let mut feeds = [node_id(), worker].map(|node| handle.subscribe_node(&node, None).unwrap().live);
+    handle.propose(service("web"), None).await.unwrap();
+    let woken = feeds.each_mut().map(|feed| feed.next().now_or_never().is_some());
+    assert_eq!(woken, [true, false], "only managers record the cluster's events");
+    stop(handle, task).await;
+}

@@ -12,7 +12,7 @@ use crate::{
         ca::CaService,
         containers::ContainersService,
         control::{ControlService, ManagerInfo, Resolver},
-        dispatcher::{DispatcherService, Roster},
+        dispatcher::DispatcherService,
         host_paths::HostPathsService,
         images::ImagesService,
         members::MembersService,
@@ -55,7 +55,7 @@ pub(super) struct ServiceDeps {
     pub(super) authority: CertificateAuthority,
     pub(super) resolver: Arc<dyn ImageResolver>,
     pub(super) facts: ManagerInfo,
-    pub(super) roster: watch::Receiver<Roster>,
+    pub(super) roster: watch::Receiver<()>,
 }
 
 pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps: ServiceDeps) -> Routes {

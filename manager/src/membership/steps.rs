@@ -29,7 +29,7 @@ pub(super) enum MembershipStep {
 /// Returns the next steps. Unresponsive members are removed first, so that the following steps keep a quorum.
 pub(super) fn plan_steps(view: &StoreView, members: &[MemberProgress]) -> Vec<MembershipStep> {
     let (mut desired, mut retired) = (BTreeSet::new(), Vec::new());
-    for node in view.nodes() {
+    for node in view.managers() {
         let Some(manager) = &node.manager else { continue };
         match node.spec.role {
             Role::Manager => drop(desired.insert(manager.raft_id)),

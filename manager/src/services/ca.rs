@@ -8,7 +8,7 @@ mod client;
 
 use super::{members::manager_addresses, read_error_status, write_error_status};
 use crate::{
-    access::caller_node,
+    access::{caller_node, is_removed},
     authority::{AuthorityError, CertificateAuthority},
     bootstrap::pools::conflicting_route,
     driver::{DriverHandle, wall_now},
@@ -27,7 +27,7 @@ use shoal_core::model::{
 use shoal_core::request::Request as Write;
 use shoal_core::store::StoreView;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tonic::{Request, Response, Status};
 
@@ -39,9 +39,9 @@ pub struct CaService {
     own_node: NodeId,
     /// Generates the ids of joining nodes.
     ids: Mutex<IdGen>,
-    /// The host names and addresses of machines that are joining. The lock is held until a join is in the
-    /// store, so that concurrent joins cannot take the same ones.
-    claims: tokio::sync::Mutex<JoinClaims>,
+    /// The host names and addresses of machines that are joining, so that concurrent joins cannot take the same
+    /// ones.
+    claims: Mutex<JoinClaims>,
 }
 
 impl CaService {
@@ -56,7 +56,7 @@ impl CaService {
             authority,
             own_node: local_view,
             ids: Mutex::new(ids),
-            claims: tokio::sync::Mutex::default(),
+            claims: Mutex::default(),
         }
     }
 
@@ -77,22 +77,17 @@ impl CaService {
         claim: JoinClaim,
         request: Option<RequestId>,
     ) -> Result<NodeId, Status> {
-        let mut claims = self.claims.lock().await;
-        let view = self.handle.view();
-        claims.check(&claim, |id| {
-            view.node(id).is_some_and(|node| node.description.is_none())
-        })?;
+        let minted = node.id.clone();
+        self.claim(&minted, &claim)?;
         let write = Write::AddNode {
             node: Box::new(node),
             hostname: claim.hostname.clone(),
             address: claim.address.clone(),
         };
-        match self
-            .handle
-            .propose(write, request)
-            .await
-            .map_err(write_error_status)?
-        {
+        let added = self.handle.propose(write, request).await;
+        let mut claims = self.claims();
+        claims.release(&minted);
+        match added.map_err(write_error_status)? {
             // A retry gets the node that the first attempt created.
             shoal_core::request::Response::Node { id } => {
                 claims.hold(id.clone(), claim);
@@ -100,6 +95,23 @@ impl CaService {
             }
             other => Err(Status::internal(format!("unexpected response {other:?}"))),
         }
+    }
+
+    /// Reserves a host name and address before the node is written, so that concurrent joins can share a write.
+    fn claim(&self, node: &NodeId, claim: &JoinClaim) -> Result<(), Status> {
+        let mut claims = self.claims();
+        let view = self.handle.view();
+        claims.check(claim, |id| match view.node(id) {
+            Some(node) => node.description.is_none(),
+            None => !is_removed(&view, id),
+        })?;
+        claims.hold(node.clone(), claim.clone());
+        Ok(())
+    }
+
+    /// Locks the claims. Ignoring poisoning is safe: each update is a single insertion or removal.
+    fn claims(&self) -> MutexGuard<'_, JoinClaims> {
+        self.claims.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Issues a certificate for a node with the role that the store has for it, and records its key. The

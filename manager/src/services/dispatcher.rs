@@ -8,7 +8,7 @@ mod admission;
 mod openings;
 mod roster;
 
-pub(crate) use roster::{Roster, sync_roster};
+pub(crate) use roster::sync_roster;
 
 use crate::{
     driver::{DriverHandle, LeaderState, SessionFeed, SessionMessage, WriteError},
@@ -30,7 +30,7 @@ use shoal_core::{
     model::NodeId,
     store::{ENTRY_VERSION, StoreView},
 };
-use std::time::Duration;
+use std::{collections::VecDeque, time::Duration};
 use tokio::{
     sync::{mpsc, watch},
     time::{MissedTickBehavior, interval, timeout},
@@ -40,7 +40,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Capacity of the queue to a worker. It only smooths bursts; the worker's read rate is the real limit.
-const QUEUE_LEN: usize = 64;
+const QUEUE_LEN: usize = 8;
 
 /// The interval at which a session checks that its node is still in the cluster.
 const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -57,7 +57,7 @@ pub struct DispatcherService {
     handle: DriverHandle,
     broker: StreamBroker,
     caller: CallerNode,
-    roster: watch::Receiver<Roster>,
+    roster: watch::Receiver<()>,
     openings: OpeningQueue,
     shutdown: CancellationToken,
 }
@@ -67,7 +67,7 @@ impl DispatcherService {
         handle: DriverHandle,
         broker: StreamBroker,
         caller: CallerNode,
-        roster: watch::Receiver<Roster>,
+        roster: watch::Receiver<()>,
         shutdown: CancellationToken,
     ) -> Self {
         Self {
@@ -111,7 +111,7 @@ impl Dispatcher for DispatcherService {
             node,
             period,
             feed,
-            down,
+            outgoing: VecDeque::new(),
             roster: self.roster.clone(),
             last_membership: None,
             openings: self.openings.clone(),
@@ -121,7 +121,7 @@ impl Dispatcher for DispatcherService {
             address,
             opening: None,
         };
-        tokio::spawn(session.run(up, self.shutdown.clone()));
+        tokio::spawn(session.run(up, down, self.shutdown.clone()));
         Ok(Response::new(ReceiverStream::new(received)))
     }
 }
@@ -171,14 +171,18 @@ fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
+type DownSender = mpsc::Sender<Result<SessionDown, Status>>;
+
 struct Session {
     handle: DriverHandle,
     node: NodeId,
     period: Duration,
     feed: SessionFeed,
     requests: mpsc::Receiver<StreamRequest>,
-    down: mpsc::Sender<Result<SessionDown, Status>>,
-    roster: watch::Receiver<Roster>,
+    /// Messages that wait for the worker to read. Meanwhile the session takes on no assignments or stream requests,
+    /// but still receives heartbeats.
+    outgoing: VecDeque<Down>,
+    roster: watch::Receiver<()>,
     /// The last role and manager list sent to the node.
     last_membership: Option<Membership>,
     openings: OpeningQueue,
@@ -207,14 +211,18 @@ enum SessionExit {
 }
 
 impl Session {
-    async fn run(mut self, mut up: Streaming<SessionUp>, shutdown: CancellationToken) {
-        let end = match self.serve(&mut up, &shutdown).await {
+    async fn run(mut self, mut up: Streaming<SessionUp>, down: DownSender, shutdown: CancellationToken) {
+        let end = match self.serve(&mut up, &down, &shutdown).await {
             Ok(()) => SessionExit::Lost,
             Err(end) => end,
         };
         let goodbye = matches!(end, SessionExit::Goodbye);
         if let SessionExit::Closed { reason, reconnect } = end {
-            drop(self.send(Down::End(SessionEnd { reason, reconnect })).await);
+            self.outgoing
+                .push_back(Down::End(SessionEnd { reason, reconnect }));
+            for message in self.outgoing {
+                drop(down.send(Ok(SessionDown { down: Some(message) })).await);
+            }
         }
         self.feed.close(goodbye).await;
     }
@@ -222,6 +230,7 @@ impl Session {
     async fn serve(
         &mut self,
         up: &mut Streaming<SessionUp>,
+        down: &DownSender,
         shutdown: &CancellationToken,
     ) -> Result<(), SessionExit> {
         let description_timeout = DESCRIPTION_TIMEOUT.min(self.period * 2);
@@ -231,7 +240,7 @@ impl Session {
         )
         .await;
         let view = self.handle.view();
-        self.send(Down::Welcome(Welcome {
+        self.outgoing.push_back(Down::Welcome(Welcome {
             session: self.node.to_string(),
             heartbeat_period_ns: nanos(self.period),
             cluster_id: view
@@ -242,9 +251,10 @@ impl Session {
             now: view.now().0,
             model_version: ENTRY_VERSION,
             history_changed: self.history_changed,
-        }))
-        .await?;
-        self.send_membership().await?;
+        }));
+        // The view would otherwise keep an old state in memory for as long as the session lasts.
+        drop(view);
+        self.send_membership();
         let leaderless = wait_until_leaderless(self.handle.leader());
         tokio::pin!(leaderless);
         let mut membership_checks = interval(MEMBERSHIP_CHECK_INTERVAL);
@@ -257,15 +267,18 @@ impl Session {
                 () = &mut leaderless => {
                     return Err(SessionExit::Closed { reason: "this manager has no leader".to_owned(), reconnect: true });
                 }
-                Ok(()) = self.roster.changed() => self.send_membership().await?,
-                parts = next_opening(&mut self.opening) => self.send_assignments(parts.or(Err(SessionExit::Lost))?).await?,
-                message = self.feed.next(), if self.opening.is_none() => match message {
-                    Some(message) => self.handle_manager_message(message).await?,
+                permit = down.reserve(), if !self.outgoing.is_empty() => {
+                    permit.or(Err(SessionExit::Lost))?.send(Ok(SessionDown { down: self.outgoing.pop_front() }));
+                }
+                Ok(()) = self.roster.changed(), if self.outgoing.is_empty() => self.send_membership(),
+                parts = next_opening(&mut self.opening) => self.send_assignments(parts.or(Err(SessionExit::Lost))?)?,
+                message = self.feed.next(), if self.opening.is_none() && self.outgoing.is_empty() => match message {
+                    Some(message) => self.handle_manager_message(message)?,
                     None => return Err(SessionExit::Closed { reason: "another session took its place".to_owned(), reconnect: true }),
                 },
-                Some(request) = self.requests.recv() => {
+                Some(request) = self.requests.recv(), if self.outgoing.is_empty() => {
                     self.check_membership()?;
-                    self.send(Down::Stream(request)).await?;
+                    self.outgoing.push_back(Down::Stream(request));
                 }
                 // Check periodically, so that the session of a removed node ends even if it is idle.
                 _ = membership_checks.tick() => self.check_membership()?,
@@ -279,40 +292,41 @@ impl Session {
     }
 
     /// Sends the node's role and the manager list if they have changed.
-    async fn send_membership(&mut self) -> Result<(), SessionExit> {
-        let Some(now) = self.roster.borrow_and_update().membership(&self.node) else {
-            return Ok(());
+    fn send_membership(&mut self) {
+        self.roster.mark_unchanged();
+        let Some(now) = roster::membership(&self.handle.view(), &self.node) else {
+            return;
         };
         let same = |last: &Membership| (last.role, &last.managers) == (now.role, &now.managers);
-        if self.last_membership.as_ref().is_some_and(same) {
-            return Ok(());
+        if !self.last_membership.as_ref().is_some_and(same) {
+            self.last_membership = Some(now.clone());
+            self.outgoing.push_back(Down::Membership(now));
         }
-        self.last_membership = Some(now.clone());
-        self.send(Down::Membership(now)).await
     }
 
-    async fn handle_manager_message(&mut self, message: SessionMessage) -> Result<(), SessionExit> {
+    fn handle_manager_message(&mut self, message: SessionMessage) -> Result<(), SessionExit> {
         match message {
             SessionMessage::Opening(opening) => {
                 let held = self.resume_from.take();
                 self.opening = Some(self.openings.compute(&self.handle, opening, held));
-                Ok(())
             }
             SessionMessage::Assignments(assignments) => {
-                self.send_assignments(split_assignments(*assignments)).await
+                self.send_assignments(split_assignments(*assignments))?
             }
             SessionMessage::ReportsTaken { sequence } => {
-                self.send(Down::ReportsTaken(ReportsTaken { sequence })).await
+                self.outgoing
+                    .push_back(Down::ReportsTaken(ReportsTaken { sequence }));
             }
         }
+        Ok(())
     }
 
-    async fn send_assignments(&self, parts: Vec<v1::Assignments>) -> Result<(), SessionExit> {
+    fn send_assignments(&mut self, parts: Vec<v1::Assignments>) -> Result<(), SessionExit> {
         self.check_membership()?;
         for mut part in parts {
             let history = part.position.and_then(|at| self.handle.history_at(at.index));
             part.history = history.unwrap_or_default();
-            self.send(Down::Assignments(part)).await?;
+            self.outgoing.push_back(Down::Assignments(part));
         }
         Ok(())
     }
@@ -326,7 +340,7 @@ impl Session {
                     reason,
                     reconnect: true,
                 })?;
-                self.update_period().await?;
+                self.update_period();
                 self.feed.heartbeat(heartbeat.in_force.map(Into::into)).await
             }
             Up::Reports(reports) => {
@@ -352,16 +366,14 @@ impl Session {
     }
 
     /// Notifies the worker if the heartbeat period has changed. Called on each heartbeat.
-    async fn update_period(&mut self) -> Result<(), SessionExit> {
+    fn update_period(&mut self) {
         let now = heartbeat_period(&self.handle.view());
         if now != self.period {
             self.period = now;
-            self.send(Down::HeartbeatPeriod(HeartbeatPeriod {
+            self.outgoing.push_back(Down::HeartbeatPeriod(HeartbeatPeriod {
                 period_ns: nanos(now),
-            }))
-            .await?;
+            }));
         }
-        Ok(())
     }
 
     /// Ends the session if the node was removed.
@@ -373,13 +385,6 @@ impl Session {
             reason: "the node was removed from the cluster".to_owned(),
             reconnect: false,
         })
-    }
-
-    async fn send(&self, down: Down) -> Result<(), SessionExit> {
-        self.down
-            .send(Ok(SessionDown { down: Some(down) }))
-            .await
-            .or(Err(SessionExit::Lost))
     }
 }
 

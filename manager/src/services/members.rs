@@ -39,7 +39,7 @@ impl MembersService {
 /// Returns the addresses of the managers in the store, sorted by Raft id.
 pub(super) fn manager_addresses(view: &StoreView) -> Vec<v1::ManagerAddress> {
     let mut managers: Vec<_> = view
-        .nodes()
+        .managers()
         .filter_map(|node| {
             let manager = node.manager.as_ref()?;
             Some(v1::ManagerAddress {

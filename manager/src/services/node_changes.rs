@@ -104,8 +104,10 @@ impl ChangeFeed {
     /// Sends the retained changes from `since` on, followed by the node's containers.
     async fn replay_and_list(&self, since: Option<WallTime>) -> Option<LiveEvents> {
         let (position, _gap) = self.handle.position_since(since);
-        let subscribed = self.handle.subscribe(Some(position.index));
-        let Subscription { view, missed, live } = subscribed.or_else(|_| self.handle.subscribe(None)).ok()?;
+        let subscribed = self.handle.subscribe_node(&self.node, Some(position.index));
+        let Subscription { view, missed, live } = subscribed
+            .or_else(|_| self.handle.subscribe_node(&self.node, None))
+            .ok()?;
         let first = missed.iter().position(|event| Some(event.wall) >= since);
         self.send_changes(&missed[first.unwrap_or(missed.len())..])
             .await?;

@@ -25,6 +25,22 @@ fn replaces_leader_with_hanging_disk() {
     assert_eq!(lab.leader(), Some(leader));
 }
 
+#[test]
+fn leader_stays_while_all_disks_are_slow() {
+    let mut lab = Lab::with_voters(3);
+    let term = lab.machine(1).term();
+    lab.hung.extend([1, 2, 3]);
+    let write = lab.submit(1, |token| create(token, "slow"));
+    lab.tick(MAX_HANDOVER_TICKS);
+    assert_eq!(lab.reply(write), None);
+    for member in 1..=3 {
+        lab.repair_disk(member);
+    }
+    assert!(matches!(lab.reply(write), Some(Ok(_))));
+    lab.tick(MAX_HANDOVER_TICKS);
+    assert_eq!((lab.leader(), lab.machine(1).term()), (Some(1), term));
+}
+
 fn create(token: Token, name: &str) -> Input {
     Input::Propose {
         token,

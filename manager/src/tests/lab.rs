@@ -373,6 +373,10 @@ impl Lab {
                     },
                 ));
             }
+            Output::EncodeSnapshot(job) => {
+                let snapshot = Box::new(job.encode(&ProtobufCodec));
+                self.inputs.push_back((id, Input::SnapshotEncoded(snapshot)));
+            }
             Output::Send(messages) => messages.into_iter().for_each(|message| self.send(message)),
             Output::Reply { token, result } => {
                 self.replies.insert(token, result);

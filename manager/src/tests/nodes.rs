@@ -86,3 +86,22 @@ fn node_that_dies_with_leader_is_marked_down() {
         assert_eq!(nodes.state(&lab, 2, index), expect, "node {index}");
     }
 }
+
+#[test]
+fn nodes_of_a_lagging_manager_are_not_marked_down() {
+    for (lagging, unread, others) in [(1, 0, [1, 2, 3, 4]), (2, 1, [0, 2, 3, 4])] {
+        let mut lab = Lab::with_voters(3);
+        let nodes = Nodes::new(&mut lab, [1, 2, 3, 3, 3]);
+        for _ in 0..10 {
+            lab.input(lagging, Input::Lagging);
+            nodes.run_heartbeats(&mut lab, &others, 1);
+            assert_eq!(nodes.state(&lab, 3, unread), NodeState::Ready);
+        }
+        nodes.run_heartbeats(&mut lab, &others, 7);
+        assert_eq!(
+            nodes.state(&lab, 3, unread),
+            NodeState::Down,
+            "once the lag has ended"
+        );
+    }
+}

@@ -49,7 +49,7 @@ impl ManagerAddresses {
     }
 
     pub(crate) fn update_from_store(&self, view: &StoreView) {
-        let managers = view.nodes().filter_map(|node| node.manager.as_ref());
+        let managers = view.managers().filter_map(|node| node.manager.as_ref());
         let stored = managers
             .filter(|manager| !manager.address.is_empty())
             .map(|manager| (manager.raft_id, manager.address.clone()))

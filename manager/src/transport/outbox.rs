@@ -99,7 +99,8 @@ impl Outbox {
         }
     }
 
-    fn mailbox(&self, member: u64) -> Arc<Mailbox> {
+    /// Returns the member's mailbox, creating it if necessary.
+    pub(super) fn mailbox(&self, member: u64) -> Arc<Mailbox> {
         let mut mailboxes = self.lock();
         if let Some(mailbox) = mailboxes.all.get(&member) {
             return Arc::clone(mailbox);

@@ -75,7 +75,7 @@ impl RaftPeer {
 fn other_owner(view: &StoreView, node: &NodeId, raft_id: u64) -> Option<NodeId> {
     let has_raft_id = |manager: &shoal_core::model::ManagerStatus| manager.raft_id == raft_id;
     let mut owners = view
-        .nodes()
+        .managers()
         .filter(|other| other.manager.as_ref().is_some_and(has_raft_id));
     owners
         .find(|owner| owner.id != *node)
@@ -117,7 +117,10 @@ impl RaftService {
     }
 
     async fn deliver(&self, input: Input) -> Result<(), Status> {
-        let result = self.handle.member_input(input).await;
+        let result = match input {
+            Input::Peer { .. } => self.handle.session_input(input).await,
+            _ => self.handle.member_input(input).await,
+        };
         result.map_err(|error: WriteError| Status::unavailable(error.to_string()))
     }
 

@@ -1,6 +1,6 @@
 //! The connections to one other member: one per kind of message, so that a large message delays no heartbeat.
 //!
-//! A connection is opened on demand, and reopened when it breaks or the member moves. Unsent messages are
+//! A connection is opened ahead of need, and reopened when it breaks or the member moves. Unsent messages are
 //! discarded: Raft is notified that the member is unreachable and resends whatever is still needed.
 
 use super::{
@@ -28,6 +28,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The delay between connection attempts: a fraction of an election timeout.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The delay before an unused connection is opened. Followers first need theirs for an election, when the failed
+/// leader's workers are competing for TLS handshakes.
+const STANDBY_DELAY: Duration = Duration::from_secs(2);
 
 /// The size of one snapshot message: large enough to saturate a link, small enough not to delay other
 /// traffic.
@@ -64,7 +68,11 @@ impl MemberLink {
     async fn serve(&self, lane: Lane) {
         let (member, addresses) = (self.mailbox.member, &self.transport.addresses);
         loop {
-            self.wait_non_empty(lane).await;
+            let is_unused = timeout(STANDBY_DELAY, self.wait_non_empty(lane)).await.is_err();
+            if is_unused && !addresses.all().contains_key(&member) {
+                // The member was removed.
+                self.wait_non_empty(lane).await;
+            }
             let address = addresses.get(member);
             let reason = tokio::select! {
                 () = addresses.changed_from(member, address.as_deref()) => {

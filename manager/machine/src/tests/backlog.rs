@@ -54,3 +54,24 @@ fn busy_leader_still_plans_its_backlog() {
     }
     assert_eq!(harness.machine.view().task_count(), 30);
 }
+
+#[test]
+fn stream_of_session_messages_does_not_starve_a_write() {
+    let mut harness = Harness::new();
+    let node = harness.bootstrap();
+    let describe = |harness: &mut Harness, number: u32| {
+        let mut description = node_description();
+        description.hostname = format!("name{number}");
+        let node = node.clone();
+        harness.step(Input::DescriptionChanged { node, description });
+    };
+    describe(&mut harness, 0);
+    harness.propose(5, create("web", 0), None);
+    // New planner work arrives during every disk write.
+    for number in 1..=4 {
+        describe(&mut harness, number);
+        let number = harness.unsynced.remove(0).number;
+        harness.step(Input::Persisted { number });
+    }
+    harness.reply(5).unwrap().unwrap();
+}

@@ -34,6 +34,16 @@ impl World {
         match output {
             Output::Persist(batch) => self.persist(index, *batch),
             Output::SaveSnapshot(job) => self.save_snapshot(index, job),
+            Output::EncodeSnapshot(job) => {
+                let encoded = Event::Feed {
+                    member: index,
+                    incarnation: self.members[index].incarnation,
+                    input: Box::new(Input::SnapshotEncoded(Box::new(
+                        job.encode(&crate::codec::PostcardCodec),
+                    ))),
+                };
+                self.schedule_after(MS, encoded);
+            }
             Output::Send(messages) => {
                 for message in messages {
                     self.send_raft(index, message);

@@ -21,7 +21,7 @@ const CLAIM_TTL: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct JoinClaims(Vec<(NodeId, JoinClaim)>);
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct JoinClaim {
     /// The digest of the machine's public key. A retried request has the same one.
     pub(super) key: [u8; 32],
@@ -56,6 +56,10 @@ impl JoinClaims {
 
     pub(super) fn hold(&mut self, node: NodeId, claim: JoinClaim) {
         self.0.push((node, claim));
+    }
+
+    pub(super) fn release(&mut self, node: &NodeId) {
+        self.0.retain(|(holder, _)| holder != node);
     }
 }
 
