@@ -66,6 +66,7 @@ enum Benchmark {
     Writes,
     Scale,
     Distribution,
+    Fleet,
     Placements,
     Sessions,
 }
@@ -122,6 +123,7 @@ impl Benchmark {
             | Self::Encryption
             | Self::Writes => "Three managers on one machine",
             Self::Scale | Self::Distribution => "Many nodes on one machine",
+            Self::Fleet => "Three managers and a fleet of light-weight workers",
             Self::Placements | Self::Sessions => "Simulation, without network or disk",
         }
     }
@@ -148,6 +150,7 @@ impl Benchmark {
             Self::Encryption => hosts::measure_encryption(dist, report).context("an encrypted network"),
             Self::Scale => hosts::measure_scale(dist, report).context("a large service"),
             Self::Distribution => hosts::measure_distribution(dist, report).context("image distribution"),
+            Self::Fleet => hosts::measure_fleet(dist, report).context("a fleet of workers"),
             Self::Writes => hosts::measure_writes(dist, report).context("writes to three hosts"),
         }
     }

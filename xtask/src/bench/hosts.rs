@@ -9,6 +9,7 @@
 mod churn;
 mod distribution;
 mod encryption;
+mod fleet;
 mod large;
 mod loss;
 mod scale;
@@ -30,6 +31,7 @@ use swarm::Swarm;
 
 pub(crate) use distribution::measure as measure_distribution;
 pub(crate) use encryption::require_wireguard_go;
+pub(crate) use fleet::measure as measure_fleet;
 pub(crate) use scale::measure as measure_scale;
 pub(crate) use writes::require_etcd;
 
@@ -111,10 +113,12 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Returns the manager status of each ready node by host name, according to `node ls`.
+    /// Returns the manager status of each ready manager by host name, according to `node ls`.
     fn managers(&self, host_index: usize) -> Result<BTreeMap<String, String>> {
         let rows = json_lines(&self.hosts[host_index].shoal(&["node", "ls", "--format", "json"])?)?;
-        let ready = rows.iter().filter(|row| text(row, "Status") == "Ready");
+        let ready = rows
+            .iter()
+            .filter(|row| text(row, "Status") == "Ready" && !text(row, "ManagerStatus").is_empty());
         Ok(ready
             .map(|row| (text(row, "Hostname"), text(row, "ManagerStatus")))
             .collect())

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use std::{ffi::OsStr, path::PathBuf, process::Command};
 
 const PACKAGES: [&str; 4] = ["shoal-agent-runtime", "shoal-api", "shoal-sim", "shoal-worker"];
-const EXAMPLES: [&str; 4] = ["change", "run_and_remove", "tables", "writes"];
+const EXAMPLES: [&str; 5] = ["change", "fleet", "run_and_remove", "tables", "writes"];
 
 /// Builds the programs and returns the one at this path below `target/release`.
 pub(super) fn build_program(name: &str) -> Result<PathBuf> {
