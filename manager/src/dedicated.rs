@@ -17,19 +17,18 @@ pub(crate) struct DedicatedThread {
 
 impl DedicatedThread {
     pub(crate) fn start(name: &str) -> io::Result<Self> {
-        // A new thread does not inherit a raised priority if the daemon resets it on fork.
-        let nice = getpriority_process(None)?;
-        let inherit_priority = move || {
-            if let Err(error) = setpriority_process(None, nice) {
-                tracing::debug!(%error, "cannot set a thread's priority");
-            }
-        };
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name(name)
-            .on_thread_start(inherit_priority)
             .enable_all()
             .build()?;
+        // The daemon raises the priority of its event loops, but new threads do not inherit it.
+        let nice = getpriority_process(None).unwrap_or(0);
+        runtime.spawn(async move {
+            if let Err(error) = setpriority_process(None, nice) {
+                tracing::debug!(%error, "cannot set a thread's priority");
+            }
+        });
         Ok(Self {
             handle: runtime.handle().clone(),
             runtime: Some(runtime),

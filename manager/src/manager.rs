@@ -168,22 +168,8 @@ impl Manager {
             storage: opened.storage,
             outbox: outbox.clone(),
         })?;
-        let addresses = ManagerAddresses::default();
-        let others = PeerManagers::new(raft_id, &handle, &managers, &addresses);
-        let broker = StreamBroker::new(IdGen::new(rand::random())).with_others(others);
-        let components = Components {
-            cluster,
-            raft_id,
-            discovery: Discovery::new(raft_id, addresses.clone(), config.managers),
-            membership: MembershipReconciler::new(handle.clone()),
-            nodes: NodeRouter::new(node.clone(), handle.clone(), broker.clone()),
-            broker,
-            handle,
-            managers,
-            addresses,
-            streams_shutdown: shutdown.child_token(),
-            peers_shutdown: CancellationToken::new(),
-        };
+        let components = Components::new((cluster, raft_id), &node, handle, managers, &shutdown);
+        components.discovery.set_candidates(config.managers);
         let (roster, roster_rx) = watch::channel(());
         let deps = ServiceDeps {
             authority: CertificateAuthority::new(
@@ -359,6 +345,31 @@ async fn exchange_raft(
 }
 
 impl Components {
+    fn new(
+        (cluster, raft_id): (ClusterId, u64),
+        node: &NodeId,
+        handle: DriverHandle,
+        managers: Managers,
+        shutdown: &CancellationToken,
+    ) -> Self {
+        let addresses = ManagerAddresses::default();
+        let others = PeerManagers::new(raft_id, &handle, &managers, &addresses);
+        let broker = StreamBroker::new(IdGen::new(rand::random())).with_others(others);
+        Self {
+            cluster,
+            raft_id,
+            discovery: Discovery::new(raft_id, addresses.clone(), Vec::new()),
+            membership: MembershipReconciler::new(handle.clone()),
+            nodes: NodeRouter::new(node.clone(), handle.clone(), broker.clone()),
+            broker,
+            handle,
+            managers,
+            addresses,
+            streams_shutdown: shutdown.child_token(),
+            peers_shutdown: CancellationToken::new(),
+        }
+    }
+
     fn spawn_tasks(&self, roster: watch::Sender<()>, announcer: Announcer) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
         tasks.spawn(self.membership.clone().run());

@@ -52,6 +52,7 @@ fn run(args: NodeArgs) -> anyhow::Result<()> {
         .on_thread_park(priority::raise_thread)
         .enable_all()
         .build()?;
+    priority::raise_thread();
     let result = runtime.block_on(async {
         match command {
             Some(NodeCommand::Down { purge }) => {

@@ -75,7 +75,7 @@ impl Harness {
                     self.outputs.push(Output::Resync);
                 }
                 Output::EncodeSnapshot(job) => {
-                    self.step(Input::SnapshotEncoded(Box::new(job.encode(&ProtobufCodec))))
+                    self.step(Input::SnapshotEncoded(Box::new(job.encode(&ProtobufCodec))));
                 }
                 other => self.outputs.push(other),
             }

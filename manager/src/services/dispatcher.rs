@@ -311,7 +311,7 @@ impl Session {
                 self.opening = Some(self.openings.compute(&self.handle, opening, held));
             }
             SessionMessage::Assignments(assignments) => {
-                self.send_assignments(split_assignments(*assignments))?
+                self.send_assignments(split_assignments(*assignments))?;
             }
             SessionMessage::ReportsTaken { sequence } => {
                 self.outgoing
