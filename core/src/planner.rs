@@ -22,7 +22,7 @@ use crate::{
     draft::Draft,
     liveness::{Liveness, heartbeat_period},
     model::{IdGen, Mode, NetworkId, NodeId, Service, ServiceId, Slot, Timestamp, WallTime},
-    orchestrator::{census::Census, drain, global, job, replicated, slot, slot::SlotState, standalone},
+    orchestrator::{census::Census, drain, job, replicated, slot, slot::SlotState, standalone},
     reaper,
     scheduler::Scheduler,
     store::{Change, Event, StoreView},
@@ -339,13 +339,8 @@ impl Planner {
                 completions,
                 concurrent,
             } => job::reconcile(draft, service, (completions, concurrent), &census.job, batch),
-            Mode::Global | Mode::GlobalJob => {
-                let slots = global::slots(draft.view(), id);
-                self.dirty
-                    .slots
-                    .extend(slots.into_iter().map(|slot| (id.clone(), slot)));
-                true
-            }
+            // The sweep of a global service covers every node.
+            Mode::Global | Mode::GlobalJob => true,
         };
         if is_done {
             self.dirty.surplus.remove(id);

@@ -5,7 +5,7 @@
 use super::tasks::is_unschedulable;
 use crate::{
     constraint,
-    model::{NodeId, Service, ServiceId, Slot},
+    model::{NodeId, Service},
     store::StoreView,
 };
 
@@ -19,15 +19,6 @@ pub(crate) fn meets_constraints(view: &StoreView, service: &Service, node: &Node
     let constraints = constraint::parse_all(&service.spec.task.placement.constraints);
     view.node(node)
         .is_some_and(|node| constraints.iter().all(|constraint| constraint.matches(node)))
-}
-
-/// Returns every slot that the service has or may need.
-pub(crate) fn slots(view: &StoreView, service: &ServiceId) -> Vec<Slot> {
-    let mut slots: Vec<Slot> = view.nodes().map(|node| Slot::Node(node.id.clone())).collect();
-    slots.extend(view.tasks_of_service(service).map(|task| task.slot.clone()));
-    slots.sort();
-    slots.dedup();
-    slots
 }
 
 pub(crate) fn is_global(service: &Service) -> bool {

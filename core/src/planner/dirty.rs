@@ -497,20 +497,31 @@ impl DirtySet {
         let first = self.sweeps.pop_first().map(|id| (id, Slot::Replica(0)));
         let (id, from) = first.or_else(|| self.backlog.pop_sweep())?;
         self.backlog.forget(&id);
-        let (mut marked, mut last) = (0, None);
-        for task in view.tasks_from_slot(&id, from) {
-            if last.replace(&task.slot) == Some(&task.slot) {
-                continue;
-            }
-            if marked == batch {
-                self.backlog.defer(&id, Some(task.slot.clone()));
-                break;
-            }
-            self.slots.insert((id.clone(), task.slot.clone()));
-            marked += 1;
+        let mut slots = sweep_slots(view, &id, from, batch.saturating_add(1));
+        if slots.len() > batch {
+            self.backlog.defer(&id, slots.pop_last());
         }
-        Some(1 + marked)
+        let cost = 1 + slots.len();
+        self.slots
+            .extend(slots.into_iter().map(|slot| (id.clone(), slot)));
+        Some(cost)
     }
+}
+
+/// Returns the first `count` slots from `from` on that the service has or may need.
+fn sweep_slots(view: &StoreView, id: &ServiceId, from: Slot, count: usize) -> BTreeSet<Slot> {
+    let mut slots = BTreeSet::new();
+    for task in view.tasks_from_slot(id, from.clone()) {
+        slots.insert(task.slot.clone());
+        if slots.len() == count {
+            break;
+        }
+    }
+    if view.service(id).is_some_and(|service| global::is_global(service)) {
+        let nodes = view.nodes().map(|node| Slot::Node(node.id.clone()));
+        slots.extend(nodes.skip_while(|slot| *slot < from).take(count));
+    }
+    slots.into_iter().take(count).collect()
 }
 
 /// Returns whether only the replica count changed, which affects no existing slot of an ordinary service.

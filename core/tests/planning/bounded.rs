@@ -206,7 +206,13 @@ fn drain_of_a_full_node() {
             ..node.spec.clone()
         },
     };
-    run_with_small_request(&mut world, &drain);
+    start(&mut world, &drain);
+    // The planner examines a changed node's tasks before all other work.
+    while count(&world, "large", |_| true) == REPLICAS {
+        assert!(bounded_turn(&mut world));
+    }
+    check_small_request(&mut world);
+    finish(&mut world);
     let has_moved = |task: &Task| is_running(task) && task.node.as_ref() != Some(&node.id);
     assert_eq!(count(&world, "large", has_moved), REPLICAS);
 }
