@@ -14,6 +14,7 @@ mod scope;
 mod session_start;
 mod sessions;
 mod tables;
+mod task_change;
 #[cfg(test)]
 mod tests;
 

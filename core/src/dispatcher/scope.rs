@@ -56,10 +56,8 @@ pub fn tables_for(view: &StoreView, node: &NodeId) -> NetworkTables {
             .collect(),
         places: tasks()
             .filter_map(|task| {
-                Some((
-                    task.id.clone(),
-                    table_placement(view, node, TaskContext::of(view, task))?,
-                ))
+                let placement = table_placement(view, TaskContext::of(view, task))?;
+                placement.is_for(node).then(|| (task.id.clone(), placement))
             })
             .collect(),
     }
@@ -154,13 +152,8 @@ pub(super) fn task_node<'a>(view: &'a StoreView, task: &Task) -> Option<&'a Node
     view.node(task.node.as_ref()?).map(AsRef::as_ref)
 }
 
-/// Returns the entry with a task's node, addresses and DNS names for the tables of the node `viewer`. A task
-/// on `viewer` itself gets an entry only if it has DNS names.
-pub(super) fn table_placement(
-    view: &StoreView,
-    viewer: &NodeId,
-    context: TaskContext<'_>,
-) -> Option<TablePlacement> {
+/// Returns the entry with a task's node, addresses and DNS names.
+pub(super) fn table_placement(view: &StoreView, context: TaskContext<'_>) -> Option<TablePlacement> {
     let task = context.task;
     let has_addresses = needs_networks(task) && !task.attachments.is_empty();
     let node = task.node.clone().filter(|_| has_addresses)?;
@@ -182,7 +175,7 @@ pub(super) fn table_placement(
             .map(|attachment| attachment.addresses)
             .collect()
     };
-    (node != *viewer || names.is_some()).then(|| TablePlacement {
+    Some(TablePlacement {
         node,
         names,
         addresses: addresses(plain),

@@ -8,13 +8,14 @@
 use super::{
     assignment::{Assignments, Position, build, is_assigned, tasks_for},
     batch::Batch,
-    names::{TaskContext, node_affects_names, service_affects_names},
+    names::{node_affects_names, service_affects_names},
     scope::{
-        Scope, ScopeTracker, data_path_port, is_published, is_up, is_visible_to, pools, table_endpoint,
-        table_network, table_node, table_placement, table_service, task_node, tasks_in,
+        Scope, ScopeTracker, data_path_port, is_published, is_up, pools, table_network, table_node,
+        table_service, tasks_in,
     },
     session_start::SessionStart,
-    tables::{TableEndpoint, TablesDiff},
+    tables::TablesDiff,
+    task_change::TaskChanges,
 };
 use crate::{
     model::{
@@ -39,6 +40,8 @@ struct Session {
     position: Position,
     sent: BTreeMap<TaskId, SentTask>,
     tracker: ScopeTracker,
+    /// The scope that `tracker` has computed.
+    scope: Scope,
 }
 
 /// The parts of a task whose changes must be sent to its worker.
@@ -93,6 +96,7 @@ impl Sessions {
             position: Position::of(view),
             sent: sent.collect(),
             tracker: ScopeTracker::of(view, node),
+            scope: Scope::default(),
         };
         self.insert(node, session);
         SessionStart {
@@ -112,6 +116,7 @@ impl Sessions {
             position: held,
             sent: BTreeMap::new(),
             tracker: ScopeTracker::default(),
+            scope: Scope::default(),
         };
         let current = view.tasks_on_node(node).map(|task| &task.id);
         let ids = current.chain(batch.tasks().map(|(id, _)| id));
@@ -130,14 +135,15 @@ impl Sessions {
         sessions.diffs(view, batch).pop().map(|(_, diff)| diff)
     }
 
-    fn insert(&mut self, node: &NodeId, session: Session) {
-        self.index(node, &Scope::default(), &session.tracker.scope());
+    fn insert(&mut self, node: &NodeId, mut session: Session) {
+        session.scope = session.tracker.scope();
+        self.index(node, &Scope::default(), &session.scope);
         self.nodes.insert(node.clone(), session);
     }
 
     pub fn close(&mut self, node: &NodeId) {
         if let Some(session) = self.nodes.remove(node) {
-            self.index(node, &session.tracker.scope(), &Scope::default());
+            self.index(node, &session.scope, &Scope::default());
         }
     }
 
@@ -167,7 +173,8 @@ impl Sessions {
 
     fn diffs(&mut self, view: &StoreView, batch: &Batch) -> Vec<(NodeId, Assignments)> {
         let mut touched: BTreeMap<NodeId, Touched> = BTreeMap::new();
-        self.mark_tasks(view, batch, &mut touched);
+        let mut changes = TaskChanges::new(view, batch);
+        self.mark_tasks(view, batch, &mut changes, &mut touched);
         self.mark_services(view, batch, &mut touched);
         self.mark_networks(view, batch, &mut touched);
         self.mark_nodes(view, batch, &mut touched);
@@ -181,36 +188,57 @@ impl Sessions {
             let Some(session) = self.nodes.get_mut(&node) else {
                 continue;
             };
-            let before = session.tracker.scope();
             for task in &touched.tasks {
                 session.tracker.update_task(view, &node, task);
             }
-            let scopes = (before, session.tracker.scope());
-            if let Some(assignments) = session.diff(view, &node, touched, batch, &scopes) {
-                sent.push((node.clone(), assignments));
+            // Only the node's own tasks change its scope.
+            let has_own_tasks = !touched.tasks.is_empty();
+            let before =
+                has_own_tasks.then(|| std::mem::replace(&mut session.scope, session.tracker.scope()));
+            let tables = diff_tables(
+                view,
+                &node,
+                &touched,
+                batch,
+                (before.as_ref(), &session.scope),
+                &mut changes,
+            );
+            if let Some(before) = before {
+                update_index(
+                    &mut self.by_network,
+                    &node,
+                    &before.networks,
+                    &session.scope.networks,
+                );
+                update_index(
+                    &mut self.by_service,
+                    &node,
+                    &before.services,
+                    &session.scope.services,
+                );
             }
-            self.index(&node, &scopes.0, &scopes.1);
+            if let Some(assignments) = session.diff(view, &node, touched.tasks, tables) {
+                sent.push((node, assignments));
+            }
         }
         sent
     }
 
     /// Records in `touched` which nodes each changed task concerns: the task's own node, and every node whose
     /// tables list the task's endpoint or addresses, if those changed.
-    fn mark_tasks(&self, view: &StoreView, batch: &Batch, touched: &mut BTreeMap<NodeId, Touched>) {
+    fn mark_tasks(
+        &self,
+        view: &StoreView,
+        batch: &Batch,
+        changes: &mut TaskChanges<'_>,
+        touched: &mut BTreeMap<NodeId, Touched>,
+    ) {
         for (id, before) in batch.tasks() {
             let sides = [before, view.task(id).map(AsRef::as_ref)];
             for node in sides.iter().flatten().filter_map(|task| task.node.as_ref()) {
                 touched.entry(node.clone()).or_default().tasks.insert(id.clone());
             }
-            let was =
-                sides[0].and_then(|task| table_endpoint(view, task, batch.service(view, &task.service)));
-            let is = sides[1].and_then(|task| current_endpoint(view, task));
-            let no_node = NodeId::LOWEST;
-            let old_placement =
-                sides[0].and_then(|task| table_placement(view, &no_node, batch.context(view, task)));
-            let new_placement =
-                sides[1].and_then(|task| table_placement(view, &no_node, TaskContext::of(view, task)));
-            if was == is && old_placement == new_placement {
+            if changes.get(id).is_empty() {
                 continue;
             }
             for task in sides.into_iter().flatten() {
@@ -367,23 +395,22 @@ fn update_index<K: Ord + Clone>(
 }
 
 impl Session {
-    /// Computes this session's diff. `scopes` holds the node's scope before and after the batch.
+    /// Computes this session's diff from the changed tasks of its node and the diff of its tables.
     fn diff(
         &mut self,
         view: &StoreView,
         node: &NodeId,
-        touched: Touched,
-        batch: &Batch,
-        scopes: &(Scope, Scope),
+        tasks: BTreeSet<TaskId>,
+        tables: TablesDiff,
     ) -> Option<Assignments> {
         let mut assignments = Assignments {
             prev: Some(self.position),
             position: Position::of(view),
             tasks: Vec::new(),
             removed: Vec::new(),
-            tables: diff_tables(view, node, &touched, batch, scopes),
+            tables,
         };
-        for id in touched.tasks {
+        for id in tasks {
             let task = view
                 .task(&id)
                 .filter(|task| task.node.as_ref() == Some(node) && is_assigned(task));
@@ -407,20 +434,32 @@ impl Session {
     }
 }
 
-/// Computes the diff of a node's network tables.
+/// Computes the diff of a node's network tables. `after` is the node's scope, and `before` its scope before the
+/// batch if that may differ.
 fn diff_tables(
     view: &StoreView,
     node: &NodeId,
     touched: &Touched,
     batch: &Batch,
-    (before, after): &(Scope, Scope),
+    (before, after): (Option<&Scope>, &Scope),
+    changes: &mut TaskChanges<'_>,
 ) -> TablesDiff {
     let mut diff = TablesDiff {
         pools: batch.pools_changed.then(|| pools(view)),
         data_path_port: data_path_port(view).filter(|_| batch.pools_changed),
         ..TablesDiff::default()
     };
-    let changed_networks: Vec<&NetworkId> = before.networks.symmetric_difference(&after.networks).collect();
+    let changed_networks = before
+        .iter()
+        .flat_map(|before| before.networks.symmetric_difference(&after.networks));
+    let changed_networks: Vec<&NetworkId> = changed_networks.collect();
+    let mut services: BTreeSet<&ServiceId> = touched.services.iter().collect();
+    services.extend(
+        before
+            .iter()
+            .flat_map(|before| before.services.symmetric_difference(&after.services)),
+    );
+    let before = before.unwrap_or(after);
     let networks = touched.networks.iter().chain(changed_networks.iter().copied());
     for id in networks {
         let entry = |scope: &Scope, network: Option<&Network>| {
@@ -436,8 +475,6 @@ fn diff_tables(
             is,
         );
     }
-    let mut services: BTreeSet<&ServiceId> = touched.services.iter().collect();
-    services.extend(before.services.symmetric_difference(&after.services));
     let mut endpoints: BTreeSet<&TaskId> = touched.endpoints.iter().collect();
     for network in changed_networks {
         services.extend(view.services_of_network(network).map(|service| &service.id));
@@ -458,7 +495,7 @@ fn diff_tables(
         );
     }
     for id in endpoints {
-        diff_task(view, node, batch, (before, after), id, &mut diff);
+        changes.get(id).add_to(id, node, [before, after], &mut diff);
     }
     for id in &touched.nodes {
         let was = batch.node(view, id).and_then(table_node);
@@ -466,47 +503,6 @@ fn diff_tables(
         record_change(&mut diff.nodes, id, &was, is);
     }
     diff
-}
-
-/// Adds the changes to one task's endpoint and placement to `diff`.
-fn diff_task(
-    view: &StoreView,
-    node: &NodeId,
-    batch: &Batch,
-    (before, after): (&Scope, &Scope),
-    id: &TaskId,
-    diff: &mut TablesDiff,
-) {
-    let was = batch.task(view, id).filter(|task| {
-        let task_node = task
-            .node
-            .as_ref()
-            .and_then(|task_node| batch.node(view, task_node));
-        before.has_endpoint(node, task, batch.service(view, &task.service))
-            && is_visible_to(node, task, task_node)
-    });
-    let is = view.task(id).map(AsRef::as_ref).filter(|task| {
-        let service = view.service(&task.service).map(AsRef::as_ref);
-        after.has_endpoint(node, task, service) && is_visible_to(node, task, task_node(view, task))
-    });
-    let old_placement = was.and_then(|task| table_placement(view, node, batch.context(view, task)));
-    record_change(
-        &mut diff.places,
-        id,
-        &old_placement,
-        is.and_then(|task| table_placement(view, node, TaskContext::of(view, task))),
-    );
-    let was = was.and_then(|task| table_endpoint(view, task, batch.service(view, &task.service)));
-    record_change(
-        &mut diff.endpoints,
-        id,
-        &was,
-        is.and_then(|task| current_endpoint(view, task)),
-    );
-}
-
-fn current_endpoint(view: &StoreView, task: &Task) -> Option<TableEndpoint> {
-    table_endpoint(view, task, view.service(&task.service).map(AsRef::as_ref))
 }
 
 fn record_change<K: Ord + Clone, V: PartialEq>(

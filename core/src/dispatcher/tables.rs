@@ -183,6 +183,13 @@ pub struct TablesDiff {
     pub places: BTreeMap<TaskId, Option<TablePlacement>>,
 }
 
+impl TablePlacement {
+    /// Returns whether a node needs this entry. The task's own node needs only its DNS names.
+    pub(super) fn is_for(&self, viewer: &NodeId) -> bool {
+        self.node != *viewer || self.names.is_some()
+    }
+}
+
 impl TablesDiff {
     /// Returns a diff that builds `tables` from empty tables.
     pub fn full(tables: NetworkTables) -> Self {
@@ -195,6 +202,19 @@ impl TablesDiff {
             nodes: as_upserts(tables.nodes),
             places: as_upserts(tables.places),
         }
+    }
+
+    /// Extends this diff by a later one.
+    pub fn merge(&mut self, later: Self) {
+        if later.pools.is_some() {
+            self.pools = later.pools;
+            self.data_path_port = later.data_path_port;
+        }
+        self.networks.extend(later.networks);
+        self.services.extend(later.services);
+        self.endpoints.extend(later.endpoints);
+        self.nodes.extend(later.nodes);
+        self.places.extend(later.places);
     }
 
     pub fn is_empty(&self) -> bool {
