@@ -210,6 +210,42 @@ impl AssignmentUpdate {
             Self::Diff { tables, .. } => (std::mem::take(tables), false),
         }
     }
+
+    /// Extends this diff by the diff that follows it. Returns `next` if it is not such a diff.
+    pub fn merge(&mut self, next: Self) -> Option<Self> {
+        match (self, next) {
+            (
+                Self::Diff {
+                    at,
+                    changed,
+                    removed,
+                    tables,
+                    ..
+                },
+                Self::Diff {
+                    prev,
+                    at: next_at,
+                    changed: next_changed,
+                    removed: next_removed,
+                    tables: next_tables,
+                },
+            ) if prev == *at && next_at >= prev => {
+                for mut task in next_changed {
+                    removed.retain(|id| *id != task.id);
+                    if let Some(old) = changed.iter().position(|old| old.id == task.id) {
+                        carry_over(&mut task, &changed.remove(old));
+                    }
+                    changed.push(task);
+                }
+                changed.retain(|task| !next_removed.contains(&task.id));
+                removed.extend(next_removed);
+                tables.merge(next_tables);
+                *at = next_at;
+                None
+            }
+            (_, next) => Some(next),
+        }
+    }
 }
 
 impl AssignmentSet {
@@ -379,6 +415,33 @@ mod tests {
         );
         assert_eq!(set.at, at(1, 12));
         assert!(set.tasks.contains_key(&assigned(2).id));
+    }
+
+    #[test]
+    fn merged_diffs_have_the_effect_of_their_sequence() {
+        let diff = |prev, changed, removed: &[u32]| AssignmentUpdate::Diff {
+            prev: at(1, prev),
+            at: at(1, prev + 1),
+            changed,
+            removed: removed.iter().map(|number| assigned(*number).id).collect(),
+            tables: TablesDiff::default(),
+        };
+        let stopped = AssignedTask {
+            desired: DesiredState::Shutdown,
+            service_name: String::new(),
+            ..assigned(3)
+        };
+        let mut merged = diff(10, vec![assigned(3), assigned(4)], &[1]);
+        let (mut expected, mut set) = (initial_set(), initial_set());
+        expected.apply(merged.clone()).unwrap();
+        for next in [diff(11, vec![stopped], &[2, 4]), diff(12, vec![assigned(1)], &[])] {
+            expected.apply(next.clone()).unwrap();
+            assert_eq!(merged.merge(next), None);
+        }
+        let after_gap = diff(14, Vec::new(), &[3]);
+        assert_eq!(merged.merge(after_gap.clone()), Some(after_gap));
+        set.apply(merged).unwrap();
+        assert_eq!(set, expected);
     }
 
     #[test]

@@ -1,10 +1,10 @@
 //! A single session, from the hello to its end.
 //!
-//! The parts of a large update are collected before it is applied. No further message is read while an update
-//! is being written to disk, so a slow disk applies backpressure to the manager without delaying heartbeats.
+//! The parts of a large update are collected before it is applied. Diffs that arrive while an update is
+//! being applied are merged, so a worker that is behind catches up with one disk write and one network change.
 
 use super::{LeaveState, ResumePoint, SessionContext};
-use crate::assignment::{Position, UpdateError};
+use crate::assignment::{AssignmentUpdate, Position, UpdateError};
 use crate::clock;
 use crate::convert;
 use crate::crash;
@@ -15,6 +15,7 @@ use shoal_api::convert::{AssignmentsJoiner, error_details};
 use shoal_api::limits::{API_VERSION, MAX_MESSAGE_BYTES};
 use shoal_api::v1::{self, session_down::Down, session_up::Up};
 use shoal_core::model::TaskId;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -39,6 +40,9 @@ const MAX_HEARTBEAT_PERIOD: Duration = Duration::from_secs(60);
 const REPORT_ACK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before requesting the assignments again after a disk error.
 const DISK_RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// Number of waiting updates at which the session stops reading. Only a full set or a gap starts a second one.
+const MAX_QUEUED_UPDATES: usize = 2;
 
 /// The reason why a session ended.
 #[derive(Debug)]
@@ -87,7 +91,7 @@ pub(super) struct Session<'a> {
     heartbeat: Interval,
     /// This node's address when the session was opened.
     local_address: String,
-    /// Identifies the last assignments that were received.
+    /// Identifies the last assignments that were passed to the supervisor.
     received: ResumePoint,
     /// Whether the kernel's network tables predate a restore of the managers from a backup. If so, heartbeats
     /// do not report their version.
@@ -96,6 +100,10 @@ pub(super) struct Session<'a> {
     sequence: u64,
     joiner: AssignmentsJoiner,
     applying: Option<Applying>,
+    /// The updates that wait for `applying`, each with its history ID.
+    queued: VecDeque<(AssignmentUpdate, u64)>,
+    /// A message, or the end of the session, that must wait for all earlier updates.
+    deferred: Option<Result<v1::SessionDown, SessionOutcome>>,
     /// When and why to request the full assignment set.
     resync: Option<(Instant, String)>,
 }
@@ -172,6 +180,8 @@ impl<'a> Session<'a> {
             sequence: 0,
             joiner: AssignmentsJoiner::default(),
             applying: None,
+            queued: VecDeque::new(),
+            deferred: None,
             resync: None,
         })
     }
@@ -199,13 +209,14 @@ impl<'a> Session<'a> {
         let mut leaving = self.context.leaving.clone();
         loop {
             let stays = *leaving.borrow_and_update() == LeaveState::No;
+            let reads = self.deferred.is_none() && self.queued.len() < MAX_QUEUED_UPDATES;
             let step = tokio::select! {
-                message = self.down.message(), if self.applying.is_none() => match message {
-                    Ok(Some(message)) => self.handle_message(message).await,
+                message = self.down.message(), if reads => self.receive(match message {
+                    Ok(Some(message)) => Ok(message),
                     Ok(None) => Err(SessionOutcome::Broken("the manager closed the session".to_owned())),
                     Err(status) => Err(SessionOutcome::Broken(status.message().to_owned())),
-                },
-                applied = wait_applied(&mut self.applying) => self.handle_applied(applied),
+                }).await,
+                applied = wait_applied(&mut self.applying) => self.finish_update(applied).await,
                 () = clock::sleep_until(self.resync.as_ref().map(|(at, _)| *at)) => self.request_resync().await,
                 _ = self.heartbeat.tick() => self.send_heartbeat().await,
                 () = self.context.board.changed(), if stays && self.in_flight.is_none() => self.send_reports().await,
@@ -273,6 +284,19 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
+    /// Handles a message, or defers it if it may depend on an update that has not been applied yet.
+    async fn receive(
+        &mut self,
+        message: Result<v1::SessionDown, SessionOutcome>,
+    ) -> Result<(), SessionOutcome> {
+        let down = message.as_ref().ok().and_then(|message| message.down.as_ref());
+        if self.applying.is_some() && !matches!(down, Some(Down::Assignments(_) | Down::ReportsTaken(_))) {
+            self.deferred = Some(message);
+            return Ok(());
+        }
+        self.handle_message(message?).await
+    }
+
     async fn handle_message(&mut self, message: v1::SessionDown) -> Result<(), SessionOutcome> {
         match message.down {
             // A leaving node ignores assignments.
@@ -320,20 +344,56 @@ impl<'a> Session<'a> {
     }
 
     async fn handle_assignments(&mut self, part: v1::Assignments) -> Result<(), SessionOutcome> {
-        self.received.history = part.history;
+        let history = part.history;
         let whole = match self.joiner.take(part) {
             Ok(Some(whole)) => whole,
             Ok(None) => return Ok(()),
             Err(malformed) => return Err(SessionOutcome::Broken(format!("assignments: {malformed}"))),
         };
+        let update = convert::update(whole);
+        let unmerged = match self.queued.back_mut() {
+            Some((last, last_history)) => {
+                let unmerged = last.merge(update);
+                if unmerged.is_none() {
+                    *last_history = history;
+                }
+                unmerged
+            }
+            None => Some(update),
+        };
+        self.queued.extend(unmerged.map(|update| (update, history)));
+        self.apply_next().await
+    }
+
+    /// Passes the oldest waiting update to the supervisor, unless it is busy with one.
+    async fn apply_next(&mut self) -> Result<(), SessionOutcome> {
+        if self.applying.is_some() {
+            return Ok(());
+        }
+        if *self.context.leaving.borrow() != LeaveState::No {
+            self.queued.clear();
+        }
+        let Some((update, history)) = self.queued.pop_front() else {
+            return Ok(());
+        };
+        self.received.history = history;
         // Until this update has been applied, a reconnect must request the full set.
         self.context.resume.send_replace(ResumePoint::default());
         let (reply, applying) = oneshot::channel();
-        let message = SupervisorMessage::Update(Box::new(convert::update(whole)), reply);
+        let message = SupervisorMessage::Update(Box::new(update), reply);
         let sent = self.context.supervisor.send(message).await;
         sent.or(Err(SessionOutcome::Broken("the worker is stopping".to_owned())))?;
         self.applying = Some(applying);
         Ok(())
+    }
+
+    async fn finish_update(&mut self, result: Result<(), ApplyUpdateError>) -> Result<(), SessionOutcome> {
+        self.handle_applied(result)?;
+        self.apply_next().await?;
+        match self.deferred.take() {
+            Some(message) => self.receive(message).await,
+            None => Ok(()),
+        }
     }
 
     fn handle_applied(&mut self, result: Result<(), ApplyUpdateError>) -> Result<(), SessionOutcome> {

@@ -94,7 +94,8 @@ async fn rig_with(
         .serve_with_incoming(TcpListenerStream::new(listener));
     tokio::spawn(serving);
     let (supervisor, mut messages) = mpsc::channel(4);
-    let (seen, updates) = mpsc::channel(16);
+    // The supervisor blocks while the test has left this many updates unread.
+    let (seen, updates) = mpsc::channel(2);
     tokio::spawn(async move {
         let mut set = AssignmentSet::default();
         while let Some(message) = messages.recv().await {
@@ -259,6 +260,35 @@ async fn joins_parts_and_resyncs_after_gap() {
     let (_held, hello) = rig.accept().await;
     assert_eq!(hello.held, Some(v1::Position { epoch: 1, index: 7 }));
     assert_eq!(hello.resume_version, 0, "a rejected update requires the full set");
+}
+
+#[tokio::test]
+async fn merges_the_diffs_that_arrive_during_an_update() {
+    let mut rig = rig().await;
+    let (mut manager, _) = rig.accept().await;
+    post(&rig.board, 1, TaskState::Preparing);
+    let sequence = manager.reports().await.sequence;
+    post(&rig.board, 2, TaskState::Preparing);
+    manager.send(part(None, 1, &[], true)).await;
+    for index in 1..50 {
+        manager.send(part(Some(index), index + 1, &[], true)).await;
+    }
+    // The next report shows that the worker has read everything before this acknowledgement.
+    manager
+        .send(Down::ReportsTaken(v1::ReportsTaken { sequence }))
+        .await;
+    assert_eq!(manager.reports().await.reports.len(), 1);
+    let (mut set, mut updates) = (AssignmentSet::default(), 0);
+    while set.at.index < 50 {
+        set.apply(within(rig.updates.recv()).await.unwrap()).unwrap();
+        updates += 1;
+    }
+    assert!(
+        updates <= 4,
+        "two unread, one being applied and one merged: {updates}"
+    );
+    drop(manager);
+    assert_eq!(rig.accept().await.1.history, 150);
 }
 
 #[tokio::test]
