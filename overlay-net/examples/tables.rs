@@ -14,7 +14,7 @@ use std::time::Instant;
 
 use nix::sched::{CloneFlags, unshare};
 use shoal_overlay_net::address::{Addresses, Prefix};
-use shoal_overlay_net::desired::{Desired, Group, GroupId, Network, NodeNet, Tables};
+use shoal_overlay_net::desired::{Desired, Group, GroupId, Network, NodeNet, OrdSet, Tables};
 use shoal_overlay_net::{Net, NetConfig, purge};
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
@@ -138,7 +138,7 @@ fn group(service: u16, endpoints: u16) -> Outcome<Group> {
     let all = (1..=endpoints)
         .map(|n| addresses(first + n))
         .collect::<Outcome<Vec<_>>>()?;
-    let backends: BTreeSet<IpAddr> = all.iter().flat_map(Addresses::iter).collect();
+    let backends: OrdSet<IpAddr> = all.iter().flat_map(Addresses::iter).collect();
     let vip = addresses(first)?;
     let name = format!("service-{service}");
     let records = BTreeMap::from([
@@ -152,8 +152,8 @@ fn group(service: u16, endpoints: u16) -> Outcome<Group> {
         network: "bench".parse()?,
         vip,
         backends,
-        draining: BTreeSet::new(),
-        records,
+        draining: Default::default(),
+        records: records.into_iter().collect(),
     })
 }
 

@@ -1,10 +1,12 @@
-//! Entry-by-entry diff of two sorted maps, in one pass over both.
+//! Entry-by-entry diffs of sorted maps and sets.
 //!
 //! Used to compute the scope of a plan and the updates sent to `shoal-net`.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet, ordmap, ordset};
 
 /// An entry's old and new value.
 pub(crate) type Changed<'a, V> = [Option<&'a V>; 2];
@@ -37,6 +39,29 @@ pub(crate) fn changed<'a, K: Ord, V>(
     })
 }
 
+/// Like [`changed`], for persistent maps. Skips the parts that both maps share.
+pub(crate) fn changed_entries<'a, K: Ord, V: PartialEq>(
+    old: &'a OrdMap<K, V>,
+    new: &'a OrdMap<K, V>,
+) -> impl Iterator<Item = (&'a K, Changed<'a, V>)> {
+    old.diff(new).map(|item| match item {
+        ordmap::DiffItem::Add(key, new) => (key, [None, Some(new)]),
+        ordmap::DiffItem::Update { old, new } => (new.0, [Some(old.1), Some(new.1)]),
+        ordmap::DiffItem::Remove(key, old) => (key, [Some(old), None]),
+    })
+}
+
+/// Returns the members of only one set, each with whether it was added. Skips the parts that both sets share.
+pub(crate) fn changed_members<'a, T: Ord>(
+    old: &'a OrdSet<T>,
+    new: &'a OrdSet<T>,
+) -> impl Iterator<Item = (&'a T, bool)> {
+    old.diff(new).map(|item| match item {
+        ordset::DiffItem::Add(member) => (member, true),
+        ordset::DiffItem::Remove(member) => (member, false),
+    })
+}
+
 /// Returns whether two values are the same allocation or equal.
 pub(crate) fn same<T: PartialEq>(one: &Arc<T>, other: &Arc<T>) -> bool {
     Arc::ptr_eq(one, other) || one == other
@@ -44,11 +69,23 @@ pub(crate) fn same<T: PartialEq>(one: &Arc<T>, other: &Arc<T>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::changed;
+    use super::{OrdSet, changed, changed_members};
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
     proptest! {
+        #[test]
+        fn finds_every_edit_of_a_shared_set(edits in proptest::collection::btree_set(0_u16..4000, 0..60)) {
+            let old: OrdSet<u16> = (0..4000_u16).step_by(2).collect();
+            let mut new = old.clone();
+            for edit in &edits {
+                new.remove(edit).or_else(|| new.insert(*edit));
+            }
+            let found: Vec<_> = changed_members(&old, &new).collect();
+            let expect: Vec<_> = edits.iter().map(|edit| (edit, edit % 2 == 1)).collect();
+            prop_assert_eq!(found, expect);
+        }
+
         #[test]
         fn nothing_that_differs_is_passed_over(
             old in proptest::collection::btree_map(0_u8..12, 0_u8..3, 0..12),

@@ -4,11 +4,13 @@
 //! worker (unrelated to nftables tables). The "router" is a network namespace on each node that connects its
 //! containers to each other, to the host and to other nodes.
 //!
-//! Large values are behind `Arc`. The worker reuses unchanged ones, so most comparisons are pointer
-//! comparisons.
+//! Collections that grow with the cluster are persistent: a clone shares their structure, and a comparison
+//! skips the shared parts. Both therefore cost only as much as the change between two revisions.
 
+mod locations;
 mod names;
 mod nodes;
+mod records;
 mod subinterface;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,8 +20,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+pub use imbl::{OrdMap, OrdSet};
+pub use locations::Locations;
 pub use names::{EndpointId, GroupId, Name, NameError, NetworkId, Tag};
 pub use nodes::{Mesh, OtherNodes, Tunnel};
+pub use records::{Record, Records};
 pub use subinterface::{IpvlanFlag, IpvlanMode, MacvlanMode, Subinterface, SubinterfaceKind};
 
 use crate::address::{Addresses, Mac, Prefix};
@@ -44,7 +49,7 @@ pub struct Tables {
     /// Networks needed by a local endpoint or a published port.
     pub networks: BTreeMap<NetworkId, Arc<Network>>,
     /// Backend groups with their names and VIPs.
-    pub groups: BTreeMap<GroupId, Arc<Group>>,
+    pub groups: OrdMap<GroupId, Arc<Group>>,
     /// Published ports and their backends.
     pub ports: BTreeMap<PortKey, Arc<Published>>,
     /// The other nodes and their containers' addresses.
@@ -104,12 +109,12 @@ pub struct Group {
     /// The load-balanced addresses. Empty if the group is reachable by DNS only.
     pub vip: Addresses,
     /// Backends that receive new connections.
-    pub backends: BTreeSet<IpAddr>,
+    pub backends: OrdSet<IpAddr>,
     /// Backends that keep existing connections but receive no new ones.
-    pub draining: BTreeSet<IpAddr>,
+    pub draining: OrdSet<IpAddr>,
     /// DNS records, visible only to members of the network. A name may have no addresses. Records of the same
     /// name in several groups of the network are merged.
-    pub records: BTreeMap<Name, Vec<IpAddr>>,
+    pub records: Records,
 }
 
 /// A transport protocol.
@@ -142,9 +147,9 @@ pub struct Published {
     /// backend.
     pub vip: Addresses,
     /// Backends that receive new connections, with their target ports.
-    pub backends: BTreeSet<SocketAddr>,
+    pub backends: OrdSet<SocketAddr>,
     /// Backends that keep existing connections but receive no new ones.
-    pub draining: BTreeSet<SocketAddr>,
+    pub draining: OrdSet<SocketAddr>,
 }
 
 /// A container's network attachments.
@@ -238,20 +243,36 @@ impl Protocol {
 }
 
 impl Group {
-    fn contains_any(&self, addresses: &BTreeSet<IpAddr>) -> bool {
-        let records = self.records.values().flatten();
-        let mut all = self.backends.iter().chain(&self.draining).chain(records);
-        all.any(|address| addresses.contains(address))
+    fn has_backend(&self, address: IpAddr) -> bool {
+        self.backends.contains(&address) || self.draining.contains(&address)
     }
 
-    /// Removes addresses. A name that loses all of its addresses is kept and gets an empty response.
-    fn remove_all(&mut self, addresses: &BTreeSet<IpAddr>) {
-        self.backends.retain(|address| !addresses.contains(address));
-        self.draining.retain(|address| !addresses.contains(address));
-        for answers in self.records.values_mut() {
-            answers.retain(|address| !addresses.contains(address));
+    /// Removes an address. A name that loses all of its addresses is kept and gets an empty response.
+    fn remove(&mut self, address: IpAddr) {
+        self.backends.remove(&address);
+        self.draining.remove(&address);
+        for name in self.records.clone().names_of(address) {
+            self.records.set((Some(address), name.clone()), false);
+            self.records.set((None, name.clone()), true);
         }
     }
+}
+
+impl Published {
+    /// Returns whether an active or draining backend has this address.
+    pub(crate) fn has_backend(&self, address: IpAddr) -> bool {
+        let mut found = backends_at(&self.backends, address).chain(backends_at(&self.draining, address));
+        found.next().is_some()
+    }
+}
+
+/// Returns the backends of a port that have this address.
+pub(crate) fn backends_at(
+    backends: &OrdSet<SocketAddr>,
+    address: IpAddr,
+) -> impl Iterator<Item = SocketAddr> {
+    let from = backends.range(SocketAddr::new(address, 0)..).copied();
+    from.take_while(move |backend| backend.ip() == address)
 }
 
 impl std::fmt::Display for PortKey {
@@ -274,21 +295,28 @@ impl Tables {
     #[must_use]
     pub fn without(&self, dead: &BTreeSet<IpAddr>) -> Self {
         let mut filtered = self.clone();
-        for group in filtered
-            .groups
-            .values_mut()
-            .filter(|group| group.contains_any(dead))
-        {
-            Arc::make_mut(group).remove_all(dead);
-        }
-        let has = |port: &Published| {
-            let mut all = port.backends.iter().chain(&port.draining);
-            all.any(|backend| dead.contains(&backend.ip()))
-        };
-        for port in filtered.ports.values_mut().filter(|port| has(port)) {
-            let port = Arc::make_mut(port);
-            port.backends.retain(|backend| !dead.contains(&backend.ip()));
-            port.draining.retain(|backend| !dead.contains(&backend.ip()));
+        for address in dead.iter().copied() {
+            for (id, group) in &self.groups {
+                if group.has_backend(address) || group.records.names_of(address).next().is_some() {
+                    Arc::make_mut(&mut filtered.groups[id]).remove(address);
+                }
+            }
+            for port in filtered
+                .ports
+                .values_mut()
+                .filter(|port| port.has_backend(address))
+            {
+                let Published {
+                    backends, draining, ..
+                } = Arc::make_mut(port);
+                for set in [backends, draining] {
+                    *set = set
+                        .iter()
+                        .copied()
+                        .filter(|backend| backend.ip() != address)
+                        .collect();
+                }
+            }
         }
         filtered
     }
@@ -302,14 +330,8 @@ impl Tables {
 
     /// Returns whether an active or draining backend has this address.
     pub(crate) fn has_backend(&self, address: IpAddr) -> bool {
-        let in_port = |ports: &BTreeSet<SocketAddr>| ports.iter().any(|port| port.ip() == address);
-        self.groups
-            .values()
-            .any(|g| g.backends.contains(&address) || g.draining.contains(&address))
-            || self
-                .ports
-                .values()
-                .any(|p| in_port(&p.backends) || in_port(&p.draining))
+        self.ports.values().any(|port| port.has_backend(address))
+            || self.groups.values().any(|group| group.has_backend(address))
     }
 
     /// Returns whether an address belongs to a known encrypted network.
@@ -329,12 +351,11 @@ impl Tables {
     /// port.
     pub(crate) fn is_reached_from_other_nodes(&self, address: IpAddr) -> bool {
         let is_isolated = |network: &Network| !network.icc || network.local;
-        let published = self
+        let mut published = self
             .ports
             .values()
             .filter(|port| port.vip != Addresses::default());
-        let mut backends = published.flat_map(|port| port.backends.iter().chain(&port.draining));
-        !self.network_of(address).is_some_and(is_isolated) || backends.any(|backend| backend.ip() == address)
+        !self.network_of(address).is_some_and(is_isolated) || published.any(|port| port.has_backend(address))
     }
 
     fn network_of(&self, address: IpAddr) -> Option<&Network> {
@@ -344,11 +365,11 @@ impl Tables {
 
     /// Returns whether this address may receive new connections.
     pub(crate) fn is_active_backend(&self, address: IpAddr) -> bool {
-        let mut ports = self.ports.values().flat_map(|port| &port.backends);
+        let mut ports = self.ports.values();
         self.groups
             .values()
             .any(|group| group.backends.contains(&address))
-            || ports.any(|backend| backend.ip() == address)
+            || ports.any(|port| backends_at(&port.backends, address).next().is_some())
     }
 
     /// Returns the addresses of all draining backends.
@@ -363,6 +384,25 @@ impl Tables {
             .flat_map(|port| port.draining.iter().map(SocketAddr::ip));
         groups.chain(ports).collect()
     }
+
+    /// Returns those of `addresses` that belong to a draining backend.
+    pub(crate) fn draining_among(&self, addresses: &BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
+        let mut found = BTreeSet::new();
+        for group in self.groups.values().filter(|group| !group.draining.is_empty()) {
+            found.extend(
+                addresses
+                    .iter()
+                    .filter(|address| group.draining.contains(*address)),
+            );
+        }
+        for port in self.ports.values().filter(|port| !port.draining.is_empty()) {
+            let backends = addresses
+                .iter()
+                .flat_map(|address| backends_at(&port.draining, *address));
+            found.extend(backends.map(|backend| backend.ip()));
+        }
+        found
+    }
 }
 
 /// The default gateway of every container. The router's end of each container link has this address.
@@ -373,8 +413,8 @@ pub(crate) const GATEWAY_V6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 
 #[cfg(test)]
 mod tests {
     use super::{Addresses, Group, PortKey, Protocol, Published, Tables};
-    use std::collections::{BTreeMap, BTreeSet};
-    use std::net::IpAddr;
+    use std::collections::BTreeSet;
+    use std::net::{IpAddr, SocketAddr};
     use std::sync::Arc;
 
     #[test]
@@ -386,7 +426,9 @@ mod tests {
             vip: Addresses::default(),
             backends: addresses.iter().copied().collect(),
             draining: addresses.iter().copied().collect(),
-            records: BTreeMap::from([("tasks.web".parse().unwrap(), addresses.to_vec())]),
+            records: [("tasks.web".parse().unwrap(), addresses.to_vec())]
+                .into_iter()
+                .collect(),
         };
         let mut tables = Tables::default();
         for (id, addresses) in [("a", vec![dead, alive]), ("b", vec![alive]), ("c", vec![dead])] {
@@ -400,7 +442,7 @@ mod tests {
             port: 80,
         };
         let published = Published {
-            backends: [(dead, 80).into(), (alive, 80).into()].into(),
+            backends: vec![SocketAddr::new(dead, 80), SocketAddr::new(alive, 80)].into(),
             ..Published::default()
         };
         tables.ports.insert(key, Arc::new(published));
@@ -408,7 +450,7 @@ mod tests {
         assert_eq!(*left.groups["a"], group(&[alive]));
         assert_eq!(*left.groups["c"], group(&[]));
         assert!(Arc::ptr_eq(&left.groups["b"], &tables.groups["b"]));
-        assert_eq!(left.ports[&key].backends, [(alive, 80).into()].into());
+        assert_eq!(left.ports[&key].backends, vec![SocketAddr::new(alive, 80)].into());
         assert!(!left.has_backend(dead) && left.revision == tables.revision);
     }
 }

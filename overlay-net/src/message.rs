@@ -12,11 +12,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::address::Prefix;
-use crate::desired::{EndpointId, GroupId, Name, NetworkId, PortKey, Revision};
+use crate::desired::{EndpointId, GroupId, Name, NetworkId, PortKey, Record, Revision};
 use crate::namespace::NamespaceId;
 
 /// The protocol version. It covers all messages except `Hello`, `HandOver` and `End`, which never change.
-pub const VERSION: u32 = 4;
+pub const VERSION: u32 = 5;
 /// Maximum frame length. A dual-stack group of 10,000 backends takes a third of it.
 pub const MAX_FRAME_LEN: usize = 4 << 20;
 /// Size at which an update is split into another part.
@@ -26,6 +26,7 @@ const HEADER_LEN: usize = 4;
 
 /// A message from `shoald` to `shoal-net`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "requests are never stored in bulk")]
 pub enum Request {
     /// The first message on every connection.
     Hello {
@@ -94,6 +95,10 @@ pub struct Update {
     pub groups: Vec<(GroupId, Option<GroupNames>)>,
     /// Published ports and their backends.
     pub ports: Vec<(PortKey, Option<PortBackends>)>,
+    /// Changes to the records of existing groups. Each record is added if its flag is set, or else removed.
+    pub records: Vec<(GroupId, Vec<(Record, bool)>)>,
+    /// The new states of single backends of existing ports.
+    pub backends: Vec<(PortKey, SocketAddr, BackendState)>,
     /// The containers that use the DNS server.
     pub endpoints: Vec<(EndpointId, Option<DnsClient>)>,
     /// WireGuard devices by link name in the router, each with the path of its configuration socket.
@@ -109,12 +114,23 @@ pub struct PortBackends {
     pub draining: Vec<SocketAddr>,
 }
 
+/// The state of one backend of a published port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackendState {
+    /// It receives new connections.
+    Active,
+    /// It only keeps existing connections.
+    Draining,
+    /// It is no longer a backend.
+    Removed,
+}
+
 /// The DNS records of a group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupNames {
     /// The network whose members can resolve the names.
     pub network: NetworkId,
-    /// The names and their addresses.
+    /// The names and their addresses. A name that is listed without addresses exists even while it has none.
     pub records: Vec<(Name, Vec<IpAddr>)>,
 }
 

@@ -222,7 +222,9 @@ fn plan_tables(
     let routers = each(Side::Router, &|family| {
         router::plan(tag, family, desired, observed, scope)
     });
-    let hosts = each(Side::Host, &|family| host::plan(tag, family, desired, observed));
+    let hosts = each(Side::Host, &|family| {
+        host::plan(tag, family, desired, observed, scope)
+    });
     let mut put = |side, step: usize, from: &[(TableName, Phases)]| {
         let of = |(name, phases): &(TableName, Phases)| -> Vec<(TableName, Operation)> {
             phases

@@ -230,6 +230,9 @@ impl Server {
         let mut endpoints = Vec::new();
         let mut devices = Vec::new();
         for part in parts {
+            for (key, backend, state) in part.backends {
+                self.ports.set_backend(&key, backend, state);
+            }
             ports.extend(part.ports);
             endpoints.extend(part.endpoints);
             devices.extend(part.devices);

@@ -1,8 +1,8 @@
 //! Configures the mesh's WireGuard device: the kernel's, or a userspace one through the UAPI socket.
 //!
 //! Plans contain [`PeerChange`]s, which the engine executes here. Allowed IPs are changed incrementally,
-//! because replacing the list would lose packets. An address moves between peers in one step. To remove one,
-//! it is moved to a temporary peer that is then deleted, which works with every WireGuard implementation.
+//! because replacing the list would lose packets. An address moves between peers in one step. Most kernels
+//! cannot remove a single one, so there it is moved to a temporary peer that is then deleted.
 
 mod device;
 mod kernel;
@@ -47,7 +47,7 @@ pub enum PeerChange {
     /// Assigns an allowed IP to a peer, removing it from any other.
     Allow(PublicKey, IpAddr),
     /// Removes an allowed IP from its peer.
-    Withdraw(IpAddr),
+    Withdraw(PublicKey, IpAddr),
     /// Removes a peer.
     Remove(PublicKey),
 }
@@ -59,6 +59,8 @@ pub struct DeviceState {
     pub port: Option<u16>,
     /// The peers by public key.
     pub peers: BTreeMap<PublicKey, PeerState>,
+    /// The peer of each allowed IP.
+    owners: BTreeMap<IpAddr, PublicKey>,
 }
 
 /// One peer of a device.
@@ -81,10 +83,7 @@ pub(crate) type Handshakes = BTreeMap<PublicKey, SystemTime>;
 impl DeviceState {
     /// Returns the peer that has this allowed IP.
     pub(crate) fn peer_of(&self, address: IpAddr) -> Option<&PublicKey> {
-        let mut peers = self.peers.iter();
-        peers
-            .find(|(_, peer)| peer.addresses.contains(&address))
-            .map(|(key, _)| key)
+        self.owners.get(&address)
     }
 
     /// Applies a change as the device would, creating the peer if necessary.
@@ -97,14 +96,23 @@ impl DeviceState {
             PeerChange::Allow(key, address) => {
                 self.withdraw(*address);
                 self.peers.entry(*key).or_default().addresses.insert(*address);
+                self.owners.insert(*address, *key);
             }
-            PeerChange::Withdraw(address) => self.withdraw(*address),
-            PeerChange::Remove(key) => drop(self.peers.remove(key)),
+            PeerChange::Withdraw(_, address) => self.withdraw(*address),
+            PeerChange::Remove(key) => {
+                for address in self.peers.remove(key).into_iter().flat_map(|peer| peer.addresses) {
+                    self.owners.remove(&address);
+                }
+            }
         }
     }
 
     fn withdraw(&mut self, address: IpAddr) {
-        for peer in self.peers.values_mut() {
+        if let Some(peer) = self
+            .owners
+            .remove(&address)
+            .and_then(|key| self.peers.get_mut(&key))
+        {
             peer.addresses.remove(&address);
         }
     }

@@ -144,6 +144,13 @@ word!(
     |what, text| host_name(what, text)
 );
 
+impl Name {
+    /// Returns a bound for range queries, which sorts before every name.
+    pub(super) fn lowest() -> Self {
+        Self(Arc::default())
+    }
+}
+
 const ID: &str = "lower-case letters, digits, hyphens";
 const ID_OR_PATH: &str = "lower-case letters, digits, hyphens, slashes";
 

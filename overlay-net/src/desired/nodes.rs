@@ -6,8 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 
+use imbl::OrdMap;
+
+use super::Locations;
 use crate::plan::tunnel::mesh_address;
 use crate::wireguard::PublicKey;
 
@@ -18,7 +20,7 @@ pub struct OtherNodes {
     pub tunnel: Option<Tunnel>,
     /// Container addresses in unencrypted networks, by node address. Tunnel packets are accepted only from
     /// these nodes.
-    pub nodes: BTreeMap<IpAddr, Arc<BTreeSet<IpAddr>>>,
+    pub nodes: Locations,
     /// The nodes that the managers have marked as down. Missing replies from them are not a network problem.
     pub down: BTreeSet<IpAddr>,
     /// The path MTU to each node for which it is below the tunnel's MTU. Measured by this crate, which
@@ -26,12 +28,12 @@ pub struct OtherNodes {
     pub path_mtus: BTreeMap<IpAddr, u32>,
     /// This node's WireGuard configuration. If `None`, encrypted networks do not extend beyond this node.
     pub mesh: Option<Mesh>,
-    /// The nodes' public keys. A node without a key takes no part in encrypted networks.
-    pub keys: BTreeMap<IpAddr, PublicKey>,
+    /// The public keys of these nodes. A node without a key takes no part in encrypted networks.
+    pub keys: OrdMap<IpAddr, PublicKey>,
     /// The keys that nodes are about to rotate to.
     pub next_keys: BTreeMap<IpAddr, PublicKey>,
     /// Container addresses in encrypted networks, by node address.
-    pub encrypted: BTreeMap<IpAddr, Arc<BTreeSet<IpAddr>>>,
+    pub encrypted: Locations,
 }
 
 /// This node's end of the VXLAN tunnel between nodes.
@@ -63,18 +65,19 @@ impl OtherNodes {
 
     /// Returns the node that hosts a container address.
     pub(crate) fn node_of(&self, address: IpAddr) -> Option<IpAddr> {
-        let mut nodes = self.nodes.iter().chain(&self.encrypted);
-        nodes
-            .find(|(_, addresses)| addresses.contains(&address))
-            .map(|(node, _)| *node)
+        self.nodes
+            .node_of(address)
+            .or_else(|| self.encrypted.node_of(address))
     }
 
-    /// Returns the node that hosts an address of an unencrypted network.
-    pub(crate) fn plain_node_of(&self, address: IpAddr) -> Option<IpAddr> {
-        let mut nodes = self.nodes.iter();
-        nodes
-            .find(|(_, addresses)| addresses.contains(&address))
-            .map(|(node, _)| *node)
+    /// Returns whether both have the same nodes, keys, tunnels and path MTUs. Ignores container addresses and
+    /// which nodes are down.
+    pub(crate) fn has_same_nodes(&self, other: &Self) -> bool {
+        (self.tunnel, self.mesh) == (other.tunnel, other.mesh)
+            && self.path_mtus == other.path_mtus
+            && self.keys == other.keys
+            && self.next_keys == other.next_keys
+            && self.nodes.has_same_nodes(&other.nodes)
     }
 
     /// Returns the mesh, if it has at least one peer.
@@ -84,26 +87,30 @@ impl OtherNodes {
 
     /// Returns the address, public key and WireGuard endpoint of each reachable node that has a key.
     pub(crate) fn peers(&self) -> impl Iterator<Item = (IpAddr, PublicKey, SocketAddr)> {
-        self.peers_with_keys(&self.keys)
+        self.keys
+            .iter()
+            .filter_map(|(node, key)| self.as_peer(*node, *key))
     }
 
     /// Like `peers`, but a node that is rotating its key appears a second time, with its next key.
     pub(crate) fn peers_by_any_key(&self) -> impl Iterator<Item = (IpAddr, PublicKey, SocketAddr)> {
-        self.peers().chain(self.peers_with_keys(&self.next_keys))
+        let next = self.next_keys.iter();
+        self.peers()
+            .chain(next.filter_map(|(node, key)| self.as_peer(*node, *key)))
     }
 
-    fn peers_with_keys(
-        &self,
-        keys: &BTreeMap<IpAddr, PublicKey>,
-    ) -> impl Iterator<Item = (IpAddr, PublicKey, SocketAddr)> {
-        let ends = self.tunnel.zip(self.mesh);
-        let keys = keys.iter().filter(|(node, _)| self.nodes.contains_key(node));
-        keys.filter_map(move |(node, key)| {
-            let (tunnel, mesh) = ends?;
-            // A node of the other address family is unreachable.
-            let reachable = node.is_ipv4() == tunnel.address.is_ipv4();
-            reachable.then(|| (*node, *key, SocketAddr::new(*node, mesh.port)))
-        })
+    /// Returns the address and key of the peer that hosts an address of an encrypted network.
+    pub(crate) fn peer_of(&self, address: IpAddr) -> Option<(IpAddr, PublicKey)> {
+        let node = self.encrypted.node_of(address)?;
+        let (node, key, _) = self.as_peer(node, *self.keys.get(&node)?)?;
+        Some((node, key))
+    }
+
+    fn as_peer(&self, node: IpAddr, key: PublicKey) -> Option<(IpAddr, PublicKey, SocketAddr)> {
+        let (tunnel, mesh) = self.tunnel.zip(self.mesh)?;
+        // A node of the other address family is unreachable.
+        let reachable = self.nodes.contains_key(&node) && node.is_ipv4() == tunnel.address.is_ipv4();
+        reachable.then(|| (node, key, SocketAddr::new(node, mesh.port)))
     }
 
     /// Returns a node's container addresses in encrypted networks.
@@ -118,19 +125,35 @@ impl OtherNodes {
     /// mesh address and only its containers in encrypted networks. The result has no nodes if there is no
     /// mesh.
     pub(crate) fn inside_mesh(&self) -> Self {
-        let ends = self.tunnel.filter(|_| self.mesh().is_some());
-        let tunnel = ends.map(|tunnel| Tunnel {
-            address: mesh_address(tunnel.address),
-            ..tunnel
-        });
-        let addresses = |node| self.encrypted.get(&node).cloned().unwrap_or_default();
+        let mut nodes = Locations::default();
+        for (node, ..) in self.peers() {
+            nodes.insert(mesh_address(node), self.encrypted_addresses_on(node));
+        }
         Self {
-            tunnel,
-            nodes: self
-                .peers()
-                .map(|(node, ..)| (mesh_address(node), addresses(node)))
-                .collect(),
             down: self.down.iter().copied().map(mesh_address).collect(),
+            ..self.inner_tunnel_to(nodes)
+        }
+    }
+
+    /// Like `inside_mesh`, but with only these container addresses and the nodes that host them.
+    pub(crate) fn inside_mesh_for(&self, addresses: &BTreeSet<IpAddr>) -> Self {
+        let mut nodes = Locations::default();
+        for address in addresses {
+            if let Some((node, _)) = self.peer_of(*address) {
+                nodes.insert(mesh_address(node), [*address]);
+            }
+        }
+        self.inner_tunnel_to(nodes)
+    }
+
+    fn inner_tunnel_to(&self, nodes: Locations) -> Self {
+        let ends = self.tunnel.filter(|_| self.mesh().is_some());
+        Self {
+            tunnel: ends.map(|tunnel| Tunnel {
+                address: mesh_address(tunnel.address),
+                ..tunnel
+            }),
+            nodes,
             path_mtus: self.path_mtus.clone(),
             ..Self::default()
         }
@@ -138,12 +161,10 @@ impl OtherNodes {
 
     /// Returns the nodes whose containers in encrypted networks are unreachable because the node has no key.
     pub(crate) fn keyless(&self) -> impl Iterator<Item = IpAddr> {
-        let encrypted = self
-            .encrypted
-            .iter()
-            .filter(|(_, addresses)| !addresses.is_empty());
-        encrypted
-            .map(|(node, _)| *node)
-            .filter(|node| !self.keys.contains_key(node))
+        // Stop at the last node without a key. Usually there is none.
+        let count = self.nodes.len().saturating_sub(self.keys.len());
+        let nodes = self.nodes.keys().filter(|node| !self.keys.contains_key(*node));
+        let hosts_any = |node: &IpAddr| self.encrypted_addresses_on(*node).next().is_some();
+        nodes.take(count).copied().filter(hosts_any)
     }
 }

@@ -150,7 +150,9 @@ fn describe_peer_change(change: &PeerChange) -> Difference {
         ),
         PeerChange::Add(_, endpoint) => ("WireGuard peers are missing", Some(endpoint.ip().to_string())),
         PeerChange::Allow(_, address) => ("WireGuard allowed IPs are missing", Some(address.to_string())),
-        PeerChange::Withdraw(address) => ("WireGuard allowed IPs are left over", Some(address.to_string())),
+        PeerChange::Withdraw(_, address) => {
+            ("WireGuard allowed IPs are left over", Some(address.to_string()))
+        }
         PeerChange::Remove(_) => ("WireGuard peers are left over", None),
     }
 }

@@ -4,7 +4,7 @@
 
 mod foreign;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::foreign::{ForeignChain, ForeignRule, LinkMatch};
 use super::operation::{BaseChain, ChainType, SetDefinition, SetValue, TableName};
@@ -51,6 +51,8 @@ pub struct SetState {
     pub data_length: u32,
     /// The elements.
     pub elements: BTreeMap<Key, Data>,
+    /// The elements of a map, sorted by value. Maintained by `insert` and `remove`.
+    by_value: BTreeSet<(Word, Key)>,
 }
 
 impl SetState {
@@ -63,8 +65,33 @@ impl SetState {
                 SetValue::None | SetValue::Verdict => 0,
                 SetValue::Word { length, .. } => length,
             },
-            elements: BTreeMap::new(),
+            ..Self::default()
         }
+    }
+
+    /// Sets an element and returns its previous value.
+    pub(crate) fn insert(&mut self, key: Key, data: Data) -> Option<Data> {
+        let previous = self.remove(&key);
+        if let Data::Word(value) = data {
+            self.by_value.insert((value, key));
+        }
+        self.elements.insert(key, data);
+        previous
+    }
+
+    /// Removes an element and returns its value.
+    pub(crate) fn remove(&mut self, key: &Key) -> Option<Data> {
+        let previous = self.elements.remove(key)?;
+        if let Data::Word(value) = previous {
+            self.by_value.remove(&(value, *key));
+        }
+        Some(previous)
+    }
+
+    /// Returns a key that starts with `prefix` and maps to `value`.
+    pub(crate) fn key_of(&self, value: Word, prefix: Word) -> Option<Key> {
+        let (found, key) = self.by_value.range((value, Key::plain(prefix))..).next()?;
+        (*found == value && key.word.as_bytes().starts_with(prefix.as_bytes())).then_some(*key)
     }
 
     /// Returns whether both sets have the same definition, ignoring elements.
@@ -94,7 +121,9 @@ impl NftSocket {
         };
         self.rules(table, &mut state.chains)?;
         for (name, set) in &mut state.sets {
-            set.elements = self.elements(table, name)?;
+            for (key, data) in self.elements(table, name)? {
+                set.insert(key, data);
+            }
         }
         Ok(Some(state))
     }
@@ -203,7 +232,7 @@ impl NftSocket {
                     } else {
                         number(wire::NFTA_SET_DATA_LEN)
                     },
-                    elements: BTreeMap::new(),
+                    ..SetState::default()
                 };
                 if state.flags & wire::NFT_SET_ANONYMOUS == 0 {
                     sets.insert(name.to_owned(), state);

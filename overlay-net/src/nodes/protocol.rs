@@ -470,13 +470,13 @@ mod tests {
             port: 7,
             id: 7,
         });
-        tables.others.nodes.insert(NODE, Arc::default());
+        tables.others.nodes.insert(NODE, []);
         let group = Group {
             network: "n".parse().unwrap(),
             vip: Addresses::default(),
             backends: backends.iter().copied().collect(),
-            draining: BTreeSet::from([TASK]),
-            records: BTreeMap::new(),
+            draining: vec![TASK].into(),
+            records: Default::default(),
         };
         tables.groups.insert("g".parse().unwrap(), Arc::new(group));
         Input::Tables(Arc::new(tables))
@@ -685,7 +685,7 @@ mod tests {
             unreachable!()
         };
         let mut tables = Tables::clone(&tables);
-        tables.others.nodes.insert(node, Arc::new(BTreeSet::from([TASK])));
+        tables.others.nodes.insert(node, [TASK]);
         Input::Tables(Arc::new(tables))
     }
 

@@ -411,7 +411,7 @@ impl TableState {
                 let Some(state) = self.sets.get_mut(set) else {
                     return reject(format!("no set {set}"));
                 };
-                match keys.iter().find(|key| state.elements.remove(key).is_none()) {
+                match keys.iter().find(|key| state.remove(key).is_none()) {
                     None => Ok(()),
                     Some(key) => reject(format!("set {set} has no {key:?}")),
                 }
@@ -440,7 +440,8 @@ impl TableState {
 
     /// Returns whether a chain is referenced. Our rules refer to chains only through verdict maps.
     fn is_referenced(&self, chain: &str) -> bool {
-        let mut data = self.sets.values().flat_map(|set| set.elements.values());
+        let maps = self.sets.values().filter(|set| set.data_length == 0);
+        let mut data = maps.flat_map(|set| set.elements.values());
         data.any(|data| matches!(data, Data::Verdict(Verdict::Goto(to) | Verdict::Jump(to)) if to == chain))
     }
 
@@ -453,7 +454,7 @@ impl TableState {
         let Some(state) = self.sets.get_mut(set) else {
             return reject(format!("no set {set}"));
         };
-        match state.elements.insert(key, data.clone()) {
+        match state.insert(key, data.clone()) {
             Some(other) if other != *data => reject(format!("{set} has {key:?} with other data")),
             _ => Ok(()),
         }

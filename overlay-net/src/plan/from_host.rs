@@ -3,17 +3,18 @@
 //! The host can reach every port in this node's non-internal networks. Elsewhere it can reach only the
 //! targets of published ports, to which the loopback proxy connects directly.
 
-use std::net::SocketAddr;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 
-use super::ROUTER_LINK;
 use super::firewall::{all, input_is, output_is, reject, then};
 use super::router::{address_type, subnet_set};
-use super::ruleset::Ruleset;
-use crate::address::Prefix;
+use super::ruleset::{Ruleset, update_members};
+use super::{Phases, ROUTER_LINK, Scope};
 use crate::desired::{Desired, Protocol};
 use crate::nft::wire::{TYPE_PROTOCOL, TYPE_SERVICE};
 use crate::nft::{
-    Data, Expression, Family, Key, Meta, Register, SetDefinition, SetValue, Verdict, Word, concatenated,
+    Data, Expression, Family, Key, Meta, Register, SetDefinition, SetValue, TableState, Verdict, Word,
+    concatenated,
 };
 
 /// The set of subnets that the host reaches on every port.
@@ -26,25 +27,35 @@ const DNS_PORT: u16 = 53;
 /// Adds the sets that [`new_connections`] refers to.
 pub(super) fn sets(rules: &mut Ruleset, family: Family, desired: &Desired) {
     subnet_set(rules, SUBNETS, family, desired, |network| !network.internal);
-    let networks = desired
-        .tables
-        .networks
-        .values()
-        .filter(|network| !network.internal);
-    let open: Vec<&Prefix> = networks.flat_map(|network| &network.subnets).collect();
-    let elements = published(desired)
-        .chain(resolvers(desired))
-        .filter(|(_, target)| Family::of(target.ip()) == family)
-        .filter(|(_, target)| !open.iter().any(|subnet| subnet.contains(target.ip())))
-        .map(|(protocol, target)| {
-            let word = Word::from(target.ip())
-                .then(&[protocol.number()])
-                .then(&target.port().to_be_bytes());
-            (Key::plain(word), Data::None)
-        });
+    let targets = published(desired).chain(resolvers(desired));
+    let elements = targets.filter_map(|target| Some((key_of(family, desired, target)?, Data::None)));
     let key = concatenated(&[address_type(family), TYPE_PROTOCOL, TYPE_SERVICE]);
     let set = SetDefinition::new(key, family.length() + 8, SetValue::None);
     rules.set(PORTS, set, elements.collect());
+}
+
+/// Updates the elements of the targets in `scope`.
+pub(super) fn update_targets(
+    family: Family,
+    desired: &Desired,
+    scope: &Scope,
+    current: &TableState,
+    phases: &mut Phases,
+) {
+    let resolvers: BTreeSet<_> = resolvers(desired).collect();
+    let is_published = |(protocol, target): &(Protocol, SocketAddr)| {
+        let mut ports = desired
+            .tables
+            .ports
+            .iter()
+            .filter(|(key, _)| key.protocol == *protocol);
+        ports.any(|(_, port)| port.backends.contains(target) || port.draining.contains(target))
+    };
+    let members = scope.host_targets.iter().filter_map(|target| {
+        let key = key_of(family, desired, *target)?;
+        Some((key, resolvers.contains(target) || is_published(target)))
+    });
+    update_members(PORTS, members, current, phases);
 }
 
 /// Returns the rules that accept or refuse a new connection from the host. They see its destination after load balancing.
@@ -96,6 +107,23 @@ fn resolvers(desired: &Desired) -> impl Iterator<Item = (Protocol, SocketAddr)> 
                 .any(|subnet| subnet.contains(**server))
         })
     });
-    servers
-        .flat_map(|server| Protocol::PROXIED.map(|protocol| (protocol, SocketAddr::new(*server, DNS_PORT))))
+    servers.flat_map(|server| dns_targets(*server))
+}
+
+/// Returns the targets at which a DNS server is queried.
+pub(super) fn dns_targets(server: IpAddr) -> [(Protocol, SocketAddr); 2] {
+    Protocol::PROXIED.map(|protocol| (protocol, SocketAddr::new(server, DNS_PORT)))
+}
+
+/// Returns a target's key in [`PORTS`], unless it is of the other family or the host reaches all its ports.
+fn key_of(family: Family, desired: &Desired, (protocol, target): (Protocol, SocketAddr)) -> Option<Key> {
+    let networks = desired
+        .tables
+        .networks
+        .values()
+        .filter(|network| !network.internal);
+    let mut open = networks.flat_map(|network| &network.subnets);
+    let is_needed = Family::of(target.ip()) == family && !open.any(|subnet| subnet.contains(target.ip()));
+    let word = Word::from(target.ip()).then(&[protocol.number()]);
+    is_needed.then(|| Key::plain(word.then(&target.port().to_be_bytes())))
 }

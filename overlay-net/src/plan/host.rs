@@ -10,7 +10,7 @@ use super::data_ports::{DataPortRules, OUTPUT};
 use super::firewall::{all, established, input_is, not_to, output_is, redirected, reject, then};
 use super::router::{BEFORE_OTHERS_NAT, OTHERS_NAT_OUT, address_type, backend, subnet_set};
 use super::ruleset::Ruleset;
-use super::{Phases, host_link, table};
+use super::{Phases, Scope, host_link, table};
 use crate::address::Prefix;
 use crate::desired::{Desired, PortKey, Published, Tag};
 use crate::nft::wire::{TYPE_PROTOCOL, TYPE_SERVICE};
@@ -29,8 +29,17 @@ pub(super) const SUBNETS: &str = "subnets";
 /// Slightly before other tools' filters, so that they need not see packets rejected here.
 const BEFORE_OTHERS_FILTER: i32 = -5;
 
-pub(super) fn plan(tag: &Tag, family: Family, desired: &Desired, observed: &Observed) -> Phases {
+pub(super) fn plan(
+    tag: &Tag,
+    family: Family,
+    desired: &Desired,
+    observed: &Observed,
+    scope: &Scope,
+) -> Phases {
     let current = observed.tables.get(&(Side::Host, family));
+    if current.is_some() && !scope.has_all_rules() {
+        return Phases::default();
+    }
     let rules = ruleset(tag, family, desired);
     let mut phases = rules.compare(current);
     // Collect the DNAT targets (VIPs or backends) that are being removed.

@@ -39,8 +39,8 @@ pub(super) fn plan(
     // Check for overlapping routes in every plan, so that a new address has its route before traffic is sent
     // to it.
     let has_overlap = overlap::routes(tag, desired, observed).next().is_some();
-    if !scope.rules && !scope.ports && !has_overlap {
-        return;
+    if !scope.has_all_rules() && !has_overlap {
+        return plan_backend_routes(tag, desired, observed, scope, changes);
     }
     let routed = overlap::destinations(tag, desired, observed);
     let pair = HostVethPair::find(tag, desired, observed, changes);
@@ -86,6 +86,38 @@ pub(super) fn plan(
             let location = Location::Side(side);
             changes.push(Change::Links { location, requests });
         }
+    }
+}
+
+/// Adds and removes the host's routes to the backends in `scope`.
+fn plan_backend_routes(
+    tag: &Tag,
+    desired: &Desired,
+    observed: &Observed,
+    scope: &Scope,
+    changes: &mut Vec<Change>,
+) {
+    // A missing link is recreated by the next full reconciliation.
+    let Some(link) = observed.host.link_by_name(&host_link(tag)) else {
+        return;
+    };
+    let addresses = scope.host_targets.iter().map(|(_, target)| target.ip());
+    let addresses: BTreeSet<IpAddr> = addresses
+        .filter(|address| address.is_ipv4() || observed.has_v6(Side::Host))
+        .collect();
+    let mut requests = Vec::new();
+    for address in addresses {
+        let route = host_route(&desired.tables.node, link.index, Prefix::host(address));
+        let exists = observed.host.routes.contains(&route);
+        match overlap::routes_backend(desired, observed, address) {
+            Some(true) if !exists => requests.push(Request::SetRoute(route)),
+            Some(false) if exists => requests.push(Request::RemoveRoute(route)),
+            Some(_) | None => {}
+        }
+    }
+    if !requests.is_empty() {
+        let location = Location::Side(Side::Host);
+        changes.push(Change::Links { location, requests });
     }
 }
 
@@ -174,15 +206,25 @@ fn host_config(node: &NodeNet, routed: &BTreeSet<Prefix>, link: u32, v6: bool) -
         });
         let destinations = node.router.iter().map(Prefix::host).chain(routed.iter().copied());
         for to in destinations.filter(|to| Family::of(to.address()) == family) {
-            let source = node.host.iter().find(|address| Family::of(*address) == family);
-            let via = match to == Prefix::host(to.address()) {
-                true => Via::Gateway(link, gateway),
-                false => Via::Fallback(link, gateway),
-            };
-            wanted.routes.insert(Route { to, via, source });
+            wanted.routes.insert(host_route(node, link, to));
         }
     }
     wanted
+}
+
+/// Returns the host's route through the router to a destination.
+fn host_route(node: &NodeNet, link: u32, to: Prefix) -> Route {
+    let family = Family::of(to.address());
+    let gateway = match family {
+        Family::V4 => IpAddr::V4(GATEWAY_V4),
+        Family::V6 => IpAddr::V6(GATEWAY_V6),
+    };
+    let via = match to == Prefix::host(to.address()) {
+        true => Via::Gateway(link, gateway),
+        false => Via::Fallback(link, gateway),
+    };
+    let source = node.host.iter().find(|address| Family::of(*address) == family);
+    Route { to, via, source }
 }
 
 fn router_config(tables: &Tables, link: u32, v6: bool) -> LinkConfig {

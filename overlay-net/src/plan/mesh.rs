@@ -116,8 +116,8 @@ pub(super) fn clear(desired: &Desired, observed: &Observed, scope: &Scope, chang
     if !scope.has_all_nodes() {
         let gone = scope.locations.iter().copied();
         let gone = gone.filter(|address| owner(desired, *address).is_none());
-        let gone = gone.filter(|address| current.peer_of(*address).is_some());
-        push_peer_changes(changes, gone.map(PeerChange::Withdraw).collect());
+        let gone = gone.filter_map(|address| Some(PeerChange::Withdraw(*current.peer_of(address)?, address)));
+        push_peer_changes(changes, gone.collect());
         return;
     }
     let (Some(_), Some(tunnel)) = (others.mesh(), others.tunnel()) else {
@@ -134,9 +134,11 @@ pub(super) fn clear(desired: &Desired, observed: &Observed, scope: &Scope, chang
     let owners = owners(desired);
     let keys: BTreeSet<PublicKey> = others.peers_by_any_key().map(|(_, key, _)| key).collect();
     let (kept, gone): (Vec<_>, Vec<_>) = current.peers.iter().partition(|(key, _)| keys.contains(key));
-    let addresses = kept.into_iter().flat_map(|(_, peer)| &peer.addresses);
-    let stale = addresses.filter(|address| !owners.contains_key(address));
-    let stale = stale.copied().map(PeerChange::Withdraw);
+    let addresses = kept
+        .into_iter()
+        .flat_map(|(key, peer)| peer.addresses.iter().map(|address| (*key, *address)));
+    let stale = addresses.filter(|(_, address)| !owners.contains_key(address));
+    let stale = stale.map(|(key, address)| PeerChange::Withdraw(key, address));
     push_peer_changes(
         changes,
         stale
@@ -191,15 +193,9 @@ fn owners(desired: &Desired) -> BTreeMap<IpAddr, PublicKey> {
     owners
 }
 
-/// Returns the peer for one address.
+/// Returns the peer for one container address.
 fn owner(desired: &Desired, address: IpAddr) -> Option<PublicKey> {
-    let others = &desired.tables.others;
-    let has = |node: IpAddr| {
-        let addresses = others.encrypted.get(&node);
-        addresses.is_some_and(|current| current.contains(&address)) || mesh_address(node) == address
-    };
-    let mut peers = others.peers();
-    peers.find(|(node, ..)| has(*node)).map(|(_, key, _)| key)
+    desired.tables.others.peer_of(address).map(|(_, key)| key)
 }
 
 /// Returns the changes that add a missing listen port, peers and allowed IPs.

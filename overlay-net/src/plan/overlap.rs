@@ -67,6 +67,21 @@ pub(super) fn destinations(tag: &Tag, desired: &Desired, observed: &Observed) ->
     destinations
 }
 
+/// Returns whether [`destinations`] has a host route for a backend of a balanced port, provided that no foreign
+/// route overlaps. Returns `None` if the backend is in one of this node's subnets and needs none.
+pub(super) fn routes_backend(desired: &Desired, observed: &Observed, address: IpAddr) -> Option<bool> {
+    if desired.tables.subnets().any(|subnet| subnet.contains(address)) {
+        return None;
+    }
+    let mut foreign = observed.host.foreign_routes.iter();
+    let is_backend = desired
+        .tables
+        .ports
+        .values()
+        .any(|port| port.has_backend(address));
+    Some(is_backend && !foreign.any(|route| route.to == Prefix::host(address)))
+}
+
 fn covers(outer: Prefix, inner: Prefix) -> bool {
     outer.length() <= inner.length() && outer.contains(inner.address())
 }

@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::cross_node::CrossNodeRules;
 use super::firewall::{all, established, output_has_prefix, output_is, reject, then, to};
-use super::ruleset::Ruleset;
+use super::ruleset::{Ruleset, update_members};
 use super::slots::{self, Balancer, BalancerKeys};
 use super::{Phases, ROUTER_LINK, Scope, bridging, from_host, table};
 use crate::address::Addresses;
@@ -60,10 +60,13 @@ pub(super) fn plan(
     scope: &Scope,
 ) -> Phases {
     let current = observed.tables.get(&(Side::Router, family));
-    let mut phases = if scope.rules || scope.ports || current.is_none() {
-        ruleset(tag, family, desired, observed).compare(current)
-    } else {
-        Phases::default()
+    let mut phases = match current {
+        Some(current) if !scope.has_all_rules() => update_sets(family, desired, scope, current),
+        _ => {
+            let mut phases = ruleset(tag, family, desired, observed).compare(current);
+            collect_drained(family, desired, current, &mut phases);
+            phases
+        }
     };
     let empty = TableState::default();
     let current = current.filter(|_| !phases.recreate).unwrap_or(&empty);
@@ -84,7 +87,6 @@ pub(super) fn plan(
         current,
         &mut phases,
     );
-    collect_drained(family, desired, current, &mut phases);
     phases
 }
 
@@ -104,8 +106,32 @@ pub(super) fn remove_backends(
     phases
 }
 
-fn collect_drained(family: Family, desired: &Desired, current: &TableState, phases: &mut Phases) {
-    let Some(set) = current.sets.get(DRAINING).filter(|set| !set.elements.is_empty()) else {
+/// Plans the changes to the sets that list backends and local endpoints, within `scope`.
+fn update_sets(family: Family, desired: &Desired, scope: &Scope, current: &TableState) -> Phases {
+    let mut phases = Phases::default();
+    if !scope.endpoints.is_empty() {
+        let mut rules = Ruleset::default();
+        endpoint_sets(&mut rules, family, desired);
+        rules.compare_elements(current, &mut phases);
+    }
+    if !scope.draining.is_empty() {
+        let draining = desired.tables.draining_among(&scope.draining);
+        let addresses = scope
+            .draining
+            .iter()
+            .filter(|address| Family::of(**address) == family);
+        let members = addresses.map(|address| (Key::plain((*address).into()), draining.contains(address)));
+        let drained = update_members(DRAINING, members, current, &mut phases);
+        phases
+            .removed
+            .extend(drained.iter().filter_map(|key| key.word.address(family)));
+    }
+    from_host::update_targets(family, desired, scope, current, &mut phases);
+    phases
+}
+
+fn collect_drained(family: Family, desired: &Desired, current: Option<&TableState>, phases: &mut Phases) {
+    let Some(set) = current.and_then(|current| current.sets.get(DRAINING)) else {
         return;
     };
     let draining = desired.tables.draining();
@@ -128,7 +154,7 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired, observed: &Observed) ->
     let mut rules = Ruleset::new(table(tag, family).name, others);
     sets(&mut rules, family, desired);
     from_host::sets(&mut rules, family, desired);
-    bridging::sets(&mut rules, family, desired);
+    endpoint_sets(&mut rules, family, desired);
     let base = |kind, hook, priority| Some(BaseChain { kind, hook, priority });
     let cross_node = CrossNodeRules::new(desired);
     cross_node.add_chains(&mut rules, family, desired);
@@ -213,8 +239,6 @@ fn sets(rules: &mut Ruleset, family: Family, desired: &Desired) {
         networks,
         intervals(family, desired, |_| true, network_chain),
     );
-    let pair = SetDefinition::new(concatenated(&[address, address]), length * 2, SetValue::None);
-    rules.set(HAIRPINS, pair, hairpins(family, desired));
     let draining = desired.tables.draining();
     let draining = draining.into_iter().filter(|a| Family::of(*a) == family);
     let single = SetDefinition::new(address, length, SetValue::None);
@@ -223,6 +247,14 @@ fn sets(rules: &mut Ruleset, family: Family, desired: &Desired) {
         single,
         draining.map(|a| (Key::plain(a.into()), Data::None)).collect(),
     );
+}
+
+/// Adds the sets that depend only on the local endpoints.
+fn endpoint_sets(rules: &mut Ruleset, family: Family, desired: &Desired) {
+    let pair = concatenated(&[address_type(family); 2]);
+    let pair = SetDefinition::new(pair, family.length() * 2, SetValue::None);
+    rules.set(HAIRPINS, pair, hairpins(family, desired));
+    bridging::sets(rules, family, desired);
 }
 
 /// Returns the interval elements that map each wanted network's subnets to its chain. The kernel stores an
@@ -327,14 +359,25 @@ fn vip_keys(family: Family, desired: &Desired, scope: &Scope, all_keys: bool) ->
         all: all_keys,
         ..BalancerKeys::default()
     };
-    let wanted = |vip: &IpAddr| Family::of(*vip) == family && (all_keys || scope.vips.contains(vip));
+    if !all_keys && scope.vips.is_empty() && scope.vip_backends.is_empty() {
+        return keys;
+    }
+    let ours = |address: &&IpAddr| Family::of(**address) == family;
     for group in desired.tables.groups.values() {
-        for vip in group.vip.iter().filter(wanted) {
-            let backends = group.backends.iter().filter(|a| Family::of(**a) == family);
-            keys.wanted
-                .entry(vip.into())
-                .or_default()
-                .extend(backends.map(|a| Word::from(*a)));
+        let Some(vip) = group.vip.iter().find(|vip| ours(&vip)) else {
+            continue;
+        };
+        if all_keys || scope.vips.contains(&vip) {
+            let backends = group
+                .backends
+                .iter()
+                .filter(ours)
+                .map(|address| Word::from(*address));
+            keys.wanted.entry(vip.into()).or_default().extend(backends);
+            continue;
+        }
+        for address in scope.vip_backends.get(&vip).into_iter().flatten().filter(ours) {
+            keys.edit(vip.into(), (*address).into(), group.backends.contains(address));
         }
     }
     let scoped = scope.vips.iter().filter(|vip| Family::of(**vip) == family);
@@ -361,15 +404,28 @@ fn port_keys(family: Family, desired: &Desired, scope: &Scope, all_keys: bool) -
         ..BalancerKeys::default()
     };
     let ours = |vip: &IpAddr| Family::of(*vip) == family;
-    let wanted =
-        |vip: IpAddr, port: &PortKey| all_keys || scope.port_keys.contains(&(vip, port.protocol, port.port));
+    let reachable = |backend: &&SocketAddr| ours(&backend.ip());
     for (port, published) in &desired.tables.ports {
-        for vip in published.vip.iter().filter(ours).filter(|vip| wanted(*vip, port)) {
-            let backends = published.backends.iter().filter(|b| Family::of(b.ip()) == family);
+        let Some(vip) = published.vip.iter().find(ours) else {
+            continue;
+        };
+        let (key, scoped) = (port_key(vip, port), (vip, port.protocol, port.port));
+        if all_keys || scope.port_keys.contains(&scoped) {
+            let backends = published.backends.iter().filter(reachable);
             keys.wanted
-                .entry(port_key(vip, port))
+                .entry(key)
                 .or_default()
                 .extend(backends.map(|b| backend(*b)));
+            continue;
+        }
+        for target in scope
+            .port_backends
+            .get(&scoped)
+            .into_iter()
+            .flatten()
+            .filter(reachable)
+        {
+            keys.edit(key, backend(*target), published.backends.contains(target));
         }
     }
     for (vip, protocol, port) in scope.port_keys.iter().filter(|(vip, ..)| ours(vip)) {

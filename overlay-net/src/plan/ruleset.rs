@@ -82,15 +82,20 @@ impl Ruleset {
         let empty = TableState::default();
         let current = current.unwrap_or(&empty);
         self.add_chains_and_sets(current, &mut phases);
-        for (name, set) in &self.sets {
-            if let Some(elements) = &set.elements {
-                let found = current.sets.get(name).map(|set| &set.elements);
-                update_elements(name, elements, found, &mut phases);
-            }
-        }
+        self.compare_elements(current, &mut phases);
         self.update_rules(current, &mut phases);
         self.remove_leftovers(current, &mut phases);
         phases
+    }
+
+    /// Plans only the changes to the elements of the sets.
+    pub(super) fn compare_elements(&self, current: &TableState, phases: &mut Phases) {
+        for (name, set) in &self.sets {
+            if let Some(elements) = &set.elements {
+                let found = current.sets.get(name).map(|set| &set.elements);
+                update_elements(name, elements, found, phases);
+            }
+        }
     }
 
     /// Returns whether the table can be updated without recreating it.
@@ -197,6 +202,30 @@ pub(super) fn chain_rules(
         chain: name.to_owned(),
         rule: rule.clone(),
     }));
+}
+
+/// Adds or removes single members of a set, given each with whether it is wanted. Returns the removed ones.
+pub(super) fn update_members(
+    set: &str,
+    members: impl Iterator<Item = (Key, bool)>,
+    current: &TableState,
+    phases: &mut Phases,
+) -> Vec<Key> {
+    let found = current.sets.get(set);
+    let (mut added, mut removed) = (Vec::new(), Vec::new());
+    for (key, is_wanted) in members {
+        match (
+            found.is_some_and(|found| found.elements.contains_key(&key)),
+            is_wanted,
+        ) {
+            (false, true) => added.push((key, Data::None)),
+            (true, false) => removed.push(key),
+            (true, true) | (false, false) => {}
+        }
+    }
+    push_add(set, added, &mut phases.make);
+    push_remove(set, removed.clone(), &mut phases.clear);
+    removed
 }
 
 /// Adds new elements and replaces changed ones in the first transaction, and removes old ones in the last.

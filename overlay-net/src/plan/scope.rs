@@ -4,12 +4,12 @@
 //! The engine computes it from the old and new desired state. A scope that is too wide only costs time. A
 //! property test checks that it is never too narrow.
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 
-use crate::changed::{changed, same};
-use crate::desired::{Desired, EndpointId, Group, PortKey, Protocol, Published};
+use super::from_host;
+use crate::changed::{changed, changed_entries, changed_members, same};
+use crate::desired::{Desired, EndpointId, OrdSet, PortKey, Protocol, Tables};
 
 /// The parts of the state that a plan compares.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -20,12 +20,20 @@ pub struct Scope {
     pub rules: bool,
     /// The links of these endpoints.
     pub endpoints: BTreeSet<EndpointId>,
-    /// These VIPs.
+    /// These VIPs, with all their backends.
     pub vips: BTreeSet<IpAddr>,
-    /// Whether the targets of published ports may have changed. Each has a route in the host.
+    /// Single backends of other VIPs.
+    pub vip_backends: BTreeMap<IpAddr, BTreeSet<IpAddr>>,
+    /// Whether the published ports or their DNAT targets may have changed. Each target has a route in the host.
     pub ports: bool,
-    /// These published ports, by VIP, protocol and port.
+    /// These published ports, by VIP, protocol and port, with all their backends.
     pub port_keys: BTreeSet<(IpAddr, Protocol, u16)>,
+    /// Single backends of other published ports.
+    pub port_backends: BTreeMap<(IpAddr, Protocol, u16), BTreeSet<SocketAddr>>,
+    /// Addresses that may have started or finished draining.
+    pub draining: BTreeSet<IpAddr>,
+    /// Backends of published ports and DNS servers whose reachability from the host may have changed.
+    pub host_targets: BTreeSet<(Protocol, SocketAddr)>,
     /// Whether to compare the tunnels and the set of other nodes.
     pub nodes: bool,
     /// Container addresses that may have appeared on, left or moved between other nodes.
@@ -50,32 +58,76 @@ impl Scope {
     pub fn between(old: &Desired, new: &Desired) -> Self {
         let mut scope = Self::default();
         let (before, after) = (&*old.tables, &*new.tables);
-        let draining = |tables: &crate::desired::Tables| tables.draining();
-        scope.rules = before.node != after.node
-            || changed(&before.networks, &after.networks, same).next().is_some()
-            || draining(before) != draining(after);
-        for (_, groups) in changed(&before.groups, &after.groups, same) {
-            scope.vips.extend(
-                groups
-                    .into_iter()
-                    .flatten()
-                    .flat_map(|group: &Arc<Group>| group.vip.iter()),
-            );
-        }
-        for (port, published) in changed(&before.ports, &after.ports, same) {
-            scope.ports = true;
-            let vips = published
+        scope.rules =
+            before.node != after.node || changed(&before.networks, &after.networks, same).next().is_some();
+        scope.add_group_changes(before, after);
+        scope.add_port_changes(before, after);
+        for (id, endpoints) in changed(&old.endpoints, &new.endpoints, same) {
+            scope.endpoints.insert(id.clone());
+            let servers = endpoints
                 .into_iter()
                 .flatten()
-                .flat_map(|p: &Arc<Published>| p.vip.iter());
-            scope.port_keys.extend(vips.map(|vip| port_key(vip, port)));
+                .flat_map(|endpoint| &endpoint.resolver.servers);
+            scope
+                .host_targets
+                .extend(servers.flat_map(|server| from_host::dns_targets(*server)));
         }
-        let endpoints = changed(&old.endpoints, &new.endpoints, same);
-        scope.endpoints = endpoints.map(|(id, _)| id.clone()).collect();
-        scope.rules |= !scope.endpoints.is_empty();
         scope.add_node_changes(old, new);
         scope.add_route_changes(old, new);
         scope
+    }
+
+    fn add_group_changes(&mut self, before: &Tables, after: &Tables) {
+        for (_, groups) in changed_entries(&before.groups, &after.groups) {
+            match groups {
+                [Some(old), Some(new)] if old.vip == new.vip => {
+                    self.draining.extend(differing(&old.draining, &new.draining));
+                    for vip in new.vip.iter() {
+                        self.vip_backends
+                            .entry(vip)
+                            .or_default()
+                            .extend(differing(&old.backends, &new.backends));
+                    }
+                }
+                _ => {
+                    for group in groups.into_iter().flatten() {
+                        self.draining.extend(&group.draining);
+                        self.vips.extend(group.vip.iter());
+                    }
+                }
+            }
+        }
+        self.vip_backends.retain(|_, backends| !backends.is_empty());
+    }
+
+    fn add_port_changes(&mut self, before: &Tables, after: &Tables) {
+        for (port, sides) in changed(&before.ports, &after.ports, same) {
+            match sides {
+                [Some(old), Some(new)] if old.vip == new.vip && new.vip.iter().next().is_some() => {
+                    for backend in differing(&old.draining, &new.draining) {
+                        self.draining.insert(backend.ip());
+                        self.host_targets.insert((port.protocol, backend));
+                    }
+                    for backend in differing(&old.backends, &new.backends) {
+                        self.host_targets.insert((port.protocol, backend));
+                    }
+                    for vip in new.vip.iter() {
+                        self.port_backends
+                            .entry(port_key(vip, port))
+                            .or_default()
+                            .extend(differing(&old.backends, &new.backends));
+                    }
+                }
+                _ => {
+                    self.ports = true;
+                    let vips = sides
+                        .into_iter()
+                        .flatten()
+                        .flat_map(|published| published.vip.iter());
+                    self.port_keys.extend(vips.map(|vip| port_key(vip, port)));
+                }
+            }
+        }
     }
 
     /// Adds the endpoints whose routes change with their network or with the MTU between nodes.
@@ -103,20 +155,11 @@ impl Scope {
 
     fn add_node_changes(&mut self, old: &Desired, new: &Desired) {
         let (before, after) = (&old.tables.others, &new.tables.others);
-        self.nodes = before.tunnel != after.tunnel
-            || before.path_mtus != after.path_mtus
-            || before.mesh != after.mesh
-            || before.keys != after.keys
-            || before.next_keys != after.next_keys
-            || before.nodes.keys().ne(after.nodes.keys());
+        self.nodes = !before.has_same_nodes(after);
         self.rules |= self.nodes;
-        let plain = changed(&before.nodes, &after.nodes, same);
-        for (_, [before, after]) in plain.chain(changed(&before.encrypted, &after.encrypted, same)) {
-            let empty = BTreeSet::new();
-            let [before, after] =
-                [before, after].map(|addresses| addresses.map_or(&empty, |addresses| &**addresses));
-            self.locations.extend(before.symmetric_difference(after));
-        }
+        self.locations.extend(after.nodes.changes_since(&before.nodes));
+        self.locations
+            .extend(after.encrypted.changes_since(&before.encrypted));
         if after.tunnel().is_none() {
             return;
         }
@@ -132,6 +175,11 @@ impl Scope {
         }
     }
 
+    /// Returns whether the plan covers the rules, the sets and the link to the host in full.
+    pub(super) fn has_all_rules(&self) -> bool {
+        self.rules || self.ports
+    }
+
     /// Returns whether the plan covers the tunnels in full.
     pub(super) fn has_all_nodes(&self) -> bool {
         self.whole || self.nodes
@@ -141,6 +189,11 @@ impl Scope {
     pub fn has_endpoint(&self, id: &EndpointId) -> bool {
         self.whole || self.endpoints.contains(id)
     }
+}
+
+/// Returns the members of only one of the sets.
+fn differing<'a, T: Ord + Copy>(old: &'a OrdSet<T>, new: &'a OrdSet<T>) -> impl Iterator<Item = T> {
+    changed_members(old, new).map(|(member, _)| *member)
 }
 
 fn port_key(vip: IpAddr, port: &PortKey) -> (IpAddr, Protocol, u16) {
@@ -159,9 +212,9 @@ mod tests {
         let group = |vip: &str| Group {
             network: "n".parse().unwrap(),
             vip: [vip.parse().unwrap()].into_iter().collect(),
-            backends: std::collections::BTreeSet::new(),
-            draining: std::collections::BTreeSet::new(),
-            records: std::collections::BTreeMap::new(),
+            backends: Default::default(),
+            draining: Default::default(),
+            records: Default::default(),
         };
         let mut tables = Tables::default();
         for (id, vip) in [("a", "10.0.0.1"), ("b", "10.0.0.2"), ("c", "10.0.0.3")] {

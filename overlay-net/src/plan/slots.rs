@@ -13,8 +13,8 @@ use super::firewall::reject;
 use super::ruleset::{chain_rules, push_add, push_remove};
 use crate::nft::{Data, Expression, Family, Key, Operation, Register, Rule, TableState, Verdict, Word};
 
-/// The chains for backend counts up to this value are kept when unused, because they are likely to be needed
-/// again.
+/// The chains for backend counts up to this value, or this close to a larger count in use, are kept when unused.
+/// They are likely to be needed again, and the kernel checks the whole slot map when a chain is created.
 const MAX_CACHED_COUNT: u32 = 64;
 
 /// One kind of load balancer, keyed either by address or by address, protocol and port.
@@ -91,10 +91,19 @@ impl Balancer {
 pub(super) struct BalancerKeys {
     /// The keys that must exist, with their backends.
     pub(super) wanted: BTreeMap<Word, BTreeSet<Word>>,
+    /// Keys that keep their backends except for these, each given with whether it is wanted.
+    pub(super) edits: BTreeMap<Word, BTreeMap<Word, bool>>,
     /// The keys that must not exist.
     pub(super) removed: BTreeSet<Word>,
     /// Whether to remove all other keys.
     pub(super) all: bool,
+}
+
+impl BalancerKeys {
+    /// Adds one backend to a key or removes it. If several groups share the key, any of them can keep it.
+    pub(super) fn edit(&mut self, key: Word, backend: Word, is_wanted: bool) {
+        *self.edits.entry(key).or_default().entry(backend).or_default() |= is_wanted;
+    }
 }
 
 /// Returns the keys that have a backend in `gone`, with their remaining backends. Uses only the observed
@@ -136,6 +145,9 @@ pub(super) fn compare(
     let wanted = &keys.wanted;
     for (key, backends) in wanted {
         change.update_key(*key, Some(backends));
+    }
+    for (key, edits) in &keys.edits {
+        change.edit_key(*key, edits);
     }
     for key in &keys.removed {
         change.update_key(*key, None);
@@ -206,16 +218,7 @@ impl<'a> BalancerChange<'a> {
         let found: Vec<Option<Word>> = self.current_backends(key);
         let arranged = arrange(&found, backends);
         for (number, backend) in (0_u32..).zip(&arranged) {
-            let slot = Balancer::slot(key, number);
-            let current = self.slots.get(&slot);
-            let data = Data::Word(*backend);
-            if current == Some(&data) {
-                continue;
-            }
-            if current.is_some() {
-                self.rewritten.push(slot);
-            }
-            self.write.push((slot, data));
+            self.write_slot(key, number, *backend);
         }
         let count = u32::try_from(arranged.len()).unwrap_or_default();
         self.update_verdict(key, wanted.map(|_| count));
@@ -229,6 +232,79 @@ impl<'a> BalancerChange<'a> {
                 .flatten()
                 .filter(|backend| !backends.contains(backend)),
         );
+    }
+
+    /// Adds and removes single backends of a key, without reading its other slots. New backends and those of
+    /// the last slots fill the gaps.
+    fn edit_key(&mut self, key: Word, edits: &BTreeMap<Word, bool>) {
+        let before = self.current_count(key);
+        let (mut count, mut gaps, mut unplaced) = (before, BTreeSet::new(), Vec::new());
+        for (backend, is_wanted) in edits {
+            match (
+                self.slot_of(key, *backend).filter(|slot| *slot < before),
+                is_wanted,
+            ) {
+                (None, true) => {
+                    count += 1;
+                    unplaced.push(*backend);
+                }
+                (Some(slot), false) => {
+                    count -= 1;
+                    gaps.insert(slot);
+                    self.gone.insert(*backend);
+                }
+                (Some(_), true) | (None, false) => {}
+            }
+        }
+        let moved = (count..before).filter(|slot| !gaps.contains(slot));
+        unplaced.extend(moved.filter_map(|slot| self.backend_at(key, slot)));
+        let free = gaps.range(..count).copied().chain(before..count);
+        for (slot, backend) in free.zip(unplaced) {
+            self.write_slot(key, slot, backend);
+        }
+        self.update_verdict(key, Some(count));
+        self.cleared
+            .extend((count..before).map(|slot| Balancer::slot(key, slot)));
+    }
+
+    fn write_slot(&mut self, key: Word, number: u32, backend: Word) {
+        let (slot, data) = (Balancer::slot(key, number), Data::Word(backend));
+        match self.slots.get(&slot) {
+            Some(current) if *current == data => return,
+            Some(_) => self.rewritten.push(slot),
+            None => {}
+        }
+        self.write.push((slot, data));
+    }
+
+    /// Returns the number of the key's slot that holds `backend`.
+    fn slot_of(&self, key: Word, backend: Word) -> Option<u32> {
+        let slot = self
+            .observed
+            .sets
+            .get(self.balancer.slots)?
+            .key_of(backend, key)?;
+        let number = slot.word.after(key.as_bytes().len()).first_chunk()?;
+        Some(u32::from_ne_bytes(*number))
+    }
+
+    /// Removes the chains that are neither used nor cached once the planned changes are made.
+    fn remove_unused_chains(&self, out: &mut Vec<Operation>) {
+        let switched: BTreeSet<&Key> = self.switched.iter().collect();
+        let unchanged = self.verdicts.keys().filter(|key| !switched.contains(key));
+        let used = unchanged
+            .map(|key| self.current_count(key.word))
+            .chain(self.counts.iter().copied());
+        let large: BTreeSet<u32> = used.filter(|count| *count > MAX_CACHED_COUNT).collect();
+        let is_unused = |count: u32| {
+            count > MAX_CACHED_COUNT && large.iter().all(|used| used.abs_diff(count) > MAX_CACHED_COUNT)
+        };
+        for name in self.observed.chains.keys() {
+            if self.balancer.parse_count(name).is_some_and(is_unused) {
+                out.push(Operation::FlushChain { chain: name.clone() });
+                out.push(Operation::RemoveChain { chain: name.clone() });
+            }
+        }
     }
 
     /// Returns a key's backends in slot order: the slots that its chain picks from, plus any filled slots
@@ -307,6 +383,10 @@ impl<'a> BalancerChange<'a> {
                 &mut phases.make,
             );
         }
+        let was_large = |key: &Key| self.current_count(key.word) > MAX_CACHED_COUNT;
+        if keys.all || self.switched.iter().any(was_large) {
+            self.remove_unused_chains(&mut phases.clear);
+        }
         push_remove(self.balancer.slots, self.rewritten, &mut phases.make);
         push_add(self.balancer.slots, self.write, &mut phases.make);
         push_remove(self.balancer.verdicts, self.switched, &mut phases.switch);
@@ -320,9 +400,6 @@ impl<'a> BalancerChange<'a> {
             self.cleared.into_iter().collect(),
             &mut phases.clear,
         );
-        if keys.all {
-            unused_chains(self.balancer, self.observed, &keys.wanted, &mut phases.clear);
-        }
         let family = self.balancer.family;
         phases
             .removed
@@ -349,24 +426,6 @@ fn stray_slots(
         number.is_none_or(|number| number as usize >= count)
     };
     slots.keys().filter(stray).copied().collect()
-}
-
-fn unused_chains(
-    balancer: &Balancer,
-    observed: &TableState,
-    wanted: &BTreeMap<Word, BTreeSet<Word>>,
-    out: &mut Vec<Operation>,
-) {
-    let used: BTreeSet<usize> = wanted.values().map(BTreeSet::len).collect();
-    for name in observed.chains.keys() {
-        let Some(count) = balancer.parse_count(name) else {
-            continue;
-        };
-        if count > MAX_CACHED_COUNT && !used.contains(&(count as usize)) {
-            out.push(Operation::FlushChain { chain: name.clone() });
-            out.push(Operation::RemoveChain { chain: name.clone() });
-        }
-    }
 }
 
 /// Assigns backends to slots. A backend keeps its slot if that is still in range, and the others fill the

@@ -3,6 +3,7 @@
 //! The model rejects what the kernel would reject. `tests/net` covers the real kernel.
 
 mod generate;
+mod single_backends;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -134,13 +135,7 @@ proptest! {
     fn removes_backends_using_only_the_table(desired in desired(), every in 1_usize..4) {
         let backends = desired.tables.groups.values().flat_map(|group| &group.backends);
         let gone: BTreeSet<IpAddr> = backends.copied().step_by(every).collect();
-        let mut left = Tables::clone(&desired.tables);
-        for group in left.groups.values_mut() {
-            Arc::make_mut(group).backends.retain(|backend| !gone.contains(backend));
-        }
-        for published in left.ports.values_mut() {
-            Arc::make_mut(published).backends.retain(|backend| !gone.contains(&backend.ip()));
-        }
+        let left = desired.tables.without(&gone);
         let expect = converge(&Desired { tables: Arc::new(left), ..desired.clone() });
         let mut observed = converge(&desired);
         for family in Family::ALL {
@@ -227,7 +222,7 @@ fn orders_transactions_when_backends_change() {
             vip: ["10.0.0.1".parse().unwrap()].into_iter().collect(),
             backends: parse(backends),
             draining: parse(draining),
-            records: BTreeMap::new(),
+            records: Default::default(),
         };
         let mut tables = Tables::default();
         tables
@@ -358,10 +353,9 @@ fn mesh_state(on: Option<u8>) -> Desired {
         next_key: None,
     });
     for number in [3, 4] {
-        others.nodes.insert(node(number), Arc::default());
+        others.nodes.insert(node(number), []);
         others.keys.insert(node(number), PublicKey([number; 32]));
         let there = (on == Some(number)).then_some(IpAddr::from([10, 0, 1, 50]));
-        let there = Arc::new(there.into_iter().collect());
         others.encrypted.insert(node(number), there);
     }
     desired
@@ -382,7 +376,7 @@ fn allowed_ip_moves_in_one_step_and_is_withdrawn_last() {
     let moves = PeerChange::Allow(PublicKey([4; 32]), address);
     assert_eq!(step(&third, &fourth).0, [moves]);
     let (gone, changes) = step(&fourth, &nowhere);
-    assert_eq!(gone, [PeerChange::Withdraw(address)]);
+    assert_eq!(gone, [PeerChange::Withdraw(PublicKey([4; 32]), address)]);
     let last = |wanted: &dyn Fn(&Change) -> bool| changes.iter().rposition(wanted).unwrap();
     let routes = last(&|change| matches!(change, Change::Links { .. }));
     assert!(routes < last(&|change| matches!(change, Change::Peers(_))));

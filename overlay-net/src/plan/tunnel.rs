@@ -54,7 +54,7 @@ struct Layer<'a> {
     others: Cow<'a, OtherNodes>,
 }
 
-fn layers(desired: &Desired) -> [Layer<'_>; 2] {
+fn layers<'a>(desired: &'a Desired, scope: &Scope) -> [Layer<'a>; 2] {
     let others = &desired.tables.others;
     [
         Layer {
@@ -65,7 +65,10 @@ fn layers(desired: &Desired) -> [Layer<'_>; 2] {
         Layer {
             name: INNER_LINK,
             side: Side::Router,
-            others: Cow::Owned(others.inside_mesh()),
+            others: Cow::Owned(match scope.has_all_nodes() {
+                true => others.inside_mesh(),
+                false => others.inside_mesh_for(&scope.locations),
+            }),
         },
     ]
 }
@@ -79,7 +82,7 @@ pub(super) fn plan(
     new_links: &mut u32,
     changes: &mut Vec<Change>,
 ) {
-    for layer in layers(desired) {
+    for layer in layers(desired, scope) {
         layer.plan(tag, (desired, observed), scope, new_links, changes);
     }
     if scope.has_all_nodes() {
@@ -100,7 +103,7 @@ pub(super) fn clear(
 ) -> BTreeSet<IpAddr> {
     let mut gone = BTreeSet::new();
     let mut rules = super::mesh::rules(desired, observed);
-    for layer in layers(desired) {
+    for layer in layers(desired, scope) {
         if scope.has_all_nodes() {
             rules.extend(layer.clear(tag, (desired, observed), &mut gone, changes));
         } else {
@@ -266,7 +269,7 @@ impl Layer<'_> {
     /// Returns the remote addresses in scope, each with its node.
     fn in_scope(&self, scope: &Scope) -> impl Iterator<Item = (IpAddr, IpAddr)> {
         let locations = scope.locations.iter().copied();
-        locations.filter_map(|address| Some((address, self.others.plain_node_of(address)?)))
+        locations.filter_map(|address| Some((address, self.others.nodes.node_of(address)?)))
     }
 }
 

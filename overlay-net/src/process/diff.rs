@@ -3,14 +3,18 @@
 //! A large update is split into bounded parts. The last part applies it.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::changed::{changed, same};
-use crate::desired::{EndpointId, Group, PortKey, Published, Tables};
-use crate::message::{DnsClient, GroupNames, PortBackends, UPDATE_PART_LEN, Update};
+use crate::changed::{changed, changed_entries, changed_members, same};
+use crate::desired::{EndpointId, Group, GroupId, PortKey, Published, Tables};
+use crate::message::{BackendState, DnsClient, GroupNames, PortBackends, UPDATE_PART_LEN, Update};
+
+/// Maximum number of record changes in one entry of an update. Even with the longest names they fit one part.
+const RECORDS_PER_ENTRY: usize = 500;
 
 /// The complete state sent to `shoal-net`.
 #[derive(Debug, Clone, Default)]
@@ -53,15 +57,13 @@ impl ProcessState {
                 let change = (id.clone(), network.map(|network| network.internal));
                 parts.add(&change).networks.push(change);
             }
-            for (id, [_, group]) in changed(&before.groups, &now.groups, same_names) {
-                let change = (id.clone(), group.map(|group| names(group)));
-                parts.add(&change).groups.push(change);
+            for (id, [old, new]) in changed_entries(&before.groups, &now.groups) {
+                parts.add_group(id, old.map(Arc::as_ref), new.map(Arc::as_ref));
             }
         }
         if fresh || !Arc::ptr_eq(&before.ports, &self.ports) {
-            for (key, [_, port]) in changed(&before.ports.ports, &self.ports.ports, same_backends) {
-                let change = (*key, port.map(|port| port_backends(port)));
-                parts.add(&change).ports.push(change);
+            for (key, [old, new]) in changed(&before.ports.ports, &self.ports.ports, same) {
+                parts.add_port(*key, old.map(Arc::as_ref), new.map(Arc::as_ref));
             }
         }
         for (id, [_, client]) in changed(&before.endpoints, &self.endpoints, PartialEq::eq) {
@@ -92,6 +94,31 @@ impl UpdateBuilder {
         }
     }
 
+    fn add_group(&mut self, id: &GroupId, old: Option<&Group>, new: Option<&Group>) {
+        let Some((old, new)) = old.zip(new).filter(|(old, new)| old.network == new.network) else {
+            let change = (id.clone(), new.map(names));
+            return self.add(&change).groups.push(change);
+        };
+        let changes = new.records.changes_since(&old.records);
+        let changes: Vec<_> = changes.map(|(record, added)| (record.clone(), added)).collect();
+        for chunk in changes.chunks(RECORDS_PER_ENTRY) {
+            let change = (id.clone(), chunk.to_vec());
+            self.add(&change).records.push(change);
+        }
+    }
+
+    fn add_port(&mut self, key: PortKey, old: Option<&Published>, new: Option<&Published>) {
+        let Some((old, new)) = old.zip(new) else {
+            let change = (key, new.map(port_backends));
+            return self.add(&change).ports.push(change);
+        };
+        let active = changed_members(&old.backends, &new.backends);
+        for (backend, _) in active.chain(changed_members(&old.draining, &new.draining)) {
+            let change = (key, *backend, backend_state(new, backend));
+            self.add(&change).backends.push(change);
+        }
+    }
+
     /// Returns the part to add `change` to, starting a new one if the current one is full.
     fn add(&mut self, change: &impl Serialize) -> &mut Update {
         let size = postcard::experimental::serialized_size(change).unwrap_or(UPDATE_PART_LEN);
@@ -118,21 +145,27 @@ impl UpdateBuilder {
     }
 }
 
-fn same_names(one: &Arc<Group>, other: &Arc<Group>) -> bool {
-    Arc::ptr_eq(one, other) || (one.network == other.network && one.records == other.records)
-}
-
-fn same_backends(one: &Arc<Published>, other: &Arc<Published>) -> bool {
-    Arc::ptr_eq(one, other) || (one.backends == other.backends && one.draining == other.draining)
-}
-
 fn names(group: &Group) -> GroupNames {
-    let records = group.records.iter();
+    let mut records = group.records.by_name();
+    // An empty list marks a name that must outlive its addresses.
+    records.retain(|_, addresses| !addresses.is_empty());
+    let kept = group.records.iter().take_while(|(address, _)| address.is_none());
     GroupNames {
         network: group.network.clone(),
-        records: records
-            .map(|(name, addresses)| (name.clone(), addresses.clone()))
+        records: kept
+            .map(|(_, name)| (name.clone(), Vec::new()))
+            .chain(records)
             .collect(),
+    }
+}
+
+fn backend_state(port: &Published, backend: &SocketAddr) -> BackendState {
+    if port.backends.contains(backend) {
+        BackendState::Active
+    } else if port.draining.contains(backend) {
+        BackendState::Draining
+    } else {
+        BackendState::Removed
     }
 }
 
@@ -160,20 +193,29 @@ mod tests {
     use crate::address::Addresses;
     use crate::desired::{Group, Tables};
     use crate::message::{Request, encode_frame};
-    use std::collections::{BTreeMap, BTreeSet};
+    use std::net::IpAddr;
     use std::sync::Arc;
+
+    fn address(number: usize) -> IpAddr {
+        format!("fd00::{number:x}").parse().unwrap()
+    }
 
     fn state(groups: impl IntoIterator<Item = (String, usize)>) -> ProcessState {
         let group = |count: usize| Group {
             network: "n".parse().unwrap(),
             vip: Addresses::default(),
-            backends: BTreeSet::new(),
-            draining: BTreeSet::new(),
-            records: BTreeMap::from([("web".parse().unwrap(), vec!["fd00::1".parse().unwrap(); count])]),
+            backends: Default::default(),
+            draining: Default::default(),
+            records: [("web".parse().unwrap(), (0..count).map(address).collect())]
+                .into_iter()
+                .collect(),
         };
-        let groups = groups
-            .into_iter()
-            .map(|(id, count)| (id.parse().unwrap(), Arc::new(group(count))));
+        let groups = groups.into_iter().map(|(id, count)| {
+            (
+                id.parse::<crate::desired::GroupId>().unwrap(),
+                Arc::new(group(count)),
+            )
+        });
         let names = Tables {
             groups: groups.collect(),
             ..Tables::default()
@@ -196,7 +238,9 @@ mod tests {
             .iter()
             .map(|(id, value)| (id.to_string(), value.is_some()))
             .collect();
-        assert_eq!(groups, [("b".to_owned(), true), ("c".to_owned(), false)]);
+        assert_eq!(groups, [("c".to_owned(), false)]);
+        let added = ((Some(address(1)), "web".parse().unwrap()), true);
+        assert_eq!(parts[0].records, [("b".parse().unwrap(), vec![added])]);
         assert!(parts[0].last && !parts[0].fresh);
         let parts = ProcessState::default().diff(None, 3);
         assert!(parts.len() == 1 && parts[0].fresh && parts[0].last);

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use crate::address::Prefix;
-use crate::desired::{GroupId, Name, NetworkId};
+use crate::desired::{GroupId, Name, NetworkId, Record};
 use crate::message::{GroupNames, Update};
 
 /// The DNS records of all networks.
@@ -16,14 +16,15 @@ pub struct Names {
     pools: Vec<Prefix>,
     /// Whether each network is internal.
     networks: BTreeMap<NetworkId, bool>,
-    groups: BTreeMap<GroupId, (NetworkId, Vec<Name>)>,
+    groups: BTreeMap<GroupId, (NetworkId, BTreeSet<Record>)>,
     by_network: BTreeMap<NetworkId, NetworkRecords>,
 }
 
 /// The records of one network.
 #[derive(Debug, Default)]
 struct NetworkRecords {
-    addresses: BTreeMap<Name, BTreeMap<GroupId, Box<[IpAddr]>>>,
+    /// The records of each name, with the number of groups that have them.
+    addresses: BTreeMap<Name, BTreeMap<Option<IpAddr>, u32>>,
     names: BTreeMap<IpAddr, BTreeSet<Name>>,
 }
 
@@ -48,49 +49,63 @@ impl Names {
                 self.add(id, names);
             }
         }
+        for (id, changes) in &update.records {
+            for (record, present) in changes {
+                self.set_record(id, record, *present);
+            }
+        }
     }
 
     fn add(&mut self, id: &GroupId, group: &GroupNames) {
-        let names = group.records.iter().map(|(name, _)| name.clone()).collect();
-        self.groups.insert(id.clone(), (group.network.clone(), names));
-        if group.records.is_empty() {
-            return;
-        }
-        let records = self.by_network.entry(group.network.clone()).or_default();
+        self.groups
+            .insert(id.clone(), (group.network.clone(), BTreeSet::new()));
         for (name, addresses) in &group.records {
-            let by_group = records.addresses.entry(name.clone()).or_default();
-            by_group.insert(id.clone(), addresses.as_slice().into());
-            for address in addresses {
-                records.names.entry(*address).or_default().insert(name.clone());
+            let without_address = addresses.is_empty().then_some(None);
+            for address in addresses.iter().copied().map(Some).chain(without_address) {
+                self.set_record(id, &(address, name.clone()), true);
             }
         }
     }
 
     fn remove(&mut self, id: &GroupId) {
-        let Some((network, names)) = self.groups.remove(id) else {
+        let records = self.groups.get(id).map(|(_, records)| records.clone());
+        for record in records.iter().flatten() {
+            self.set_record(id, record, false);
+        }
+        self.groups.remove(id);
+    }
+
+    /// Adds a record to a group or removes it. Does nothing if the group is unknown.
+    fn set_record(&mut self, id: &GroupId, record: &Record, present: bool) {
+        let Some((network, of_group)) = self.groups.get_mut(id) else {
             return;
         };
-        let Some(records) = self.by_network.get_mut(&network) else {
-            return;
-        };
-        for name in names {
-            records.remove(&name, id);
+        let records = self.by_network.entry(network.clone()).or_default();
+        if present && of_group.insert(record.clone()) {
+            records.add(record);
+        } else if !present && of_group.remove(record) {
+            records.remove(record);
         }
         if records.addresses.is_empty() {
-            self.by_network.remove(&network);
+            self.by_network.remove(network);
         }
     }
 
     /// Removes these addresses from all records. Names are kept even if they have no address left.
     pub fn remove_addresses(&mut self, gone: &BTreeSet<IpAddr>) {
-        for records in self.by_network.values_mut() {
-            for addresses in records.addresses.values_mut().flat_map(BTreeMap::values_mut) {
-                if addresses.iter().any(|address| gone.contains(address)) {
-                    let remaining = addresses.iter().filter(|address| !gone.contains(*address));
-                    *addresses = remaining.copied().collect();
-                }
-            }
-            records.names.retain(|address, _| !gone.contains(address));
+        let mut affected = Vec::new();
+        for (id, (_, records)) in &self.groups {
+            let is_gone = |(address, _): &&Record| address.is_some_and(|address| gone.contains(&address));
+            affected.extend(
+                records
+                    .iter()
+                    .filter(is_gone)
+                    .map(|record| (id.clone(), record.clone())),
+            );
+        }
+        for (id, record) in affected {
+            self.set_record(&id, &(None, record.1.clone()), true);
+            self.set_record(&id, &record, false);
         }
     }
 
@@ -109,8 +124,8 @@ impl Names {
             names.any(|name| records.addresses.contains_key(name))
         };
         let mut networks = networks.into_iter().filter_map(|id| self.by_network.get(id));
-        let by_group = networks.find(knows)?.addresses.get(name)?;
-        Some(by_group.values().flatten().copied().collect())
+        let records = networks.find(knows)?.addresses.get(name)?;
+        Some(records.keys().flatten().copied().collect())
     }
 
     /// Returns whether a name has the form of a task name (`9.web`, `web-9.web`) of a service in these
@@ -169,25 +184,42 @@ fn task_service(name: &str) -> Option<&str> {
 
 impl NetworkRecords {
     fn count(&self, name: &Name) -> usize {
-        let groups = self.addresses.get(name).into_iter().flat_map(BTreeMap::values);
-        groups.map(|addresses| addresses.len()).sum()
+        let records = self.addresses.get(name);
+        records.map_or(0, |records| {
+            records.len() - usize::from(records.contains_key(&None))
+        })
     }
 
-    fn remove(&mut self, name: &Name, group: &GroupId) {
-        let Some(groups) = self.addresses.get_mut(name) else {
+    fn add(&mut self, (address, name): &Record) {
+        *self
+            .addresses
+            .entry(name.clone())
+            .or_default()
+            .entry(*address)
+            .or_default() += 1;
+        if let Some(address) = address {
+            self.names.entry(*address).or_default().insert(name.clone());
+        }
+    }
+
+    fn remove(&mut self, (address, name): &Record) {
+        let Some(records) = self.addresses.get_mut(name) else {
             return;
         };
-        let gone = groups.remove(group).unwrap_or_default();
-        let remaining: BTreeSet<IpAddr> = groups.values().flatten().copied().collect();
-        if groups.is_empty() {
+        if let Some(groups) = records.get_mut(address).filter(|groups| **groups > 1) {
+            *groups -= 1;
+            return;
+        }
+        records.remove(address);
+        if records.is_empty() {
             self.addresses.remove(name);
         }
-        for address in gone.iter().filter(|address| !remaining.contains(*address)) {
-            if let Some(names) = self.names.get_mut(address) {
-                names.remove(name);
-                if names.is_empty() {
-                    self.names.remove(address);
-                }
+        if let Some(address) = address
+            && let Some(names) = self.names.get_mut(address)
+        {
+            names.remove(name);
+            if names.is_empty() {
+                self.names.remove(address);
             }
         }
     }
@@ -268,6 +300,26 @@ mod tests {
         names.apply(&put("a", None));
         assert_eq!(resolve(&names, &["blue"], "web").as_deref(), Some("10.0.0.2"));
         assert_eq!(resolve(&names, &["blue"], "empty"), None);
+    }
+
+    #[test]
+    fn changes_single_records() {
+        let mut names = Names::default();
+        let records: &[(&str, &[&str])] = &[("web", &[]), ("web", &["10.0.0.1"]), ("1.web", &["10.0.0.1"])];
+        let change =
+            |address: &str, name: &str, added| ((address.parse().ok(), name.parse().unwrap()), added);
+        let changes = vec![
+            change("10.0.0.1", "web", false),
+            change("10.0.0.1", "1.web", false),
+            change("10.0.0.2", "2.web", true),
+        ];
+        names.apply(&Update {
+            groups: vec![("a".parse().unwrap(), Some(group("blue", records)))],
+            records: vec![("a".parse().unwrap(), changes)],
+            ..Update::default()
+        });
+        let found = ["web", "1.web", "2.web"].map(|name| resolve(&names, &["blue"], name));
+        assert_eq!(found, [Some(String::new()), None, Some("10.0.0.2".to_owned())]);
     }
 
     #[test]

@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use super::bind::{bind_port, describe_error};
 use super::{tcp_proxy, udp_proxy};
 use crate::desired::{PortKey, Protocol};
-use crate::message::PortBackends;
+use crate::message::{BackendState, PortBackends};
 
 /// Maximum number of proxied TCP connections and UDP flows in total. Each needs two descriptors and about 20
 /// KiB.
@@ -56,7 +56,7 @@ struct BoundPort {
 /// A port's backends, in round-robin order.
 #[derive(Debug, Default)]
 pub(super) struct Backends {
-    current: RefCell<PortBackends>,
+    current: RefCell<BTreeMap<SocketAddr, BackendState>>,
     turn: Cell<usize>,
 }
 
@@ -64,7 +64,11 @@ impl Backends {
     /// Returns all active backends, starting with the next in round-robin order. Those of the client's family
     /// come first.
     pub(super) fn round_robin(&self, client: SocketAddr) -> Vec<SocketAddr> {
-        let mut all = self.current.borrow().backends.clone();
+        let current = self.current.borrow();
+        let active = current
+            .iter()
+            .filter(|(_, state)| **state == BackendState::Active);
+        let mut all: Vec<_> = active.map(|(backend, _)| *backend).collect();
         if !all.is_empty() {
             let turn = self.turn.get() % all.len();
             self.turn.set(turn + 1);
@@ -76,8 +80,7 @@ impl Backends {
 
     /// Returns whether a backend is active or draining.
     pub(super) fn contains(&self, backend: SocketAddr) -> bool {
-        let current = self.current.borrow();
-        current.backends.contains(&backend) || current.draining.contains(&backend)
+        self.current.borrow().contains_key(&backend)
     }
 }
 
@@ -118,10 +121,28 @@ impl Ports {
         removed.iter().for_each(|(key, _)| self.remove(key));
         for (key, serving) in added {
             let known = self.wanted.entry(key).or_default();
-            known.current.replace(serving.unwrap_or_default());
+            let PortBackends { backends, draining } = serving.unwrap_or_default();
+            let draining = draining
+                .into_iter()
+                .map(|backend| (backend, BackendState::Draining));
+            let active = backends
+                .into_iter()
+                .map(|backend| (backend, BackendState::Active));
+            known.current.replace(draining.chain(active).collect());
             if !self.bound.contains_key(&key) {
                 self.try_bind(key);
             }
+        }
+    }
+
+    /// Sets the state of one backend of an existing port.
+    pub(super) fn set_backend(&self, key: &PortKey, backend: SocketAddr, state: BackendState) {
+        if let Some(backends) = self.wanted.get(key) {
+            let mut current = backends.current.borrow_mut();
+            match state {
+                BackendState::Active | BackendState::Draining => current.insert(backend, state),
+                BackendState::Removed => current.remove(&backend),
+            };
         }
     }
 
@@ -129,9 +150,7 @@ impl Ports {
     pub(super) fn remove_backends(&self, gone: &BTreeSet<IpAddr>) {
         for backends in self.wanted.values() {
             let current = &mut *backends.current.borrow_mut();
-            for some in [&mut current.backends, &mut current.draining] {
-                some.retain(|backend| !gone.contains(&backend.ip()));
-            }
+            current.retain(|backend, _| !gone.contains(&backend.ip()));
         }
     }
 

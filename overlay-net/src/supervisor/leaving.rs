@@ -4,12 +4,11 @@
 //! node waits before stopping a container, for example while images are pulled. That node therefore sends a
 //! notice directly, which overrides the managers' state until it catches up.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::desired::Tables;
+use crate::desired::{OrdSet, Tables, backends_at};
 
 /// How long a stop notice is valid. It must expire, because the backend may have stopped and come back
 /// without any update from the managers showing that.
@@ -53,35 +52,49 @@ impl LeavingBackends {
 /// Marks a backend as draining, unless it is the last one of its group or port. The last one is kept because
 /// its replacement may be in the delayed update, and it still serves while its node waits to stop it.
 fn drain(tables: &mut Tables, address: IpAddr) {
-    let is_another = |other: IpAddr| other != address && other.is_ipv4() == address.is_ipv4();
-    for group in tables.groups.values_mut() {
-        if group.backends.contains(&address) && group.backends.iter().copied().any(is_another) {
-            let group = Arc::make_mut(group);
-            group.backends.remove(&address);
-            group.draining.insert(address);
-            for answers in group.records.values_mut() {
-                if answers.iter().copied().any(is_another) {
-                    answers.retain(|answer| *answer != address);
+    for (id, group) in &tables.groups.clone() {
+        if group.backends.contains(&address)
+            && let Some(other) = another(&group.backends, address, |backend| *backend)
+        {
+            let drained = Arc::make_mut(&mut tables.groups[id]);
+            drained.backends.remove(&address);
+            drained.draining.insert(address);
+            // Remove the address from the service's names, which all backends share. The task keeps its own.
+            for name in group.records.names_of(address) {
+                if group.records.contains(&(Some(other), name.clone())) {
+                    drained.records.set((Some(address), name.clone()), false);
                 }
             }
         }
     }
     for port in tables.ports.values_mut() {
-        let backends = port.backends.iter().copied();
-        let own: BTreeSet<_> = backends.filter(|backend| backend.ip() == address).collect();
-        if !own.is_empty() && port.backends.iter().any(|backend| is_another(backend.ip())) {
+        let own: Vec<_> = backends_at(&port.backends, address).collect();
+        if !own.is_empty() && another(&port.backends, address, |backend| backend.ip()).is_some() {
             let port = Arc::make_mut(port);
-            port.backends.retain(|backend| !own.contains(backend));
-            port.draining.extend(own);
+            for backend in own {
+                port.backends.remove(&backend);
+                port.draining.insert(backend);
+            }
         }
     }
+}
+
+/// Returns another backend address of the same family as `address`.
+fn another<T: Ord>(backends: &OrdSet<T>, address: IpAddr, ip: impl Fn(&T) -> IpAddr) -> Option<IpAddr> {
+    let mut all = backends.iter().map(ip);
+    // IPv4 addresses sort first.
+    let other = match address {
+        IpAddr::V4(_) => all.find(|other| *other != address),
+        IpAddr::V6(_) => all.rfind(|other| *other != address),
+    };
+    other.filter(|other| other.is_ipv4() == address.is_ipv4())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::address::Addresses;
-    use crate::desired::{Group, PortKey, Protocol, Published};
+    use crate::desired::{Group, OrdMap, PortKey, Protocol, Published};
     use std::net::SocketAddr;
 
     fn address(last: u8) -> IpAddr {
@@ -97,7 +110,7 @@ mod tests {
             vip: Addresses::default(),
             backends: all(backends).into_iter().collect(),
             draining: all(draining).into_iter().collect(),
-            records: [("web".parse().unwrap(), all(backends))].into(),
+            records: [("web".parse().unwrap(), all(backends))].into_iter().collect(),
         };
         let port = Published {
             vip: Addresses::default(),
@@ -110,7 +123,7 @@ mod tests {
             port: 80,
         };
         Arc::new(Tables {
-            groups: [("g".parse().unwrap(), Arc::new(group))].into(),
+            groups: OrdMap::unit("g".parse().unwrap(), Arc::new(group)),
             ports: [(key, Arc::new(port))].into(),
             ..Tables::default()
         })

@@ -43,6 +43,8 @@ pub(super) struct PeerUpdate {
     pub(super) endpoint: Option<SocketAddr>,
     /// Allowed IPs to add.
     pub(super) addresses: Vec<IpAddr>,
+    /// Whether to remove `addresses` instead. Only the userspace device supports this.
+    pub(super) withdraw: bool,
 }
 
 /// The state that a device reports.
@@ -127,7 +129,7 @@ impl Device {
         let mut handshakes = Handshakes::new();
         let mut state = DeviceState {
             port: (info.key == Some(self.own)).then_some(info.port),
-            peers: BTreeMap::new(),
+            ..DeviceState::default()
         };
         self.inherited.clear();
         for (key, peer) in info.peers {
@@ -138,6 +140,9 @@ impl Device {
             handshakes.extend(peer.handshake.map(|at| (key, at)));
             let endpoint = self.endpoints.get(&key).copied().or(peer.endpoint);
             let addresses = peer.addresses;
+            state
+                .owners
+                .extend(addresses.iter().map(|address| (*address, key)));
             state.peers.insert(key, PeerState { endpoint, addresses });
         }
         Ok((state, handshakes))
@@ -152,7 +157,7 @@ impl Device {
         if let Some(port) = listens {
             self.set(Some(port), &[])?;
         }
-        for mut batch in to_batches(changes) {
+        for mut batch in to_batches(changes, self.kind) {
             for setting in &mut batch {
                 setting.endpoint.take_if(|_| self.inherited.remove(&setting.key));
             }
@@ -162,7 +167,7 @@ impl Device {
             match change {
                 PeerChange::Add(key, endpoint) => drop(self.endpoints.insert(*key, *endpoint)),
                 PeerChange::Remove(key) => drop(self.endpoints.remove(key)),
-                PeerChange::Listen(_) | PeerChange::Allow(..) | PeerChange::Withdraw(_) => {}
+                PeerChange::Listen(_) | PeerChange::Allow(..) | PeerChange::Withdraw(..) => {}
             }
         }
         Ok(())
@@ -181,15 +186,17 @@ impl Device {
 }
 
 /// Splits changes into messages.
-fn to_batches(changes: &[PeerChange]) -> Vec<Vec<PeerUpdate>> {
+fn to_batches(changes: &[PeerChange], kind: Kind) -> Vec<Vec<PeerUpdate>> {
     let mut batches: Vec<Vec<PeerUpdate>> = vec![Vec::new()];
     let mut addresses = 0;
     for change in changes {
+        let withdraw = kind == Kind::Userspace && matches!(change, PeerChange::Withdraw(..));
         let (key, remove, endpoint, address) = match change {
             PeerChange::Listen(_) => continue,
             PeerChange::Add(key, endpoint) => (*key, false, Some(*endpoint), None),
             PeerChange::Allow(key, address) => (*key, false, None, Some(*address)),
-            PeerChange::Withdraw(address) => (SPARE, false, None, Some(*address)),
+            PeerChange::Withdraw(key, address) if withdraw => (*key, false, None, Some(*address)),
+            PeerChange::Withdraw(_, address) => (SPARE, false, None, Some(*address)),
             PeerChange::Remove(key) => (*key, true, None, None),
         };
         addresses += 1;
@@ -201,7 +208,9 @@ fn to_batches(changes: &[PeerChange]) -> Vec<Vec<PeerUpdate>> {
             continue;
         };
         match batch.last_mut() {
-            Some(last) if last.key == key && !last.remove && address.is_some() => {
+            Some(last)
+                if (last.key, last.withdraw) == (key, withdraw) && !last.remove && address.is_some() =>
+            {
                 last.addresses.extend(address);
             }
             _ => batch.push(PeerUpdate {
@@ -209,6 +218,7 @@ fn to_batches(changes: &[PeerChange]) -> Vec<Vec<PeerUpdate>> {
                 remove,
                 endpoint,
                 addresses: address.into_iter().collect(),
+                withdraw,
             }),
         }
     }
@@ -220,6 +230,7 @@ fn to_batches(changes: &[PeerChange]) -> Vec<Vec<PeerUpdate>> {
                 remove: true,
                 endpoint: None,
                 addresses: Vec::new(),
+                withdraw: false,
             });
         }
     }
@@ -229,7 +240,7 @@ fn to_batches(changes: &[PeerChange]) -> Vec<Vec<PeerUpdate>> {
 
 #[cfg(test)]
 mod tests {
-    use super::{BATCH_SIZE, PeerChange, PublicKey, SPARE, to_batches};
+    use super::{BATCH_SIZE, Kind, PeerChange, PublicKey, SPARE, to_batches};
     use std::net::{IpAddr, Ipv4Addr};
 
     fn address(number: u32) -> IpAddr {
@@ -244,8 +255,8 @@ mod tests {
             PeerChange::Add(peer, "192.0.2.3:9".parse().unwrap()),
         ];
         changes.extend((0..200).map(|number| PeerChange::Allow(peer, address(number))));
-        changes.push(PeerChange::Withdraw(address(7)));
-        let batches = to_batches(&changes);
+        changes.push(PeerChange::Withdraw(peer, address(7)));
+        let batches = to_batches(&changes, Kind::Kernel);
         let sizes = batches.iter().map(|batch| {
             let addresses = batch.iter().map(|setting| setting.addresses.len());
             addresses.sum::<usize>()
@@ -259,5 +270,10 @@ mod tests {
         };
         assert_eq!((given.key, &given.addresses[..]), (SPARE, &[address(7)][..]));
         assert!(gone.key == SPARE && gone.remove);
+        let direct = to_batches(&changes, Kind::Userspace).concat().pop().unwrap();
+        assert_eq!(
+            (direct.key, direct.withdraw, direct.addresses),
+            (peer, true, vec![address(7)])
+        );
     }
 }

@@ -42,9 +42,10 @@ fn request(own: Option<(&PrivateKey, u16)>, peers: &[PeerUpdate]) -> String {
         if let Some(endpoint) = peer.endpoint {
             text += &format!("endpoint={endpoint}\n");
         }
+        let sign = if peer.withdraw { "-" } else { "" };
         for address in &peer.addresses {
             let length = if address.is_ipv4() { 32 } else { 128 };
-            text += &format!("allowed_ip={address}/{length}\n");
+            text += &format!("allowed_ip={sign}{address}/{length}\n");
         }
     }
     text + "\n"
@@ -131,6 +132,7 @@ mod tests {
         let peer = |remove| PeerUpdate {
             key: PublicKey([0xab; 32]),
             remove,
+            withdraw: false,
             endpoint: (!remove).then(|| "[2001:db8::3]:51877".parse().unwrap()),
             addresses: if remove {
                 Vec::new()

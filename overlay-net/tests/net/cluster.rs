@@ -220,7 +220,7 @@ impl Cluster {
             for (_, other) in others {
                 let is_sealed = |address: &&IpAddr| sealed.iter().any(|subnet| subnet.contains(**address));
                 let (within, plain): (Vec<_>, Vec<_>) = other.container_addresses.iter().partition(is_sealed);
-                let there = |addresses: Vec<&IpAddr>| Arc::new(addresses.into_iter().copied().collect());
+                let there = |addresses: Vec<&IpAddr>| addresses.into_iter().copied().collect::<Vec<_>>();
                 tables.others.nodes.insert(other.underlay, there(plain));
                 tables.others.encrypted.insert(other.underlay, there(within));
                 if self.keys {
@@ -262,8 +262,8 @@ impl Cluster {
             network: network.parse().unwrap(),
             vip: address_in(network, vip),
             backends: backends.iter().flat_map(|c| c.addresses[0].iter()).collect(),
-            draining: BTreeSet::new(),
-            records: BTreeMap::new(),
+            draining: Default::default(),
+            records: Default::default(),
         };
         let id = format!("group-{vip}/{network}").parse().unwrap();
         self.change(|tables| drop(tables.groups.insert(id, Arc::new(group))))
@@ -275,8 +275,10 @@ impl Cluster {
         let backends = backends.iter().flat_map(|c| c.addresses[0].iter());
         let published = Published {
             vip: address_in("ingress", vip),
-            backends: backends.map(|address| (address, port).into()).collect(),
-            draining: BTreeSet::new(),
+            backends: backends
+                .map(|address| std::net::SocketAddr::new(address, port))
+                .collect(),
+            draining: Default::default(),
         };
         self.change(|tables| drop(tables.ports.insert(key, Arc::new(published))))
             .await;

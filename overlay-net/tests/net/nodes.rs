@@ -558,7 +558,7 @@ fn reports_tunnel_port_in_use() {
         tables.revision.index += 1;
         tables.others.tunnel = cluster.nodes[0].tunnel.map(|tunnel| Tunnel { port, ..tunnel });
         let other = "192.0.2.99".parse().unwrap();
-        tables.others.nodes.insert(other, Arc::default());
+        tables.others.nodes.insert(other, []);
         let net = &cluster.nodes[0].net;
         net.apply(Arc::new(tables)).await.unwrap_err();
         let status = net.status();

@@ -340,8 +340,8 @@ fn a_thousand_groups_and_one_change() {
                         .into_iter()
                         .collect(),
                     backends,
-                    draining: std::collections::BTreeSet::new(),
-                    records: BTreeMap::new(),
+                    draining: Default::default(),
+                    records: Default::default(),
                 };
                 tables
                     .groups

@@ -243,8 +243,8 @@ impl World {
             network: network.parse().unwrap(),
             vip: address_in(network, vip),
             backends,
-            draining: BTreeSet::new(),
-            records: BTreeMap::new(),
+            draining: Default::default(),
+            records: Default::default(),
         };
         let id = format!("group-{vip}/{network}").parse().unwrap();
         self.change(|tables| {
@@ -261,8 +261,8 @@ impl World {
         let group = Group {
             network: network.parse().unwrap(),
             vip: Addresses::default(),
-            backends: BTreeSet::new(),
-            draining: BTreeSet::new(),
+            backends: Default::default(),
+            draining: Default::default(),
             records: records.collect(),
         };
         let id = format!("names/{network}").parse().unwrap();
@@ -298,7 +298,7 @@ impl World {
         let published = Published {
             vip: vip.map(|host| address_in("ingress", host)).unwrap_or_default(),
             backends: backends.collect(),
-            draining: BTreeSet::new(),
+            draining: Default::default(),
         };
         self.change(|tables| {
             tables.ports.insert(key, Arc::new(published));

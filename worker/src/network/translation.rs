@@ -1,29 +1,29 @@
 //! Translates the managers' network tables (networks, services and endpoints) into the overlay's tables:
 //! groups of backends with DNS names, and published ports.
 //!
-//! Does no I/O, and rebuilds only the services that a change affects. This node learns first when its own
-//! tasks stop or restart, so that knowledge (`LocalState`) overrides the managers' tables.
+//! Does no I/O. A changed task updates only its own entries; a service is rebuilt only if its settings change.
+//! This node learns first when its own tasks stop or restart, so that knowledge (`LocalState`) overrides the
+//! managers' tables.
 
 mod build;
 mod hosts;
 mod others;
+mod service;
 mod wires;
 
 use super::build_network;
 use super::node_side::{NodeNetConfig, to_prefix};
 use crate::assignment::Position;
 pub(super) use build::protocol;
-use build::{Member, ServiceEntries, build, stack_scope};
+use build::{Entry, Layout, Member, stack_scope};
 use hosts::{NamedTask, Phase};
 use ipnet::IpNet;
-use shoal_core::dispatcher::{
-    NetworkTables, TableEndpoint, TableNames, TableNetwork, TableService, TablesDiff,
-};
+use service::{ServiceEntries, ServiceTables};
+use shoal_core::dispatcher::{NetworkTables, TableEndpoint, TableNetwork, TableService, TablesDiff};
 use shoal_core::model::{self, NodeId, ServiceId, TaskId};
 use shoal_overlay_net::desired::{
     GroupId, Network, NetworkId, NodeNet, PortKey, Revision, Subinterface, Tables,
 };
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -52,10 +52,9 @@ pub(crate) struct Translation {
     node: NodeId,
     side: NodeNetConfig,
     source: NetworkTables,
-    /// The endpoints of each service.
+    /// The tasks of each service that are endpoints or have their own DNS names.
     members: BTreeMap<ServiceId, BTreeSet<TaskId>>,
-    /// The tasks of each service that have their own DNS names, such as a host name.
-    named: BTreeMap<ServiceId, BTreeSet<TaskId>>,
+    services: BTreeMap<ServiceId, ServiceTables>,
     local_states: BTreeMap<TaskId, LocalState>,
     /// The groups and published ports that each service has in `tables`, so that they can be removed.
     service_keys: BTreeMap<ServiceId, ServiceKeys>,
@@ -77,7 +76,7 @@ impl Translation {
             node,
             source: NetworkTables::default(),
             members: BTreeMap::new(),
-            named: BTreeMap::new(),
+            services: BTreeMap::new(),
             local_states: BTreeMap::new(),
             service_keys: BTreeMap::new(),
             port_owners: BTreeMap::new(),
@@ -137,48 +136,40 @@ impl Translation {
         if diff.is_empty() {
             return changed;
         }
-        let mut touched = self.touched_by(diff);
-        touched.extend(self.index_names(diff));
-        others::remove_changed(&mut self.tables.others, &self.source, diff);
-        self.source.apply(diff);
-        others::add_changed(&mut self.tables.others, &self.node, &self.source, diff);
-        for (task, endpoint) in &diff.endpoints {
-            if let Some(endpoint) = endpoint {
-                self.members
-                    .entry(endpoint.service.clone())
-                    .or_default()
-                    .insert(task.clone());
-                touched.insert(endpoint.service.clone());
-            }
-        }
+        let tasks = diff.endpoints.keys().chain(diff.places.keys()).collect();
+        let mut touched = self.change_tasks(&tasks, |this| {
+            others::remove_changed(&mut this.tables.others, &this.source, diff);
+            this.source.apply(diff);
+            others::add_changed(&mut this.tables.others, &this.node, &this.source, diff);
+        });
         if diff.pools.is_some() || !diff.networks.is_empty() || !diff.services.is_empty() {
             self.tables.node = self.node_net();
         }
         for id in diff.networks.keys() {
             self.update_network(id);
         }
-        self.rebuild(touched);
+        for id in self.reconfigured_by(diff) {
+            self.update_layout(&id);
+            touched.insert(id);
+        }
+        self.publish(touched);
         true
     }
 
     /// Sets or clears the local state of a task on this node. Returns whether the overlay's tables may have
     /// changed.
     pub(crate) fn set_local_state(&mut self, task: &TaskId, local_state: Option<LocalState>) -> bool {
-        let before = match local_state {
-            Some(local_state) => self.local_states.insert(task.clone(), local_state),
-            None => self.local_states.remove(task),
-        };
-        let endpoint = self.source.endpoints.get(task).map(|endpoint| &endpoint.service);
-        let service = endpoint
-            .or_else(|| Some(&names_of(&self.source, task)?.service))
-            .cloned();
-        match service {
-            Some(service) if before != local_state => {
-                self.rebuild([service].into());
-                true
-            }
-            Some(_) | None => false,
+        if self.local_state(task) == local_state {
+            return false;
         }
+        let touched = self.change_tasks(&[task].into(), |this| {
+            match local_state {
+                Some(local_state) => this.local_states.insert(task.clone(), local_state),
+                None => this.local_states.remove(task),
+            };
+        });
+        self.publish(touched);
+        self.service_of(task).is_some()
     }
 
     /// Returns the local tasks that `diff` takes out of load balancing, with their addresses.
@@ -186,8 +177,12 @@ impl Translation {
         let changed = diff.endpoints.iter();
         let ends = changed.filter(|(_, new)| new.as_ref().is_none_or(|new| new.draining));
         let running = ends.filter(|(task, _)| self.local_state(task) != Some(LocalState::Gone));
-        let known = running.filter_map(|(task, _)| self.source.endpoints.get_key_value(task));
-        let serving = known.filter(|(_, endpoint)| endpoint.node == self.node && !endpoint.draining);
+        let known = running.filter_map(|(task, new)| match self.source.endpoints.get(task) {
+            Some(old) => (!old.draining).then_some((task, old)),
+            // Merged updates skip the state in which the task served, but other nodes may have seen it.
+            None => Some((task, new.as_ref()?)),
+        });
+        let serving = known.filter(|(_, endpoint)| endpoint.node == self.node);
         let with_addresses = serving.map(|(task, endpoint)| {
             let attachments = endpoint.attachments.iter();
             (
@@ -250,46 +245,62 @@ impl Translation {
         self.local_states.get(task).copied()
     }
 
-    /// Updates `named` from `diff`, and returns the services whose DNS names change. Call this before
-    /// applying `diff` to `source`.
-    fn index_names(&mut self, diff: &TablesDiff) -> BTreeSet<ServiceId> {
+    /// Runs `change`, and updates the entries of the `tasks` that it may affect. Returns the services whose
+    /// entries changed.
+    fn change_tasks(
+        &mut self,
+        tasks: &BTreeSet<&TaskId>,
+        change: impl FnOnce(&mut Self),
+    ) -> BTreeSet<ServiceId> {
+        let before: Vec<_> = tasks.iter().map(|task| self.entries_of(task)).collect();
+        change(self);
         let mut touched = BTreeSet::new();
-        for (task, place) in &diff.places {
-            if let Some(old) = names_of(&self.source, task) {
-                touched.insert(old.service.clone());
-                let tasks = self.named.entry(old.service.clone()).or_default();
-                tasks.remove(task);
-                if tasks.is_empty() {
-                    self.named.remove(&old.service);
-                }
+        for (task, old) in tasks.iter().copied().zip(before) {
+            let new = self.entries_of(task);
+            if old == new {
+                continue;
             }
-            if let Some(new) = place.as_ref().and_then(|place| place.names.as_ref()) {
-                touched.insert(new.service.clone());
-                self.named
-                    .entry(new.service.clone())
-                    .or_default()
-                    .insert(task.clone());
+            if let Some((id, _)) = &old
+                && let Some(members) = self.members.get_mut(id)
+                && members.remove(task)
+                && members.is_empty()
+            {
+                self.members.remove(id);
+            }
+            // Add before removing, so that the entries that stay are not touched.
+            if let Some((id, entries)) = new {
+                self.members.entry(id.clone()).or_default().insert(task.clone());
+                self.services
+                    .entry(id.clone())
+                    .and_modify(|service| service.add(&entries));
+                touched.insert(id);
+            }
+            if let Some((id, entries)) = old {
+                self.services
+                    .entry(id.clone())
+                    .and_modify(|service| service.remove(&entries));
+                touched.insert(id);
             }
         }
         touched
     }
 
-    /// Returns the services whose groups or ports `diff` may affect, and removes its endpoints from
-    /// `members`.
-    fn touched_by(&mut self, diff: &TablesDiff) -> BTreeSet<ServiceId> {
+    fn service_of(&self, task: &TaskId) -> Option<&ServiceId> {
+        let endpoint = self.source.endpoints.get(task).map(|endpoint| &endpoint.service);
+        endpoint.or_else(|| Some(&self.source.places.get(task)?.names.as_ref()?.service))
+    }
+
+    /// Returns a task's service and the entries that the task contributes to it.
+    fn entries_of(&self, task: &TaskId) -> Option<(ServiceId, Vec<Entry>)> {
+        let id = self.service_of(task)?;
+        let layout = self.services.get(id).map(ServiceTables::layout);
+        let entries = layout.map(|layout| layout.task_entries(self.member(task), self.named_task(task)));
+        Some((id.clone(), entries.unwrap_or_default()))
+    }
+
+    /// Returns the services whose layout `diff` may change.
+    fn reconfigured_by(&self, diff: &TablesDiff) -> BTreeSet<ServiceId> {
         let mut touched: BTreeSet<ServiceId> = diff.services.keys().cloned().collect();
-        for task in diff.endpoints.keys() {
-            let Some(old) = self.source.endpoints.get(task) else {
-                continue;
-            };
-            touched.insert(old.service.clone());
-            if let Some(members) = self.members.get_mut(&old.service) {
-                members.remove(task);
-                if members.is_empty() {
-                    self.members.remove(&old.service);
-                }
-            }
-        }
         let uses_changed_network = |service: &TableService| {
             let mut networks = diff.networks.keys();
             networks.any(|id| service.networks.contains_key(id))
@@ -338,21 +349,45 @@ impl Translation {
             return;
         };
         match self.source.networks.get(id) {
-            Some(network) => {
-                insert_if_changed(&mut self.tables.networks, overlay_id, translate_network(network));
-            }
+            Some(network) => drop(
+                self.tables
+                    .networks
+                    .insert(overlay_id, Arc::new(translate_network(network))),
+            ),
             None => drop(self.tables.networks.remove(&overlay_id)),
         }
     }
 
-    /// Rebuilds these services. All old entries are removed before any new one is added, because a port may
-    /// move between services.
-    fn rebuild(&mut self, touched: BTreeSet<ServiceId>) {
+    /// Rebuilds a service from all its tasks if its layout has changed.
+    fn update_layout(&mut self, id: &ServiceId) {
+        let Some(service) = self.source.services.get(id) else {
+            self.services.remove(id);
+            return;
+        };
+        let is_other_node = |address| self.tables.others.nodes.contains_key(&address);
+        let layout = Layout::new(service, &self.source.networks, is_other_node);
+        if self.services.get(id).map(ServiceTables::layout) == Some(&layout) {
+            return;
+        }
+        let mut service = ServiceTables::new(layout);
+        for task in self.members.get(id).into_iter().flatten() {
+            service.add(
+                &service
+                    .layout()
+                    .task_entries(self.member(task), self.named_task(task)),
+            );
+        }
+        self.services.insert(id.clone(), service);
+    }
+
+    /// Copies these services' entries to `tables`. All old entries are removed before any new one is added,
+    /// because a port may move between services.
+    fn publish(&mut self, touched: BTreeSet<ServiceId>) {
         let entries: Vec<(ServiceId, ServiceEntries)> = touched
             .into_iter()
             .map(|id| {
-                let entries = self.build_service(&id);
-                (id, entries)
+                let entries = self.services.get(&id).map(|service| service.entries(&id));
+                (id, entries.unwrap_or_default())
             })
             .collect();
         for (id, new) in &entries {
@@ -361,33 +396,6 @@ impl Translation {
         for (id, new) in entries {
             self.put(id, new);
         }
-    }
-
-    fn build_service(&self, id: &ServiceId) -> ServiceEntries {
-        let Some(service) = self.source.services.get(id) else {
-            return ServiceEntries::default();
-        };
-        let tasks = self.members.get(id).into_iter().flatten();
-        let members: Vec<Member<'_>> = tasks.filter_map(|task| self.member(task)).collect();
-        let named = self.named.get(id).into_iter().flatten();
-        let named: Vec<NamedTask<'_>> = named.filter_map(|task| self.named_task(task)).collect();
-        let mut entries = build(id, service, &self.source.networks, &members, &named);
-        let ingress = service
-            .ports
-            .iter()
-            .filter(|port| port.mode == model::PortMode::Ingress);
-        for address in ingress.filter_map(|port| port.host_ip) {
-            // A port bound to another node's address is published only by that node, which also forwards to
-            // the tasks here.
-            if self.is_other_node(address) {
-                entries.ports.retain(|key, _| key.address != Some(address));
-            }
-        }
-        entries
-    }
-
-    fn is_other_node(&self, address: IpAddr) -> bool {
-        self.tables.others.nodes.contains_key(&address)
     }
 
     fn member(&self, task: &TaskId) -> Option<Member<'_>> {
@@ -440,33 +448,20 @@ impl Translation {
     }
 
     fn put(&mut self, id: ServiceId, new: ServiceEntries) {
-        if new == ServiceEntries::default() {
+        if new.groups.is_empty() && new.ports.is_empty() {
             return;
         }
         let mut service_keys = ServiceKeys::default();
         for (group, entries) in new.groups {
             service_keys.groups.push(group.clone());
-            insert_if_changed(&mut self.tables.groups, group, entries);
+            self.tables.groups.insert(group, Arc::new(entries));
         }
         for (port, entries) in new.ports {
             service_keys.ports.push(port);
             self.port_owners.insert(port, id.clone());
-            insert_if_changed(&mut self.tables.ports, port, entries);
+            self.tables.ports.insert(port, Arc::new(entries));
         }
         self.service_keys.insert(id, service_keys);
-    }
-}
-
-fn names_of<'a>(tables: &'a NetworkTables, task: &TaskId) -> Option<&'a TableNames> {
-    tables.places.get(task)?.names.as_ref()
-}
-
-/// Inserts a value unless an equal one is present, so that unchanged entries stay pointer-equal.
-fn insert_if_changed<K: Ord, V: PartialEq>(map: &mut BTreeMap<K, Arc<V>>, key: K, value: V) {
-    match map.entry(key) {
-        Entry::Occupied(occupied) if **occupied.get() == value => {}
-        Entry::Occupied(mut occupied) => drop(occupied.insert(Arc::new(value))),
-        Entry::Vacant(free) => drop(free.insert(Arc::new(value))),
     }
 }
 

@@ -1,7 +1,6 @@
 //! Generators for the plan property tests: desired states, and damage to the observed state. Values come from
 //! a small range, so that two generated states have objects in common.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -84,7 +83,7 @@ fn group() -> impl Strategy<Value = (u8, Group)> {
             vip: dual_stack(network, 100 + number),
             backends: all(active),
             draining: all(draining),
-            records: BTreeMap::new(),
+            records: Default::default(),
         };
         (number, group)
     })
@@ -117,7 +116,7 @@ fn port() -> impl Strategy<Value = (PortKey, Published)> {
                     dual_stack(9, 200)
                 },
                 backends: backends.collect(),
-                draining: BTreeSet::new(),
+                draining: Default::default(),
             };
             (
                 PortKey {
@@ -190,10 +189,11 @@ fn others() -> impl Strategy<Value = OtherNodes> {
             let addresses = hosts.iter().flat_map(|host| dual_stack(network, *host).iter());
             let free: Vec<IpAddr> = addresses.filter(|a| others.node_of(*a).is_none()).collect();
             let node = IpAddr::from([192, 0, 2, 20 + number]);
-            let plain = others.nodes.entry(node).or_default();
-            let sealed = others.encrypted.entry(node).or_default();
+            let (plain, sealed) = (&mut others.nodes, &mut others.encrypted);
+            plain.insert(node, []);
+            sealed.insert(node, []);
             let there = if network == ENCRYPTED { sealed } else { plain };
-            Arc::make_mut(there).extend(free);
+            there.insert(node, free);
             if keys > 0 {
                 others.keys.insert(node, PublicKey([number; 32]));
             }
@@ -262,13 +262,13 @@ pub(super) fn example() -> Desired {
         network: "net0".parse().unwrap(),
         vip: dual_stack(0, 100),
         backends: dual_stack(0, 10).iter().collect(),
-        draining: BTreeSet::new(),
-        records: BTreeMap::new(),
+        draining: Default::default(),
+        records: Default::default(),
     };
     let published = Published {
         vip: dual_stack(9, 200),
-        backends: [SocketAddr::new(address(0, 10), 80)].into(),
-        draining: BTreeSet::new(),
+        backends: vec![SocketAddr::new(address(0, 10), 80)].into(),
+        draining: Default::default(),
     };
     let port = PortKey {
         protocol: Protocol::Tcp,

@@ -1,14 +1,13 @@
-//! Converts a service into overlay table entries: its backends and DNS names in each network, and the
-//! backends of its published ports.
+//! Computes the entries that a service and each of its tasks contribute to the overlay's tables: backends and
+//! DNS records in each network, and backends of published ports.
 //!
-//! Does no I/O. Every address of a task is a backend. A stack service's names are registered both
-//! network-wide and in a per-stack DNS scope, which that stack's containers search first.
+//! Does no I/O. Every address of a task is a backend. A task's entries do not depend on any other task.
 
-use super::hosts::{self, NamedTask, Phase};
-use shoal_core::dispatcher::{TableEndpoint, TableNetwork, TableService, TableServiceNetwork};
-use shoal_core::model::{self, PortMode, PublishedPort, ServiceId, Slot, StackId};
+use super::hosts::{NamedTask, Phase};
+use shoal_core::dispatcher::{TableEndpoint, TableNetwork, TableService};
+use shoal_core::model::{self, PortMode, PublishedPort, Slot, StackId};
 use shoal_overlay_net::address::Addresses;
-use shoal_overlay_net::desired::{Group, GroupId, Name, NetworkId, PortKey, Protocol, Published};
+use shoal_overlay_net::desired::{Name, NetworkId, Protocol};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
@@ -21,196 +20,238 @@ pub(super) struct Member<'a> {
     pub(super) draining: bool,
 }
 
-/// A service's entries in the overlay's tables.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct ServiceEntries {
-    pub(super) groups: BTreeMap<GroupId, Group>,
-    pub(super) ports: BTreeMap<PortKey, Published>,
+/// The settings of a service and its networks that its entries depend on.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Layout {
+    pub(super) networks: Vec<NetworkLayout>,
+    pub(super) ports: Vec<PublishedPort>,
+    /// The VIP of the ingress ports.
+    pub(super) port_vip: Addresses,
 }
 
-pub(super) fn build(
-    id: &ServiceId,
-    service: &TableService,
-    networks: &BTreeMap<model::NetworkId, TableNetwork>,
-    members: &[Member<'_>],
-    tasks: &[NamedTask<'_>],
-) -> ServiceEntries {
-    let mut entries = ServiceEntries::default();
-    for (network, use_) in &service.networks {
-        // Skip the `ingress` network: its members are isolated from each other, so it needs no DNS names.
-        let Some(described) = networks.get(network).filter(|network| !network.ingress) else {
-            continue;
-        };
-        // Every cluster network ID is a valid overlay ID.
-        let Ok(overlay_id) = network.as_str().parse::<NetworkId>() else {
-            continue;
-        };
-        let is_reached = |is_local: bool| is_local || !described.local;
-        let members = members
-            .iter()
-            .copied()
-            .filter(|member| is_reached(member.is_local));
-        let tasks: Vec<_> = tasks
-            .iter()
-            .copied()
-            .filter(|task| is_reached(task.is_local))
-            .collect();
-        let names = Names::new(service, use_, &described.name);
-        let group = group((overlay_id, network), names, use_, members, &tasks);
-        let hostnames = hosts::hostnames(&tasks, network, &described.name);
-        let mut task_records = hosts::short_ids(&tasks, network);
-        task_records.extend(hostnames.clone());
-        let stack = service
-            .stack
-            .as_ref()
-            .and_then(|stack| stack_scope(stack, network));
-        let stack_hosts = stack.as_ref().and_then(|stack| hosts::scope(stack.as_str()));
-        let groups = [
-            (
-                "/hosts",
-                names_only(hosts::scope(network.as_str()), &task_records),
-            ),
-            ("/stack/hosts", names_only(stack_hosts, &hostnames)),
-            ("/stack", names_only(stack, &group.records)),
-            ("", Some(group)),
-        ];
-        for (suffix, group) in groups {
-            if let (Ok(key), Some(mut group)) = (format!("{id}/{network}{suffix}").parse(), group) {
-                if !described.ipv6_names {
-                    let records = group.records.values_mut();
-                    records.for_each(|addresses| addresses.retain(IpAddr::is_ipv4));
-                }
-                entries.groups.insert(key, group);
+/// A service's settings in one network.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct NetworkLayout {
+    pub(super) id: model::NetworkId,
+    pub(super) vip: Option<Addresses>,
+    /// The DNS scope of the service's stack.
+    pub(super) stack: Option<NetworkId>,
+    /// The network's name in lower case.
+    name: String,
+    /// The service's name and aliases in lower case.
+    service_names: BTreeSet<String>,
+    local: bool,
+    ipv6_names: bool,
+}
+
+/// One backend or DNS record. `network` and `port` are indexes into the service's [`Layout`].
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Entry {
+    Backend {
+        network: usize,
+        address: IpAddr,
+        draining: bool,
+    },
+    PortBackend {
+        port: usize,
+        address: SocketAddr,
+        draining: bool,
+    },
+    /// A name resolves only to its addresses of the most preferred phase.
+    Record(RecordName, Phase, Option<IpAddr>),
+}
+
+/// A DNS name in one scope of a network.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RecordName {
+    pub(super) network: usize,
+    pub(super) kind: NameKind,
+    pub(super) name: Name,
+}
+
+/// The kinds of names, each of which has its own DNS scope.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum NameKind {
+    /// Names derived from the service's names.
+    Service,
+    /// Host names and short IDs.
+    Host,
+    /// Host names, for the containers of the same stack.
+    StackHost,
+}
+
+impl Layout {
+    /// Creates a service's layout. A port bound to another node's address is omitted: only that node publishes
+    /// it, and forwards to the tasks here.
+    pub(super) fn new(
+        service: &TableService,
+        networks: &BTreeMap<model::NetworkId, TableNetwork>,
+        is_other_node: impl Fn(IpAddr) -> bool,
+    ) -> Self {
+        let layouts = service.networks.iter().filter_map(|(id, use_)| {
+            // Skip the `ingress` network: its members are isolated from each other, so it needs no DNS names.
+            let network = networks.get(id).filter(|network| !network.ingress)?;
+            let names = std::iter::once(&service.name).chain(&use_.aliases);
+            Some(NetworkLayout {
+                id: id.clone(),
+                vip: use_.vip.map(to_overlay),
+                stack: service.stack.as_ref().and_then(|stack| stack_scope(stack, id)),
+                name: network.name.to_ascii_lowercase(),
+                service_names: names.map(|name| name.to_ascii_lowercase()).collect(),
+                local: network.local,
+                ipv6_names: network.ipv6_names,
+            })
+        });
+        let is_elsewhere =
+            |port: &PublishedPort| port.mode == PortMode::Ingress && port.host_ip.is_some_and(&is_other_node);
+        Self {
+            networks: layouts.collect(),
+            ports: service
+                .ports
+                .iter()
+                .filter(|port| !is_elsewhere(port))
+                .copied()
+                .collect(),
+            port_vip: ingress_vip(service, networks),
+        }
+    }
+
+    /// Returns the service's own entries. Its names exist even without tasks, so that a query gets an empty
+    /// response instead of being forwarded upstream.
+    pub(super) fn service_entries(&self) -> Vec<Entry> {
+        let mut entries = Vec::new();
+        for (index, network) in self.networks.iter().enumerate() {
+            let vips = network.vip.iter().flat_map(|vip| vip.iter());
+            let addresses: Vec<_> = vips.map(Some).chain([None]).collect();
+            let scope = (index, NameKind::Service, Phase::Serving);
+            entries.extend(network.records(scope, network.vip_names(), &addresses));
+            entries.extend(network.records(scope, network.tasks_names(), &[None]));
+        }
+        entries
+    }
+
+    /// Returns the entries of a task, which may be a backend, have its own names, or both.
+    pub(super) fn task_entries(
+        &self,
+        member: Option<Member<'_>>,
+        named: Option<NamedTask<'_>>,
+    ) -> Vec<Entry> {
+        let mut entries = Vec::new();
+        for (index, network) in self.networks.iter().enumerate() {
+            if let Some(member) = member.filter(|member| member.is_local || !network.local) {
+                network.add_member(index, member, &mut entries);
+            }
+            if let Some(task) = named.filter(|task| task.is_local || !network.local) {
+                network.add_names(index, task, &mut entries);
             }
         }
+        for (index, port) in self.ports.iter().enumerate() {
+            if let Some(member) = member.filter(|member| member.is_local || port.mode != PortMode::Host)
+                && let Some(target) = target_port(port, member.endpoint)
+            {
+                entries.extend(
+                    backend_addresses(member.endpoint).map(|address| Entry::PortBackend {
+                        port: index,
+                        address: SocketAddr::new(address, target),
+                        draining: member.draining,
+                    }),
+                );
+            }
+        }
+        entries
     }
-    let vip = ingress_vip(service, networks);
-    for port in &service.ports {
-        if let Some((key, published)) = published(port, vip, members) {
-            entries.ports.insert(key, published);
+}
+
+impl NetworkLayout {
+    fn add_member(&self, network: usize, member: Member<'_>, entries: &mut Vec<Entry>) {
+        let Member {
+            endpoint, draining, ..
+        } = member;
+        let addresses = self.addresses(endpoint.attachments.iter().chain(&endpoint.on_wire));
+        entries.extend(addresses.iter().flatten().map(|address| Entry::Backend {
+            network,
+            address: *address,
+            draining,
+        }));
+        if !draining {
+            let names = self.tasks_names().chain(self.slot_names(&endpoint.slot));
+            let names = names.chain(self.vip_names().filter(|_| self.vip.is_none()));
+            entries.extend(self.records((network, NameKind::Service, Phase::Serving), names, &addresses));
         }
     }
-    entries
+
+    fn add_names(&self, network: usize, task: NamedTask<'_>, entries: &mut Vec<Entry>) {
+        let addresses = self.addresses(task.names.attachments.iter());
+        let scope = |kind| (network, kind, task.phase);
+        // Publish the slot names of starting tasks too: replicas of a clustered application may need to find
+        // each other to become healthy.
+        if task.phase == Phase::Starting {
+            entries.extend(self.records(
+                scope(NameKind::Service),
+                self.slot_names(&task.names.slot),
+                &addresses,
+            ));
+        }
+        let names = task.hostnames(&self.name).chain([task.names.short_id.clone()]);
+        entries.extend(self.records(scope(NameKind::Host), names, &addresses));
+        if self.stack.is_some() {
+            entries.extend(self.records(scope(NameKind::StackHost), task.hostnames(&self.name), &addresses));
+        }
+    }
+
+    /// Returns a task's addresses in this network, as records hold them.
+    fn addresses<'a>(&self, attachments: impl Iterator<Item = &'a model::Attachment>) -> Vec<Option<IpAddr>> {
+        let here = attachments.filter(|attachment| attachment.network == self.id);
+        here.flat_map(|attachment| attachment.addresses.iter())
+            .map(Some)
+            .collect()
+    }
+
+    /// Returns a record for each pair of a name and an address.
+    fn records(
+        &self,
+        (network, kind, phase): (usize, NameKind, Phase),
+        names: impl Iterator<Item = String>,
+        addresses: &[Option<IpAddr>],
+    ) -> Vec<Entry> {
+        let is_served = |address: &&Option<IpAddr>| self.ipv6_names || address.is_none_or(|it| it.is_ipv4());
+        let mut records = Vec::new();
+        // Skip names that are not valid host names, usually because a prefix made them too long.
+        for name in names.filter_map(|name| name.parse().ok()) {
+            let name = RecordName { network, kind, name };
+            let served = addresses.iter().filter(is_served);
+            records.extend(served.map(|address| Entry::Record(name.clone(), phase, *address)));
+        }
+        records
+    }
+
+    /// Returns the names that resolve to the VIP, or to all backends if there is none.
+    fn vip_names(&self) -> impl Iterator<Item = String> {
+        let qualified = self
+            .service_names
+            .iter()
+            .filter_map(|name| in_network(name, &self.name));
+        self.service_names.iter().cloned().chain(qualified)
+    }
+
+    fn tasks_names(&self) -> impl Iterator<Item = String> {
+        self.service_names.iter().map(|name| format!("tasks.{name}"))
+    }
+
+    fn slot_names(&self, slot: &Slot) -> impl Iterator<Item = String> {
+        let slot = match slot {
+            Slot::Replica(number) => number.to_string(),
+            Slot::Node(node) => node.to_string(),
+        };
+        let names = self.service_names.iter();
+        names.flat_map(move |name| [format!("{slot}.{name}"), format!("{name}-{slot}.{name}")])
+    }
 }
 
 /// Returns a stack's DNS scope in a network. The stack's containers search it first, because other stacks on
 /// the network may use the same service names.
 pub(super) fn stack_scope(stack: &StackId, network: &model::NetworkId) -> Option<NetworkId> {
     format!("{stack}-{network}").parse().ok()
-}
-
-/// Returns a group that only has DNS records, or `None` if there are none.
-fn names_only(scope: Option<NetworkId>, records: &BTreeMap<Name, Vec<IpAddr>>) -> Option<Group> {
-    Some(Group {
-        network: scope.filter(|_| !records.is_empty())?,
-        vip: Addresses::default(),
-        backends: BTreeSet::new(),
-        draining: BTreeSet::new(),
-        records: records.clone(),
-    })
-}
-
-fn group<'a>(
-    (overlay_id, network): (NetworkId, &model::NetworkId),
-    mut names: Names,
-    use_: &TableServiceNetwork,
-    members: impl Iterator<Item = Member<'a>>,
-    tasks: &[NamedTask<'_>],
-) -> Group {
-    let vip = use_.vip.map(to_overlay).unwrap_or_default();
-    let (mut backends, mut draining) = (BTreeSet::new(), BTreeSet::new());
-    let mut served_slots = BTreeSet::new();
-    for member in members {
-        let carried = member.endpoint.attachments.iter();
-        let attachments = carried.chain(&member.endpoint.on_wire);
-        let addresses: Vec<IpAddr> = attachments
-            .filter(|attachment| attachment.network == *network)
-            .flat_map(|attachment| attachment.addresses.iter())
-            .collect();
-        if member.draining {
-            draining.extend(addresses);
-        } else {
-            if !addresses.is_empty() {
-                served_slots.insert(&member.endpoint.slot);
-            }
-            names.add(|name| format!("tasks.{name}"), &addresses);
-            names.slot(&member.endpoint.slot, &addresses);
-            backends.extend(addresses);
-        }
-    }
-    // Publish the slot names of starting tasks too: replicas of a clustered application may need to find each
-    // other to become healthy.
-    for task in tasks {
-        if task.phase == Phase::Starting && !served_slots.contains(&task.names.slot) {
-            names.slot(&task.names.slot, &task.addresses(network));
-        }
-    }
-    let service_addresses: Vec<IpAddr> = match use_.vip {
-        Some(vip) => vip.iter().collect(),
-        None => backends.iter().copied().collect(),
-    };
-    names.service(&service_addresses);
-    Group {
-        network: overlay_id,
-        vip,
-        backends,
-        draining,
-        records: names.records,
-    }
-}
-
-/// The DNS names of a service in one network.
-struct Names {
-    names: BTreeSet<String>,
-    network: String,
-    records: BTreeMap<Name, Vec<IpAddr>>,
-}
-
-impl Names {
-    fn new(service: &TableService, use_: &TableServiceNetwork, network: &str) -> Self {
-        let names = std::iter::once(&service.name).chain(&use_.aliases);
-        let names = names.map(|name| name.to_ascii_lowercase()).collect();
-        let mut all = Self {
-            names,
-            network: network.to_ascii_lowercase(),
-            records: BTreeMap::new(),
-        };
-        // Register `tasks.<service>` even without tasks, so that a query gets an empty response instead of
-        // being forwarded upstream.
-        all.add(|name| format!("tasks.{name}"), &[]);
-        all
-    }
-
-    fn service(&mut self, addresses: &[IpAddr]) {
-        self.add(str::to_owned, addresses);
-        for name in &self.names {
-            if let Some(name) = in_network(name, &self.network) {
-                add_record(&mut self.records, &name, addresses);
-            }
-        }
-    }
-
-    fn slot(&mut self, slot: &Slot, addresses: &[IpAddr]) {
-        let slot = match slot {
-            Slot::Replica(number) => number.to_string(),
-            Slot::Node(node) => node.to_string(),
-        };
-        self.add(|name| format!("{slot}.{name}"), addresses);
-        self.add(|name| format!("{name}-{slot}.{name}"), addresses);
-    }
-
-    fn add(&mut self, form: impl Fn(&str) -> String, addresses: &[IpAddr]) {
-        for name in &self.names {
-            add_record(&mut self.records, &form(name), addresses);
-        }
-    }
-}
-
-pub(super) fn add_record(records: &mut BTreeMap<Name, Vec<IpAddr>>, name: &str, addresses: &[IpAddr]) {
-    // Skip names that are not valid host names, usually because a prefix made them too long.
-    if let Ok(name) = name.parse::<Name>() {
-        records.entry(name).or_default().extend(addresses);
-    }
 }
 
 /// Returns `<service>.<network>`, such as `web.front`, as in Docker. Returns `None` if that could collide
@@ -238,36 +279,6 @@ pub(crate) fn protocol(protocol: model::Protocol) -> Protocol {
         model::Protocol::Udp => Protocol::Udp,
         model::Protocol::Sctp => Protocol::Sctp,
     }
-}
-
-fn published(port: &PublishedPort, vip: Addresses, members: &[Member<'_>]) -> Option<(PortKey, Published)> {
-    let key = PortKey {
-        protocol: protocol(port.protocol),
-        address: port.host_ip,
-        port: port.published,
-    };
-    let host_mode = port.mode == PortMode::Host;
-    let reached = members.iter().filter(|member| member.is_local || !host_mode);
-    let targets: Vec<_> = reached
-        .filter_map(|member| Some((member, target_port(port, member.endpoint)?)))
-        .collect();
-    if host_mode && targets.is_empty() {
-        return None;
-    }
-    let mut published = Published {
-        // A host-mode port has a single task, and packets go to it directly.
-        vip: if host_mode { Addresses::default() } else { vip },
-        ..Published::default()
-    };
-    for (member, target) in targets {
-        let sockets = backend_addresses(member.endpoint).map(|address| SocketAddr::new(address, target));
-        if member.draining {
-            published.draining.extend(sockets);
-        } else {
-            published.backends.extend(sockets);
-        }
-    }
-    Some((key, published))
 }
 
 /// Returns the container port to which `port` forwards for this task. A task of an older revision uses its

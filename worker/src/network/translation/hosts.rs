@@ -1,14 +1,10 @@
-//! Translates the host names and short IDs of a service's tasks into DNS records.
+//! The host names and short IDs of a service's tasks.
 //!
-//! These records have their own DNS scope, which containers search after all their networks. A host name that
+//! Their records have their own DNS scope, which containers search after all their networks. A host name that
 //! equals a service name therefore never shadows it, and never adds an unhealthy task to its addresses.
 
-use super::build::add_record;
 use shoal_core::dispatcher::TableNames;
-use shoal_core::model;
-use shoal_overlay_net::desired::{Name, NetworkId};
-use std::collections::BTreeMap;
-use std::net::IpAddr;
+use shoal_overlay_net::desired::NetworkId;
 
 /// A task that has DNS names, whether or not it is healthy.
 #[derive(Clone, Copy, Debug)]
@@ -29,56 +25,17 @@ pub(super) enum Phase {
 }
 
 impl NamedTask<'_> {
-    pub(super) fn addresses(&self, network: &model::NetworkId) -> Vec<IpAddr> {
-        let attachments = self.names.attachments.iter();
-        attachments
-            .filter(|attachment| attachment.network == *network)
-            .flat_map(|attachment| attachment.addresses.iter())
-            .collect()
+    /// Returns the configured host names in lower case, both bare and qualified by the network's name.
+    pub(super) fn hostnames(&self, network: &str) -> impl Iterator<Item = String> {
+        self.names.hostnames.iter().flat_map(move |hostname| {
+            let hostname = hostname.to_ascii_lowercase();
+            let qualified = (!hostname.contains('.')).then(|| format!("{hostname}.{network}"));
+            std::iter::once(hostname).chain(qualified)
+        })
     }
 }
 
 /// Returns the DNS scope that holds the host names of a network, or of a stack in a network.
 pub(super) fn scope(network: &str) -> Option<NetworkId> {
     format!("{network}-hosts").parse().ok()
-}
-
-/// Returns the records of the tasks' configured host names, both bare and qualified by the network name.
-pub(super) fn hostnames(
-    tasks: &[NamedTask<'_>],
-    network: &model::NetworkId,
-    network_name: &str,
-) -> BTreeMap<Name, Vec<IpAddr>> {
-    let mut by_phase: Vec<_> = tasks
-        .iter()
-        .filter(|task| !task.names.hostnames.is_empty())
-        .collect();
-    by_phase.sort_by_key(|task| task.phase);
-    let mut first_phase = BTreeMap::new();
-    let mut records = BTreeMap::new();
-    for task in by_phase {
-        let addresses = task.addresses(network);
-        for hostname in task.names.hostnames.iter().filter(|_| !addresses.is_empty()) {
-            let hostname = hostname.to_ascii_lowercase();
-            if *first_phase.entry(hostname.clone()).or_insert(task.phase) != task.phase {
-                continue;
-            }
-            add_record(&mut records, &hostname, &addresses);
-            if !hostname.contains('.') {
-                let qualified = format!("{hostname}.{}", network_name.to_ascii_lowercase());
-                add_record(&mut records, &qualified, &addresses);
-            }
-        }
-    }
-    records
-}
-
-/// Returns the records of the tasks' short IDs.
-pub(super) fn short_ids(tasks: &[NamedTask<'_>], network: &model::NetworkId) -> BTreeMap<Name, Vec<IpAddr>> {
-    let mut records = BTreeMap::new();
-    for task in tasks {
-        add_record(&mut records, &task.names.short_id, &task.addresses(network));
-    }
-    records.retain(|_, addresses| !addresses.is_empty());
-    records
 }

@@ -8,9 +8,8 @@ use shoal_core::dispatcher::{NetworkTables, TablePlacement, TablesDiff};
 use shoal_core::model::{Addresses, NodeId};
 use shoal_overlay_net::desired::{Mesh, OtherNodes, Tunnel};
 use shoal_overlay_net::wireguard::PublicKey;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::Arc;
 
 /// UDP port of the tunnel between nodes, if the managers specify none.
 const DEFAULT_PORT: u16 = 2378;
@@ -23,14 +22,12 @@ pub(super) fn remove_changed(others: &mut OtherNodes, held: &NetworkTables, diff
     for placement in diff.places.keys().filter_map(|task| held.places.get(task)) {
         let node = held.nodes.get(&placement.node);
         if let Some(node) = node {
-            let take = |addresses: &mut BTreeMap<IpAddr, Arc<BTreeSet<IpAddr>>>, all: &[Addresses]| {
-                if let Some(addresses) = addresses.get_mut(&node.address) {
-                    let addresses = Arc::make_mut(addresses);
-                    addresses.retain(|address| !flatten(all).any(|gone| gone == *address));
-                }
-            };
-            take(&mut others.nodes, &placement.addresses);
-            take(&mut others.encrypted, &placement.encrypted);
+            others
+                .nodes
+                .remove_addresses(node.address, flatten(&placement.addresses));
+            others
+                .encrypted
+                .remove_addresses(node.address, flatten(&placement.encrypted));
         }
     }
 }
@@ -67,9 +64,7 @@ pub(super) fn add_changed(
             port: held.data_path_port.unwrap_or(DEFAULT_PORT),
             id: tunnel_id(&held.pools),
         }),
-        nodes: remote_nodes()
-            .map(|node| (node.address, Arc::default()))
-            .collect(),
+        nodes: remote_nodes().map(|node| node.address).collect(),
         mesh: local.filter(|node| node.key.is_some()).map(|node| Mesh {
             port: MESH_PORT,
             next_key: node.next_key.map(|key| PublicKey(key.0)),
@@ -80,9 +75,7 @@ pub(super) fn add_changed(
         next_keys: remote_nodes()
             .filter_map(|node| Some((node.address, PublicKey(node.next_key?.0))))
             .collect(),
-        encrypted: remote_nodes()
-            .map(|node| (node.address, Arc::default()))
-            .collect(),
+        encrypted: remote_nodes().map(|node| node.address).collect(),
         ..OtherNodes::default()
     };
     held.places
@@ -94,11 +87,11 @@ fn add_placement(others: &mut OtherNodes, held: &NetworkTables, placement: &Tabl
     let Some(node) = held.nodes.get(&placement.node) else {
         return;
     };
-    if let Some(addresses) = others.nodes.get_mut(&node.address) {
-        Arc::make_mut(addresses).extend(flatten(&placement.addresses));
-    }
-    if let Some(addresses) = others.encrypted.get_mut(&node.address) {
-        Arc::make_mut(addresses).extend(flatten(&placement.encrypted));
+    if others.nodes.contains_key(&node.address) {
+        others.nodes.insert(node.address, flatten(&placement.addresses));
+        others
+            .encrypted
+            .insert(node.address, flatten(&placement.encrypted));
     }
 }
 
@@ -166,11 +159,8 @@ mod tests {
         let tables = translation.tables();
         let nodes = tables.others.nodes.iter();
         let lines = nodes.map(|(node, addresses)| {
-            let sealed = &tables.others.encrypted[node];
-            let addresses = addresses
-                .iter()
-                .chain(&**sealed)
-                .filter(|address| address.is_ipv4());
+            let sealed = tables.others.encrypted.get(node).unwrap();
+            let addresses = addresses.iter().chain(sealed).filter(|address| address.is_ipv4());
             let addresses: Vec<String> = addresses.map(IpAddr::to_string).collect();
             format!("{node}: {}", addresses.join(" "))
         });

@@ -1,12 +1,13 @@
 //! Tests that compare the cluster's tables with their translation for the overlay.
 
+mod incremental;
 mod names;
 
 use super::*;
 use crate::testing::network::{INGRESS, NET, TablesBuilder, at, attachment, network, node, service, task};
 use shoal_core::dispatcher::TableNode;
 use shoal_core::model::{PortMode, PublishedPort, Slot};
-use shoal_overlay_net::desired::Published;
+use shoal_overlay_net::desired::{OrdSet, Published};
 use std::net::{IpAddr, SocketAddr};
 
 fn side() -> NodeNetConfig {
@@ -28,7 +29,7 @@ fn lines(tables: &Tables) -> Vec<String> {
     };
     let mut lines = Vec::new();
     for group in tables.groups.values() {
-        let both = |set: &BTreeSet<IpAddr>| list(&set.iter().copied().collect::<Vec<_>>());
+        let both = |set: &OrdSet<IpAddr>| list(&set.iter().copied().collect::<Vec<_>>());
         let vip: Vec<IpAddr> = group.vip.iter().collect();
         lines.push(format!(
             "vip {} -> {} draining {}",
@@ -36,8 +37,8 @@ fn lines(tables: &Tables) -> Vec<String> {
             both(&group.backends),
             both(&group.draining)
         ));
-        let records = group.records.iter();
-        lines.extend(records.map(|(name, addresses)| format!("{name} = {}", list(addresses))));
+        let records = group.records.by_name().into_iter();
+        lines.extend(records.map(|(name, addresses)| format!("{name} = {}", list(&addresses))));
     }
     lines.extend(
         tables
@@ -49,7 +50,7 @@ fn lines(tables: &Tables) -> Vec<String> {
 }
 
 fn port_line(key: &PortKey, published: &Published) -> String {
-    let both = |set: &BTreeSet<SocketAddr>| {
+    let both = |set: &OrdSet<SocketAddr>| {
         let words: Vec<String> = set.iter().map(SocketAddr::to_string).collect();
         words.join(",")
     };
@@ -86,8 +87,8 @@ fn service_has_names_vip_and_task_addresses() {
             "app_web-1.app_web = 10.1.0.1,fd00::1",
             "app_web-2.app_web = 10.1.0.2,fd00::2",
             "app_web.net1 = 10.1.0.101,fd00::65",
-            "tasks.app_web = 10.1.0.2,fd00::2,10.1.0.1,fd00::1",
-            "tasks.web = 10.1.0.2,fd00::2,10.1.0.1,fd00::1",
+            "tasks.app_web = 10.1.0.1,10.1.0.2,fd00::1,fd00::2",
+            "tasks.web = 10.1.0.1,10.1.0.2,fd00::1,fd00::2",
             "web = 10.1.0.101,fd00::65",
             "web-1.web = 10.1.0.1,fd00::1",
             "web-2.web = 10.1.0.2,fd00::2",
@@ -185,9 +186,9 @@ fn stack_names_are_searched_first() {
         let in_scope = |scope: NetworkId| {
             let overlay = translation.tables();
             let groups = overlay.groups.values().filter(|group| group.network == scope);
-            let vips = groups.filter_map(|group| group.records.get("web"));
+            let vips = groups.filter_map(|group| group.records.by_name().remove("web"));
             let vips = vips.flatten().filter(|address| address.is_ipv4());
-            vips.map(IpAddr::to_string).collect::<Vec<_>>().join(" ")
+            vips.map(|vip| vip.to_string()).collect::<Vec<_>>().join(" ")
         };
         scopes.map(in_scope).collect()
     };
@@ -394,7 +395,7 @@ fn unchanged_entries_stay_shared() {
     let shared = |before: &Tables, after: &Tables| {
         let groups = before.groups.iter();
         let groups = groups
-            .filter(|(key, group)| Arc::ptr_eq(group, &after.groups[*key]))
+            .filter(|(key, group)| Arc::ptr_eq(group, &after.groups[key.as_str()]))
             .count();
         let ports = before.ports.iter();
         let ports = ports

@@ -11,7 +11,7 @@ fn resolve(translation: &Translation, name: &str) -> Vec<u8> {
     let records = scopes.iter().map(|scope| {
         let groups = tables.groups.values().filter(|group| group.network == *scope);
         groups
-            .filter_map(|group| group.records.get(name))
+            .filter_map(|group| group.records.by_name().remove(name))
             .collect::<Vec<_>>()
     });
     let first = records.into_iter().find(|records| !records.is_empty());
@@ -58,7 +58,7 @@ fn unhealthy_task_has_names_but_is_not_a_backend() {
     let mut ended = sketch.tables();
     ended.places.clear();
     translation.update(at(3), &difference(&sketch.tables(), &full_diff(&ended)));
-    assert!(resolve(&translation, "peer-2").is_empty() && translation.named.is_empty());
+    assert!(resolve(&translation, "peer-2").is_empty() && translation.members.is_empty());
 }
 
 #[test]
