@@ -150,7 +150,7 @@ fn vip_number(service: u16) -> u16 {
     256 + service * (ENDPOINTS + 1)
 }
 
-fn addresses(number: u16) -> Outcome<Addresses> {
+pub(crate) fn addresses(number: u16) -> Outcome<Addresses> {
     let [high, low] = number.to_be_bytes();
     Ok(Addresses {
         v4: Some([10, 128, high, low].into()),
@@ -158,14 +158,14 @@ fn addresses(number: u16) -> Outcome<Addresses> {
     })
 }
 
-fn network_id() -> NetworkId {
+pub(crate) fn network_id() -> NetworkId {
     NetworkId::mint(&mut IdGen::from_number(3))
 }
 
-fn service_id(service: u16) -> ServiceId {
+pub(crate) fn service_id(service: u16) -> ServiceId {
     ServiceId::mint(&mut IdGen::from_number(u64::from(service)))
 }
 
-fn task_id(number: u16) -> TaskId {
+pub(crate) fn task_id(number: u16) -> TaskId {
     TaskId::mint(&mut IdGen::from_number(u64::from(number)))
 }

@@ -5,11 +5,13 @@
 //! - `change MS`: from sending the update until the worker has stored and applied it and reads again.
 //! - `asking MS`: the same without an update, that is, the round trip.
 //! - `disk MS`: storing such an update, alone.
+//! - `replace-SIZE MS` and `burst-SIZE MS`: CPU time per replaced task of one service; see `replace`.
 
 #![expect(clippy::print_stdout, reason = "a command-line tool")]
 
 mod cluster;
 mod manager;
+mod replace;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -132,7 +134,7 @@ async fn changes(session: &mut Session) -> Outcome<()> {
         session.sync().await?;
         println!("asking {}", millis(start));
     }
-    Ok(())
+    replace::measure(session).await
 }
 
 /// Measures only the time that it takes to store a change on disk.

@@ -1,5 +1,5 @@
-//! Benchmarks programming a node's network: applying 1,000 services at once, and changing one endpoint among
-//! them.
+//! Benchmarks programming a node's network: applying 1,000 services at once, changing one endpoint among
+//! them, and replacing the tasks of one large service.
 //!
 //! The benchmark programs of the network library and the worker do this in private namespaces.
 
@@ -35,5 +35,19 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
             worker.median("disk ")?,
             network.median("one ")?,
         ),
-    })
+    })?;
+    for (size, label) in [(50, "50"), (500, "500"), (5_000, "5,000")] {
+        report.add(Figure {
+            name: &format!("CPU per replaced task and node, service of {label} endpoints"),
+            unit: "ms",
+            better: Better::Less,
+            samples: worker.samples(&format!("replace-{size} ")),
+            remark: format!(
+                "worker and shoal-net, four updates, 20 other nodes, a published port, unencrypted; if the \
+                 updates arrive at once: {:.2} ms; includes the benchmark's manager",
+                worker.median(&format!("burst-{size} "))?,
+            ),
+        })?;
+    }
+    Ok(())
 }
