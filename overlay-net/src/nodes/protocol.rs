@@ -433,7 +433,7 @@ pub(super) fn same_nodes(old: &OtherNodes, new: &OtherNodes) -> bool {
     (old.tunnel, old.mesh) == (new.tunnel, new.mesh)
         && old.down == new.down
         && old.keys == new.keys
-        && old.nodes.keys().eq(new.nodes.keys())
+        && old.nodes.has_same_nodes(&new.nodes)
 }
 
 /// Sets or removes a node's entry. Returns whether that changed it.

@@ -141,7 +141,7 @@ fn host_reaches_only_published_ports_of_remote_networks() {
         tables
             .others
             .nodes
-            .insert(other.underlay, Arc::new(other.container_addresses.clone()));
+            .insert(other.underlay, other.container_addresses.clone());
         node.net.apply(Arc::new(tables)).await.unwrap();
         for address in [Ipv4Addr::LOCALHOST.into(), node.underlay] {
             let answer = request_tcp(&node.host, address, PORT.port).await;

@@ -217,7 +217,7 @@ fn udp_flow_stays_with_draining_backend() {
             assert!(exchange(&socket(&world.host)).await.starts_with("new "));
         }
         // Once the backend has stopped, the client gets another one.
-        world.change(|tables| change(tables, BTreeSet::new())).await;
+        world.change(|tables| change(tables, Default::default())).await;
         assert!(exchange(&known).await.starts_with("new "));
     });
 }

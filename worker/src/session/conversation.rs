@@ -103,7 +103,7 @@ pub(super) struct Session<'a> {
     /// The updates that wait for `applying`, each with its history ID.
     queued: VecDeque<(AssignmentUpdate, u64)>,
     /// A message, or the end of the session, that must wait for all earlier updates.
-    deferred: Option<Result<v1::SessionDown, SessionOutcome>>,
+    deferred: Option<Box<Result<v1::SessionDown, SessionOutcome>>>,
     /// When and why to request the full assignment set.
     resync: Option<(Instant, String)>,
 }
@@ -291,7 +291,7 @@ impl<'a> Session<'a> {
     ) -> Result<(), SessionOutcome> {
         let down = message.as_ref().ok().and_then(|message| message.down.as_ref());
         if self.applying.is_some() && !matches!(down, Some(Down::Assignments(_) | Down::ReportsTaken(_))) {
-            self.deferred = Some(message);
+            self.deferred = Some(Box::new(message));
             return Ok(());
         }
         self.handle_message(message?).await
@@ -391,7 +391,7 @@ impl<'a> Session<'a> {
         self.handle_applied(result)?;
         self.apply_next().await?;
         match self.deferred.take() {
-            Some(message) => self.receive(message).await,
+            Some(message) => self.receive(*message).await,
             None => Ok(()),
         }
     }
