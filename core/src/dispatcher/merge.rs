@@ -1,6 +1,6 @@
 //! Merges consecutive assignment diffs, so that a slow worker receives only the latest state of each object.
 
-use super::{Assignments, TablesDiff};
+use super::Assignments;
 use std::collections::BTreeSet;
 
 impl Assignments {
@@ -14,23 +14,6 @@ impl Assignments {
         self.removed.retain(|id| !superseded.contains(id));
         self.tasks.extend(next.tasks);
         self.removed.extend(next.removed);
-        let TablesDiff {
-            pools,
-            data_path_port,
-            networks,
-            services,
-            endpoints,
-            nodes,
-            places,
-        } = next.tables;
-        let tables = &mut self.tables;
-        if pools.is_some() {
-            (tables.pools, tables.data_path_port) = (pools, data_path_port);
-        }
-        tables.networks.extend(networks);
-        tables.services.extend(services);
-        tables.endpoints.extend(endpoints);
-        tables.nodes.extend(nodes);
-        tables.places.extend(places);
+        self.tables.merge(next.tables);
     }
 }
