@@ -29,6 +29,8 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
 
+const MAX_JOIN_ATTEMPTS: u32 = 10;
+
 /// The state that outlives a session.
 pub(crate) struct Worker {
     pub(crate) managers: Managers,
@@ -49,8 +51,7 @@ impl Worker {
     ) -> Outcome<Self> {
         let description = describe(number);
         let joining = Managers::joining(vec![manager], &token.parse::<JoinToken>()?)?;
-        let mut ca = CaClient::new(joining.connect().await?.channel);
-        ca.get_root_certificate(v1::GetRootCertificateRequest {}).await?;
+        let mut ca = reach_ca(&joining).await?;
         let key = NewKey::generate()?;
         let request = v1::JoinRequest {
             token: token.to_owned(),
@@ -109,6 +110,24 @@ impl Worker {
             ended = session.run(self) => ended,
             ended = follow_changes(channel()) => ended,
             _ = managers.failover(connection, PROBE_PERIOD) => Err("the manager's machine is unreachable".into()),
+        }
+    }
+}
+
+/// Connects and fetches the root certificate. A busy manager limits the connections of one address, which all these
+/// workers share.
+async fn reach_ca(joining: &Managers) -> Outcome<CaClient<Channel>> {
+    let mut attempts = 0;
+    loop {
+        let attempt = async {
+            let mut ca = CaClient::new(joining.connect().await?.channel);
+            ca.get_root_certificate(v1::GetRootCertificateRequest {}).await?;
+            Outcome::Ok(ca)
+        };
+        attempts += 1;
+        match attempt.await {
+            Err(_) if attempts < MAX_JOIN_ATTEMPTS => sleep(PROBE_PERIOD).await,
+            result => return result,
         }
     }
 }

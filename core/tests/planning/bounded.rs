@@ -35,10 +35,13 @@ fn replicated(replicas: u32) -> ServiceSpec {
 }
 
 fn job(completions: u32) -> ServiceSpec {
-    large(Mode::ReplicatedJob {
-        completions,
-        concurrent: completions,
-    })
+    world::service(
+        "large",
+        Mode::ReplicatedJob {
+            completions,
+            concurrent: completions,
+        },
+    )
 }
 
 fn scale(replicas: u32) -> Request {

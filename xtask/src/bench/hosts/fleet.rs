@@ -174,7 +174,7 @@ impl Fleet {
 
     fn remove(&mut self, tasks: u32, report: &mut Report) -> Result<()> {
         let (writer, start) = (self.start_writes()?, Instant::now());
-        self.cluster.hosts[0].shoal(&["service", "rm", "--detach", "fleet"])?;
+        self.cluster.hosts[0].shoal(&["service", "rm", "fleet"])?;
         let time = self.wait_for("assigned", 0, start)?;
         add(
             report,
