@@ -2,7 +2,7 @@
 //! disconnected whenever they connected.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use shoal_overlay_net::desired::{PortKey, Protocol};
 use shoal_overlay_net::rtnl::RouteSocket;
@@ -34,6 +34,14 @@ async fn full_checks(world: &World, host: u8) -> u64 {
 fn replacing_containers_needs_no_full_check() {
     with_host(|mut world| async move {
         let client = world.container(10, &["blue"]).await;
+        // The end of duplicate address detection changes the host's routes, which does need a full check.
+        until("the uplink has its link-local address", || async {
+            let addresses = RouteSocket::open().unwrap().local_v6_addresses().unwrap();
+            addresses
+                .iter()
+                .any(|address| matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local()))
+        })
+        .await;
         let links = router_links(&world);
         let before = full_checks(&world, 11).await;
         for host in 20..25 {
