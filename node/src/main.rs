@@ -45,6 +45,7 @@ fn run(args: NodeArgs) -> anyhow::Result<()> {
     file_limit::raise();
     core_dump::disable();
     priority::raise_session();
+    priority::raise_thread();
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads.min(MAX_WORKER_THREADS))
