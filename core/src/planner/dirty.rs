@@ -459,13 +459,7 @@ impl DirtySet {
     ) -> usize {
         scheduler.node_changed(node);
         // Tasks on a down node count as stopped, which may unblock updates, recoveries and removals.
-        for service in &self.updating {
-            self.updates.insert(service.clone());
-            let census = self.censuses.get(service).into_iter();
-            let unscheduled = census.flat_map(|census| census.update.unscheduled());
-            self.slots
-                .extend(unscheduled.map(|slot| (service.clone(), slot.clone())));
-        }
+        self.updates.extend(self.updating.iter().cloned());
         self.slots
             .extend(std::mem::take(&mut self.recovering).into_values().flatten());
         self.removals

@@ -3,7 +3,7 @@
 //!
 //! The totals are adjusted slot by slot, so one report costs the same in a service of any size.
 
-use super::stage::{SlotProgress, Stage, Urgency};
+use super::stage::{SlotProgress, Stage, Urgency, is_pinned_to_unschedulable_nodes};
 use crate::{
     model::{FailureAction, NodeId, RevisionKey, Service, Slot, Task, TaskId, Timestamp, UpdateConfig},
     orchestrator::{census::set_member, slot::is_updating},
@@ -27,8 +27,10 @@ pub(crate) struct UpdateProgress {
     /// Number of blocked slots by node.
     blocking_nodes: BTreeMap<NodeId, usize>,
     delay_ends: BTreeSet<(Timestamp, Slot)>,
-    skipped: BTreeSet<Slot>,
-    unplaced: BTreeSet<Slot>,
+    /// The fields of each `Stage::MaybePinned`.
+    maybe_pinned: BTreeSet<(TaskId, bool)>,
+    skipped: usize,
+    unplaced: usize,
     failed: BTreeSet<(Slot, TaskId)>,
     occupied: usize,
     in_progress: usize,
@@ -49,11 +51,6 @@ impl UpdateProgress {
             self.account(slot, &now, true);
             self.slots.insert(slot.clone(), now);
         }
-    }
-
-    /// Returns the slots whose new task has no node. A change of any node can change their stage.
-    pub(crate) fn unscheduled(&self) -> impl Iterator<Item = &Slot> {
-        self.skipped.iter().chain(&self.unplaced)
     }
 
     /// Returns the slots to replace, in order.
@@ -88,14 +85,23 @@ impl UpdateProgress {
     /// are skipped as had no running task before the update, but only if a new task needs no more room than an old
     /// one.
     pub(super) fn in_progress_and_skipped(&self, view: &StoreView, service: &Service) -> (usize, usize) {
-        let mut excused = self.unplaced.len().min(self.idle_before);
+        let (mut skipped, mut unplaced, mut idle_before) = (self.skipped, self.unplaced, self.idle_before);
+        for (task, was_idle) in &self.maybe_pinned {
+            if view
+                .task(task)
+                .is_some_and(|task| is_pinned_to_unschedulable_nodes(view, task))
+            {
+                skipped += 1;
+            } else {
+                unplaced += 1;
+                idle_before += usize::from(*was_idle);
+            }
+        }
+        let mut excused = unplaced.min(idle_before);
         if excused > 0 && !self.needs_no_more_room(view, service) {
             excused = 0;
         }
-        (
-            self.in_progress + self.unplaced.len() - excused,
-            self.skipped.len() + excused,
-        )
+        (self.in_progress + unplaced - excused, skipped + excused)
     }
 
     /// Returns a failed task if the failure ratio is exceeded and the failure action is not `continue`.
@@ -156,8 +162,11 @@ impl UpdateProgress {
                 }
             }
             Stage::Blocked(node) => adjust_entry(&mut self.blocking_nodes, node, is_added),
-            Stage::Skipped => set_member(&mut self.skipped, slot.clone(), is_added),
-            Stage::Unplaced => set_member(&mut self.unplaced, slot.clone(), is_added),
+            Stage::Skipped => adjust(&mut self.skipped, is_added),
+            Stage::MaybePinned { task, was_idle } => {
+                set_member(&mut self.maybe_pinned, (task.clone(), *was_idle), is_added);
+            }
+            Stage::Unplaced => adjust(&mut self.unplaced, is_added),
             Stage::InProgress => adjust(&mut self.in_progress, is_added),
             Stage::Replaced(until) => set_member(&mut self.delay_ends, (*until, slot.clone()), is_added),
             Stage::Vacant | Stage::Unaffected => {}

@@ -45,8 +45,11 @@ pub(super) enum Stage {
     },
     /// An old task keeps running on this unschedulable node.
     Blocked(NodeId),
-    /// The new task is pinned to unschedulable nodes.
+    /// The new task is tied to an unschedulable node.
     Skipped,
+    /// This new task found no node and has mounts. Whether its data pins it to unschedulable nodes depends on other
+    /// slots and services, so that is decided on each pass.
+    MaybePinned { task: TaskId, was_idle: bool },
     /// The new task found no node for another reason.
     Unplaced,
     /// The new task has neither run nor failed yet.
@@ -122,8 +125,12 @@ fn stage(
         if let Some(node) = kept.and_then(|old| old.node.clone()) {
             return (Stage::Blocked(node), false);
         }
-        if awaits_unschedulable_node(view, newest) {
+        if has_unschedulable_node(view, newest) {
             return (Stage::Skipped, false);
+        }
+        if !service.spec.task.container.mounts.is_empty() {
+            let (task, was_idle) = (newest.id.clone(), !was_serving);
+            return (Stage::MaybePinned { task, was_idle }, false);
         }
         Stage::Unplaced
     } else if (replaced.is_some() || !newest.is_unassigned()) && new.iter().any(|task| is_live(task)) {
@@ -154,14 +161,13 @@ fn old_stage(view: &StoreView, service: &Service, slot: &Slot, tasks: &[Arc<Task
     }
 }
 
-/// Returns whether the task is pinned to nodes that are currently unschedulable.
-fn awaits_unschedulable_node(view: &StoreView, task: &Task) -> bool {
+/// Returns whether the task's data is only on nodes that are currently unschedulable.
+pub(super) fn is_pinned_to_unschedulable_nodes(view: &StoreView, task: &Task) -> bool {
     let locations = volumes::locations(view, task);
-    has_unschedulable_node(view, task)
-        || (!locations.is_empty()
-            && locations
-                .iter()
-                .all(|location| is_unschedulable(view, &location.node)))
+    !locations.is_empty()
+        && locations
+            .iter()
+            .all(|location| is_unschedulable(view, &location.node))
 }
 
 /// Returns when the task's outcome became known: when it started, or else when it ended.
