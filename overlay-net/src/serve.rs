@@ -297,6 +297,7 @@ impl Server {
         let endpoint = Endpoint::serve(&self.shared, client, sockets).map_err(|error| error.to_string())?;
         let port = endpoint.port();
         self.endpoints.insert(id.clone(), endpoint);
+        self.checks.listen(&self.router.path);
         Ok(port)
     }
 

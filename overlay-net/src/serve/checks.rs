@@ -49,7 +49,10 @@ impl Checks {
     ) -> Vec<EndpointId> {
         if endpoints.is_empty() {
             self.listener = None;
-        } else if self.may_have_deletions(router) {
+        } else {
+            self.listen(router);
+        }
+        if self.may_have_deletions() {
             self.sweep_rounds = ROUNDS_PER_SWEEP;
         }
         let count = match self.sweep_rounds {
@@ -60,13 +63,20 @@ impl Checks {
         self.redirects.advance(endpoints, count)
     }
 
-    /// Returns false only if no redirect was deleted since the last call.
-    fn may_have_deletions(&mut self, router: &Path) -> bool {
-        let Some(listener) = &mut self.listener else {
+    /// Subscribes to notifications, unless that is already done. Earlier deletions need a sweep.
+    pub(super) fn listen(&mut self, router: &Path) {
+        if self.listener.is_none() {
             let open =
                 |router: Namespace| router.enter(|| Listener::open(Protocol::Netfilter, &TABLE_GROUPS));
             self.listener = Namespace::open(router).and_then(open).ok().and_then(Result::ok);
-            return true;
+            self.sweep_rounds = ROUNDS_PER_SWEEP;
+        }
+    }
+
+    /// Returns whether notifications report a deleted redirect, or were lost.
+    fn may_have_deletions(&mut self) -> bool {
+        let Some(listener) = &mut self.listener else {
+            return false;
         };
         let mut deleted = false;
         let complete = listener.drain(|notification| deleted |= deletes_redirect(&notification));
