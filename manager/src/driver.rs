@@ -240,14 +240,18 @@ impl Driver {
     }
 
     fn perform_all(&mut self, outputs: Vec<Output>) -> Option<DriverExit> {
+        let is_reply = |output: &Output| matches!(output, Output::Reply { .. } | Output::Read { .. });
+        let (replies, others): (Vec<_>, Vec<_>) = outputs.into_iter().partition(is_reply);
         let mut exit = None;
-        for output in outputs {
-            if let Some(reason) = self.perform(output) {
-                exit = Some(DriverExit::Stopped(reason));
-            }
+        for output in others {
+            exit = self.perform(output).or(exit);
         }
         self.publish_applied_index();
-        exit
+        // Replies go last, so that their callers see the applied state even if its entries caused no events.
+        for reply in replies {
+            exit = self.perform(reply).or(exit);
+        }
+        exit.map(DriverExit::Stopped)
     }
 
     /// Publishes the applied index. Entries without changes produce no events, but readers must still see the
@@ -278,7 +282,6 @@ impl Driver {
             Output::Peer { to, message } => self.outbox.send_peer(to, *message),
             Output::Reply { token, result } => self.send_reply(token, result),
             Output::Read { token, result } => {
-                self.publish_applied_index();
                 if let Some(reply) = self.readers.remove(&token) {
                     drop(reply.send(result.map(|()| self.machine.view())));
                 }
