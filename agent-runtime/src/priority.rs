@@ -6,7 +6,8 @@
 use std::cell::Cell;
 use std::{fs, io};
 
-use rustix::process::{getpid, getpriority_process, getsid, setpriority_process};
+use nix::unistd::{getpid, getsid};
+use rustix::process::{getpriority_process, setpriority_process};
 use rustix::thread::gettid;
 
 use crate::sys;
@@ -30,6 +31,7 @@ pub fn raise_thread() {
 /// Outside a CPU cgroup, the kernel first divides the CPU between sessions (`sched_autogroup_enabled`), and
 /// every shim has its own. A thread's priority only counts within its session.
 pub fn raise_session() {
+    // The session ID is 0 if the leader is outside this PID namespace, which rustix cannot represent.
     if getsid(None) == Ok(getpid())
         && getpriority_process(None) == Ok(0)
         && let Err(error) = fs::write("/proc/self/autogroup", NICE.to_string())
