@@ -302,20 +302,12 @@ impl Task {
             // If the queue is full, the other node retransmits its request.
             Output::Leaving(addresses) => drop(self.leaving.try_send(addresses)),
             Output::Unreachable(silent) => {
-                let port = self.port();
-                let silent = silent.into_iter();
-                let silent: BTreeMap<_, _> = silent
-                    .filter_map(|(node, silence)| Some((self.advertised_address(node)?, silence)))
-                    .collect();
+                let (port, silent) = (self.port(), self.by_advertised_address(silent));
                 self.status_tx
                     .send_if_modified(|status| status.update_unreachable(port, silent));
             }
             Output::Degraded(defective) => {
-                let port = self.port();
-                let defective = defective.into_iter();
-                let defective: BTreeMap<_, _> = defective
-                    .filter_map(|(node, defect)| Some((self.advertised_address(node)?, defect)))
-                    .collect();
+                let (port, defective) = (self.port(), self.by_advertised_address(defective));
                 self.status_tx
                     .send_if_modified(|status| status.update_degraded(port, defective));
             }
@@ -338,10 +330,8 @@ impl Task {
 
     /// Logs the nodes that did not confirm in time, which helps to explain a refused connection.
     fn log_timeout(&self, nodes: BTreeSet<IpAddr>, condition: &Condition) {
-        let nodes: Vec<_> = nodes
-            .into_iter()
-            .filter_map(|node| self.advertised_address(node))
-            .collect();
+        let nodes = self.by_advertised_address(nodes.into_iter().map(|node| (node, ())).collect());
+        let nodes = nodes.keys();
         let (addresses, consequence) = match condition {
             Condition::Unserved(none) if none.is_empty() => {
                 (none, "still have encrypted connections in flight to this node")
@@ -365,13 +355,15 @@ impl Task {
         }
     }
 
-    /// Maps a node's address on this transport to its advertised address.
-    fn advertised_address(&self, node: IpAddr) -> Option<IpAddr> {
+    /// Replaces each node's address on this transport by its advertised address.
+    fn by_advertised_address<T>(&self, mut nodes: BTreeMap<IpAddr, T>) -> BTreeMap<IpAddr, T> {
         match self.transport {
-            Transport::Plain => Some(node),
+            Transport::Plain => nodes,
             Transport::Mesh => {
-                let mut peers = self.tables.others.peers().map(|(own, ..)| own);
-                peers.find(|own| mesh_address(*own) == node)
+                let peers = self.tables.others.keys.keys();
+                peers
+                    .filter_map(|own| Some((*own, nodes.remove(&mesh_address(*own))?)))
+                    .collect()
             }
         }
     }

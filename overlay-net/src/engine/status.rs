@@ -104,6 +104,8 @@ pub(crate) const MAX_REASON_LEN: usize = 700;
 
 /// Maximum number of overlapping routes listed for one network.
 const MAX_LISTED_ROUTES: usize = 3;
+/// Maximum number of paths that are reported for each kind of problem.
+const MAX_LISTED_PATHS: usize = 32;
 
 impl Problem {
     /// Creates a problem. Both texts are sanitized, because they may include names chosen by other tools, of
@@ -198,16 +200,10 @@ impl NetStatus {
         if self.names == names && self.ports_taken == ports_taken && self.dns_failures == *dns_failures {
             return false;
         }
-        let before = self.external_problems();
-        let mut new = Self {
-            names,
-            ports_taken,
-            dns_failures: dns_failures.clone(),
-            ..self.clone()
-        };
-        new.problems.retain(|problem| !before.contains(problem));
-        new.problems.extend(new.external_problems());
-        self.replace_with(new)
+        self.update_external(|new| {
+            (new.names, new.ports_taken) = (names, ports_taken);
+            new.dns_failures.clone_from(dns_failures);
+        })
     }
 
     /// Sets the nodes that are unreachable on `port`. Returns whether anything changed.
@@ -216,28 +212,12 @@ impl NetStatus {
         port: u16,
         unreachable: BTreeMap<IpAddr, Unreachable>,
     ) -> bool {
-        let before = self.external_problems();
-        let mut new = self.clone();
-        new.unreachable.retain(|node, _| node.port() != port);
-        let unreachable = unreachable.into_iter();
-        new.unreachable
-            .extend(unreachable.map(|(node, silence)| (SocketAddr::new(node, port), silence)));
-        new.problems.retain(|problem| !before.contains(problem));
-        new.problems.extend(new.external_problems());
-        self.replace_with(new)
+        self.update_external(|new| replace_port(&mut new.unreachable, port, unreachable))
     }
 
     /// Sets the nodes with a degraded path on `port`. Returns whether anything changed.
     pub(crate) fn update_degraded(&mut self, port: u16, degraded: BTreeMap<IpAddr, Defect>) -> bool {
-        let before = self.external_problems();
-        let mut new = self.clone();
-        new.degraded.retain(|node, _| node.port() != port);
-        let degraded = degraded.into_iter();
-        new.degraded
-            .extend(degraded.map(|(node, defect)| (SocketAddr::new(node, port), defect)));
-        new.problems.retain(|problem| !before.contains(problem));
-        new.problems.extend(new.external_problems());
-        self.replace_with(new)
+        self.update_external(|new| replace_port(&mut new.degraded, port, degraded))
     }
 
     /// Replaces the reduced path MTUs of the WireGuard mesh (if `in_mesh`) or of the plain tunnel. Returns
@@ -248,11 +228,18 @@ impl NetStatus {
         path_mtus: BTreeMap<IpAddr, u32>,
         mtu: u32,
     ) -> bool {
-        let before = self.external_problems();
         let path_mtus = path_mtus.into_iter().map(|(node, max)| (node, [max, mtu]));
+        self.update_external(|new| {
+            new.path_mtus.retain(|node, _| is_mesh_address(*node) != in_mesh);
+            new.path_mtus.extend(path_mtus);
+        })
+    }
+
+    /// Applies a change from outside the engine and updates the problems. Returns whether anything changed.
+    fn update_external(&mut self, change: impl FnOnce(&mut Self)) -> bool {
+        let before = self.external_problems();
         let mut new = self.clone();
-        new.path_mtus.retain(|node, _| is_mesh_address(*node) != in_mesh);
-        new.path_mtus.extend(path_mtus);
+        change(&mut new);
         new.problems.retain(|problem| !before.contains(problem));
         new.problems.extend(new.external_problems());
         self.replace_with(new)
@@ -273,9 +260,9 @@ impl NetStatus {
         let degraded: BTreeSet<_> = degraded.map(|(node, defect)| (node.ip(), *defect)).collect();
         let degraded = degraded.into_iter().map(degraded_problem);
         process_problems
-            .chain(unreachable)
-            .chain(path_mtus)
-            .chain(degraded)
+            .chain(unreachable.take(MAX_LISTED_PATHS))
+            .chain(path_mtus.take(MAX_LISTED_PATHS))
+            .chain(degraded.take(MAX_LISTED_PATHS))
             .collect()
     }
 
@@ -300,6 +287,15 @@ impl NamesState {
             )),
         }
     }
+}
+
+/// Replaces the findings for one UDP port.
+fn replace_port<T>(findings: &mut BTreeMap<SocketAddr, T>, port: u16, new: BTreeMap<IpAddr, T>) {
+    findings.retain(|node, _| node.port() != port);
+    findings.extend(
+        new.into_iter()
+            .map(|(node, finding)| (SocketAddr::new(node, port), finding)),
+    );
 }
 
 /// Returns one problem that covers all endpoints without DNS, because the cause is usually the same.

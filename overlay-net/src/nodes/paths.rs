@@ -1,7 +1,7 @@
 //! The probed paths to the other nodes: when each is probed next, and its reachability, MTU and quality.
 //!
 //! Handling a message or a timer touches only one path. The more nodes there are, the less often each healthy
-//! path is probed, so that an idle node sends a constant number of probes.
+//! path is probed, so that an idle node sends a constant number of probes. New and blocked paths share a rate limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -25,6 +25,10 @@ const MTU_CONFIRM_ROUNDS: u32 = 2;
 const CHECK_ROUNDS: u32 = 6;
 /// Interval between those rounds, long enough for probes of every size to be acknowledged.
 const CHECK_ROUND_INTERVAL: Duration = Duration::from_millis(50);
+/// Minimum average interval between rounds on all paths together, except in an on-demand check.
+const ROUND_INTERVAL: Duration = Duration::from_millis(50);
+/// Number of rounds that may start at once after a quiet period.
+const ROUND_BURST: u32 = 64;
 
 /// The way in which a node is unreachable through the tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,6 +47,8 @@ pub(super) struct Paths {
     schedule: BTreeSet<(Instant, IpAddr)>,
     /// The nodes whose findings may have changed.
     changed: BTreeSet<IpAddr>,
+    /// The earliest time at which the rate limit allows another round.
+    next_round: Option<Instant>,
 }
 
 /// What the probes show about one path.
@@ -130,15 +136,22 @@ impl Paths {
             (path.probe_at, path.check_rounds) = (now, CHECK_ROUNDS);
         }
         self.schedule = self.paths.keys().map(|node| (now, *node)).collect();
+        self.next_round = None;
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.schedule.first().map(|(at, _)| *at)
+        let (at, _) = *self.schedule.first()?;
+        Some(at.max(self.next_round.unwrap_or(at)))
     }
 
     /// Starts the next round that is due, and returns its node and number.
     pub(super) fn begin_due_round(&mut self, now: Instant) -> Option<(IpAddr, u64)> {
-        let (_, node) = *self.schedule.first().filter(|(at, _)| *at <= now)?;
+        self.next_deadline().filter(|at| *at <= now)?;
+        let (_, node) = *self.schedule.first()?;
+        if self.get(node)?.check_rounds == 0 {
+            let oldest = now.checked_sub(ROUND_INTERVAL * (ROUND_BURST - 1)).unwrap_or(now);
+            self.next_round = Some(oldest.max(self.next_round.unwrap_or(oldest)) + ROUND_INTERVAL);
+        }
         self.update(node, |path| (node, path.begin_round(now)))
     }
 
@@ -282,7 +295,7 @@ impl Path {
 
 #[cfg(test)]
 mod tests {
-    use super::Paths;
+    use super::{Paths, ROUND_BURST, ROUND_INTERVAL};
     use std::collections::BTreeSet;
     use std::net::{IpAddr, Ipv4Addr};
     use std::time::{Duration, Instant};
@@ -311,13 +324,26 @@ mod tests {
     }
 
     #[test]
+    fn only_an_on_demand_check_probes_a_large_cluster_at_once() {
+        let nodes: BTreeSet<IpAddr> = (1..=3_000).map(|bits| Ipv4Addr::from_bits(bits).into()).collect();
+        let (mut paths, start) = (Paths::default(), Instant::now());
+        let rounds_at = |paths: &mut Paths, now| std::iter::from_fn(|| paths.begin_due_round(now)).count();
+        paths.set_nodes(&nodes, &BTreeSet::new(), start);
+        assert_eq!(rounds_at(&mut paths, start), ROUND_BURST as usize);
+        let later = start + ROUND_INTERVAL * 20;
+        assert_eq!(rounds_at(&mut paths, later), 20);
+        paths.begin_check(later);
+        assert_eq!(rounds_at(&mut paths, later), nodes.len());
+    }
+
+    #[test]
     fn idle_probe_rate_does_not_grow_with_the_cluster() {
         const SECONDS: u64 = 10_000;
         for count in [1, 5, 40, 3_000] {
             let nodes: BTreeSet<IpAddr> = (1..=count).map(|bits| Ipv4Addr::from_bits(bits).into()).collect();
             let (mut paths, start) = (Paths::default(), Instant::now());
             paths.set_nodes(&nodes, &BTreeSet::new(), start);
-            let measured = start + Duration::from_secs(2);
+            let measured = start + Duration::from_secs(2) + ROUND_INTERVAL * 3 * count;
             assert_eq!(probed_until(&mut paths, measured).len(), 3 * nodes.len());
             let probed = probed_until(&mut paths, measured + Duration::from_secs(SECONDS));
             assert!(

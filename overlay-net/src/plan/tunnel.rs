@@ -82,14 +82,25 @@ pub(super) fn plan(
     new_links: &mut u32,
     changes: &mut Vec<Change>,
 ) {
+    if scope.has_all_nodes() {
+        let common = common_rules(desired, observed);
+        let missing = common.difference(&observed.router.mark_rules).copied();
+        push(changes, missing.map(Request::AddMarkRule).collect());
+    }
     for layer in layers(desired, scope) {
         layer.plan(tag, (desired, observed), scope, new_links, changes);
     }
-    if scope.has_all_nodes() {
-        let direct = super::mesh::rules(desired, observed);
-        let missing = direct.difference(&observed.router.mark_rules).copied();
-        push(changes, missing.map(Request::AddMarkRule).collect());
+}
+
+/// Returns the rules that match most packets. They are added first, so that the kernel tries them before the
+/// nodes' rules.
+fn common_rules(desired: &Desired, observed: &Observed) -> BTreeSet<MarkRule> {
+    let mut rules = super::mesh::rules(desired, observed);
+    if desired.tables.others.tunnel().is_some() {
+        let (families, mark) = (observed.families(Side::Router).iter(), MarkRule::UNMARKED);
+        rules.extend(families.map(|&family| MarkRule { family, mark }));
     }
+    rules
 }
 
 /// Removes leftover objects, after traffic has been switched away from them. Returns the remote container
@@ -102,7 +113,7 @@ pub(super) fn clear(
     changes: &mut Vec<Change>,
 ) -> BTreeSet<IpAddr> {
     let mut gone = BTreeSet::new();
-    let mut rules = super::mesh::rules(desired, observed);
+    let mut rules = common_rules(desired, observed);
     for layer in layers(desired, scope) {
         if scope.has_all_nodes() {
             rules.extend(layer.clear(tag, (desired, observed), &mut gone, changes));

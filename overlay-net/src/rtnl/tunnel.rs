@@ -37,10 +37,12 @@ const FR_ACT_TO_TBL: u8 = 1;
 const FRA_PRIORITY: u16 = 6;
 const FRA_FWMARK: u16 = 10;
 const FRA_TABLE: u16 = 15;
+const FRA_FWMASK: u16 = 16;
 const FRA_PROTOCOL: u16 = 21;
 /// The priority of Shoal's policy routing rules. They run before the rule for the main table, which has
 /// 32,766.
 const RULE_PRIORITY: u32 = 1000;
+const MAIN_TABLE: u32 = 254;
 
 /// A VXLAN link. Its UDP socket stays in the namespace in which the link is created.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,6 +86,9 @@ pub struct FdbEntry {
 }
 
 /// A policy routing rule: packets with the mark use the table with the same number.
+///
+/// The kernel tries the rules one by one. The rule for [`MarkRule::UNMARKED`] comes first and selects the main
+/// table, so that most packets skip the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MarkRule {
     /// The packets' family.
@@ -181,6 +186,17 @@ impl FdbEntry {
 }
 
 impl MarkRule {
+    /// The mark of a packet that has none.
+    pub const UNMARKED: u32 = 0;
+
+    /// Returns the rule's priority and table.
+    fn placement(self) -> (u32, u32) {
+        match self.mark {
+            Self::UNMARKED => (RULE_PRIORITY - 1, MAIN_TABLE),
+            mark => (RULE_PRIORITY, mark),
+        }
+    }
+
     pub(super) fn write(&self, batch: &mut Batch, adds: bool) {
         let (kind, flags) = if adds {
             (RTM_NEWRULE, CREATE | EXCLUSIVE)
@@ -191,10 +207,12 @@ impl MarkRule {
         let mut header = [0; 12];
         header[0] = self.family.number();
         header[7] = FR_ACT_TO_TBL;
+        let (priority, table) = self.placement();
         batch.message(kind, flags, &header, |m| {
-            m.u32_ne(FRA_PRIORITY, RULE_PRIORITY)
+            m.u32_ne(FRA_PRIORITY, priority)
                 .u32_ne(FRA_FWMARK, self.mark)
-                .u32_ne(FRA_TABLE, self.mark)
+                .u32_ne(FRA_FWMASK, u32::MAX)
+                .u32_ne(FRA_TABLE, table)
                 .u8(FRA_PROTOCOL, RTPROT_SHOAL);
         });
     }
@@ -203,12 +221,15 @@ impl MarkRule {
         let (header, list) = body.split_at_checked(12)?;
         let list = attributes(list);
         let number = |kind| list.clone().get(kind).and_then(u32_ne);
-        let mark = number(FRA_FWMARK)?;
-        let ours = list.clone().get(FRA_PROTOCOL) == Some(&[RTPROT_SHOAL]) && number(FRA_TABLE) == Some(mark);
+        let mark = number(FRA_FWMARK).unwrap_or(Self::UNMARKED);
         let family = Family::ALL
             .into_iter()
             .find(|family| family.number() == header[0])?;
-        ours.then_some(Self { family, mark })
+        let rule = Self { family, mark };
+        let (_, table) = rule.placement();
+        let ours =
+            list.clone().get(FRA_PROTOCOL) == Some(&[RTPROT_SHOAL]) && number(FRA_TABLE) == Some(table);
+        ours.then_some(rule)
     }
 }
 

@@ -235,7 +235,8 @@ fn send(request: Request<()>) -> Failures {
 }
 
 fn delete_mark_rule() -> Failures {
-    let rule = RouteSocket::open().unwrap().mark_rules().unwrap()[0];
+    // The first rule is for unmarked packets.
+    let rule = RouteSocket::open().unwrap().mark_rules().unwrap()[1];
     send(Request::RemoveMarkRule(rule))
 }
 

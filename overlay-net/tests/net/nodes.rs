@@ -375,7 +375,11 @@ fn repairs_tunnel_objects() {
         };
         let entries =
             |socket: &mut RouteSocket| Request::RemoveForwarding(socket.forwardings(index).unwrap()[0]);
-        let rule = |socket: &mut RouteSocket| Request::RemoveMarkRule(socket.mark_rules().unwrap()[0]);
+        let rule = |socket: &mut RouteSocket| {
+            let rules = socket.mark_rules().unwrap();
+            assert_eq!(rules[0].mark, 0, "unmarked packets must skip the nodes' rules");
+            Request::RemoveMarkRule(rules[1])
+        };
         let marked =
             |socket: &mut RouteSocket| Request::RemoveMarkedRoute(socket.marked_routes().unwrap()[0]);
         let link = |_: &mut RouteSocket| Request::RemoveLink(far);
