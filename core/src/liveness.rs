@@ -27,6 +27,10 @@ pub const EVICTION_PAUSE: Duration = Duration::from_secs(60);
 /// its workers are silent until they have connected to another one.
 const STRAGGLER_PERIODS: u32 = 2;
 
+/// The heartbeat period grows with the cluster in steps. A worker answers a new period with a heartbeat, so a period
+/// that changed with every joining node would make all workers send heartbeats without pause.
+const PERIOD_STEP_MILLIS: u64 = 250;
+
 /// Returns how many of `total` nodes may go silent together without pausing evictions: about a third. From
 /// five nodes on it is at least two, because the leader's host often does not fail alone.
 fn max_down_together(total: usize) -> usize {
@@ -40,7 +44,11 @@ fn max_down_together(total: usize) -> usize {
 /// Returns the heartbeat period for a cluster of this size, so that the leader receives at most 1,000
 /// heartbeats per second.
 pub fn period(configured: Duration, nodes: usize) -> Duration {
-    configured.max(Duration::from_millis(u64::try_from(nodes).unwrap_or(u64::MAX)))
+    let millis = u64::from(u32::try_from(nodes).unwrap_or(u32::MAX));
+    if Duration::from_millis(millis) <= configured {
+        return configured;
+    }
+    Duration::from_millis(millis.next_multiple_of(PERIOD_STEP_MILLIS))
 }
 
 /// Returns the heartbeat period for the cluster's settings and current size.
@@ -338,5 +346,7 @@ mod tests {
     fn the_period_grows_with_the_cluster() {
         assert_eq!(period(PERIOD, 10), PERIOD);
         assert_eq!(period(PERIOD, 5000), Duration::from_secs(5));
+        let periods: BTreeSet<_> = (1..=3000).map(|nodes| period(PERIOD, nodes)).collect();
+        assert_eq!(periods.len(), 9, "the period must not change with every node");
     }
 }

@@ -162,7 +162,7 @@ impl Driver {
     }
 
     fn tick(&mut self, now: Instant) -> Option<DriverExit> {
-        self.sessions.flush();
+        self.sessions.tick();
         self.ticks = self.ticks.wrapping_add(1);
         let checks_space = self.ticks.is_multiple_of(SPACE_CHECK_TICKS);
         let exit = self.lag.check(now).then(|| self.step(Input::Lagging)).flatten();

@@ -3,9 +3,12 @@
 //! A node's second session replaces its first, whose connection may have died unnoticed. Closing the first
 //! then has no effect. While a session's channel is full, its assignment diffs are merged, so a slow worker
 //! keeps its session.
+//!
+//! Every session hears of every node that joins, leaves or fails. Diffs with nothing else share a rate limit, and
+//! are merged while they wait for their turn.
 
 use super::handle::SessionMessage;
-use shoal_core::model::NodeId;
+use shoal_core::{dispatcher::Assignments, model::NodeId};
 use std::collections::{BTreeMap, VecDeque};
 use tokio::sync::mpsc::{self, error::TrySendError};
 
@@ -13,11 +16,20 @@ use tokio::sync::mpsc::{self, error::TrySendError};
 /// every task that comes and goes, so a worker that never reads must reconnect.
 const MAX_POSTPONED: usize = 10_000;
 
+/// Maximum number of diffs per tick that change only the list of nodes: 1,000 per second.
+const NODE_DIFFS_PER_TICK: usize = 50;
+
 #[derive(Debug, Default)]
 pub(super) struct SessionSenders {
     open: BTreeMap<NodeId, SessionSender>,
     /// The messages of the sessions whose channel is full.
     postponed: BTreeMap<NodeId, Postponed>,
+    /// The diffs that wait for the rate limit. Each follows its session's postponed messages.
+    node_diffs: BTreeMap<NodeId, Box<Assignments>>,
+    /// The sessions of `node_diffs` whose turn has not come in the current pass.
+    turns: Vec<NodeId>,
+    /// The number of such diffs that were sent in this tick.
+    node_diffs_sent: usize,
 }
 
 #[derive(Debug)]
@@ -35,7 +47,7 @@ struct Postponed {
 
 impl SessionSenders {
     pub(super) fn open(&mut self, node: NodeId, number: u64, messages: mpsc::Sender<SessionMessage>) {
-        self.postponed.remove(&node);
+        self.forget(&node);
         self.open.insert(node, SessionSender { number, messages });
     }
 
@@ -48,14 +60,48 @@ impl SessionSenders {
     pub(super) fn close(&mut self, node: &NodeId, number: u64) -> bool {
         let current = self.is_current(node, number);
         if current {
-            self.open.remove(node);
-            self.postponed.remove(node);
+            self.forget(node);
         }
         current
     }
 
-    /// Sends a message, or postpones it if the session's channel is full.
+    fn forget(&mut self, node: &NodeId) {
+        self.open.remove(node);
+        self.postponed.remove(node);
+        self.node_diffs.remove(node);
+    }
+
+    /// Sends a message after all earlier ones.
     pub(super) fn send(&mut self, node: &NodeId, message: SessionMessage) {
+        match message {
+            SessionMessage::Assignments(diff) if diff.changes_only_nodes() => self.send_node_diff(node, diff),
+            message => {
+                self.release_node_diff(node);
+                self.deliver(node, message);
+            }
+        }
+    }
+
+    fn send_node_diff(&mut self, node: &NodeId, diff: Box<Assignments>) {
+        if let Some(waiting) = self.node_diffs.get_mut(node) {
+            waiting.merge(*diff);
+        } else if self.node_diffs_sent < NODE_DIFFS_PER_TICK {
+            self.node_diffs_sent += 1;
+            self.deliver(node, SessionMessage::Assignments(diff));
+        } else {
+            self.node_diffs.insert(node.clone(), diff);
+        }
+    }
+
+    fn release_node_diff(&mut self, node: &NodeId) {
+        if let Some(diff) = self.node_diffs.remove(node) {
+            self.node_diffs_sent += 1;
+            self.deliver(node, SessionMessage::Assignments(diff));
+        }
+    }
+
+    /// Passes a message to the session's channel, or postpones it if that is full.
+    fn deliver(&mut self, node: &NodeId, message: SessionMessage) {
         let Some(open) = self.open.get(node) else { return };
         if self.postponed.contains_key(node) {
             self.postpone(node, message);
@@ -64,8 +110,8 @@ impl SessionSenders {
         }
     }
 
-    /// Sends the postponed messages for which there is room.
-    pub(super) fn flush(&mut self) {
+    /// Sends the postponed messages for which there is room, and the node diffs whose turn has come.
+    pub(super) fn tick(&mut self) {
         self.postponed.retain(|node, postponed| {
             while let Some(permit) = self
                 .open
@@ -77,6 +123,13 @@ impl SessionSenders {
             }
             !postponed.messages.is_empty()
         });
+        self.node_diffs_sent = 0;
+        while self.node_diffs_sent < NODE_DIFFS_PER_TICK && !self.node_diffs.is_empty() {
+            match self.turns.pop() {
+                Some(node) => self.release_node_diff(&node),
+                None => self.turns.extend(self.node_diffs.keys().cloned()),
+            }
+        }
     }
 
     fn postpone(&mut self, node: &NodeId, message: SessionMessage) {
@@ -88,8 +141,7 @@ impl SessionSenders {
         postponed.count += 1;
         if postponed.count > MAX_POSTPONED {
             tracing::warn!(%node, "closing slow session");
-            self.postponed.remove(node);
-            self.open.remove(node);
+            self.forget(node);
         }
     }
 }
@@ -124,10 +176,54 @@ mod tests {
         let mut diffs = Vec::new();
         while let Ok(SessionMessage::Assignments(diff)) = received.try_recv() {
             diffs.push((diff.prev, diff.position, diff.removed));
-            sessions.flush();
+            sessions.tick();
         }
         let first = (Some(at(0)), at(1), removed[..1].to_vec());
         assert_eq!(diffs, [first, (Some(at(1)), at(1000), removed[1..].to_vec())]);
         assert!(sessions.is_current(&node, 1));
+    }
+
+    #[test]
+    fn node_diffs_are_rate_limited_but_never_overtaken() {
+        let mut ids = IdGen::from_number(1);
+        let nodes: Vec<_> = (0..500).map(|_| NodeId::mint(&mut ids)).collect();
+        let (messages, mut received) = mpsc::channel(10_000);
+        let mut sessions = SessionSenders::default();
+        for node in &nodes {
+            sessions.open(node.clone(), 1, messages.clone());
+        }
+        for changed in &nodes[..3] {
+            let mut diff = Assignments {
+                prev: Some(Position::default()),
+                position: Position::default(),
+                tasks: Vec::new(),
+                removed: Vec::new(),
+                tables: TablesDiff::default(),
+            };
+            diff.tables.nodes.insert(changed.clone(), None);
+            for node in &nodes {
+                sessions.send(node, SessionMessage::Assignments(Box::new(diff.clone())));
+            }
+        }
+        // Returns the number of nodes in each message.
+        let mut take = || {
+            let messages = std::iter::from_fn(|| received.try_recv().ok());
+            let count = |message| match message {
+                SessionMessage::Assignments(diff) => diff.tables.nodes.len(),
+                SessionMessage::Opening(_) | SessionMessage::ReportsTaken { .. } => 0,
+            };
+            messages.map(count).collect::<Vec<_>>()
+        };
+        assert_eq!(take(), [1; NODE_DIFFS_PER_TICK]);
+        sessions.send(&nodes[499], SessionMessage::ReportsTaken { sequence: 1 });
+        assert_eq!(take(), [3, 0]);
+        let mut entries = NODE_DIFFS_PER_TICK + 3;
+        for _ in 0..10 {
+            sessions.tick();
+            let counts = take();
+            assert!(counts.len() <= NODE_DIFFS_PER_TICK);
+            entries += counts.iter().sum::<usize>();
+        }
+        assert_eq!(entries, 3 * nodes.len());
     }
 }

@@ -130,19 +130,6 @@ fn unavailable(error: WriteError) -> Status {
     status(Details::new(ErrorCode::Unavailable, error.to_string()))
 }
 
-/// Waits until the store has the node's description, which includes its host name. `cluster join` returns
-/// when the node gets `Welcome`, and the user's next command may refer to the node by that name.
-async fn wait_for_description(handle: &DriverHandle, node: &NodeId) {
-    let mut applied = handle.applied();
-    let is_new = || {
-        handle
-            .view()
-            .node(node)
-            .is_some_and(|node| node.description.is_none())
-    };
-    while is_new() && applied.changed().await.is_ok() {}
-}
-
 /// Resolves once there has been no leader for `LEADERLESS_TIMEOUT`.
 async fn wait_until_leaderless(mut leader: watch::Receiver<LeaderState>) {
     let has_leader = |leader: &LeaderState| leader.leader.is_some();
@@ -233,12 +220,7 @@ impl Session {
         down: &DownSender,
         shutdown: &CancellationToken,
     ) -> Result<(), SessionExit> {
-        let description_timeout = DESCRIPTION_TIMEOUT.min(self.period * 2);
-        let _late = timeout(
-            description_timeout,
-            wait_for_description(&self.handle, &self.node),
-        )
-        .await;
+        self.wait_for_description().await;
         let view = self.handle.view();
         self.outgoing.push_back(Down::Welcome(Welcome {
             session: self.node.to_string(),
@@ -289,6 +271,25 @@ impl Session {
                 },
             }
         }
+    }
+
+    /// Waits until the store has the node's description, which includes its host name. `cluster join` returns
+    /// when the node gets `Welcome`, and the user's next command may refer to the node by that name.
+    async fn wait_for_description(&mut self) {
+        let mut applied = self.handle.applied();
+        let is_new = || {
+            let view = self.handle.view();
+            view.node(&self.node)
+                .is_some_and(|node| node.description.is_none())
+        };
+        if !is_new() {
+            return;
+        }
+        let stored = async { while is_new() && applied.changed().await.is_ok() {} };
+        let _late = timeout(DESCRIPTION_TIMEOUT.min(self.period * 2), stored).await;
+        // The node sends no heartbeats before `Welcome`, so the wait must not count against it. If the manager has
+        // stopped, the session ends by other means.
+        let _stopped = self.feed.heartbeat(Some(Position::default())).await;
     }
 
     /// Sends the node's role and the manager list if they have changed.
