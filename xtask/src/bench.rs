@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: measures the figures of docs/benchmarks.md on this machine in one run.
+//! `cargo xtask bench`: measures the figures of docs/benchmarks.md on this machine.
 //!
 //! It uses optimized builds and a temporary cluster, and reports the median and worst of many runs.
 //! Comparisons are interleaved in the same run, because a machine's speed varies over time.
@@ -8,12 +8,9 @@ use crate::{
     command::root,
     image,
 };
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::{fs, path::Path};
 
 mod clients;
 mod cluster;
@@ -36,9 +33,12 @@ use report::Report;
 
 #[derive(Args, Default)]
 pub(crate) struct BenchArgs {
-    /// Run only this benchmark, without updating docs/benchmarks.md; may be repeated.
-    #[arg(long, value_enum)]
+    /// Run only these benchmarks, without updating docs/benchmarks.md; may be repeated.
+    #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Benchmark>,
+    /// With `--only`, rewrite the measured sections of docs/benchmarks.md.
+    #[arg(long, requires = "only", conflicts_with = "dev")]
+    save: bool,
     /// Use the unoptimized test builds, to try out a benchmark; the figures are meaningless.
     #[arg(long, requires = "only")]
     dev: bool,
@@ -53,11 +53,9 @@ enum Benchmark {
     Start,
     Output,
     Memory,
-    Rounds,
     Pulls,
     Clients,
     Network,
-    Tables,
     TaskStarts,
     Hosts,
     Updates,
@@ -66,16 +64,21 @@ enum Benchmark {
     Writes,
     Scale,
     Distribution,
+    Tables,
     Fleet,
+    Rounds,
     Placements,
     Sessions,
 }
 
 pub(crate) fn run(args: &BenchArgs) -> Result<()> {
-    let benchmarks = match args.only.as_slice() {
-        [] => Benchmark::value_variants(),
-        only => only,
-    };
+    let all = Benchmark::value_variants();
+    let is_selected = |benchmark: &Benchmark| args.only.is_empty() || args.only.contains(benchmark);
+    let benchmarks: Vec<Benchmark> = all.iter().copied().filter(is_selected).collect();
+    let saves = args.save || args.only.is_empty();
+    if saves {
+        require_whole_sections(&benchmarks)?;
+    }
     if benchmarks.contains(&Benchmark::Containers) {
         containers::require_runc()?;
     }
@@ -95,10 +98,27 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
         report.start_section(benchmark.section());
         benchmark.measure(&dist, &mut report)?;
     }
-    let text = report.text();
-    print!("{text}");
-    if args.only.is_empty() {
-        fs::write(document(), text).with_context(|| format!("cannot write {}", document().display()))?;
+    print!("{}", report.text());
+    if saves {
+        let path = root().join("docs/benchmarks.md");
+        let old = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+        let new = report.document(&old, all.iter().map(|benchmark| benchmark.section()));
+        fs::write(&path, new).with_context(|| format!("cannot write {}", path.display()))?;
+    }
+    Ok(())
+}
+
+/// Fails if saving the benchmarks would drop the other figures of a section.
+fn require_whole_sections(selected: &[Benchmark]) -> Result<()> {
+    for other in Benchmark::value_variants() {
+        if !selected.contains(other) && selected.iter().any(|one| one.section() == other.section()) {
+            let value = other.to_possible_value().context("a hidden benchmark")?;
+            bail!(
+                "saving the section {:?} also needs `--only {}`",
+                other.section(),
+                value.get_name()
+            );
+        }
     }
     Ok(())
 }
@@ -107,15 +127,11 @@ impl Benchmark {
     /// Returns the heading under which the figures appear.
     fn section(self) -> &'static str {
         match self {
-            Self::Containers
-            | Self::Services
-            | Self::Stacks
-            | Self::Start
-            | Self::Output
-            | Self::Memory
-            | Self::Rounds => "One node",
+            Self::Containers | Self::Services | Self::Stacks | Self::Start | Self::Output | Self::Memory => {
+                "One node"
+            }
             Self::Pulls | Self::Clients => "Images and Docker's client",
-            Self::Network | Self::Tables => "Networks on one node",
+            Self::Network => "Networks on one node",
             Self::TaskStarts
             | Self::Hosts
             | Self::Updates
@@ -123,7 +139,9 @@ impl Benchmark {
             | Self::Encryption
             | Self::Writes => "Three managers on one machine",
             Self::Scale | Self::Distribution => "Many nodes on one machine",
+            Self::Tables => "Large network tables on one node",
             Self::Fleet => "Three managers and a fleet of light-weight workers",
+            Self::Rounds => "Memory and disk over time",
             Self::Placements | Self::Sessions => "Simulation, without network or disk",
         }
     }
@@ -154,8 +172,4 @@ impl Benchmark {
             Self::Writes => hosts::measure_writes(dist, report).context("writes to three hosts"),
         }
     }
-}
-
-fn document() -> PathBuf {
-    root().join("docs/benchmarks.md")
 }

@@ -1,9 +1,12 @@
-//! Formats the figures of a benchmark run as docs/benchmarks.md, with the method and the machine.
+//! Formats the figures of a benchmark run as sections of docs/benchmarks.md, each with its machine.
 
 use anyhow::{Context, Result};
-use std::{fmt::Write as _, fs, path::Path, process::Command};
+use std::{env, fmt::Write as _, fs, path::Path, process::Command};
 
 const METHOD: &str = include_str!("method.md");
+
+/// Overrides the release profile's link-time optimisation, which takes minutes.
+const LTO_VARIABLE: &str = "CARGO_PROFILE_RELEASE_LTO";
 
 const TABLE_HEAD: &str = "| Figure | Median | Worst | Runs | Notes |\n|---|--:|--:|--:|---|";
 
@@ -42,7 +45,7 @@ impl Report {
     /// Starts a new table, unless the current one has this title.
     pub(crate) fn start_section(&mut self, title: &'static str) {
         if std::mem::replace(&mut self.section, title) != title {
-            self.tables += &format!("\n## {title}\n\n{TABLE_HEAD}\n");
+            self.tables += &format!("\n## {title}\n\n{}\n\n{TABLE_HEAD}\n", self.machine);
         }
     }
 
@@ -76,9 +79,29 @@ impl Report {
         )?)
     }
 
-    pub(crate) fn text(&self) -> String {
-        format!("# Benchmarks\n\n{}\n{}\n{METHOD}", self.machine, self.tables)
+    /// Returns the measured sections.
+    pub(crate) fn text(&self) -> &str {
+        &self.tables
     }
+
+    /// Returns the whole page. Sections that this run did not measure are taken from the `old` page.
+    pub(crate) fn document<'a>(&self, old: &str, titles: impl Iterator<Item = &'a str>) -> String {
+        let mut titles: Vec<&str> = titles.collect();
+        titles.dedup();
+        let mut page = "# Benchmarks\n\nEach section is one run on one machine.\n".to_owned();
+        for title in titles {
+            if let Some(section) = section(&self.tables, title).or_else(|| section(old, title)) {
+                page += &format!("\n## {section}");
+            }
+        }
+        format!("{page}\n{METHOD}")
+    }
+}
+
+/// Returns a section of a page, from its title to its last row.
+fn section<'a>(page: &'a str, title: &str) -> Option<&'a str> {
+    page.split("\n## ")
+        .find(|section| section.lines().next() == Some(title))
 }
 
 /// Formats a number with a noun in the singular or plural.
@@ -118,12 +141,14 @@ fn machine() -> Result<String> {
         .and_then(|rest| rest.trim().trim_end_matches(" kB").parse().ok())
         .context("MemTotal")?;
     let has_cgroup_v2 = Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
+    let lto = env::var(LTO_VARIABLE).map(|value| format!(" Built with `{LTO_VARIABLE}={value}`."));
     Ok(format!(
-        "One run of Shoal {} on one machine: {cores} cores ({model}), {} GiB, {}, cgroup v{}.",
+        "Shoal {} on {cores} cores ({model}), {} GiB, {}, cgroup v{}.{}",
         env!("CARGO_PKG_VERSION"),
         total_kb / 1024 / 1024,
         String::from_utf8_lossy(&kernel.stdout).trim(),
         if has_cgroup_v2 { 2 } else { 1 },
+        lto.unwrap_or_default(),
     ))
 }
 
@@ -161,5 +186,16 @@ mod tests {
         assert_eq!(text.matches("## Rates").count(), 1);
         let rows = "| name | 20.0 /s | 2.00 /s | 3 |  |\n| ratio | | | 0 | not measured";
         assert!(text.contains(rows), "{text}");
+    }
+
+    #[test]
+    fn saving_replaces_only_the_measured_sections() {
+        let mut report = Report::new().unwrap();
+        report.start_section("B");
+        report.add_unmeasured("new").unwrap();
+        let old = "# Benchmarks\n\n## A\n\nkept\n\n## B\n\nreplaced\n\n## Gone\n\n## Method\n\nstale\n";
+        let page = report.document(old, ["A", "A", "B", "C"].into_iter());
+        let expected = format!("\n## A\n\nkept\n{}\n{METHOD}", report.text());
+        assert_eq!(page.split_once("machine.\n").unwrap().1, expected);
     }
 }

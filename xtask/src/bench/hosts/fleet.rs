@@ -235,8 +235,10 @@ impl Fleet {
             .filter(|address| address.as_str() != self.killed.as_deref());
         if let Some(first) = live.next() {
             bail!(
-                "the live node {first} and {} others were declared down",
-                live.count()
+                "the live node {first} and {} others were declared down; {} sessions are open, {} were lost",
+                live.count(),
+                totals["sessions"],
+                totals["lost_sessions"]
             );
         }
         Ok(totals)
@@ -258,7 +260,9 @@ struct Process {
 
 impl Process {
     fn start(cluster: &Cluster, program: &Path, args: &[&str]) -> Result<Self> {
-        let mut command = Command::new(program);
+        // A real worker raises its priority like this, and so do the managers that share these cores.
+        let mut command = Command::new("nice");
+        command.arg("--adjustment=-5").arg(program);
         command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped());
         let spawned = cluster.lan.net.inside(|| command.spawn())?;
         let mut child = spawned.with_context(|| format!("cannot run {}", program.display()))?;
