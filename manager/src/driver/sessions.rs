@@ -4,8 +4,8 @@
 //! then has no effect. While a session's channel is full, its assignment diffs are merged, so a slow worker
 //! keeps its session.
 //!
-//! Every session hears of every node that joins, leaves or fails. Diffs with nothing else share a rate limit, and
-//! are merged while they wait for their turn.
+//! Every session is told of every node that joins, leaves or fails. Diffs that change only the list of nodes ("node
+//! diffs") share a rate limit, and are merged while they wait.
 
 use super::handle::SessionMessage;
 use shoal_core::{dispatcher::Assignments, model::NodeId};
@@ -24,11 +24,11 @@ pub(super) struct SessionSenders {
     open: BTreeMap<NodeId, SessionSender>,
     /// The messages of the sessions whose channel is full.
     postponed: BTreeMap<NodeId, Postponed>,
-    /// The diffs that wait for the rate limit. Each follows its session's postponed messages.
+    /// The node diffs that wait for the rate limit. Each is newer than its session's postponed messages.
     node_diffs: BTreeMap<NodeId, Box<Assignments>>,
-    /// The sessions of `node_diffs` whose turn has not come in the current pass.
+    /// The sessions that `tick` serves next. Refilled from `node_diffs` only when empty, so that none starves.
     turns: Vec<NodeId>,
-    /// The number of such diffs that were sent in this tick.
+    /// The number of node diffs that were sent in this tick.
     node_diffs_sent: usize,
 }
 

@@ -40,18 +40,13 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
         .map(|(after, before)| after - before)
         .max();
     let copies = most.context("no hosts")? as f64 / image_bytes as f64;
-    cluster.ensure_no_node_down()?;
-    // All nodes write to one disk here, and a leader whose disk stalls hands over by design.
-    let elections = cluster.elections()?;
+    cluster.ensure_stable()?;
     report.add(Figure {
         name: &format!("An image of {megabytes} MB from one worker to {nodes} nodes"),
         unit: "s",
         better: Better::Less,
         samples: vec![seconds],
-        remark: format!(
-            "until a task runs on every node; one layer of random data; all nodes share one disk; elections \
-             meanwhile: {elections}"
-        ),
+        remark: "until a task runs on every node; one layer of random data".to_owned(),
     })?;
     report.add(Figure {
         name: "Most data sent by one node, relative to that image",

@@ -24,7 +24,7 @@ pub(super) struct LargeCluster {
     /// The managers, then the workers.
     pub(super) hosts: Vec<Host>,
     /// The Raft term when the cluster was complete.
-    term: f64,
+    term: String,
     /// The start of the last stability check.
     checked: Cell<Instant>,
     _lan: Lan,
@@ -87,19 +87,6 @@ impl LargeCluster {
 
     /// Fails if there was an election, or if a node was declared down since the last check.
     pub(super) fn ensure_stable(&self) -> Result<()> {
-        self.ensure_no_node_down()?;
-        let elections = self.elections()?;
-        ensure!(elections < 1.0, "leadership changed in {elections} elections");
-        Ok(())
-    }
-
-    /// Returns the number of elections since the cluster was complete.
-    pub(super) fn elections(&self) -> Result<f64> {
-        Ok(raft_term(&self.hosts[0])? - self.term)
-    }
-
-    /// Fails if a node was declared down since the last check.
-    pub(super) fn ensure_no_node_down(&self) -> Result<()> {
         let manager = &self.hosts[0];
         let seconds = self.checked.replace(Instant::now()).elapsed().as_secs() + 2;
         let since = format!("--since={seconds}s");
@@ -112,6 +99,12 @@ impl LargeCluster {
             !events.contains("state.new=down"),
             "a live node was declared down:\n{events}"
         );
+        let term = raft_term(manager)?;
+        ensure!(
+            term == self.term,
+            "leadership changed: the Raft term went from {} to {term}",
+            self.term
+        );
         Ok(())
     }
 
@@ -120,7 +113,7 @@ impl LargeCluster {
     }
 }
 
-fn raft_term(manager: &Host) -> Result<f64> {
+fn raft_term(manager: &Host) -> Result<String> {
     let mut stream = manager.net()?.connect(METRICS_ADDRESS)?;
     stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: bench\r\nConnection: close\r\n\r\n")?;
     let mut page = String::new();
@@ -128,5 +121,5 @@ fn raft_term(manager: &Host) -> Result<f64> {
     let term = page
         .lines()
         .find_map(|line| line.strip_prefix("shoal_raft_term "));
-    Ok(term.context("the metrics have no Raft term")?.parse()?)
+    Ok(term.context("the metrics have no Raft term")?.to_owned())
 }
