@@ -7,14 +7,16 @@ use rand::Rng;
 use shoal_api::call::{CallError, Connection, Managers};
 use std::net::SocketAddr;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// The first delay is short, because the usual cause is that the local manager is still starting.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
-/// How often a session checks that its manager's host is reachable. If the leader's host fails, the node must
-/// reconnect within the six heartbeats that a new leader waits for it.
-const PROBE_PERIOD: Duration = Duration::from_secs(1);
+/// While its manager is silent, a session probes the manager's host once per heartbeat period, within these bounds. The
+/// node then reconnects before it is declared down, and the probes of a large cluster do not outnumber its heartbeats.
+const MIN_PROBE_PERIOD: Duration = Duration::from_secs(1);
+const MAX_PROBE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Opens connections to managers. It is a trait so that sessions can be tested without certificates.
 pub trait Dial: Send + Sync + 'static {
@@ -24,8 +26,13 @@ pub trait Dial: Send + Sync + 'static {
     fn dial_back(&self, address: String) -> BoxFuture<'_, Result<Connection, CallError>>;
     /// Makes `dial` prefer other managers. Called when a session with this one fails or ends.
     fn avoid(&self, address: &str);
-    /// Completes once the host of this connection is gone and another manager is reachable.
-    fn lost<'a>(&'a self, _connection: &'a Connection) -> BoxFuture<'a, ()> {
+    /// Completes once the host of this connection is gone and another manager is reachable. `contact` yields the
+    /// heartbeat period after each message from the manager.
+    fn lost<'a>(
+        &'a self,
+        _connection: &'a Connection,
+        _contact: watch::Receiver<Duration>,
+    ) -> BoxFuture<'a, ()> {
         Box::pin(std::future::pending())
     }
     /// Completes once the managers' addresses have changed.
@@ -47,7 +54,11 @@ impl Dial for Managers {
         Self::avoid(self, address);
     }
 
-    fn lost<'a>(&'a self, connection: &'a Connection) -> BoxFuture<'a, ()> {
+    fn lost<'a>(
+        &'a self,
+        connection: &'a Connection,
+        contact: watch::Receiver<Duration>,
+    ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             // The local manager's host cannot fail independently of this worker.
             if connection
@@ -57,7 +68,7 @@ impl Dial for Managers {
             {
                 return std::future::pending().await;
             }
-            self.failover(connection, PROBE_PERIOD).await;
+            probe_while_silent(contact, |period| self.failover(connection, period)).await;
         })
     }
 
@@ -65,6 +76,22 @@ impl Dial for Managers {
         let mut addresses = self.subscribe();
         // The sender lives as long as `self`.
         Box::pin(async move { drop(addresses.changed().await) })
+    }
+}
+
+/// Runs `probe` with the probe period until it completes, and restarts it after each contact.
+async fn probe_while_silent<F: Future>(
+    mut contact: watch::Receiver<Duration>,
+    probe: impl Fn(Duration) -> F,
+) {
+    loop {
+        let period = contact
+            .borrow_and_update()
+            .clamp(MIN_PROBE_PERIOD, MAX_PROBE_PERIOD);
+        tokio::select! {
+            _ = probe(period) => return,
+            Ok(()) = contact.changed() => {}
+        }
     }
 }
 
@@ -93,7 +120,10 @@ impl Backoff {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt as _;
     use rand::SeedableRng;
+    use std::{cell::RefCell, pin::pin};
+    use tokio::sync::oneshot;
 
     #[test]
     fn backoff_doubles_up_to_cap_and_resets() {
@@ -105,5 +135,26 @@ mod tests {
         assert!(all[39] >= MAX_BACKOFF / 2);
         backoff.reset();
         assert!(backoff.next(&mut random) <= INITIAL_BACKOFF);
+    }
+
+    #[test]
+    fn each_contact_restarts_the_probe_with_a_bounded_period() {
+        let (contact, contacts) = watch::channel(Duration::from_millis(100));
+        let probes = RefCell::new(Vec::new());
+        let mut probing = pin!(probe_while_silent(contacts, |period| {
+            let (finish, finished) = oneshot::channel::<()>();
+            probes.borrow_mut().push((period.as_secs(), finish));
+            finished
+        }));
+        for seconds in [3, 3, 60] {
+            assert_eq!(probing.as_mut().now_or_never(), None);
+            contact.send(Duration::from_secs(seconds)).unwrap();
+        }
+        assert_eq!(probing.as_mut().now_or_never(), None);
+        let (periods, mut finishers): (Vec<_>, Vec<_>) = probes.take().into_iter().unzip();
+        assert_eq!(periods, [1, 3, 3, 5]);
+        finishers.pop().unwrap().send(()).unwrap();
+        assert!(finishers.iter().all(oneshot::Sender::is_closed));
+        assert_eq!(probing.now_or_never(), Some(()));
     }
 }

@@ -198,10 +198,11 @@ async fn run_session(
             tracing::info!(manager = address, "in session with a manager");
             context.contact.send_replace(Contact::Manager(address.clone()));
             link.send_replace(Connectivity::Session);
+            let lost = context.dial.lost(&connection, conversation.contact());
             tokio::select! {
                 biased;
                 never = context.board.events().follow(connection.channel.clone()) => match never {},
-                outcome = conversation.run(context.dial.lost(&connection)) => outcome,
+                outcome = conversation.run(lost) => outcome,
             }
         }
         Err(outcome) => outcome,

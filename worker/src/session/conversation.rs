@@ -19,7 +19,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Interval, MissedTickBehavior};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -89,6 +89,8 @@ pub(super) struct Session<'a> {
     up: mpsc::Sender<v1::SessionUp>,
     down: Streaming<v1::SessionDown>,
     heartbeat: Interval,
+    /// Sends the heartbeat period after each message from the manager.
+    contact: watch::Sender<Duration>,
     /// This node's address when the session was opened.
     local_address: String,
     /// Identifies the last assignments that were passed to the supervisor.
@@ -151,15 +153,7 @@ impl<'a> Session<'a> {
                 ));
             }
         };
-        let welcome = match first.and_then(|first| first.down) {
-            Some(Down::Welcome(welcome)) => welcome,
-            Some(Down::End(end)) => return Err(outcome_from_end(end)),
-            Some(_) | None => {
-                return Err(SessionOutcome::Broken(
-                    "the manager did not send a welcome message".to_owned(),
-                ));
-            }
-        };
+        let welcome = expect_welcome(first)?;
         if welcome.history_changed {
             reset_positions(context).await?;
         }
@@ -170,6 +164,7 @@ impl<'a> Session<'a> {
             up,
             down,
             heartbeat: interval(period(welcome.heartbeat_period_ns)),
+            contact: watch::Sender::new(period(welcome.heartbeat_period_ns)),
             local_address,
             received: ResumePoint {
                 version: welcome.model_version,
@@ -184,6 +179,10 @@ impl<'a> Session<'a> {
             deferred: None,
             resync: None,
         })
+    }
+
+    pub(super) fn contact(&self) -> watch::Receiver<Duration> {
+        self.contact.subscribe()
     }
 
     /// Runs the session until it ends or `manager_lost` completes.
@@ -294,7 +293,9 @@ impl<'a> Session<'a> {
             self.deferred = Some(Box::new(message));
             return Ok(());
         }
-        self.handle_message(message?).await
+        self.handle_message(message?).await?;
+        self.contact.send_replace(self.heartbeat.period());
+        Ok(())
     }
 
     async fn handle_message(&mut self, message: v1::SessionDown) -> Result<(), SessionOutcome> {
@@ -484,6 +485,16 @@ fn outcome_from_end(end: v1::SessionEnd) -> SessionOutcome {
         SessionOutcome::Ended(end.reason)
     } else {
         SessionOutcome::Removed(end.reason)
+    }
+}
+
+fn expect_welcome(first: Option<v1::SessionDown>) -> Result<v1::Welcome, SessionOutcome> {
+    match first.and_then(|first| first.down) {
+        Some(Down::Welcome(welcome)) => Ok(welcome),
+        Some(Down::End(end)) => Err(outcome_from_end(end)),
+        Some(_) | None => Err(SessionOutcome::Broken(
+            "the manager did not send a welcome message".to_owned(),
+        )),
     }
 }
 
