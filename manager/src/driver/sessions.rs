@@ -16,8 +16,8 @@ use tokio::sync::mpsc::{self, error::TrySendError};
 /// every task that comes and goes, so a worker that never reads must reconnect.
 const MAX_POSTPONED: usize = 10_000;
 
-/// Maximum number of diffs per tick that change only the list of nodes: 1,000 per second.
-const NODE_DIFFS_PER_TICK: usize = 50;
+/// Maximum number of diffs per tick that change only the list of nodes: 400 per second.
+const NODE_DIFFS_PER_TICK: usize = 20;
 
 #[derive(Debug, Default)]
 pub(super) struct SessionSenders {
@@ -218,7 +218,7 @@ mod tests {
         sessions.send(&nodes[499], SessionMessage::ReportsTaken { sequence: 1 });
         assert_eq!(take(), [3, 0]);
         let mut entries = NODE_DIFFS_PER_TICK + 3;
-        for _ in 0..10 {
+        for _ in 0..nodes.len() / NODE_DIFFS_PER_TICK {
             sessions.tick();
             let counts = take();
             assert!(counts.len() <= NODE_DIFFS_PER_TICK);
