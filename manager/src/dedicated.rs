@@ -7,6 +7,36 @@ use rustix::process::{getpriority_process, setpriority_process};
 use std::io;
 use tokio::runtime::{Builder, Runtime};
 
+/// Nine times the weight of the daemon's other event loops, so that a machine with hundreds of runnable threads does not
+/// delay Raft beyond an election timeout.
+const RAFT_NICE_OFFSET: i32 = -10;
+
+/// A thread's nice value. New threads do not inherit the one that the daemon gives its event loops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Priority(i32);
+
+impl Priority {
+    pub(crate) fn current() -> Self {
+        Self(getpriority_process(None).unwrap_or(0))
+    }
+
+    /// Returns the priority of Raft's threads. It is only higher if the daemon's own is above the default.
+    pub(crate) fn for_raft(self) -> Self {
+        if self.0 < 0 {
+            Self(self.0 + RAFT_NICE_OFFSET)
+        } else {
+            self
+        }
+    }
+
+    /// Sets the calling thread's priority, if permitted.
+    pub(crate) fn apply(self) {
+        if let Err(error) = setpriority_process(None, self.0) {
+            tracing::debug!(%error, "cannot set a thread's priority");
+        }
+    }
+}
+
 /// The thread and all its tasks end on drop.
 #[derive(Debug)]
 pub(crate) struct DedicatedThread {
@@ -17,18 +47,15 @@ pub(crate) struct DedicatedThread {
 
 impl DedicatedThread {
     pub(crate) fn start(name: &str) -> io::Result<Self> {
+        let priority = Priority::current();
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name(name)
+            // The runtime's blocking threads, which encode snapshots, must not inherit Raft's priority.
+            .on_thread_start(move || priority.apply())
             .enable_all()
             .build()?;
-        // The daemon raises the priority of its event loops, but new threads do not inherit it.
-        let nice = getpriority_process(None).unwrap_or(0);
-        runtime.spawn(async move {
-            if let Err(error) = setpriority_process(None, nice) {
-                tracing::debug!(%error, "cannot set a thread's priority");
-            }
-        });
+        runtime.spawn(async move { priority.for_raft().apply() });
         Ok(Self {
             handle: runtime.handle().clone(),
             runtime: Some(runtime),
@@ -55,6 +82,34 @@ impl Drop for DedicatedThread {
         // A plain drop would block, which is not allowed in an async context.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_event_loop_of_a_raised_daemon_gets_a_higher_priority() {
+        for (daemon, raft) in [(-5, -15), (0, 0), (10, 10)] {
+            let start = std::thread::spawn(move || {
+                Priority(daemon).apply();
+                // Without `CAP_SYS_NICE`, a thread cannot raise its priority.
+                let is_permitted = Priority::current() == Priority(daemon);
+                is_permitted.then(|| DedicatedThread::start("test").unwrap())
+            });
+            let Some(thread) = start.join().unwrap() else {
+                continue;
+            };
+            let priorities = Builder::new_current_thread()
+                .build()
+                .unwrap()
+                .block_on(thread.run(async {
+                    let blocking = tokio::task::spawn_blocking(Priority::current).await.unwrap();
+                    (Priority::current(), blocking)
+                }));
+            assert_eq!(priorities, (Priority(raft), Priority(daemon)));
         }
     }
 }

@@ -79,7 +79,7 @@ pub(crate) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A disk write that takes this long counts as hanging, and the leader hands over, since it would stall the
 /// whole cluster. A write normally takes milliseconds.
-pub(crate) const SLOW_WRITE_THRESHOLD: Duration = Duration::from_secs(1);
+pub const SLOW_WRITE_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// After handing leadership to a member because of a disk problem, do not choose that member again for this
 /// long. If it hands leadership back, its disk is no better.

@@ -30,7 +30,9 @@ mod turns;
 
 pub use bugs::{Bug, BugSelection};
 pub use codec::{Codec, CodecError};
-pub use config::{MAX_SYSTEM_ENTRY_BYTES, MAX_USER_CHANGES, MAX_USER_ENTRY_BYTES, MachineConfig, TICK};
+pub use config::{
+    MAX_SYSTEM_ENTRY_BYTES, MAX_USER_CHANGES, MAX_USER_ENTRY_BYTES, MachineConfig, SLOW_WRITE_THRESHOLD, TICK,
+};
 pub use io::{
     Input, Now, Output, PeerMessage, PersistBatch, ProposeError, ReadError, RestoreError, RestoredSnapshot,
     RestoredState, SnapshotJob, StopReason, Token,

@@ -8,10 +8,11 @@
 use super::metrics::ManagerMetrics;
 use crate::{
     crash,
+    dedicated::Priority,
     storage::{LogStore, SnapshotStore, Storage, StorageError},
 };
 use raft::eraftpb::Snapshot;
-use shoal_machine::{Codec, PersistBatch, SavedSnapshot, SnapshotJob};
+use shoal_machine::{Codec, PersistBatch, SLOW_WRITE_THRESHOLD, SavedSnapshot, SnapshotJob};
 use std::{
     sync::{
         Arc,
@@ -76,6 +77,7 @@ impl DiskWriter {
         let (finished, done) = mpsc::unbounded_channel();
         let waiting_for_space = Arc::new(AtomicBool::new(false));
         let snapshots = storage.snapshots();
+        let priority = Priority::current().for_raft();
         let writer = WriterThread {
             storage,
             jobs: received,
@@ -92,7 +94,13 @@ impl DiskWriter {
             done,
             waiting_for_space,
             codec,
-            writer: tokio::task::spawn_blocking(move || writer.run()),
+            writer: tokio::task::spawn_blocking(move || {
+                // A writer that waits for the CPU looks like a hanging disk. The thread returns to a pool afterwards.
+                let before = Priority::current();
+                priority.apply();
+                writer.run();
+                before.apply();
+            }),
         }
     }
 
@@ -197,6 +205,14 @@ impl WriterThread {
         self.write(&batches)
     }
 
+    fn record_sync(&self, time: Duration) {
+        let seconds = time.as_secs_f64();
+        self.metrics.disk_sync.observe(seconds);
+        if time >= SLOW_WRITE_THRESHOLD {
+            tracing::warn!(seconds, "slow write to the Raft log");
+        }
+    }
+
     /// Writes the batches, retrying while the disk is full. Returns false if the writer must exit.
     fn write(&mut self, batches: &[PersistBatch]) -> bool {
         loop {
@@ -205,7 +221,7 @@ impl WriterThread {
             match self.storage.write(batches) {
                 Ok(()) => {
                     if batches.iter().any(|batch| batch.sync) {
-                        self.metrics.disk_sync.observe(started.elapsed().as_secs_f64());
+                        self.record_sync(started.elapsed());
                     }
                     crash::reached("manager.write.3-synced");
                     self.waiting_for_space.store(false, Ordering::Release);
