@@ -13,7 +13,7 @@ mod worker;
 use hyper_util::rt::TokioIo;
 use shoal_api::v1::{self, payloads_client::PayloadsClient};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     error::Error,
     io,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -31,8 +31,9 @@ use worker::Worker;
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
-/// Number of workers that join at the same time.
-const CONCURRENT_JOINS: usize = 64;
+/// Number of workers that are between joining and receiving their first assignments. With more, this process falls
+/// behind, and the workers that have joined really are silent.
+const CONCURRENT_JOINS: usize = 8;
 
 /// A write starts at this interval even if earlier ones are pending, so that a stall is sampled fairly.
 const WRITE_INTERVAL: Duration = Duration::from_millis(20);
@@ -44,6 +45,8 @@ struct Totals {
     sessions: usize,
     /// Sessions that have ended.
     lost_sessions: usize,
+    /// How often a connection or a session failed, by reason.
+    failures: BTreeMap<String, usize>,
     assigned: usize,
     /// Tasks whose `running` report was acknowledged.
     running: usize,
@@ -83,10 +86,11 @@ async fn run_workers(count: u16, token: &str, manager: &str) -> Outcome<()> {
         let (totals, joins) = (totals.clone(), Arc::clone(&joins));
         let (token, manager) = (token.to_owned(), manager.to_owned());
         workers.spawn(async move {
-            let permit = joins.acquire().await?;
-            let worker = Worker::join(number, &token, manager, totals).await?;
-            drop(permit);
-            worker.run().await
+            let permit = joins.acquire_owned().await?;
+            Worker::join(number, &token, manager, totals)
+                .await?
+                .run(permit)
+                .await
         });
     }
     let mut requests = BufReader::new(stdin()).lines();

@@ -7,7 +7,7 @@ use shoal_api::{
 };
 use std::time::Duration;
 use tokio::{
-    sync::mpsc,
+    sync::{mpsc, watch},
     time::{Instant, Interval, MissedTickBehavior, interval, sleep_until, timeout},
 };
 use tonic::{Streaming, codegen::tokio_stream::wrappers::ReceiverStream, transport::Channel};
@@ -22,6 +22,8 @@ pub(crate) struct Session {
     down: Streaming<v1::SessionDown>,
     model_version: u32,
     heartbeats: Interval,
+    /// Sends the heartbeat period after each message from the manager.
+    contact: watch::Sender<Duration>,
     sequence: u64,
     /// The unacknowledged reports, and when to give up on them.
     in_flight: Vec<v1::TaskReport>,
@@ -53,6 +55,7 @@ impl Session {
             down,
             model_version: welcome.model_version,
             heartbeats: every(welcome.heartbeat_period_ns),
+            contact: watch::Sender::new(Duration::from_nanos(welcome.heartbeat_period_ns)),
             sequence: 0,
             in_flight: Vec::new(),
             resend_at: Instant::now(),
@@ -61,12 +64,17 @@ impl Session {
         })
     }
 
+    pub(crate) fn contact(&self) -> watch::Receiver<Duration> {
+        self.contact.subscribe()
+    }
+
     /// Runs until the session ends.
     pub(crate) async fn run(mut self, worker: &mut Worker) -> Outcome<()> {
         loop {
             tokio::select! {
                 message = self.down.message() => match message?.and_then(|message| message.down) {
-                    Some(Down::End(_)) | None => return Ok(()),
+                    Some(Down::End(end)) => return Err(end.reason.into()),
+                    None => return Ok(()),
                     Some(message) => self.handle(message, worker)?,
                 },
                 _ = self.heartbeats.tick() => {
@@ -105,6 +113,7 @@ impl Session {
             }
             Down::ReportsTaken(_) | Down::Welcome(_) | Down::Stream(_) | Down::End(_) => {}
         }
+        self.contact.send_replace(self.heartbeats.period());
         Ok(())
     }
 
@@ -126,6 +135,7 @@ impl Session {
         for node in nodes.filter_map(|change| change.node).filter(|node| node.down) {
             worker.totals.lock().down.insert(node.address);
         }
+        worker.join_permit = None;
         if self.counted_in.replace(worker.totals.clone()).is_none() {
             worker.totals.lock().sessions += 1;
         }

@@ -15,7 +15,10 @@ use std::{
     net::Ipv4Addr,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
-use tokio::time::sleep;
+use tokio::{
+    sync::{OwnedSemaphorePermit, watch},
+    time::sleep,
+};
 use tonic::{
     codegen::tokio_stream::{self, StreamExt as _},
     transport::Channel,
@@ -24,10 +27,11 @@ use tonic::{
 /// The first address of the range that RFC 2544 reserves for benchmarks.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
 
-/// These three equal a real worker's.
+/// These four equal a real worker's.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
-const PROBE_PERIOD: Duration = Duration::from_secs(1);
+const MIN_PROBE_PERIOD: Duration = Duration::from_secs(1);
+const MAX_PROBE_PERIOD: Duration = Duration::from_secs(5);
 
 const MAX_JOIN_ATTEMPTS: u32 = 10;
 
@@ -38,6 +42,8 @@ pub(crate) struct Worker {
     pub(crate) hello: v1::Hello,
     pub(crate) tasks: Tasks,
     pub(crate) totals: SharedTotals,
+    /// Released when the first assignments arrive.
+    pub(crate) join_permit: Option<OwnedSemaphorePermit>,
     backoff: Duration,
     has_reported_start: bool,
 }
@@ -79,18 +85,26 @@ impl Worker {
             },
             tasks: Tasks::new(totals.clone()),
             totals,
+            join_permit: None,
             backoff: INITIAL_BACKOFF,
             has_reported_start: false,
         })
     }
 
     /// Keeps a session open until dropped.
-    pub(crate) async fn run(mut self) -> Outcome<()> {
+    pub(crate) async fn run(mut self, join_permit: OwnedSemaphorePermit) -> Outcome<()> {
+        self.join_permit = Some(join_permit);
         loop {
-            if let Ok(connection) = self.managers.connect().await {
-                // The totals count the lost sessions.
-                drop(Box::pin(self.run_session(&connection)).await);
-                self.managers.avoid(&connection.address);
+            let ended = match self.managers.connect().await {
+                Ok(connection) => {
+                    let ended = Box::pin(self.run_session(&connection)).await;
+                    self.managers.avoid(&connection.address);
+                    ended
+                }
+                Err(error) => Err(error.full_message().into()),
+            };
+            if let Err(error) = ended {
+                *self.totals.lock().failures.entry(error.to_string()).or_default() += 1;
             }
             sleep(self.backoff.mul_f64(rand::random_range(0.5..=1.0))).await;
             self.backoff = MAX_BACKOFF.min(self.backoff * 2);
@@ -105,11 +119,27 @@ impl Worker {
             let mut containers = ContainersClient::new(channel());
             tokio::spawn(async move { containers.resume_containers(v1::ResumeContainersRequest {}).await });
         }
-        let managers = self.managers.clone();
+        let (managers, contact) = (self.managers.clone(), session.contact());
         tokio::select! {
             ended = session.run(self) => ended,
             ended = follow_changes(channel()) => ended,
-            _ = managers.failover(connection, PROBE_PERIOD) => Err("the manager's machine is unreachable".into()),
+            () = wait_for_failover(&managers, connection, contact) => Err("the manager's machine is unreachable".into()),
+        }
+    }
+}
+
+async fn wait_for_failover(
+    managers: &Managers,
+    connection: &Connection,
+    mut contact: watch::Receiver<Duration>,
+) {
+    loop {
+        let period = contact
+            .borrow_and_update()
+            .clamp(MIN_PROBE_PERIOD, MAX_PROBE_PERIOD);
+        tokio::select! {
+            _ = managers.failover(connection, period) => return,
+            Ok(()) = contact.changed() => {}
         }
     }
 }
@@ -126,7 +156,7 @@ async fn reach_ca(joining: &Managers) -> Outcome<CaClient<Channel>> {
         };
         attempts += 1;
         match attempt.await {
-            Err(_) if attempts < MAX_JOIN_ATTEMPTS => sleep(PROBE_PERIOD).await,
+            Err(_) if attempts < MAX_JOIN_ATTEMPTS => sleep(MIN_PROBE_PERIOD).await,
             result => return result,
         }
     }
@@ -163,10 +193,8 @@ fn describe(number: u16) -> v1::NodeDescription {
         }),
         engine_version: env!("CARGO_PKG_VERSION").to_owned(),
         address: Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + u32::from(number)).to_string(),
-        encryption: Some(v1::NodeEncryption {
-            key: rand::random::<[u8; 32]>().to_vec(),
-            ..v1::NodeEncryption::default()
-        }),
+        // With a key, the managers would retry WireGuard handshakes with thousands of peers that never answer.
+        encryption: None,
         model_version: ENTRY_VERSION,
         ..v1::NodeDescription::default()
     }

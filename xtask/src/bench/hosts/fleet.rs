@@ -235,10 +235,11 @@ impl Fleet {
             .filter(|address| address.as_str() != self.killed.as_deref());
         if let Some(first) = live.next() {
             bail!(
-                "the live node {first} and {} others were declared down; {} sessions are open, {} were lost",
+                "the live node {first} and {} others were declared down; {} sessions are open, {} were lost: {}",
                 live.count(),
                 totals["sessions"],
-                totals["lost_sessions"]
+                totals["lost_sessions"],
+                totals["failures"]
             );
         }
         Ok(totals)
@@ -260,9 +261,10 @@ struct Process {
 
 impl Process {
     fn start(cluster: &Cluster, program: &Path, args: &[&str]) -> Result<Self> {
-        // A real worker raises its priority like this, and so do the managers that share these cores.
+        // The process stands for thousands of machines. Its priority lies between that of the managers' sessions
+        // and that of their Raft threads.
         let mut command = Command::new("nice");
-        command.arg("--adjustment=-5").arg(program);
+        command.arg("--adjustment=-10").arg(program);
         command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped());
         let spawned = cluster.lan.net.inside(|| command.spawn())?;
         let mut child = spawned.with_context(|| format!("cannot run {}", program.display()))?;
