@@ -128,6 +128,7 @@ impl Worker {
     }
 }
 
+/// Completes once the manager's host is gone. Like a real worker, it probes only while the manager is silent.
 async fn wait_for_failover(
     managers: &Managers,
     connection: &Connection,
