@@ -10,6 +10,7 @@ mod history;
 mod inbox;
 mod lag;
 mod metrics;
+mod probes;
 mod sessions;
 #[cfg(test)]
 mod tests;
@@ -29,6 +30,7 @@ use disk::{DiskEvent, DiskWriter};
 use events::EventLog;
 use inbox::{COMMAND_QUEUE_LEN, Inbox, RAFT_QUEUE_LEN};
 use lag::LagMonitor;
+use probes::HostProbes;
 use sessions::SessionSenders;
 use shoal_core::{model::WallTime, request::Response, store::StoreView};
 use shoal_machine::{
@@ -115,6 +117,7 @@ pub fn start(mut config: DriverConfig) -> Result<(DriverHandle, JoinHandle<Drive
         ticks: 0,
         next_tick: Instant::now(),
         lag: LagMonitor::start(),
+        probes: HostProbes::default(),
         clock_origin: Instant::now(),
         leader,
         space,
@@ -143,6 +146,7 @@ struct Driver {
     ticks: u32,
     next_tick: Instant,
     lag: LagMonitor,
+    probes: HostProbes,
     /// The origin of the monotonic clock passed to the state machine.
     clock_origin: Instant,
     leader: watch::Sender<LeaderState>,
@@ -167,7 +171,14 @@ impl Driver {
         let checks_space = self.ticks.is_multiple_of(SPACE_CHECK_TICKS);
         let exit = self.lag.check(now).then(|| self.step(Input::Lagging)).flatten();
         exit.or_else(|| checks_space.then(|| self.check_space()).flatten())
+            .or_else(|| self.probe_silent_members())
             .or_else(|| self.step(Input::Tick))
+    }
+
+    fn probe_silent_members(&mut self) -> Option<DriverExit> {
+        let silent = self.machine.silent_members(self.now());
+        let mut alive = self.probes.poll(&silent, &self.outbox).into_iter();
+        alive.find_map(|member| self.step(Input::HostAlive { member }))
     }
 
     fn next_token(&mut self) -> Token {

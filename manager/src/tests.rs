@@ -9,4 +9,5 @@ mod members;
 mod nodes;
 mod reads;
 mod released;
+mod silence;
 mod snapshots;

@@ -46,7 +46,7 @@ impl Transport {
         members.spawn(self.clone().sync_addresses(outbox.clone()));
         loop {
             let mailbox = outbox.next_mailbox().await;
-            let link = Arc::new(MemberLink::new(self.clone(), mailbox));
+            let link = Arc::new(MemberLink::new(self.clone(), outbox.clone(), mailbox));
             members.spawn(link.run());
         }
     }

@@ -162,6 +162,7 @@ impl StateMachine {
                 return Err(StopReason::Removed);
             }
             self.peers.forget(single.node_id);
+            self.contacts.forget(single.node_id);
         }
         Ok(())
     }

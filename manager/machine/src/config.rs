@@ -17,6 +17,12 @@ pub(crate) const MAX_ELECTION_TICKS: usize = 20;
 /// 100 ms, so that five heartbeats fit in the shortest election timeout.
 pub(crate) const HEARTBEAT_TICKS: usize = 2;
 
+/// A member's host is probed after this long without contact, which leaves 300 ms of the shortest election timeout.
+pub(crate) const PROBE_AFTER: Duration = Duration::from_millis(200);
+
+/// Raft waits this long for a silent member whose host is up. With the election, it is within `READ_TIMEOUT`.
+pub(crate) const MAX_SILENCE: Duration = Duration::from_secs(4);
+
 /// A follower answers heartbeats during a disk write for this long (5 s), so that slow disks do not depose the
 /// leader. It then falls silent, which stops the leader from filling its memory with entries.
 pub(crate) const MAX_WRITE_TICKS: usize = 100;
@@ -77,9 +83,12 @@ pub(crate) const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// How long a stopping leader waits for another member to take over.
 pub(crate) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A disk write that takes this long counts as hanging, and the leader hands over, since it would stall the
-/// whole cluster. A write normally takes milliseconds.
+/// A disk write that takes this long counts as hanging. A write normally takes milliseconds.
 pub const SLOW_WRITE_THRESHOLD: Duration = Duration::from_secs(1);
+
+/// A leader hands over if its write is still pending this long after a follower has written the whole log. Managers
+/// that share a slow disk finish their writes at about the same time, and gain nothing from a handover.
+pub(crate) const MAX_WRITE_LAG: Duration = Duration::from_millis(1500);
 
 /// After handing leadership to a member because of a disk problem, do not choose that member again for this
 /// long. If it hands leadership back, its disk is no better.

@@ -5,7 +5,9 @@
 
 use super::{
     Bug, MemberChangeError, Now, ProposeError, ShutdownState, StateMachine, StopReason, Token,
-    config::{HANDBACK_BACKOFF, HANDOVER_RETRY_INTERVAL, HANDOVER_TIMEOUT, SLOW_WRITE_THRESHOLD},
+    config::{
+        HANDBACK_BACKOFF, HANDOVER_RETRY_INTERVAL, HANDOVER_TIMEOUT, MAX_WRITE_LAG, SLOW_WRITE_THRESHOLD,
+    },
 };
 use shoal_core::request::Response;
 use std::{
@@ -19,6 +21,8 @@ pub(crate) struct Handover {
     disk_full: bool,
     /// In-flight writes as (batch number, start time).
     writes: VecDeque<(u64, u64)>,
+    /// When a follower was first seen with the whole log during the oldest in-flight write.
+    overtaken_at: Option<u64>,
     /// Members that are not chosen as successor after a disk problem, each with the time at which that ends.
     backoff_until: BTreeMap<u64, u64>,
     /// The member that is taking over because this member's disk is full or hanging.
@@ -40,11 +44,13 @@ impl Handover {
     pub(crate) fn write_finished(&mut self, number: u64) {
         while self.writes.front().is_some_and(|(first, _)| *first <= number) {
             self.writes.pop_front();
+            self.overtaken_at = None;
         }
     }
 
     /// Restarts the timers of in-flight writes after a process stall, which is not the disk's fault.
     pub(crate) fn restart_write_timers(&mut self, now: Now) {
+        self.overtaken_at = None;
         for (_, since) in &mut self.writes {
             *since = now.mono_ns;
         }
@@ -53,7 +59,7 @@ impl Handover {
     fn disk_hangs(&self, now: Now) -> bool {
         self.writes
             .front()
-            .is_some_and(|(_, since)| elapsed(*since, now) >= SLOW_WRITE_THRESHOLD)
+            .is_some_and(|(_, since)| now.since(*since) >= SLOW_WRITE_THRESHOLD)
     }
 
     fn set_target(&mut self, member: u64, now: Now) {
@@ -90,22 +96,36 @@ impl StateMachine {
             || self.config.bugs.has(Bug::UnfitLeaderStays);
         self.member.set_preferred(healthy);
         self.check_handover_result(now);
+        let lags = self.disk_lags_behind_follower(now);
         if healthy
+            || !(self.handover.disk_full || lags)
             || !self.member.is_leader()
             || self.member.is_transferring()
             || self.stopping != ShutdownState::No
         {
             return;
         }
-        // If all disks are slow, a handover gains nothing. Require a successor that has written the whole log.
-        let is_better = |member| {
-            self.handover.disk_full || self.member.acknowledged(member) >= Some(self.member.last_index())
-        };
+        let is_better = |member| self.handover.disk_full || self.has_whole_log(member);
         let is_eligible = |member| is_better(member) && !self.handover.is_backed_off(member, now);
         if let Some(successor) = self.successor(now, is_eligible) {
             self.handover.set_target(successor, now);
             self.member.transfer(successor);
         }
+    }
+
+    /// Returns whether this leader's oldest write has outlasted a follower's by `MAX_WRITE_LAG`.
+    fn disk_lags_behind_follower(&mut self, now: Now) -> bool {
+        if self.handover.writes.is_empty() || !self.member.is_leader() {
+            self.handover.overtaken_at = None;
+        } else if self.successor(now, |member| self.has_whole_log(member)).is_some() {
+            self.handover.overtaken_at.get_or_insert(now.mono_ns);
+        }
+        let overtaken_at = self.handover.overtaken_at;
+        overtaken_at.is_some_and(|since| now.since(since) >= MAX_WRITE_LAG)
+    }
+
+    fn has_whole_log(&self, member: u64) -> bool {
+        self.member.acknowledged(member) >= Some(self.member.last_index())
     }
 
     /// Shortens the backoff of a target that did not become leader. It was unreachable or lost the election,
@@ -209,8 +229,4 @@ impl StateMachine {
             })
             .max_by_key(|voter| self.member.acknowledged(*voter))
     }
-}
-
-fn elapsed(since: u64, now: Now) -> Duration {
-    Duration::from_nanos(now.mono_ns.saturating_sub(since))
 }

@@ -16,6 +16,7 @@ use shoal_core::{
     request::{Request, Response},
     store::{DropReason, Event, Store},
 };
+use std::time::Duration;
 
 /// The current time on the caller's monotonic and wall clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,6 +24,13 @@ pub struct Now {
     /// Monotonic nanoseconds since an arbitrary, process-specific origin.
     pub mono_ns: u64,
     pub wall: WallTime,
+}
+
+impl Now {
+    /// Returns the time since `earlier`, which is in monotonic nanoseconds.
+    pub(crate) fn since(self, earlier: u64) -> Duration {
+        Duration::from_nanos(self.mono_ns.saturating_sub(earlier))
+    }
 }
 
 /// A caller-chosen id that matches a reply to its request.
@@ -49,6 +57,8 @@ pub enum Input {
     Lagging,
     /// A message to this member could not be sent.
     Unreachable { member: u64 },
+    /// The host of a member in `StateMachine::silent_members` has accepted a connection.
+    HostAlive { member: u64 },
     /// The delivery result of a snapshot message to this member.
     SnapshotSent { member: u64, delivered: bool },
     /// A user's write. Produces exactly one `Reply`.

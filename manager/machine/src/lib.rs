@@ -23,6 +23,7 @@ mod reads;
 mod reports;
 mod restore;
 mod sessions;
+mod silence;
 mod snapshots;
 #[cfg(test)]
 mod tests;
@@ -58,6 +59,7 @@ use shoal_core::{
     planner::PlannerInput,
     store::{Store, StoreView},
 };
+use silence::Contacts;
 use snapshots::Snapshots;
 use std::time::Duration;
 
@@ -76,6 +78,7 @@ pub struct StateMachine {
     snapshots: Snapshots,
     digests: apply::Digests,
     peers: Peers,
+    contacts: Contacts,
     promotion: Option<Promotion>,
     handover: Handover,
     reads: PendingReads,
@@ -131,6 +134,7 @@ impl StateMachine {
             reports: ReportTickets::default(),
             digests: apply::Digests::default(),
             peers: Peers::default(),
+            contacts: Contacts::default(),
             promotion: None,
             handover: Handover::default(),
             reported_leader: None,
@@ -285,6 +289,7 @@ impl StateMachine {
                 self.restart_liveness(now);
             }
             Input::Unreachable { member } => self.member.unreachable(member),
+            Input::HostAlive { member } => self.host_alive(member, now),
             Input::SnapshotSent { member, delivered } => self.member.snapshot_sent(member, delivered),
             Input::Propose { token, request, id } => self.enqueue_request(token, request, id),
             Input::SessionOpened { node, description } => self.open_session(node, *description, now),

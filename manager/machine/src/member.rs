@@ -321,6 +321,16 @@ impl RaftMember {
         self.override_election_timeout();
     }
 
+    /// Keeps Raft from timing out on `member`, as a heartbeat or a response from it would.
+    pub(crate) fn keep_waiting_for(&mut self, member: u64) {
+        let raft = &mut self.node.raft;
+        if raft.leader_id == member {
+            raft.election_elapsed = 0;
+        } else if let Some(progress) = raft.mut_prs().get_mut(member) {
+            progress.recent_active = true;
+        }
+    }
+
     pub(crate) fn snapshot_sent(&mut self, member: u64, delivered: bool) {
         let status = if delivered {
             raft::SnapshotStatus::Finish

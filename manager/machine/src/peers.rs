@@ -28,9 +28,7 @@ impl Peers {
             let peer = self.0.entry(message.to).or_default();
             // Start a new measurement if none is running or the last response was lost. Otherwise the next
             // response would be timed from an old heartbeat.
-            let lost = peer
-                .probe_sent
-                .is_some_and(|sent| elapsed(sent, now) > PEER_TIMEOUT);
+            let lost = peer.probe_sent.is_some_and(|sent| now.since(sent) > PEER_TIMEOUT);
             if peer.probe_sent.is_none() || lost {
                 peer.probe_sent = Some(now.mono_ns);
             }
@@ -43,7 +41,7 @@ impl Peers {
         if message.get_msg_type() == MessageType::MsgHeartbeatResponse
             && let Some(sent) = peer.probe_sent.take()
         {
-            peer.round_trip = Some(elapsed(sent, now));
+            peer.round_trip = Some(now.since(sent));
         }
     }
 
@@ -58,7 +56,7 @@ impl Peers {
         self.0
             .get(&member)?
             .last_seen
-            .map(|last_seen| elapsed(last_seen, now))
+            .map(|last_seen| now.since(last_seen))
     }
 
     pub(crate) fn round_trip(&self, member: u64) -> Option<Duration> {
@@ -69,8 +67,4 @@ impl Peers {
     pub(crate) fn forget(&mut self, member: u64) {
         self.0.remove(&member);
     }
-}
-
-fn elapsed(then: u64, now: Now) -> Duration {
-    Duration::from_nanos(now.mono_ns.saturating_sub(then))
 }

@@ -11,7 +11,7 @@ use super::{
     member::mix,
 };
 use raft::ReadState;
-use std::{collections::VecDeque, time::Duration};
+use std::collections::VecDeque;
 
 #[derive(Debug)]
 pub(crate) struct PendingReads {
@@ -75,9 +75,7 @@ impl PendingReads {
         request
             .chain(confirmed)
             .chain([&mut self.waiting])
-            .flat_map(|readers| {
-                readers.extract_if(.., move |reader| elapsed(reader.since, now) >= READ_TIMEOUT)
-            })
+            .flat_map(|readers| readers.extract_if(.., move |reader| now.since(reader.since) >= READ_TIMEOUT))
             .collect()
     }
 
@@ -133,7 +131,7 @@ impl StateMachine {
             .take_if(|request| retries && request.readers.is_empty());
         let due = match &reads.request {
             None => !reads.waiting.is_empty(),
-            Some(request) => retries && elapsed(request.sent, now) >= READ_RETRY_INTERVAL,
+            Some(request) => retries && now.since(request.sent) >= READ_RETRY_INTERVAL,
         };
         if !due {
             return;
@@ -184,8 +182,4 @@ impl StateMachine {
     fn reply_to_read(&mut self, token: Token, result: Result<(), ReadError>) {
         self.outputs.push(Output::Read { token, result });
     }
-}
-
-fn elapsed(since: u64, now: Now) -> Duration {
-    Duration::from_nanos(now.mono_ns.saturating_sub(since))
 }

@@ -41,6 +41,22 @@ fn leader_stays_while_all_disks_are_slow() {
     assert_eq!((lab.leader(), lab.machine(1).term()), (Some(1), term));
 }
 
+#[test]
+fn leader_stays_if_its_slow_write_ends_soon_after_the_followers() {
+    let mut lab = Lab::with_voters(3);
+    let term = lab.machine(1).term();
+    lab.hung.extend([1, 2, 3]);
+    lab.submit(1, |token| create(token, "slow"));
+    lab.tick(MAX_HANDOVER_TICKS);
+    lab.repair_disk(2);
+    lab.repair_disk(3);
+    lab.tick(20);
+    lab.repair_disk(1);
+    lab.tick(MAX_HANDOVER_TICKS);
+    assert!(lab.has_service(1, "slow"));
+    assert_eq!((lab.leader(), lab.machine(1).term()), (Some(1), term));
+}
+
 fn create(token: Token, name: &str) -> Input {
     Input::Propose {
         token,

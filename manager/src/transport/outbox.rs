@@ -7,6 +7,7 @@ use raft::eraftpb::{Message, MessageType};
 use shoal_machine::PeerMessage;
 use std::{
     collections::{BTreeMap, VecDeque},
+    net::SocketAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 use tokio::sync::Notify;
@@ -42,6 +43,8 @@ struct Mailboxes {
     all: BTreeMap<u64, Arc<Mailbox>>,
     /// Mailboxes that have no sender task yet.
     new: Vec<Arc<Mailbox>>,
+    /// The resolved address of each member whose connection for heartbeats is open.
+    endpoints: BTreeMap<u64, SocketAddr>,
 }
 
 /// The messages for one member, in separate queues so that no kind delays another.
@@ -88,6 +91,19 @@ impl Outbox {
         self.mailbox(to).peer.push(message);
     }
 
+    /// Returns the member's resolved address, unless its connection for heartbeats is broken.
+    pub(crate) fn endpoint(&self, member: u64) -> Option<SocketAddr> {
+        self.lock().endpoints.get(&member).copied()
+    }
+
+    pub(crate) fn set_endpoint(&self, member: u64, endpoint: Option<SocketAddr>) {
+        let endpoints = &mut self.lock().endpoints;
+        match endpoint {
+            Some(endpoint) => endpoints.insert(member, endpoint),
+            None => endpoints.remove(&member),
+        };
+    }
+
     /// Waits for the next newly created mailbox.
     pub(super) async fn next_mailbox(&self) -> Arc<Mailbox> {
         loop {
@@ -113,7 +129,7 @@ impl Outbox {
         mailbox
     }
 
-    /// Locks the mailboxes. Ignoring poisoning is safe: each update is an insertion.
+    /// Locks the mailboxes. Ignoring poisoning is safe: each update is an insertion or a removal.
     fn lock(&self) -> MutexGuard<'_, Mailboxes> {
         self.0.mailboxes.lock().unwrap_or_else(PoisonError::into_inner)
     }

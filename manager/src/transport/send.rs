@@ -5,7 +5,7 @@
 
 use super::{
     ADDRESS_HEADER, RAFT_ID_HEADER, Transport,
-    outbox::{Mailbox, Queue},
+    outbox::{Mailbox, Outbox, Queue},
     wire::to_wire,
 };
 use crate::access::{EPOCH_HEADER, parse_epoch};
@@ -19,7 +19,10 @@ use shoal_api::{
 };
 use shoal_machine::Input;
 use std::{convert::Infallible, sync::Arc, time::Duration};
-use tokio::time::{sleep, timeout};
+use tokio::{
+    net::lookup_host,
+    time::{sleep, timeout},
+};
 use tonic::{Request, metadata::MetadataValue, transport::Channel};
 
 /// The connect timeout. Longer than three intercontinental round trips. A member that comes back is reached
@@ -48,12 +51,17 @@ enum Lane {
 #[derive(Debug)]
 pub(super) struct MemberLink {
     transport: Transport,
+    outbox: Outbox,
     mailbox: Arc<Mailbox>,
 }
 
 impl MemberLink {
-    pub(super) fn new(transport: Transport, mailbox: Arc<Mailbox>) -> Self {
-        Self { transport, mailbox }
+    pub(super) fn new(transport: Transport, outbox: Outbox, mailbox: Arc<Mailbox>) -> Self {
+        Self {
+            transport,
+            outbox,
+            mailbox,
+        }
     }
 
     pub(super) async fn run(self: Arc<Self>) {
@@ -98,9 +106,11 @@ impl MemberLink {
         };
         let result = match lane {
             Lane::Urgent => {
-                client
-                    .send(self.request(self.envelopes(|mailbox| &mailbox.urgent)))
-                    .await
+                let sending = client.send(self.request(self.envelopes(|mailbox| &mailbox.urgent)));
+                tokio::select! {
+                    result = sending => result,
+                    never = self.publish_endpoint(address) => match never {},
+                }
             }
             Lane::Entries => {
                 client
@@ -118,6 +128,21 @@ impl MemberLink {
                 status.message().to_owned()
             }
         }
+    }
+
+    /// Resolves the member's address for the driver's probes, and withdraws it when dropped.
+    async fn publish_endpoint(&self, address: Option<&str>) -> Infallible {
+        struct Withdraw<'a>(&'a MemberLink);
+        impl Drop for Withdraw<'_> {
+            fn drop(&mut self) {
+                self.0.outbox.set_endpoint(self.0.mailbox.member, None);
+            }
+        }
+        let resolved = lookup_host(address.unwrap_or_default()).await;
+        let endpoint = resolved.ok().and_then(|mut all| all.next());
+        self.outbox.set_endpoint(self.mailbox.member, endpoint);
+        let _withdraw = Withdraw(self);
+        std::future::pending().await
     }
 
     async fn connect(&self, address: Option<&str>) -> Result<RaftClient<Channel>, String> {
