@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::paths::{MTU_STEPS, Paths, Unreachable};
+use super::paths::{MTU_STEPS, Path, Paths, Unreachable};
 use super::quality::Defect;
 use crate::desired::{OtherNodes, Tables, Tunnel};
 use crate::nft::Family;
@@ -381,15 +381,11 @@ impl NodeProtocol {
         }
         let over = |outgoing: &OutgoingRequest| outgoing.nodes.is_empty() || outgoing.until <= now;
         for (ticket, outgoing) in self.outgoing.extract_if(.., |_, outgoing| over(outgoing)) {
-            for node in &outgoing.nodes {
-                // Probe the node immediately, to find out whether it is reachable at all.
-                self.paths.update(*node, |path| {
-                    path.probe_at = now;
-                    match outgoing.about {
-                        Condition::Unserved(_) => path.late = true,
-                        Condition::Mine(_) => path.lagging = true,
-                    }
-                });
+            for &to in &outgoing.nodes {
+                let probe = self
+                    .paths
+                    .update(to, |path| record_timeout(path, &outgoing.about, now));
+                outputs.extend(probe.flatten().map(|message| Output::Send { to, message }));
             }
             if !outgoing.nodes.is_empty() {
                 let OutgoingRequest { nodes, about, .. } = outgoing;
@@ -426,6 +422,25 @@ impl NodeProtocol {
         outputs.extend(mtu_reductions.then(|| Output::MtuReductions(self.mtu_reductions.clone())));
         outputs.extend(degraded.then(|| Output::Degraded(self.degraded.clone())));
     }
+}
+
+/// Records that a node did not confirm a request in time. Returns a probe to send to it, if one is needed.
+///
+/// The usual cause is a busy node, and a round of probes after every timeout would make it busier still.
+fn record_timeout(path: &mut Path, about: &Condition, now: Instant) -> Option<Message> {
+    if matches!(about, Condition::Mine(_)) {
+        path.lagging = true;
+        return None;
+    }
+    path.late = true;
+    let is_recent = |at: Instant| now.saturating_duration_since(at) < CONFIRM_TIMEOUT;
+    if path.received_at.is_some_and(is_recent) {
+        // The node is reachable. Its acknowledgement makes requests wait for it again.
+        let (number, step) = (path.number, None);
+        return Some(Message::Test { number, step });
+    }
+    path.probe_at = now;
+    None
 }
 
 /// Returns whether both have the same nodes and tunnels, whatever their containers.
@@ -752,6 +767,10 @@ mod tests {
         assert!(waits(&mut protocol, 2, start(0)));
         let timed_out = protocol.handle(Input::Wake, now + START_CONFIRM_TIMEOUT);
         assert!(timed_out.contains(&Output::Done { ticket: 2 }));
+        assert!(
+            protocol.next_deadline() > Some(now + START_CONFIRM_TIMEOUT),
+            "no probe round follows"
+        );
         // The node acknowledges probes, but its tables are still behind.
         protocol.handle(
             incoming(Message::Heard {
@@ -802,6 +821,43 @@ mod tests {
         };
         assert!(late.ends_with(&[named, settled(3)]), "{late:?}");
         assert_eq!(protocol.handle(settle(4), start), [settled(4)], "not again");
+    }
+
+    #[test]
+    fn timeout_starts_a_probe_round_only_for_a_silent_node() {
+        for is_heard in [false, true] {
+            let (mut protocol, start) = (NodeProtocol::default(), Instant::now());
+            protocol.handle(tables(&[]), start);
+            let (_, next_round) = rounds(&mut protocol, &ALL, start);
+            let (start, about) = (next_round - PROBE_INTERVAL / 2, Condition::Unserved(vec![TASK]));
+            protocol.handle(Input::Confirm { ticket: 1, about }, start);
+            if is_heard {
+                protocol.handle(
+                    incoming(Message::Agreed { number: 0 }),
+                    start + CONFIRM_TIMEOUT / 2,
+                );
+            }
+            let (end, number) = (start + CONFIRM_TIMEOUT, protocol.paths.get(NODE).unwrap().number);
+            let mut outputs = protocol.handle(Input::Wake, end);
+            outputs.extend(protocol.handle(Input::Wake, end));
+            outputs.retain(|output| matches!(output, Output::Send { .. }));
+            let single = vec![sent(Message::Test { number, step: None })];
+            assert_eq!(outputs, if is_heard { single } else { probes(number + 1) });
+        }
+    }
+
+    #[test]
+    fn late_acknowledgement_ends_the_retries() {
+        let (mut protocol, start) = (NodeProtocol::default(), Instant::now());
+        protocol.handle(tables(&[]), start);
+        let (_, now) = rounds(&mut protocol, &ALL, start);
+        protocol.handle(Input::Wake, now);
+        let (number, now) = (protocol.paths.get(NODE).unwrap().number, now + PROBE_TIMEOUT);
+        assert_eq!(protocol.handle(Input::Wake, now), probes(number + 1));
+        for step in ALL {
+            protocol.handle(incoming(Message::Heard { number, step }), now);
+        }
+        assert_eq!(protocol.next_deadline(), Some(now + PROBE_INTERVAL));
     }
 
     #[test]
