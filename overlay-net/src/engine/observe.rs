@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use super::kernel::{ChangeError, Kernel, Sockets};
-use crate::desired::EndpointId;
+use crate::desired::{EndpointId, GATEWAY_V4, GATEWAY_V6};
 use crate::netlink::NetlinkError;
 use crate::nft::Family;
 use crate::observed::{NEW_LINKS, NamespaceState, Observed, Side};
@@ -61,7 +61,10 @@ impl Kernel {
         for side in [Side::Host, Side::Router] {
             if selection.all || selection.links.contains(&side) {
                 let links = &mut self.side(side).links;
-                let state = read_namespace(links).map_err(read_error("links"))?;
+                let mut state = read_namespace(links).map_err(read_error("links"))?;
+                state
+                    .neighbours
+                    .extend(links.neighbours().map_err(read_error("neighbours"))?);
                 match side {
                     Side::Host => observed.host = state,
                     Side::Router => {
@@ -113,7 +116,14 @@ impl Kernel {
             return Ok(None);
         };
         let read = namespace.enter(|| {
-            let mut state = read_namespace(&mut RouteSocket::open()?)?;
+            let mut socket = RouteSocket::open()?;
+            let mut state = read_namespace(&mut socket)?;
+            // Only the gateways' entries matter here, and a dump would take longer the larger the cluster is.
+            for link in state.links.values().filter(|link| link.kind == "veth") {
+                for gateway in [GATEWAY_V4.into(), GATEWAY_V6.into()] {
+                    state.neighbours.extend(socket.neighbour(link.index, gateway)?);
+                }
+            }
             state.without_v6 = links_without_v6(&state);
             Ok(state)
         })?;
@@ -187,12 +197,12 @@ fn read_error(subject: &'static str) -> impl FnOnce(NetlinkError) -> ChangeError
     }
 }
 
+/// Reads links, addresses and routes.
 fn read_namespace(socket: &mut RouteSocket) -> Result<NamespaceState, NetlinkError> {
     let links = socket.links()?.into_iter().map(|link| (link.index, link));
     let mut state = NamespaceState {
         links: links.collect(),
         addresses: socket.addresses()?.into_iter().collect(),
-        neighbours: socket.neighbours()?.into_iter().collect(),
         ..NamespaceState::default()
     };
     for route in socket.routes()? {

@@ -13,7 +13,7 @@ use super::request::{
     IFLA_INFO_KIND, IFLA_LINK_NETNSID, IFLA_LINKINFO, IFLA_MTU, IFLA_OPERSTATE, NDA_DST, NDA_LLADDR,
     NUD_PERMANENT, RT_TABLE_LOCAL, RT_TABLE_MAIN, RTA_DST, RTA_GATEWAY, RTA_METRICS, RTA_OIF, RTA_PREFSRC,
     RTA_PRIORITY, RTA_TABLE, RTAX_MTU, RTM_GETADDR, RTM_GETLINK, RTM_GETNEIGH, RTM_GETROUTE, RTN_LOCAL,
-    RTN_UNICAST, RTN_UNREACHABLE, Request, link_header,
+    RTN_UNICAST, RTN_UNREACHABLE, Request, link_header, put_address,
 };
 use super::tunnel::{AF_BRIDGE, RTM_GETRULE};
 use super::{
@@ -169,7 +169,24 @@ impl RouteSocket {
         )
     }
 
-    /// Dumps all permanent neighbours.
+    /// Returns the neighbour with this address on a link, if it is permanent.
+    pub fn neighbour(&mut self, link: u32, address: IpAddr) -> Result<Option<Neighbour>> {
+        let mut header = [0; 12];
+        header[0] = Family::of(address).number();
+        header[4..8].copy_from_slice(&link.to_ne_bytes());
+        let found = self
+            .0
+            .get(RTM_GETNEIGH, &header, |m| put_address(m, NDA_DST, address));
+        match found {
+            // The kernel has no IPv6.
+            Err(crate::netlink::NetlinkError::Refused(failure)) if failure.errno == Errno::AFNOSUPPORT => {
+                Ok(None)
+            }
+            found => Ok(found?.and_then(|(_, body)| read_neighbour(&body))),
+        }
+    }
+
+    /// Dumps all permanent neighbours. The kernel scans those of all namespaces to find them.
     pub fn neighbours(&mut self) -> Result<Vec<Neighbour>> {
         self.0.dump(
             RTM_GETNEIGH,
