@@ -277,7 +277,7 @@ pub(crate) mod overlay {
         pub(crate) detached: Vec<EndpointId>,
         /// The addresses that other nodes were asked to remove from load balancing.
         pub(crate) left: Vec<IpAddr>,
-        /// Makes `apply` block until `unblock` is notified.
+        /// Makes `apply` and `attach` block until `unblock` is notified.
         pub(crate) stuck: bool,
         /// The number of upcoming attachments that fail, as if `shoal-net` were down.
         pub(crate) unready: u32,
@@ -325,7 +325,13 @@ pub(crate) mod overlay {
                 seen.endpoints.insert(endpoint.id.clone(), endpoint);
                 Ok(())
             };
-            Box::pin(std::future::ready(result))
+            let stuck = seen.stuck;
+            Box::pin(async move {
+                if stuck {
+                    self.unblock.notified().await;
+                }
+                result
+            })
         }
 
         fn detach(&self, id: EndpointId) -> BoxFuture<'_, Result<(), KernelError>> {

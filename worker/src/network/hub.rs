@@ -33,6 +33,8 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Attaching normally takes milliseconds, but seconds under memory pressure.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 
+type AttachCall = BoxFuture<'static, Result<(), AttachError>>;
+
 /// The initial state of a hub.
 pub(crate) struct HubConfig<'a> {
     pub(crate) node: NodeId,
@@ -57,6 +59,9 @@ pub(crate) struct NetworkHub {
     /// Tasks that other nodes are being asked to remove from load balancing. Each channel closes when that is
     /// done.
     departures: Mutex<BTreeMap<TaskId, watch::Receiver<()>>>,
+    /// Attach calls that have timed out. A retry waits for the same call, because a new one would queue behind it
+    /// and time out as well.
+    attaching: Mutex<BTreeMap<TaskId, (Endpoint, AttachCall)>>,
     /// The task that applies changes. It is aborted when the hub is dropped.
     _applier: JoinSet<()>,
 }
@@ -105,6 +110,7 @@ impl NetworkHub {
             changes,
             applied,
             departures: Mutex::default(),
+            attaching: Mutex::default(),
             _applier: applier,
         })
     }
@@ -196,6 +202,7 @@ impl NetworkHub {
     /// Forgets a task that is no longer assigned to this node.
     pub(crate) fn forget(&self, task: &TaskId) {
         locked(&self.departures).remove(task);
+        locked(&self.attaching).remove(task);
         let mut translation = self.state();
         if translation.set_local_state(task, None) {
             // Count the change but do not wake `apply_changes`. It is applied along with the next one.
@@ -219,8 +226,8 @@ impl NetworkHub {
             is_restart && translation.set_local_state(&task.id, Some(LocalState::Restarted))
         })
         .await;
-        let attached = tokio::time::timeout(ATTACH_TIMEOUT, self.overlay.attach(endpoint)).await;
-        match attached {
+        let mut call = self.attach_call(&task.id, &endpoint);
+        match tokio::time::timeout(ATTACH_TIMEOUT, &mut call).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error @ (AttachError::Gone { .. } | AttachError::Kernel { .. }))) => {
                 Err(AttachFailure::Refused(Failure::new(error_chain(&error))))
@@ -228,16 +235,31 @@ impl NetworkHub {
             Ok(Err(error @ (AttachError::Names { .. } | AttachError::Closed))) => {
                 Err(AttachFailure::NotReady(error_chain(&error)))
             }
-            Err(_timeout) => Err(AttachFailure::NotReady(format!(
-                "it did not answer within {ATTACH_TIMEOUT:?}: {}",
-                self.overlay.delay()
-            ))),
+            Err(_timeout) => {
+                locked(&self.attaching).insert(task.id.clone(), (endpoint, call));
+                Err(AttachFailure::NotReady(format!(
+                    "it did not answer within {ATTACH_TIMEOUT:?}: {}",
+                    self.overlay.delay()
+                )))
+            }
+        }
+    }
+
+    /// Returns the task's unfinished call for this endpoint, or a new one.
+    fn attach_call(&self, task: &TaskId, endpoint: &Endpoint) -> AttachCall {
+        match locked(&self.attaching).remove(task) {
+            Some((earlier, call)) if earlier == *endpoint => call,
+            _ => {
+                let (overlay, endpoint) = (Arc::clone(&self.overlay), endpoint.clone());
+                Box::pin(async move { overlay.attach(endpoint).await })
+            }
         }
     }
 
     /// Detaches a container that has exited or is about to be removed. Its address leaves this node's tables
     /// immediately.
     pub(crate) async fn detach(&self, task: &TaskId, container: &ContainerId) {
+        locked(&self.attaching).remove(task);
         self.change_and_apply(|translation| translation.set_local_state(task, Some(LocalState::Gone)))
             .await;
         let Ok(id) = container.as_str().parse::<EndpointId>() else {

@@ -146,6 +146,20 @@ async fn stuck_network_times_out_but_gets_every_change() {
 }
 
 #[tokio::test]
+async fn retry_of_a_slow_attach_waits_for_the_first_call() {
+    let fake = Arc::new(FakeOverlay::default());
+    let hub = hub(&fake, &NetworkTables::default()).await;
+    let (assigned, container) = (linked(1), container_of(&task(1), 0).unwrap());
+    let attach = || hub.attach(&assigned, &container, PathBuf::from("/proc/7/ns/net"));
+    fake.seen().stuck = true;
+    assert!(matches!(attach().await, Err(AttachFailure::NotReady(_))));
+    // A second call would fail.
+    fake.seen().unready = 1;
+    fake.unblock.notify_one();
+    assert_eq!(attach().await, Ok(()));
+}
+
+#[tokio::test]
 async fn attach_distinguishes_not_ready_from_rejected() {
     let fake = Arc::new(FakeOverlay::default());
     let hub = hub(&fake, &NetworkTables::default()).await;
