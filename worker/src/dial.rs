@@ -13,11 +13,6 @@ use tokio::sync::watch;
 const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
-/// While its manager is silent, a session probes the manager's host once per heartbeat period, within these bounds. The
-/// node then reconnects before it is declared down, and the probes of a large cluster do not outnumber its heartbeats.
-const MIN_PROBE_PERIOD: Duration = Duration::from_secs(1);
-const MAX_PROBE_PERIOD: Duration = Duration::from_secs(5);
-
 /// Opens connections to managers. It is a trait so that sessions can be tested without certificates.
 pub trait Dial: Send + Sync + 'static {
     /// Connects to any manager.
@@ -68,7 +63,7 @@ impl Dial for Managers {
             {
                 return std::future::pending().await;
             }
-            probe_while_silent(contact, |period| self.failover(connection, period)).await;
+            self.failover_while_silent(connection, contact).await;
         })
     }
 
@@ -76,22 +71,6 @@ impl Dial for Managers {
         let mut addresses = self.subscribe();
         // The sender lives as long as `self`.
         Box::pin(async move { drop(addresses.changed().await) })
-    }
-}
-
-/// Runs `probe` with the probe period until it completes, and restarts it after each contact.
-async fn probe_while_silent<F: Future>(
-    mut contact: watch::Receiver<Duration>,
-    probe: impl Fn(Duration) -> F,
-) {
-    loop {
-        let period = contact
-            .borrow_and_update()
-            .clamp(MIN_PROBE_PERIOD, MAX_PROBE_PERIOD);
-        tokio::select! {
-            _ = probe(period) => return,
-            Ok(()) = contact.changed() => {}
-        }
     }
 }
 
@@ -120,10 +99,7 @@ impl Backoff {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use futures::FutureExt as _;
     use rand::SeedableRng;
-    use std::{cell::RefCell, pin::pin};
-    use tokio::sync::oneshot;
 
     #[test]
     fn backoff_doubles_up_to_cap_and_resets() {
@@ -135,26 +111,5 @@ mod tests {
         assert!(all[39] >= MAX_BACKOFF / 2);
         backoff.reset();
         assert!(backoff.next(&mut random) <= INITIAL_BACKOFF);
-    }
-
-    #[test]
-    fn each_contact_restarts_the_probe_with_a_bounded_period() {
-        let (contact, contacts) = watch::channel(Duration::from_millis(100));
-        let probes = RefCell::new(Vec::new());
-        let mut probing = pin!(probe_while_silent(contacts, |period| {
-            let (finish, finished) = oneshot::channel::<()>();
-            probes.borrow_mut().push((period.as_secs(), finish));
-            finished
-        }));
-        for seconds in [3, 3, 60] {
-            assert_eq!(probing.as_mut().now_or_never(), None);
-            contact.send(Duration::from_secs(seconds)).unwrap();
-        }
-        assert_eq!(probing.as_mut().now_or_never(), None);
-        let (periods, mut finishers): (Vec<_>, Vec<_>) = probes.take().into_iter().unzip();
-        assert_eq!(periods, [1, 3, 3, 5]);
-        finishers.pop().unwrap().send(()).unwrap();
-        assert!(finishers.iter().all(oneshot::Sender::is_closed));
-        assert_eq!(probing.now_or_never(), Some(()));
     }
 }

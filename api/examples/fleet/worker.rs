@@ -15,10 +15,7 @@ use std::{
     net::Ipv4Addr,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
-use tokio::{
-    sync::{OwnedSemaphorePermit, watch},
-    time::sleep,
-};
+use tokio::{sync::OwnedSemaphorePermit, time::sleep};
 use tonic::{
     codegen::tokio_stream::{self, StreamExt as _},
     transport::Channel,
@@ -27,13 +24,12 @@ use tonic::{
 /// The first address of the range that RFC 2544 reserves for benchmarks.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
 
-/// These four equal a real worker's.
+/// These two equal a real worker's.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
-const MIN_PROBE_PERIOD: Duration = Duration::from_secs(1);
-const MAX_PROBE_PERIOD: Duration = Duration::from_secs(5);
 
 const MAX_JOIN_ATTEMPTS: u32 = 10;
+const JOIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The state that outlives a session.
 pub(crate) struct Worker {
@@ -123,24 +119,7 @@ impl Worker {
         tokio::select! {
             ended = session.run(self) => ended,
             ended = follow_changes(channel()) => ended,
-            () = wait_for_failover(&managers, connection, contact) => Err("the manager's machine is unreachable".into()),
-        }
-    }
-}
-
-/// Completes once the manager's host is gone. Like a real worker, it probes only while the manager is silent.
-async fn wait_for_failover(
-    managers: &Managers,
-    connection: &Connection,
-    mut contact: watch::Receiver<Duration>,
-) {
-    loop {
-        let period = contact
-            .borrow_and_update()
-            .clamp(MIN_PROBE_PERIOD, MAX_PROBE_PERIOD);
-        tokio::select! {
-            _ = managers.failover(connection, period) => return,
-            Ok(()) = contact.changed() => {}
+            () = managers.failover_while_silent(connection, contact) => Err("the manager's machine is unreachable".into()),
         }
     }
 }
@@ -157,7 +136,7 @@ async fn reach_ca(joining: &Managers) -> Outcome<CaClient<Channel>> {
         };
         attempts += 1;
         match attempt.await {
-            Err(_) if attempts < MAX_JOIN_ATTEMPTS => sleep(MIN_PROBE_PERIOD).await,
+            Err(_) if attempts < MAX_JOIN_ATTEMPTS => sleep(JOIN_RETRY_DELAY).await,
             result => return result,
         }
     }

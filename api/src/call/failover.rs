@@ -9,10 +9,22 @@ use crate::v1::{GetRootCertificateRequest, ca_client::CaClient};
 use std::{future::pending, time::Duration};
 use tokio::{
     net::TcpStream,
+    sync::watch,
     time::{sleep, timeout},
 };
 
+/// While its manager is silent, a session probes the manager's host once per heartbeat period, within these bounds. The
+/// node then reconnects before it is declared down, and the probes of a large cluster do not outnumber its heartbeats.
+const MIN_PROBE_PERIOD: Duration = Duration::from_secs(1);
+const MAX_PROBE_PERIOD: Duration = Duration::from_secs(5);
+
 impl Managers {
+    /// Like `failover`, for a session: completes once the host of `current` is gone, and probes it only while the
+    /// manager is silent. `contact` yields the heartbeat period after each message from the manager.
+    pub async fn failover_while_silent(&self, current: &Connection, contact: watch::Receiver<Duration>) {
+        probe_while_silent(contact, |period| self.failover(current, period)).await;
+    }
+
     /// Probes `current` every `period`. Returns a connection to another manager once that one is reachable
     /// and the host of `current` is not. Never returns while no other manager is known.
     pub async fn failover(&self, current: &Connection, period: Duration) -> Connection {
@@ -43,6 +55,22 @@ impl Managers {
     }
 }
 
+/// Runs `probe` with the probe period until it completes, and restarts it after each contact.
+async fn probe_while_silent<F: Future>(
+    mut contact: watch::Receiver<Duration>,
+    probe: impl Fn(Duration) -> F,
+) {
+    loop {
+        let period = contact
+            .borrow_and_update()
+            .clamp(MIN_PROBE_PERIOD, MAX_PROBE_PERIOD);
+        tokio::select! {
+            _ = probe(period) => return,
+            Ok(()) = contact.changed() => {}
+        }
+    }
+}
+
 /// Returns once the manager responds to a call or its host accepts a TCP connection.
 async fn probe_alive(connection: &Connection) {
     let mut client = CaClient::new(connection.channel.clone());
@@ -52,5 +80,43 @@ async fn probe_alive(connection: &Connection) {
     }
     if TcpStream::connect(&connection.address).await.is_err() {
         pending::<()>().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::{
+        cell::RefCell,
+        pin::pin,
+        task::{Context, Waker},
+    };
+    use tokio::sync::oneshot;
+
+    #[test]
+    fn each_contact_restarts_the_probe_with_a_bounded_period() {
+        let (contact, contacts) = watch::channel(Duration::from_millis(100));
+        let probes = RefCell::new(Vec::new());
+        let mut probing = pin!(probe_while_silent(contacts, |period| {
+            let (finish, finished) = oneshot::channel::<()>();
+            probes.borrow_mut().push((period.as_secs(), finish));
+            finished
+        }));
+        let mut is_done = || {
+            probing
+                .as_mut()
+                .poll(&mut Context::from_waker(Waker::noop()))
+                .is_ready()
+        };
+        for seconds in [3, 3, 60] {
+            assert!(!is_done());
+            contact.send(Duration::from_secs(seconds)).unwrap();
+        }
+        assert!(!is_done());
+        let (periods, mut finishers): (Vec<_>, Vec<_>) = probes.take().into_iter().unzip();
+        assert_eq!(periods, [1, 3, 3, 5]);
+        finishers.pop().unwrap().send(()).unwrap();
+        assert!(finishers.iter().all(oneshot::Sender::is_closed));
+        assert!(is_done());
     }
 }
