@@ -12,10 +12,11 @@ use tokio::{
 };
 use tonic::{Streaming, codegen::tokio_stream::wrappers::ReceiverStream, transport::Channel};
 
-/// These three equal a real worker's.
+/// These four equal a real worker's.
 const UP_QUEUE_LEN: usize = 16;
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(5);
 const REPORT_ACK_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_REPORT_ACK_TIMEOUT: Duration = Duration::from_secs(16);
 
 pub(crate) struct Session {
     up: mpsc::Sender<v1::SessionUp>,
@@ -25,9 +26,10 @@ pub(crate) struct Session {
     /// Sends the heartbeat period after each message from the manager.
     contact: watch::Sender<Duration>,
     sequence: u64,
-    /// The unacknowledged reports, and when to give up on them.
+    /// The unacknowledged reports, when they were sent, and how long to wait for the acknowledgement.
     in_flight: Vec<v1::TaskReport>,
-    resend_at: Instant,
+    sent_at: Instant,
+    ack_timeout: Duration,
     /// The parts of an incomplete update.
     parts: Vec<v1::Assignments>,
     /// Set once the session counts as open.
@@ -58,7 +60,8 @@ impl Session {
             contact: watch::Sender::new(Duration::from_nanos(welcome.heartbeat_period_ns)),
             sequence: 0,
             in_flight: Vec::new(),
-            resend_at: Instant::now(),
+            sent_at: Instant::now(),
+            ack_timeout: REPORT_ACK_TIMEOUT,
             parts: Vec::new(),
             counted_in: None,
         })
@@ -81,16 +84,22 @@ impl Session {
                     let in_force = Some(worker.hello.held.unwrap_or_default());
                     self.send(Up::Heartbeat(v1::Heartbeat { in_force })).await?;
                 }
-                () = sleep_until(self.resend_at), if !self.in_flight.is_empty() => self.in_flight.clear(),
+                () = sleep_until(self.sent_at + self.ack_timeout), if !self.in_flight.is_empty() => drop(self.stop_waiting()),
             }
             if self.in_flight.is_empty() && worker.tasks.has_unreported() {
                 self.in_flight = worker.tasks.reports();
                 self.sequence += 1;
-                self.resend_at = Instant::now() + REPORT_ACK_TIMEOUT;
+                self.sent_at = Instant::now();
                 let (sequence, reports) = (self.sequence, self.in_flight.clone());
                 self.send(Up::Reports(v1::Reports { sequence, reports })).await?;
             }
         }
+    }
+
+    /// Returns the unacknowledged reports, and adapts the timeout to the time that they have waited.
+    fn stop_waiting(&mut self) -> Vec<v1::TaskReport> {
+        self.ack_timeout = (self.sent_at.elapsed() * 2).clamp(REPORT_ACK_TIMEOUT, MAX_REPORT_ACK_TIMEOUT);
+        std::mem::take(&mut self.in_flight)
     }
 
     fn handle(&mut self, message: Down, worker: &mut Worker) -> Outcome<()> {
@@ -103,7 +112,7 @@ impl Session {
                 }
             }
             Down::ReportsTaken(taken) if taken.sequence >= self.sequence => {
-                worker.tasks.acknowledge(std::mem::take(&mut self.in_flight));
+                worker.tasks.acknowledge(self.stop_waiting());
             }
             Down::HeartbeatPeriod(change) => self.heartbeats = every(change.period_ns),
             Down::Membership(membership) => {

@@ -21,7 +21,7 @@ use std::sync::{
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// Capacity of a session's outgoing queue. Further diffs are merged.
-const SESSION_QUEUE_LEN: usize = 16;
+const SESSION_QUEUE_LEN: usize = 4;
 
 /// The reason why a write failed or has an unknown outcome.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -38,6 +38,8 @@ const MAX_HEARTBEAT_PERIOD: Duration = Duration::from_secs(60);
 /// Unacknowledged reports are resent after this time. A manager that lost leadership or was overloaded never
 /// acknowledges them. Much longer than a commit takes.
 const REPORT_ACK_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout is twice the previous wait, up to this limit, so that resent reports do not swamp a slow manager.
+const MAX_REPORT_ACK_TIMEOUT: Duration = Duration::from_secs(16);
 /// Delay before requesting the assignments again after a disk error.
 const DISK_RETRY_DELAY: Duration = Duration::from_secs(2);
 
@@ -80,7 +82,11 @@ type Applying = oneshot::Receiver<Result<(), ApplyUpdateError>>;
 struct InFlightReports {
     sequence: u64,
     tasks: Vec<(TaskId, Report)>,
-    resend_at: Instant,
+    sent_at: Instant,
+}
+
+fn ack_timeout_after(last_wait: Duration) -> Duration {
+    (last_wait * 2).clamp(REPORT_ACK_TIMEOUT, MAX_REPORT_ACK_TIMEOUT)
 }
 
 pub(super) struct Session<'a> {
@@ -99,6 +105,7 @@ pub(super) struct Session<'a> {
     /// do not report their version.
     has_foreign_tables: bool,
     in_flight: Option<InFlightReports>,
+    ack_timeout: Duration,
     sequence: u64,
     joiner: AssignmentsJoiner,
     applying: Option<Applying>,
@@ -172,6 +179,7 @@ impl<'a> Session<'a> {
             },
             has_foreign_tables: welcome.history_changed,
             in_flight: None,
+            ack_timeout: REPORT_ACK_TIMEOUT,
             sequence: 0,
             joiner: AssignmentsJoiner::default(),
             applying: None,
@@ -219,7 +227,8 @@ impl<'a> Session<'a> {
                 () = clock::sleep_until(self.resync.as_ref().map(|(at, _)| *at)) => self.request_resync().await,
                 _ = self.heartbeat.tick() => self.send_heartbeat().await,
                 () = self.context.board.changed(), if stays && self.in_flight.is_none() => self.send_reports().await,
-                () = clock::sleep_until(self.in_flight.as_ref().map(|reports| reports.resend_at)) => {
+                () = clock::sleep_until(self.in_flight.as_ref().map(|reports| reports.sent_at + self.ack_timeout)) => {
+                    self.ack_timeout = ack_timeout_after(self.ack_timeout);
                     self.requeue_in_flight();
                     Ok(())
                 }
@@ -272,7 +281,7 @@ impl<'a> Session<'a> {
                 .into_iter()
                 .map(|(id, posted)| (id, posted.report))
                 .collect(),
-            resend_at: Instant::now() + REPORT_ACK_TIMEOUT,
+            sent_at: Instant::now(),
         });
         let message = v1::Reports {
             sequence: self.sequence,
@@ -308,6 +317,7 @@ impl<'a> Session<'a> {
                     .in_flight
                     .take_if(|reports| reports.sequence <= taken.sequence)
                 {
+                    self.ack_timeout = ack_timeout_after(stored.sent_at.elapsed());
                     self.context.board.events().reports_stored(&stored.tasks);
                     crash::reached("worker.report.4-taken");
                     // More reports may have been posted in the meantime.

@@ -325,6 +325,7 @@ async fn a_restored_cluster_replaces_newer_assignments() {
 async fn resends_unacknowledged_reports() {
     let mut rig = rig().await;
     let (mut manager, _) = rig.accept().await;
+    let began = std::time::Instant::now();
     post(&rig.board, 1, TaskState::Preparing);
     let first = manager.reports().await;
     post(&rig.board, 2, TaskState::Preparing);
@@ -342,6 +343,10 @@ async fn resends_unacknowledged_reports() {
         }))
         .await;
     assert_eq!(manager.reports().await.reports.len(), 2);
+    assert!(
+        began.elapsed() >= Duration::from_secs(2 + 4),
+        "the timeout doubles"
+    );
 }
 
 #[tokio::test]
