@@ -37,6 +37,9 @@ impl Summary {
     }
 }
 
+/// Maximum number of peers that a row names for each kind of problem.
+const MAX_LISTED_PEERS: usize = 5;
+
 const COLUMNS: &[Column] = &[
     Column::hidden("ID", "ID"),
     // The ID, followed by `*` for the connected node.
@@ -58,6 +61,7 @@ const COLUMNS: &[Column] = &[
 /// out.
 pub(crate) fn listing(nodes: &[Summary], is_shown: impl Fn(&Summary) -> bool) -> Listing {
     let mut listing = Listing::new(COLUMNS);
+    let peers = by_address(nodes);
     for summary in nodes.iter().filter(|summary| is_shown(summary)) {
         let node = &summary.node;
         let description = node.description.as_ref();
@@ -72,7 +76,7 @@ pub(crate) fn listing(nodes: &[Summary], is_shown: impl Fn(&Summary) -> bool) ->
             description
                 .map_or("", |description| &description.engine_version)
                 .into(),
-            format_path_faults(node, nodes).into(),
+            format_path_faults(node, &peers).into(),
             summary.is_self.into(),
             summary.running_tasks.into(),
             format_labels(&node.spec.labels).into(),
@@ -83,11 +87,28 @@ pub(crate) fn listing(nodes: &[Summary], is_shown: impl Fn(&Summary) -> bool) ->
     listing
 }
 
+fn is_down(node: &Node) -> bool {
+    node.status.state == NodeState::Down
+}
+
+/// Indexes the nodes by address. A live node takes precedence over a down one that had the same address.
+fn by_address(nodes: &[Summary]) -> BTreeMap<&str, &Summary> {
+    let mut index = BTreeMap::new();
+    for summary in nodes {
+        if let Some(description) = &summary.node.description {
+            let known = index.entry(description.address.as_str()).or_insert(summary);
+            if is_down(&known.node) {
+                *known = summary;
+            }
+        }
+    }
+    index
+}
+
 /// Formats the node's connectivity problems with its peers as `blocked: node2, node3; slow: node4`, or
 /// returns an empty string. Nodes that are down are skipped: they are expected to be unreachable, and their
 /// own reports are stale.
-fn format_path_faults(node: &Node, nodes: &[Summary]) -> String {
-    let is_down = |node: &Node| node.status.state == NodeState::Down;
+fn format_path_faults(node: &Node, peers: &BTreeMap<&str, &Summary>) -> String {
     if is_down(node) {
         return String::new();
     }
@@ -95,19 +116,11 @@ fn format_path_faults(node: &Node, nodes: &[Summary]) -> String {
     let mut faults: BTreeMap<PathFault, Vec<String>> = BTreeMap::new();
     for (address, fault) in paths {
         let address = address.to_string();
-        let has_address = |other: &&Summary| {
-            let description = other.node.description.as_ref();
-            description.is_some_and(|description| description.address == address)
-        };
-        let other = nodes
-            .iter()
-            .filter(has_address)
-            .min_by_key(|other| is_down(&other.node));
-        if other.is_some_and(|other| is_down(&other.node)) {
-            continue;
+        let peer = peers.get(address.as_str());
+        if !peer.is_some_and(|peer| is_down(&peer.node)) {
+            let name = peer.map_or(address, |peer| peer.hostname().to_owned());
+            faults.entry(*fault).or_default().push(name);
         }
-        let name = other.map_or(address.clone(), |other| other.hostname().to_owned());
-        faults.entry(*fault).or_default().push(name);
     }
     let faults = faults.into_iter().map(|(fault, names)| {
         let fault = match fault {
@@ -115,9 +128,18 @@ fn format_path_faults(node: &Node, nodes: &[Summary]) -> String {
             PathFault::Lossy => "lossy",
             PathFault::Slow => "slow",
         };
-        format!("{fault}: {}", names.join(", "))
+        format!("{fault}: {}", format_peers(&names))
     });
     faults.collect::<Vec<_>>().join("; ")
+}
+
+fn format_peers(names: &[String]) -> String {
+    match names.split_at_checked(MAX_LISTED_PEERS) {
+        Some((listed, others)) if !others.is_empty() => {
+            format!("{} and {} more", listed.join(", "), others.len())
+        }
+        _ => names.join(", "),
+    }
 }
 
 fn manager_status(summary: &Summary) -> String {
@@ -218,4 +240,16 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
     add("Tasks", summary.running_tasks.to_string());
     add("Joined", ago(node.meta.created_at, now));
     crate::output::fields(lines)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_list_of_peers_ends_with_a_count() {
+        let names = |count: usize| (1..=count).map(|number| format!("n{number}")).collect::<Vec<_>>();
+        assert_eq!(format_peers(&names(5)), "n1, n2, n3, n4, n5");
+        assert_eq!(format_peers(&names(3000)), "n1, n2, n3, n4, n5 and 2995 more");
+    }
 }
