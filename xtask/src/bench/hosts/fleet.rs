@@ -1,7 +1,8 @@
 //! Benchmarks three managers that serve thousands of light-weight workers: joins, one large service, small writes
 //! meanwhile, the loss of the leader, and memory.
 //!
-//! The workers are the `api` crate's `fleet` program. The service has no network, so a task concerns one node only.
+//! The workers are the `api` crate's `fleet` program. The service has no network of its own and no port, so a task
+//! concerns one node only.
 
 use super::Cluster;
 use crate::{
@@ -67,6 +68,14 @@ struct Fleet {
 impl Fleet {
     fn start(cluster: Cluster, program: PathBuf, workers: u32) -> Result<Self> {
         let token = cluster.hosts[0].shoal(&["cluster", "join-token", "-q", "worker"])?;
+        // The workers have no WireGuard key, so their tasks cannot be on an encrypted network.
+        cluster.hosts[0].shoal(&[
+            "network",
+            "create",
+            "--ingress",
+            "--opt=encrypted=false",
+            "ingress",
+        ])?;
         let elections = count_elections(&cluster);
         ensure!(
             elections.iter().any(|count| *count > 0),
