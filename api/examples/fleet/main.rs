@@ -12,6 +12,7 @@ mod worker;
 
 use hyper_util::rt::TokioIo;
 use shoal_api::v1::{self, payloads_client::PayloadsClient};
+use shoal_core::model::{IdGen, RequestId, WallTime};
 use std::{
     collections::{BTreeMap, BTreeSet},
     error::Error,
@@ -114,6 +115,8 @@ async fn run_writes(socket: String) -> Outcome<()> {
     let client = PayloadsClient::new(endpoint.connect_with_connector(connector).await?);
     let (mut input, mut ticks) = (BufReader::new(stdin()).lines(), interval(WRITE_INTERVAL));
     let mut writes = JoinSet::new();
+    // As with the CLI's writes, the request ID lets a follower send one again if its connection to the leader breaks.
+    let mut ids = IdGen::new(rand::random());
     loop {
         tokio::select! {
             biased;
@@ -127,7 +130,7 @@ async fn run_writes(socket: String) -> Outcome<()> {
                 ..v1::PayloadSpec::default()
             }),
             content: b"small".to_vec(),
-            request_id: String::new(),
+            request_id: RequestId::mint_at(&mut ids, WallTime(worker::wall_now())).to_string(),
         };
         let (mut client, start) = (client.clone(), Instant::now());
         writes.spawn(async move { client.create_payload(request).await.map(|_| start.elapsed()) });

@@ -325,7 +325,7 @@ async fn a_restored_cluster_replaces_newer_assignments() {
 async fn resends_unacknowledged_reports() {
     let mut rig = rig().await;
     let (mut manager, _) = rig.accept().await;
-    let began = std::time::Instant::now();
+    let began = Instant::now();
     post(&rig.board, 1, TaskState::Preparing);
     let first = manager.reports().await;
     post(&rig.board, 2, TaskState::Preparing);
