@@ -438,8 +438,7 @@ impl StateMachine {
 
     fn detect_stall(&mut self, now: Now) {
         let last = self.last_step_ns.replace(now.mono_ns);
-        let gap = last.map_or(0, |last| now.mono_ns.saturating_sub(last));
-        if u128::from(gap) < STALL_THRESHOLD.as_nanos() {
+        if last.is_none_or(|last| now.since(last) < STALL_THRESHOLD) {
             return;
         }
         self.handover.restart_write_timers(now);

@@ -46,11 +46,10 @@ impl OpenSessions {
     /// The connection of a node that lost power stays open for a while. Announcing its session would make a
     /// new leader consider the node alive.
     pub(crate) fn alive(&self, period: Duration, now: Now) -> Vec<(NodeId, NodeDescription)> {
-        let timeout =
-            u64::try_from((period * liveness::MAX_MISSED_HEARTBEATS).as_nanos()).unwrap_or(u64::MAX);
+        let timeout = period * liveness::MAX_MISSED_HEARTBEATS;
         let is_alive = |node: &NodeId| {
             let last_seen = self.last_seen.get(node);
-            last_seen.is_some_and(|last_seen| now.mono_ns.saturating_sub(*last_seen) < timeout)
+            last_seen.is_some_and(|last_seen| now.since(*last_seen) < timeout)
         };
         let alive = self.descriptions.iter().filter(|(node, _)| is_alive(node));
         alive

@@ -1,4 +1,4 @@
-//! Tells a member that is slow from one that is gone.
+//! Distinguishes a slow member from a failed one.
 //!
 //! An overloaded machine can keep a manager from running for longer than an election timeout, but its kernel still
 //! accepts TCP connections. The I/O layer probes each silent member that way. While the probes succeed, Raft does not

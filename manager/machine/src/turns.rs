@@ -10,7 +10,6 @@ use super::{
     propose::Origin,
 };
 use shoal_core::{planner::TurnContext, store::Change};
-use std::time::Duration;
 
 /// Whether the planner has more work than its last turn could do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,8 +40,7 @@ impl StateMachine {
         let Backlog::Paused { since } = &mut self.backlog else {
             return false;
         };
-        let paused = now.mono_ns.saturating_sub(*since.get_or_insert(now.mono_ns));
-        Duration::from_nanos(paused) < MAX_BACKLOG_PAUSE
+        now.since(*since.get_or_insert(now.mono_ns)) < MAX_BACKLOG_PAUSE
     }
 
     /// Returns whether the planner must wait for the current disk write or for the followers.

@@ -74,7 +74,7 @@ mod tests {
         alive.extend(probes.poll(&silent, &outbox));
         alive.dedup();
         assert_eq!(alive, [1]);
-        assert_eq!(probes.poll(&BTreeMap::new(), &outbox), [0; 0]);
+        assert!(probes.poll(&BTreeMap::new(), &outbox).is_empty());
         assert!(probes.0.is_empty());
     }
 }

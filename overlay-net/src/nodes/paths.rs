@@ -197,8 +197,8 @@ impl Path {
         !self.is_unreachable() && !self.late
     }
 
-    /// Records the acknowledgement of a probe. One of a recent round counts too: a busy node responds late, and
-    /// further rounds would only add to its load.
+    /// Records the acknowledgement of a probe. A late one, from any of the last `MAX_MISSED_PROBES` rounds,
+    /// counts too: a busy node responds late, and further rounds would only add to its load.
     pub(super) fn record_ack(&mut self, number: u64, step: Option<u8>, now: Instant) {
         self.quality.record_ack(number, step, now);
         if !(self.number.saturating_sub(MAX_MISSED_PROBES.into())..=self.number).contains(&number) {
