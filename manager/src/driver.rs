@@ -3,6 +3,7 @@
 //! The loop takes the waiting inputs, runs a step and executes its outputs in order. It makes no decisions. The
 //! RPC services hold a `DriverHandle`; `shoald` starts the driver and waits for it to exit.
 
+mod congestion;
 mod disk;
 mod events;
 mod handle;
@@ -26,6 +27,7 @@ use crate::{
     storage::{DiskSpace, LogStore, Storage, StorageError},
     transport::Outbox,
 };
+use congestion::CongestionMonitor;
 use disk::{DiskEvent, DiskWriter};
 use events::EventLog;
 use inbox::{COMMAND_QUEUE_LEN, Inbox, RAFT_QUEUE_LEN};
@@ -117,6 +119,7 @@ pub fn start(mut config: DriverConfig) -> Result<(DriverHandle, JoinHandle<Drive
         ticks: 0,
         next_tick: Instant::now(),
         lag: LagMonitor::start(),
+        congestion: CongestionMonitor::new(tokio::runtime::Handle::current()),
         probes: HostProbes::default(),
         clock_origin: Instant::now(),
         leader,
@@ -146,6 +149,7 @@ struct Driver {
     ticks: u32,
     next_tick: Instant,
     lag: LagMonitor,
+    congestion: CongestionMonitor,
     probes: HostProbes,
     /// The origin of the monotonic clock passed to the state machine.
     clock_origin: Instant,
@@ -179,6 +183,13 @@ impl Driver {
         let silent = self.machine.silent_members(self.now());
         let mut alive = self.probes.poll(&silent, &self.outbox).into_iter();
         alive.find_map(|member| self.step(Input::HostAlive { member }))
+    }
+
+    fn report_congestion(&mut self) -> Option<DriverExit> {
+        let congested = self
+            .congestion
+            .update(self.machine.has_backlog(), Instant::now())?;
+        self.step(Input::Congestion { congested })
     }
 
     fn next_token(&mut self) -> Token {

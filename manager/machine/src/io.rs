@@ -55,6 +55,8 @@ pub enum Input {
     SnapshotEncoded(Box<Snapshot>),
     /// The I/O layer is overloaded, so workers' heartbeats and connections may be waiting in it.
     Lagging,
+    /// The I/O layer has fallen behind with sending, or has caught up. The planner's backlog waits in between.
+    Congestion { congested: bool },
     /// A message to this member could not be sent.
     Unreachable { member: u64 },
     /// The host of a member in `StateMachine::silent_members` has accepted a connection.

@@ -73,6 +73,7 @@ pub struct StateMachine {
     leadership: Leadership,
     requests: RequestQueue,
     backlog: turns::Backlog,
+    is_congested: bool,
     reports: ReportTickets,
     sessions: OpenSessions,
     snapshots: Snapshots,
@@ -131,6 +132,7 @@ impl StateMachine {
             leadership: Leadership::None,
             requests: RequestQueue::default(),
             backlog: turns::Backlog::None,
+            is_congested: false,
             reports: ReportTickets::default(),
             digests: apply::Digests::default(),
             peers: Peers::default(),
@@ -288,6 +290,7 @@ impl StateMachine {
                 self.vouch_for_sessions(now);
                 self.restart_liveness(now);
             }
+            Input::Congestion { congested } => self.is_congested = congested,
             Input::Unreachable { member } => self.member.unreachable(member),
             Input::HostAlive { member } => self.host_alive(member, now),
             Input::SnapshotSent { member, delivered } => self.member.snapshot_sent(member, delivered),

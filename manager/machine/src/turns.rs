@@ -43,20 +43,25 @@ impl StateMachine {
         now.since(*since.get_or_insert(now.mono_ns)) < MAX_BACKLOG_PAUSE
     }
 
-    /// Returns whether the planner must wait for the current disk write or for the followers.
+    /// Returns whether the planner must wait for the current disk write, for the followers or for the sessions.
     ///
     /// User requests are proposed only between writes, so back-to-back planner writes would starve them. They also
     /// commit only after all earlier entries.
     pub(crate) fn planner_must_wait(&self) -> bool {
-        let has_backlog = self.backlog != Backlog::None;
+        let has_backlog = self.has_backlog();
         let is_far_ahead = matches!(&self.leadership,
             Leadership::Leading(leading) if leading.bytes_in_flight >= MAX_BACKLOG_BYTES_IN_FLIGHT);
         (self.member.is_writing() && (has_backlog || !self.requests.is_empty()))
-            || (has_backlog && is_far_ahead)
+            || (has_backlog && (is_far_ahead || self.is_congested))
+    }
+
+    /// Returns whether this member is the leader, and its planner has more work than the last turn could do.
+    pub fn has_backlog(&self) -> bool {
+        self.is_established() && self.backlog != Backlog::None
     }
 
     pub(crate) fn resume_backlog(&mut self) {
-        if self.backlog != Backlog::None {
+        if self.has_backlog() {
             self.backlog = Backlog::Due;
         }
     }

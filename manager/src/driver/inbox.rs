@@ -51,6 +51,7 @@ impl Driver {
                 Some(input) = inbox.raft.recv() => round.raft = Some(input),
                 Some(command) = inbox.sessions.recv() => round.sessions.push(command),
                 Some(command) = inbox.requests.recv() => round.requests.push(command),
+                () = self.congestion.cleared() => {}
                 () = sleep_until(wake.into()) => round.is_idle = deadline == Some(wake),
             }
             if let Some(exit) = self.run_round(round, &mut inbox) {
@@ -73,6 +74,7 @@ impl Driver {
             .or_else(|| self.handle_disk_events(round.disk))
             .or_else(|| self.handle_raft(round.raft.into_iter().chain(queued(&mut inbox.raft))))
             .or_else(|| round.is_idle.then(|| self.step(Input::Wake)).flatten())
+            .or_else(|| self.report_congestion())
     }
 
     /// Ticks by the clock rather than by a timer, which fires only when this thread is idle. Ticks missed during a

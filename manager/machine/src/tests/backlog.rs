@@ -2,8 +2,7 @@
 
 use super::*;
 
-#[test]
-fn replies_to_writes_between_backlog_turns() {
+fn harness_with_short_turns() -> Harness {
     let mut harness = Harness::new();
     let config = MachineConfig {
         turn_steps: 10,
@@ -11,6 +10,12 @@ fn replies_to_writes_between_backlog_turns() {
     };
     harness.machine = machine_with(config, harness.disk.clone());
     harness.bootstrap();
+    harness
+}
+
+#[test]
+fn replies_to_writes_between_backlog_turns() {
+    let mut harness = harness_with_short_turns();
     harness.propose(5, create("many", 100), None);
     harness.propose(6, create("other", 0), None);
     assert_eq!(
@@ -41,17 +46,28 @@ fn replies_to_writes_between_backlog_turns() {
 
 #[test]
 fn busy_leader_still_plans_its_backlog() {
-    let mut harness = Harness::new();
-    let config = MachineConfig {
-        turn_steps: 10,
-        ..config()
-    };
-    harness.machine = machine_with(config, harness.disk.clone());
-    harness.bootstrap();
+    let mut harness = harness_with_short_turns();
     harness.propose(5, create("many", 30), None);
     for _ in 0..500 {
         harness.settle();
     }
+    assert_eq!(harness.machine.view().task_count(), 30);
+}
+
+#[test]
+fn congestion_pauses_the_backlog_but_not_writes() {
+    let mut harness = harness_with_short_turns();
+    harness.propose(5, create("many", 30), None);
+    harness.step(Input::Congestion { congested: true });
+    harness.propose(6, create("other", 0), None);
+    let settle = |harness: &mut Harness| (0..500).for_each(|_| harness.settle());
+    settle(&mut harness);
+    harness.reply(6).unwrap().unwrap();
+    assert!(harness.machine.view().task_count() <= 10);
+    assert_eq!(harness.machine.next_deadline(), None);
+
+    harness.step(Input::Congestion { congested: false });
+    settle(&mut harness);
     assert_eq!(harness.machine.view().task_count(), 30);
 }
 
