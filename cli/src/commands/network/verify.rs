@@ -22,8 +22,6 @@ use shoal_api::v1;
 use shoal_core::model::NodeState;
 use std::time::Duration;
 
-/// Maximum number of nodes queried concurrently.
-const MAX_CONCURRENT: usize = 32;
 /// Timeout per node. Probing takes two seconds if some of the node's peers are unreachable.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -44,7 +42,7 @@ pub(crate) async fn run(client: &Client, _: VerifyArgs) -> Result<()> {
     let client_connection = &connection;
     let responses =
         stream::iter(&nodes).map(|node| async move { (node, verify_node(client_connection, node).await) });
-    let responses: Vec<_> = responses.buffered(MAX_CONCURRENT).collect().await;
+    let responses: Vec<_> = responses.buffered(concurrency(nodes.len())).collect().await;
     // List the tasks again, so that those that started or stopped during the check are not reported as
     // faults.
     let after = tasks().await?;
@@ -69,6 +67,12 @@ pub(crate) async fn run(client: &Client, _: VerifyArgs) -> Result<()> {
         true => Ok(()),
         false => Err(Exit(1).into()),
     }
+}
+
+/// Returns how many nodes are checked at a time. Each sends a burst of probes to all others, and too many bursts at once
+/// make healthy paths look slow or blocked. The number grows with the cluster only to limit the command's duration.
+fn concurrency(nodes: usize) -> usize {
+    (nodes / 64).clamp(4, 32)
 }
 
 async fn verify_node(connection: &Connection, node: &Summary) -> Result<v1::NetworkVerifyResponse, String> {
