@@ -26,7 +26,10 @@ use crate::{
     waiting,
 };
 use rank::NodeSelector;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+};
 use successor::{predecessor, predecessor_stopping};
 use table::NodeTable;
 use volumes::VolumeWaiters;
@@ -37,6 +40,8 @@ pub(crate) struct Scheduler {
     table: NodeTable,
     stale: BTreeSet<NodeId>,
     pending: BTreeMap<RevisionKey, BTreeSet<TaskId>>,
+    /// The group that used up the last run's budget. The next run starts with another one.
+    interrupted: Option<RevisionKey>,
     parked: BTreeMap<RevisionKey, ParkedGroup>,
     /// Preassigned tasks whose node cannot accept them now.
     parked_on: BTreeMap<NodeId, BTreeSet<TaskId>>,
@@ -48,6 +53,8 @@ struct ParkedGroup {
     requirements: Requirements,
     tasks: BTreeSet<TaskId>,
     rejections: Rejections,
+    /// The reason that the tasks have recorded.
+    code: WaitCode,
 }
 
 impl Scheduler {
@@ -118,15 +125,34 @@ impl Scheduler {
         self.refresh(draft);
         let mut used = 0;
         while used < budget {
-            let Some((key, tasks)) = self.pending.pop_first() else {
+            let Some((key, tasks)) = self.next_group() else {
                 break;
             };
             used += self.run_group(draft, &key, tasks, budget - used);
+            self.interrupted = (used >= budget).then_some(key);
         }
         used
     }
 
-    /// Refreshes stale nodes, and requeues the parked tasks that they might now accept.
+    fn next_group(&mut self) -> Option<(RevisionKey, BTreeSet<TaskId>)> {
+        let start = self.interrupted.take().map_or(Bound::Unbounded, Bound::Excluded);
+        let mut groups = self.pending.range((start, Bound::Unbounded)).chain(&self.pending);
+        let key = groups.next()?.0.clone();
+        self.pending.remove_entry(&key)
+    }
+
+    /// Takes one task out of a parked group. The others follow only while placements succeed, so the cost of a free
+    /// place does not depend on how many tasks wait for it.
+    fn unpark(&mut self, key: &RevisionKey) -> Option<TaskId> {
+        let group = self.parked.get_mut(key)?;
+        let task = group.tasks.pop_first();
+        if group.tasks.is_empty() {
+            self.parked.remove(key);
+        }
+        task
+    }
+
+    /// Refreshes stale nodes, and requeues the parked groups that they might now accept.
     fn refresh(&mut self, draft: &Draft<'_>) {
         if self.by_volume.retry || !self.stale.is_empty() {
             for (key, tasks) in self.by_volume.take() {
@@ -153,8 +179,8 @@ impl Scheduler {
                 })
                 .collect();
             for key in open {
-                if let Some(parked) = self.parked.remove(&key) {
-                    self.pending.entry(key).or_default().extend(parked.tasks);
+                if let Some(task) = self.unpark(&key) {
+                    self.pending.entry(key).or_default().insert(task);
                 }
             }
         }
@@ -176,14 +202,17 @@ impl Scheduler {
         mut tasks: BTreeSet<TaskId>,
         budget: usize,
     ) -> usize {
-        let Some(revision) = draft.view().revision(key) else {
+        // The tasks of a removed service are deleted in batches. Those that remain must not start meanwhile.
+        let (Some(_), Some(revision)) = (draft.view().service(&key.service), draft.view().revision(key))
+        else {
+            self.parked.remove(key);
             return 1;
         };
         let requirements = Requirements::of(draft.view(), revision);
         let mut selector = NodeSelector::new(&self.table, &requirements);
         let mut used = 0;
         while used < budget {
-            let Some(id) = tasks.pop_first() else {
+            let Some(id) = tasks.pop_first().or_else(|| self.unpark(key)) else {
                 return used;
             };
             used += 1;
@@ -213,6 +242,7 @@ impl Scheduler {
                 selector = NodeSelector::new(&self.table, &requirements);
             }
         }
+        tasks.extend(self.unpark(key));
         if !tasks.is_empty() {
             self.pending.insert(key.clone(), tasks);
         }
@@ -229,7 +259,7 @@ impl Scheduler {
         budget: usize,
     ) -> usize {
         let mut parked = match self.parked.remove(key) {
-            Some(group) if group.rejections.code() == rejections.code() => group.tasks,
+            Some(group) if group.code == rejections.code() => group.tasks,
             // The group was parked for another reason. Process its tasks again, so that they record the new
             // one.
             Some(mut group) => {
@@ -262,6 +292,7 @@ impl Scheduler {
         let group = ParkedGroup {
             requirements,
             tasks: parked,
+            code: rejections.code(),
             rejections,
         };
         self.parked.insert(key.clone(), group);

@@ -4,6 +4,7 @@
 
 use super::world::{self, World};
 use shoal_core::{limits::MAX_REPLICAS, model::*, rejection::RejectionCode, request::Request};
+use std::collections::BTreeSet;
 
 const BUDGET: usize = 30;
 const REPLICAS: u32 = 450;
@@ -285,4 +286,56 @@ fn the_limit_is_accepted_and_more_is_refused_at_once() {
         start(&mut world, &request(MAX_REPLICAS));
         check_small_request(&mut world);
     }
+}
+
+/// Returns a cluster with a large service of which only ten tasks fit.
+fn cluster_with_unplaced_tasks() -> World {
+    let mut world = cluster(10);
+    let mut spec = replicated(REPLICAS);
+    spec.task.placement.max_replicas_per_node = 1;
+    run(&mut world, &Request::CreateService { spec });
+    assert_eq!(count(&world, "large", is_running), 10);
+    world
+}
+
+#[test]
+fn filling_one_free_place_takes_one_turn_however_many_tasks_wait() {
+    let mut world = cluster_with_unplaced_tasks();
+    let (node, description) = world::node(&mut world.ids, "new");
+    world.add_node(node, description);
+    assert!(!world.turn());
+    assert_eq!(count(&world, "large", |task| task.node.is_some()), 11);
+}
+
+#[test]
+fn unplaced_tasks_do_not_start_while_they_are_being_removed() {
+    let reference = "large".to_owned();
+    for request in [Request::RemoveService { reference }, scale(0)] {
+        let mut world = cluster_with_unplaced_tasks();
+        let placed = |world: &World| -> BTreeSet<TaskId> {
+            let tasks = world.view().tasks().filter(|task| task.node.is_some());
+            tasks.map(|task| task.id.clone()).collect()
+        };
+        let before = placed(&world);
+        start(&mut world, &request);
+        while world.step_workers() | bounded_turn(&mut world) {
+            assert!(placed(&world).is_subset(&before), "{request:?}");
+        }
+        assert_eq!(world.view().task_count(), 0);
+    }
+}
+
+#[test]
+fn small_services_are_placed_while_many_waiting_tasks_get_a_node() {
+    let mut world = cluster(0);
+    let spec = replicated(REPLICAS);
+    run(&mut world, &Request::CreateService { spec });
+    let (node, description) = world::node(&mut world.ids, "new");
+    world.add_node(node, description);
+    // Service ids are random, so these are scheduled both before and after the large one.
+    for _ in 0..4 {
+        check_small_request(&mut world);
+    }
+    finish(&mut world);
+    assert_eq!(count(&world, "large", is_running), REPLICAS);
 }
