@@ -11,7 +11,7 @@ use crate::{
 use serde_json::{Value, json};
 use shoal_core::model::{
     Attachment, DesiredState, Network, PortMode, PublishedPort, Revision, ServiceSpec, Slot, Task, TaskState,
-    TaskStatus,
+    WaitCode, WaitOwner,
 };
 
 /// The data of other objects that a task's JSON includes.
@@ -37,7 +37,7 @@ pub fn write(task: &Task, context: &TaskContext<'_>, dialect: Dialect) -> Value 
     if context.is_job {
         object["JobIteration"] = service::write_iteration(task.revision);
     }
-    object["Status"] = write_status(&task.status, context.ports, dialect);
+    object["Status"] = write_status(task, context.ports, dialect);
     let more = match dialect {
         Dialect::Engine => {
             let only_image = || json!({"ContainerSpec": {"Image": context.image}});
@@ -97,7 +97,21 @@ pub fn desired_state(task: &Task, is_job: bool) -> &'static str {
     }
 }
 
-fn write_status(status: &TaskStatus, ports: &[PublishedPort], dialect: Dialect) -> Value {
+/// Returns why a task cannot get a node or an address. Docker's clients show only a task's error, not its message.
+fn obstacle(task: &Task) -> Option<String> {
+    let is_unplaced = task.status.state <= TaskState::Pending;
+    let wait = task
+        .wait
+        .as_ref()
+        .filter(|wait| is_unplaced && wait.code.owner() == WaitOwner::User)?;
+    Some(match wait.code {
+        WaitCode::NoAddress => wait.detail.clone(),
+        _ => format!("no suitable node ({})", wait.detail),
+    })
+}
+
+fn write_status(task: &Task, ports: &[PublishedPort], dialect: Dialect) -> Value {
+    let status = &task.status;
     let mut object = json!({
         "Timestamp": dialect.time(status.wall),
         "State": status.state.name(),
@@ -108,6 +122,9 @@ fn write_status(status: &TaskStatus, ports: &[PublishedPort], dialect: Dialect) 
     }
     match dialect {
         Dialect::Engine => {
+            if let Some(obstacle) = obstacle(task) {
+                object["Err"] = json!(obstacle);
+            }
             let host_ports = ports.iter().filter(|port| port.mode == PortMode::Host);
             object["PortStatus"] = json!({"Ports": list(host_ports, |port| port::write(port, dialect))});
             if let Some(container) = &status.container {

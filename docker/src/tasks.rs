@@ -258,6 +258,7 @@ async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
 mod tests {
     use super::*;
     use serde_json::json;
+    use shoal_core::model::{TaskState, Timestamp, Wait, WaitCode};
 
     #[test]
     fn task_has_fields_for_service_ps() {
@@ -288,6 +289,20 @@ mod tests {
         assert_eq!(task["Status"]["State"], "running");
         assert_eq!(task["Status"]["ContainerStatus"]["ContainerID"], "c");
         assert_eq!(summary.container_name(), format!("web.2.{}", summary.task.id));
+        for (code, error) in [
+            (WaitCode::ConstraintUnmet, json!("no suitable node (why)")),
+            (WaitCode::NoAddress, json!("why")),
+            (WaitCode::RestartDelay, json!(null)),
+        ] {
+            let mut waiting = summary.clone();
+            waiting.task.status.state = TaskState::Pending;
+            waiting.task.wait = Some(Wait {
+                code,
+                since: Timestamp::default(),
+                detail: "why".to_owned(),
+            });
+            assert_eq!(waiting.details(None, &[])["Status"]["Err"], error);
+        }
         let job = TaskSummary {
             is_job: true,
             ..summary
