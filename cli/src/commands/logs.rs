@@ -15,7 +15,7 @@ use anyhow::{Context, Result};
 use shoal_api::logs::LogReader;
 use shoal_api::v1::{self, logs_request::Of, logs_response::Response, slot::Slot};
 use shoal_core::model::WallTime;
-use std::io::Write;
+use std::{collections::BTreeMap, io::Write};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct LogsArgs {
@@ -141,14 +141,39 @@ pub(crate) async fn show(
         width: 0,
         partial: None,
     };
+    let mut notices = Notices::default();
     while let Some(response) = reader.next().await.map_err(rpc_error)? {
         match response.response {
-            Some(Response::Lines(lines)) => writer.lines(&lines)?,
-            Some(Response::Notice(notice)) => note_line(&format!("shoal: {}", notice.message)),
+            Some(Response::Lines(lines)) => {
+                notices.recovered(&lines.node_name);
+                writer.lines(&lines)?;
+            }
+            Some(Response::Notice(notice)) => {
+                if let Some(text) = notices.text(notice) {
+                    note_line(&text);
+                }
+            }
             None => {}
         }
     }
     Ok(())
+}
+
+/// The last notice of each node. A node that fails causes the same notice for each of its tasks.
+#[derive(Default)]
+struct Notices(BTreeMap<String, String>);
+
+impl Notices {
+    /// Returns the text to print, or `None` for a repetition.
+    fn text(&mut self, notice: v1::LogNotice) -> Option<String> {
+        let text = format!("shoal: cannot read logs from {}: {}", notice.node, notice.message);
+        let previous = self.0.insert(notice.node, text.clone());
+        (previous.as_ref() != Some(&text)).then_some(text)
+    }
+
+    fn recovered(&mut self, node: &str) {
+        self.0.remove(node);
+    }
 }
 
 /// Writes log lines with their prefix. A line that arrives in parts is prefixed once.
@@ -251,6 +276,25 @@ fn buffer_for(segments: &mut Vec<Segment>, stdio: v1::Stdio) -> &mut Vec<u8> {
 mod tests {
     use super::*;
     use v1::Stdio::{Stderr, Stdout};
+
+    #[test]
+    fn reports_a_failed_node_once_until_it_recovers() {
+        let notice = |task: &str, node: &str| v1::LogNotice {
+            task: task.to_owned(),
+            node: node.to_owned(),
+            message: "it is down".to_owned(),
+        };
+        let mut notices = Notices::default();
+        let first = notices.text(notice("a", "one"));
+        assert_eq!(
+            first.as_deref(),
+            Some("shoal: cannot read logs from one: it is down")
+        );
+        assert!(notices.text(notice("b", "two")).is_some());
+        assert_eq!(notices.text(notice("c", "one")), None);
+        notices.recovered("one");
+        assert_eq!(notices.text(notice("a", "one")), first);
+    }
 
     #[test]
     fn prefixes_each_line_once() {

@@ -86,7 +86,7 @@ async fn verify_node(connection: &Connection, node: &Summary) -> Result<v1::Netw
     let response = local.network_verify(v1::NetworkVerifyRequest {});
     match tokio::time::timeout(VERIFY_TIMEOUT, response).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) => Err(format!("the request failed: {}", rpc_error(status))),
+        Ok(Err(status)) => Err(format!("the request failed: {}", rpc_error(status)).replace('\n', "; ")),
         Err(_elapsed) => Err(format!("the node did not respond within {VERIFY_TIMEOUT:?}")),
     }
 }
