@@ -34,7 +34,11 @@ use inbox::{COMMAND_QUEUE_LEN, Inbox, RAFT_QUEUE_LEN};
 use lag::LagMonitor;
 use probes::HostProbes;
 use sessions::SessionSenders;
-use shoal_core::{model::WallTime, request::Response, store::StoreView};
+use shoal_core::{
+    model::{NodeState, WallTime},
+    request::Response,
+    store::{Event, Object, StoreView},
+};
 use shoal_machine::{
     Codec, Input, MachineConfig, Now, Output, Planning, ProposeError, ReadError, RestoreError, SnapshotError,
     StateMachine, StopReason, Token, restore,
@@ -345,8 +349,11 @@ impl Driver {
         None
     }
 
-    fn publish(&self, events: Vec<shoal_core::store::Event>) {
+    fn publish(&self, events: Vec<Event>) {
         crash::reached("manager.write.4-applied");
+        if self.machine.is_established() {
+            events.iter().for_each(log_node_failure);
+        }
         self.events
             .publish(events, self.machine.view(), self.machine.digest());
         crash::reached("manager.write.5-published");
@@ -370,6 +377,23 @@ impl Driver {
 
     fn instant(&self, mono_ns: u64) -> Instant {
         self.clock_origin + Duration::from_nanos(mono_ns)
+    }
+}
+
+/// Logs that a node was declared down, or has returned.
+fn log_node_failure(event: &Event) {
+    let (Object::Node(node), Some(Object::Node(old))) = (&event.object, &event.old) else {
+        return;
+    };
+    let hostname = node.description.as_ref().map(|description| &description.hostname);
+    match (old.status.state, node.status.state) {
+        (NodeState::Ready | NodeState::Unknown, NodeState::Down) => {
+            tracing::warn!(node = %node.id, hostname, reason = node.status.message, "node is down");
+        }
+        (NodeState::Down, NodeState::Ready) => {
+            tracing::info!(node = %node.id, hostname, "node is ready again")
+        }
+        _ => {}
     }
 }
 

@@ -292,7 +292,7 @@ pub enum ProposeError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     #[error(
-        "no leader has answered within {} s: a majority of the managers must run and reach each other; try again",
+        "no leader has answered within {} s: a majority of the managers must run and reach each other",
         READ_TIMEOUT.as_secs()
     )]
     NoLeader,

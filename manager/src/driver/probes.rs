@@ -7,33 +7,43 @@ use rustix::{
     io::Errno,
     net::{AddressFamily, SocketFlags, SocketType, connect, getpeername, socket_with},
 };
-use std::{collections::BTreeMap, net::SocketAddr, os::fd::OwnedFd, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    os::fd::OwnedFd,
+    time::Duration,
+};
 
 /// A silence of this length would have caused an election, and is logged.
 const LOGGED_SILENCE: Duration = Duration::from_secs(1);
 
-/// The connection attempts in progress, by Raft id.
 #[derive(Debug, Default)]
-pub(super) struct HostProbes(BTreeMap<u64, OwnedFd>);
+pub(super) struct HostProbes {
+    /// The connection attempts in progress, by Raft id.
+    attempts: BTreeMap<u64, OwnedFd>,
+    /// The members whose current silence has been logged.
+    logged: BTreeSet<u64>,
+}
 
 impl HostProbes {
     /// Probes the `silent` members, and returns those whose host has accepted a connection.
     pub(super) fn poll(&mut self, silent: &BTreeMap<u64, Duration>, outbox: &Outbox) -> Vec<u64> {
-        self.0.retain(|member, _| silent.contains_key(member));
+        self.attempts.retain(|member, _| silent.contains_key(member));
         let mut alive = Vec::new();
         for (&member, &silence) in silent {
             let start = || start_connecting(outbox.endpoint(member)?);
-            let Some(socket) = self.0.remove(&member).or_else(start) else {
+            let Some(socket) = self.attempts.remove(&member).or_else(start) else {
                 continue;
             };
             if getpeername(&socket).is_err() {
-                self.0.insert(member, socket);
+                self.attempts.insert(member, socket);
                 continue;
             }
-            if silence >= LOGGED_SILENCE {
+            if silence < LOGGED_SILENCE {
+                self.logged.remove(&member);
+            } else if self.logged.insert(member) {
                 tracing::warn!(
-                    member,
-                    ?silence,
+                    address = outbox.endpoint(member).map(tracing::field::display),
                     "manager is silent but its host is up; waiting for it"
                 );
             }
@@ -75,6 +85,6 @@ mod tests {
         alive.dedup();
         assert_eq!(alive, [1]);
         assert!(probes.poll(&BTreeMap::new(), &outbox).is_empty());
-        assert!(probes.0.is_empty());
+        assert!(probes.attempts.is_empty());
     }
 }
