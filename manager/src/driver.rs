@@ -391,7 +391,7 @@ fn log_node_failure(event: &Event) {
             tracing::warn!(node = %node.id, hostname, reason = node.status.message, "node is down");
         }
         (NodeState::Down, NodeState::Ready) => {
-            tracing::info!(node = %node.id, hostname, "node is ready again")
+            tracing::info!(node = %node.id, hostname, "node is ready again");
         }
         _ => {}
     }
