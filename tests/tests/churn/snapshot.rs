@@ -72,15 +72,11 @@ fn routes(net: &Netns) -> Result<BTreeSet<String>> {
 
 /// Returns the nftables rules and the elements of all sets and maps.
 fn rules(net: &Netns) -> Result<BTreeSet<String>> {
-    let listing = net.run("nft", "-j -n list ruleset")?;
-    let listing: Value = serde_json::from_str(&listing).with_context(|| format!("rules: {listing:?}"))?;
     let mut found = BTreeSet::new();
-    for object in listing["nftables"].as_array().context("no list")? {
+    for object in &nftables_objects(net)? {
         let location =
             |object: &Value, name: &str| format!("{} {} {}", object["family"], object["table"], object[name]);
-        if let Some(set) = object.get("map").or(object.get("set"))
-            && !is_filled_by_traffic(set)
-        {
+        if let Some(set) = object.get("map").or(object.get("set")) {
             let elements = set["elem"].as_array();
             found.extend(
                 elements
@@ -98,12 +94,22 @@ fn rules(net: &Netns) -> Result<BTreeSet<String>> {
     Ok(found)
 }
 
-/// Returns whether the set records the destinations of connections. It is bounded, and each conntrack scan
-/// empties it.
-fn is_filled_by_traffic(set: &Value) -> bool {
-    set["table"]
-        .as_str()
-        .is_some_and(|table| table.ends_with("-destinations"))
+/// Returns the objects of the tables that outlive the `shoal-net` process.
+///
+/// The others hold constant rules and the bounded sets of connection destinations. They have the `owner` flag, for
+/// which nft 1.0.6 prints invalid JSON.
+fn nftables_objects(net: &Netns) -> Result<Vec<Value>> {
+    let mut objects = Vec::new();
+    for table in net.run("nft", "list tables")?.lines() {
+        if table.ends_with("-guard") || table.ends_with("-destinations") {
+            continue;
+        }
+        let listing = net.run("nft", &format!("-j -n list {table}"))?;
+        let listing: Value =
+            serde_json::from_str(&listing).with_context(|| format!("{table}: {listing:?}"))?;
+        objects.extend_from_slice(listing["nftables"].as_array().context("no list")?);
+    }
+    Ok(objects)
 }
 
 /// Returns whether the rule is in a chain that picks one of N backends. Such a chain is created for the first
