@@ -122,7 +122,7 @@ install: setup
 install-files:
 	install -d $(addprefix $(DESTDIR)$(PREFIX)/,bin libexec/shoal lib/systemd/system)
 	install $(addprefix $(PROGRAMS)/,shoal shoald) $(DESTDIR)$(PREFIX)/bin/
-	install $(addprefix $(PROGRAMS)/,shoal-shim shoal-spawn shoal-net shoal-docker) $(DESTDIR)$(PREFIX)/libexec/shoal/
+	install $(addprefix $(PROGRAMS)/,shoal-shim shoal-spawn shoal-net shoal-docker shoal-data) $(DESTDIR)$(PREFIX)/libexec/shoal/
 	sed 's|/usr/bin/|$(PREFIX)/bin/|' packaging/shoald.service >$(DESTDIR)$(PREFIX)/lib/systemd/system/shoald.service
 	scripts/install-help $(PROGRAMS) $(DESTDIR)$(PREFIX)/share
 

@@ -13,7 +13,7 @@ use std::{
 };
 
 /// Messages that contain secrets. `src/redact.rs` implements their `Debug`.
-const REDACTED: [&str; 11] = [
+const REDACTED: [&str; 12] = [
     ".shoal.v1.CreatePayloadRequest",
     ".shoal.v1.GetPayloadResponse",
     ".shoal.v1.GetUnlockKeyResponse",
@@ -22,6 +22,7 @@ const REDACTED: [&str; 11] = [
     ".shoal.v1.PassedCall",
     ".shoal.v1.PayloadVersion",
     ".shoal.v1.RegistryLogin",
+    ".shoal.v1.SecretText",
     ".shoal.v1.TaskPayload",
     ".shoal.v1.UnlockRequest",
     ".shoal.v1.UpdatePayloadRequest",

@@ -10,6 +10,7 @@
 #[macro_use]
 mod macros;
 
+mod backup;
 mod batch;
 mod cluster;
 mod codecs;

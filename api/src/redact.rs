@@ -38,6 +38,7 @@ quiet!(OwnPayload, spec; |it| it.content.as_ref().map_or(0, Vec::len));
 quiet!(PassedCall, number, path; |it| it.body.len());
 quiet!(PayloadVersion, key, meta, template; |it| it.content.len());
 quiet!(RegistryLogin, registry; |it| it.credential.len());
+quiet!(SecretText, ; |it| it.text.len());
 quiet!(TaskPayload, ; |it| it.content.len());
 quiet!(UnlockRequest, ; |it| it.unlock_key.len());
 quiet!(UpdatePayloadRequest, kind, reference, version, labels, request_id; |it| it.content.as_ref().map_or(0, Vec::len));

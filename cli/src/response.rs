@@ -212,6 +212,9 @@ fn convert_object(object: v1::Object) -> Option<Result<WatchEvent>> {
         | Object::Payload(_)
         | Object::PayloadVersion(_)
         | Object::User(_)
+        | Object::BackupStore(_)
+        | Object::ClusterVolume(_)
+        | Object::VolumeOperation(_)
         | Object::Node(_)
         | Object::Revision(_)
         | Object::Stack(_) => None,

@@ -10,6 +10,7 @@ mod node;
 mod removed;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 pub use derive::from_changes;
 pub use filter::{EventFilter, FilterError};
@@ -55,10 +56,12 @@ pub enum EventSubject {
     Stack,
     Task,
     User,
+    Volume,
+    BackupStore,
 }
 
 impl EventSubject {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 11] = [
         Self::Cluster,
         Self::Config,
         Self::Network,
@@ -68,6 +71,8 @@ impl EventSubject {
         Self::Stack,
         Self::Task,
         Self::User,
+        Self::Volume,
+        Self::BackupStore,
     ];
 
     /// Returns the name used in output and in the `type=` filter.
@@ -82,6 +87,8 @@ impl EventSubject {
             Self::Stack => "stack",
             Self::Task => "task",
             Self::User => "user",
+            Self::Volume => "volume",
+            Self::BackupStore => "backup-store",
         }
     }
 }
@@ -103,10 +110,21 @@ pub enum EventAction {
     OutOfMemory,
     /// A task ended for any reason.
     Die,
+    /// A backup of a volume or of the cluster completed.
+    Backup,
+    BackupFailed,
+    /// A scheduled backup is overdue.
+    BackupLate,
+    /// A check found a repository damaged or could not read it.
+    CheckFailed,
+    Restore,
+    RestoreFailed,
+    Move,
+    MoveFailed,
 }
 
 impl EventAction {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 17] = [
         Self::Create,
         Self::Update,
         Self::Remove,
@@ -116,6 +134,14 @@ impl EventAction {
         Self::Unhealthy,
         Self::OutOfMemory,
         Self::Die,
+        Self::Backup,
+        Self::BackupFailed,
+        Self::BackupLate,
+        Self::CheckFailed,
+        Self::Restore,
+        Self::RestoreFailed,
+        Self::Move,
+        Self::MoveFailed,
     ];
 
     /// Returns the name used in output and in the `event=` filter.
@@ -130,6 +156,14 @@ impl EventAction {
             Self::Unhealthy => "health_status: unhealthy",
             Self::OutOfMemory => "oom",
             Self::Die => "die",
+            Self::Backup => "backup",
+            Self::BackupFailed => "backup_failed",
+            Self::BackupLate => "backup_late",
+            Self::CheckFailed => "check_failed",
+            Self::Restore => "restore",
+            Self::RestoreFailed => "restore_failed",
+            Self::Move => "move",
+            Self::MoveFailed => "move_failed",
         }
     }
 }

@@ -5,6 +5,7 @@
 //! the same state always produces the same bytes.
 
 pub mod allocator;
+pub mod backup_schedule;
 pub mod check;
 pub mod constraint;
 mod container_fields;

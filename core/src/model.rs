@@ -4,6 +4,7 @@
 //! These are plain values: validation is in `validate`, storage in `store`, and the protobuf forms in the
 //! `api` crate.
 
+pub mod backup;
 pub mod bytes;
 pub mod cluster;
 pub mod container;
@@ -25,8 +26,13 @@ pub mod task;
 pub mod time;
 pub mod underlay;
 pub mod user;
+pub mod volume;
 pub mod wait;
 
+pub use backup::{
+    Backup, BackupHooks, BackupPolicy, BackupStatus, BackupStore, CLUSTER_REPOSITORY, Chunking, Consistency,
+    Repository, Retention, S3Bucket, SecretText, StackBackups, StoreLocation,
+};
 pub use bytes::Bytes;
 pub use cluster::{Cluster, ClusterSpec, ClusterStatus, ExternalCa, IMPLICIT_LABEL, JoinTokens};
 pub use container::{
@@ -39,7 +45,8 @@ pub use container_id::{
 };
 pub use devices::{CdiDevices, GenericAmount, GenericResources, GpuChoice, GpuRequest};
 pub use id::{
-    ClusterId, IdGen, NetworkId, NodeId, ParseIdError, PayloadId, RequestId, ServiceId, StackId, TaskId,
+    ClusterId, IdGen, NetworkId, NodeId, OperationId, ParseIdError, PayloadId, RequestId, ServiceId, StackId,
+    TaskId,
 };
 pub use key::{PublicKey, PublicKeyError};
 pub use meta::{Labels, Meta, Version};
@@ -83,4 +90,8 @@ pub use underlay::{
     IpvlanFlag, IpvlanMode, MacvlanMode, UNDERLAY_OPTIONS, UnderlayConfig, UnderlayError, UnderlayKind,
 };
 pub use user::{Credential, User};
+pub use volume::{
+    ClusterVolume, OperationKind, OperationStep, OperationVolume, StaleCopy, StaleReason, VolumeOperation,
+    VolumeReplica,
+};
 pub use wait::{Wait, WaitCode, WaitOwner};

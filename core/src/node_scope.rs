@@ -52,7 +52,10 @@ pub fn contains(full: &StoreView, node: &NodeId, object: &Object) -> bool {
         | Object::Stack(_)
         | Object::Payload(_)
         | Object::PayloadVersion(_)
-        | Object::User(_) => false,
+        | Object::User(_)
+        | Object::BackupStore(_)
+        | Object::ClusterVolume(_)
+        | Object::VolumeOperation(_) => false,
     }
 }
 

@@ -33,6 +33,7 @@ use shoal_api::{
     identity::{Credentials, IdentityError, JoinToken, LiveCredentials, server_config},
 };
 use shoal_core::model::{ClusterId, IdGen, NodeId};
+use shoal_data_protocol::DataProgram;
 use shoal_machine::{CorePlanning, MachineConfig, ProtobufCodec, ReadError};
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 use tokio::{
@@ -76,6 +77,7 @@ pub struct ManagerConfig {
     pub version: String,
     /// The kernel release, as in `uname -r`.
     pub kernel: String,
+    pub data_program: DataProgram,
 }
 
 /// The reason why a manager did not start. Nothing is left running.

@@ -87,7 +87,10 @@ fn redact(object: Object) -> Object {
         | Object::Stack(_)
         | Object::Network(_)
         | Object::Payload(_)
-        | Object::User(_) => object,
+        | Object::User(_)
+        | Object::ClusterVolume(_)
+        | Object::VolumeOperation(_) => object,
+        Object::BackupStore(store) => store.redacted().into(),
         Object::PayloadVersion(version) => Object::PayloadVersion(Arc::new(PayloadVersion {
             content: PayloadContent::default(),
             ..PayloadVersion::clone(&version)

@@ -166,6 +166,7 @@ impl TestManager {
         let address = listener.local_addr().unwrap();
         let shutdown = CancellationToken::new();
         let config = ManagerConfig {
+            data_program: Default::default(),
             dir: state.join("raft"),
             live: LiveCredentials::new(&credentials).unwrap(),
             credentials: credentials.clone(),

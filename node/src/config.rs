@@ -136,6 +136,7 @@ struct SettingsFile {
     spawn: Option<PathBuf>,
     net: Option<PathBuf>,
     docker: Option<PathBuf>,
+    data_helper: Option<PathBuf>,
     docker_api: Option<bool>,
     docker_read_api: Option<bool>,
     docker_listen: Option<SocketAddr>,
@@ -202,6 +203,7 @@ impl NodeConfig {
             spawn: args.spawn.or(file.spawn),
             net: args.net.or(file.net),
             docker: args.docker.or(file.docker),
+            data: args.data_helper.or(file.data_helper),
         };
         let config = Self {
             dev,

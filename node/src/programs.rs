@@ -1,8 +1,9 @@
-//! Locates `shoal-shim`, `shoal-spawn`, `shoal-net` and `shoal-docker`: at a configured path, next to
+//! Locates `shoal-shim`, `shoal-spawn`, `shoal-net`, `shoal-docker` and `shoal-data`: at a configured path, next to
 //! `shoald`, or in the libexec directory.
 //!
 //! Runs once at startup and never searches `PATH`.
 
+use shoal_data_protocol::DataProgram;
 use std::path::{Path, PathBuf};
 
 /// Paths of the helper programs.
@@ -13,6 +14,8 @@ pub struct Programs {
     pub net: PathBuf,
     /// Optional, because running containers does not require it.
     pub docker: Option<PathBuf>,
+    /// Optional too. Backups and moves of volumes need it.
+    pub data: DataProgram,
 }
 
 /// Helper paths that are set explicitly in the configuration.
@@ -22,6 +25,7 @@ pub struct ProgramOverrides {
     pub spawn: Option<PathBuf>,
     pub net: Option<PathBuf>,
     pub docker: Option<PathBuf>,
+    pub data: Option<PathBuf>,
 }
 
 /// A helper program that was not found.
@@ -43,15 +47,16 @@ pub enum ProgramError {
 impl Programs {
     /// Locates all helper programs. `exe` is the path of the running `shoald`.
     pub fn find(named: ProgramOverrides, exe: &Path) -> Result<Self, ProgramError> {
-        let docker = match find(named.docker, "shoal-docker", "--docker", exe) {
-            Err(ProgramError::Missing { .. }) => None,
-            found => Some(found?),
+        let optional = |found| match found {
+            Err(ProgramError::Missing { .. }) => Ok(None),
+            found => found.map(Some),
         };
         Ok(Self {
             shim: find(named.shim, "shoal-shim", "--shim", exe)?,
             spawn: find(named.spawn, "shoal-spawn", "--spawn", exe)?,
             net: find(named.net, "shoal-net", "--net", exe)?,
-            docker,
+            docker: optional(find(named.docker, "shoal-docker", "--docker", exe))?,
+            data: DataProgram(optional(find(named.data, "shoal-data", "--data-helper", exe))?),
         })
     }
 }

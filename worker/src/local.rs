@@ -56,6 +56,7 @@ pub struct NodeFacts {
     pub version: String,
     pub state_dir: PathBuf,
     pub run_dir: PathBuf,
+    pub data_program: shoal_data_protocol::DataProgram,
 }
 
 /// The implementation of the `Local` service. Cheap to clone.

@@ -412,6 +412,7 @@ async fn describe(runtime: &Runtime, config: &WorkerConfig) -> Result<NodeDescri
         encryption: None,
         paths: BTreeMap::new(),
         host_paths: BTreeMap::new(),
+        volume_drivers: Default::default(),
         model_version: shoal_core::store::ENTRY_VERSION,
     })
 }

@@ -1,4 +1,4 @@
-//! `cargo xtask build`: builds the six programs into one directory, where `shoald` finds its helpers.
+//! `cargo xtask build`: builds the seven programs into one directory, where `shoald` finds its helpers.
 //!
 //! Release builds compile `shoal-shim` and `shoal-spawn` separately, statically and for size, because every container has a shim.
 
@@ -33,17 +33,24 @@ pub(crate) struct BuildArgs {
 /// Static linking and fixed addresses keep the shim's private memory small.
 const STATIC_FLAGS: &str = "-C target-feature=+crt-static -C relocation-model=static";
 
-/// The packages of `shoal`, `shoald`, `shoal-net` and `shoal-docker`.
-pub(crate) const PRODUCT: [&str; 4] = ["shoal-cli", "shoal-node", "shoal-overlay-net", "shoal-docker"];
+/// The packages of `shoal`, `shoald`, `shoal-net`, `shoal-docker` and `shoal-data`.
+pub(crate) const PRODUCT: [&str; 5] = [
+    "shoal-cli",
+    "shoal-node",
+    "shoal-overlay-net",
+    "shoal-docker",
+    "shoal-data",
+];
 
 /// The static programs, whose packages have the same names.
 const HELPERS: [&str; 2] = ["shoal-shim", "shoal-spawn"];
 
-pub(crate) const PROGRAMS: [&str; 6] = [
+pub(crate) const PROGRAMS: [&str; 7] = [
     "shoal",
     "shoald",
     "shoal-net",
     "shoal-docker",
+    "shoal-data",
     "shoal-shim",
     "shoal-spawn",
 ];

@@ -144,6 +144,7 @@ fn processes(resources: &mut BTreeSet<String>) -> Result<()> {
         "shoal-net",
         "shoal-net-old",
         "shoal-docker",
+        "shoal-data",
         "shoal",
         "hello",
         "busybox",

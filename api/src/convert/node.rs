@@ -45,6 +45,7 @@ wire_struct!(NodeDescription <=> v1::NodeDescription {
     paths,
     model_version,
     host_paths,
+    volume_drivers,
 } flatten platform: Platform {
     os <=> os,
     arch <=> arch,

@@ -22,7 +22,10 @@ same_variants!(
     Network,
     Payload,
     PayloadVersion,
-    User
+    User,
+    BackupStore,
+    ClusterVolume,
+    VolumeOperation
 );
 same_variants!(EventKind, v1::EventKind, Created, Updated, Removed);
 
@@ -49,6 +52,9 @@ impl Wire<v1::Object> for Object {
             Self::Payload(it) => WireObject::Payload(it.into_wire()),
             Self::PayloadVersion(it) => WireObject::PayloadVersion(it.into_wire()),
             Self::User(it) => WireObject::User(it.into_wire()),
+            Self::BackupStore(it) => WireObject::BackupStore(it.into_wire()),
+            Self::ClusterVolume(it) => WireObject::ClusterVolume(it.into_wire()),
+            Self::VolumeOperation(it) => WireObject::VolumeOperation(it.into_wire()),
         };
         v1::Object { object: Some(object) }
     }
@@ -66,6 +72,11 @@ impl Wire<v1::Object> for Object {
             Some(WireObject::Payload(it)) => decode(it, "payload").map(Self::Payload),
             Some(WireObject::PayloadVersion(it)) => decode(it, "payload_version").map(Self::PayloadVersion),
             Some(WireObject::User(it)) => decode(it, "user").map(Self::User),
+            Some(WireObject::BackupStore(it)) => decode(it, "backup_store").map(Self::BackupStore),
+            Some(WireObject::ClusterVolume(it)) => decode(it, "cluster_volume").map(Self::ClusterVolume),
+            Some(WireObject::VolumeOperation(it)) => {
+                decode(it, "volume_operation").map(Self::VolumeOperation)
+            }
             None => Err(Malformed::new("object", "is of an unknown kind")),
         }
     }
@@ -89,6 +100,9 @@ impl Wire<v1::ObjectKey> for ObjectKey {
             Self::Payload(id) => Key::Payload(id.into_wire()),
             Self::PayloadVersion(key) => Key::PayloadVersion(key.into_wire()),
             Self::User(name) => Key::User(name.into_wire()),
+            Self::BackupStore(name) => Key::BackupStore(name.into_wire()),
+            Self::ClusterVolume(name) => Key::ClusterVolume(name.into_wire()),
+            Self::VolumeOperation(id) => Key::VolumeOperation(id.into_wire()),
         };
         v1::ObjectKey { key: Some(key) }
     }
@@ -106,6 +120,9 @@ impl Wire<v1::ObjectKey> for ObjectKey {
             Some(Key::Payload(id)) => decode(id, "payload").map(Self::Payload),
             Some(Key::PayloadVersion(key)) => decode(key, "payload_version").map(Self::PayloadVersion),
             Some(Key::User(name)) => decode(name, "user").map(Self::User),
+            Some(Key::BackupStore(name)) => decode(name, "backup_store").map(Self::BackupStore),
+            Some(Key::ClusterVolume(name)) => decode(name, "cluster_volume").map(Self::ClusterVolume),
+            Some(Key::VolumeOperation(id)) => decode(id, "volume_operation").map(Self::VolumeOperation),
             None => Err(Malformed::new("key", "is of an unknown kind")),
         }
     }

@@ -2,7 +2,11 @@
 //!
 //! Changes are only sent to the client, so they convert in one direction.
 
-use super::{Malformed, Wire, codecs::OrDefault, decode};
+use super::{
+    Malformed, Wire,
+    codecs::{OmitDefault, OrDefault},
+    decode,
+};
 use crate::v1;
 use shoal_core::{
     model::{Stack, StackNetwork, StackRevision, StackSpec},
@@ -31,6 +35,7 @@ wire_struct!(StackSpec <=> v1::StackSpec {
     networks,
     secrets,
     configs,
+    backups with OmitDefault,
 });
 
 wire_message!(StackNetwork <=> v1::StackNetwork);

@@ -3,8 +3,8 @@
 use super::Malformed;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use shoal_core::model::{
-    Bytes, ClusterId, CpuNanos, MacAddress, NetworkId, NodeId, PayloadContent, PayloadId, PublicKey,
-    ServiceId, StackId, TaskId, Timestamp, Version, WallTime,
+    Bytes, ClusterId, CpuNanos, MacAddress, NetworkId, NodeId, OperationId, PayloadContent, PayloadId,
+    PublicKey, ServiceId, StackId, TaskId, Timestamp, Version, WallTime,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -133,7 +133,14 @@ macro_rules! text {
 }
 
 text!(
-    ClusterId, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId
+    ClusterId,
+    NetworkId,
+    NodeId,
+    OperationId,
+    PayloadId,
+    ServiceId,
+    StackId,
+    TaskId
 );
 text!(IpAddr, IpNet, Ipv4Net, Ipv6Net, MacAddress);
 

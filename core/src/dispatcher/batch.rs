@@ -66,7 +66,10 @@ impl Batch {
                 | Object::Stack(_)
                 | Object::Payload(_)
                 | Object::PayloadVersion(_)
-                | Object::User(_) => {}
+                | Object::User(_)
+                | Object::BackupStore(_)
+                | Object::ClusterVolume(_)
+                | Object::VolumeOperation(_) => {}
             }
         }
         batch

@@ -3,7 +3,7 @@
 //! Most changes produce no event, such as address quarantine, request bookkeeping, and task states before the
 //! start. Events carry the names that objects had at the time, even if the objects are gone by now.
 
-use super::{ClusterEvent, EventAction, EventSubject, ObjectRef, RemovedOwners};
+use super::{ClusterEvent, EventAction, EventSubject, ObjectRef, RemovedOwners, volumes};
 use crate::{
     model::{
         Cluster, HEALTHY, HealthTest, Labels, Mode, Network, Node, NodeId, OUT_OF_MEMORY, Payload,
@@ -100,7 +100,22 @@ impl EventBuilder<'_> {
                 }
                 _ => Vec::new(),
             },
-            (Object::Revision(_) | Object::PayloadVersion(_), _) => Vec::new(),
+            (Object::ClusterVolume(new), Some(Object::ClusterVolume(old))) => {
+                volumes::volume_actions(Some(old), new)
+            }
+            (Object::ClusterVolume(new), None) if change.kind == EventKind::Created => {
+                volumes::volume_actions(None, new)
+            }
+            (Object::VolumeOperation(new), Some(Object::VolumeOperation(old))) => {
+                volumes::operation_actions(old, new, self.hostname(&new.node))
+            }
+            (
+                Object::Revision(_)
+                | Object::PayloadVersion(_)
+                | Object::ClusterVolume(_)
+                | Object::VolumeOperation(_),
+                _,
+            ) => Vec::new(),
             (object, Some(old)) => match update_attributes(old, object) {
                 Some(attributes) => vec![(EventAction::Update, attributes)],
                 None => Vec::new(),
@@ -193,6 +208,7 @@ impl EventBuilder<'_> {
             related,
             labels: Arc::new(labels.clone()),
         };
+        let named = |subject, name: &str| described(subject, name, name, Vec::new(), &Labels::new());
         Some(match object {
             Object::Cluster(cluster) => {
                 let (id, spec) = (cluster.id.as_str(), &cluster.spec);
@@ -232,13 +248,12 @@ impl EventBuilder<'_> {
                 let stack = self.stack(payload.stack.as_ref());
                 described(subject, id, &spec.name, stack, &spec.labels)
             }
-            Object::User(user) => described(
-                EventSubject::User,
-                &user.name,
-                &user.name,
-                Vec::new(),
-                &Labels::new(),
-            ),
+            Object::User(user) => named(EventSubject::User, &user.name),
+            Object::BackupStore(store) => named(EventSubject::BackupStore, &store.name),
+            Object::ClusterVolume(volume) => named(EventSubject::Volume, &volume.name),
+            Object::VolumeOperation(operation) => {
+                named(EventSubject::Volume, &operation.volumes.first()?.name)
+            }
             Object::Revision(_) | Object::PayloadVersion(_) => return None,
         })
     }
@@ -360,6 +375,9 @@ pub(super) fn update_attributes(old: &Object, new: &Object) -> Option<Attributes
         (Object::Stack(old), Object::Stack(new)) => stack_updated(old, new),
         (Object::Network(old), Object::Network(new)) => network_updated(old, new),
         (Object::Payload(old), Object::Payload(new)) => payload_updated(old, new),
+        (Object::BackupStore(old), Object::BackupStore(new)) => {
+            Changes::default().finish(old.location != new.location)
+        }
         (Object::User(old), Object::User(new)) => {
             Changes::default().finish(old.credentials != new.credentials)
         }

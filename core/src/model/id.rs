@@ -119,6 +119,8 @@ id_type!(/// The id of a network.
     NetworkId);
 id_type!(/// The id of a secret or config.
     PayloadId);
+id_type!(/// The id of a volume operation.
+    OperationId);
 id_type!(/// A client-generated idempotency key that makes retrying a write safe.
     RequestId);
 

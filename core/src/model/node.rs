@@ -101,6 +101,9 @@ pub struct NodeDescription {
     pub model_version: u32,
     /// The state of the bind sources that service tasks use.
     pub host_paths: BTreeMap<String, HostPath>,
+    /// The names of the volume plugins that the node can use.
+    #[serde(default)]
+    pub volume_drivers: BTreeSet<String>,
 }
 
 /// A fault on the data path from one node to another.

@@ -4,7 +4,8 @@
 //! manual scaling.
 
 use super::{
-    Meta, NetworkSpec, PayloadContent, PayloadKey, PayloadKind, PayloadSpec, ServiceSpec, StackId, WallTime,
+    Meta, NetworkSpec, PayloadContent, PayloadKey, PayloadKind, PayloadSpec, ServiceSpec, StackBackups,
+    StackId, WallTime,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -51,6 +52,8 @@ pub struct StackSpec {
     /// Secrets by their name in the compose file, which the services refer to.
     pub secrets: BTreeMap<String, StackPayload>,
     pub configs: BTreeMap<String, StackPayload>,
+    #[serde(default)]
+    pub backups: StackBackups,
 }
 
 impl StackSpec {

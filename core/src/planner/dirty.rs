@@ -266,7 +266,10 @@ impl DirtySet {
             | Object::Stack(_)
             | Object::Payload(_)
             | Object::PayloadVersion(_)
-            | Object::User(_) => {}
+            | Object::User(_)
+            | Object::BackupStore(_)
+            | Object::ClusterVolume(_)
+            | Object::VolumeOperation(_) => {}
         }
     }
 

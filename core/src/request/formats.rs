@@ -9,8 +9,8 @@ use crate::{
     container_fields,
     model::{
         Addresses, ClusterSpec, ContainerIdFormat, Dependency, NetworkSpec, NetworkUse, NodeId, Protocol,
-        PublishedPort, Service, ServiceSpec, StackNetwork, StackSpec, StopOptions, TaskSpec, UpdateConfig,
-        UpdateState,
+        PublishedPort, Service, ServiceSpec, StackBackups, StackNetwork, StackSpec, StopOptions, TaskSpec,
+        UpdateConfig, UpdateState,
     },
     rejection::{Rejection, RejectionCode},
     store::{Change, ENTRY_VERSION, OLDEST_VERSION, Object, StoreView},
@@ -78,6 +78,7 @@ fn required_format(object: &Object) -> u32 {
         Object::Network(network) => network_format(&network.spec),
         Object::Payload(_) | Object::PayloadVersion(_) => 4,
         Object::User(_) => 12,
+        Object::BackupStore(_) | Object::ClusterVolume(_) | Object::VolumeOperation(_) => 14,
     }
 }
 
@@ -125,6 +126,7 @@ fn stack_format(spec: &StackSpec) -> u32 {
         networks,
         secrets,
         configs,
+        backups,
     } = spec;
     let networks = networks.values().map(|network| match network {
         StackNetwork::Own(spec) => network_format(spec),
@@ -134,6 +136,7 @@ fn stack_format(spec: &StackSpec) -> u32 {
         newest(services.values().map(service_format)),
         newest(networks),
         since(4, !secrets.is_empty() || !configs.is_empty()),
+        since(14, *backups != StackBackups::default()),
     ])
 }
 

@@ -99,6 +99,15 @@ fn remove_unused(tx: &mut Transaction<'_>) {
     for user in view.users().take(STEP_OBJECTS) {
         tx.delete(ObjectKey::User(user.name.clone()));
     }
+    for it in view.backup_stores().take(STEP_OBJECTS) {
+        tx.delete(ObjectKey::BackupStore(it.name.clone()));
+    }
+    for it in view.cluster_volumes().take(STEP_OBJECTS) {
+        tx.delete(ObjectKey::ClusterVolume(it.name.clone()));
+    }
+    for it in view.volume_operations().take(STEP_OBJECTS) {
+        tx.delete(ObjectKey::VolumeOperation(it.id.clone()));
+    }
 }
 
 /// Returns whether the network goes with the cluster. In Docker, the other kinds belong to the node.

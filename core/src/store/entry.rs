@@ -30,7 +30,8 @@ use serde::{Deserialize, Serialize};
 ///   - networks of one node, host gateways, driver options of attachments
 ///   - containers that a worker manages (`node_scoped`)
 ///   - cgroup settings, sandbox, `ipc=none`, unset variables, console size, literal text
-pub const ENTRY_VERSION: u32 = 13;
+/// - 14: backup stores and policies, volume records and operations, a node's volume drivers
+pub const ENTRY_VERSION: u32 = 14;
 
 /// The format assumed for members that report none, as those of version 2 did.
 pub const OLDEST_VERSION: u32 = 2;

@@ -4,8 +4,9 @@
 //! place that builds an `Object` is the codec for entries and snapshots.
 
 use crate::model::{
-    Cluster, Meta, Network, NetworkId, Node, NodeId, Payload, PayloadId, PayloadKey, PayloadVersion,
-    Revision, RevisionKey, Service, ServiceId, Stack, StackId, Task, TaskId, User,
+    BackupStore, Cluster, ClusterVolume, Meta, Network, NetworkId, Node, NodeId, OperationId, Payload,
+    PayloadId, PayloadKey, PayloadVersion, Revision, RevisionKey, Service, ServiceId, Stack, StackId, Task,
+    TaskId, User, VolumeOperation,
 };
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -23,6 +24,9 @@ pub enum Object {
     Payload(Arc<Payload>),
     PayloadVersion(Arc<PayloadVersion>),
     User(Arc<User>),
+    BackupStore(Arc<BackupStore>),
+    ClusterVolume(Arc<ClusterVolume>),
+    VolumeOperation(Arc<VolumeOperation>),
 }
 
 /// Identifies a stored object. The cluster is a singleton and needs no id.
@@ -38,6 +42,9 @@ pub enum ObjectKey {
     Payload(PayloadId),
     PayloadVersion(PayloadKey),
     User(String),
+    BackupStore(String),
+    ClusterVolume(String),
+    VolumeOperation(OperationId),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -52,6 +59,9 @@ pub enum ObjectKind {
     Payload,
     PayloadVersion,
     User,
+    BackupStore,
+    ClusterVolume,
+    VolumeOperation,
 }
 
 /// One operation of an entry.
@@ -76,6 +86,9 @@ impl Object {
             Self::Payload(payload) => ObjectKey::Payload(payload.id.clone()),
             Self::PayloadVersion(version) => ObjectKey::PayloadVersion(version.key.clone()),
             Self::User(user) => ObjectKey::User(user.name.clone()),
+            Self::BackupStore(it) => ObjectKey::BackupStore(it.name.clone()),
+            Self::ClusterVolume(it) => ObjectKey::ClusterVolume(it.name.clone()),
+            Self::VolumeOperation(it) => ObjectKey::VolumeOperation(it.id.clone()),
         }
     }
 
@@ -91,6 +104,9 @@ impl Object {
             Self::Payload(_) => ObjectKind::Payload,
             Self::PayloadVersion(_) => ObjectKind::PayloadVersion,
             Self::User(_) => ObjectKind::User,
+            Self::BackupStore(_) => ObjectKind::BackupStore,
+            Self::ClusterVolume(_) => ObjectKind::ClusterVolume,
+            Self::VolumeOperation(_) => ObjectKind::VolumeOperation,
         }
     }
 
@@ -106,6 +122,9 @@ impl Object {
             Self::Payload(payload) => payload.meta,
             Self::PayloadVersion(version) => version.meta,
             Self::User(user) => user.meta,
+            Self::BackupStore(it) => it.meta,
+            Self::ClusterVolume(it) => it.meta,
+            Self::VolumeOperation(it) => it.meta,
         }
     }
 
@@ -123,6 +142,9 @@ impl Object {
             Self::Payload(payload) => Arc::make_mut(payload).meta = meta,
             Self::PayloadVersion(version) => Arc::make_mut(version).meta = meta,
             Self::User(user) => Arc::make_mut(user).meta = meta,
+            Self::BackupStore(it) => Arc::make_mut(it).meta = meta,
+            Self::ClusterVolume(it) => Arc::make_mut(it).meta = meta,
+            Self::VolumeOperation(it) => Arc::make_mut(it).meta = meta,
         }
         self
     }
@@ -141,6 +163,9 @@ impl ObjectKey {
             Self::Payload(_) => ObjectKind::Payload,
             Self::PayloadVersion(_) => ObjectKind::PayloadVersion,
             Self::User(_) => ObjectKind::User,
+            Self::BackupStore(_) => ObjectKind::BackupStore,
+            Self::ClusterVolume(_) => ObjectKind::ClusterVolume,
+            Self::VolumeOperation(_) => ObjectKind::VolumeOperation,
         }
     }
 }
@@ -186,5 +211,8 @@ object_from!(
     Network,
     Payload,
     PayloadVersion,
-    User
+    User,
+    BackupStore,
+    ClusterVolume,
+    VolumeOperation
 );

@@ -193,6 +193,15 @@ impl StoreView {
             Object::User(user) => {
                 self.users.insert(user.name.clone(), user);
             }
+            Object::BackupStore(it) => {
+                self.backup_stores.insert(it.name.clone(), it);
+            }
+            Object::ClusterVolume(it) => {
+                self.cluster_volumes.insert(it.name.clone(), it);
+            }
+            Object::VolumeOperation(it) => {
+                self.volume_operations.insert(it.id.clone(), it);
+            }
             Object::Revision(revision) => {
                 if let Some(old) = self.revisions.insert(revision.key.clone(), revision.clone()) {
                     self.unindex_revision(&old);
@@ -302,6 +311,11 @@ impl StoreView {
                 Some(Object::Node(node))
             }
             ObjectKey::User(name) => self.users.remove(name).map(Object::User),
+            ObjectKey::BackupStore(key) => self.backup_stores.remove(key).map(Object::BackupStore),
+            ObjectKey::ClusterVolume(key) => self.cluster_volumes.remove(key).map(Object::ClusterVolume),
+            ObjectKey::VolumeOperation(key) => {
+                self.volume_operations.remove(key).map(Object::VolumeOperation)
+            }
             ObjectKey::Revision(key) => {
                 let revision = self.revisions.remove(key)?;
                 self.unindex_revision(&revision);

@@ -10,9 +10,9 @@ use super::{
     object::{Object, ObjectKey},
 };
 use crate::model::{
-    Cluster, Network, NetworkId, Node, NodeId, Payload, PayloadId, PayloadKey, PayloadKind, PayloadVersion,
-    Protocol, RequestId, Revision, RevisionKey, Service, ServiceId, Slot, Stack, StackId, Task, TaskId,
-    Timestamp, User,
+    BackupStore, Cluster, ClusterVolume, Network, NetworkId, Node, NodeId, OperationId, Payload, PayloadId,
+    PayloadKey, PayloadKind, PayloadVersion, Protocol, RequestId, Revision, RevisionKey, Service, ServiceId,
+    Slot, Stack, StackId, Task, TaskId, Timestamp, User, VolumeOperation,
 };
 use imbl::{OrdMap, OrdSet};
 use std::{
@@ -36,6 +36,9 @@ pub struct StoreView {
     pub(super) payloads: OrdMap<PayloadId, Arc<Payload>>,
     pub(super) payload_versions: OrdMap<PayloadKey, Arc<PayloadVersion>>,
     pub(super) users: OrdMap<String, Arc<User>>,
+    pub(super) backup_stores: OrdMap<String, Arc<BackupStore>>,
+    pub(super) cluster_volumes: OrdMap<String, Arc<ClusterVolume>>,
+    pub(super) volume_operations: OrdMap<OperationId, Arc<VolumeOperation>>,
     pub(super) requests: OrdMap<RequestId, RequestOutcome>,
     pub(super) indexes: Indexes,
 }
@@ -432,6 +435,30 @@ impl StoreView {
         self.users.values()
     }
 
+    pub fn backup_store(&self, name: &str) -> Option<&Arc<BackupStore>> {
+        self.backup_stores.get(name)
+    }
+
+    pub fn backup_stores(&self) -> impl Iterator<Item = &Arc<BackupStore>> {
+        self.backup_stores.values()
+    }
+
+    pub fn cluster_volume(&self, name: &str) -> Option<&Arc<ClusterVolume>> {
+        self.cluster_volumes.get(name)
+    }
+
+    pub fn cluster_volumes(&self) -> impl Iterator<Item = &Arc<ClusterVolume>> {
+        self.cluster_volumes.values()
+    }
+
+    pub fn volume_operation(&self, id: &OperationId) -> Option<&Arc<VolumeOperation>> {
+        self.volume_operations.get(id)
+    }
+
+    pub fn volume_operations(&self) -> impl Iterator<Item = &Arc<VolumeOperation>> {
+        self.volume_operations.values()
+    }
+
     /// Returns a request's outcome, if it took effect and has not expired.
     pub fn request_outcome(&self, request: &RequestId) -> Option<&RequestOutcome> {
         self.requests.get(request)
@@ -451,6 +478,15 @@ impl StoreView {
             ObjectKey::Cluster => self.cluster.clone().map(Object::Cluster),
             ObjectKey::Node(id) => self.nodes.get(id).cloned().map(Object::Node),
             ObjectKey::User(name) => self.users.get(name).cloned().map(Object::User),
+            ObjectKey::BackupStore(key) => self.backup_stores.get(key).cloned().map(Object::BackupStore),
+            ObjectKey::ClusterVolume(key) => {
+                self.cluster_volumes.get(key).cloned().map(Object::ClusterVolume)
+            }
+            ObjectKey::VolumeOperation(key) => self
+                .volume_operations
+                .get(key)
+                .cloned()
+                .map(Object::VolumeOperation),
             ObjectKey::Service(id) => self.services.get(id).cloned().map(Object::Service),
             ObjectKey::Revision(key) => self.revisions.get(key).cloned().map(Object::Revision),
             ObjectKey::Task(id) => self.tasks.get(id).cloned().map(Object::Task),
@@ -483,6 +519,9 @@ impl StoreView {
                     .map(Object::PayloadVersion),
             )
             .chain(self.users().cloned().map(Object::User))
+            .chain(self.backup_stores().cloned().map(Object::BackupStore))
+            .chain(self.cluster_volumes().cloned().map(Object::ClusterVolume))
+            .chain(self.volume_operations().cloned().map(Object::VolumeOperation))
     }
 }
 

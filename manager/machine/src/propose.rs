@@ -340,7 +340,10 @@ fn replayed_response(outcome: &RequestOutcome) -> Response {
             | ObjectKey::Revision(_)
             | ObjectKey::Task(_)
             | ObjectKey::PayloadVersion(_)
-            | ObjectKey::User(_),
+            | ObjectKey::User(_)
+            | ObjectKey::BackupStore(_)
+            | ObjectKey::ClusterVolume(_)
+            | ObjectKey::VolumeOperation(_),
         )
         | None => Response::Done,
     }

@@ -42,7 +42,10 @@ pub(super) fn check(view: &StoreView, events: &[&Event]) -> Result<(), String> {
             | Object::Stack(_)
             | Object::Payload(_)
             | Object::PayloadVersion(_)
-            | Object::User(_) => {}
+            | Object::User(_)
+            | Object::BackupStore(_)
+            | Object::ClusterVolume(_)
+            | Object::VolumeOperation(_) => {}
         }
     }
     first_error(if addresses {

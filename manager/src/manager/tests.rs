@@ -18,6 +18,7 @@ use tonic::transport::Channel;
 
 async fn try_start(state: &Path, credentials: &Credentials) -> Result<Manager, StartError> {
     let config = ManagerConfig {
+        data_program: Default::default(),
         dir: state.join("raft"),
         live: LiveCredentials::new(credentials).unwrap(),
         credentials: credentials.clone(),

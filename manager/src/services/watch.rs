@@ -137,7 +137,10 @@ impl WatchFilter {
             | Object::Network(_)
             | Object::Payload(_)
             | Object::PayloadVersion(_)
-            | Object::User(_) => (None, None, None),
+            | Object::User(_)
+            | Object::BackupStore(_)
+            | Object::ClusterVolume(_)
+            | Object::VolumeOperation(_) => (None, None, None),
             Object::Node(node) => (None, Some(node.id.as_str()), None),
             Object::Service(service) => (Some(service.id.as_str()), None, None),
             Object::Revision(revision) => (Some(revision.key.service.as_str()), None, None),
@@ -154,10 +157,16 @@ impl WatchFilter {
             Object::Revision(revision) => stack_of(view, &revision.key.service),
             Object::Task(task) => stack_of(view, &task.service),
             Object::Payload(payload) => payload.stack.as_ref().map(ToString::to_string),
-            Object::Cluster(_) | Object::Node(_) | Object::PayloadVersion(_) | Object::User(_) => None,
+            Object::Cluster(_)
+            | Object::Node(_)
+            | Object::PayloadVersion(_)
+            | Object::User(_)
+            | Object::BackupStore(_)
+            | Object::ClusterVolume(_)
+            | Object::VolumeOperation(_) => None,
         };
-        // Older clients cannot decode users, so users are sent only on request.
-        let is_default = self.kinds.is_empty() && object.kind() != ObjectKind::User;
+        // Older clients cannot decode the kinds from users on, so these are sent only on request.
+        let is_default = self.kinds.is_empty() && object.kind() < ObjectKind::User;
         (is_default || self.kinds.contains(&object.kind()))
             && within(&self.services, service)
             && within(&self.nodes, node)
@@ -182,7 +191,10 @@ impl WatchFilter {
             | Object::Stack(_)
             | Object::Payload(_)
             | Object::PayloadVersion(_)
-            | Object::User(_) => false,
+            | Object::User(_)
+            | Object::BackupStore(_)
+            | Object::ClusterVolume(_)
+            | Object::VolumeOperation(_) => false,
         }
     }
 }

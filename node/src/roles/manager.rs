@@ -216,6 +216,7 @@ impl ManagerHost {
                 .collect(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             kernel: self.runtime.facts().kernel.clone(),
+            data_program: self.config.programs.data.clone(),
         };
         let shutdown = CancellationToken::new();
         let resolver = Arc::new(NodeResolver::new(self.runtime.images().clone()));

@@ -158,6 +158,7 @@ impl Roles {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             state_dir: self.config.state_dir.clone(),
             run_dir: self.config.run_dir.clone(),
+            data_program: self.config.programs.data.clone(),
         };
         let config = WorkerConfig {
             state_dir: self.config.state("worker"),

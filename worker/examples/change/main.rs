@@ -91,6 +91,7 @@ async fn measure_session(dir: &Path, programs: &Path, net: NetConfig) -> Outcome
         hostname: "example".to_owned(),
         state_dir: dir.join("worker"),
         facts: NodeFacts {
+            data_program: Default::default(),
             node_id: node().to_string(),
             cluster_id: String::new(),
             role: watch::Sender::new(Role::Worker).subscribe(),

@@ -10,7 +10,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The workspace crates that each crate may depend on.
-const ALLOWED: [(&str, &[&str]); 24] = [
+const ALLOWED: [(&str, &[&str]); 26] = [
     ("shoal-template", &[]),
     ("shoal-core", &["shoal-template"]),
     ("shoal-compose", &["shoal-core"]),
@@ -19,7 +19,10 @@ const ALLOWED: [(&str, &[&str]); 24] = [
     ("shoal-api", &["shoal-core"]),
     ("shoal-machine", &["shoal-api", "shoal-core"]),
     ("shoal-sim", &["shoal-api", "shoal-core", "shoal-machine"]),
-    ("shoal-manager", &["shoal-api", "shoal-core", "shoal-machine"]),
+    (
+        "shoal-manager",
+        &["shoal-api", "shoal-core", "shoal-data-protocol", "shoal-machine"],
+    ),
     (
         "shoal-worker",
         &[
@@ -27,6 +30,7 @@ const ALLOWED: [(&str, &[&str]); 24] = [
             "shoal-api",
             "shoal-builder",
             "shoal-core",
+            "shoal-data-protocol",
             "shoal-images",
             "shoal-overlay-net",
         ],
@@ -42,12 +46,15 @@ const ALLOWED: [(&str, &[&str]); 24] = [
     ),
     ("shoal-overlay-net", &["shoal-wireguard"]),
     ("shoal-wireguard", &[]),
+    ("shoal-data-protocol", &["shoal-core"]),
+    ("shoal-data", &["shoal-core", "shoal-data-protocol"]),
     (
         "shoal-node",
         &[
             "shoal-agent-runtime",
             "shoal-api",
             "shoal-core",
+            "shoal-data-protocol",
             "shoal-images",
             "shoal-manager",
             "shoal-overlay-net",

@@ -2,6 +2,7 @@
 //!
 //! The same seed yields the same values, so a failure is reproducible. The values need not pass validation.
 
+mod backup;
 mod network;
 mod payload;
 
@@ -208,6 +209,7 @@ impl ValueGen {
                 devices: d.list(Self::text),
                 engine_version: d.text(),
                 model_version: d.number_u32(),
+                volume_drivers: d.list(Self::text).into_iter().collect(),
                 host_paths: d.map(|d| {
                     d.pick(&[
                         HostPath::Missing,
@@ -739,6 +741,7 @@ impl ValueGen {
                 }),
                 secrets: self.map(Self::stack_payload),
                 configs: self.map(Self::stack_payload),
+                backups: self.stack_backups(),
             },
             revision: self.number(),
         }
@@ -769,6 +772,9 @@ impl ValueGen {
             self.payload().into(),
             self.payload_version().into(),
             self.user().into(),
+            self.backup_store().into(),
+            self.cluster_volume().into(),
+            self.volume_operation().into(),
         ]
     }
 

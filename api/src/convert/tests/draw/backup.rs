@@ -1,0 +1,136 @@
+//! Generates backup stores, policies, volume records and operations.
+
+use super::ValueGen;
+use shoal_core::model::{
+    Backup, BackupHooks, BackupPolicy, BackupStatus, BackupStore, Chunking, ClusterVolume, Consistency,
+    OperationId, OperationKind, OperationStep, OperationVolume, Retention, S3Bucket, SecretText,
+    StackBackups, StaleCopy, StaleReason, StoreLocation, VolumeOperation, VolumeReplica,
+};
+
+impl ValueGen {
+    pub(super) fn backup_store(&mut self) -> BackupStore {
+        let bucket = self.maybe(|d| S3Bucket {
+            endpoint: d.text(),
+            region: d.text(),
+            bucket: d.text(),
+            prefix: d.text(),
+            access_key: d.text(),
+            secret_key: SecretText(d.text()),
+            ca_certificates: d.text(),
+        });
+        BackupStore {
+            name: self.text(),
+            meta: self.meta(),
+            location: bucket.map_or_else(|| StoreLocation::Folder(self.text()), StoreLocation::S3),
+            password: SecretText(self.text()),
+            read_only: self.flag(),
+        }
+    }
+
+    pub(super) fn backup_policy(&mut self) -> BackupPolicy {
+        BackupPolicy {
+            store: self.text(),
+            every: self.maybe(Self::duration),
+            keep: Retention {
+                last: self.number_u32(),
+                hourly: self.number_u32(),
+                daily: self.number_u32(),
+                weekly: self.number_u32(),
+                monthly: self.number_u32(),
+                yearly: self.number_u32(),
+            },
+            consistency: self.pick(&[Consistency::Pause, Consistency::Stop, Consistency::Live]),
+            max_pause: self.duration(),
+            chunking: self.pick(&[Chunking::Fixed, Chunking::Content]),
+        }
+    }
+
+    fn backup_hooks(&mut self) -> BackupHooks {
+        BackupHooks {
+            pre: self.list(Self::hook),
+            post: self.list(Self::hook),
+        }
+    }
+
+    pub(super) fn stack_backups(&mut self) -> StackBackups {
+        StackBackups {
+            default: self.maybe(Self::backup_policy),
+            volumes: self.map(Self::backup_policy),
+            hooks: self.map(Self::backup_hooks),
+        }
+    }
+
+    fn backup(&mut self) -> Backup {
+        Backup {
+            id: self.text(),
+            time: self.wall(),
+            size: self.number(),
+            added: self.number(),
+            host: self.text(),
+            generation: self.number(),
+        }
+    }
+
+    pub(super) fn backup_status(&mut self) -> BackupStatus {
+        BackupStatus {
+            last: self.maybe(Self::backup),
+            store: self.text(),
+            attempted_at: self.wall(),
+            error: self.text(),
+            failures: self.number_u32(),
+            late: self.flag(),
+            checked_at: self.wall(),
+            check_error: self.text(),
+        }
+    }
+
+    pub(super) fn cluster_volume(&mut self) -> ClusterVolume {
+        let replica = |d: &mut Self| VolumeReplica {
+            node: d.node_id(),
+            hostname: d.text(),
+            generation: d.number(),
+            backup: d.backup_status(),
+        };
+        ClusterVolume {
+            name: self.text(),
+            meta: self.meta(),
+            policy: self.maybe(Self::backup_policy),
+            hooks: self.backup_hooks(),
+            replicas: self.list(|d| (d.number_u32(), replica(d))).into_iter().collect(),
+            stale: self.list(|d| StaleCopy {
+                node: d.node_id(),
+                hostname: d.text(),
+                reason: d.pick(&[StaleReason::Moved, StaleReason::Diverged]),
+            }),
+        }
+    }
+
+    pub(super) fn volume_operation(&mut self) -> VolumeOperation {
+        use {OperationKind as K, OperationStep as S};
+        VolumeOperation {
+            id: OperationId::mint(&mut self.ids),
+            meta: self.meta(),
+            kind: self.pick(&[
+                K::Backup,
+                K::Restore,
+                K::Move,
+                K::Check,
+                K::FullCheck,
+                K::RemoveBackup,
+            ]),
+            node: self.node_id(),
+            volumes: self.list(|d| OperationVolume {
+                name: d.text(),
+                replica: d.number_u32(),
+                source: d.maybe(Self::node_id),
+                policy: d.maybe(Self::backup_policy),
+                repository: d.text(),
+                backup: d.maybe(Self::backup),
+            }),
+            step: self.pick(&[S::Copying, S::Stopping, S::Installing, S::Completed, S::Failed]),
+            restarts: self.number_u32(),
+            error: self.text(),
+            staged: self.flag(),
+        }
+    }
+}

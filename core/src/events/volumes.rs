@@ -1,0 +1,74 @@
+//! Derives the events of backups, restores and moves from changes to the cluster's volume records.
+
+use super::{EventAction, derive::Attributes};
+use crate::model::{BackupStatus, ClusterVolume, OperationKind, OperationStep, VolumeOperation};
+
+/// Returns the events that the backups of a volume's replicas cause, and an update for changed settings.
+pub(super) fn volume_actions(
+    old: Option<&ClusterVolume>,
+    new: &ClusterVolume,
+) -> Vec<(EventAction, Attributes)> {
+    let mut events = Vec::new();
+    let settings = |volume: &ClusterVolume| (volume.policy.clone(), volume.hooks.clone());
+    if old.map(settings).unwrap_or_default() != settings(new) {
+        events.push((EventAction::Update, Attributes::new()));
+    }
+    for (number, replica) in &new.replicas {
+        let Some(before) = old.and_then(|old| old.replicas.get(number)) else {
+            continue;
+        };
+        for (action, mut attributes) in backup_actions(&before.backup, &replica.backup) {
+            attributes.insert("node", replica.hostname.clone());
+            events.push((action, attributes));
+        }
+    }
+    events
+}
+
+/// Returns the events for a change in the status of a repository's backups.
+pub(super) fn backup_actions(old: &BackupStatus, new: &BackupStatus) -> Vec<(EventAction, Attributes)> {
+    let error = |error: &str| Attributes::from([("error", error.to_owned())]);
+    let mut events = Vec::new();
+    let has_ended = old.attempted_at != new.attempted_at;
+    if let Some(backup) = new.last.as_ref().filter(|_| has_ended && old.last != new.last) {
+        let attributes = [("backup", backup.id.clone()), ("store", new.store.clone())];
+        events.push((EventAction::Backup, attributes.into()));
+    }
+    if new.failures > old.failures {
+        events.push((EventAction::BackupFailed, error(&new.error)));
+    }
+    if new.late && !old.late {
+        events.push((EventAction::BackupLate, Attributes::new()));
+    }
+    if old.checked_at != new.checked_at && !new.check_error.is_empty() {
+        events.push((EventAction::CheckFailed, error(&new.check_error)));
+    }
+    events
+}
+
+/// Returns the event for a restore or move that has just ended.
+pub(super) fn operation_actions(
+    old: &VolumeOperation,
+    new: &VolumeOperation,
+    hostname: String,
+) -> Vec<(EventAction, Attributes)> {
+    let action = match (new.kind, new.step) {
+        _ if old.is_finished() => return Vec::new(),
+        (OperationKind::Restore, OperationStep::Completed) => EventAction::Restore,
+        (OperationKind::Restore, OperationStep::Failed) => EventAction::RestoreFailed,
+        (OperationKind::Move, OperationStep::Completed) => EventAction::Move,
+        (OperationKind::Move, OperationStep::Failed) => EventAction::MoveFailed,
+        _ => return Vec::new(),
+    };
+    let mut attributes = Attributes::from([("node", hostname)]);
+    if new.step == OperationStep::Failed {
+        attributes.insert("error", new.error.clone());
+    }
+    if let [_, others @ ..] = new.volumes.as_slice()
+        && !others.is_empty()
+    {
+        let names: Vec<_> = others.iter().map(|volume| volume.name.as_str()).collect();
+        attributes.insert("with", names.join(","));
+    }
+    vec![(action, attributes)]
+}

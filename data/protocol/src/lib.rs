@@ -1,0 +1,107 @@
+//! The messages between `shoald` and `shoal-data`, and a client that runs the program.
+//!
+//! One process runs one job. Its standard input is a Unix socket that carries JSON lines in both directions:
+//! first a [`Job`], then [`Event`]s and at most one [`Command`]. The process exits as soon as that socket is
+//! closed. Both programs come from the same release, so the messages have no version.
+
+mod client;
+
+pub use client::{DataProcess, DataProgram, JobError};
+
+use serde::{Deserialize, Serialize};
+use shoal_core::model::{Backup, Chunking, Repository, Retention};
+use std::path::PathBuf;
+
+/// Maximum length of one line. The longest is a list of backups, at about 200 bytes each.
+pub const MAX_LINE_BYTES: u64 = 32 << 20;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Job {
+    /// Creates the repository, or opens it if it exists. This proves that the location and the password work.
+    Init { repository: Repository },
+    /// Backs up directories at one instant. Results in [`Outcome::Backups`], in the order of the sources.
+    Backup(BackupJob),
+    /// Creates the directory `target` with the content, owner and mode of the one that was backed up, and
+    /// syncs it. Results in [`Outcome::Restored`].
+    Restore {
+        repository: Repository,
+        /// A full snapshot id.
+        backup: String,
+        target: PathBuf,
+    },
+    /// Results in [`Outcome::Backups`], sorted by generation and then by time. A repository that does not exist
+    /// has no backups, unless its whole store is missing.
+    List { repository: Repository },
+    /// Removes the backups that `keep` does not select, and the data that no backup needs. The last backup in
+    /// the order of `List` always stays.
+    Retain { repository: Repository, keep: Retention },
+    /// Removes one backup, and the data that no other backup needs.
+    Remove { repository: Repository, backup: String },
+    /// Verifies the repository's structure, and reads this percentage of its data.
+    Check {
+        repository: Repository,
+        read_percent: u8,
+    },
+    /// Sends directories to a `Receive` job while they change, emits [`Event::Ready`], and sends the rest after
+    /// [`Command::Quiesced`]. Standard output is a Unix socket that is connected to the other job's.
+    Send { dirs: Vec<PathBuf> },
+    /// Creates copies of the sender's directories, in the same order. Succeeds only once they are complete
+    /// and synced.
+    Receive { dirs: Vec<PathBuf> },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupJob {
+    pub sources: Vec<BackupSource>,
+    /// An empty directory for copies of the files that change during the backup. The caller removes it.
+    pub scratch: PathBuf,
+    /// Whether to obtain the state at one instant, with [`Event::Ready`] and [`Event::Captured`]. Otherwise the
+    /// files are read once.
+    pub consistent: bool,
+    pub host: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupSource {
+    /// Saved as `/_data` in the snapshot.
+    pub dir: PathBuf,
+    /// Created if it does not exist, provided that its store has a cluster repository.
+    pub repository: Repository,
+    pub chunking: Chunking,
+    pub generation: u64,
+    /// Saved with the snapshot, and returned by a restore.
+    pub description: String,
+}
+
+/// A message to a running job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Command {
+    /// The answer to [`Event::Ready`]: nothing writes to the directories any more.
+    Quiesced,
+}
+
+/// A message from a running job. The last one is `Done` or `Failed`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Event {
+    /// Sent about once a second while the job advances. `total` is 0 if it is unknown.
+    Progress {
+        done: u64,
+        total: u64,
+    },
+    /// The job waits for [`Command::Quiesced`]. It expects to read this many bytes afterwards.
+    Ready {
+        remaining: u64,
+    },
+    /// A backup no longer reads the directories, so writes may continue.
+    Captured,
+    Done(Outcome),
+    /// A complete error message for a user.
+    Failed(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outcome {
+    Empty,
+    Backups(Vec<Backup>),
+    Restored { description: String },
+}

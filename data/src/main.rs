@@ -1,0 +1,3 @@
+//! `shoal-data`: backs up, restores and moves directories for `shoald`.
+
+fn main() {}
