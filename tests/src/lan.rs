@@ -9,7 +9,7 @@ use std::cell::Cell;
 
 /// The /24 prefix of all hosts, and the switch's own address.
 const PREFIX: &str = "198.51.100";
-const GATEWAY: &str = "198.51.100.1";
+pub(crate) const GATEWAY: &str = "198.51.100.1";
 
 #[derive(Debug)]
 pub struct Lan {

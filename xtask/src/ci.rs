@@ -35,6 +35,7 @@ pub(crate) fn run(args: &CiArgs) -> Result<()> {
         ..BuildArgs::default()
     })
     .context("build")?;
+    clients::storage_tools().context("restic and seaweedfs")?;
     // The integration tests of the runtime and the network need root, and programs with crash points.
     let mut tests = cargo_for_tests("test");
     tests

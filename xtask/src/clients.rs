@@ -1,8 +1,8 @@
-//! `cargo xtask clients`: fetches the Docker API clients that the host tests use.
+//! `cargo xtask clients`: fetches the Docker API clients and the storage tools that the tests use.
 //!
-//! The `docker` command, docker-py with its integration tests, compose, buildx, Traefik and Prometheus are
-//! unpacked once below `target/clients`; nothing is installed. buildx and Traefik come only from conda-forge.
-//! Without micromamba their directories get a file `unavailable`, and the tests skip them.
+//! The `docker` command, docker-py with its integration tests, compose, buildx, Traefik, Prometheus, restic, rclone
+//! and seaweedfs are unpacked once below `target/clients`; nothing is installed. buildx, Traefik and seaweedfs come
+//! only from conda-forge. Without micromamba their directories get a file `unavailable`, and the tests skip them.
 
 pub(crate) mod scenarios;
 
@@ -11,6 +11,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use std::{
     fs,
+    os::unix::fs::symlink,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -37,6 +38,12 @@ const BUILDX: &str = "docker-buildx>=0.30";
 
 const TRAEFIK: &str = "traefik>=3.6";
 
+const RESTIC: &str = "restic>=0.18";
+const RCLONE: &str = "rclone>=1.70";
+
+/// The S3 server. Its flags change between major versions.
+const SEAWEEDFS: &str = "seaweedfs>=4.18,<5";
+
 #[derive(Args)]
 pub(crate) struct ClientsArgs {
     /// Also install dockerode, Testcontainers, Ansible and the devcontainers CLI, for the slow host tests.
@@ -49,6 +56,7 @@ pub(crate) fn run(args: &ClientsArgs) -> Result<()> {
         scenarios::install()?;
     }
     let dir = root().join("target/clients");
+    storage_tools()?;
     install_once(&dir, "docker-py", &format!("{PACKAGES:?} {TESTS}"), docker_py)?;
     install_once(&dir, "prometheus", "Debian's", |dir| debian(dir, "prometheus"))?;
     if !is_installed("docker") {
@@ -66,13 +74,37 @@ pub(crate) fn run(args: &ClientsArgs) -> Result<()> {
         "xtask: micromamba was not found: buildx is not tested, and Traefik only by a replay of its calls"
     );
     for name in ["buildx", "traefik"] {
-        install_once(&dir, name, "none", |dir| {
-            Ok(fs::write(dir.join("unavailable"), "")?)
-        })?;
+        install_once(&dir, name, "none", mark_unavailable)?;
     }
     install_once(&dir, "compose", COMPOSE_WHEEL, |dir| {
         pip_install(dir, &[COMPOSE_WHEEL])
     })
+}
+
+/// Unpacks restic, rclone and seaweedfs, each into `target/clients/NAME/bin`.
+pub(crate) fn storage_tools() -> Result<()> {
+    let dir = root().join("target/clients");
+    if is_installed("micromamba") {
+        for (name, package) in [("restic", RESTIC), ("rclone", RCLONE), ("seaweedfs", SEAWEEDFS)] {
+            install_once(&dir, name, package, |dir| {
+                conda(dir, package)?;
+                Ok(symlink("conda/bin", dir.join("bin"))?)
+            })?;
+        }
+        return Ok(());
+    }
+    eprintln!("xtask: micromamba was not found: backups to S3 are not tested");
+    for name in ["restic", "rclone"] {
+        install_once(&dir, name, "Debian's", |dir| {
+            debian(dir, name)?;
+            Ok(symlink("usr/bin", dir.join("bin"))?)
+        })?;
+    }
+    install_once(&dir, "seaweedfs", "none", mark_unavailable)
+}
+
+fn mark_unavailable(dir: &Path) -> Result<()> {
+    Ok(fs::write(dir.join("unavailable"), "")?)
 }
 
 fn is_installed(program: &str) -> bool {
@@ -90,7 +122,12 @@ fn debian(dir: &Path, package: &str) -> Result<()> {
 }
 
 /// Creates `dir/name` by running `install` in an empty directory, unless this version is already there.
-fn install_once(dir: &Path, name: &str, version: &str, install: fn(&Path) -> Result<()>) -> Result<()> {
+fn install_once(
+    dir: &Path,
+    name: &str,
+    version: &str,
+    install: impl FnOnce(&Path) -> Result<()>,
+) -> Result<()> {
     let (target, mark) = (dir.join(name), dir.join(name).join("version"));
     if fs::read_to_string(&mark).is_ok_and(|found| found == version) {
         return Ok(());

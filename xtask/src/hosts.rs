@@ -25,7 +25,16 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 const CGROUP_DEPTH: usize = 6;
 
 /// Test programs that only `--all` runs.
-const SLOW_PROGRAMS: [&str; 6] = ["churn", "clients", "crash", "install", "package", "soak"];
+const SLOW_PROGRAMS: [&str; 8] = [
+    "backup_faults",
+    "churn",
+    "clients",
+    "crash",
+    "install",
+    "package",
+    "plugin_faults",
+    "soak",
+];
 
 /// Individual tests, outside `SLOW_PROGRAMS`, that only `--all` runs. Each is passed to `--skip`.
 const SLOW_TESTS: &[&str] = &["overlay::firewalls::"];
@@ -148,6 +157,7 @@ fn processes(resources: &mut BTreeSet<String>) -> Result<()> {
         "shoal",
         "hello",
         "busybox",
+        "weed",
     ];
     resources.extend(
         String::from_utf8_lossy(&output.stdout)

@@ -1,7 +1,7 @@
 //! `cargo xtask image`: builds the example images, in the format of `docker save`.
 //!
 //! The demo image contains one static program from this tree. The images of `compose-examples/web-and-redis`
-//! use programs from Debian's packages. No registry is needed, and the archives are reproducible.
+//! and the tests' PostgreSQL use programs from Debian's packages. No registry is needed, and the archives are reproducible.
 
 use crate::{arch::Arch, build::build_hello, command::root};
 use anyhow::{Context, Result};
@@ -13,6 +13,7 @@ use std::{
 
 mod archive;
 mod debian;
+mod postgres;
 
 pub(crate) use archive::{Layer, saved_image};
 
@@ -29,6 +30,12 @@ pub(crate) fn run() -> Result<()> {
     demo(Arch::HOST)?;
     save("web.tar", "shoal-example/web:1", Arch::HOST, web()?)?;
     save("redis.tar", "shoal-example/redis:1", Arch::HOST, redis()?)?;
+    save(
+        "postgres.tar",
+        "shoal-example/postgres:1",
+        Arch::HOST,
+        postgres::build()?,
+    )?;
     Ok(())
 }
 

@@ -37,13 +37,13 @@ enum Task {
     Ci(ci::CiArgs),
     /// Check file sizes, headers, crate dependencies and paths in documents.
     Tidy,
-    /// Build the six programs into target/dist/KIND.
+    /// Build the seven programs into target/dist/KIND.
     Build(build::BuildArgs),
     /// Build the example images as `docker save` archives in target/dist.
     Image,
     /// Simulate one cluster per seed.
     Sim(sim::SimArgs),
-    /// Unpack the Docker clients that the host tests use.
+    /// Unpack the Docker clients and storage tools that the tests use.
     Clients(clients::ClientsArgs),
     /// Unpack ufw, firewalld and Docker's engine for the host tests, without installing them.
     Firewalls,

@@ -1,6 +1,6 @@
 //! Writes an image in the format of `docker save`: layers, one configuration and one reference.
 //!
-//! Archives are reproducible: entries are sorted, owned by root, and have no timestamps.
+//! Archives are reproducible: entries are sorted and have no timestamps.
 
 use crate::arch::Arch;
 use anyhow::Result;
@@ -15,7 +15,7 @@ pub(crate) struct Layer {
 }
 
 enum Entry {
-    Directory,
+    Directory { owner: u64, mode: u32 },
     File { mode: u32, bytes: Vec<u8> },
     Symlink(String),
 }
@@ -33,15 +33,25 @@ impl Layer {
     }
 
     pub(crate) fn dir(&mut self, path: &str) {
+        self.owned_dir(path, 0, 0o755);
+    }
+
+    /// Adds a directory whose user and group id are `owner`. All other entries belong to root.
+    pub(crate) fn owned_dir(&mut self, path: &str, owner: u64, mode: u32) {
         self.add_parents(path);
-        self.entries.insert(format!("{path}/"), Entry::Directory);
+        self.entries
+            .insert(format!("{path}/"), Entry::Directory { owner, mode });
     }
 
     fn add_parents(&mut self, path: &str) {
         for parent in Path::new(path).ancestors().skip(1) {
             if parent != Path::new("") {
                 self.entries
-                    .insert(format!("{}/", parent.display()), Entry::Directory);
+                    .entry(format!("{}/", parent.display()))
+                    .or_insert(Entry::Directory {
+                        owner: 0,
+                        mode: 0o755,
+                    });
             }
         }
     }
@@ -54,9 +64,11 @@ impl Layer {
             header.set_gid(0);
             header.set_mtime(0);
             let bytes = match entry {
-                Entry::Directory => {
+                Entry::Directory { owner, mode } => {
                     header.set_entry_type(tar::EntryType::Directory);
-                    header.set_mode(0o755);
+                    header.set_mode(*mode);
+                    header.set_uid(*owner);
+                    header.set_gid(*owner);
                     &[][..]
                 }
                 Entry::File { mode, bytes } => {

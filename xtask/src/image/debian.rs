@@ -48,8 +48,14 @@ pub(crate) fn unpacked(package: &str) -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// Returns the library packages that a package depends on.
+/// Returns the library packages that a package depends on, except for LLVM, which only PostgreSQL's JIT needs.
 fn libraries(package: &str) -> Result<Vec<String>> {
+    let mut names = dependencies(package)?;
+    names.retain(|name| name.starts_with("lib") && !name.starts_with("libllvm"));
+    Ok(names)
+}
+
+pub(crate) fn dependencies(package: &str) -> Result<Vec<String>> {
     let output = Command::new("apt-cache")
         .args(["depends", "--important", package])
         .output()
@@ -57,8 +63,8 @@ fn libraries(package: &str) -> Result<Vec<String>> {
     let text = String::from_utf8(output.stdout)?;
     Ok(text
         .lines()
-        .filter_map(|line| line.trim().strip_prefix("Depends: lib"))
-        .map(|rest| format!("lib{rest}"))
+        .filter_map(|line| line.trim().strip_prefix("Depends: "))
+        .map(str::to_owned)
         .collect())
 }
 
