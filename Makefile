@@ -51,7 +51,7 @@ test:
 	$(CARGO) xtask ci
 
 # Some unit tests of these crates need root, for example to mount file systems. `make test` runs them.
-ROOT_CRATES = agent-runtime images manager node overlay-net spawn wireguard
+ROOT_CRATES = agent-runtime data images manager node overlay-net spawn wireguard
 
 # The unit tests of the other crates, which need no root.
 test-unit:

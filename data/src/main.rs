@@ -1,3 +1,73 @@
 //! `shoal-data`: backs up, restores and moves directories for `shoald`.
+//!
+//! One process runs one job of `shoal-data-protocol`. `tree` reads and writes directories, `storage` and `backend`
+//! reach a backup store, and `transfer` copies directories to another node.
 
-fn main() {}
+mod backend;
+mod backup;
+mod control;
+mod error;
+mod maintenance;
+mod progress;
+mod repository;
+mod restore;
+mod snapshot;
+mod storage;
+mod transfer;
+mod tree;
+
+use crate::{control::Control, error::Result, repository::Repository};
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
+use shoal_data_protocol::{Job, Outcome};
+use std::{io, num::NonZero, process::ExitCode, thread};
+
+/// The bounds of the number of threads that read, hash and download. Some of them wait for a disk or a store, so
+/// even a small machine gets several.
+const MIN_THREADS: usize = 4;
+const MAX_THREADS: usize = 8;
+
+#[expect(clippy::print_stderr, reason = "there is no control socket to report to")]
+fn main() -> ExitCode {
+    match prepare().and_then(|()| control::serve(run)) {
+        Ok(code) => code,
+        Err(error) => {
+            eprintln!("shoal-data: expected a job from shoald on a socket as standard input: {error}");
+            ExitCode::from(2)
+        }
+    }
+}
+
+fn prepare() -> io::Result<()> {
+    // A core dump would contain passwords and keys.
+    set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
+    let cores = thread::available_parallelism().map_or(1, NonZero::get);
+    rayon::ThreadPoolBuilder::new()
+        .num_threads(cores.clamp(MIN_THREADS, MAX_THREADS))
+        .build_global()
+        .map_err(io::Error::other)
+}
+
+fn run(job: Job, control: &Control) -> Result<Outcome> {
+    match job {
+        Job::Init { repository } => drop(Repository::init(&repository)?),
+        Job::Backup(job) => return backup::run(&job, control).map(Outcome::Backups),
+        Job::Restore {
+            repository,
+            backup,
+            target,
+        } => {
+            let description = restore::run(&repository, &backup, &target)?;
+            return Ok(Outcome::Restored { description });
+        }
+        Job::List { repository } => return maintenance::list(&repository).map(Outcome::Backups),
+        Job::Retain { repository, keep } => maintenance::retain(&repository, keep)?,
+        Job::Remove { repository, backup } => maintenance::remove(&repository, &backup)?,
+        Job::Check {
+            repository,
+            read_percent,
+        } => maintenance::check(&repository, read_percent)?,
+        Job::Send { dirs } => transfer::send(&dirs, control)?,
+        Job::Receive { dirs } => transfer::receive(&dirs)?,
+    }
+    Ok(Outcome::Empty)
+}

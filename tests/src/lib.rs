@@ -7,6 +7,7 @@
 
 mod cluster;
 mod crash_points;
+mod data_job;
 mod datagrams;
 mod dice;
 mod dns;
@@ -34,6 +35,7 @@ mod transfers;
 mod wait;
 
 pub use cluster::{cluster, cluster_with, finish, join, leader, named, nodes, wait_nodes};
+pub use data_job::DataJob;
 pub use datagrams::{DatagramCount, Datagrams};
 pub use dice::Dice;
 pub use dns::dns_query;

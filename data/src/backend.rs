@@ -1,0 +1,261 @@
+//! Connects rustic to a repository in a [`Storage`].
+//!
+//! rustic skips what it cannot read and then saves a snapshot anyway. The backend therefore keeps a new snapshot in
+//! memory as a draft, until the job has verified it and publishes it. It also remembers the first failure, which
+//! rustic would ignore or obscure, and refuses all later requests.
+
+mod read_ahead;
+
+use crate::{
+    error::{Error, Result},
+    progress,
+    storage::{self, Storage},
+};
+use bytes::Bytes;
+use read_ahead::{ReadAhead, Window};
+use rustic_core::{
+    ALL_FILE_TYPES, BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend,
+};
+use shoal_core::model::{self, CLUSTER_REPOSITORY};
+use std::{
+    ops::Range,
+    sync::{Arc, Mutex, OnceLock, PoisonError},
+};
+
+pub(crate) struct Backend {
+    storage: Box<dyn Storage>,
+    /// The repository's path in the store.
+    path: String,
+    store_name: String,
+    pub(crate) name: String,
+    draft: Mutex<Option<(Id, Bytes)>>,
+    failure: OnceLock<Error>,
+    /// The last file that was missing or corrupt. This is no failure by itself, because the job may not need it.
+    damage: Mutex<Option<Error>>,
+    read_ahead: ReadAhead,
+}
+
+impl Backend {
+    pub(crate) fn connect(repository: &model::Repository) -> Result<Self> {
+        let path = &repository.path;
+        if path
+            .split('/')
+            .any(|component| ["", ".", ".."].contains(&component))
+        {
+            return Err(Error::Invalid(format!(
+                "expected a path within the store, found {path:?}"
+            )));
+        }
+        Ok(Self {
+            storage: storage::connect(&repository.location)?,
+            path: path.clone(),
+            store_name: repository.location.to_string(),
+            name: repository.to_string(),
+            draft: Mutex::default(),
+            failure: OnceLock::new(),
+            damage: Mutex::default(),
+            read_ahead: ReadAhead::default(),
+        })
+    }
+
+    pub(crate) fn exists(&self) -> Result<bool> {
+        Ok(self
+            .storage
+            .read(&format!("{}/config", self.path), None)?
+            .is_some())
+    }
+
+    /// Fails unless the store has the cluster's repository.
+    pub(crate) fn require_store(&self) -> Result<()> {
+        let config = self.storage.read(&format!("{CLUSTER_REPOSITORY}/config"), None)?;
+        config
+            .map(drop)
+            .ok_or_else(|| Error::StoreVanished(self.store_name.clone()))
+    }
+
+    pub(crate) fn create_store(&self) -> Result<()> {
+        self.storage.create_store()
+    }
+
+    pub(crate) fn files(&self, file_type: FileType) -> Result<Vec<(Id, u32)>> {
+        if file_type == FileType::Config {
+            return Ok(self.exists()?.then_some((Id::default(), 0)).into_iter().collect());
+        }
+        let files = self
+            .storage
+            .list(&format!("{}/{}", self.path, file_type.dirname()))?;
+        let parse = |(name, size): (String, u64)| Some((name.parse().ok()?, size.try_into().ok()?));
+        Ok(files.into_iter().filter_map(parse).collect())
+    }
+
+    pub(crate) fn remove_file(&self, file_type: FileType, id: &Id) -> Result<()> {
+        self.storage.remove(&self.file_path(file_type, id))
+    }
+
+    pub(crate) fn remove_abandoned(&self) -> Result<()> {
+        self.storage.remove_abandoned(&self.path)
+    }
+
+    /// Stores the snapshot that rustic saved last, and returns its id.
+    pub(crate) fn publish_draft(&self) -> Result<Id> {
+        self.check()?;
+        let draft = self.draft.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let (id, bytes) = draft.expect("a snapshot is saved before it is published");
+        self.storage
+            .write(&self.file_path(FileType::Snapshot, &id), vec![bytes])?;
+        Ok(id)
+    }
+
+    /// Reads a part of a pack with one request. While the result exists, it serves rustic's reads of single blobs.
+    pub(crate) fn prefetch(&self, pack: Id, range: Range<u32>) -> Result<Arc<Window>> {
+        let bytes = self.read(FileType::Pack, &pack, Some(range.start.into()..range.end.into()))?;
+        Ok(self.read_ahead.add(pack, range.start, bytes))
+    }
+
+    /// Records a failure that ends the job, and returns an error for rustic.
+    pub(crate) fn fail(&self, error: Error) -> Box<RusticError> {
+        if matches!(error, Error::Damaged { .. }) {
+            *self.damage.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
+        } else {
+            self.failure.get_or_init(|| error);
+        }
+        RusticError::new(ErrorKind::Backend, "a file cannot be read or written")
+    }
+
+    /// Returns the failure that has been recorded, if any.
+    pub(crate) fn check(&self) -> Result<()> {
+        self.failure.get().cloned().map_or(Ok(()), Err)
+    }
+
+    /// Returns the real cause of an error of rustic.
+    pub(crate) fn explain(&self, error: &RusticError) -> Error {
+        if let Err(failure) = self.check() {
+            return failure;
+        }
+        if error.is_incorrect_password() {
+            return Error::WrongPassword(self.name.clone());
+        }
+        let damage = self.damage.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let damage = damage.unwrap_or_else(|| self.damaged(&error.display_log()));
+        self.unless_vanished(damage)
+    }
+
+    /// Returns `damage`, unless the whole repository has vanished.
+    pub(crate) fn unless_vanished(&self, damage: Error) -> Error {
+        match self.exists() {
+            Ok(true) => damage,
+            Ok(false) => Error::RepositoryVanished(self.name.clone()),
+            Err(error) => error,
+        }
+    }
+
+    /// Returns the error for damaged data. rustic's nested reports, which fill many lines, are cut off.
+    pub(crate) fn damaged(&self, detail: &str) -> Error {
+        let ends = [" (kind: ", "`rustic_core`", "\n"].map(|end| detail.find(end));
+        let detail = &detail[..ends.into_iter().flatten().min().unwrap_or(detail.len())];
+        Error::Damaged {
+            repository: self.name.clone(),
+            detail: detail
+                .trim_start_matches("Error: ")
+                .trim_end_matches([' ', ':', '.'])
+                .to_owned(),
+        }
+    }
+
+    fn file_path(&self, file_type: FileType, id: &Id) -> String {
+        format!("{}/{}", self.path, file_name(file_type, id))
+    }
+
+    fn read(&self, file_type: FileType, id: &Id, range: Option<Range<u64>>) -> Result<Bytes> {
+        let damaged = |state| self.damaged(&format!("the file {} is {state}", file_name(file_type, id)));
+        let bytes = self.storage.read(&self.file_path(file_type, id), range)?;
+        let bytes = bytes.ok_or_else(|| damaged("missing or truncated"))?;
+        // The blobs of a pack are verified one by one, so that one bad byte does not lose them all.
+        let is_named_by_hash = !matches!(file_type, FileType::Config | FileType::Pack);
+        if is_named_by_hash && !id.blob_matches_reader(bytes.len() as u64, &mut &bytes[..]) {
+            return Err(damaged("corrupt"));
+        }
+        Ok(bytes)
+    }
+
+    /// Runs a request of rustic.
+    fn serve<T>(&self, request: impl FnOnce() -> Result<T>) -> RusticResult<T> {
+        let result = self.check().and_then(|()| request());
+        progress::advance(0);
+        result.map_err(|error| self.fail(error))
+    }
+}
+
+impl ReadBackend for Backend {
+    fn location(&self) -> String {
+        self.name.clone()
+    }
+
+    fn list_with_size(&self, file_type: FileType) -> RusticResult<Vec<(Id, u32)>> {
+        self.serve(|| self.files(file_type))
+    }
+
+    fn read_full(&self, file_type: FileType, id: &Id) -> RusticResult<Bytes> {
+        let draft = self.draft.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        match draft {
+            Some((draft_id, bytes)) if draft_id == *id => Ok(bytes),
+            _ => self.serve(|| self.read(file_type, id, None)),
+        }
+    }
+
+    fn read_partial(
+        &self,
+        file_type: FileType,
+        id: &Id,
+        is_tree: bool,
+        offset: u32,
+        length: u32,
+    ) -> RusticResult<Bytes> {
+        self.serve(|| {
+            let cached = || self.read_ahead.get(id, offset, length);
+            if is_tree && cached().is_none() {
+                self.read_ahead.keep(*id, self.read(file_type, id, None)?);
+            }
+            let range = offset.into()..u64::from(offset) + u64::from(length);
+            cached().map_or_else(|| self.read(file_type, id, Some(range)), Ok)
+        })
+    }
+
+    fn warmup_path(&self, file_type: FileType, id: &Id) -> String {
+        self.file_path(file_type, id)
+    }
+}
+
+impl WriteBackend for Backend {
+    fn create(&self) -> RusticResult<()> {
+        let mut dirs = ALL_FILE_TYPES.map(FileType::dirname).into_iter().chain(["locks"]);
+        self.serve(|| dirs.try_for_each(|dir| self.storage.create_dir(&format!("{}/{dir}", self.path))))
+    }
+
+    fn write_bytes(&self, file_type: FileType, id: &Id, _: bool, content: BytesList) -> RusticResult<()> {
+        self.serve(|| {
+            if file_type != FileType::Snapshot {
+                return self
+                    .storage
+                    .write(&self.file_path(file_type, id), content.into_vec());
+            }
+            let draft = (*id, content.slice().concat().into());
+            *self.draft.lock().unwrap_or_else(PoisonError::into_inner) = Some(draft);
+            Ok(())
+        })
+    }
+
+    fn remove(&self, file_type: FileType, id: &Id, _: bool) -> RusticResult<()> {
+        self.serve(|| self.remove_file(file_type, id))
+    }
+}
+
+/// Returns the path of a file in restic's layout.
+pub(crate) fn file_name(file_type: FileType, id: &Id) -> String {
+    let hex = id.to_hex();
+    match (file_type, hex.as_str()) {
+        (FileType::Config, _) => "config".to_owned(),
+        (FileType::Pack, hex) => format!("data/{}/{hex}", &hex[..2]),
+        (_, hex) => format!("{}/{hex}", file_type.dirname()),
+    }
+}

@@ -1,0 +1,58 @@
+//! Parts of packs that are held in memory, because rustic would send one request to the store for each blob.
+
+use bytes::Bytes;
+use rustic_core::Id;
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex, PoisonError, Weak},
+};
+
+/// The limits for the packs of directories that are kept. The newest is kept whatever its size.
+const MAX_KEPT_BYTES: usize = 16 << 20;
+const MAX_KEPT_PACKS: usize = 256;
+
+#[derive(Default)]
+pub(super) struct ReadAhead {
+    windows: Mutex<Vec<Weak<Window>>>,
+    kept: Mutex<VecDeque<Arc<Window>>>,
+}
+
+/// A part of a pack.
+pub(crate) struct Window {
+    pack: Id,
+    offset: u32,
+    bytes: Bytes,
+}
+
+impl ReadAhead {
+    /// Adds a window that serves reads until it is dropped.
+    pub(super) fn add(&self, pack: Id, offset: u32, bytes: Bytes) -> Arc<Window> {
+        let window = Arc::new(Window { pack, offset, bytes });
+        let mut windows = self.windows.lock().unwrap_or_else(PoisonError::into_inner);
+        windows.retain(|window| window.strong_count() > 0);
+        windows.push(Arc::downgrade(&window));
+        window
+    }
+
+    /// Adds a whole pack, and drops the oldest ones.
+    pub(super) fn keep(&self, pack: Id, bytes: Bytes) {
+        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut total = bytes.len() + kept.iter().map(|window| window.bytes.len()).sum::<usize>();
+        while (total > MAX_KEPT_BYTES || kept.len() >= MAX_KEPT_PACKS)
+            && let Some(oldest) = kept.pop_front()
+        {
+            total -= oldest.bytes.len();
+        }
+        kept.push_back(self.add(pack, 0, bytes));
+    }
+
+    pub(super) fn get(&self, pack: &Id, offset: u32, length: u32) -> Option<Bytes> {
+        let windows = self.windows.lock().unwrap_or_else(PoisonError::into_inner);
+        let windows = windows.iter().rev().filter_map(Weak::upgrade);
+        windows.filter(|window| window.pack == *pack).find_map(|window| {
+            let start = offset.checked_sub(window.offset)? as usize;
+            let end = start + length as usize;
+            (end <= window.bytes.len()).then(|| window.bytes.slice(start..end))
+        })
+    }
+}

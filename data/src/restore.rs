@@ -1,0 +1,197 @@
+//! Restores a backup into a new directory.
+//!
+//! Entries are created in the order of the snapshot. Their content follows in batches that are sorted by pack, so
+//! that few requests are needed and memory does not grow with the size of the backup.
+
+use crate::{
+    error::Result,
+    progress,
+    repository::{Indexed, Repository},
+    snapshot,
+    tree::{Attributes, Kind, Writer},
+};
+use rayon::prelude::{IntoParallelIterator as _, ParallelIterator as _};
+use rustic_core::{
+    DataId, Id,
+    repofile::{BlobType, Node, SnapshotFile, SnapshotId},
+};
+use shoal_core::model;
+use std::{
+    collections::{HashMap, hash_map::Entry},
+    ops::Range,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+/// A batch is written when it has this many blobs or files.
+const BATCH_LENGTH: usize = 16_384;
+
+/// The limits for one request: its size, the unused bytes between two blobs, and the number of blobs.
+const MAX_REQUEST_BYTES: u32 = 4 << 20;
+const MAX_GAP_BYTES: u32 = 256 << 10;
+const MAX_REQUEST_BLOBS: usize = 512;
+
+/// Returns the backup's description. After a failure, `target` does not exist.
+pub(crate) fn run(spec: &model::Repository, backup: &str, target: &Path) -> Result<String> {
+    let repository = Repository::existing(spec)?;
+    let id = SnapshotId::from(repository.snapshot_id(backup)?);
+    let snapshot: SnapshotFile = repository.with(|open| open.get_file(&id))?;
+    progress::expect(snapshot::to_backup(&snapshot).size);
+    let indexed = repository.indexed()?;
+    let writer = Writer::new(target)?;
+    let restore = Restore {
+        repository: &repository,
+        indexed: &indexed,
+        writer: &writer,
+        pieces: Vec::new(),
+        files: Vec::new(),
+        directories: Vec::new(),
+        links: HashMap::new(),
+    };
+    restore.run(&snapshot).inspect_err(|_| writer.discard())?;
+    Ok(snapshot.description.unwrap_or_default())
+}
+
+struct Restore<'a> {
+    repository: &'a Repository,
+    indexed: &'a Indexed,
+    writer: &'a Writer,
+    /// The content that the current batch has to write.
+    pieces: Vec<Piece>,
+    /// The entries that are complete once the current batch is written.
+    files: Vec<(Arc<Path>, Attributes)>,
+    directories: Vec<(PathBuf, Attributes)>,
+    /// The first path of each file that has several, by its original device and inode.
+    links: HashMap<(u64, u64), PathBuf>,
+}
+
+/// A blob and its place in a file.
+struct Piece {
+    pack: Id,
+    stored: Range<u32>,
+    blob: DataId,
+    length: u32,
+    path: Arc<Path>,
+    offset: u64,
+}
+
+impl Restore<'_> {
+    fn run(mut self, snapshot: &SnapshotFile) -> Result<()> {
+        self.repository
+            .walk(self.indexed, snapshot, |path, node| self.add(path, node))?;
+        self.write_batch()?;
+        for (path, attributes) in self.directories.iter().rev() {
+            self.writer.set_attributes(path, attributes)?;
+        }
+        self.writer.sync()
+    }
+
+    fn add(&mut self, path: &Path, node: &Node) -> Result<()> {
+        let Some(kind) = snapshot::kind(node) else {
+            return Ok(());
+        };
+        if kind != Kind::Directory && node.meta.links > 1 {
+            match self.links.entry((node.meta.device_id, node.meta.inode)) {
+                Entry::Occupied(first) => return self.writer.link(first.get(), path),
+                Entry::Vacant(first) => drop(first.insert(path.to_owned())),
+            }
+        }
+        if path.parent().is_some() {
+            self.writer.create(path, &kind)?;
+        }
+        if kind == Kind::Directory {
+            self.directories
+                .push((path.to_owned(), snapshot::attributes(node)));
+            return Ok(());
+        }
+        let path = Arc::from(path);
+        if kind == Kind::File {
+            self.add_content(&path, node)?;
+        }
+        self.files.push((path, snapshot::attributes(node)));
+        self.write_batch_if_full()
+    }
+
+    fn add_content(&mut self, path: &Arc<Path>, node: &Node) -> Result<()> {
+        let damaged = || {
+            self.repository
+                .backend
+                .damaged(&format!("data of {path:?} is missing"))
+        };
+        self.writer.write(path, |file| file.set_len(node.meta.size))?;
+        let mut offset = 0;
+        for blob in node.content.iter().flatten() {
+            let entry = self.indexed.get_index_entry(blob).map_err(|_unknown| damaged())?;
+            let start = entry.location.offset;
+            self.pieces.push(Piece {
+                pack: *entry.pack,
+                stored: start..start.saturating_add(entry.location.length),
+                blob: *blob,
+                length: entry.data_length(),
+                path: Arc::clone(path),
+                offset,
+            });
+            offset += u64::from(entry.data_length());
+            self.write_batch_if_full()?;
+        }
+        if offset == node.meta.size {
+            Ok(())
+        } else {
+            Err(damaged())
+        }
+    }
+
+    fn write_batch_if_full(&mut self) -> Result<()> {
+        if self.pieces.len().max(self.files.len()) < BATCH_LENGTH {
+            return Ok(());
+        }
+        self.write_batch()
+    }
+
+    fn write_batch(&mut self) -> Result<()> {
+        let mut pieces = std::mem::take(&mut self.pieces);
+        pieces.sort_by_key(|piece| (piece.pack, piece.stored.start));
+        requests(&pieces)
+            .into_par_iter()
+            .try_for_each(|pieces| self.write_pieces(pieces))?;
+        let files = std::mem::take(&mut self.files).into_par_iter();
+        files.try_for_each(|(path, attributes)| self.writer.set_attributes(&path, &attributes))
+    }
+
+    /// Downloads, verifies and writes the pieces of one request.
+    fn write_pieces(&self, pieces: &[Piece]) -> Result<()> {
+        let backend = &self.repository.backend;
+        let (first, last) = (&pieces[0], &pieces[pieces.len() - 1]);
+        let window = backend.prefetch(first.pack, first.stored.start..last.stored.end);
+        let _window = window.map_err(|error| backend.explain(&backend.fail(error)))?;
+        for copies in pieces.chunk_by(|one, other| one.blob == other.blob) {
+            let Piece {
+                blob, length, path, ..
+            } = &copies[0];
+            let bytes = self.indexed.cat_blob(BlobType::Data, blob.to_hex().as_str()).ok();
+            backend.check()?;
+            let bytes = bytes.filter(|bytes| {
+                bytes.len() == *length as usize
+                    && blob.blob_matches_reader(bytes.len() as u64, &mut &bytes[..])
+            });
+            let bytes = bytes.ok_or_else(|| backend.damaged(&format!("data of {path:?} is corrupt")))?;
+            for piece in copies {
+                self.writer
+                    .write(&piece.path, |file| Writer::fill(file, piece.offset, &bytes))?;
+                progress::advance(bytes.len() as u64);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Splits sorted pieces into groups that are close together in one pack. No group is empty.
+fn requests(pieces: &[Piece]) -> Vec<&[Piece]> {
+    let is_near = |one: &Piece, next: &Piece| {
+        one.pack == next.pack
+            && one.stored.start / MAX_REQUEST_BYTES == next.stored.start / MAX_REQUEST_BYTES
+            && next.stored.start.saturating_sub(one.stored.end) <= MAX_GAP_BYTES
+    };
+    let groups = pieces.chunk_by(is_near);
+    groups.flat_map(|group| group.chunks(MAX_REQUEST_BLOBS)).collect()
+}
