@@ -44,6 +44,7 @@ pub use runtime::Runtime;
 pub use runtime::commit::{CommitError, CommitSpec};
 pub use runtime::config::{CDI_DIRS, RuntimeConfig};
 pub use runtime::create::CreateError;
+pub use runtime::data_users::{DataUser, FreezeLease};
 pub use runtime::files::{FileStream, FilesRoot, PutFiles};
 pub use runtime::internal::InternalContainer;
 pub use runtime::kill::KillError;

@@ -10,6 +10,7 @@ mod client;
 pub(crate) mod commit;
 pub(crate) mod config;
 pub(crate) mod create;
+pub(crate) mod data_users;
 pub(crate) mod exec;
 mod exit_monitor;
 pub(crate) mod files;

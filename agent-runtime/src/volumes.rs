@@ -11,6 +11,7 @@ mod mounting;
 mod observer;
 mod options;
 mod record;
+mod replace;
 mod spec;
 pub(crate) mod usage;
 
@@ -37,6 +38,7 @@ pub use copy::PopulateError;
 pub use mounting::MountError;
 pub use observer::VolumeChange;
 pub use options::OptionsError;
+pub use replace::DataPlace;
 pub use spec::{Seed, VolumeSpec};
 
 /// Maximum length of a volume name. It must fit in one path component, even with `TEMP_PREFIX`.
@@ -124,6 +126,9 @@ pub enum VolumeError {
     /// The volumes directory is unusable.
     #[error("cannot use the volumes directory")]
     Directory(#[source] DiskError),
+    /// A staged copy could not be created or put in place.
+    #[error(transparent)]
+    Replace(DiskError),
     /// The daemon is stopping.
     #[error("interrupted because the daemon is stopping")]
     Stopped,

@@ -28,12 +28,13 @@ const REDACTED: [&str; 12] = [
     ".shoal.v1.UpdatePayloadRequest",
 ];
 
-const FILES: [&str; 19] = [
+const FILES: [&str; 21] = [
     "access",
     "bootstrap",
     "ca",
     "containers",
     "control",
+    "data_jobs",
     "dispatcher",
     "errors",
     "events",
@@ -47,6 +48,7 @@ const FILES: [&str; 19] = [
     "storage",
     "streams",
     "users",
+    "volumes",
     "watch",
 ];
 
@@ -61,6 +63,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     config()
         .bytes([
             ".shoal.v1.ContainerPathReadResponse",
+            ".shoal.v1.DataJobEvent",
+            ".shoal.v1.DataJobRequest",
             ".shoal.v1.ImageBytes",
             ".shoal.v1.PassedAnswer",
             ".shoal.v1.PassedCall",

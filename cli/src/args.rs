@@ -80,8 +80,11 @@ pub(crate) enum Command {
     Login(commands::login::LoginArgs),
     /// Log out from a registry
     Logout(commands::logout::LogoutArgs),
-    /// Manage a node's volumes
+    /// Manage, back up and move volumes
     Volume(commands::volume::VolumeArgs),
+    /// Manage backups and their stores
+    #[command(subcommand)]
+    Backup(commands::backup::BackupCommand),
     /// Show and reclaim a node's disk space
     System(commands::system::SystemArgs),
     /// List a node's containers

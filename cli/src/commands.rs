@@ -4,6 +4,7 @@
 
 mod archive;
 pub(crate) mod attach;
+pub(crate) mod backup;
 pub(crate) mod build;
 pub(crate) mod builder;
 pub(crate) mod cluster;
@@ -152,6 +153,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<()> {
         Command::Login(args) => login::run(&client, args).await,
         Command::Logout(args) => logout::run(args),
         Command::Volume(volumes) => volume::run(&client, volumes).await,
+        Command::Backup(command) => backup::run(&client, command).await,
         Command::System(system) => system::run(&client, system).await,
         Command::Ps(args) => ps::run(&client, args).await,
         Command::Logs(args) => logs::run(&client, args).await,

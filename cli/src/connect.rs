@@ -19,10 +19,11 @@ use shoal_api::{
     access::FIRST_TRY,
     limits::MAX_MESSAGE_BYTES,
     v1::{
-        bootstrap_client::BootstrapClient, ca_client::CaClient, containers_client::ContainersClient,
-        control_client::ControlClient, exec_client::ExecClient, images_client::ImagesClient,
-        local_client::LocalClient, logs_client::LogsClient, payloads_client::PayloadsClient,
-        users_client::UsersClient, watch_client::WatchClient,
+        backups_client::BackupsClient, bootstrap_client::BootstrapClient, ca_client::CaClient,
+        containers_client::ContainersClient, control_client::ControlClient, exec_client::ExecClient,
+        images_client::ImagesClient, local_client::LocalClient, logs_client::LogsClient,
+        payloads_client::PayloadsClient, users_client::UsersClient, volumes_client::VolumesClient,
+        watch_client::WatchClient,
     },
 };
 use slow_notice::SlowNotice;
@@ -299,6 +300,14 @@ impl Connection {
 
     pub(crate) fn users(&self) -> UsersClient<ClientChannel> {
         UsersClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    pub(crate) fn volumes(&self) -> VolumesClient<ClientChannel> {
+        VolumesClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    pub(crate) fn backups(&self) -> BackupsClient<ClientChannel> {
+        BackupsClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
     pub(crate) fn watch(&self) -> WatchClient<ClientChannel> {

@@ -3,6 +3,7 @@
 //! Pure functions, with one file per kind of object. `shoal-docker-json` writes the JSON of stored objects;
 //! the views add what the managers report next to them, such as task counts.
 
+pub(crate) mod backup;
 pub(crate) mod container;
 pub(crate) mod disk;
 #[cfg(test)]

@@ -5,7 +5,11 @@
 //! - `Ignored`: a warning. The service runs the same, or nearly so, without the key.
 //! - `Unsupported`: an error. Without the key the service would behave differently or be less confined.
 //!
-//! Any other key is unknown, unless it starts with `x-`.
+//! Any other key is unknown, unless it starts with `x-` and is not part of `x-shoal`.
+
+mod extension;
+
+pub(crate) use extension::{BACKUP, DATA_EXTENSION, EXTENSION, RETENTION, SERVICE_EXTENSION};
 
 /// How a known key is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +41,7 @@ pub(crate) const TOP: Keys = &[
     ("services", Supported),
     ("version", Supported),
     ("volumes", Supported),
+    (EXTENSION, Supported),
 ];
 
 pub(crate) const SERVICE: Keys = &[
@@ -159,6 +164,7 @@ pub(crate) const SERVICE: Keys = &[
     ("volumes", Supported),
     ("volumes_from", Supported),
     ("working_dir", Supported),
+    (EXTENSION, Supported),
 ];
 
 const LOCAL_CACHE: &str = "each node uses its local build cache";
@@ -339,6 +345,7 @@ pub(crate) const VOLUME: Keys = &[
     ("external", Supported),
     ("labels", Supported),
     ("name", Supported),
+    (EXTENSION, Supported),
 ];
 
 pub(crate) const NETWORK: Keys = &[

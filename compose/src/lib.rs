@@ -4,6 +4,7 @@
 //! variables, and supplies referenced files through [`Files`]. Every key of the specification is either
 //! applied or reported with a reason. Loading never panics and is bounded in bytes, depth, aliases and nodes.
 
+mod backups;
 mod chain;
 mod check;
 mod dotenv;

@@ -10,6 +10,7 @@ mod sources;
 pub(crate) mod variables;
 
 use crate::{
+    backups,
     check::check,
     interpolate::interpolate,
     keys, links, merge, networks,
@@ -278,12 +279,14 @@ fn read_stack(
         files: &mut *files,
         builds: &mut loaded.builds,
         project_binds: &project_binds,
+        backup_hooks: BTreeMap::new(),
     };
     let mut stack = StackSpec {
         name: name.clone(),
         services: read_services(reader, &services, &mut scope)?,
         ..StackSpec::default()
     };
+    stack.backups = backups::of_stack(reader, fields.get(keys::EXTENSION), &volumes, scope.backup_hooks);
     loaded.project_binds = project_binds.take();
     loaded.never_pulled = service::pull_policy::resolve(reader, &services, &stack, &mut loaded.builds);
     links::add_container_aliases(reader, &services, &mut stack);

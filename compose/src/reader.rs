@@ -4,7 +4,7 @@
 //! finds all errors rather than only the first.
 
 use crate::{
-    keys::{Keys, Rule, rule},
+    keys::{EXTENSION, Keys, Rule, rule},
     numbers::normalize_number,
     report::Report,
     tree::{Entry, Location, Node, Value},
@@ -110,7 +110,15 @@ impl Reader<'_> {
                     self.report
                         .error(at, &inner.path, format!("not supported: {reason}"));
                 }
-                None if entry.key.starts_with("x-") => {}
+                None if entry.key == EXTENSION => {
+                    self.report.error(
+                        at,
+                        &inner.path,
+                        "expected x-shoal only at the top level, in a service or in a volume",
+                    );
+                }
+                None if entry.key.starts_with("x-") && !field.path.split('.').any(|key| key == EXTENSION) => {
+                }
                 None => {
                     let hint = nearest(&entry.key, keys.iter().map(|(name, _)| *name))
                         .map(|name| format!("; did you mean {name}?"))

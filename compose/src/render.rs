@@ -24,7 +24,7 @@ fn write_mapping(out: &mut String, node: &Node, indent: usize) {
     };
     for entry in entries
         .iter()
-        .filter(|entry| !(indent == 0 && entry.key.starts_with("x-")))
+        .filter(|entry| !(indent == 0 && entry.key.starts_with("x-") && entry.key != crate::keys::EXTENSION))
     {
         pad(out, indent);
         out.push_str(&format_scalar(&entry.key, false));

@@ -38,8 +38,8 @@ use limits::ResourceSettings;
 use network::NetworkKeys;
 use shoal_core::{
     model::{
-        Addresses, ContainerSpec, Labels, Mode, ModeKind, RestartCondition, RestartPolicy, ServiceSpec,
-        TaskSpec,
+        Addresses, BackupHooks, ContainerSpec, Labels, Mode, ModeKind, RestartCondition, RestartPolicy,
+        ServiceSpec, TaskSpec,
     },
     syntax::nearest,
 };
@@ -60,6 +60,8 @@ pub(crate) struct Scope<'a> {
     pub(crate) files: &'a mut dyn Files,
     /// Collects the build settings by service.
     pub(crate) builds: &'a mut BTreeMap<String, Build>,
+    /// Collects the backup hooks by service.
+    pub(crate) backup_hooks: BTreeMap<String, BackupHooks>,
     /// Collects the sources of binds that were written as relative paths.
     pub(crate) project_binds: &'a RefCell<BTreeSet<String>>,
 }
@@ -114,7 +116,10 @@ pub(crate) fn read(
             || hooks::read_key(reader, &mut draft.container, key, (&inner, scope))
             || mounts::read_key(reader, &mut draft.container, key, (&inner, scope))
             || payloads::read_key(reader, &mut draft.container, key, (&inner, scope));
-        if !handled {
+        if key == keys::EXTENSION {
+            let hooks = hooks::backup_hooks(reader, &inner, scope);
+            scope.backup_hooks.insert(name.to_owned(), hooks);
+        } else if !handled {
             read_other_key(reader, &mut draft, key, &inner);
         }
     }

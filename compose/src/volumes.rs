@@ -4,11 +4,11 @@
 //! The name defaults to `<stack>_<name>`.
 
 use crate::{
-    keys, paths,
+    backups, keys, paths,
     reader::{Field, Reader},
     service::has_template,
 };
-use shoal_core::model::{Labels, VolumeDriver};
+use shoal_core::model::{BackupPolicy, Labels, VolumeDriver};
 use std::collections::BTreeMap;
 
 /// A declared volume.
@@ -18,6 +18,7 @@ pub(crate) struct Volume {
     pub(crate) name: String,
     pub(crate) driver: VolumeDriver,
     pub(crate) labels: Labels,
+    pub(crate) backup: Option<BackupPolicy>,
 }
 
 /// Reads the top-level `volumes`. Relative host directories are resolved against `project_dir`.
@@ -42,6 +43,7 @@ pub(crate) fn volumes(
                 "external" => external = reader.boolean(&value).unwrap_or_default(),
                 "driver_opts" => volume.driver.options = reader.plain_pairs(&value),
                 "labels" => volume.labels = reader.plain_pairs(&value),
+                keys::EXTENSION => volume.backup = backups::policy(reader, &value),
                 // The only remaining key is `driver`.
                 _ => {
                     let driver = reader.text(&value).unwrap_or_default();
@@ -50,6 +52,15 @@ pub(crate) fn volumes(
             }
         }
         resolve_bind_device(&mut volume.driver, project_dir);
+        let is_local = volume.driver.name.is_empty()
+            && (volume.driver.options.is_empty()
+                || VolumeDriver::bound_dir(&volume.driver.options).is_some());
+        if volume.backup.is_some() && !is_local {
+            reader.error(
+                &inner,
+                "only volumes on a node's own disk can be backed up, not those of a plugin or a file server",
+            );
+        }
         if external {
             if volume.driver != VolumeDriver::default() {
                 reader.error(

@@ -44,7 +44,7 @@ mod templates;
 pub mod transfer;
 mod updater;
 pub mod validate;
-mod volumes;
+pub mod volumes;
 pub mod waiting;
 
 pub use error_chain::error_chain;

@@ -42,6 +42,16 @@ pub const MAX_USERS: usize = 4096;
 /// Maximum valid certificates per user. Every change rewrites all of them.
 pub const MAX_CERTIFICATES: usize = 1024;
 
+/// Maximum number of backup stores in a cluster.
+pub const MAX_BACKUP_STORES: usize = 64;
+
+/// Maximum number of volume names with a record. The leader examines every record once a second.
+pub const MAX_VOLUME_RECORDS: usize = 10_000;
+
+/// Maximum number of operations on volumes that run at once, and of volumes in one operation.
+pub const MAX_VOLUME_OPERATIONS: usize = 128;
+pub const MAX_OPERATION_VOLUMES: usize = 64;
+
 /// Maximum standalone containers of a worker, beyond which it cannot create more itself.
 pub const MAX_NODE_CONTAINERS: usize = 1024;
 

@@ -6,6 +6,7 @@
 //! request gets here.
 
 mod as_node;
+mod backup_store;
 mod cluster;
 mod container;
 pub(crate) mod endpoint;
@@ -25,6 +26,8 @@ mod stack;
 mod tests;
 mod transaction;
 mod user;
+mod volume_operation;
+mod volume_record;
 mod volumes;
 
 use crate::{
@@ -39,12 +42,15 @@ use crate::{
     store::{Change, StoreView},
     transfer::NodeContainers,
 };
+pub use backup_store::StoreChange;
 pub use cluster::{UNLOCK_KEY_DIGITS, UNLOCK_KEY_PREFIX, upgrade};
 pub use container::{ContainerChange, ContainerUpdate};
 pub use pause::UpdateTarget;
 use service::ServiceUpdate;
 use transaction::Transaction;
 pub use user::UserChange;
+pub use volume_operation::{OperationProgress, OperationRequest, RestoredVolume};
+pub use volume_record::VolumeChange;
 
 /// Maximum number of changes in one transaction. A larger one would delay all other requests.
 pub const MAX_CHANGES: usize = 10_000;
@@ -192,6 +198,8 @@ pub enum Request {
     /// Replaces the unlock key. Rejected while autolock is off.
     RotateUnlockKey,
     ChangeUser(UserChange),
+    ChangeBackupStore(StoreChange),
+    ChangeVolumes(VolumeChange),
     /// A request that a node makes with its node certificate. It is limited to that node's standalone
     /// containers and bridge networks.
     AsNode {
@@ -391,6 +399,8 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Reject
         Request::RotateJoinToken { role } => cluster::rotate_join_token(tx, *role),
         Request::RotateUnlockKey => cluster::rotate_unlock_key(tx),
         Request::ChangeUser(change) => user::change(tx, change),
+        Request::ChangeBackupStore(change) => backup_store::change(tx, change),
+        Request::ChangeVolumes(change) => volume_record::change(tx, change),
         Request::AsNode { node, request } => as_node::write(tx, node, request),
         Request::ImportContainers(_) => Err(as_node::import_needs_node()),
         Request::ConvertCluster { node, to } => implicit::convert(tx, node, to),

@@ -4,6 +4,7 @@
 //! Anything that the three callers handle differently is left to them, such as relative paths, unknown
 //! options and the wording of messages. The golden files in `core/tests/short_syntax` list those differences.
 
+pub mod backup;
 mod device;
 mod names;
 mod port;

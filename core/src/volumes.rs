@@ -5,7 +5,11 @@
 //! directory is named by its path. Every node reports the data that it has, and a service records the node of
 //! each replica (`Service::volume_nodes`). Used by the slot orchestrator, the scheduler and `explain`.
 
+pub mod backups;
+pub mod chores;
+pub mod holds;
 mod sharing;
+pub mod usage;
 
 pub(crate) use sharing::sharers;
 
@@ -56,7 +60,7 @@ impl DataLocation {
 }
 
 /// Returns whether a data name is a directory path. Volume names contain no slash.
-pub(crate) fn is_path(name: &str) -> bool {
+pub fn is_path(name: &str) -> bool {
     name.starts_with('/')
 }
 
@@ -142,7 +146,7 @@ fn data_on_node(view: &StoreView, task: &Task) -> Option<VolumeNode> {
     let revision = view.revision(&task.revision_key())?;
     let node = view.node(task.node.as_ref()?)?;
     let mut volumes = names(view, (&task.service, &task.slot), Some(&node.id), &revision.task);
-    volumes.retain(|name| may_have(node, name));
+    volumes.retain(|name| may_have(view, node, name));
     (!volumes.is_empty()).then(|| VolumeNode {
         node: node.id.clone(),
         volumes,
@@ -187,7 +191,7 @@ fn recorded_location(
     let found = service.volume_nodes.get(number)?;
     let node = view.node(&found.node)?;
     let mut names = names(view, (&service.id, slot), Some(&node.id), spec).into_iter();
-    let volume = names.find(|name| found.volumes.contains(name) && may_have(node, name))?;
+    let volume = names.find(|name| found.volumes.contains(name) && may_have(view, node, name))?;
     let node = successor(view, node, &volume).unwrap_or(node);
     Some(DataLocation::at(node, volume))
 }
@@ -203,7 +207,7 @@ fn project_dir_location(view: &StoreView, spec: &TaskSpec) -> Option<DataLocatio
             name.clone(),
         ))
     };
-    let volume = project_volumes(&spec.container).find_map(|name| at(name, &|node| has(node, name)));
+    let volume = project_volumes(&spec.container).find_map(|name| at(name, &|node| has(view, node, name)));
     volume.or_else(|| {
         host_paths::binds(&spec.container).find_map(|(path, _)| {
             at(path, &|node| {
@@ -226,7 +230,7 @@ fn unclaimed(view: &StoreView, service: &Service, slot: &Slot, spec: &TaskSpec) 
     let is_free = |node: &Node, name: &String| {
         // An expanded template is specific to this replica, so only literal names can be taken by another.
         let is_taken = || raw.contains(name) && is_claimed(view, (service, slot), node, name);
-        has(node, name)
+        has(view, node, name)
             && !is_taken()
             && successor(view, node, name).is_none()
             && (!is_path(name) || host_paths::is_data(view, name))
@@ -254,7 +258,7 @@ fn is_claimed(view: &StoreView, (service, slot): (&Service, &Slot), node: &Node,
 
 /// Returns the node that replaced the down `node` when its machine rejoined the cluster: one with the same
 /// host name that reports the data `name`.
-fn successor<'a>(view: &'a StoreView, node: &Node, name: &String) -> Option<&'a Arc<Node>> {
+fn successor<'a>(view: &'a StoreView, node: &Node, name: &str) -> Option<&'a Arc<Node>> {
     if node.status.state != NodeState::Down {
         return None;
     }
@@ -263,7 +267,7 @@ fn successor<'a>(view: &'a StoreView, node: &Node, name: &String) -> Option<&'a 
         let described = other.description.as_ref();
         other.status.state != NodeState::Down
             && described.is_some_and(|described| described.hostname == *hostname)
-            && has(other, name)
+            && has(view, other, name)
     })
 }
 
@@ -272,8 +276,13 @@ fn is_allowed(node: &Node, spec: &TaskSpec) -> bool {
     constraints.iter().all(|constraint| constraint.matches(node))
 }
 
-/// Returns whether the node reports the volume or directory `name`.
-fn has(node: &Node, name: &String) -> bool {
+/// Returns whether the node has a current copy of the volume or directory `name`.
+pub fn has(view: &StoreView, node: &Node, name: &str) -> bool {
+    reports(node, name) && !holds::is_stale(view, node, name)
+}
+
+/// Returns whether the node reports the volume or directory `name`, even a stale copy.
+pub fn reports(node: &Node, name: &str) -> bool {
     if is_path(name) {
         return host_paths::state(node, name) >= Some(HostPath::Held);
     }
@@ -283,12 +292,13 @@ fn has(node: &Node, name: &String) -> bool {
 
 /// Like `has`, but if the node's volume list is truncated, assumes that it has any name that sorts after the
 /// last.
-fn may_have(node: &Node, name: &String) -> bool {
+fn may_have(view: &StoreView, node: &Node, name: &String) -> bool {
     let is_cut_off = |reported: &BTreeSet<String>| {
         reported.len() >= MAX_NODE_VOLUMES && reported.last().is_some_and(|last| last < name)
     };
-    has(node, name)
+    has(view, node, name)
         || (!is_path(name)
+            && !holds::is_stale(view, node, name)
             && node
                 .description
                 .as_ref()

@@ -26,6 +26,7 @@ mod testing;
 #[cfg(test)]
 mod tests;
 mod transport;
+mod volumes;
 
 pub use bootstrap::{BootstrapConfig, BootstrapError, BootstrappedCluster, PoolsError, RequestedPools};
 pub use joining::prepare_joining;

@@ -26,6 +26,7 @@ use crate::{
     storage::StorageError,
     streams::{PeerManagers, StreamBroker},
     transport::{ManagerAddresses, Outbox, RAFT_PROTOCOL, Transport},
+    volumes::VolumeRunner,
 };
 use mount::{ServiceDeps, build_services};
 use shoal_api::{
@@ -134,6 +135,7 @@ struct Components {
     membership: MembershipReconciler,
     broker: StreamBroker,
     nodes: NodeRouter,
+    volumes: VolumeRunner,
     /// Cancelled at shutdown to end sessions and watches.
     streams_shutdown: CancellationToken,
     /// Cancelled after leadership has been handed over, to end the streams from other managers.
@@ -363,6 +365,7 @@ impl Components {
             discovery: Discovery::new(raft_id, addresses.clone(), Vec::new()),
             membership: MembershipReconciler::new(handle.clone()),
             nodes: NodeRouter::new(node.clone(), handle.clone(), broker.clone()),
+            volumes: VolumeRunner::new(handle.clone(), broker.clone()),
             broker,
             handle,
             managers,
@@ -382,6 +385,7 @@ impl Components {
         );
         tasks.spawn(sync_roster(self.handle.clone(), roster));
         tasks.spawn(announcer.run());
+        tasks.spawn(self.volumes.clone().run());
         tasks.spawn(retain_project_files(self.handle.clone(), self.nodes.clone()));
         tasks
     }

@@ -3,6 +3,7 @@
 //! A service converts the request, calls the handle and converts the result; it makes no decisions. Requests
 //! are authorized before they get here.
 
+mod backups;
 pub mod ca;
 pub(crate) mod containers;
 pub mod control;
@@ -16,6 +17,7 @@ pub(crate) mod payloads;
 #[cfg(test)]
 mod tests;
 pub(crate) mod users;
+pub(crate) mod volumes;
 pub mod watch;
 
 use crate::driver::WriteError;

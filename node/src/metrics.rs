@@ -6,6 +6,7 @@
 mod manager;
 mod page;
 mod process;
+mod volumes;
 mod worker;
 
 use crate::roles::Roles;

@@ -54,7 +54,7 @@ pub(crate) async fn run<R: TaskRuntime>(
         {
             return Input::Tick;
         }
-        let failure = Failure::new(describe(kind, (n, hook), &end));
+        let failure = Failure::new(describe_failure(kind.name(), (n, hook), &end));
         tracing::info!(task = %task.id, reason = failure.message, "a lifecycle hook failed");
         return Input::HooksFinished(Err(failure));
     }
@@ -72,14 +72,15 @@ impl AssignedTask {
     }
 }
 
-fn describe(kind: HookKind, (n, hook): (usize, &Hook), end: &HookResult) -> String {
+/// Describes a failed hook. `kind` is its key in a compose file.
+pub(crate) fn describe_failure(kind: &str, (n, hook): (usize, &Hook), end: &HookResult) -> String {
     let command = truncate(&hook.command.join(" "), MAX_COMMAND_CHARS);
     let output = truncate(end.output.trim(), MAX_OUTPUT_CHARS);
     let outcome = match end.exit_code {
         Some(code) => format!("exited with code {code}"),
         None => "was not run".to_owned(),
     };
-    let text = format!("{}[{n}] ({command}) {outcome}", kind.name());
+    let text = format!("{kind}[{n}] ({command}) {outcome}");
     match output.is_empty() {
         true => text,
         false => format!("{text}: {output}"),
@@ -109,11 +110,11 @@ mod tests {
         };
         let command = format!("sh -c {}…", "x".repeat(74));
         assert_eq!(
-            describe(HookKind::PostStart, (1, &hook), &end(Some(3), "no\n")),
+            describe_failure("post_start", (1, &hook), &end(Some(3), "no\n")),
             format!("post_start[1] ({command}) exited with code 3: no")
         );
         assert_eq!(
-            describe(HookKind::PreStop, (0, &hook), &end(None, "")),
+            describe_failure("pre_stop", (0, &hook), &end(None, "")),
             format!("pre_stop[0] ({command}) was not run")
         );
     }

@@ -8,6 +8,7 @@ mod build_spec;
 mod building;
 mod containers;
 mod context;
+mod data;
 mod details;
 mod disk_usage;
 mod files;
@@ -22,6 +23,7 @@ mod stopping;
 mod target;
 mod volumes;
 
+pub(crate) use data::DataJobs;
 pub(crate) use images::read_blob;
 pub(crate) use volumes::is_anonymous;
 
@@ -185,6 +187,14 @@ impl Local for LocalService {
     type ContainerExecStream = direct::ExecOutput;
     type ContainerLogsStream = direct::LogOutput;
     type EventsStream = EventStream;
+    type RunDataJobStream = data::DataJobEvents;
+
+    async fn run_data_job(
+        &self,
+        request: Request<Streaming<v1::DataJobRequest>>,
+    ) -> Result<Response<data::DataJobEvents>, Status> {
+        self.start_data_job(request.into_inner()).await.map(Response::new)
+    }
 
     async fn container_exec(
         &self,

@@ -389,30 +389,7 @@ impl TaskRuntime for NodeRuntime {
     }
 
     async fn hook(&self, id: &ContainerId, hook: &Hook) -> HookResult {
-        let spec = ExecSpec {
-            args: hook.command.clone(),
-            env: hook.env.clone().into_iter().collect(),
-            workdir: hook.workdir.clone(),
-            user: hook.user.clone(),
-            privileged: hook.privileged,
-            tty: None,
-            stdin: false,
-        };
-        let mut output = Vec::new();
-        match exec_capturing(&self.runtime, id, spec, &mut output).await {
-            Ok(code) => HookResult {
-                exit_code: Some(code),
-                output: String::from_utf8_lossy(&output).into_owned(),
-            },
-            Err(ExecError::Command { message, exit_code }) => HookResult {
-                exit_code: Some(exit_code),
-                output: message,
-            },
-            Err(error) => HookResult {
-                exit_code: None,
-                output: error_chain(&error),
-            },
-        }
+        run_hook(&self.runtime, id, hook).await
     }
 
     async fn remove(&self, id: &ContainerId, task: Option<&AssignedTask>) -> Result<(), Failure> {
@@ -492,6 +469,34 @@ async fn create_dir_if_missing(path: &Path) -> std::io::Result<()> {
         return Ok(());
     }
     tokio::fs::create_dir_all(path).await
+}
+
+/// Runs a hook in a container.
+pub(crate) async fn run_hook(runtime: &Runtime, id: &ContainerId, hook: &Hook) -> HookResult {
+    let spec = ExecSpec {
+        args: hook.command.clone(),
+        env: hook.env.clone().into_iter().collect(),
+        workdir: hook.workdir.clone(),
+        user: hook.user.clone(),
+        privileged: hook.privileged,
+        tty: None,
+        stdin: false,
+    };
+    let mut output = Vec::new();
+    match exec_capturing(runtime, id, spec, &mut output).await {
+        Ok(code) => HookResult {
+            exit_code: Some(code),
+            output: String::from_utf8_lossy(&output).into_owned(),
+        },
+        Err(ExecError::Command { message, exit_code }) => HookResult {
+            exit_code: Some(exit_code),
+            output: message,
+        },
+        Err(error) => HookResult {
+            exit_code: None,
+            output: error_chain(&error),
+        },
+    }
 }
 
 /// Runs a probe or hook. Output beyond the limit is read and discarded, so that the process never blocks.

@@ -11,6 +11,7 @@ use crate::host_paths::{self, HostPaths};
 use crate::image_fetch::ImageFetcher;
 use crate::image_gc::{ImageLimits, run_image_gc};
 use crate::image_server::ImageServer;
+use crate::local::DataJobs;
 use crate::project_files::ProjectFiles;
 use crate::worker::{WorkerConfig, WorkerError};
 use futures::future::BoxFuture;
@@ -29,6 +30,7 @@ pub(crate) struct Storage {
     pub(crate) project_files: ProjectFiles,
     pub(crate) image_fetcher: ImageFetcher,
     pub(crate) image_server: ImageServer,
+    pub(crate) data_jobs: DataJobs,
 }
 
 impl Storage {
@@ -46,6 +48,7 @@ impl Storage {
         Ok(Self {
             host_paths: host_paths.map_err(WorkerError::HostPaths)?,
             image_fetcher: fetcher.clone(),
+            data_jobs: DataJobs::default(),
             image_server: ImageServer::new(runtime.images().clone(), config.peers.clone()),
             project_files: ProjectFiles::new(runtime.images().clone(), fetcher, config.facts.role.clone()),
         })
@@ -69,8 +72,9 @@ impl Storage {
         let files = self.project_files.clone().maintain(Arc::clone(board));
         let needs = (Arc::clone(board), self.project_files.clone());
         let space = run_image_gc(runtime.clone(), needs, limits, report);
+        let expiry = crate::volumes::remove_expired(runtime.clone());
         let all = async move {
-            tokio::join!(paths, files, space);
+            tokio::join!(paths, files, space, expiry);
         };
         (problem, Box::pin(all))
     }

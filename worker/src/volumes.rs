@@ -11,7 +11,11 @@ use shoal_core::error_chain;
 use shoal_core::model::{MAX_NODE_VOLUMES, NodeDescription, VolumeDriver};
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
+
+/// The interval at which expired volumes are removed.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Returns the names of local named volumes: the first `MAX_NODE_VOLUMES` by name.
 pub(crate) async fn on_disk(runtime: &Runtime) -> Result<BTreeSet<String>, VolumeError> {
@@ -56,6 +60,30 @@ pub(crate) async fn watch_volumes(runtime: Runtime, description: watch::Sender<N
         }
         if changes.changed().await.is_err() {
             return;
+        }
+    }
+}
+
+/// Removes the copies that moves have left behind, once they have expired and are unused. Runs until it is dropped.
+pub(crate) async fn remove_expired(runtime: Runtime) {
+    loop {
+        tokio::time::sleep(EXPIRY_INTERVAL).await;
+        for name in runtime
+            .volumes()
+            .expired(SystemTime::now())
+            .await
+            .unwrap_or_default()
+        {
+            let users = runtime.data_users(&[name.clone()].into(), &[]).await;
+            if users.is_ok_and(|users| users.is_empty())
+                && let Err(error) = runtime.volumes().remove(&name, &[]).await
+            {
+                tracing::warn!(
+                    volume = name,
+                    error = error_chain(&error),
+                    "cannot remove the old copy of a moved volume"
+                );
+            }
         }
     }
 }

@@ -6,8 +6,9 @@
 //! attached client may close its connection: the shim notices that the client has gone when its output pipes
 //! are closed.
 
-/// Current protocol version. Version 2 added [`Request::Attach`] and [`Request::CloseStdin`].
-pub const PROTOCOL: u32 = 2;
+/// Current protocol version. Version 2 added [`Request::Attach`] and [`Request::CloseStdin`], and
+/// version 3 [`Request::GuardFreeze`].
+pub const PROTOCOL: u32 = 3;
 
 /// Oldest supported protocol version. Shims keep running across daemon upgrades.
 pub const OLDEST_PROTOCOL: u32 = 1;
@@ -53,6 +54,14 @@ pub enum Request {
     /// Closes the shim's end of the container's stdin. The process sees EOF once all clients have closed
     /// theirs.
     CloseStdin,
+    /// Makes the shim thaw the container after a time, or as soon as this connection closes. Descriptors: the
+    /// freezer's control file, or none to cancel the previous request.
+    GuardFreeze {
+        /// The time in milliseconds.
+        after_ms: u32,
+        /// Whether the control file belongs to cgroup v2.
+        cgroup_v2: bool,
+    },
 }
 
 /// A reply from the shim.
@@ -145,6 +154,10 @@ impl Request {
             Self::ExecSignal { signal } => packet(5, &[&signal.to_le_bytes()]),
             Self::Attach { replay } => packet(6, &[&u32::from(*replay).to_le_bytes()]),
             Self::CloseStdin => packet(7, &[]),
+            Self::GuardFreeze { after_ms, cgroup_v2 } => packet(
+                8,
+                &[&after_ms.to_le_bytes(), &u32::from(*cgroup_v2).to_le_bytes()],
+            ),
         }
     }
 
@@ -166,6 +179,10 @@ impl Request {
                 replay: fields.u32()? != 0,
             },
             7 => Self::CloseStdin,
+            8 => Self::GuardFreeze {
+                after_ms: fields.u32()?,
+                cgroup_v2: fields.u32()? != 0,
+            },
             _ => return Err(Malformed),
         };
         Ok(message)

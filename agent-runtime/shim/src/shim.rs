@@ -7,6 +7,7 @@
 mod attach;
 mod container;
 mod exec;
+mod thaw;
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::{Duration, Instant};
@@ -79,6 +80,7 @@ pub(crate) struct Shim {
     connections: Vec<Connection>,
     last_connection: u64,
     execs: Vec<Exec>,
+    thaw_guard: Option<thaw::ThawGuard>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -123,6 +125,7 @@ impl Shim {
             connections: Vec::new(),
             last_connection: 0,
             execs: Vec::new(),
+            thaw_guard: None,
             conf,
         })
     }
@@ -137,6 +140,7 @@ impl Shim {
                 self.handle(token);
             }
             self.batcher.advance(Instant::now());
+            self.thaw_if_overdue();
             let childless = self.reap();
             if self.advance(childless) {
                 return Ok(());
@@ -185,7 +189,12 @@ impl Shim {
             tokens.push((Token::Follower { id, closed: false }, pipe));
             polled.push(PollFd::from_borrowed_fd(pipe, flags));
         }
-        let first = self.deadline().into_iter().chain(self.batcher.deadline()).min();
+        let first = [
+            self.deadline(),
+            self.batcher.deadline(),
+            self.thaw_guard.as_ref().and_then(|guard| guard.deadline),
+        ];
+        let first = first.into_iter().flatten().min();
         let timeout = first.map(|until| {
             let left = until.saturating_duration_since(Instant::now());
             // Pass the full precision, so that the deadline has passed when `poll` returns.
@@ -328,6 +337,9 @@ impl Shim {
             Request::ExecSignal { signal } => self.exec_signal(id, *signal),
             Request::Attach { replay } => self.attach(id, *replay, descriptors),
             Request::CloseStdin => self.close_stdin(id),
+            Request::GuardFreeze { after_ms, cgroup_v2 } => {
+                self.guard_freeze(id, (*after_ms, *cgroup_v2), descriptors)
+            }
         }
     }
 
@@ -335,6 +347,7 @@ impl Shim {
         self.connections.retain(|c| c.id != id);
         self.waiting.retain(|waiting| *waiting != id);
         self.abandon_exec(id);
+        self.thaw_if_guarded_by(id);
     }
 
     fn reply(&self, id: u64, reply: &Reply) {

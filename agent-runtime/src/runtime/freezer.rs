@@ -27,11 +27,8 @@ pub(super) async fn freeze(cgroup: &Cgroup) -> io::Result<()> {
     freeze_within(cgroup, FREEZE_TIMEOUT).await
 }
 
-async fn freeze_within(cgroup: &Cgroup, timeout: Duration) -> io::Result<()> {
-    let file = control_file(cgroup).ok_or_else(|| {
-        let missing = "this host has no freezer for control groups: mount its cgroup hierarchy";
-        io::Error::new(io::ErrorKind::Unsupported, missing)
-    })?;
+pub(super) async fn freeze_within(cgroup: &Cgroup, timeout: Duration) -> io::Result<()> {
+    let file = required_control_file(cgroup)?;
     let deadline = Instant::now() + timeout;
     loop {
         // Write on every iteration: v1 may miss a process that was forked in the meantime.
@@ -54,6 +51,13 @@ pub(super) fn thaw(cgroup: &Cgroup) -> io::Result<()> {
         Some(file) => fs::write(file, if cgroup.v2 { "0" } else { "THAWED" }),
         None => Ok(()),
     }
+}
+
+pub(super) fn required_control_file(cgroup: &Cgroup) -> io::Result<PathBuf> {
+    control_file(cgroup).ok_or_else(|| {
+        let missing = "this host has no freezer for control groups: mount its cgroup hierarchy";
+        io::Error::new(io::ErrorKind::Unsupported, missing)
+    })
 }
 
 fn control_file(cgroup: &Cgroup) -> Option<PathBuf> {

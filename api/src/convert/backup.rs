@@ -156,7 +156,6 @@ wire_struct!(ClusterVolume <=> v1::ClusterVolume {
 wire_struct!(VolumeReplica <=> v1::VolumeReplica {
     node,
     hostname,
-    generation,
     backup with OrDefault,
 });
 
@@ -173,7 +172,7 @@ wire_struct!(VolumeOperation <=> v1::VolumeOperation {
     node,
     volumes,
     step,
-    restarts,
+    attempts,
     error,
     staged,
 });

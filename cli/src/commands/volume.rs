@@ -1,12 +1,15 @@
-//! `shoal volume …`: manages the volumes of one node.
+//! `shoal volume …`: manages, backs up and moves volumes.
 //!
-//! Volumes are local to each node. The commands act on the connected node, or on the one given with `--node`.
+//! Docker's commands act on the connected node, or on the one given with `--node`. The others go to the leader.
 
 mod create;
+pub(crate) mod follow;
 mod inspect;
 mod ls;
+pub(crate) mod operations;
 mod prune;
 mod rm;
+mod update;
 pub(crate) mod users;
 
 use super::{Client, NodeArg};
@@ -24,7 +27,7 @@ pub(crate) struct VolumeArgs {
 #[command(defer = true)]
 pub(crate) enum VolumeCommand {
     /// Create a volume
-    Create(create::CreateArgs),
+    Create(Box<create::CreateArgs>),
     /// List volumes
     #[command(visible_alias = "list")]
     Ls(ls::LsArgs),
@@ -35,15 +38,37 @@ pub(crate) enum VolumeCommand {
     Rm(rm::RmArgs),
     /// Remove unused volumes
     Prune(prune::PruneArgs),
+    /// Change how a volume is backed up
+    Update(update::UpdateArgs),
+    /// Back up volumes now; --node chooses among the nodes that have them
+    Backup(operations::BackupArgs),
+    /// Replace volumes with a backup and keep their previous data; --node restores them on another node
+    Restore(operations::RestoreArgs),
+    /// Restore the volumes of a lost node on other nodes, and resume their services
+    Recover(operations::RecoverArgs),
+    /// Move volumes and their tasks to another node; --node chooses among the nodes that have them
+    Move(operations::MoveArgs),
+    /// Cancel the backup, restore or move of volumes
+    Cancel(operations::NamesArgs),
+    /// Forget volumes that no longer exist, so that their tasks start with empty ones; backups are not deleted
+    Forget(operations::NamesArgs),
 }
 
 pub(crate) async fn run(client: &Client, volumes: VolumeArgs) -> Result<()> {
+    let (cluster, node) = (client, volumes.node.name());
     let client = &volumes.node.apply_to(client);
     match volumes.verb {
-        VolumeCommand::Create(args) => create::run(client, args).await,
+        VolumeCommand::Create(args) => create::run(client, *args).await,
         VolumeCommand::Ls(args) => ls::run(client, args).await,
         VolumeCommand::Inspect(args) => inspect::run(client, args).await,
         VolumeCommand::Rm(args) => rm::run(client, args).await,
         VolumeCommand::Prune(args) => prune::run(client, args).await,
+        VolumeCommand::Update(args) => update::run(cluster, args).await,
+        VolumeCommand::Backup(args) => operations::backup(cluster, node, args).await,
+        VolumeCommand::Restore(args) => operations::restore(cluster, node, args).await,
+        VolumeCommand::Recover(args) => operations::recover(cluster, node, args).await,
+        VolumeCommand::Move(args) => operations::move_volumes(cluster, node, args).await,
+        VolumeCommand::Cancel(args) => operations::cancel(cluster, args).await,
+        VolumeCommand::Forget(args) => operations::forget(cluster, args).await,
     }
 }

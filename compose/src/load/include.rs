@@ -129,6 +129,11 @@ impl FileResolver<'_, '_> {
     }
 
     fn import(&mut self, field: &Field<'_>, tree: &mut Node, mut other: Node) {
+        if let Some(extension) = other.get(keys::EXTENSION) {
+            let message =
+                "expected a top-level x-shoal in the main file, since it applies to the whole stack";
+            self.reader.report.error(extension.at, keys::EXTENSION, message);
+        }
         for kind in IMPORTED_KEYS {
             let imported = entries_mut(&mut other, kind)
                 .map(std::mem::take)

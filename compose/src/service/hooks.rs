@@ -1,4 +1,4 @@
-//! Reads `post_start` and `pre_stop`: commands that run in the container after it starts and before it stops.
+//! Reads hooks: commands that run in the container after it starts, before it stops, and around a backup.
 //!
 //! A command given as a string is split like the service's `command`.
 
@@ -10,7 +10,7 @@ use crate::{
     keys,
     reader::{Field, Reader},
 };
-use shoal_core::model::{ContainerSpec, Hook};
+use shoal_core::model::{BackupHooks, ContainerSpec, Hook};
 
 /// Reads `key` if this module handles it, and returns whether it does.
 pub(super) fn read_key(
@@ -28,6 +28,22 @@ pub(super) fn read_key(
         hooks.extend(hook(reader, &item, scope));
     }
     true
+}
+
+/// Reads a service's `x-shoal`.
+pub(super) fn backup_hooks(reader: &mut Reader<'_>, extension: &Field<'_>, scope: &Scope<'_>) -> BackupHooks {
+    let mut hooks = BackupHooks::default();
+    for (key, field) in reader.entries(extension, keys::SERVICE_EXTENSION) {
+        let list = if key == "pre_backup" {
+            &mut hooks.pre
+        } else {
+            &mut hooks.post
+        };
+        for item in reader.list(&field) {
+            list.extend(hook(reader, &item, scope));
+        }
+    }
+    hooks
 }
 
 fn hook(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Option<Hook> {

@@ -140,7 +140,8 @@ pub struct Backup {
     pub added: u64,
     /// The host name of the node that made it.
     pub host: String,
-    /// The volume's generation at the time; 0 for the cluster.
+    /// Orders a volume's backups by when the leader started them, so that one which a lost node completes late is
+    /// not taken for the newest. 0 for the cluster.
     pub generation: u64,
 }
 

@@ -26,6 +26,20 @@ pub struct Node {
     pub key_digest: Option<[u8; 32]>,
 }
 
+impl Node {
+    /// Returns the node's host name, or its id if it has not reported one.
+    pub fn name(&self) -> &str {
+        self.description
+            .as_ref()
+            .map_or(self.id.as_str(), |described| &described.hostname)
+    }
+
+    /// Returns whether the node accepts new tasks.
+    pub fn is_active(&self) -> bool {
+        (self.status.state, self.spec.availability) == (NodeState::Ready, Availability::Active)
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeSpec {
     pub labels: Labels,

@@ -3,9 +3,9 @@
 //! A volume has a record only once it has a backup policy or was part of an operation. A directory that holds
 //! a stack's data is treated as a volume whose name is its path.
 
-use super::{Backup, BackupHooks, BackupPolicy, BackupStatus, Meta, NodeId, OperationId, WallTime};
+use super::{Backup, BackupHooks, BackupPolicy, BackupStatus, Meta, NodeId, OperationId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// All volumes of one name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,9 +28,6 @@ pub struct VolumeReplica {
     pub node: NodeId,
     /// The node's host name, which remains known after the node is removed.
     pub hostname: String,
-    /// Increases whenever the replica gets a new node or new content. Backups carry it, so that a backup which
-    /// a superseded node completes late is never taken for the newest.
-    pub generation: u64,
     pub backup: BackupStatus,
 }
 
@@ -62,8 +59,8 @@ pub struct VolumeOperation {
     /// Volumes that a task uses together are handled together, at one instant.
     pub volumes: Vec<OperationVolume>,
     pub step: OperationStep,
-    /// The number of times that the operation was started over because its leader changed.
-    pub restarts: u32,
+    /// The number of times that a leader has begun the operation. Only the latest attempt may record progress.
+    pub attempts: u32,
     /// Why the operation failed. For a completed one, a problem that did not affect its result.
     pub error: String,
     /// Whether `node` may still have partial data of this operation.
@@ -137,9 +134,10 @@ impl VolumeOperation {
             .any(|volume| volume.name == name && is_there(volume))
     }
 
-    /// Returns when the operation last changed its step.
-    pub fn changed_at(&self) -> WallTime {
-        self.meta.updated_at
+    /// Returns the nodes whose volumes the operation reads or writes.
+    pub fn nodes(&self) -> BTreeSet<&NodeId> {
+        let sources = self.volumes.iter().filter_map(|volume| volume.source.as_ref());
+        sources.chain([&self.node]).collect()
     }
 }
 

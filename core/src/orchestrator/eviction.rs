@@ -11,6 +11,7 @@ use crate::{
     constraint, host_paths,
     model::{Availability, NODE_DOWN, Task},
     store::{StoreView, held_by_task},
+    volumes::holds,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +23,7 @@ pub(crate) enum Eviction {
     SharedContainerEnded,
     AddressClaimed,
     PathMissing,
+    VolumeHeld,
 }
 
 impl Eviction {
@@ -41,6 +43,7 @@ impl Eviction {
                 "the container whose namespaces it shares has stopped or is stopping"
             }
             Self::PathMissing => "its node lacks a bound path that another node has",
+            Self::VolumeHeld => "its volume is being backed up, restored or moved",
             Self::AddressClaimed => "its address is reserved for a task of another service",
         }
     }
@@ -62,6 +65,9 @@ pub(crate) fn eviction_reason(view: &StoreView, task: &Task) -> Option<Eviction>
     match node.spec.availability {
         Availability::Drain if !is_standalone => return Some(Eviction::Drain),
         Availability::Drain | Availability::Active | Availability::Pause => {}
+    }
+    if !is_standalone && holds::is_task_held(view, task) {
+        return Some(Eviction::VolumeHeld);
     }
     if task.network_container.is_some() {
         // The task follows the shared container, regardless of placement rules.

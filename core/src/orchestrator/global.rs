@@ -5,13 +5,22 @@
 use super::tasks::is_unschedulable;
 use crate::{
     constraint,
-    model::{NodeId, Service},
+    model::{NodeId, Service, Slot},
     store::StoreView,
+    volumes::holds,
 };
 
 /// Returns whether the service should get a task on this node. A paused node gets no new tasks.
 pub(crate) fn is_eligible(view: &StoreView, service: &Service, node: &NodeId) -> bool {
-    !is_unschedulable(view, node) && meets_constraints(view, service, node)
+    let is_held = || {
+        holds::is_held(
+            view,
+            (&service.id, &Slot::Node(node.clone())),
+            node,
+            &service.spec.task,
+        )
+    };
+    !is_unschedulable(view, node) && meets_constraints(view, service, node) && !is_held()
 }
 
 /// Returns whether the node exists and meets the service's current constraints.

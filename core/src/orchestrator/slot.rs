@@ -33,9 +33,9 @@ use crate::{
 };
 use std::{sync::Arc, time::Duration};
 
-/// Interval for checking whether the previous holder of a static address has stopped. It may belong to
-/// another service, whose changes do not wake this slot.
-const STATIC_ADDRESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval for checking conditions whose changes do not wake this slot, such as whether another service's task
+/// has released a static address.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state of a slot after reconciliation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -252,8 +252,9 @@ pub(super) fn relocate(draft: &mut Draft<'_>, service: &Service, task: &Task, ev
     // finished.
     let follows = service.spec.own.is_none() && is_desired(draft.view(), service, &task.slot);
     // Replace the task regardless of the restart policy if this is a move rather than a restart: a planned
-    // move, or a task that never ran because its node lacks a bind source.
-    let is_move = eviction == Eviction::PathMissing || (eviction.is_planned() && drain::is_movable(service));
+    // move, an operation on its volume, or a task that never ran because its node lacks a bind source.
+    let is_move = matches!(eviction, Eviction::PathMissing | Eviction::VolumeHeld)
+        || (eviction.is_planned() && drain::is_movable(service));
     if follows && (is_move || !restart::is_final(&policy, task)) {
         let inherited = inherited_on_move(draft.view(), service, task);
         create(draft, service, &task.slot, inherited);
@@ -310,10 +311,13 @@ fn promote(
         awaits_dependencies(service, &slot, task.revision).then(|| awaited.unwrap_or_default().to_owned());
     waits.exhausted = lacks_address(task).then(|| attach(draft, &mut next)).flatten();
     if waits.exhausted.is_none() && lacks_address(&next) {
-        waits.wake_at(Some(draft.now.after(STATIC_ADDRESS_POLL_INTERVAL)));
+        waits.wake_at(Some(draft.now.after(POLL_INTERVAL)));
     }
     if sharing::awaits_shared_container(task) {
-        sharing::assign_shared_container(draft, &mut next);
+        match volumes::holds::wait_reason(draft.view(), task, &[]) {
+            Some(_) => waits.wake_at(Some(draft.now.after(POLL_INTERVAL))),
+            None => sharing::assign_shared_container(draft, &mut next),
+        }
     }
     if task.desired == DesiredState::Ready {
         let view = draft.view();

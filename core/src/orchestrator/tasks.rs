@@ -9,8 +9,8 @@ use crate::{
     dependencies::recovery,
     draft::Draft,
     model::{
-        Availability, DesiredState, GenericResources, Meta, Node, NodeId, NodeState, RestartHistory, Service,
-        Slot, StopOptions, Task, TaskId, TaskState, TaskStatus, Timestamp, WaitCode, WaitOwner,
+        DesiredState, GenericResources, Meta, Node, NodeId, NodeState, RestartHistory, Service, Slot,
+        StopOptions, Task, TaskId, TaskState, TaskStatus, Timestamp, WaitCode, WaitOwner,
     },
     store::StoreView,
     waiting,
@@ -43,9 +43,7 @@ pub(crate) fn task_node<'a>(view: &'a StoreView, task: &Task) -> TaskNode<'a> {
 
 /// Returns whether the node exists and takes no new tasks: it is paused, drained or not ready.
 pub(crate) fn is_unschedulable(view: &StoreView, node: &NodeId) -> bool {
-    view.node(node).is_some_and(|node| {
-        (node.status.state, node.spec.availability) != (NodeState::Ready, Availability::Active)
-    })
+    view.node(node).is_some_and(|node| !node.is_active())
 }
 
 /// Returns whether the task's node takes no new tasks.

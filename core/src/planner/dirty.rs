@@ -262,14 +262,20 @@ impl DirtySet {
             Object::Network(network) => {
                 self.networks.insert(network.id.clone());
             }
+            Object::ClusterVolume(_) => scheduler.service_changed(),
+            Object::VolumeOperation(operation) => {
+                let held = matches!(&event.old, Some(Object::VolumeOperation(old)) if old.holds_tasks());
+                if held != operation.holds_tasks() {
+                    self.nodes.extend(operation.nodes().into_iter().cloned());
+                    scheduler.service_changed();
+                }
+            }
             Object::Revision(_)
             | Object::Stack(_)
             | Object::Payload(_)
             | Object::PayloadVersion(_)
             | Object::User(_)
-            | Object::BackupStore(_)
-            | Object::ClusterVolume(_)
-            | Object::VolumeOperation(_) => {}
+            | Object::BackupStore(_) => {}
         }
     }
 

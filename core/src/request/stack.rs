@@ -51,6 +51,7 @@ pub(super) fn roll_back(
 
 /// Deploys a valid spec whose object names already have the stack's prefix.
 fn apply(tx: &mut Transaction<'_>, mut stored: StackSpec, prune: bool) -> PlanResult<Response> {
+    volumes::check_backup_stores(tx.base(), &stored)?;
     let old = tx.base().stack_by_name(&stored.name).cloned();
     let id = old
         .as_ref()

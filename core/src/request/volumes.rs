@@ -1,4 +1,4 @@
-//! Validates a change to a volume's driver options before any task is stopped for it.
+//! Validates changes to a volume's driver options and backup stores before any task is stopped for them.
 //!
 //! A node applies changed options when it creates the next container. It cannot apply the removal of all
 //! options, because a mount without options also means "use the volume as it is". Adding options to a plain
@@ -6,9 +6,10 @@
 
 use super::transaction::PlanResult;
 use crate::{
-    model::{ContainerSpec, MountSource, Service},
+    model::{ContainerSpec, MountSource, Service, StackSpec},
     rejection::{Rejection, RejectionCode},
     store::StoreView,
+    volumes::backups,
 };
 use std::collections::BTreeSet;
 
@@ -50,6 +51,12 @@ pub(super) fn check_options(view: &StoreView, service: &Service, new: &Container
             .with_field("task.container.mounts")
             .with_hint(hint),
     )
+}
+
+/// Rejects a stack whose backup policies name a store that does not exist.
+pub(super) fn check_backup_stores(view: &StoreView, spec: &StackSpec) -> PlanResult<()> {
+    backups::stack_policies(spec)
+        .try_for_each(|policy| backups::check_store_exists(view, &policy.store).map(drop))
 }
 
 fn volume_names(spec: &ContainerSpec, with_options: bool) -> BTreeSet<&String> {

@@ -13,7 +13,7 @@ use crate::{
     draft::Draft,
     model::{Availability, Node, NodeId, NodeState, RevisionKey, Task, TaskId, Timestamp, WaitCode},
     store::StoreView,
-    volumes::{self, DataLocation},
+    volumes::{self, DataLocation, holds, usage::DataUser},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -69,10 +69,12 @@ impl Scheduler {
         task: &Task,
         requirements: &Requirements,
     ) -> bool {
-        if !requirements.has_data {
-            return false;
-        }
-        match choose(&self.table, draft.view(), task, (requirements, draft.now)) {
+        let placement = match requirements.has_data {
+            true => choose(&self.table, draft.view(), task, (requirements, draft.now)),
+            false => holds::wait_reason(draft.view(), task, &[])
+                .map_or(VolumePlacement::Any, VolumePlacement::Wait),
+        };
+        match placement {
             VolumePlacement::Node(node) => {
                 let generic = self.place(&node, requirements);
                 assign(draft, task, node, generic);
@@ -102,6 +104,40 @@ pub(crate) fn diagnose(table: &NodeTable, view: &StoreView, task: &Task, now: Ti
     }
 }
 
+/// Describes why the users of a volume could not follow it to the node, if they could not.
+pub(crate) fn obstacle(
+    view: &StoreView,
+    node: &Node,
+    users: &[&DataUser<'_>],
+    now: Timestamp,
+) -> Option<String> {
+    let mut table = NodeTable::default();
+    table.refresh(view, &node.id, now);
+    users.iter().find_map(|user| {
+        let (service, name) = (user.service, &user.service.spec.name);
+        let key = RevisionKey {
+            service: service.id.clone(),
+            number: service.revision,
+        };
+        let requirements = Requirements::of(view, view.revision(&key)?);
+        match filter::check(table.get(&node.id)?, &requirements) {
+            Err(Filter::Ready) => return Some("it is not active".to_owned()),
+            Err(Filter::HostPath) | Ok(()) => {}
+            Err(filter) => {
+                return Some(format!(
+                    "service {name} cannot run: {}",
+                    filter::describe_filter(filter, &requirements)
+                ));
+            }
+        }
+        let names =
+            |node: &NodeId| volumes::names(view, (&service.id, &user.slot), Some(node), &service.spec.task);
+        table.place(&node.id, &requirements);
+        let is_renamed = view.node(&user.node).is_some() && names(&node.id) != names(&user.node);
+        is_renamed.then(|| format!("service {name} mounts other volumes there"))
+    })
+}
+
 fn choose(
     table: &NodeTable,
     view: &StoreView,
@@ -109,6 +145,9 @@ fn choose(
     (requirements, now): (&Requirements, Timestamp),
 ) -> VolumePlacement {
     let locations = volumes::locations(view, task);
+    if let Some(reason) = holds::wait_reason(view, task, &locations) {
+        return VolumePlacement::Wait(reason);
+    }
     let mut locations: Vec<(&DataLocation, &NodeInfo)> = locations
         .iter()
         .filter_map(|location| Some((location, table.get(&location.node)?)))
@@ -126,7 +165,7 @@ fn choose(
     }
     match rejected {
         Some((location, entry, filter)) => {
-            VolumePlacement::Wait(describe_wait(location, &entry.node, filter, requirements))
+            VolumePlacement::Wait(describe_wait(view, location, &entry.node, filter, requirements))
         }
         None => preferred(table, view, task, (requirements, now))
             .map_or(VolumePlacement::Any, VolumePlacement::Node),
@@ -173,15 +212,13 @@ fn preferred(
 
 /// Describes where the data is, why that node cannot accept the task, and the user's options.
 fn describe_wait(
+    view: &StoreView,
     location: &DataLocation,
     node: &Node,
     filter: Filter,
     requirements: &Requirements,
 ) -> String {
-    let host = node
-        .description
-        .as_ref()
-        .map_or(node.id.as_str(), |described| described.hostname.as_str());
+    let host = node.name();
     let volume = &location.volume;
     let (kind, remove) = match volumes::is_path(volume) {
         true => ("folder", "move the folder away there".to_owned()),
@@ -194,7 +231,17 @@ fn describe_wait(
         Some(other) => format!("{kind} {volume} is shared with {other} on node {host}"),
         None => format!("{kind} {volume} is on node {host}"),
     };
+    let replica = view
+        .cluster_volume(volume)
+        .and_then(|record| record.replica_on(&node.id));
+    let has_backup = replica.is_some_and(|(_, replica)| replica.backup.last.is_some());
     let reason = match (filter, node.status.state, node.spec.availability) {
+        (Filter::Ready, NodeState::Down | NodeState::Unknown, _) if has_backup => {
+            return format!(
+                "{subject}, which is not reachable: bring the node back, or restore its volumes from their backups \
+                 (shoal volume recover {host})"
+            );
+        }
         (Filter::Ready, NodeState::Down | NodeState::Unknown, _) => {
             return format!(
                 "{subject}, which is not reachable: bring the node back, or remove it for good (shoal node rm {host}) to \
@@ -212,5 +259,9 @@ fn describe_wait(
         Filter::Ready => "activate the node",
         _ => "change that",
     };
-    format!("{subject}, {reason}; {first}, or {remove} to start with an empty one elsewhere")
+    let second = match volumes::is_path(volume) {
+        true => String::new(),
+        false => format!(" move the volume (shoal volume move {volume}),"),
+    };
+    format!("{subject}, {reason}; {first},{second} or {remove} to start with an empty one elsewhere")
 }

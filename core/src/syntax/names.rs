@@ -5,8 +5,8 @@
 
 use super::RestartMode;
 use crate::model::{
-    Availability, BindRecursive, EndpointMode, FailureAction, ModeKind, NetworkDriver, NodeState, PortMode,
-    Propagation, Protocol, RestartCondition, Role, UpdateOrder, UpdateState,
+    Availability, BindRecursive, Chunking, Consistency, EndpointMode, FailureAction, ModeKind, NetworkDriver,
+    NodeState, PortMode, Propagation, Protocol, RestartCondition, Role, UpdateOrder, UpdateState,
 };
 
 /// Implements the names of an enum. A value's first name is canonical; any others are accepted aliases.
@@ -46,6 +46,17 @@ names!(BindRecursive {
     Disabled => "disabled",
     Writable => "writable",
     Readonly => "readonly",
+});
+
+names!(Chunking {
+    Fixed => "fixed",
+    Content => "content",
+});
+
+names!(Consistency {
+    Pause => "pause",
+    Stop => "stop",
+    Live => "live",
 });
 
 names!(EndpointMode {

@@ -10,13 +10,16 @@ const MAX_HOOKS: usize = 32;
 
 pub(super) fn check(errors: &mut FieldErrors, spec: &ContainerSpec) {
     for (kind, hooks) in [("post_start", &spec.post_start), ("pre_stop", &spec.pre_stop)] {
-        let field = format!("task.container.{kind}");
-        if hooks.len() > MAX_HOOKS {
-            errors.expected(field.as_str(), "at most 32 hooks", hooks.len());
-        }
-        for (n, hook) in hooks.iter().take(MAX_HOOKS).enumerate() {
-            check_hook(errors, &format!("{field}[{n}]"), hook);
-        }
+        check_list(errors, &format!("task.container.{kind}"), hooks);
+    }
+}
+
+pub(super) fn check_list(errors: &mut FieldErrors, field: &str, hooks: &[Hook]) {
+    if hooks.len() > MAX_HOOKS {
+        errors.expected(field, "at most 32 hooks", hooks.len());
+    }
+    for (n, hook) in hooks.iter().take(MAX_HOOKS).enumerate() {
+        check_hook(errors, &format!("{field}[{n}]"), hook);
     }
 }
 

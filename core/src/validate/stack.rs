@@ -3,7 +3,7 @@
 //! A service may refer only to objects that the compose file declares, so it cannot use an outside object by
 //! accident.
 
-use super::{FieldErrors, cycles::Components, names, network, payload, service::body};
+use super::{FieldErrors, backup, cycles::Components, names, network, payload, service::body};
 use crate::{
     limits,
     model::{PayloadKind, ServiceSpec, StackNetwork, StackPayload, StackSpec},
@@ -76,6 +76,7 @@ pub fn stack(spec: &StackSpec) -> Vec<FieldError> {
                 }));
         }
     }
+    backup::check_stack(&mut errors, spec);
     errors.list
 }
 

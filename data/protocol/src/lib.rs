@@ -1,7 +1,7 @@
 //! The messages between `shoald` and `shoal-data`, and a client that runs the program.
 //!
 //! One process runs one job. Its standard input is a Unix socket that carries JSON lines in both directions:
-//! first a [`Job`], then [`Event`]s and at most one [`Command`]. The process exits as soon as that socket is
+//! first a [`Job`], then [`Event`]s and [`Command`]s. The process exits as soon as that socket is
 //! closed. Both programs come from the same release, so the messages have no version.
 
 mod client;
@@ -78,6 +78,9 @@ pub struct BackupSource {
 pub enum Command {
     /// The answer to [`Event::Ready`]: nothing writes to the directories any more.
     Quiesced,
+    /// The answer to [`Event::Captured`]: the caller has verified that nothing did write. A consistent backup
+    /// saves its snapshots only after this.
+    Commit,
 }
 
 /// A message from a running job. The last one is `Done` or `Failed`.

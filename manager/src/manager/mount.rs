@@ -19,6 +19,7 @@ use crate::{
         node_changes::NodeChangesService,
         payloads::PayloadsService,
         users::UsersService,
+        volumes::VolumesService,
         watch::WatchService,
     },
     streams::{ExecService, LogsService, StreamsService},
@@ -27,11 +28,12 @@ use crate::{
 use shoal_api::{
     limits::MAX_MESSAGE_BYTES,
     v1::{
-        ca_server::CaServer, containers_server::ContainersServer, control_server::ControlServer,
-        dispatcher_server::DispatcherServer, exec_server::ExecServer, host_paths_server::HostPathsServer,
-        images_server::ImagesServer, logs_server::LogsServer, members_server::MembersServer,
-        node_changes_server::NodeChangesServer, payloads_server::PayloadsServer, raft_server::RaftServer,
-        streams_server::StreamsServer, users_server::UsersServer, watch_server::WatchServer,
+        backups_server::BackupsServer, ca_server::CaServer, containers_server::ContainersServer,
+        control_server::ControlServer, dispatcher_server::DispatcherServer, exec_server::ExecServer,
+        host_paths_server::HostPathsServer, images_server::ImagesServer, logs_server::LogsServer,
+        members_server::MembersServer, node_changes_server::NodeChangesServer,
+        payloads_server::PayloadsServer, raft_server::RaftServer, streams_server::StreamsServer,
+        users_server::UsersServer, volumes_server::VolumesServer, watch_server::WatchServer,
     },
 };
 use shoal_core::model::IdGen;
@@ -67,6 +69,7 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
     let host_paths = HostPathsService::new(handle(), components.nodes.clone());
     let resolver = Arc::new(Resolver::new(deps.resolver, finder));
     let containers = ContainersService::new(handle(), Arc::clone(&resolver), facts.node.clone());
+    let volumes = VolumesService::new(handle(), components.volumes.clone(), facts.node.clone());
     let ca = CaService::new(
         handle(),
         deps.authority,
@@ -100,6 +103,8 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
         .add_service(bounded!(HostPathsServer::new(host_paths)))
         .add_service(bounded!(PayloadsServer::new(PayloadsService::new(handle()))))
         .add_service(bounded!(UsersServer::new(UsersService::new(handle()))))
+        .add_service(bounded!(BackupsServer::new(volumes.clone())))
+        .add_service(bounded!(VolumesServer::new(volumes)))
         // Callable without a certificate, hence the lower limit.
         .add_service(
             CaServer::new(ca)

@@ -53,6 +53,7 @@ pub(super) fn add(page: &mut Page, handle: &DriverHandle) {
     let tasks = view.tasks().map(|task| task.status.state.name());
     let help = "Tasks by state, including finished tasks kept as history";
     page.gauges("shoal_tasks", help, count_by_state(&states, tasks));
+    super::volumes::add(page, &view);
 }
 
 fn node_state(state: NodeState) -> &'static str {

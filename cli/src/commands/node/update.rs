@@ -4,12 +4,15 @@
 
 use super::{AvailabilityArg, Change, Client, edit_spec};
 use crate::{
-    commands::cluster::RoleArg,
+    commands::{cluster::RoleArg, volume::operations::move_off},
     complete::{Names, names},
-    output::print,
+    connect::Connection,
+    failure::usage,
+    output::{note, print},
+    response::{node_summary, rpc_error},
     spec::{Pair, parse_pair},
 };
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use shoal_api::v1;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -17,6 +20,9 @@ pub(crate) struct UpdateArgs {
     /// Availability of the node; drain moves its tasks to other nodes
     #[arg(long)]
     availability: Option<AvailabilityArg>,
+    /// With --availability drain: first move the volumes of its replicas to other nodes
+    #[arg(long, requires = "availability")]
+    move_volumes: bool,
     /// Add or update a node label
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_pair)]
     label_add: Vec<Pair>,
@@ -33,12 +39,29 @@ pub(crate) struct UpdateArgs {
 
 pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
     let connection = client.connect().await?;
+    if args.move_volumes {
+        move_volumes(client, &connection, &args).await?;
+    }
     edit_spec(&connection, &args.node, false, |spec| {
         apply(&args, spec);
         Change::Write
     })
     .await?;
     print(&format!("{}\n", args.node))
+}
+
+/// Moves the volumes while the node is still active, so that a task whose move fails can continue there.
+async fn move_volumes(client: &Client, connection: &Connection, args: &UpdateArgs) -> Result<()> {
+    if !matches!(args.availability, Some(AvailabilityArg::Drain)) {
+        return Err(usage("--move-volumes needs --availability drain"));
+    }
+    let request = v1::GetNodeRequest {
+        reference: args.node.clone(),
+    };
+    let response = connection.control().get_node(request).await.map_err(rpc_error)?;
+    let node = node_summary(response.into_inner().node.context("the manager sent no node")?)?.node;
+    let moved = move_off(client, node.id.to_string()).await;
+    moved.inspect_err(|_| note("The node was not drained."))
 }
 
 fn apply(args: &UpdateArgs, spec: &mut v1::NodeSpec) {

@@ -2,7 +2,10 @@
 //!
 //! Prints the name. As in Docker, an existing volume is left unchanged.
 
-use super::Client;
+use super::{
+    Client,
+    update::{self, BackupFlags},
+};
 use crate::{
     commands::service::print_warnings,
     output::print,
@@ -30,6 +33,8 @@ pub(crate) struct CreateArgs {
     /// Volume name (default: random)
     #[arg(value_name = "VOLUME")]
     name: Option<String>,
+    #[command(flatten)]
+    backup: BackupFlags,
 }
 
 pub(super) async fn run(client: &Client, args: CreateArgs) -> Result<()> {
@@ -40,6 +45,11 @@ pub(super) async fn run(client: &Client, args: CreateArgs) -> Result<()> {
         labels: to_map(args.label),
     };
     let connection = client.connect().await?;
+    if !args.backup.is_empty() {
+        // Store the settings first, so that invalid ones leave no volume behind.
+        let settings = args.backup.settings(&connection, &request.name).await?;
+        update::save(&connection, &request.name, settings).await?;
+    }
     let response = connection.local().volume_create(request).await;
     let response = response.map_err(rpc_error)?.into_inner();
     print_warnings(&response.warnings);

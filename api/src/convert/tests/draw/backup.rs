@@ -88,7 +88,6 @@ impl ValueGen {
         let replica = |d: &mut Self| VolumeReplica {
             node: d.node_id(),
             hostname: d.text(),
-            generation: d.number(),
             backup: d.backup_status(),
         };
         ClusterVolume {
@@ -128,7 +127,7 @@ impl ValueGen {
                 backup: d.maybe(Self::backup),
             }),
             step: self.pick(&[S::Copying, S::Stopping, S::Installing, S::Completed, S::Failed]),
-            restarts: self.number_u32(),
+            attempts: self.number_u32(),
             error: self.text(),
             staged: self.flag(),
         }

@@ -1,0 +1,237 @@
+//! `shoal volume backup`, `restore`, `recover`, `move`, `cancel` and `forget`.
+//!
+//! The leader carries the operations out, so they continue if the command is interrupted.
+
+use super::{Client, follow::follow};
+use crate::{
+    commands::{backup::SourceArgs, multi::for_each_name, now, request_id},
+    complete::{Names, names},
+    output::note,
+    response::rpc_error,
+    spec::one_of,
+    units::parse_time,
+};
+use anyhow::Result;
+use shoal_api::v1;
+use shoal_core::model::{Consistency, WallTime};
+use tonic::{Response, Status};
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct DetachArg {
+    /// Exit without waiting for the result
+    #[arg(short, long)]
+    detach: bool,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct BackupArgs {
+    /// Backup store (default: that of the volume's policy, or the only one)
+    #[arg(long, value_name = "STORE")]
+    to: Option<String>,
+    /// Freeze the containers for the last pass, stop them, or read the files live (default: as in the policy, or pause)
+    #[arg(long, value_parser = one_of(Consistency::NAMES))]
+    consistency: Option<Consistency>,
+    #[command(flatten)]
+    detach: DetachArg,
+    /// Volumes of one node, which are backed up at one instant, or paths of project folders
+    #[arg(required = true, value_name = "VOLUME")]
+    names: Vec<String>,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct RestoreArgs {
+    /// Restore the newest backup up to this time: a timestamp, a date, or a duration before now such as 2h
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, now()))]
+    at: Option<WallTime>,
+    /// Restore the backup with this ID from `shoal backup ls`
+    #[arg(long, value_name = "ID", conflicts_with = "at")]
+    backup: Option<String>,
+    /// Create a copy with this name, and leave the volume and its tasks alone
+    #[arg(long = "as", value_name = "NAME")]
+    new_name: Option<String>,
+    #[command(flatten)]
+    source: SourceArgs,
+    #[command(flatten)]
+    detach: DetachArg,
+    /// Volumes of one node, or paths of project folders
+    #[arg(required = true, value_name = "VOLUME")]
+    names: Vec<String>,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct RecoverArgs {
+    /// Node that receives the volumes (default: the least loaded one that can run their tasks)
+    #[arg(long, value_name = "NODE", add = names(Names::Nodes))]
+    to: Option<String>,
+    /// If only some of a task's volumes have a backup, restore those and start the others empty
+    #[arg(long)]
+    allow_empty: bool,
+    #[command(flatten)]
+    detach: DetachArg,
+    /// Recover the volumes of all nodes that are down or were removed
+    #[arg(long, conflicts_with = "lost")]
+    all: bool,
+    /// Hostname or ID of the lost node
+    #[arg(required_unless_present = "all", value_name = "NODE", add = names(Names::Nodes))]
+    lost: Option<String>,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct MoveArgs {
+    /// Node that receives the volumes (default: the least loaded one that can run their tasks)
+    #[arg(long, value_name = "NODE", add = names(Names::Nodes))]
+    to: Option<String>,
+    #[command(flatten)]
+    detach: DetachArg,
+    /// Volumes of one node; the other volumes of their tasks move too
+    #[arg(required = true, value_name = "VOLUME")]
+    names: Vec<String>,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct NamesArgs {
+    /// Volume names, or paths of project folders
+    #[arg(required = true, value_name = "VOLUME")]
+    names: Vec<String>,
+}
+
+pub(super) async fn backup(client: &Client, node: Option<String>, args: BackupArgs) -> Result<()> {
+    let request = v1::BackUpVolumesRequest {
+        names: args.names,
+        node,
+        store: args.to,
+        consistency: args.consistency.map(|it| v1::Consistency::from(it).into()),
+        request_id: request_id(),
+    };
+    args.detach
+        .finish(
+            client,
+            client.connect().await?.volumes().back_up_volumes(request).await,
+        )
+        .await
+}
+
+pub(super) async fn restore(client: &Client, node: Option<String>, args: RestoreArgs) -> Result<()> {
+    let request = v1::RestoreVolumesRequest {
+        names: args.names,
+        replica: args.source.replica,
+        store: args.source.from,
+        backup: args.backup.unwrap_or_default(),
+        at: args.at.map(|time| time.0),
+        node,
+        new_name: args.new_name,
+        request_id: request_id(),
+    };
+    args.detach
+        .finish(
+            client,
+            client.connect().await?.volumes().restore_volumes(request).await,
+        )
+        .await
+}
+
+pub(super) async fn recover(client: &Client, node: Option<String>, args: RecoverArgs) -> Result<()> {
+    let request = v1::RecoverVolumesRequest {
+        node: args.lost,
+        to: args.to.or(node),
+        allow_empty: args.allow_empty,
+        request_id: request_id(),
+    };
+    let started = client.connect().await?.volumes().recover_volumes(request).await;
+    if started
+        .as_ref()
+        .is_ok_and(|started| *started.get_ref() == v1::StartedOperations::default())
+    {
+        note("No volume needs to be recovered.");
+    }
+    args.detach.finish(client, started).await
+}
+
+/// Restores the volumes of all lost nodes.
+pub(crate) async fn recover_all(client: &Client) -> Result<()> {
+    let args = RecoverArgs {
+        to: None,
+        allow_empty: false,
+        detach: DetachArg { detach: false },
+        all: true,
+        lost: None,
+    };
+    recover(client, None, args).await
+}
+
+pub(super) async fn move_volumes(client: &Client, from: Option<String>, args: MoveArgs) -> Result<()> {
+    let request = v1::MoveVolumesRequest {
+        names: args.names,
+        from,
+        to: args.to,
+        request_id: request_id(),
+    };
+    args.detach
+        .finish(
+            client,
+            client.connect().await?.volumes().move_volumes(request).await,
+        )
+        .await
+}
+
+/// Moves all volumes that tie replicas to the node.
+pub(crate) async fn move_off(client: &Client, node: String) -> Result<()> {
+    move_volumes(
+        client,
+        Some(node),
+        MoveArgs {
+            to: None,
+            detach: DetachArg { detach: false },
+            names: Vec::new(),
+        },
+    )
+    .await
+}
+
+pub(super) async fn cancel(client: &Client, args: NamesArgs) -> Result<()> {
+    let connection = client.connect().await?;
+    for_each_name(&args.names, async |name| {
+        let request = v1::CancelOperationsRequest {
+            volume: name.to_owned(),
+            request_id: request_id(),
+        };
+        connection
+            .volumes()
+            .cancel_operations(request)
+            .await
+            .map(drop)
+            .map_err(rpc_error)
+    })
+    .await
+}
+
+pub(super) async fn forget(client: &Client, args: NamesArgs) -> Result<()> {
+    let connection = client.connect().await?;
+    for_each_name(&args.names, async |name| {
+        let request = v1::ForgetVolumeRequest {
+            name: name.to_owned(),
+            request_id: request_id(),
+        };
+        connection
+            .volumes()
+            .forget_volume(request)
+            .await
+            .map(drop)
+            .map_err(rpc_error)
+    })
+    .await
+}
+
+impl DetachArg {
+    async fn finish(
+        &self,
+        client: &Client,
+        started: Result<Response<v1::StartedOperations>, Status>,
+    ) -> Result<()> {
+        let mut started = started.map_err(rpc_error)?.into_inner();
+        if self.detach {
+            started.ids.clear();
+        }
+        follow(client, started).await
+    }
+}

@@ -1,0 +1,29 @@
+//! The keys under `x-shoal`, Shoal's own extension. Other tools ignore it, and Shoal rejects every key in it that
+//! it does not know.
+
+use super::{Keys, Rule::Supported};
+
+pub(crate) const EXTENSION: &str = "x-shoal";
+
+/// At the top level, and of a volume.
+pub(crate) const DATA_EXTENSION: Keys = &[("backup", Supported)];
+
+pub(crate) const SERVICE_EXTENSION: Keys = &[("post_backup", Supported), ("pre_backup", Supported)];
+
+pub(crate) const BACKUP: Keys = &[
+    ("chunks", Supported),
+    ("consistency", Supported),
+    ("every", Supported),
+    ("keep", Supported),
+    ("max_pause", Supported),
+    ("to", Supported),
+];
+
+pub(crate) const RETENTION: Keys = &[
+    ("daily", Supported),
+    ("hourly", Supported),
+    ("last", Supported),
+    ("monthly", Supported),
+    ("weekly", Supported),
+    ("yearly", Supported),
+];

@@ -1,0 +1,310 @@
+//! Starts backups, restores, moves and checks of volumes, after rejecting those that cannot succeed.
+
+mod progress;
+mod transfer;
+
+pub use progress::OperationProgress;
+pub(super) use progress::{advance, cancel};
+pub use transfer::RestoredVolume;
+
+use super::{
+    transaction::{PlanResult, Transaction},
+    volume_record::{check_capacity, track},
+};
+use crate::{
+    limits::{MAX_OPERATION_VOLUMES, MAX_VOLUME_OPERATIONS},
+    model::{
+        Backup, BackupPolicy, Consistency, Meta, Node, NodeId, NodeState, OperationId, OperationKind,
+        OperationStep, OperationVolume, VolumeOperation,
+    },
+    rejection::{Rejection, RejectionCode},
+    resolve,
+    store::StoreView,
+    volumes::{self, backups, usage},
+};
+use std::{collections::BTreeSet, sync::Arc};
+
+/// An operation that a user or a schedule asks for. Nodes are given by name or id.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum OperationRequest {
+    /// Backs up volumes of one node at one instant.
+    Backup {
+        names: BTreeSet<String>,
+        /// Needed only if several nodes have the volumes.
+        node: Option<String>,
+        /// Overrides the policy's.
+        store: Option<String>,
+        /// Overrides the policy's.
+        consistency: Option<Consistency>,
+    },
+    Restore {
+        volumes: Vec<RestoredVolume>,
+        /// Defaults to the volumes' node, or to any eligible one if that is lost.
+        to: Option<String>,
+    },
+    /// Moves volumes, and all others that their tasks use.
+    Move {
+        names: BTreeSet<String>,
+        from: Option<String>,
+        to: Option<String>,
+    },
+    Check {
+        name: String,
+        replica: u32,
+        store: String,
+        read_all: bool,
+    },
+    RemoveBackup {
+        name: String,
+        replica: u32,
+        store: String,
+        backup: Backup,
+    },
+}
+
+/// An operation's kind, its node and its volumes.
+type OperationPlan = (OperationKind, NodeId, Vec<OperationVolume>);
+
+pub(super) fn start(
+    tx: &mut Transaction<'_>,
+    id: &OperationId,
+    request: &OperationRequest,
+) -> PlanResult<()> {
+    let view = tx.base();
+    if view.volume_operation(id).is_some() {
+        return Ok(());
+    }
+    let (kind, node, volumes) = match request {
+        OperationRequest::Backup {
+            names,
+            node,
+            store,
+            consistency,
+        } => {
+            let node = find_node(view, names, node.as_deref())?;
+            backup(tx, names, node, store.as_deref(), *consistency)?
+        }
+        OperationRequest::Restore { volumes, to } => transfer::restore(tx, volumes, to.as_deref())?,
+        OperationRequest::Move { names, from, to } => {
+            transfer::move_volumes(tx, names, find_node(view, names, from.as_deref())?, to.as_deref())?
+        }
+        OperationRequest::Check {
+            name,
+            replica,
+            store,
+            read_all,
+        } => {
+            let kind = if *read_all {
+                OperationKind::FullCheck
+            } else {
+                OperationKind::Check
+            };
+            maintenance(view, kind, (name, *replica, store), None)?
+        }
+        OperationRequest::RemoveBackup {
+            name,
+            replica,
+            store,
+            backup,
+        } => {
+            check_writable(view, store)?;
+            maintenance(
+                view,
+                OperationKind::RemoveBackup,
+                (name, *replica, store),
+                Some(backup.clone()),
+            )?
+        }
+    };
+    let operation = VolumeOperation {
+        id: id.clone(),
+        meta: Meta::default(),
+        kind,
+        node,
+        volumes,
+        step: OperationStep::Copying,
+        attempts: 0,
+        error: String::new(),
+        staged: kind.installs(),
+    };
+    check_conflicts(&tx.view, &operation)?;
+    tx.put(operation);
+    Ok(())
+}
+
+/// Returns the ready node that has all the volumes.
+fn find_node<'a>(
+    view: &'a StoreView,
+    names: &BTreeSet<String>,
+    reference: Option<&str>,
+) -> PlanResult<&'a Arc<Node>> {
+    let named = reference
+        .map(|reference| resolve::node(view, reference))
+        .transpose()?;
+    let candidates = view
+        .nodes()
+        .filter(|node| named.is_none_or(|named| named.id == node.id));
+    let nodes: Vec<_> = candidates
+        .filter(|node| names.iter().all(|name| volumes::has(view, node, name)))
+        .collect();
+    let subject = describe(names);
+    match (nodes.as_slice(), named) {
+        ([node], _) => check_ready(node).map(|()| *node),
+        ([], named) => {
+            let message = match named {
+                Some(node) => format!("node {} does not have {subject}", node.name()),
+                None => format!("no node has {subject}"),
+            };
+            Err(Rejection::new(RejectionCode::NotFound, message).with_hint("see `shoal volume ls --cluster`"))
+        }
+        (several, _) => {
+            let hosts: Vec<_> = several.iter().take(5).map(|node| node.name()).collect();
+            let message = format!("several nodes have {subject}: {}", hosts.join(", "));
+            Err(Rejection::new(RejectionCode::Invalid, message).with_hint("choose one with --node"))
+        }
+    }
+}
+
+fn describe(names: &BTreeSet<String>) -> String {
+    let list = Vec::from_iter(names.iter().map(String::as_str)).join(", ");
+    format!("volume{} {list}", if names.len() == 1 { "" } else { "s" })
+}
+
+fn check_ready(node: &Node) -> PlanResult<()> {
+    match node.status.state {
+        NodeState::Ready => Ok(()),
+        NodeState::Unknown | NodeState::Down => Err(Rejection::new(
+            RejectionCode::InUse,
+            format!("node {} is not reachable", node.name()),
+        )
+        .with_hint("if it is lost, `shoal volume recover` restores its volumes from their backups")),
+    }
+}
+
+fn check_writable(view: &StoreView, store: &str) -> PlanResult<()> {
+    match backups::check_store_exists(view, store)?.read_only {
+        true => Err(Rejection::new(
+            RejectionCode::InUse,
+            format!("backup store {store:?} is read-only in this cluster"),
+        )),
+        false => Ok(()),
+    }
+}
+
+fn backup(
+    tx: &mut Transaction<'_>,
+    names: &BTreeSet<String>,
+    node: &Node,
+    store: Option<&str>,
+    consistency: Option<Consistency>,
+) -> PlanResult<OperationPlan> {
+    let view = tx.base();
+    let policies = backups::policies(view);
+    let mut volumes = Vec::new();
+    for name in names {
+        let own = policies
+            .get(&node.id)
+            .and_then(|of_node| of_node.get(name))
+            .copied();
+        let store = &backups::store_or_only(view, store.or(own.map(|policy| policy.store.as_str())))?.name;
+        check_writable(view, store)?;
+        let mut policy = own.cloned().unwrap_or_else(|| BackupPolicy::new(store.clone()));
+        if policy.store != *store {
+            // The policy's retention is not meant for backups in other stores.
+            (policy.store, policy.keep, policy.every) = (store.clone(), Default::default(), None);
+        }
+        policy.consistency = consistency.unwrap_or(policy.consistency);
+        let replica = track(tx, name, node)?;
+        volumes.push(OperationVolume {
+            name: name.clone(),
+            replica,
+            source: Some(node.id.clone()),
+            policy: Some(policy),
+            repository: backups::repository_path(name, replica),
+            backup: None,
+        });
+    }
+    Ok((OperationKind::Backup, node.id.clone(), volumes))
+}
+
+/// Plans an operation that needs only the repository. It runs on the replica's node if that is ready.
+fn maintenance(
+    view: &StoreView,
+    kind: OperationKind,
+    (name, replica, store): (&str, u32, &str),
+    backup: Option<Backup>,
+) -> PlanResult<OperationPlan> {
+    check_capacity(view, name)?;
+    backups::check_store_exists(view, store)?;
+    let volume = OperationVolume {
+        name: name.to_owned(),
+        replica,
+        source: None,
+        policy: Some(BackupPolicy::new(store.to_owned())),
+        repository: backups::repository_path(name, replica),
+        backup,
+    };
+    let record = view
+        .cluster_volume(name)
+        .and_then(|volume| volume.replicas.get(&replica));
+    let own = record.and_then(|record| view.node(&record.node));
+    let mut nodes = own
+        .into_iter()
+        .chain(view.nodes().filter(|node| node.manager.is_some()));
+    let node = nodes.find(|node| node.status.state == NodeState::Ready);
+    let node = node.ok_or_else(|| Rejection::new(RejectionCode::InUse, "no manager's node is ready"))?;
+    Ok((kind, node.id.clone(), vec![volume]))
+}
+
+/// Rejects an operation if another one uses the same volume or repository, or if it exceeds a limit.
+fn check_conflicts(view: &StoreView, new: &VolumeOperation) -> PlanResult<()> {
+    let running: Vec<_> = view.volume_operations().filter(|it| !it.is_finished()).collect();
+    if !(1..=MAX_OPERATION_VOLUMES).contains(&new.volumes.len()) {
+        let message = format!(
+            "expected 1 to {MAX_OPERATION_VOLUMES} volumes, found {}",
+            new.volumes.len()
+        );
+        return Err(Rejection::new(RejectionCode::TooLarge, message));
+    }
+    if running.len() >= MAX_VOLUME_OPERATIONS {
+        let message = format!("{MAX_VOLUME_OPERATIONS} operations on volumes are already running");
+        return Err(Rejection::new(RejectionCode::TooLarge, message).with_hint("wait until some have ended"));
+    }
+    for volume in &new.volumes {
+        let is_same = |other: &OperationVolume| {
+            other.repository == volume.repository
+                || (&other.name, other.replica) == (&volume.name, volume.replica)
+        };
+        let conflicts = |other: &&&Arc<VolumeOperation>| {
+            other.volumes.iter().any(is_same)
+                || new.nodes().iter().any(|node| other.involves(&volume.name, node))
+        };
+        if let Some(other) = running.iter().find(conflicts) {
+            let name = &volume.name;
+            return Err(Rejection::new(
+                RejectionCode::InUse,
+                format!("a {} of volume {name} is in progress", other.kind.name()),
+            )
+            .with_hint(format!("wait for it, or run `shoal volume cancel {name}`")));
+        }
+    }
+    Ok(())
+}
+
+/// Rejects an operation that would have to stop a standalone container. Only its user starts and stops one.
+fn check_no_container(users: &[usage::DataUser<'_>], names: &BTreeSet<String>) -> PlanResult<()> {
+    let mut running = users
+        .iter()
+        .filter(|user| user.service.spec.own.is_some() && user.is_active);
+    match running.find(|user| !user.volumes.is_disjoint(names)) {
+        Some(user) => {
+            let message = format!(
+                "container {} is using {}",
+                user.service.spec.name,
+                describe(&(&user.volumes & names))
+            );
+            Err(Rejection::new(RejectionCode::InUse, message).with_hint("stop it first"))
+        }
+        None => Ok(()),
+    }
+}

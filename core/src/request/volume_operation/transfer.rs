@@ -1,0 +1,305 @@
+//! Plans restores and moves: which volumes they cover, and which node receives them.
+
+use super::{OperationPlan, check_no_container, check_ready, describe, progress};
+use crate::{
+    host_paths,
+    model::{Backup, BackupPolicy, Node, NodeId, OperationKind, OperationVolume},
+    rejection::{Rejection, RejectionCode},
+    request::{
+        transaction::{PlanResult, Transaction},
+        volume_record::{check_capacity, track, unused_number},
+    },
+    resolve, scheduler,
+    store::StoreView,
+    volumes::{
+        self, backups, holds,
+        usage::{self, DataUser},
+    },
+};
+use std::{collections::BTreeSet, sync::Arc};
+
+/// The entry format of the first workers that can receive volumes.
+const FORMAT_VOLUME_OPERATIONS: u32 = 14;
+
+/// One volume of a restore.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RestoredVolume {
+    /// The volume to create or replace.
+    pub name: String,
+    /// The replica to replace, or `None` for a copy under a new name.
+    pub replica: Option<u32>,
+    /// The replica's node, if the cluster has no record of it.
+    pub source: Option<NodeId>,
+    /// The store, the repository's path and the backup. Without them, the volume's tasks get an empty one.
+    pub backup: Option<(String, String, Backup)>,
+}
+
+pub(super) fn move_volumes(
+    tx: &mut Transaction<'_>,
+    names: &BTreeSet<String>,
+    from: &Node,
+    to: Option<&str>,
+) -> PlanResult<OperationPlan> {
+    let view = tx.base();
+    let users = usage::users_on(view, &from.id);
+    let names = usage::group(&users, names.clone());
+    if let Some(path) = names.iter().find(|name| volumes::is_path(name)) {
+        let message = format!(
+            "{path} is a folder of node {}, and only volumes can be moved",
+            from.name()
+        );
+        return Err(Rejection::new(RejectionCode::Unsupported, message)
+            .with_hint("back it up, and restore it with --node"));
+    }
+    let target = choose_target(tx, (&names, &users), Some(&from.id), to)?;
+    if target.id == from.id {
+        let message = format!("node {} already has {}", from.name(), describe(&names));
+        return Err(Rejection::new(RejectionCode::Conflict, message));
+    }
+    if let Some(name) = names.iter().find(|name| volumes::reports(target, name)) {
+        let host = target.name();
+        return Err(Rejection::new(
+            RejectionCode::Conflict,
+            format!("node {host} has another volume named {name}"),
+        )
+        .with_hint(format!(
+            "choose another node, or remove it with `shoal volume --node {host} rm {name}`"
+        )));
+    }
+    let mut moved = Vec::new();
+    for name in names {
+        let replica = track(tx, &name, from)?;
+        moved.push(OperationVolume {
+            repository: backups::repository_path(&name, replica),
+            name,
+            replica,
+            source: Some(from.id.clone()),
+            ..OperationVolume::default()
+        });
+    }
+    Ok((OperationKind::Move, target.id.clone(), moved))
+}
+
+pub(super) fn restore(
+    tx: &mut Transaction<'_>,
+    restored: &[RestoredVolume],
+    to: Option<&str>,
+) -> PlanResult<OperationPlan> {
+    let view = tx.base();
+    let planned: PlanResult<Vec<_>> = restored
+        .iter()
+        .map(|volume| restored_volume(view, volume))
+        .collect();
+    let mut planned = planned?;
+    let names: BTreeSet<String> = planned.iter().map(|volume| volume.name.clone()).collect();
+    let sources: BTreeSet<NodeId> = planned
+        .iter()
+        .filter_map(|volume| volume.source.clone())
+        .collect();
+    if sources.len() > 1 || names.len() != planned.len() {
+        let message = "expected different volumes of one node";
+        return Err(Rejection::new(RejectionCode::Invalid, message).with_hint("restore them one at a time"));
+    }
+    let source = sources.first();
+    let users = source.map(|node| usage::users_on(view, node)).unwrap_or_default();
+    let in_place = source
+        .filter(|node| !holds::is_lost(view, node))
+        .map(NodeId::as_str);
+    let target = choose_target(tx, (&names, &users), source, to.or(in_place))?;
+    if source == Some(&target.id) {
+        check_no_container(&users, &names)?;
+    } else {
+        let left = &usage::group(&users, names.clone()) - &names;
+        if !left.is_empty() {
+            let message = format!("the tasks of {} also need {}", describe(&names), describe(&left));
+            return Err(Rejection::new(RejectionCode::InUse, message).with_hint("restore them together"));
+        }
+        check_replaceable(view, target, &names)?;
+    }
+    for volume in &mut planned {
+        progress::supersede(tx, &volume.name);
+        if volume.replica == 0 {
+            volume.replica = view
+                .cluster_volume(&volume.name)
+                .map_or(1, |record| unused_number(record));
+        }
+    }
+    Ok((OperationKind::Restore, target.id.clone(), planned))
+}
+
+fn restored_volume(view: &StoreView, volume: &RestoredVolume) -> PlanResult<OperationVolume> {
+    let name = &volume.name;
+    check_capacity(view, name)?;
+    let mut holders = view.nodes().filter(|node| volumes::has(view, node, name));
+    let record = volume
+        .replica
+        .and_then(|number| view.cluster_volume(name)?.replicas.get(&number));
+    let source = match (volume.replica, &volume.source, record) {
+        (_, Some(source), _) => Some(source.clone()),
+        // A volume that was removed and has been created again elsewhere is replaced there.
+        (Some(number), None, record) => {
+            let is_free = |node: &&Arc<Node>| {
+                view.cluster_volume(name)
+                    .and_then(|it| it.replica_on(&node.id))
+                    .is_none_or(|(other, _)| other == number)
+            };
+            let recorded = record.map(|record| record.node.clone());
+            let is_there = |id: &NodeId| view.node(id).is_none_or(|node| volumes::reports(node, name));
+            recorded
+                .clone()
+                .filter(is_there)
+                .or_else(|| Some(holders.find(is_free)?.id.clone()))
+                .or(recorded)
+        }
+        (None, None, _) => match holders.next() {
+            Some(node) => {
+                let message = format!("node {} already has a volume named {name}", node.name());
+                return Err(Rejection::new(RejectionCode::Conflict, message).with_hint("choose another name"));
+            }
+            None => None,
+        },
+    };
+    let (policy, repository, backup) = match &volume.backup {
+        Some((store, repository, backup)) => {
+            backups::check_store_exists(view, store)?;
+            (
+                Some(BackupPolicy::new(store.clone())),
+                repository.clone(),
+                Some(backup.clone()),
+            )
+        }
+        None => (None, backups::repository_path(name, 0), None),
+    };
+    Ok(OperationVolume {
+        name: name.clone(),
+        replica: volume.replica.unwrap_or(0),
+        source,
+        policy,
+        repository,
+        backup,
+    })
+}
+
+/// Rejects a restore to a node on which one of the names belongs to another replica.
+fn check_replaceable(view: &StoreView, target: &Node, names: &BTreeSet<String>) -> PlanResult<()> {
+    let users = usage::users_on(view, &target.id);
+    let is_taken = |name: &&String| {
+        let is_replica = view
+            .cluster_volume(name)
+            .is_some_and(|volume| volume.replica_on(&target.id).is_some());
+        is_replica || users.iter().any(|user| user.volumes.contains(*name))
+    };
+    match names.iter().find(is_taken) {
+        Some(name) => Err(Rejection::new(
+            RejectionCode::Conflict,
+            format!("node {} has another replica of volume {name}", target.name()),
+        )
+        .with_hint("choose another node")),
+        None => Ok(()),
+    }
+}
+
+/// Returns the named node if the volumes' tasks can run there, or else the least loaded node on which they can.
+fn choose_target<'a>(
+    tx: &Transaction<'a>,
+    (names, users): (&BTreeSet<String>, &[DataUser<'_>]),
+    source: Option<&NodeId>,
+    reference: Option<&str>,
+) -> PlanResult<&'a Arc<Node>> {
+    let view = tx.base();
+    let named = reference
+        .map(|reference| resolve::node(view, reference))
+        .transpose()?;
+    if let Some(node) = named.filter(|node| Some(&node.id) == source) {
+        return check_ready(node).map(|()| node);
+    }
+    let users: Vec<_> = users
+        .iter()
+        .filter(|user| !user.volumes.is_disjoint(names))
+        .collect();
+    if source.is_some_and(|node| !holds::is_lost(view, node)) {
+        check_followers(&users)?;
+    }
+    let followers: Vec<_> = users
+        .into_iter()
+        .filter(|user| host_paths::is_movable(user.service))
+        .collect();
+    let obstacle = |node: &Node| {
+        if node
+            .description
+            .as_ref()
+            .is_none_or(|it| it.model_version < FORMAT_VOLUME_OPERATIONS)
+        {
+            return Some("it runs an older version of Shoal".to_owned());
+        }
+        let is_stale = |name: &&String| !volumes::has(view, node, name) && volumes::reports(node, name);
+        let stale = names
+            .iter()
+            .find(is_stale)
+            .map(|name| format!("an outdated copy of {name} there is not set aside yet"));
+        stale.or_else(|| scheduler::volumes::obstacle(view, node, &followers, tx.now))
+    };
+    if let Some(node) = named {
+        check_ready(node)?;
+        return match obstacle(node) {
+            Some(reason) => Err(Rejection::new(
+                RejectionCode::InUse,
+                format!("node {} cannot take {}: {reason}", node.name(), describe(names)),
+            )),
+            None => Ok(node),
+        };
+    }
+    let incoming = |node: &Node| {
+        view.volume_operations()
+            .filter(|it| !it.is_finished() && it.node == node.id)
+            .count()
+    };
+    let mut others: Vec<_> = view
+        .nodes()
+        .filter(|node| Some(&node.id) != source && node.is_active())
+        .collect();
+    others.retain(|node| names.iter().all(|name| !volumes::reports(node, name)));
+    others.sort_by_cached_key(|node| {
+        incoming(node)
+            + view
+                .tasks_on_node(&node.id)
+                .filter(|task| !task.status.state.is_terminal())
+                .count()
+    });
+    others
+        .iter()
+        .find(|node| obstacle(node).is_none())
+        .copied()
+        .ok_or_else(|| {
+            let reason = others
+                .first()
+                .and_then(|node| Some(format!("on {}, {}", node.name(), obstacle(node)?)));
+            let reason =
+                reason.unwrap_or_else(|| "no other node is active and has no volume of that name".to_owned());
+            Rejection::new(
+                RejectionCode::Exhausted,
+                format!("no node can take {}: {reason}", describe(names)),
+            )
+        })
+}
+
+/// Rejects taking volumes away from a user that cannot follow them to another node.
+fn check_followers(users: &[&DataUser<'_>]) -> PlanResult<()> {
+    let stays = |user: &&&DataUser<'_>| {
+        !host_paths::is_movable(user.service) || user.service.spec.task.container.shares_with().is_some()
+    };
+    let Some(user) = users.iter().find(stays) else {
+        return Ok(());
+    };
+    let kind = if user.service.spec.own.is_some() {
+        "container"
+    } else {
+        "service"
+    };
+    let message = format!(
+        "{kind} {} uses {} and cannot change its node",
+        user.service.spec.name,
+        describe(&user.volumes)
+    );
+    Err(Rejection::new(RejectionCode::InUse, message).with_hint("remove it first"))
+}

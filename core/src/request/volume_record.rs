@@ -1,0 +1,306 @@
+//! Changes the cluster's records of volumes: backup settings, replicas and stale copies.
+
+use super::{
+    Response,
+    transaction::{PlanResult, Transaction},
+    volume_operation::{self, OperationProgress, OperationRequest},
+};
+use crate::{
+    limits::MAX_VOLUME_RECORDS,
+    model::{
+        BackupHooks, BackupPolicy, BackupStatus, ClusterVolume, Node, NodeId, NodeState, OperationId,
+        StaleCopy, VolumeReplica,
+    },
+    rejection::{Rejection, RejectionCode},
+    resolve,
+    store::{ObjectKey, StoreView},
+    validate::backup::{check_hooks, check_policy, check_volume_name},
+    volumes::{self, backups::check_store_exists, holds},
+};
+
+/// Maximum number of stale copies on removed nodes that a record remembers, in case their machines return.
+const MAX_ORPHANED_COPIES: usize = 16;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum VolumeChange {
+    /// Replaces the backup settings of all volumes of this name.
+    Configure {
+        name: String,
+        policy: Option<BackupPolicy>,
+        hooks: BackupHooks,
+    },
+    /// Removes the replicas that no longer exist, so that their tasks may start with an empty volume.
+    Forget {
+        name: String,
+    },
+    /// Starts an operation. Does nothing if one with this id exists.
+    Start {
+        id: OperationId,
+        request: OperationRequest,
+    },
+    /// Records the progress of an operation, unless another attempt has begun since.
+    Advance {
+        id: OperationId,
+        attempt: u32,
+        progress: OperationProgress,
+    },
+    /// Cancels the operations on a volume.
+    Cancel {
+        name: String,
+    },
+    RemoveOperations(Vec<OperationId>),
+    /// Records that the node has a replica of the volume.
+    Track {
+        name: String,
+        node: NodeId,
+    },
+    MarkLate {
+        name: String,
+        replica: u32,
+        late: bool,
+    },
+    /// Records that the node has no stale copy of the volume any more.
+    ClearStale {
+        name: String,
+        node: NodeId,
+    },
+}
+
+pub(super) fn change(tx: &mut Transaction<'_>, change: &VolumeChange) -> PlanResult<Response> {
+    match change {
+        VolumeChange::Configure { name, policy, hooks } => configure(tx, name, policy.as_ref(), hooks)?,
+        VolumeChange::Forget { name } => forget(tx, name)?,
+        VolumeChange::Start { id, request } => volume_operation::start(tx, id, request)?,
+        VolumeChange::Advance {
+            id,
+            attempt,
+            progress,
+        } => volume_operation::advance(tx, id, *attempt, progress)?,
+        VolumeChange::Cancel { name } => volume_operation::cancel(tx, name)?,
+        VolumeChange::RemoveOperations(ids) => {
+            ids.iter()
+                .for_each(|id| tx.delete(ObjectKey::VolumeOperation(id.clone())));
+        }
+        VolumeChange::Track { name, node } => {
+            track(tx, name, resolve::node(tx.base(), node.as_str())?)?;
+        }
+        VolumeChange::MarkLate { name, replica, late } => {
+            edit_status(tx, name, *replica, |status| status.late = *late)
+        }
+        VolumeChange::ClearStale { name, node } => {
+            clear_stale(tx, name, resolve::node(tx.base(), node.as_str())?)
+        }
+    }
+    Ok(Response::Done)
+}
+
+/// Changes a volume's record, creating it if necessary and removing it once it is empty.
+pub(super) fn edit<T>(
+    tx: &mut Transaction<'_>,
+    name: &str,
+    change: impl FnOnce(&mut ClusterVolume) -> T,
+) -> T {
+    let empty = ClusterVolume {
+        name: name.to_owned(),
+        ..ClusterVolume::default()
+    };
+    let old = tx
+        .view
+        .cluster_volume(name)
+        .map_or_else(|| empty.clone(), |old| ClusterVolume::clone(old));
+    let mut new = old.clone();
+    let result = change(&mut new);
+    if new
+        == (ClusterVolume {
+            meta: new.meta,
+            ..empty
+        })
+    {
+        tx.delete(ObjectKey::ClusterVolume(name.to_owned()));
+    } else if new != old {
+        tx.put(new);
+    }
+    result
+}
+
+pub(super) fn edit_status(
+    tx: &mut Transaction<'_>,
+    name: &str,
+    replica: u32,
+    change: impl FnOnce(&mut BackupStatus),
+) {
+    edit(tx, name, |volume| {
+        volume
+            .replicas
+            .get_mut(&replica)
+            .map(|replica| change(&mut replica.backup))
+    });
+}
+
+/// Returns the number of the volume's replica on the node, and records one if there is none. A volume that
+/// succeeds a vanished one continues its repository.
+pub(super) fn track(tx: &mut Transaction<'_>, name: &str, node: &Node) -> PlanResult<u32> {
+    check_capacity(&tx.view, name)?;
+    let (view, now) = (tx.base(), tx.wall);
+    Ok(edit(tx, name, |volume| {
+        if let Some((number, _)) = volume.replica_on(&node.id) {
+            return number;
+        }
+        let find = |is_free: &dyn Fn(&VolumeReplica) -> bool| {
+            volume
+                .replicas
+                .iter()
+                .find(|(_, it)| is_free(it))
+                .map(|(number, _)| *number)
+        };
+        let rejoined = find(&|it| it.hostname == node.name() && holds::is_lost(view, &it.node));
+        let vanished = || find(&|it| is_removed_from_node(view, name, it) && !is_busy(view, name, &it.node));
+        let number = rejoined
+            .or_else(vanished)
+            .unwrap_or_else(|| unused_number(volume));
+        place(volume, number, node, BackupStatus::starting(now));
+        number
+    }))
+}
+
+pub(super) fn unused_number(volume: &ClusterVolume) -> u32 {
+    (1..=u32::MAX)
+        .find(|number| !volume.replicas.contains_key(number))
+        .unwrap_or(u32::MAX)
+}
+
+/// Records that the replica is on the node. `status` applies if the replica is new.
+pub(super) fn place(volume: &mut ClusterVolume, number: u32, node: &Node, status: BackupStatus) {
+    let backup = volume.replicas.remove(&number).map_or(status, |old| old.backup);
+    let (node, hostname) = (node.id.clone(), node.name().to_owned());
+    volume.replicas.insert(
+        number,
+        VolumeReplica {
+            node,
+            hostname,
+            backup,
+        },
+    );
+}
+
+pub(super) fn add_stale(tx: &mut Transaction<'_>, name: &str, copy: StaleCopy) {
+    let view = tx.base();
+    edit(tx, name, |volume| {
+        volume.stale.retain(|old| old.node != copy.node);
+        volume.stale.push(copy);
+        let is_orphaned = |copy: &StaleCopy| view.node(&copy.node).is_none();
+        if volume.stale.iter().filter(|copy| is_orphaned(copy)).count() > MAX_ORPHANED_COPIES
+            && let Some(oldest) = volume.stale.iter().position(is_orphaned)
+        {
+            volume.stale.remove(oldest);
+        }
+    });
+}
+
+/// Returns whether an operation is using the volume on the node.
+pub(super) fn is_busy(view: &StoreView, name: &str, node: &NodeId) -> bool {
+    view.volume_operations()
+        .any(|operation| !operation.is_finished() && operation.involves(name, node))
+}
+
+pub(super) fn check_capacity(view: &StoreView, name: &str) -> PlanResult<()> {
+    if let Some(rejection) = Rejection::from_field_errors(check_volume_name(name)) {
+        return Err(rejection);
+    }
+    if view.cluster_volume(name).is_none() && view.cluster_volumes().count() >= MAX_VOLUME_RECORDS {
+        let message = format!("a cluster keeps records of at most {MAX_VOLUME_RECORDS} volume names");
+        return Err(Rejection::new(RejectionCode::TooLarge, message)
+            .with_hint("remove old ones with `shoal volume forget`"));
+    }
+    Ok(())
+}
+
+fn is_removed_from_node(view: &StoreView, name: &str, replica: &VolumeReplica) -> bool {
+    view.node(&replica.node)
+        .is_some_and(|node| node.status.state == NodeState::Ready && !volumes::reports(node, name))
+}
+
+fn configure(
+    tx: &mut Transaction<'_>,
+    name: &str,
+    policy: Option<&BackupPolicy>,
+    hooks: &BackupHooks,
+) -> PlanResult<()> {
+    let view = tx.base();
+    check_capacity(view, name)?;
+    let mut errors = check_hooks("", hooks);
+    errors.extend(
+        policy
+            .into_iter()
+            .flat_map(|policy| check_policy("backup", policy)),
+    );
+    if let Some(rejection) = Rejection::from_field_errors(errors) {
+        return Err(rejection);
+    }
+    if let Some(policy) = policy {
+        check_store_exists(view, &policy.store)?;
+    }
+    edit(tx, name, |volume| {
+        volume.policy = policy.cloned();
+        volume.hooks = hooks.clone();
+    });
+    Ok(())
+}
+
+fn forget(tx: &mut Transaction<'_>, name: &str) -> PlanResult<()> {
+    let view = tx.base();
+    let Some(old) = view.cluster_volume(name) else {
+        let message = format!("the cluster has no record of volume {name:?}");
+        return Err(
+            Rejection::new(RejectionCode::NotFound, message).with_hint("see `shoal volume ls --cluster`")
+        );
+    };
+    let exists = |replica: &VolumeReplica| {
+        is_busy(view, name, &replica.node)
+            || view
+                .node(&replica.node)
+                .is_some_and(|node| volumes::reports(node, name))
+    };
+    if let Some(replica) = old
+        .replicas
+        .values()
+        .next()
+        .filter(|_| old.replicas.values().all(exists))
+    {
+        let host = &replica.hostname;
+        return Err(Rejection::new(
+            RejectionCode::InUse,
+            format!("volume {name} is still on node {host}"),
+        )
+        .with_hint(format!(
+            "remove it there (`shoal volume --node {host} rm {name}`), or remove the node if it is lost"
+        )));
+    }
+    edit(tx, name, |volume| {
+        volume.replicas.retain(|_, replica| exists(replica));
+        if volume.replicas.is_empty() {
+            (volume.policy, volume.hooks) = Default::default();
+        }
+    });
+    Ok(())
+}
+
+fn clear_stale(tx: &mut Transaction<'_>, name: &str, node: &Node) {
+    if volumes::reports(node, name) {
+        return;
+    }
+    let view = tx.base();
+    edit(tx, name, |volume| {
+        // The original node may still return, even though another one has its host name.
+        for copy in volume
+            .stale
+            .iter_mut()
+            .filter(|copy| copy.hostname == node.name())
+        {
+            copy.hostname.clear();
+        }
+        volume.stale.retain(|copy| {
+            copy.node != node.id && !(copy.hostname.is_empty() && view.node(&copy.node).is_none())
+        });
+    });
+}

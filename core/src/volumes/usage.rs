@@ -1,0 +1,132 @@
+//! Determines which services use which volumes on a node, and which volumes must therefore stay together.
+
+use super::{has, is_path, names, raw_names};
+use crate::{
+    host_paths,
+    model::{HostPath, Node, NodeId, Service, Slot},
+    orchestrator::tasks::{is_live, is_stopping},
+    store::StoreView,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::Arc,
+};
+
+/// A slot of a service, or a standalone container, that has data on a node.
+#[derive(Clone, Debug)]
+pub struct DataUser<'a> {
+    pub service: &'a Arc<Service>,
+    pub slot: Slot,
+    pub node: NodeId,
+    pub volumes: BTreeSet<String>,
+    /// Whether a task runs there or is about to.
+    pub is_active: bool,
+}
+
+/// Returns the users of all data in the cluster.
+pub fn users(view: &StoreView) -> impl Iterator<Item = DataUser<'_>> {
+    view.services()
+        .flat_map(|service| users_of_service(view, service))
+}
+
+pub(crate) fn users_on<'a>(view: &'a StoreView, node: &NodeId) -> Vec<DataUser<'a>> {
+    users(view).filter(|user| user.node == *node).collect()
+}
+
+/// Returns the slots of a service that have data, whether or not they have a task at the moment.
+pub(super) fn users_of_service<'a>(view: &'a StoreView, service: &'a Arc<Service>) -> Vec<DataUser<'a>> {
+    if raw_names(&service.spec.task.container).next().is_none() {
+        return Vec::new();
+    }
+    let recorded = service.volume_nodes.iter();
+    let mut slots: BTreeMap<(Slot, &NodeId), bool> = recorded
+        .map(|(number, found)| ((Slot::Replica(*number), &found.node), false))
+        .collect();
+    for task in view.tasks_of_service(&service.id) {
+        let is_active = is_live(task) || is_stopping(view, task);
+        if let Some(node) = task
+            .node
+            .as_ref()
+            .filter(|_| is_active || service.spec.own.is_some())
+        {
+            *slots.entry((task.slot.clone(), node)).or_default() |= is_active;
+        }
+    }
+    let user = |((slot, node), is_active): ((Slot, &NodeId), bool)| {
+        let mounted = names(view, (&service.id, &slot), Some(node), &service.spec.task).into_iter();
+        let volumes: BTreeSet<String> = match (view.node(node), &slot) {
+            (Some(node), _) => mounted.filter_map(|name| volume_of(view, node, name)).collect(),
+            (None, Slot::Replica(number)) => {
+                let recorded = &service.volume_nodes.get(number)?.volumes;
+                mounted.filter(|name| recorded.contains(name)).collect()
+            }
+            (None, Slot::Node(_)) => return None,
+        };
+        (!volumes.is_empty()).then(|| DataUser {
+            service,
+            slot,
+            node: node.clone(),
+            volumes,
+            is_active,
+        })
+    };
+    slots.into_iter().filter_map(user).collect()
+}
+
+/// Returns the volume on the node that a mount's source belongs to. For a path inside a project directory, that is
+/// the directory.
+fn volume_of(view: &StoreView, node: &Node, name: String) -> Option<String> {
+    let dirs = Path::new(&name).ancestors().filter_map(Path::to_str);
+    let project = dirs.filter(|dir| is_path(dir) && host_paths::state(node, dir) == Some(HostPath::Project));
+    let volume = project.last().map(str::to_owned).unwrap_or(name);
+    has(view, node, &volume).then_some(volume)
+}
+
+/// Returns the volumes together with all others that a user needs on the same node.
+pub(crate) fn group(users: &[DataUser<'_>], mut volumes: BTreeSet<String>) -> BTreeSet<String> {
+    let mut apart: Vec<&DataUser<'_>> = users.iter().collect();
+    loop {
+        let before = apart.len();
+        apart.retain(|user| {
+            let is_apart = user.volumes.is_disjoint(&volumes);
+            if !is_apart {
+                volumes.extend(user.volumes.iter().cloned());
+            }
+            is_apart
+        });
+        if apart.len() == before {
+            return volumes;
+        }
+    }
+}
+
+/// Splits volumes into the groups that must stay together.
+pub(crate) fn groups(users: &[DataUser<'_>], mut volumes: BTreeSet<String>) -> Vec<BTreeSet<String>> {
+    let mut groups = Vec::new();
+    while let Some(first) = volumes.pop_first() {
+        let group = group(users, [first].into());
+        volumes.retain(|name| !group.contains(name));
+        groups.push(group);
+    }
+    groups
+}
+
+/// Returns the groups of volumes that tie the replicas of services to the node.
+pub fn pinning_groups(view: &StoreView, node: &NodeId) -> Vec<BTreeSet<String>> {
+    let users = users_on(view, node);
+    let pinned = users.iter().filter(|user| host_paths::is_movable(user.service));
+    groups(
+        &users,
+        pinned.flat_map(|user| user.volumes.iter().cloned()).collect(),
+    )
+}
+
+/// Returns the node's volumes and data directories.
+pub fn on_node(view: &StoreView, node: &Node) -> BTreeSet<String> {
+    let described = node.description.iter();
+    let reported = described.flat_map(|it| it.volumes.iter().chain(it.host_paths.keys()));
+    reported
+        .filter_map(|name| volume_of(view, node, name.clone()))
+        .collect()
+}

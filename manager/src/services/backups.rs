@@ -1,0 +1,229 @@
+//! The `Backups` service: manages backup stores, and lists, checks and removes backups.
+
+use super::{
+    refusal_status,
+    volumes::{RpcResult, VolumesService},
+};
+use shoal_api::{
+    convert::{Details, Malformed, status},
+    v1::{self, ErrorCode, backups_server::Backups, data_job::Action},
+};
+use shoal_core::{
+    backup_schedule::CHECK_PERCENT,
+    model::{BackupStore, CLUSTER_REPOSITORY, StoreLocation},
+    request::{OperationRequest, Request as Write, StoreChange},
+    volumes::backups::{self, BackupSource},
+};
+use std::sync::Arc;
+use tonic::{Request, Response, Status};
+
+/// A repository that a client has named.
+struct NamedRepository {
+    store: Arc<BackupStore>,
+    /// `None` for the cluster's repository.
+    volume: Option<BackupSource>,
+}
+
+impl NamedRepository {
+    fn path(&self) -> String {
+        self.volume
+            .as_ref()
+            .map_or_else(|| CLUSTER_REPOSITORY.to_owned(), BackupSource::path)
+    }
+}
+
+impl VolumesService {
+    fn resolve_repository(&self, reference: &v1::RepositoryRef) -> Result<NamedRepository, Status> {
+        let (view, store) = (self.handle.view(), reference.store.as_deref());
+        if reference.volume.is_empty() {
+            let store = Arc::clone(backups::store_or_only(&view, store).map_err(refusal_status)?);
+            return Ok(NamedRepository { store, volume: None });
+        }
+        let source =
+            backups::source(&view, &reference.volume, reference.replica, store).map_err(refusal_status)?;
+        Ok(NamedRepository {
+            store: Arc::clone(&source.store),
+            volume: Some(source),
+        })
+    }
+
+    /// Stores a new or changed store, after `action` has shown that its location and password work.
+    async fn save_store(
+        &self,
+        change: StoreChange,
+        store: &BackupStore,
+        action: Action,
+        request_id: &str,
+    ) -> Result<(), Status> {
+        change.check(&self.handle.view()).map_err(refusal_status)?;
+        self.on_repository((store.repository(CLUSTER_REPOSITORY), ""), action)
+            .await?;
+        self.write(Write::ChangeBackupStore(change), request_id).await
+    }
+}
+
+#[tonic::async_trait]
+impl Backups for VolumesService {
+    async fn list_stores(&self, _: Request<v1::ListStoresRequest>) -> RpcResult<v1::ListStoresResponse> {
+        let stores = self
+            .handle
+            .view()
+            .backup_stores()
+            .map(|store| store.redacted().into())
+            .collect();
+        Ok(Response::new(v1::ListStoresResponse { stores }))
+    }
+
+    async fn create_store(
+        &self,
+        request: Request<v1::CreateStoreRequest>,
+    ) -> RpcResult<v1::CreateStoreResponse> {
+        let v1::CreateStoreRequest { store, request_id } = request.into_inner();
+        let store = BackupStore::try_from(store.unwrap_or_default())?;
+        let existing = self.handle.view().backup_store(&store.name).cloned();
+        let is_retry = existing.is_some_and(|old| {
+            BackupStore {
+                meta: old.meta,
+                ..store.clone()
+            } == *old
+        });
+        if !is_retry {
+            let action = match store.read_only {
+                true => Action::List(v1::NoParameters {}),
+                false => Action::Init(v1::NoParameters {}),
+            };
+            self.save_store(StoreChange::Create(store.clone()), &store, action, &request_id)
+                .await?;
+        }
+        Ok(Response::new(v1::CreateStoreResponse {}))
+    }
+
+    async fn update_store(
+        &self,
+        request: Request<v1::UpdateStoreRequest>,
+    ) -> RpcResult<v1::UpdateStoreResponse> {
+        let v1::UpdateStoreRequest {
+            name,
+            location,
+            request_id,
+        } = request.into_inner();
+        let old =
+            Arc::clone(backups::check_store_exists(&self.handle.view(), &name).map_err(refusal_status)?);
+        let mut location = StoreLocation::try_from(location.unwrap_or_default())?;
+        if let (StoreLocation::S3(new), StoreLocation::S3(old)) = (&mut location, &old.location)
+            && new.secret_key.0.is_empty()
+        {
+            new.secret_key = old.secret_key.clone();
+        }
+        let store = BackupStore {
+            location,
+            ..BackupStore::clone(&old)
+        };
+        // Listing fails unless the store's backups are at the new location.
+        self.save_store(
+            StoreChange::Update(store.clone()),
+            &store,
+            Action::List(v1::NoParameters {}),
+            &request_id,
+        )
+        .await?;
+        Ok(Response::new(v1::UpdateStoreResponse {}))
+    }
+
+    async fn remove_store(
+        &self,
+        request: Request<v1::RemoveStoreRequest>,
+    ) -> RpcResult<v1::RemoveStoreResponse> {
+        let v1::RemoveStoreRequest { name, request_id } = request.into_inner();
+        self.write(
+            Write::ChangeBackupStore(StoreChange::Remove { name }),
+            &request_id,
+        )
+        .await?;
+        Ok(Response::new(v1::RemoveStoreResponse {}))
+    }
+
+    async fn get_repository(&self, request: Request<v1::RepositoryRef>) -> RpcResult<v1::Repository> {
+        let named = self.resolve_repository(request.get_ref())?;
+        let mut repository = named.store.repository(&named.path());
+        repository.location = named.store.redacted().location;
+        Ok(Response::new(repository.into()))
+    }
+
+    async fn list_backups(&self, request: Request<v1::RepositoryRef>) -> RpcResult<v1::ListBackupsResponse> {
+        let named = self.resolve_repository(request.get_ref())?;
+        let backups = self.backups_in(named.store.repository(&named.path())).await?;
+        Ok(Response::new(v1::ListBackupsResponse {
+            backups: backups.into_iter().map(Into::into).collect(),
+        }))
+    }
+
+    async fn check_backups(
+        &self,
+        request: Request<v1::CheckBackupsRequest>,
+    ) -> RpcResult<v1::StartedOperations> {
+        let v1::CheckBackupsRequest {
+            repository,
+            read_all,
+            request_id,
+        } = request.into_inner();
+        let NamedRepository { store, volume } = self.resolve_repository(&repository.unwrap_or_default())?;
+        let Some(BackupSource { name, replica, .. }) = volume else {
+            let percent = if read_all { 100 } else { CHECK_PERCENT.into() };
+            self.on_repository((store.repository(CLUSTER_REPOSITORY), ""), Action::Check(percent))
+                .await?;
+            return Ok(Response::new(v1::StartedOperations::default()));
+        };
+        self.start(
+            OperationRequest::Check {
+                name,
+                replica,
+                store: store.name.clone(),
+                read_all,
+            },
+            &request_id,
+        )
+        .await
+    }
+
+    async fn remove_backup(
+        &self,
+        request: Request<v1::RemoveBackupRequest>,
+    ) -> RpcResult<v1::StartedOperations> {
+        let v1::RemoveBackupRequest {
+            repository,
+            backup,
+            request_id,
+        } = request.into_inner();
+        if backup.is_empty() {
+            return Err(Malformed::new("backup", "is missing").into());
+        }
+        let named = self.resolve_repository(&repository.unwrap_or_default())?;
+        let (store, repository) = (named.store.name.clone(), named.store.repository(&named.path()));
+        if named.store.read_only {
+            return Err(status(Details::new(
+                ErrorCode::InUse,
+                format!("backup store {store:?} is read-only in this cluster"),
+            )));
+        }
+        let listed = self.backups_in(repository.clone()).await?;
+        let backup = backups::select(&repository.to_string(), &listed, &backup, None)
+            .map_err(refusal_status)?
+            .clone();
+        let Some(BackupSource { name, replica, .. }) = named.volume else {
+            self.on_repository((repository, &backup.id), Action::Remove(v1::NoParameters {}))
+                .await?;
+            return Ok(Response::new(v1::StartedOperations::default()));
+        };
+        self.start(
+            OperationRequest::RemoveBackup {
+                name,
+                replica,
+                store,
+                backup,
+            },
+            &request_id,
+        )
+        .await
+    }
+}

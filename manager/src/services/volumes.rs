@@ -1,0 +1,463 @@
+//! The `Volumes` service: lists the cluster's volumes, and starts and follows operations on them.
+
+mod list;
+
+use super::{control::write::parse_request_id, refusal_status, write_error_status};
+use crate::{
+    driver::DriverHandle,
+    volumes::{
+        VolumeRunner,
+        jobs::{JobError, host_name},
+    },
+};
+use futures::{
+    StreamExt as _,
+    stream::{self, BoxStream},
+};
+use sha2::{Digest as _, Sha256};
+use shoal_api::{
+    convert::{Details, Malformed, error_details, status},
+    limits::BATCH_OBJECTS,
+    v1::{self, ErrorCode, data_job::Action, volumes_server::Volumes},
+};
+use shoal_core::{
+    model::{Backup, IdGen, NodeId, OperationId, Repository, WallTime},
+    request::{OperationRequest, Request as Write, RestoredVolume, VolumeChange},
+    resolve,
+    volumes::{
+        self,
+        backups::{self, BackupSource, LostGroup},
+        usage,
+    },
+};
+use std::time::Duration;
+use tokio::time::timeout;
+use tonic::{Request, Response, Status};
+
+pub(super) type RpcResult<T> = Result<Response<T>, Status>;
+
+/// How long `AwaitOperation` waits. It is the interval at which a client updates its progress display.
+const AWAIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Implements both `Volumes` and `Backups`.
+#[derive(Clone, Debug)]
+pub(crate) struct VolumesService {
+    pub(super) handle: DriverHandle,
+    pub(super) runner: VolumeRunner,
+    /// This manager's node, which opens repositories for it.
+    pub(super) node: NodeId,
+}
+
+impl VolumesService {
+    pub(crate) fn new(handle: DriverHandle, runner: VolumeRunner, node: NodeId) -> Self {
+        Self { handle, runner, node }
+    }
+
+    pub(super) async fn write(&self, write: Write, request_id: &str) -> Result<(), Status> {
+        self.handle
+            .propose(write, parse_request_id(request_id)?)
+            .await
+            .map(drop)
+            .map_err(write_error_status)
+    }
+
+    /// Starts an operation. Its id follows from the request's id and `part`, so a retry starts no second one.
+    async fn start_part(
+        &self,
+        request: OperationRequest,
+        request_id: &str,
+        part: &str,
+    ) -> Result<String, Status> {
+        let seed = match request_id {
+            "" => rand::random(),
+            _ => Sha256::new()
+                .chain_update(request_id)
+                .chain_update(part)
+                .finalize()
+                .into(),
+        };
+        let id = OperationId::mint(&mut IdGen::new(seed));
+        self.write(
+            Write::ChangeVolumes(VolumeChange::Start {
+                id: id.clone(),
+                request,
+            }),
+            "",
+        )
+        .await?;
+        Ok(id.to_string())
+    }
+
+    pub(super) async fn start(
+        &self,
+        request: OperationRequest,
+        request_id: &str,
+    ) -> RpcResult<v1::StartedOperations> {
+        let ids = vec![self.start_part(request, request_id, "").await?];
+        Ok(Response::new(v1::StartedOperations {
+            ids,
+            failures: Vec::new(),
+        }))
+    }
+
+    /// Runs a job on a repository from this manager's node.
+    pub(super) async fn on_repository(
+        &self,
+        target: (Repository, &str),
+        action: Action,
+    ) -> Result<Vec<Backup>, Status> {
+        self.runner
+            .jobs()
+            .on_repository(&self.node, target, action)
+            .await
+            .map_err(|error| {
+                let code = match error {
+                    JobError::Failed { .. } => ErrorCode::Invalid,
+                    JobError::Lost { .. } => ErrorCode::Unavailable,
+                };
+                status(Details::new(code, error.to_string()))
+            })
+    }
+
+    pub(super) async fn backups_in(&self, repository: Repository) -> Result<Vec<Backup>, Status> {
+        self.on_repository((repository, ""), Action::List(v1::NoParameters {}))
+            .await
+    }
+
+    /// Returns the store, the repository's path and the backup to restore.
+    async fn select(
+        &self,
+        source: &BackupSource,
+        id: &str,
+        at: Option<WallTime>,
+    ) -> Result<(String, String, Backup), Status> {
+        let listed = self.backups_in(source.store.repository(&source.path())).await?;
+        let subject = format!("volume {} in store {}", source.name, source.store.name);
+        let backup = backups::select(&subject, &listed, id, at).map_err(refusal_status)?;
+        Ok((source.store.name.clone(), source.path(), backup.clone()))
+    }
+
+    async fn recover(
+        &self,
+        group: &LostGroup,
+        request: &v1::RecoverVolumesRequest,
+    ) -> Result<String, Status> {
+        let (mut volumes, mut empty) = (Vec::new(), Vec::new());
+        for (name, replica) in &group.volumes {
+            let backup = match replica {
+                Some(_) => {
+                    let source =
+                        backups::source(&self.handle.view(), name, *replica, None).map_err(refusal_status)?;
+                    Some(self.select(&source, "", None).await?)
+                }
+                None => None,
+            };
+            empty.extend(backup.is_none().then_some(name.as_str()));
+            volumes.push(RestoredVolume {
+                name: name.clone(),
+                replica: *replica,
+                source: Some(group.node.clone()),
+                backup,
+            });
+        }
+        if empty.len() == volumes.len() {
+            let hint = format!(
+                "bring the node back, or remove it (shoal node rm {}) to start with an empty volume",
+                group.hostname
+            );
+            return Err(status(
+                Details::new(ErrorCode::NotFound, "there is no backup").with_hint(hint),
+            ));
+        }
+        if !(empty.is_empty() || request.allow_empty) {
+            let details = Details::new(
+                ErrorCode::NotFound,
+                format!("there is no backup of {}", empty.join(", ")),
+            );
+            return Err(status(
+                details.with_hint("--allow-empty restores the others anyway"),
+            ));
+        }
+        let part = format!("{}{:?}", group.node, group.volumes.keys().next());
+        self.start_part(
+            OperationRequest::Restore {
+                volumes,
+                to: request.to.clone(),
+            },
+            &request.request_id,
+            &part,
+        )
+        .await
+    }
+}
+
+/// Adds the result of starting an operation on some volumes to a response. Fails if the request should be repeated.
+fn record<'a>(
+    response: &mut v1::StartedOperations,
+    names: impl Iterator<Item = &'a String>,
+    result: Result<String, Status>,
+) -> Result<(), Status> {
+    let error = match result {
+        Ok(id) => {
+            response.ids.push(id);
+            return Ok(());
+        }
+        Err(error) => error,
+    };
+    let details = error_details(&error);
+    if matches!(details.code(), ErrorCode::NotLeader | ErrorCode::OutcomeUnknown) {
+        return Err(error);
+    }
+    let names = Vec::from_iter(names.map(String::as_str)).join(", ");
+    let hint = if details.hint.is_empty() {
+        String::new()
+    } else {
+        format!("; {}", details.hint)
+    };
+    response
+        .failures
+        .push(format!("{names}: {}{hint}", details.message));
+    Ok(())
+}
+
+#[tonic::async_trait]
+impl Volumes for VolumesService {
+    type ListVolumesStream = BoxStream<'static, Result<v1::ListVolumesResponse, Status>>;
+
+    async fn list_volumes(
+        &self,
+        request: Request<v1::ListVolumesRequest>,
+    ) -> RpcResult<Self::ListVolumesStream> {
+        let mut summaries = list::summaries(&self.handle.view());
+        if request.get_ref().sizes {
+            list::add_sizes(&self.runner.jobs(), &mut summaries).await;
+        }
+        let batches = stream::iter(summaries).chunks(BATCH_OBJECTS);
+        Ok(Response::new(
+            batches
+                .map(|volumes| Ok(v1::ListVolumesResponse { volumes }))
+                .boxed(),
+        ))
+    }
+
+    async fn get_volume_settings(
+        &self,
+        request: Request<v1::GetVolumeSettingsRequest>,
+    ) -> RpcResult<v1::GetVolumeSettingsResponse> {
+        let (view, name) = (self.handle.view(), &request.get_ref().name);
+        let record = view.cluster_volume(name);
+        let own = record.and_then(|record| record.policy.as_ref());
+        let effective = own.or_else(|| {
+            backups::policies(&view)
+                .values()
+                .find_map(|of_node| of_node.get(name).copied())
+        });
+        Ok(Response::new(v1::GetVolumeSettingsResponse {
+            policy: own.cloned().map(Into::into),
+            effective_policy: effective.cloned().map(Into::into),
+            hooks: record.map(|record| record.hooks.clone().into()),
+        }))
+    }
+
+    async fn set_volume_settings(
+        &self,
+        request: Request<v1::SetVolumeSettingsRequest>,
+    ) -> RpcResult<v1::SetVolumeSettingsResponse> {
+        let v1::SetVolumeSettingsRequest {
+            name,
+            policy,
+            hooks,
+            request_id,
+        } = request.into_inner();
+        let view = self.handle.view();
+        let is_unknown = policy.is_some() && !view.nodes().any(|node| volumes::has(&view, node, &name));
+        let warning = is_unknown
+            .then(|| format!("no node has a volume named {name} yet; the settings apply once one does"));
+        let change = VolumeChange::Configure {
+            name,
+            policy: policy.map(TryInto::try_into).transpose()?,
+            hooks: hooks.unwrap_or_default().try_into()?,
+        };
+        self.write(Write::ChangeVolumes(change), &request_id).await?;
+        Ok(Response::new(v1::SetVolumeSettingsResponse {
+            warnings: warning.into_iter().collect(),
+        }))
+    }
+
+    async fn forget_volume(
+        &self,
+        request: Request<v1::ForgetVolumeRequest>,
+    ) -> RpcResult<v1::ForgetVolumeResponse> {
+        let v1::ForgetVolumeRequest { name, request_id } = request.into_inner();
+        self.write(Write::ChangeVolumes(VolumeChange::Forget { name }), &request_id)
+            .await?;
+        Ok(Response::new(v1::ForgetVolumeResponse {}))
+    }
+
+    async fn back_up_volumes(
+        &self,
+        request: Request<v1::BackUpVolumesRequest>,
+    ) -> RpcResult<v1::StartedOperations> {
+        let request = request.into_inner();
+        let consistency = request
+            .consistency
+            .map(|_| request.consistency().try_into())
+            .transpose()?;
+        let backup = OperationRequest::Backup {
+            names: request.names.into_iter().collect(),
+            node: request.node,
+            store: request.store,
+            consistency,
+        };
+        self.start(backup, &request.request_id).await
+    }
+
+    async fn restore_volumes(
+        &self,
+        request: Request<v1::RestoreVolumesRequest>,
+    ) -> RpcResult<v1::StartedOperations> {
+        let request = request.into_inner();
+        if request.names.len() != 1 && (request.new_name.is_some() || !request.backup.is_empty()) {
+            return Err(Malformed::new(
+                "names",
+                "expected one volume, since a new name or a backup's id is given",
+            )
+            .into());
+        }
+        let mut volumes = Vec::new();
+        for name in &request.names {
+            let source = backups::source(
+                &self.handle.view(),
+                name,
+                request.replica,
+                request.store.as_deref(),
+            )
+            .map_err(refusal_status)?;
+            volumes.push(RestoredVolume {
+                name: request.new_name.clone().unwrap_or_else(|| name.clone()),
+                replica: request.new_name.is_none().then_some(source.replica),
+                source: None,
+                backup: Some(
+                    self.select(&source, &request.backup, request.at.map(WallTime))
+                        .await?,
+                ),
+            });
+        }
+        self.start(
+            OperationRequest::Restore {
+                volumes,
+                to: request.node,
+            },
+            &request.request_id,
+        )
+        .await
+    }
+
+    async fn recover_volumes(
+        &self,
+        request: Request<v1::RecoverVolumesRequest>,
+    ) -> RpcResult<v1::StartedOperations> {
+        let (request, mut response) = (request.into_inner(), v1::StartedOperations::default());
+        for group in
+            backups::lost_groups(&self.handle.view(), request.node.as_deref()).map_err(refusal_status)?
+        {
+            record(
+                &mut response,
+                group.volumes.keys(),
+                self.recover(&group, &request).await,
+            )?;
+        }
+        Ok(Response::new(response))
+    }
+
+    async fn move_volumes(
+        &self,
+        request: Request<v1::MoveVolumesRequest>,
+    ) -> RpcResult<v1::StartedOperations> {
+        let v1::MoveVolumesRequest {
+            names,
+            from,
+            to,
+            request_id,
+        } = request.into_inner();
+        let Some(node) = from.as_deref().filter(|_| names.is_empty()) else {
+            return self
+                .start(
+                    OperationRequest::Move {
+                        names: names.into_iter().collect(),
+                        from,
+                        to,
+                    },
+                    &request_id,
+                )
+                .await;
+        };
+        let (view, mut response) = (self.handle.view(), v1::StartedOperations::default());
+        let node = &resolve::node(&view, node).map_err(refusal_status)?.id;
+        for names in usage::pinning_groups(&view, node) {
+            let request = OperationRequest::Move {
+                names: names.clone(),
+                from: from.clone(),
+                to: to.clone(),
+            };
+            let result = self
+                .start_part(request, &request_id, names.first().map_or("", String::as_str))
+                .await;
+            record(&mut response, names.iter(), result)?;
+        }
+        Ok(Response::new(response))
+    }
+
+    async fn await_operation(
+        &self,
+        request: Request<v1::AwaitOperationRequest>,
+    ) -> RpcResult<v1::AwaitOperationResponse> {
+        let id: OperationId = request
+            .get_ref()
+            .id
+            .parse()
+            .map_err(|error| Malformed::new("id", error))?;
+        let step = |view: &shoal_core::store::StoreView| {
+            view.volume_operation(&id)
+                .filter(|it| !it.is_finished())
+                .map(|it| it.step)
+        };
+        let (jobs, before) = (self.runner.jobs(), step(&self.handle.view()));
+        // The client calls again if the operation is still running.
+        drop(
+            timeout(
+                AWAIT_TIMEOUT,
+                jobs.until(|view| before.is_none() || step(view) != before),
+            )
+            .await,
+        );
+        let (view, progress) = (self.handle.view(), self.runner.progress(&id));
+        let operation = view.volume_operation(&id).ok_or_else(|| {
+            let details = Details::new(
+                ErrorCode::NotFound,
+                format!("operation {id} has ended, and its result is no longer stored"),
+            );
+            status(details.with_hint("see `shoal volume ls --cluster` and `shoal events`"))
+        })?;
+        Ok(Response::new(v1::AwaitOperationResponse {
+            hostname: host_name(&view, &operation.node),
+            operation: Some(operation.as_ref().clone().into()),
+            done: progress.done,
+            total: progress.total,
+            remaining: progress.remaining,
+        }))
+    }
+
+    async fn cancel_operations(
+        &self,
+        request: Request<v1::CancelOperationsRequest>,
+    ) -> RpcResult<v1::CancelOperationsResponse> {
+        let v1::CancelOperationsRequest { volume, request_id } = request.into_inner();
+        self.write(
+            Write::ChangeVolumes(VolumeChange::Cancel { name: volume }),
+            &request_id,
+        )
+        .await?;
+        Ok(Response::new(v1::CancelOperationsResponse {}))
+    }
+}

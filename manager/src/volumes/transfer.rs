@@ -1,0 +1,127 @@
+//! The steps of a restore or move: stage a copy on the target, stop the tasks, and install the copy.
+//!
+//! The data of a move passes through the leader, so the two nodes need no connection to each other.
+
+use super::{
+    jobs::{JobCall, JobError, JobInput},
+    operation::{Attempt, AttemptError},
+};
+use shoal_api::v1::{self, data_job::Action, data_job_event::Event, data_job_request::Request};
+use shoal_core::{
+    model::{NodeId, NodeState, OperationKind, OperationStep},
+    store::StoreView,
+    volumes,
+};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long a node may take to report a volume that it has installed.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl Attempt<'_> {
+    pub(super) async fn replace(&self) -> Result<(), AttemptError> {
+        let source = self
+            .operation
+            .volumes
+            .iter()
+            .find_map(|volume| volume.source.as_ref());
+        if self.operation.step != OperationStep::Installing {
+            match source.filter(|_| self.operation.kind == OperationKind::Move) {
+                Some(source) => tokio::select! {
+                    result = self.transfer(source) => result?,
+                    error = self.jobs.node_lost(source) => return Err(error.into()),
+                    error = self.jobs.node_lost(&self.operation.node) => return Err(error.into()),
+                },
+                None => {
+                    self.simple(Action::Restore(v1::NoParameters {})).await?;
+                    self.stop_tasks().await?;
+                }
+            }
+            self.enter(OperationStep::Installing).await?;
+        }
+        self.install(source == Some(&self.operation.node)).await
+    }
+
+    async fn install(&self, is_in_place: bool) -> Result<(), AttemptError> {
+        let node = &self.operation.node;
+        // The node may have replaced only some of its volumes, so the tasks must wait for it to finish.
+        if is_in_place {
+            self.jobs
+                .until(|view| {
+                    view.node(node)
+                        .is_none_or(|node| node.status.state == NodeState::Ready)
+                })
+                .await;
+        }
+        let action = Action::Install(v1::InstallJob {
+            time: self.operation.meta.created_at.0,
+        });
+        let names: Vec<String> = self
+            .job(action.clone())
+            .volumes
+            .into_iter()
+            .map(|volume| volume.name)
+            .collect();
+        match self.simple(action).await {
+            Err(error @ JobError::Lost { .. })
+                if is_in_place && self.runner.handle.view().node(node).is_some() =>
+            {
+                return Err(AttemptError::Interrupted(error.to_string()));
+            }
+            result => drop(result?),
+        }
+        let is_reported = |view: &StoreView| {
+            view.node(node)
+                .is_some_and(|node| names.iter().all(|name| volumes::reports(node, name)))
+        };
+        let reported = timeout(REPORT_TIMEOUT, self.jobs.until(is_reported)).await;
+        reported.or(Err(AttemptError::Failed(
+            "the node did not report the volume; it reports only the first 500 on its own disks".to_owned(),
+        )))
+    }
+
+    async fn transfer(&self, source: &NodeId) -> Result<(), AttemptError> {
+        let mut sender = self
+            .jobs
+            .start(source, self.job(Action::Send(v1::NoParameters {})))
+            .await?;
+        let Event::Descriptions(descriptions) = sender.next().await? else {
+            return Err(AttemptError::Failed(
+                "the source did not describe its volumes".to_owned(),
+            ));
+        };
+        let mut job = self.job(Action::Receive(v1::NoParameters {}));
+        for (volume, description) in job.volumes.iter_mut().zip(descriptions.values) {
+            volume.description = description;
+        }
+        let mut receiver = self.jobs.start(&self.operation.node, job).await?;
+        let (to_sender, to_receiver) = (sender.input.clone(), receiver.input.clone());
+        tokio::try_join!(
+            self.relay(&mut sender, &to_receiver, true),
+            self.relay(&mut receiver, &to_sender, false)
+        )?;
+        Ok(())
+    }
+
+    /// Passes one side's data to the other until its job is done.
+    async fn relay(&self, from: &mut JobCall, to: &JobInput, is_sender: bool) -> Result<(), AttemptError> {
+        let mut has_stopped_tasks = !is_sender;
+        loop {
+            match from.next().await? {
+                Event::Data(bytes) => to.send(Request::Data(bytes)).await,
+                Event::Progress(progress) if is_sender => self.report(progress),
+                Event::Ready(remaining) if is_sender => {
+                    self.quiesce(&from.input, remaining).await?;
+                    has_stopped_tasks = true;
+                }
+                Event::Done(_) if has_stopped_tasks => return Ok(()),
+                Event::Done(_) => {
+                    return Err(AttemptError::Failed(
+                        "the source ended before its last pass".to_owned(),
+                    ));
+                }
+                _ => {}
+            }
+        }
+    }
+}
