@@ -22,7 +22,7 @@ use crate::{
 use copies::Copies;
 use rustic_core::{BackupOptions, jiff::Timestamp, repofile::SnapshotFile};
 use shoal_core::model::Backup;
-use shoal_data_protocol::{BackupJob, BackupSource, Event};
+use shoal_data_protocol::{BackupJob, BackupSource, Command, Event};
 use source::{Content, Source};
 use std::sync::Arc;
 
@@ -44,6 +44,7 @@ pub(crate) fn run(job: &BackupJob, control: &Control) -> Result<Vec<Backup>> {
         time = Timestamp::now();
         round(Phase::Quiesced)?;
         control.emit(Event::Captured);
+        control.expect(Command::Commit)?;
     } else {
         round(Phase::Live)?;
     }

@@ -45,9 +45,8 @@ pub(crate) fn serve(run: fn(Job, &Control) -> Result<Outcome>) -> io::Result<Exi
         commands,
     };
     thread::spawn(move || {
-        if let Ok(command) = read_message(&mut lines) {
+        while let Ok(command) = read_message(&mut lines) {
             forward.send(command).unwrap_or_default();
-            drop(io::copy(&mut lines, &mut io::sink()));
         }
         drop(notices.send(Notice::Closed));
     });
@@ -86,8 +85,14 @@ impl Control {
     /// Emits [`Event::Ready`] and waits until nothing writes to the directories.
     pub(crate) fn quiesce(&self, remaining: u64) -> Result<()> {
         self.emit(Event::Ready { remaining });
-        let Command::Quiesced = self.commands.recv().or(Err(Error::Cancelled))?;
-        Ok(())
+        self.expect(Command::Quiesced)
+    }
+
+    /// Waits for the next command, and fails if it is another one.
+    pub(crate) fn expect(&self, command: Command) -> Result<()> {
+        (self.commands.recv() == Ok(command))
+            .then_some(())
+            .ok_or(Error::Cancelled)
     }
 
     /// Returns a function with which another thread fails the job and ends the process.

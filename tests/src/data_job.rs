@@ -62,7 +62,10 @@ impl DataJob {
     }
 
     pub fn quiesce(&mut self) -> Result<()> {
-        self.send(&json!("Quiesced"))
+        self.send(&json!("Quiesced"))?;
+        // A backup reads this after its last pass. A job that does not may have exited by now.
+        drop(self.send(&json!("Commit")));
+        Ok(())
     }
 
     /// Returns the bytes that the process has read from files so far. It works after the process has exited too.
