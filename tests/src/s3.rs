@@ -13,6 +13,7 @@ use std::{
 use tempfile::TempDir;
 
 const PORT: u16 = 8333;
+const TLS_PORT: u16 = 8443;
 
 #[derive(Debug)]
 pub struct S3Server {
@@ -60,6 +61,15 @@ impl S3Server {
         });
         let config = json!({ "identities": [identity] });
         fs::write(dir.path().join("s3.json"), config.to_string())?;
+        let files = dir.path().display();
+        net.run(
+            "openssl",
+            &format!(
+                "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=s3 \
+                 -addext subjectAltName=IP:{ip} -addext basicConstraints=CA:FALSE \
+                 -keyout {files}/key.pem -out {files}/cert.pem"
+            ),
+        )?;
         let mut server = Self {
             process: None,
             net: net.try_clone()?,
@@ -75,6 +85,12 @@ impl S3Server {
     /// Returns the URL for `--endpoint`.
     pub fn endpoint(&self) -> String {
         format!("http://{}:{PORT}", self.ip)
+    }
+
+    /// Returns the URL for HTTPS, and the self-signed certificate that a client must trust, in PEM.
+    pub fn tls_endpoint(&self) -> Result<(String, String)> {
+        let certificate = fs::read_to_string(self.dir.path().join("cert.pem"))?;
+        Ok((format!("https://{}:{TLS_PORT}", self.ip), certificate))
     }
 
     /// Returns the URL of a store at `prefix` in the bucket.
@@ -119,8 +135,9 @@ impl S3Server {
     fn spawn(&mut self) -> Result<()> {
         let program = client("seaweedfs/bin/weed", "weed");
         let log = File::create(self.log())?;
-        // seaweedfs creates sockets with fixed names in /tmp. The master's state is kept there too, because a
-        // master with an old state accepts no writes for a quarter of a minute.
+        // Without its old Raft state, the master needs no election.
+        drop(fs::remove_dir_all(self.dir.path().join("m9333")));
+        // seaweedfs creates sockets with fixed names in /tmp.
         let mut command = Command::new("unshare");
         command
             .args([
@@ -131,11 +148,13 @@ impl S3Server {
                 "sh",
             ])
             .arg(program.canonicalize().unwrap_or(program))
-            .args(["server", "-dir=.", "-master.dir=/tmp", "-master.peers=none"])
+            .args(["server", "-dir=.", "-master.peers=none"])
             .args(["-master.telemetry=false", "-master.volumeSizeLimitMB=1024"])
             .args(["-volume.max=100", "-volume.minFreeSpace=0"])
             .args(["-s3", "-s3.config=s3.json", "-s3.port.iceberg=0"])
             .args([format!("-ip={}", self.ip), format!("-s3.port={PORT}")])
+            .args(["-s3.cert.file=cert.pem", "-s3.key.file=key.pem"])
+            .arg(format!("-s3.port.https={TLS_PORT}"))
             .env_clear()
             .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")
             .current_dir(self.dir.path())

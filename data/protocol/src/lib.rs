@@ -22,7 +22,8 @@ pub enum Job {
     /// Backs up directories at one instant. Results in [`Outcome::Backups`], in the order of the sources.
     Backup(BackupJob),
     /// Creates the directory `target` with the content, owner and mode of the one that was backed up, and
-    /// syncs it. Results in [`Outcome::Restored`].
+    /// syncs it. Results in [`Outcome::Restored`]. The parent of `target` must exist. A failure removes `target`,
+    /// but a killed process leaves it incomplete; the same holds for `Receive`.
     Restore {
         repository: Repository,
         /// A full snapshot id.

@@ -2,7 +2,7 @@
 
 use crate::{
     files::{describe, expect_tree, populate},
-    store::{PASSWORD, REPOSITORY, Store, capture, fails},
+    store::{PASSWORD, REPOSITORY, Store, backups, capture, fails},
 };
 use anyhow::Result;
 use shoal_core::model::{S3Bucket, SecretText, StoreLocation};
@@ -50,9 +50,15 @@ fn a_bucket_stores_backups_and_its_failures_are_distinguished() -> Result<()> {
         store.location = StoreLocation::S3(bucket);
         fails(store.init(), message)?;
     }
-    store.location = StoreLocation::S3(bucket(&server));
+    let (mut secure, certificate) = (bucket(&server), server.tls_endpoint()?);
+    secure.endpoint = certificate.0;
+    store.location = StoreLocation::S3(secure.clone());
+    fails(store.init(), "invalid peer certificate")?;
+    secure.ca_certificates = certificate.1;
+    store.location = StoreLocation::S3(secure);
     fails(store.list(), "has vanished")?;
     store.init()?;
+    store.location = StoreLocation::S3(bucket(&server));
     populate(&store.path("volume"))?;
     let first = store.backup_live()?;
 
@@ -63,7 +69,7 @@ fn a_bucket_stores_backups_and_its_failures_are_distinguished() -> Result<()> {
     job.quiesce()?;
     job.expect("Captured")?;
     server.restart()?;
-    let second = crate::store::backups(&mut job)?.remove(0);
+    let second = backups(&mut job)?.remove(0);
     store.run(&Job::Remove {
         repository: store.repository(REPOSITORY),
         backup: first.id,
