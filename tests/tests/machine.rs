@@ -150,6 +150,7 @@ fn client_and_daemon_report_missing_privileges() -> Result<()> {
         "shoald",
         "shoal-net",
         "shoal-docker",
+        "shoal-data",
         "shoal-shim",
         "shoal-spawn",
     ] {

@@ -17,10 +17,11 @@ use std::{
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/package");
 
-const FILES: [&str; 15] = [
+const FILES: [&str; 16] = [
     "usr/bin/shoal",
     "usr/bin/shoald",
     "usr/lib/systemd/system/shoald.service",
+    "usr/libexec/shoal/shoal-data",
     "usr/libexec/shoal/shoal-docker",
     "usr/libexec/shoal/shoal-net",
     "usr/libexec/shoal/shoal-shim",
