@@ -107,9 +107,9 @@ fuzz: setup
 test-upgrade: setup
 	$(CARGO) xtask upgrade
 
-# Measures Shoal beside runc, etcd and wireguard-go, and rewrites docs/benchmarks.md.
+# Measures Shoal beside runc, etcd, wireguard-go, restic and rsync, and rewrites docs/benchmarks.md.
 bench:
-	@scripts/setup python3-pip runc etcd-server wireguard-go wireguard-tools
+	@scripts/setup python3-pip runc etcd-server wireguard-go wireguard-tools rsync
 	$(CARGO) xtask clients
 	PATH="$$PATH:$(CURDIR)/target/clients/docker/usr/bin" $(CARGO) xtask bench
 

@@ -12,6 +12,7 @@ use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
 use std::{fs, path::Path};
 
+mod backups;
 mod clients;
 mod cluster;
 mod containers;
@@ -67,6 +68,7 @@ enum Benchmark {
     Tables,
     Fleet,
     Rounds,
+    Backups,
     Placements,
     Sessions,
 }
@@ -88,10 +90,17 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
     if benchmarks.contains(&Benchmark::Writes) {
         hosts::require_etcd()?;
     }
-    let dist = build::run(&BuildArgs {
-        dev: args.dev,
-        ..BuildArgs::default()
-    })?;
+    if benchmarks.contains(&Benchmark::Backups) {
+        backups::require_rsync()?;
+    }
+    let dist = if benchmarks == [Benchmark::Backups] && !args.dev {
+        build::data_program()?
+    } else {
+        build::run(&BuildArgs {
+            dev: args.dev,
+            ..BuildArgs::default()
+        })?
+    };
     image::run()?;
     let mut report = Report::new()?;
     for benchmark in benchmarks {
@@ -142,6 +151,7 @@ impl Benchmark {
             Self::Tables => "Large network tables on one node",
             Self::Fleet => "Three managers and a fleet of light-weight workers",
             Self::Rounds => "Memory and disk over time",
+            Self::Backups => "Backups and moves of a database",
             Self::Placements | Self::Sessions => "Simulation, without network or disk",
         }
     }
@@ -157,6 +167,7 @@ impl Benchmark {
             Self::Tables => tables::measure(dist, report).context("tables"),
             Self::Memory => memory::measure(dist, report).context("memory"),
             Self::Rounds => rounds::measure(dist, report).context("rounds"),
+            Self::Backups => backups::measure(dist, report).context("backups and moves"),
             Self::Start => cluster::measure_start(dist, report).context("start"),
             Self::Placements => simulated::measure(report).context("placements"),
             Self::Sessions => simulated::measure_sessions(report).context("sessions"),

@@ -96,6 +96,12 @@ pub(crate) fn run(args: &BuildArgs) -> Result<PathBuf> {
     Ok(dist)
 }
 
+/// Builds only an optimised `shoal-data`, and returns its directory.
+pub(crate) fn data_program() -> Result<PathBuf> {
+    run_command(cargo(["build", "--release", "--package", "shoal-data"]))?;
+    Ok(root().join("target/release"))
+}
+
 /// Builds the demo's server statically, so that its image holds one file.
 pub(crate) fn build_hello(arch: Arch) -> Result<PathBuf> {
     // Disable link-time optimisation: optimising the standard library would take most of the build time.
