@@ -28,10 +28,11 @@ const REDACTED: [&str; 12] = [
     ".shoal.v1.UpdatePayloadRequest",
 ];
 
-const FILES: [&str; 21] = [
+const FILES: [&str; 22] = [
     "access",
     "bootstrap",
     "ca",
+    "cluster_backup",
     "containers",
     "control",
     "data_jobs",

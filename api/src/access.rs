@@ -52,6 +52,9 @@ pub fn route(path: &str) -> Option<Route> {
 /// omit it.
 pub const FIRST_TRY: &str = "shoal-first-try";
 
+/// Metadata key that marks the responses to list requests while the cluster is on hold after a restore.
+pub const ON_HOLD: &str = "shoal-on-hold";
+
 /// Paths of the RPCs that take a request ID, each with the number of that field.
 static REQUEST_IDS: &[(&str, u32)] = include!(concat!(env!("OUT_DIR"), "/request_ids.rs"));
 

@@ -6,7 +6,7 @@
 use crate::{
     args::Arguments,
     commands::{container, network, node, payload, service, stack, user},
-    connect::{Connection, HostArgs},
+    connect::{Connection, HostArgs, hold_notice},
     response::rpc_error,
     view,
 };
@@ -78,6 +78,7 @@ fn lookup_names(of: Names) -> Result<Vec<(String, String)>> {
         .enable_all()
         .build()?;
     let lookup = async {
+        hold_notice::silence();
         let connection = Connection::open(&host).await?;
         fetch_names(&connection, of).await
     };

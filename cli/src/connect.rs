@@ -4,6 +4,7 @@
 //! `context use`, and the local socket (of the installed daemon, or else of `dev up`). Unix sockets need no
 //! certificate; TCP uses mutual TLS.
 
+pub(crate) mod hold_notice;
 mod remote;
 mod slow_notice;
 mod tls;
@@ -20,10 +21,10 @@ use shoal_api::{
     limits::MAX_MESSAGE_BYTES,
     v1::{
         backups_client::BackupsClient, bootstrap_client::BootstrapClient, ca_client::CaClient,
-        containers_client::ContainersClient, control_client::ControlClient, exec_client::ExecClient,
-        images_client::ImagesClient, local_client::LocalClient, logs_client::LogsClient,
-        payloads_client::PayloadsClient, users_client::UsersClient, volumes_client::VolumesClient,
-        watch_client::WatchClient,
+        cluster_backups_client::ClusterBackupsClient, containers_client::ContainersClient,
+        control_client::ControlClient, exec_client::ExecClient, images_client::ImagesClient,
+        local_client::LocalClient, logs_client::LogsClient, payloads_client::PayloadsClient,
+        users_client::UsersClient, volumes_client::VolumesClient, watch_client::WatchClient,
     },
 };
 use slow_notice::SlowNotice;
@@ -211,9 +212,12 @@ impl Service<Request<Body>> for Transport {
             Self::Socket(channel) => {
                 // Requests on a socket are never retried.
                 let response = channel.call(mark_first_try(request));
-                Box::pin(async move { Ok(response.await?) })
+                Box::pin(async move { Ok(hold_notice::check(response.await?)) })
             }
-            Self::Remote(remote) => remote.call(request),
+            Self::Remote(remote) => {
+                let response = remote.call(request);
+                Box::pin(async move { response.await.map(hold_notice::check) })
+            }
         }
     }
 }
@@ -288,6 +292,10 @@ impl Connection {
 
     pub(crate) fn control(&self) -> ControlClient<ClientChannel> {
         ControlClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    pub(crate) fn cluster_backups(&self) -> ClusterBackupsClient<ClientChannel> {
+        ClusterBackupsClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
     pub(crate) fn containers(&self) -> ContainersClient<ClientChannel> {

@@ -34,7 +34,7 @@ pub use backup::{
     Repository, Retention, S3Bucket, SecretText, StackBackups, StoreLocation,
 };
 pub use bytes::Bytes;
-pub use cluster::{Cluster, ClusterSpec, ClusterStatus, ExternalCa, IMPLICIT_LABEL, JoinTokens};
+pub use cluster::{Cluster, ClusterSpec, ClusterStatus, ExternalCa, Hold, IMPLICIT_LABEL, JoinTokens};
 pub use container::{
     AWAITS_CLIENT, BindRecursive, BlockIo, ContainerSpec, Device, DeviceIo, DnsSpec, HealthCheck, HealthTest,
     Hook, IpcMode, Limits, LogSpec, Mount, MountSource, NetworkMode, Propagation, Ulimit, VolumeDriver,

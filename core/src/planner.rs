@@ -73,6 +73,8 @@ pub struct Planner {
     sessions: SessionInputs,
     /// The heartbeat period according to the latest view.
     period: Duration,
+    /// Whether the cluster is on hold. Only the nodes' states and reports are then stored.
+    is_on_hold: bool,
 }
 
 impl Planner {
@@ -93,6 +95,7 @@ impl Planner {
     /// plans were never acknowledged, so workers resend them.
     pub fn replan(&mut self, view: &StoreView, now: Timestamp) {
         self.period = heartbeat_period(view);
+        self.is_on_hold = view.is_on_hold();
         self.sessions.requeue(view);
         self.liveness.requeue(watched_nodes(view), now);
         self.applied_tables.begin_round(view, now);
@@ -114,6 +117,9 @@ impl Planner {
         for event in events {
             self.dirty.observe(view, event, &mut self.scheduler);
             self.moved_managers.observe(view, event);
+        }
+        if self.is_on_hold != view.is_on_hold() {
+            self.replan(view, view.now());
         }
         self.period = heartbeat_period(view);
     }
@@ -139,7 +145,7 @@ impl Planner {
     }
 
     pub fn has_work(&self) -> bool {
-        self.dirty.has_work() || self.scheduler.has_work() || self.sessions.has_work()
+        self.sessions.has_work() || (!self.is_on_hold && (self.dirty.has_work() || self.scheduler.has_work()))
     }
 
     /// Returns when the next turn is due even if nothing changes.
@@ -179,7 +185,7 @@ impl Planner {
         self.mark_touched(&mut draft, ChangeSource::Other);
         self.dirty.fire(ctx.now);
         let mut left = ctx.budget.saturating_sub(used);
-        while left > 0 {
+        while left > 0 && !self.is_on_hold {
             let used = self.step(&mut draft, left, batch);
             if used == 0 {
                 break;

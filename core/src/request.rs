@@ -8,6 +8,7 @@
 mod as_node;
 mod backup_store;
 mod cluster;
+mod cluster_backup;
 mod container;
 pub(crate) mod endpoint;
 mod formats;
@@ -43,7 +44,9 @@ use crate::{
     transfer::NodeContainers,
 };
 pub use backup_store::StoreChange;
+pub(crate) use cluster::new_unlock_key;
 pub use cluster::{UNLOCK_KEY_DIGITS, UNLOCK_KEY_PREFIX, upgrade};
+pub use cluster_backup::{BackupReport, on_hold};
 pub use container::{ContainerChange, ContainerUpdate};
 pub use pause::UpdateTarget;
 use service::ServiceUpdate;
@@ -161,6 +164,13 @@ pub enum Request {
         version: Version,
         spec: ClusterSpec,
     },
+    /// Records a result of the cluster's backups to a store.
+    RecordClusterBackup {
+        store: String,
+        report: BackupReport,
+    },
+    /// Ends the hold after a restore.
+    ResumeCluster,
     /// The first entry of a cluster, which creates the cluster object and its first node.
     Bootstrap {
         cluster: Box<Cluster>,
@@ -312,6 +322,7 @@ pub fn plan(
     request: &Request,
     ctx: &mut RequestContext<'_>,
 ) -> Result<(Vec<Change>, Response), Rejection> {
+    cluster_backup::check_hold(view, request)?;
     let mut tx = Transaction::new(view, ctx);
     let response = write(&mut tx, request)?;
     let version = tx.version;
@@ -383,6 +394,8 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Reject
         } => node::update(tx, reference, *version, spec),
         Request::RemoveNode { reference, force } => node::remove(tx, reference, *force),
         Request::UpdateCluster { version, spec } => cluster::update(tx, *version, spec),
+        Request::RecordClusterBackup { store, report } => cluster_backup::record(tx, store, report),
+        Request::ResumeCluster => cluster_backup::resume(tx),
         Request::Bootstrap { cluster, node } => cluster::bootstrap(tx, cluster, node),
         Request::AddNode {
             node,

@@ -32,6 +32,9 @@ mod powers;
 #[path = "planning/properties.rs"]
 mod properties;
 #[cfg(test)]
+#[path = "planning/restore.rs"]
+mod restore;
+#[cfg(test)]
 #[path = "planning/resuming.rs"]
 mod resuming;
 #[cfg(test)]

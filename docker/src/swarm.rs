@@ -268,6 +268,7 @@ async fn update_spec(
             version,
             spec: Some(spec),
             request_id: request_id(),
+            remove_backup: false,
         };
         app.shoald.control().update_cluster(rpc).await?;
     }

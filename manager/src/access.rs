@@ -287,11 +287,7 @@ impl AccessGuard {
             check_admin(view, identity)?;
             return Ok(&[Access::Admin]);
         };
-        let Some(node) = view.node(id) else {
-            let message = format!("node {id} does not belong to this cluster (any more)");
-            let details = Details::new(ErrorCode::Forbidden, message).with_hint("join it again");
-            return Err(Box::new(details));
-        };
+        let node = view.node(id).ok_or_else(|| Box::new(unknown_node(view, id)))?;
         Ok(match (role, node.spec.role) {
             (Role::Manager, Role::Manager) => MANAGER_RIGHTS,
             (Role::Worker, _) | (Role::Manager, Role::Worker) => WORKER_RIGHTS,
@@ -309,6 +305,20 @@ const MANAGER_RIGHTS: &[Access] = &[Access::Worker, Access::Owner, Access::Manag
 pub(crate) fn is_removed(view: &StoreView, node: &NodeId) -> bool {
     let cluster = view.cluster();
     cluster.is_some_and(|cluster| cluster.status.removed_nodes.contains_key(node))
+}
+
+/// Returns the error for a node that the store lacks. A node stops its tasks when it gets `Forbidden`, which must not
+/// happen while a restored cluster is on hold.
+fn unknown_node(view: &StoreView, id: &NodeId) -> Details {
+    if view.is_on_hold() && !is_removed(view, id) {
+        let message =
+            format!("node {id} joined after the restored backup was made, so the cluster does not have it");
+        let hint = "run `shoal cluster leave --force` on it, which ends its tasks and keeps its volumes, and join it \
+             with a token";
+        return Details::new(ErrorCode::Busy, message).with_hint(hint);
+    }
+    let message = format!("node {id} does not belong to this cluster (any more)");
+    Details::new(ErrorCode::Forbidden, message).with_hint("join it again")
 }
 
 fn forbidden(path: &str, peer: &Peer, allow: &[Access]) -> Details {

@@ -156,6 +156,14 @@ pub(crate) fn is_empty(dir: &Path) -> io::Result<bool> {
     }
 }
 
+/// Fails if the directory has a manager's data.
+pub(crate) fn check_empty(dir: &Path) -> Result<(), BootstrapError> {
+    match is_empty(dir).map_err(io_error("read", dir))? {
+        true => Ok(()),
+        false => Err(BootstrapError::Occupied { path: dir.to_owned() }),
+    }
+}
+
 /// Creates an empty staging directory next to `dir`.
 pub(crate) fn create_staging_dir(dir: &Path) -> Result<PathBuf, BootstrapError> {
     let dir = staging_dir(dir);
@@ -170,9 +178,7 @@ pub(crate) fn create_staging_dir(dir: &Path) -> Result<PathBuf, BootstrapError> 
 
 /// Bootstraps a single-node cluster. Nothing outside `<dir>.founding` is modified.
 pub async fn bootstrap(config: BootstrapConfig) -> Result<BootstrappedCluster, BootstrapError> {
-    if !is_empty(&config.dir).map_err(io_error("read", &config.dir))? {
-        return Err(BootstrapError::Occupied { path: config.dir });
-    }
+    check_empty(&config.dir)?;
     let pools = config.pools.choose(&config.routes, random_bits()?)?;
 
     let mut ids = IdGen::new(rand::random());
@@ -205,12 +211,10 @@ pub async fn bootstrap(config: BootstrapConfig) -> Result<BootstrappedCluster, B
                     worker: new_secret(&mut ids),
                     manager: new_secret(&mut ids),
                 },
-                unlock_key: String::new(),
-                epoch: 0,
-                removed_nodes: std::collections::BTreeMap::new(),
+                ..ClusterStatus::default()
             },
         }),
-        node: Box::new(first_node(&node, &member, &config)),
+        node: Box::new(first_node(&node, &member, &config.address, config.availability)),
     };
     let import = (!config.containers.is_empty()).then(|| Request::AsNode {
         node: node.clone(),
@@ -263,14 +267,19 @@ fn random_bits() -> Result<[u8; 5], BootstrapError> {
     Ok(bits)
 }
 
-fn first_node(id: &NodeId, member: &MemberInfo, config: &BootstrapConfig) -> Node {
+pub(crate) fn first_node(
+    id: &NodeId,
+    member: &MemberInfo,
+    address: &str,
+    availability: Availability,
+) -> Node {
     Node {
         id: id.clone(),
         meta: Meta::default(),
         spec: NodeSpec {
             labels: Labels::new(),
             role: Role::Manager,
-            availability: config.availability,
+            availability,
         },
         description: None,
         status: NodeStatus {
@@ -281,7 +290,7 @@ fn first_node(id: &NodeId, member: &MemberInfo, config: &BootstrapConfig) -> Nod
         },
         manager: Some(ManagerStatus {
             raft_id: member.raft_id,
-            address: config.address.clone(),
+            address: address.to_owned(),
             entry_version: ENTRY_VERSION,
         }),
         key_digest: None,

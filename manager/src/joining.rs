@@ -20,14 +20,7 @@ pub fn prepare_joining(
     cluster_key: &[u8],
     credentials: &Credentials,
 ) -> Result<u64, BootstrapError> {
-    let empty = bootstrap::is_empty(dir).map_err(|source| BootstrapError::Io {
-        action: "read",
-        path: dir.to_owned(),
-        source,
-    })?;
-    if !empty {
-        return Err(BootstrapError::Occupied { path: dir.to_owned() });
-    }
+    bootstrap::check_empty(dir)?;
     let staging = bootstrap::create_staging_dir(dir)?;
     let member = MemberInfo {
         version: MEMBER_VERSION,

@@ -5,6 +5,7 @@
 
 pub mod access;
 pub mod authority;
+pub mod backup;
 pub mod bootstrap;
 pub mod crash;
 mod dedicated;
@@ -16,6 +17,7 @@ mod membership;
 mod node_events;
 pub mod recover;
 pub mod resolver;
+pub mod restore;
 mod routing;
 pub mod server;
 pub mod services;

@@ -14,16 +14,17 @@ pub(crate) use open::{open, own_identity};
 use crate::{
     access::{AccessGuard, guarded},
     authority::CertificateAuthority,
+    backup::{self, ClusterBackups, ImageCollector},
     bootstrap::{self, BootstrapConfig, BootstrapError, BootstrappedCluster},
     dedicated::DedicatedThread,
     driver::{self, DriverConfig, DriverExit, DriverHandle},
-    images::retain_project_files,
+    images::{ImageFinder, retain_project_files},
     membership::{Announcer, Discovery, MembershipReconciler},
     resolver::ImageResolver,
     routing::{LeaderRouter, NodeRouter, RelayReceiver, Router},
     server::{self, Connection},
     services::{control::ManagerInfo, dispatcher::sync_roster},
-    storage::StorageError,
+    storage::{ClusterKey, StorageError},
     streams::{PeerManagers, StreamBroker},
     transport::{ManagerAddresses, Outbox, RAFT_PROTOCOL, Transport},
     volumes::VolumeRunner,
@@ -173,14 +174,13 @@ impl Manager {
             outbox: outbox.clone(),
         })?;
         let components = Components::new((cluster, raft_id), &node, handle, managers, &shutdown);
+        let backups = components.backups(&config, opened.cluster_key, &resolver);
+        let backup_schedule = backups.clone().run_schedule();
         components.discovery.set_candidates(config.managers);
         let (roster, roster_rx) = watch::channel(());
         let deps = ServiceDeps {
-            authority: CertificateAuthority::new(
-                components.handle.clone(),
-                opened.cluster_key,
-                Arc::clone(&config.live),
-            ),
+            authority: backups.authority.clone(),
+            backups,
             resolver,
             facts: ManagerInfo {
                 node: node.clone(),
@@ -209,6 +209,7 @@ impl Manager {
             shutdown.clone(),
         );
         tasks.spawn(raft_thread.run(raft));
+        tasks.spawn(backup_schedule);
         Ok(Self {
             components,
             routes,
@@ -388,6 +389,24 @@ impl Components {
         tasks.spawn(self.volumes.clone().run());
         tasks.spawn(retain_project_files(self.handle.clone(), self.nodes.clone()));
         tasks
+    }
+
+    fn backups(
+        &self,
+        config: &ManagerConfig,
+        key: ClusterKey,
+        resolver: &Arc<dyn ImageResolver>,
+    ) -> ClusterBackups {
+        let finder = ImageFinder::new(self.handle.clone(), self.nodes.clone());
+        ClusterBackups {
+            handle: self.handle.clone(),
+            authority: CertificateAuthority::new(self.handle.clone(), key, Arc::clone(&config.live)),
+            images: ImageCollector::new(finder, self.nodes.clone(), Arc::clone(resolver)),
+            program: config.data_program.clone(),
+            node: self.nodes.own().clone(),
+            staging_root: backup::staging_root(&config.dir),
+            store_lock: Arc::default(),
+        }
     }
 
     fn transport(&self) -> Transport {

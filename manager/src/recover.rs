@@ -211,7 +211,7 @@ fn demote_other_managers(
     Ok((changed, demoted))
 }
 
-fn write_snapshot(storage: &mut Storage, snapshot: &SavedSnapshot) -> Result<(), StorageError> {
+pub(crate) fn write_snapshot(storage: &mut Storage, snapshot: &SavedSnapshot) -> Result<(), StorageError> {
     storage.save_snapshot(snapshot)?;
     storage.write(&[PersistBatch {
         hard_state: Some(HardState {

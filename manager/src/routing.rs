@@ -21,7 +21,7 @@ use http_body::Body as HttpBody;
 pub(crate) use leader::LeaderRouter;
 pub(crate) use node::{NodeRouter, connect_to_node};
 pub(crate) use relay::RelayReceiver;
-use shoal_api::access::{Route, route};
+use shoal_api::access::{ON_HOLD, Route, route};
 use std::{
     convert::Infallible,
     future::Future,
@@ -77,6 +77,7 @@ impl Router {
         }
         let wants_managers = path.starts_with("/shoal.v1.Control/")
             && caller.is_some_and(|caller| !matches!(caller.peer, Peer::Socket { .. }));
+        let reports_hold = path.starts_with("/shoal.v1.Control/List");
         let forwarded = caller.is_some_and(|caller| caller.via.is_some());
         let mut response = match route(path) {
             Some(Route::Leader) if !forwarded => self.0.leader.route(inner, request).await,
@@ -89,6 +90,11 @@ impl Router {
         };
         if wants_managers && let Some(managers) = self.managers_header() {
             response.headers_mut().insert(MANAGERS_HEADER, managers);
+        }
+        if reports_hold && self.0.handle.view().is_on_hold() {
+            response
+                .headers_mut()
+                .insert(ON_HOLD, HeaderValue::from_static("true"));
         }
         response
     }

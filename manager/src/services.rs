@@ -5,6 +5,7 @@
 
 mod backups;
 pub mod ca;
+pub(crate) mod cluster_backups;
 pub(crate) mod containers;
 pub mod control;
 pub mod dispatcher;

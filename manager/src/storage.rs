@@ -15,6 +15,7 @@ mod snapshot_files;
 mod tests;
 
 pub use disk_space::DiskSpace;
+pub(crate) use disk_space::free_bytes;
 pub use error::StorageError;
 pub use log_store::LogStore;
 pub use sealing::{ClusterKey, StorageOwner, WrappingKey};

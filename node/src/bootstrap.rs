@@ -1,6 +1,9 @@
-//! The `Bootstrap` service on the local socket: init, join, leave, recover, unlock and node status.
+//! The `Bootstrap` service on the local socket: init, join, leave, recover, restore, rejoin, unlock and node
+//! status.
 //!
 //! Only clients call it, never other nodes. It is available before the node is in a cluster.
+
+mod restore;
 
 use crate::config::PORT;
 use crate::identity::IdentityError;
@@ -14,12 +17,13 @@ use shoal_api::v1::{self, ErrorCode, bootstrap_server::Bootstrap};
 use shoal_core::error_chain;
 use shoal_core::model::{Availability, ClusterSpec, host_of};
 use shoal_core::validate;
+use shoal_manager::restore::RestoreError;
 use shoal_manager::{BootstrapError, RequestedPools};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::lookup_host;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, Streaming};
 
 #[derive(Clone, Debug)]
 pub(crate) struct BootstrapService {
@@ -220,6 +224,31 @@ impl Bootstrap for BootstrapService {
         }))
     }
 
+    async fn restore(
+        &self,
+        request: Request<Streaming<v1::RestoreClusterRequest>>,
+    ) -> Result<Response<v1::RestoreClusterResponse>, Status> {
+        self.restore_cluster(request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn rejoin(
+        &self,
+        request: Request<v1::RejoinRequest>,
+    ) -> Result<Response<v1::RejoinResponse>, Status> {
+        let (roles, managers) = (Arc::clone(&self.roles), request.into_inner().managers);
+        if managers.is_empty() {
+            return Err(invalid("managers", &"expected a manager's address, found none"));
+        }
+        let membership = run_to_end(async move { roles.rejoin(managers).await }).await?;
+        Ok(Response::new(v1::RejoinResponse {
+            cluster_id: membership.cluster.to_string(),
+            node_id: membership.node.to_string(),
+            role: v1::Role::from(membership.role).into(),
+        }))
+    }
+
     async fn unlock(
         &self,
         request: Request<v1::UnlockRequest>,
@@ -410,7 +439,32 @@ fn to_status(error: &RolesError) -> Status {
             ErrorCode::Unavailable,
             "the node keeps retrying; run `shoal cluster info` to see its status",
         ),
-        _ => (ErrorCode::Unavailable, ""),
+        _ => restore_hint(error).unwrap_or((ErrorCode::Unavailable, "")),
     };
     status(Details::new(code, error_chain(error)).with_hint(hint))
+}
+
+/// Returns the code and hint of an error of `cluster restore` or `cluster rejoin`.
+fn restore_hint(error: &RolesError) -> Option<(ErrorCode, &'static str)> {
+    Some(match error {
+        RolesError::Restore(RestoreError::Bootstrap(BootstrapError::ExternalCa(_))) => (
+            ErrorCode::Unavailable,
+            "nothing has changed; repair the CA or give its new URL with --external-ca, and try again",
+        ),
+        RolesError::Restore(_) => (ErrorCode::Invalid, "nothing has changed"),
+        RolesError::RestoreImage { .. } => (ErrorCode::Disk, "this node is still in no cluster"),
+        RolesError::Implicit => (
+            ErrorCode::Conflict,
+            "restore on another machine, or remove the containers and run `shoal cluster leave --force`",
+        ),
+        RolesError::OtherCluster { .. } => (
+            ErrorCode::Conflict,
+            "check the address; no node can rejoin a cluster that was restored with --as-new-cluster",
+        ),
+        RolesError::NotRestored => (
+            ErrorCode::Conflict,
+            "nothing has changed; if the other managers have only moved, run `shoal cluster join ADDRESS`",
+        ),
+        _ => return None,
+    })
 }

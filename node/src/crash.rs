@@ -16,11 +16,13 @@ pub fn install(run_dir: &Path) {
         return;
     }
     RUN_DIR.get_or_init(|| run_dir.to_owned());
-    shoal_manager::crash::install(trigger);
-    shoal_worker::crash::install(trigger);
+    shoal_manager::crash::install(reached);
+    shoal_worker::crash::install(reached);
 }
 
-fn trigger(point: &str) {
+/// Kills the process if a test has selected this point. The points of `cluster restore` call it directly, and are not
+/// listed, because a running cluster never reaches them.
+pub(crate) fn reached(point: &str) {
     if let Some(run_dir) = RUN_DIR.get() {
         crash::trigger(run_dir, point);
     }

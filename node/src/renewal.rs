@@ -52,6 +52,7 @@ pub(crate) struct Renewed {
     pub(crate) unlock_key: Option<UnlockKey>,
     /// Raft IDs of the cluster's managers, including those about to become members.
     pub(crate) members: Vec<u64>,
+    pub(crate) epoch: u64,
 }
 
 /// Requests a new certificate from any manager. `local` is the manager on this node, if any.
@@ -81,6 +82,7 @@ pub(crate) async fn renew(
         },
         credentials: key.into_credentials(response.certificate, response.root_certificate),
         cluster_key: response.cluster_key,
+        epoch: response.epoch,
         unlock_key: UnlockKey::from_cluster(&response.unlock_key),
         members: response.managers.iter().map(|manager| manager.raft_id).collect(),
     })

@@ -13,6 +13,8 @@ mod leaving;
 mod local_manager;
 mod manager;
 mod reconnect;
+mod rejoin;
+mod restore;
 mod role_manager;
 mod start;
 mod switch;
@@ -28,6 +30,7 @@ use crate::router::{HINT_UNLOCK, LOCKED, ManagerRoute, SocketRouter};
 pub(crate) use leaving::{LeaveSpec, LeftContainers};
 pub(crate) use local_manager::new_request_id;
 pub(crate) use reconnect::Reconnect;
+pub(crate) use restore::{BackupSource, RestoreSpec};
 use shoal_agent_runtime::Runtime;
 use shoal_api::convert::error_details;
 use shoal_api::limits::MAX_MESSAGE_BYTES;
@@ -35,6 +38,7 @@ use shoal_api::v1::{bootstrap_server::BootstrapServer, local_server::LocalServer
 use shoal_core::model::{AddressPools, Availability, ClusterId, ClusterSpec, NodeId, NodeProblem, Role};
 use shoal_manager::driver::{DriverExit, DriverHandle};
 use shoal_manager::recover::RecoverError;
+use shoal_manager::restore::RestoreError;
 use shoal_manager::{BootstrapError, RequestedPools, StartError};
 use shoal_overlay_net::{NetConfig, NetStatus};
 use shoal_worker::WorkerError;
@@ -172,6 +176,18 @@ pub enum RolesError {
     HasObjects,
     #[error("converting this node's cluster: {0}")]
     Convert(String),
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
+    #[error("cannot load image {image} from the backup: {reason}")]
+    RestoreImage { image: String, reason: String },
+    #[error("this node has a single-node cluster for its standalone containers")]
+    Implicit,
+    #[error("the manager at {address} belongs to a different cluster than this node")]
+    OtherCluster { address: String },
+    #[error(
+        "this node is a manager, and the cluster at that address was not restored after this node's state"
+    )]
+    NotRestored,
 }
 
 impl RolesError {
@@ -232,6 +248,7 @@ impl Roles {
     /// Starts the roles of the identity on disk. If there is none, `--dev` creates a cluster.
     pub(crate) async fn start_from_disk(self: &Arc<Self>) -> Result<(), RolesError> {
         Box::pin(self.finish_interrupted_switch()).await?;
+        self.clean_up_restore()?;
         match Identity::load(&self.config.state("node"), None) {
             Ok(Some(identity)) => {
                 let mut running = self.running.lock().await;

@@ -2,9 +2,9 @@
 //!
 //! Fields that only managers may see are cleared by the gRPC services, not here.
 
-use super::codecs::{Or, OrDefault};
+use super::codecs::{OmitDefault, Or, OrDefault};
 use crate::v1;
-use shoal_core::model::{Cluster, ClusterSpec, ClusterStatus, ExternalCa, JoinTokens, Meta};
+use shoal_core::model::{Cluster, ClusterSpec, ClusterStatus, ExternalCa, Hold, JoinTokens, Meta};
 
 wire_struct!(infallible Meta <=> v1::Meta {
     version,
@@ -33,6 +33,7 @@ wire_struct!(ClusterSpec <=> v1::ClusterSpec {
     autolock with Or(false),
     external_cas with OrDefault,
     legacy_admins with Or(true),
+    backup,
 });
 
 wire_tuple!(v1::ExternalCas { list } <=> Vec<ExternalCa>);
@@ -42,12 +43,20 @@ wire_struct!(infallible ExternalCa <=> v1::ExternalCa {
     certificate,
 });
 
+wire_struct!(infallible Hold <=> v1::Hold {
+    backup_time,
+    restored_at,
+});
+
 wire_struct!(ClusterStatus <=> v1::ClusterStatus {
     root_certificate,
     sealed_root_key,
     unlock_key,
     epoch,
     removed_nodes,
+    backup with OmitDefault,
+    backup_warnings,
+    hold,
 } flatten join_tokens: JoinTokens {
     worker <=> worker_join_secret,
     manager <=> manager_join_secret,

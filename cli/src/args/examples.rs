@@ -18,6 +18,20 @@ pub(crate) const CLUSTER_JOIN: &str = "Examples:
   # Join with the token that `shoal cluster join-token` prints on a manager
   shoal cluster join --token TOKEN 10.0.0.1:2377";
 
+pub(crate) const CLUSTER_BACKUP: &str = "Examples:
+  # Back up to a store from `shoal backup store create`
+  shoal cluster backup --to far
+
+  # Write an encrypted file on this machine
+  shoal cluster backup --output prod.backup --password-file password.txt";
+
+pub(crate) const CLUSTER_RESTORE: &str = "Examples:
+  # Restore the newest backup in a bucket
+  shoal cluster restore s3://bucket/prod --endpoint https://s3.example.com --keys-file keys.txt --password-file password.txt
+
+  # Rehearse a restore while the cluster keeps running
+  shoal cluster restore prod.backup --password-file password.txt --as-new-cluster";
+
 pub(crate) const CLUSTER_JOIN_TOKEN: &str = "Examples:
   # Print the command that adds a worker
   shoal cluster join-token worker

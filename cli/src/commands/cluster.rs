@@ -1,8 +1,10 @@
 //! `shoal cluster …`: manages the cluster as a whole.
 //!
-//! `init`, `join`, `leave`, `recover` and `unlock` need the node's local socket; the other commands work with
-//! any manager.
+//! `init`, `join`, `leave`, `recover`, `restore`, `rejoin` and `unlock` need the node's local socket; the other
+//! commands work with any manager.
 
+mod backup;
+mod backup_policy;
 mod client_cert;
 mod info;
 mod init;
@@ -10,6 +12,9 @@ mod join;
 mod join_token;
 mod leave;
 mod recover;
+mod rejoin;
+mod restore;
+mod resume;
 mod rotate_keys;
 mod settings;
 mod unlock;
@@ -41,6 +46,16 @@ pub(crate) enum ClusterCommand {
     Leave(leave::LeaveArgs),
     /// Make this manager the only one, after a permanent loss of quorum
     Recover(recover::RecoverArgs),
+    /// Back up the cluster's state, secrets and local images to a store or a file
+    #[command(after_help = examples::CLUSTER_BACKUP)]
+    Backup(backup::BackupArgs),
+    /// Restore a cluster from a backup, with this node as its manager; it starts on hold
+    #[command(after_help = examples::CLUSTER_RESTORE)]
+    Restore(Box<restore::RestoreArgs>),
+    /// Connect this node to its restored cluster, keeping its tasks
+    Rejoin(rejoin::RejoinArgs),
+    /// Show how the nodes differ from a restored backup, and end the hold
+    Resume(resume::ResumeArgs),
     /// Rotate the nodes' keys for encrypted networks without dropping connections
     RotateKeys(rotate_keys::RotateKeysArgs),
     /// Unlock this manager after a restart; reads the unlock key from standard input
@@ -63,6 +78,10 @@ pub(crate) async fn run(client: &Client, command: ClusterCommand) -> Result<()> 
         ClusterCommand::JoinToken(args) => join_token::run(client, args).await,
         ClusterCommand::Leave(args) => leave::run(client, args).await,
         ClusterCommand::Recover(args) => recover::run(client, args).await,
+        ClusterCommand::Backup(args) => backup::run(client, args).await,
+        ClusterCommand::Restore(args) => restore::run(client, *args).await,
+        ClusterCommand::Rejoin(args) => rejoin::run(client, args).await,
+        ClusterCommand::Resume(args) => resume::run(client, args).await,
         ClusterCommand::RotateKeys(args) => rotate_keys::run(client, args).await,
         ClusterCommand::Unlock => unlock::run(client).await,
         ClusterCommand::UnlockKey(args) => unlock_key::run(client, args).await,

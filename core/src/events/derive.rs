@@ -100,6 +100,11 @@ impl EventBuilder<'_> {
                 }
                 _ => Vec::new(),
             },
+            (Object::Cluster(new), Some(Object::Cluster(old))) => {
+                let update = cluster_updated(old, new).map(|attributes| (EventAction::Update, attributes));
+                let backups = volumes::backup_actions(&old.status.backup, &new.status.backup);
+                update.into_iter().chain(backups).collect()
+            }
             (Object::ClusterVolume(new), Some(Object::ClusterVolume(old))) => {
                 volumes::volume_actions(Some(old), new)
             }
@@ -452,7 +457,10 @@ fn node_updated(old: &Node, new: &Node) -> Option<Attributes> {
 
 fn cluster_updated(old: &Cluster, new: &Cluster) -> Option<Attributes> {
     let tokens = old.status.join_tokens != new.status.join_tokens;
-    Changes::default().finish(tokens || old.spec != new.spec)
+    let mut changes = Changes::default();
+    let [was, is] = [old, new].map(|cluster| cluster.status.hold.is_some());
+    changes.add(["hold.old", "hold.new"], was, is, |hold| hold.to_string());
+    changes.finish(tokens || old.spec != new.spec)
 }
 
 fn stack_updated(old: &Stack, new: &Stack) -> Option<Attributes> {

@@ -2,7 +2,7 @@
 //!
 //! There is exactly one. The I/O layer encrypts the root's private key; this crate treats it as opaque bytes.
 
-use super::{AddressPools, ClusterId, Labels, Meta, NodeId, WallTime};
+use super::{AddressPools, BackupPolicy, BackupStatus, ClusterId, Labels, Meta, NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -48,6 +48,9 @@ pub struct ClusterSpec {
     /// Whether managers accept client certificates of older releases, which belong to no user and cannot be
     /// revoked individually.
     pub legacy_admins: bool,
+    /// The store, schedule and retention of the cluster's own backups.
+    #[serde(default)]
+    pub backup: Option<BackupPolicy>,
 }
 
 impl ClusterSpec {
@@ -89,6 +92,7 @@ impl Default for ClusterSpec {
             autolock: false,
             external_cas: Vec::new(),
             legacy_admins: true,
+            backup: None,
         }
     }
 }
@@ -103,11 +107,28 @@ pub struct ClusterStatus {
     pub join_tokens: JoinTokens,
     /// The key that unlocks managers; empty unless `autolock` is set.
     pub unlock_key: String,
-    /// Incremented by `recover` and `restore`. Messages to workers are ordered by (epoch, Raft index).
+    /// Raised by `recover` and `restore`. Messages to workers are ordered by (epoch, Raft index).
     pub epoch: u64,
     /// Removed nodes whose certificates are still valid, with their expiry times. Managers reject them even
     /// before they know the cluster's membership.
     pub removed_nodes: BTreeMap<NodeId, WallTime>,
+    /// The results of the cluster's backups to a store.
+    #[serde(default)]
+    pub backup: BackupStatus,
+    /// The problems of the newest backup, such as images that it lacks.
+    #[serde(default)]
+    pub backup_warnings: Vec<String>,
+    /// Set from `cluster restore` until `cluster resume`.
+    #[serde(default)]
+    pub hold: Option<Hold>,
+}
+
+/// The state of a restored cluster in which no task starts or ends and nothing is backed up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hold {
+    /// When the restored backup was made.
+    pub backup_time: WallTime,
+    pub restored_at: WallTime,
 }
 
 /// The secrets of the current join tokens, one per role.

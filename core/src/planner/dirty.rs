@@ -256,6 +256,10 @@ impl DirtySet {
                     self.mark_displaced_tasks(view, service);
                 }
             }
+            // The result of a backup affects no service.
+            Object::Cluster(new)
+                if matches!(&event.old, Some(Object::Cluster(old))
+                    if old.spec == new.spec && old.status.backup != new.status.backup) => {}
             Object::Cluster(_) => self
                 .sweeps
                 .extend(view.services().map(|service| service.id.clone())),

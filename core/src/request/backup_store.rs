@@ -72,9 +72,14 @@ fn check_unused(view: &StoreView, name: &str) -> PlanResult<()> {
         .filter(|operation| !operation.is_finished());
     let running = running.flat_map(|operation| &operation.volumes);
     let running = running.filter(|volume| volume.policy.as_ref().is_some_and(|policy| policy.store == name));
+    let cluster = view.cluster().and_then(|cluster| cluster.spec.backup.as_ref());
+    let cluster = cluster.filter(|policy| policy.store == name);
     let mut users = stacks
         .map(|stack| format!("the backups of stack {}", stack.spec.name))
         .chain(volumes.map(|volume| format!("the backups of volume {}", volume.name)))
+        .chain(
+            cluster.map(|_| "the cluster's backups; `shoal cluster update --no-backup` ends them".to_owned()),
+        )
         .chain(running.map(|volume| format!("a running operation on volume {}", volume.name)));
     match users.next() {
         Some(user) => Err(Rejection::new(

@@ -2,7 +2,7 @@
 //! created by the I/O layer and only stored here.
 
 use super::{
-    RequestContext, Response, check_version, network,
+    RequestContext, Response, check_version, cluster_backup, network,
     transaction::{PlanResult, Transaction},
 };
 use crate::{
@@ -13,6 +13,7 @@ use crate::{
     rejection::{Rejection, RejectionCode},
     store::{Change, StoreView},
     validate,
+    volumes::backups::check_store_exists,
 };
 use ipnet::Ipv6Net;
 use std::{collections::BTreeMap, net::Ipv6Addr};
@@ -98,6 +99,10 @@ pub(super) fn update(tx: &mut Transaction<'_>, version: Version, spec: &ClusterS
     if let Some(rejection) = Rejection::from_field_errors(validate::external_cas(spec, &cluster.status)) {
         return Err(rejection);
     }
+    if let Some(policy) = &spec.backup {
+        Rejection::from_field_errors(validate::backup::check_policy("backup", policy)).map_or(Ok(()), Err)?;
+        check_store_exists(&tx.view, &policy.store)?;
+    }
     if spec.pools != cluster.spec.pools {
         return Err(Rejection::new(
             RejectionCode::Unsupported,
@@ -110,10 +115,11 @@ pub(super) fn update(tx: &mut Transaction<'_>, version: Version, spec: &ClusterS
         return Err(Rejection::new(RejectionCode::Unsupported, message).with_field("data_path_port"));
     }
     if *spec != cluster.spec {
-        let updated = Cluster {
+        let mut updated = Cluster {
             spec: spec.clone(),
             ..Cluster::clone(cluster)
         };
+        cluster_backup::apply_policy(&mut updated, cluster.spec.backup.as_ref(), tx.wall);
         let updated = with_unlock_key(updated, tx.ids);
         tx.put(updated);
     }
@@ -130,7 +136,7 @@ fn with_unlock_key(mut cluster: Cluster, ids: &mut IdGen) -> Cluster {
     cluster
 }
 
-fn new_unlock_key(ids: &mut IdGen) -> String {
+pub(crate) fn new_unlock_key(ids: &mut IdGen) -> String {
     let (first, second) = (RequestId::mint(ids), RequestId::mint(ids));
     format!("{UNLOCK_KEY_PREFIX}{first}{second}")
 }

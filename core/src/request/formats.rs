@@ -106,6 +106,7 @@ fn cluster_format(spec: &ClusterSpec) -> u32 {
         autolock,
         external_cas,
         legacy_admins,
+        backup,
     } = spec;
     let default = ClusterSpec::default();
     newest([
@@ -116,6 +117,7 @@ fn cluster_format(spec: &ClusterSpec) -> u32 {
         since(11, *autolock),
         since(11, !external_cas.is_empty()),
         since(12, !legacy_admins),
+        since(14, backup.is_some()),
     ])
 }
 

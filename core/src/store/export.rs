@@ -48,23 +48,29 @@ fn short(digest: &[u8; 32]) -> String {
     digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
 }
 
-impl Store {
-    pub fn export(&self) -> StoreExport {
+impl StoreView {
+    /// Exports this state, whose digest is `digest`.
+    pub fn export(&self, digest: [u8; 32]) -> StoreExport {
         StoreExport {
-            epoch: self.view.epoch(),
-            index: self.view.index(),
-            last_effective: self.view.last_effective_index(),
-            now: self.view.now(),
-            version: self.view.version(),
+            epoch: self.epoch(),
+            index: self.index(),
+            last_effective: self.last_effective_index(),
+            now: self.now(),
+            version: self.version(),
             digest_version: DIGEST_VERSION,
-            digest: self.digest(),
+            digest,
             requests: self
-                .view
                 .request_outcomes()
                 .map(|(id, outcome)| (id.clone(), outcome.clone()))
                 .collect(),
-            objects: self.view.objects().collect(),
+            objects: self.objects().collect(),
         }
+    }
+}
+
+impl Store {
+    pub fn export(&self) -> StoreExport {
+        self.view.export(self.digest())
     }
 
     /// Imports a snapshot. The digest is verified if it has the same `DIGEST_VERSION`.

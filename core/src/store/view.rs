@@ -129,6 +129,12 @@ impl StoreView {
         self.cluster.as_ref()
     }
 
+    /// Returns whether the cluster was restored from a backup and has not been resumed yet.
+    pub fn is_on_hold(&self) -> bool {
+        self.cluster()
+            .is_some_and(|cluster| cluster.status.hold.is_some())
+    }
+
     pub fn node(&self, id: &NodeId) -> Option<&Arc<Node>> {
         self.nodes.get(id)
     }

@@ -7,7 +7,7 @@ mod tests;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use shoal_api::convert::Malformed;
-use shoal_core::model::AddressPools;
+use shoal_core::{model::AddressPools, store::StoreView};
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     str::FromStr,
@@ -155,8 +155,23 @@ fn unique_local(random: [u8; 5]) -> Ipv6Net {
     Ipv6Net::new_assert(Ipv6Addr::from(octets), 48)
 }
 
+/// Describes a network of the cluster that overlaps one of a machine's routes, if there is one.
+pub(crate) fn network_overlap(view: &StoreView, routes: &[IpNet]) -> Option<String> {
+    let mut routed = view
+        .networks()
+        .filter(|network| !network.spec.driver.is_underlay());
+    routed.find_map(|network| {
+        let mut ranges = network.status.ranges();
+        let (subnet, route) = ranges.find_map(|subnet| Some((subnet, conflicting_route(&subnet, routes)?)))?;
+        Some(format!(
+            "the cluster's network {} ({subnet}) overlaps {route}, which is an address or a route of this machine",
+            network.spec.name
+        ))
+    })
+}
+
 /// Returns a host route that conflicts with `range`.
-pub(crate) fn conflicting_route(range: &IpNet, routes: &[IpNet]) -> Option<IpNet> {
+fn conflicting_route(range: &IpNet, routes: &[IpNet]) -> Option<IpNet> {
     // A range inside a broad route (/16 or shorter, as for a VPN) is allowed, because the more specific route
     // wins.
     let is_aggregate =

@@ -138,7 +138,7 @@ impl ImageFinder {
     /// Returns the nodes that have an image, excluding the `failed` ones. Used for a manager that stores a
     /// copy of the image but has no task that runs it.
     pub(crate) async fn sources(&self, requester: &NodeId, image: &str, failed: &[NodeId]) -> Vec<NodeId> {
-        let found = self.query_nodes(image, requester, super::MAX_HOLDERS).await;
+        let found = self.query_nodes(image, Some(requester), super::MAX_HOLDERS).await;
         let nodes = found.into_iter().map(|(node, _)| node);
         nodes.filter(|node| !failed.contains(node)).collect()
     }
@@ -148,7 +148,7 @@ impl ImageFinder {
     pub(crate) async fn resolve_on_nodes(&self, reference: &str) -> Option<NamedImage> {
         let mut votes: BTreeMap<(bool, String), (usize, Platform)> = BTreeMap::new();
         for (_, found) in self
-            .query_nodes(reference, self.nodes.own(), MAX_NODES_QUERIED)
+            .query_nodes(reference, Some(self.nodes.own()), MAX_NODES_QUERIED)
             .await
         {
             let platform = Platform {
@@ -172,6 +172,11 @@ impl ImageFinder {
         })
     }
 
+    /// Resolves a reference on this node and the others, and returns those that have it.
+    pub(crate) async fn resolve_everywhere(&self, reference: &str) -> Vec<(NodeId, ImageResolveResponse)> {
+        self.query_nodes(reference, None, MAX_NODES_QUERIED).await
+    }
+
     /// Returns the digest to which a reference resolves on one node, if it has the image.
     pub(crate) async fn resolve_on_node(
         &self,
@@ -187,7 +192,9 @@ impl ImageFinder {
 
     /// Returns whether a node other than `requester` has built or loaded an image with this reference.
     pub(crate) async fn is_loaded(&self, reference: &str, requester: &NodeId) -> bool {
-        let responses = self.query_nodes(reference, requester, MAX_NODES_QUERIED).await;
+        let responses = self
+            .query_nodes(reference, Some(requester), MAX_NODES_QUERIED)
+            .await;
         responses.iter().any(|(_, found)| !found.pulled)
     }
 
@@ -209,7 +216,7 @@ impl ImageFinder {
         {
             return nodes.clone();
         }
-        let found = self.query_nodes(image, requester, super::MAX_HOLDERS).await;
+        let found = self.query_nodes(image, Some(requester), super::MAX_HOLDERS).await;
         let nodes: Vec<NodeId> = found.into_iter().map(|(node, _)| node).collect();
         *cached = Some((Instant::now(), nodes.clone()));
         nodes
@@ -219,13 +226,13 @@ impl ImageFinder {
     async fn query_nodes(
         &self,
         reference: &str,
-        requester: &NodeId,
+        requester: Option<&NodeId>,
         limit: usize,
     ) -> Vec<(NodeId, ImageResolveResponse)> {
         let view = self.handle.view();
         let mut nodes: Vec<_> = view
             .nodes()
-            .filter(|node| node.status.state == NodeState::Ready && node.id != *requester)
+            .filter(|node| node.status.state == NodeState::Ready && Some(&node.id) != requester)
             .map(|node| (node.spec.role != Role::Manager, node.id.clone()))
             .collect();
         // Managers come first, since users mostly load images there.

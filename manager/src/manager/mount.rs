@@ -6,10 +6,12 @@ use super::Components;
 use crate::{
     access::{AccessGuard, caller_node},
     authority::CertificateAuthority,
+    backup::ClusterBackups,
     images::ImageFinder,
     resolver::ImageResolver,
     services::{
         ca::CaService,
+        cluster_backups::ClusterBackupsService,
         containers::ContainersService,
         control::{ControlService, ManagerInfo, Resolver},
         dispatcher::DispatcherService,
@@ -28,12 +30,13 @@ use crate::{
 use shoal_api::{
     limits::MAX_MESSAGE_BYTES,
     v1::{
-        backups_server::BackupsServer, ca_server::CaServer, containers_server::ContainersServer,
-        control_server::ControlServer, dispatcher_server::DispatcherServer, exec_server::ExecServer,
-        host_paths_server::HostPathsServer, images_server::ImagesServer, logs_server::LogsServer,
-        members_server::MembersServer, node_changes_server::NodeChangesServer,
-        payloads_server::PayloadsServer, raft_server::RaftServer, streams_server::StreamsServer,
-        users_server::UsersServer, volumes_server::VolumesServer, watch_server::WatchServer,
+        backups_server::BackupsServer, ca_server::CaServer, cluster_backups_server::ClusterBackupsServer,
+        containers_server::ContainersServer, control_server::ControlServer,
+        dispatcher_server::DispatcherServer, exec_server::ExecServer, host_paths_server::HostPathsServer,
+        images_server::ImagesServer, logs_server::LogsServer, members_server::MembersServer,
+        node_changes_server::NodeChangesServer, payloads_server::PayloadsServer, raft_server::RaftServer,
+        streams_server::StreamsServer, users_server::UsersServer, volumes_server::VolumesServer,
+        watch_server::WatchServer,
     },
 };
 use shoal_core::model::IdGen;
@@ -58,6 +61,7 @@ pub(super) struct ServiceDeps {
     pub(super) resolver: Arc<dyn ImageResolver>,
     pub(super) facts: ManagerInfo,
     pub(super) roster: watch::Receiver<()>,
+    pub(super) backups: ClusterBackups,
 }
 
 pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps: ServiceDeps) -> Routes {
@@ -79,6 +83,7 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
     let control = ControlService::new(handle(), resolver, facts, components.membership.clone());
     let watch = WatchService::new(handle(), components.streams_shutdown.clone());
     let streaming = components.streams_shutdown.clone();
+    let backups = ClusterBackupsService::new(deps.backups, components.nodes.clone(), streaming.clone());
     let changes = NodeChangesService::new(handle(), streaming.clone());
     let dispatcher = DispatcherService::new(handle(), broker.clone(), caller_node, deps.roster, streaming);
     let raft = RaftService {
@@ -95,6 +100,7 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
         components.addresses.clone(),
     );
     Routes::new(bounded!(ControlServer::new(control)))
+        .add_service(bounded!(ClusterBackupsServer::new(backups)))
         .add_service(bounded!(ContainersServer::new(containers)))
         .add_service(bounded!(WatchServer::new(watch)))
         .add_service(bounded!(DispatcherServer::new(dispatcher)))

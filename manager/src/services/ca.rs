@@ -10,7 +10,7 @@ use super::{members::manager_addresses, read_error_status, write_error_status};
 use crate::{
     access::{caller_node, is_removed},
     authority::{AuthorityError, CertificateAuthority},
-    bootstrap::pools::conflicting_route,
+    bootstrap::pools::network_overlap,
     driver::{DriverHandle, wall_now},
 };
 use claims::{JoinClaim, JoinClaims};
@@ -154,6 +154,7 @@ impl CaService {
             root_certificate,
             role: v1::Role::from(role).into(),
             managers: manager_addresses(&view),
+            epoch: view.epoch(),
             cluster_key: match role {
                 Role::Manager => self.authority.cluster_key(),
                 Role::Worker => Vec::new(),
@@ -225,21 +226,9 @@ fn require_port(address: &str) -> Result<(), Status> {
 fn check_routes(view: &StoreView, routes: &[String]) -> Result<(), Status> {
     let routes: Result<Vec<IpNet>, _> = routes.iter().map(|route| route.parse()).collect();
     let routes = routes.map_err(|error| Malformed::new("routes", error))?;
-    let routed = view
-        .networks()
-        .filter(|network| !network.spec.driver.is_underlay());
-    let mut networks = routed.flat_map(|network| {
-        let name = |subnet| (subnet, format!("network {} ({subnet})", network.spec.name));
-        network.status.ranges().map(name)
-    });
-    let found =
-        networks.find_map(|(range, description)| Some((description, conflicting_route(&range, &routes)?)));
-    let Some((description, route)) = found else {
+    let Some(message) = network_overlap(view, &routes) else {
         return Ok(());
     };
-    let message = format!(
-        "the cluster's {description} overlaps {route}, which is an address or a route of this machine"
-    );
     Err(status(
         Details::new(ErrorCode::Conflict, message)
             .with_field("routes")

@@ -120,6 +120,7 @@ impl Dispatcher for DispatcherService {
             hostname,
             address,
             opening: None,
+            delivery: Delivery::Active,
         };
         tokio::spawn(session.run(up, down, self.shutdown.clone()));
         Ok(Response::new(ReceiverStream::new(received)))
@@ -145,6 +146,12 @@ async fn wait_until_leaderless(mut leader: watch::Receiver<LeaderState>) {
             return;
         }
     }
+}
+
+/// Resolves once the cluster is not on hold, or the driver has exited.
+async fn wait_until_resumed(handle: DriverHandle) {
+    let mut applied = handle.applied();
+    while handle.view().is_on_hold() && applied.changed().await.is_ok() {}
 }
 
 fn heartbeat_period(view: &StoreView) -> Duration {
@@ -183,6 +190,17 @@ struct Session {
     /// The initial assignments, while they are being computed. Later assignment changes wait for them; the
     /// worker's heartbeats and reports do not.
     opening: Option<PendingOpening>,
+    delivery: Delivery,
+}
+
+/// Whether a session sends assignments. While the cluster is on hold it sends none, so that the worker keeps the tasks
+/// and network tables that it has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Delivery {
+    Active,
+    OnHold,
+    /// The hold has ended, and the session waits for the full assignments.
+    Resuming,
 }
 
 /// The reason why a session ends.
@@ -234,11 +252,16 @@ impl Session {
             model_version: ENTRY_VERSION,
             history_changed: self.history_changed,
         }));
+        if view.is_on_hold() {
+            self.delivery = Delivery::OnHold;
+        }
         // The view would otherwise keep an old state in memory for as long as the session lasts.
         drop(view);
         self.send_membership();
         let leaderless = wait_until_leaderless(self.handle.leader());
         tokio::pin!(leaderless);
+        let resumed = wait_until_resumed(self.handle.clone());
+        tokio::pin!(resumed);
         let mut membership_checks = interval(MEMBERSHIP_CHECK_INTERVAL);
         membership_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -251,6 +274,10 @@ impl Session {
                 }
                 permit = down.reserve(), if !self.outgoing.is_empty() => {
                     permit.or(Err(SessionExit::Lost))?.send(Ok(SessionDown { down: self.outgoing.pop_front() }));
+                }
+                () = &mut resumed, if self.delivery == Delivery::OnHold => {
+                    self.delivery = Delivery::Resuming;
+                    self.feed.resync().await.or(Err(SessionExit::Lost))?;
                 }
                 Ok(()) = self.roster.changed(), if self.outgoing.is_empty() => self.send_membership(),
                 parts = next_opening(&mut self.opening) => self.send_assignments(parts.or(Err(SessionExit::Lost))?)?,
@@ -307,7 +334,10 @@ impl Session {
 
     fn handle_manager_message(&mut self, message: SessionMessage) -> Result<(), SessionExit> {
         match message {
+            SessionMessage::Opening(_) if self.delivery == Delivery::OnHold => {}
+            SessionMessage::Assignments(_) if self.delivery != Delivery::Active => {}
             SessionMessage::Opening(opening) => {
+                self.delivery = Delivery::Active;
                 let held = self.resume_from.take();
                 self.opening = Some(self.openings.compute(&self.handle, opening, held));
             }

@@ -10,6 +10,7 @@ mod networks;
 mod node_scope;
 mod payloads;
 mod platforms;
+mod restore;
 
 use crate::testing::{TEST_TIMEOUT, TestManager, digest_of, issue, now};
 use shoal_api::{

@@ -145,6 +145,24 @@ impl ClusterKey {
         Ok(Self { key, path })
     }
 
+    /// Generates the key of a new cluster, without storing it.
+    pub(crate) fn generate(cluster: &str) -> Self {
+        Self::in_memory(cluster, XChaCha20Poly1305::generate_key(&mut OsRng).into())
+    }
+
+    /// Returns the key that `secret` returned, without storing it, or `None` if it has the wrong length.
+    pub(crate) fn from_secret(cluster: &str, secret: &[u8]) -> Option<Self> {
+        Some(Self::in_memory(cluster, secret.try_into().ok()?))
+    }
+
+    fn in_memory(cluster: &str, key: [u8; KEY_BYTES]) -> Self {
+        let owner = StorageOwner::cluster_wide(cluster);
+        Self {
+            key: DataKey { key, owner },
+            path: CLUSTER_KEY_FILE.into(),
+        }
+    }
+
     /// Copies the key file to another directory of the same node.
     pub(crate) fn copy(from: &Path, to: &Path) -> Result<(), StorageError> {
         let (from, target) = (from.join(CLUSTER_KEY_FILE), to.join(CLUSTER_KEY_FILE));

@@ -3,7 +3,7 @@
 //! Every manager reports the same tasks and nodes, so a sum over managers counts them several times.
 
 use super::page::{Page, count, number};
-use shoal_core::model::{NodeState, TaskState};
+use shoal_core::model::{Cluster, NodeState, TaskState};
 use shoal_manager::driver::DriverHandle;
 use std::collections::BTreeMap;
 
@@ -54,6 +54,41 @@ pub(super) fn add(page: &mut Page, handle: &DriverHandle) {
     let help = "Tasks by state, including finished tasks kept as history";
     page.gauges("shoal_tasks", help, count_by_state(&states, tasks));
     super::volumes::add(page, &view);
+    if let Some(cluster) = view.cluster() {
+        add_backups(page, cluster);
+    }
+}
+
+fn add_backups(page: &mut Page, cluster: &Cluster) {
+    let flag = |value: bool| f64::from(u8::from(value));
+    let help = "Whether the cluster is on hold after a restore";
+    page.gauge("shoal_cluster_on_hold", help, flag(cluster.status.hold.is_some()));
+    let status = &cluster.status.backup;
+    if cluster.spec.backup.is_none() && status.last.is_none() {
+        return;
+    }
+    let last = status.last.clone().unwrap_or_default();
+    let seconds = number(u64::try_from(last.time.0 / 1_000_000_000).unwrap_or(0));
+    let help = "Time of the cluster's newest backup in a store; 0 if there is none";
+    page.gauge("shoal_cluster_backup_time_seconds", help, seconds);
+    let help = "Size of the cluster's newest backup";
+    page.gauge("shoal_cluster_backup_size_bytes", help, number(last.size));
+    let help = "Failed backups of the cluster since the last success";
+    page.gauge("shoal_cluster_backup_failures", help, f64::from(status.failures));
+    let help = "Whether the cluster's scheduled backup is overdue";
+    page.gauge("shoal_cluster_backup_late", help, flag(status.late));
+    let help = "Whether the last check of the cluster's backups failed";
+    page.gauge(
+        "shoal_cluster_backup_check_failed",
+        help,
+        flag(!status.check_error.is_empty()),
+    );
+    let help = "Warnings of the cluster's newest backup, such as images that it lacks";
+    page.gauge(
+        "shoal_cluster_backup_warnings",
+        help,
+        count(cluster.status.backup_warnings.len()),
+    );
 }
 
 fn node_state(state: NodeState) -> &'static str {

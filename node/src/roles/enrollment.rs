@@ -113,7 +113,7 @@ impl Roles {
         Ok(())
     }
 
-    fn advertise_setting(&self) -> String {
+    pub(super) fn advertise_setting(&self) -> String {
         self.config.advertise.clone().unwrap_or_default()
     }
 }

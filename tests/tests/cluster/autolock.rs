@@ -153,7 +153,7 @@ fn restart_locked(host: &mut Host) -> Result<()> {
     .with_context(|| host.daemon_log())
 }
 
-fn unlock(host: &Host, key: &str) -> Result<String> {
+pub(super) fn unlock(host: &Host, key: &str) -> Result<String> {
     run(host.shoal_command(&["cluster", "unlock"]), key)
 }
 

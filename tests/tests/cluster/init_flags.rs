@@ -152,6 +152,25 @@ fn make_certificates(host: &Host) -> Result<()> {
     Ok(())
 }
 
+/// Restores a backup of the cluster, whose CAs are down, on another host.
+fn restore_needs_only_the_password_and_the_ca(lan: &Lan, manager: &Host) -> Result<()> {
+    let dir = manager.dir().display();
+    fs::write(manager.dir().join("password"), "correct horse")?;
+    let files = format!("{dir}/prod.backup --password-file {dir}/password");
+    shoal(manager, &format!("cluster backup --output {files}"))?;
+    let host = lan.host("new")?;
+    host.mount_shared(manager.dir())?;
+    expect_error(&host, &format!("cluster restore {files}"), "--external-ca")?;
+    let _ca = Cfssl::serve(lan, manager, 8890, "")?;
+    let url = format!("http://{FIRST}:8890");
+    shoal(
+        &host,
+        &format!("cluster restore {files} --external-ca=protocol=cfssl,url={url}"),
+    )?;
+    ensure!(info(&host)?["Spec"]["ExternalCAs"][0]["URL"] == url);
+    host.finish()
+}
+
 #[test]
 fn an_external_ca_signs_the_certificates_of_nodes_and_clients() -> Result<()> {
     let lan = Lan::new()?;
@@ -180,6 +199,7 @@ fn an_external_ca_signs_the_certificates_of_nodes_and_clients() -> Result<()> {
     ensure!(info(one)?["Spec"]["ExternalCAs"][1]["URL"] == format!("http://{FIRST}:8888"));
 
     drop(ca);
+    restore_needs_only_the_password_and_the_ca(&lan, one)?;
     let error = join(two, one, "manager").err().context("joined without a CA")?;
     ensure!(
         error.root_cause().to_string().contains("no external CA signed"),

@@ -29,6 +29,7 @@ mod placement;
 mod platforms;
 mod project_files;
 mod restarts;
+mod restore;
 mod secrets;
 mod settings;
 mod stack_errors;

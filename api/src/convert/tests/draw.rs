@@ -152,6 +152,7 @@ impl ValueGen {
                 max_snapshots: self.number_u32(),
                 autolock: self.flag(),
                 legacy_admins: self.flag(),
+                backup: self.maybe(Self::backup_policy),
                 external_cas: self.list(|d| shoal_core::model::ExternalCa {
                     url: d.text(),
                     certificate: d.text(),
@@ -167,6 +168,12 @@ impl ValueGen {
                 },
                 epoch: self.number(),
                 removed_nodes: self.maybe(|d| (d.node_id(), d.wall())).into_iter().collect(),
+                backup: self.backup_status(),
+                backup_warnings: self.list(Self::text),
+                hold: self.maybe(|d| shoal_core::model::Hold {
+                    backup_time: d.wall(),
+                    restored_at: d.wall(),
+                }),
             },
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! Join tokens are secret, so only `--format` shows them.
 
-use super::{Client, address_pools, format_pools};
+use super::{Client, address_pools, backup_policy, format_pools};
 use crate::{
     commands::now,
     output::{Template, fields, print, render_inspect},
@@ -12,7 +12,7 @@ use crate::{
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use shoal_api::v1;
-use shoal_core::model::{ClusterSpec, WallTime};
+use shoal_core::model::{ClusterSpec, ClusterStatus, WallTime};
 use std::time::Duration;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -83,7 +83,7 @@ fn cluster_json(response: &v1::GetClusterResponse) -> Result<Value> {
         .map(|ca| json!({"Protocol": "cfssl", "URL": ca.url}))
         .collect();
     let position = response.position.unwrap_or_default();
-    Ok(json!({
+    let mut value = json!({
         "ID": cluster.id,
         "CreatedAt": rfc3339(WallTime(meta.created_at)),
         "Spec": {
@@ -105,7 +105,14 @@ fn cluster_json(response: &v1::GetClusterResponse) -> Result<Value> {
         "Nodes": response.nodes, "Managers": response.managers,
         "JoinTokens": {"Worker": response.worker_join_token, "Manager": response.manager_join_token},
         "Epoch": position.epoch, "Index": position.index, "Digest": response.digest,
-    }))
+    });
+    backup_policy::add_json(&mut value, &settings, &cluster_status(cluster)?);
+    Ok(value)
+}
+
+fn cluster_status(cluster: &v1::Cluster) -> Result<ClusterStatus> {
+    let status = cluster.status.clone().unwrap_or_default();
+    status.try_into().context("the manager sent a malformed status")
 }
 
 /// Converts the spec, using defaults for settings that an older manager does not send.
@@ -158,7 +165,7 @@ fn cluster_rows(response: &v1::GetClusterResponse) -> Result<Vec<(&'static str, 
     let (interval, kept) = (settings.snapshot_interval, settings.max_snapshots.max(1));
     let autolock = if settings.autolock { "on" } else { "" };
     let legacy = if settings.legacy_admins { "accepted" } else { "" };
-    Ok(vec![
+    let mut rows = vec![
         ("ID", cluster.id.clone()),
         ("Name", spec.name),
         ("Created", ago(WallTime(created), now())),
@@ -175,5 +182,7 @@ fn cluster_rows(response: &v1::GetClusterResponse) -> Result<Vec<(&'static str, 
         ("Autolock", autolock.to_owned()),
         ("Legacy admins", legacy.to_owned()),
         ("Privileged", privileged.to_owned()),
-    ])
+    ];
+    rows.extend(backup_policy::rows(&settings, &cluster_status(cluster)?));
+    Ok(rows)
 }

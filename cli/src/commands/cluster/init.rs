@@ -21,15 +21,8 @@ pub(crate) struct InitArgs {
     /// Name of the cluster
     #[arg(long, default_value = "default")]
     name: String,
-    /// Listen address: IP|INTERFACE[:PORT] (default: the daemon's setting)
-    #[arg(long, value_name = "ADDRESS", default_value = "", hide_default_value = true)]
-    listen_addr: String,
-    /// Address advertised to other nodes: HOST|INTERFACE[:PORT]
-    #[arg(long, value_name = "ADDRESS", default_value = "", hide_default_value = true)]
-    advertise_addr: String,
-    /// Address or interface for container traffic between nodes (default: the advertised address)
-    #[arg(long, value_name = "ADDRESS", default_value = "", hide_default_value = true)]
-    data_path_addr: String,
+    #[command(flatten)]
+    addresses: AddressArgs,
     /// UDP port for unencrypted network traffic between nodes, 1024 to 49151 (2378 if unset or 0)
     #[arg(long, value_name = "PORT")]
     data_path_port: Option<u16>,
@@ -45,6 +38,20 @@ pub(crate) struct InitArgs {
     pools: PoolArgs,
 }
 
+// The addresses of a cluster's first manager.
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct AddressArgs {
+    /// Listen address: IP|INTERFACE[:PORT] (default: the daemon's setting)
+    #[arg(long, value_name = "ADDRESS", default_value = "", hide_default_value = true)]
+    pub(super) listen_addr: String,
+    /// Address advertised to other nodes: HOST|INTERFACE[:PORT]
+    #[arg(long, value_name = "ADDRESS", default_value = "", hide_default_value = true)]
+    pub(super) advertise_addr: String,
+    /// Address or interface for container traffic between nodes (default: the advertised address)
+    #[arg(long, value_name = "ADDRESS", default_value = "", hide_default_value = true)]
+    pub(super) data_path_addr: String,
+}
+
 pub(crate) async fn run(client: &Client, args: InitArgs) -> Result<()> {
     if args.force_new_cluster {
         return recover(client).await;
@@ -55,13 +62,13 @@ pub(crate) async fn run(client: &Client, args: InitArgs) -> Result<()> {
     let request = v1::InitRequest {
         implicit: false,
         name: args.name,
-        listen_address: args.listen_addr,
-        advertise_address: args.advertise_addr,
+        listen_address: args.addresses.listen_addr,
+        advertise_address: args.addresses.advertise_addr,
         availability: args.availability.to_proto().into(),
         default_addr_pools: args.pools.v4(),
         default_addr_pool_mask_length: args.pools.default_addr_pool_mask_length.unwrap_or(0),
         default_addr_pool_v6: args.pools.v6(),
-        data_path_address: args.data_path_addr,
+        data_path_address: args.addresses.data_path_addr,
         task_history_limit: args.settings.task_history_limit,
         heartbeat_period_ns: args.settings.dispatcher_heartbeat,
         certificate_life_ns: args.settings.cert_expiry,

@@ -40,7 +40,7 @@ pub(crate) struct JoinArgs {
 }
 
 /// Parses a manager address into `host:port`.
-fn parse_manager_address(text: &str) -> Result<String, String> {
+pub(super) fn parse_manager_address(text: &str) -> Result<String, String> {
     let expected = || {
         format!("expected a manager's address such as 10.0.0.1 or 10.0.0.1:{DEFAULT_PORT}, found {text:?}")
     };

@@ -72,7 +72,7 @@ impl SettingArgs {
 }
 
 /// Parses `protocol=cfssl,url=URL[,cacert=FILE]`. The manager checks the URL and the certificate.
-fn parse_external_ca(text: &str) -> Result<v1::ExternalCa, String> {
+pub(super) fn parse_external_ca(text: &str) -> Result<v1::ExternalCa, String> {
     let mut ca = v1::ExternalCa::default();
     let mut has_protocol = false;
     for field in text.split(',') {

@@ -4,6 +4,7 @@
 
 use super::{
     Client,
+    backup_policy::BackupPolicyArgs,
     settings::SettingArgs,
     unlock_key::{print_instructions, warn_about_new_key},
 };
@@ -18,7 +19,7 @@ use anyhow::{Context, Result};
 use shoal_api::v1;
 
 #[derive(Clone, Debug, clap::Args)]
-#[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(["allow_privileged", "legacy_admins", "task_history_limit", "cert_expiry", "dispatcher_heartbeat", "snapshot_interval", "max_snapshots", "autolock", "external_ca"]))]
+#[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(["allow_privileged", "legacy_admins", "task_history_limit", "cert_expiry", "dispatcher_heartbeat", "snapshot_interval", "max_snapshots", "autolock", "external_ca", "backup_to", "backup_every", "backup_keep", "no_backup"]))]
 pub(crate) struct UpdateArgs {
     /// Allow privileged services and equivalent access to nodes: host devices, the host's PID or IPC
     /// namespace, no seccomp or AppArmor profile, added capabilities. Running tasks are not affected
@@ -29,6 +30,8 @@ pub(crate) struct UpdateArgs {
     legacy_admins: Option<bool>,
     #[command(flatten)]
     settings: SettingArgs,
+    #[command(flatten)]
+    backup: BackupPolicyArgs,
 }
 
 pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
@@ -50,10 +53,12 @@ async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
         spec.allow_privileged = args.allow_privileged.or(spec.allow_privileged);
         spec.legacy_admins = args.legacy_admins.or(spec.legacy_admins);
         args.settings.apply(&mut spec);
+        spec.backup = args.backup.apply(spec.backup)?;
         let request = v1::UpdateClusterRequest {
             version: cluster.meta.unwrap_or_default().version,
             spec: Some(spec),
             request_id: request_id(),
+            remove_backup: args.backup.no_backup,
         };
         Ok(connection.control().update_cluster(request).await)
     })
@@ -67,6 +72,10 @@ async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
         .settings
         .ignored_flag(&stored)
         .or(legacy.map(|_| "--legacy-admins"))
+        .or(args
+            .backup
+            .is_ignored(stored.backup.as_ref())
+            .then_some("--backup-to"))
     {
         return Err(hinted(
             format!("the leader has ignored {flag}"),

@@ -353,6 +353,8 @@ impl ControlService {
             given.autolock = given.autolock.or(current.autolock);
             given.legacy_admins = given.legacy_admins.or(current.legacy_admins);
             given.external_cas = given.external_cas.take().or(current.external_cas);
+            given.backup = given.backup.take().or(current.backup);
+            given.backup.take_if(|_| message.remove_backup);
         }
         let spec: ClusterSpec = parse_spec(given)?;
         let request = Request::UpdateCluster {

@@ -195,7 +195,7 @@ async fn pools_are_shown_and_cannot_be_changed() {
             task_history_limit: history,
             ..spec.clone()
         }),
-        request_id: String::new(),
+        ..v1::UpdateClusterRequest::default()
     };
     let other = v1::AddressPools {
         v4: vec!["10.0.0.0/16".to_owned()],

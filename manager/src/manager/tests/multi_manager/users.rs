@@ -84,7 +84,7 @@ async fn disable_legacy(channel: Channel) -> Result<(), Status> {
             legacy_admins: Some(false),
             ..cluster.spec.unwrap()
         }),
-        request_id: String::new(),
+        ..v1::UpdateClusterRequest::default()
     };
     control.update_cluster(request).await.map(drop)
 }

@@ -1,0 +1,122 @@
+//! Turns the state in a cluster backup into the state of a cluster that is on hold and has one new manager.
+//!
+//! The nodes of the backup are marked down until they rejoin, so new machines can use their host names and
+//! addresses. The I/O layer supplies the manager's node, and the root CA of a new cluster.
+
+use crate::{
+    model::{
+        BackupStore, Cluster, ClusterId, ExternalCa, Hold, IdGen, JoinTokens, Node, NodeState, NodeStatus,
+        OperationStep, RequestId, Role, VolumeOperation, WallTime,
+    },
+    rejection::{Rejection, RejectionCode},
+    request::new_unlock_key,
+    store::{Change, ENTRY_VERSION, Entry, ObjectKey, StoreView},
+    validate,
+};
+
+/// The Raft term of the entry that begins a restored cluster's log.
+pub const FIRST_TERM: u64 = 1;
+
+/// Returns the cluster of a rehearsal, without its root CA. No certificate, token or key of the original is
+/// valid in it.
+pub fn as_new_cluster(original: &Cluster, ids: &mut IdGen) -> Cluster {
+    let mut cluster = original.clone();
+    cluster.id = ClusterId::mint(ids);
+    cluster.spec.external_cas.clear();
+    cluster.spec.legacy_admins = false;
+    let status = &mut cluster.status;
+    status.root_certificate.clear();
+    status.sealed_root_key.clear();
+    status.join_tokens = JoinTokens {
+        worker: RequestId::mint(ids).to_string(),
+        manager: RequestId::mint(ids).to_string(),
+    };
+    if cluster.spec.autolock {
+        status.unlock_key = new_unlock_key(ids);
+    }
+    cluster
+}
+
+/// Returns the cluster with other external CAs, which may have moved since the backup.
+pub fn with_external_cas(original: &Cluster, cas: Vec<ExternalCa>) -> Result<Cluster, Rejection> {
+    if original.spec.external_cas.is_empty() {
+        let message = "the cluster in the backup signs its own certificates: leave out --external-ca";
+        return Err(Rejection::new(RejectionCode::Invalid, message));
+    }
+    let mut cluster = original.clone();
+    cluster.spec.external_cas = cas;
+    let mut errors = validate::cluster(&cluster.spec);
+    errors.extend(validate::external_cas(&cluster.spec, &cluster.status));
+    Rejection::from_field_errors(errors).map_or(Ok(cluster), Err)
+}
+
+/// Returns the entry to apply to the backup's state, `view`. `cluster` is the backup's cluster or one derived
+/// from it, and `manager` is the restoring node.
+pub fn first_entry(view: &StoreView, mut cluster: Cluster, manager: Node, hold: Hold) -> Entry {
+    let is_rehearsal = view.cluster().is_some_and(|original| original.id != cluster.id);
+    let epoch = next_epoch(view.epoch(), hold.restored_at);
+    cluster.status.epoch = epoch;
+    cluster.status.hold = Some(hold);
+    let mut changes: Vec<Change> = vec![cluster.into(), manager.into()];
+    changes.extend(view.nodes().map(|node| {
+        let mut node = Node::clone(node);
+        node.manager = None;
+        node.spec.role = Role::Worker;
+        node.status = NodeStatus {
+            state: NodeState::Down,
+            message: "it has not rejoined since the cluster was restored".to_owned(),
+            since: hold.restored_at,
+            at: view.now(),
+        };
+        if is_rehearsal {
+            disconnect(&mut node);
+        }
+        node.into()
+    }));
+    // Repeating an old restore or move could replace newer data.
+    let unfinished = view.volume_operations().filter(|it| !it.is_finished());
+    changes.extend(unfinished.map(|operation| {
+        Change::from(VolumeOperation {
+            step: OperationStep::Failed,
+            error: "the cluster was restored from a backup".to_owned(),
+            ..VolumeOperation::clone(operation)
+        })
+    }));
+    if is_rehearsal {
+        let users = view.users().map(|user| ObjectKey::User(user.name.clone()));
+        changes.extend(users.map(Change::Delete));
+        changes.extend(view.backup_stores().map(|store| {
+            Change::from(BackupStore {
+                read_only: true,
+                ..BackupStore::clone(store)
+            })
+        }));
+    }
+    Entry {
+        epoch,
+        min_version: ENTRY_VERSION,
+        term: FIRST_TERM,
+        planned_after: view.last_effective_index(),
+        at: view.now(),
+        wall: hold.restored_at,
+        changes,
+        ..Entry::default()
+    }
+}
+
+/// Removes the key with which a node of the original could obtain a certificate, and the address to which the
+/// rehearsal's nodes would send traffic.
+fn disconnect(node: &mut Node) {
+    node.key_digest = None;
+    if let Some(description) = &mut node.description {
+        description.address.clear();
+        description.encryption = None;
+    }
+}
+
+/// Returns the Unix time in milliseconds, unless the backup's epoch is later. Counting on from the backup would
+/// repeat the epoch of any recovery or restore that happened after the backup was made.
+fn next_epoch(previous: u64, now: WallTime) -> u64 {
+    let millis = u64::try_from(now.0 / 1_000_000).unwrap_or(0);
+    millis.max(previous.saturating_add(1))
+}
