@@ -139,10 +139,11 @@ fn licence_files(dir: &Path) -> Result<Vec<PathBuf>> {
 }
 
 fn standard_text(name: &str, licence: &str, authors: &[String]) -> Result<String> {
+    let mut choices = licence.split(" OR ").flat_map(|choice| choice.split('/'));
+    if !licence.contains(" AND ") && choices.any(|choice| choice == "Apache-2.0") {
+        return read(Path::new("/usr/share/common-licenses/Apache-2.0"));
+    }
     match licence {
-        "Apache-2.0" | "Apache-2.0/MIT" | "MIT/Apache-2.0" | "MIT OR Apache-2.0" => {
-            read(Path::new("/usr/share/common-licenses/Apache-2.0"))
-        }
         "LGPL-2.1-or-later" => read(Path::new(LGPL)),
         "MIT" => {
             let holders = match authors {
@@ -192,6 +193,8 @@ mod tests {
     fn crate_without_licence_file_gets_standard_text_or_fails() {
         let text = standard_text("tiny", "MIT", &[]).unwrap();
         assert!(text.starts_with("Copyright (c) the authors of tiny\n\nPermission is hereby granted"));
+        let text = standard_text("tiny", "MPL-2.0 OR MIT OR Apache-2.0", &[]).unwrap();
+        assert!(text.contains("Apache License"));
         for licence in ["", "MIT AND Apache-2.0", "Zlib"] {
             assert!(standard_text("tiny", licence, &[]).is_err(), "{licence}");
         }
