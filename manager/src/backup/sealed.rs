@@ -232,13 +232,13 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
         #[test]
-        fn opens_only_the_unchanged_stream(length in 0..CHUNK_BYTES + 99, at: Index, bit in 0..8) {
+        fn opens_only_the_unchanged_stream(length in 0..CHUNK_BYTES + 99, at: Index, bit in 0..8_u8) {
             let plain = vec![5; length];
             let mut sealed = seal(&plain);
             prop_assert_eq!(open(&sealed).unwrap(), plain);
             let at = at.index(sealed.len());
             prop_assert!(open(&sealed[..at]).is_err());
-            sealed[at] ^= 1 << bit;
+            sealed[at] ^= 1_u8 << bit;
             prop_assert!(open(&sealed).is_err());
         }
 

@@ -2,10 +2,10 @@
 
 mod bad_input;
 
-use super::{cluster, finish, join, spread};
+use super::{cluster, finish, join, spread, wait_nodes};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use shoal_tests::{Host, HostOptions, Lan, Restic, SLEEP, WAIT_TIMEOUT, json_lines, text, until};
+use shoal_tests::{Host, HostOptions, Lan, Restic, S3Server, SLEEP, WAIT_TIMEOUT, json_lines, text, until};
 use std::fs;
 
 const PASSWORD: &str = "correct horse battery";
@@ -105,7 +105,7 @@ fn deploy_shop(host: &Host) -> Result<()> {
     host.write_file("/srv/shop/compose.yaml", COMPOSE)?;
     host.write_file("/srv/shop/web.conf", "configured\n")?;
     host.write_file("/srv/shop/key", SECRET)?;
-    shoal(host, "stack deploy --ship-files -c /srv/shop/compose.yaml shop").map(drop)
+    shoal(host, "stack deploy -c /srv/shop/compose.yaml shop").map(drop)
 }
 
 fn expect_shop(manager: &Host) -> Result<()> {
@@ -193,6 +193,9 @@ fn a_store_receives_scheduled_backups_and_restores_any_of_them() -> Result<()> {
     one.mount_shared(shared.0.path())?;
     one.load_busybox()?;
     shoal(&one, "cluster init")?;
+    // Project files are shipped only in a cluster of several nodes.
+    let two = lan.host("two")?;
+    join(&two, &one, "worker")?;
     deploy_shop(&one)?;
     fs::create_dir(shared.path("store"))?;
     shared.shoal(&one, "backup store create far $DIR/store")?;
@@ -242,7 +245,7 @@ fn a_store_receives_scheduled_backups_and_restores_any_of_them() -> Result<()> {
         "{actions:?}"
     );
     expect_restic_reads(&shared)?;
-    destroy([one])?;
+    destroy([one, two])?;
 
     let one = shared.host(&lan, "one")?;
     expect_error(
@@ -341,4 +344,51 @@ fn survivors_keep_their_tasks_until_the_cluster_is_resumed() -> Result<()> {
     late.finish()?;
     hosts.insert(0, one);
     finish(hosts)
+}
+
+#[test]
+fn a_manager_that_still_leads_gives_way_to_a_cluster_restored_from_s3() -> Result<()> {
+    if S3Server::is_unavailable() {
+        return Ok(());
+    }
+    let (lan, shared) = (Lan::new()?, Shared::new()?);
+    let server = S3Server::on_lan(&lan)?;
+    let keys = format!(
+        "AWS_ACCESS_KEY_ID={}\nAWS_SECRET_ACCESS_KEY={}\n",
+        S3Server::ACCESS_KEY,
+        S3Server::SECRET_KEY
+    );
+    fs::write(shared.path("keys"), keys)?;
+    let store = format!(
+        "{} --endpoint {} --keys-file $DIR/keys",
+        S3Server::url("prod"),
+        server.endpoint()
+    );
+    let (mut old, worker) = (shared.host(&lan, "old")?, lan.host("worker")?);
+    shoal(&old, "cluster init --autolock")?;
+    join(&worker, &old, "worker")?;
+    old.load_busybox()?;
+    old.create("web", &["--mode", "global"], &SLEEP)?;
+    shared.shoal(&old, &format!("backup store create far {store}"))?;
+    shoal(&old, "cluster backup --to far")?;
+    let before = (pids(&old)?, pids(&worker)?);
+
+    let new = shared.host(&lan, "new")?;
+    shared.shoal(&new, &format!("cluster restore {store}"))?;
+    for host in [&worker, &old] {
+        shoal(host, &format!("cluster rejoin {}", address(&new)?))?;
+    }
+    // A worker needs no unlock key, and remembers the new address.
+    old.restart_daemon()?;
+    wait_nodes(&new, 3)?;
+    let printed = until("the nodes to connect", WAIT_TIMEOUT, || {
+        shoal(&new, "cluster resume --force")
+    })?;
+    expect_lines(
+        &printed,
+        &["will end: none", "web starts on new", "not rejoined: none"],
+    )?;
+    new.wait_running("web", 3)?;
+    ensure!((pids(&old)?, pids(&worker)?) == before);
+    finish(vec![new, old, worker])
 }

@@ -1,7 +1,10 @@
 //! Tests of exporting a cluster, restoring it on another manager, and the hold that follows.
 
 use super::*;
-use crate::restore::{OpenedBackup, RestoreConfig, RestoredCluster};
+use crate::{
+    access::Peer,
+    restore::{OpenedBackup, RestoreConfig, RestoredCluster},
+};
 use shoal_api::{
     access::ON_HOLD,
     identity::Credentials,
@@ -157,10 +160,11 @@ async fn rehearsal_has_its_own_identity_and_writes_to_no_store() {
         .propose(Write::ResumeCluster, None)
         .await
         .unwrap();
-    let request = v1::BackUpClusterRequest {
+    let mut request = tonic::Request::new(v1::BackUpClusterRequest {
         store: "far".to_owned(),
-    };
-    let mut backups = ClusterBackupsClient::new(admin(&copy, state.path()).await);
+    });
+    request.extensions_mut().insert(Peer::Socket { uid: None });
+    let mut backups = ClusterBackupsClient::new(copy.manager.local_routes());
     let refused = backups.back_up(request).await.unwrap_err();
     assert!(refused.message().contains("read-only"), "{refused}");
     copy.stop().await;
