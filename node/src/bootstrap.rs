@@ -137,7 +137,7 @@ impl Bootstrap for BootstrapService {
             spec
         };
         let roles = Arc::clone(&self.roles);
-        let created = run_to_end(async move { roles.init(spec).await }).await?;
+        let created = run_to_end(async move { Box::pin(roles.init(spec)).await }).await?;
         self.roles.wait_until_listed().await;
         Ok(Response::new(v1::InitResponse {
             cluster_id: created.cluster.to_string(),

@@ -225,25 +225,7 @@ fn a_store_receives_scheduled_backups_and_restores_any_of_them() -> Result<()> {
     expect_error(shoal(&copy, "cluster backup --to far"), "read-only")?;
     copy.finish()?;
 
-    // A folder that is not mounted must not be mistaken for an empty store.
-    fs::rename(shared.path("store"), shared.path("away"))?;
-    expect_error(shoal(&one, "cluster backup"), "store")?;
-    let metrics = one.run("curl", "--silent --noproxy * http://127.0.0.1:9323/metrics")?;
-    expect_lines(
-        &metrics,
-        &["shoal_cluster_backup_failures 1", "shoal_cluster_on_hold 0"],
-    )?;
-    fs::rename(shared.path("away"), shared.path("store"))?;
-    shoal(&one, "cluster backup")?;
-    let events = json_lines(&shoal(
-        &one,
-        "events --since 1h --until 0s --filter type=cluster --format json",
-    )?)?;
-    let actions: Vec<_> = events.iter().map(|event| text(event, "Action")).collect();
-    ensure!(
-        actions.ends_with(&["backup".into(), "backup_failed".into(), "backup".into()]),
-        "{actions:?}"
-    );
+    expect_vanished_store_is_reported(&one, &shared)?;
     expect_restic_reads(&shared)?;
     destroy([one, two])?;
 
@@ -264,6 +246,29 @@ fn a_store_receives_scheduled_backups_and_restores_any_of_them() -> Result<()> {
     until("the tasks to run", WAIT_TIMEOUT, || expect_shop(&one))?;
     ensure!(shoal(&one, "network ls")?.contains("later") && info(&one)?["Spec"]["Backup"].is_null());
     one.finish()
+}
+
+/// Checks that a backup fails while its folder is not mounted, and that metrics and events show it.
+fn expect_vanished_store_is_reported(manager: &Host, shared: &Shared) -> Result<()> {
+    fs::rename(shared.path("store"), shared.path("away"))?;
+    expect_error(shoal(manager, "cluster backup"), "store")?;
+    let metrics = manager.run("curl", "--silent --noproxy * http://127.0.0.1:9323/metrics")?;
+    expect_lines(
+        &metrics,
+        &["shoal_cluster_backup_failures 1", "shoal_cluster_on_hold 0"],
+    )?;
+    fs::rename(shared.path("away"), shared.path("store"))?;
+    shoal(manager, "cluster backup")?;
+    let events = json_lines(&shoal(
+        manager,
+        "events --since 1h --until 0s --filter type=cluster --format json",
+    )?)?;
+    let actions: Vec<_> = events.iter().map(|event| text(event, "Action")).collect();
+    ensure!(
+        actions.ends_with(&["backup".into(), "backup_failed".into(), "backup".into()]),
+        "{actions:?}"
+    );
+    Ok(())
 }
 
 /// Checks that stock restic reads the backups, and that the files which were staged for them hide the secret.
