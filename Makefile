@@ -109,7 +109,7 @@ test-upgrade: setup
 
 # Measures Shoal beside runc, etcd, wireguard-go, restic and rsync, and rewrites docs/benchmarks.md.
 bench:
-	@scripts/setup python3-pip runc etcd-server wireguard-go wireguard-tools rsync
+	@scripts/setup python3-pip runc etcd-server wireguard-go wireguard-tools rsync time
 	$(CARGO) xtask clients
 	PATH="$$PATH:$(CURDIR)/target/clients/docker/usr/bin" $(CARGO) xtask bench
 

@@ -91,7 +91,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
         hosts::require_etcd()?;
     }
     if benchmarks.contains(&Benchmark::Backups) {
-        backups::require_rsync()?;
+        backups::require_tools()?;
     }
     let dist = if benchmarks == [Benchmark::Backups] && !args.dev {
         build::data_program()?

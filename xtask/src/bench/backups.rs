@@ -38,11 +38,12 @@ const FIGURES: [(&str, &str, &str); 6] = [
     ("Final pass of a move after the change", "s", "rsync"),
 ];
 
-pub(super) fn require_rsync() -> Result<()> {
-    let found = Command::new("rsync").arg("--version").output();
-    found
-        .map(drop)
-        .context("rsync was not found: `apt-get install rsync`")
+pub(super) fn require_tools() -> Result<()> {
+    for name in ["rsync", "time"] {
+        let found = Command::new(name).arg("--version").output();
+        found.with_context(|| format!("{name} was not found: `apt-get install {name}`"))?;
+    }
+    Ok(())
 }
 
 pub(super) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
@@ -200,8 +201,8 @@ impl Round<'_> {
     /// Measures `run`, which runs the given command for `program`, until its results are on disk.
     fn cost(&self, program: &Path, run: impl FnOnce(Command) -> Result<()>) -> Result<Cost> {
         let output = self.dir.join("memory");
-        let mut command = Command::new("busybox");
-        command.args(["time", "-f", "%M", "-o"]).arg(&output).arg(program);
+        let mut command = Command::new("time");
+        command.args(["-f", "%M", "-o"]).arg(&output).arg(program);
         let seconds = self.time(&[], || run(command).and_then(|()| self.sync()))?;
         let kibibytes: f64 = fs::read_to_string(output)?.trim().parse()?;
         let megabytes = kibibytes * 1024.0 / 1e6;
