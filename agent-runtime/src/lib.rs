@@ -16,6 +16,7 @@ mod host;
 pub mod logs;
 pub mod oci_spec;
 mod payloads;
+pub mod plugins;
 pub mod priority;
 mod runtime;
 pub mod seccomp;

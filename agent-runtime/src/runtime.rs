@@ -24,6 +24,8 @@ pub(crate) mod logs;
 pub(crate) mod namespace;
 pub(crate) mod open;
 pub(crate) mod pause;
+mod plugin_mounts;
+mod plugins;
 mod probe;
 mod process;
 pub(crate) mod remove;
@@ -77,6 +79,8 @@ struct Inner {
     entries: Mutex<HashMap<ContainerId, Arc<ContainerEntry>>>,
     /// Short-lived containers such as build steps. `list` omits them, because their creator removes them.
     internal: Mutex<BTreeSet<ContainerId>>,
+    /// Serializes mounting and unmounting the directories that managed plugins share with the host.
+    propagated_mounts: Mutex<()>,
 }
 
 /// In-memory state of one container.
@@ -156,6 +160,7 @@ impl Inner {
             seccomp,
             entries: Mutex::default(),
             internal: Mutex::default(),
+            propagated_mounts: Mutex::default(),
         }
     }
 

@@ -3,13 +3,15 @@
 //!
 //! Used by the runtime and by commands such as `volume ls` and `volume rm`. This module does not track which
 //! containers use a volume; callers pass that in. A volume with options has another file system mounted at
-//! `_data` while it is in use.
+//! `_data` while it is in use. A plugin's volume has only a record here.
 
 mod copy;
 mod crash_point;
 mod mounting;
 mod observer;
 mod options;
+mod plugin;
+mod probe;
 mod record;
 mod replace;
 mod spec;
@@ -17,6 +19,8 @@ pub(crate) mod usage;
 
 #[cfg(test)]
 mod crash;
+#[cfg(test)]
+mod plugin_tests;
 #[cfg(test)]
 mod tests;
 
@@ -31,13 +35,16 @@ use shoal_images::content::tree::remove_tree;
 use shoal_images::image::blocking;
 use tokio::sync::watch;
 
+use crate::plugins::{PluginError, Plugins, plugin_name};
 use crash_point::step;
 use record::VolumeRecord;
 
 pub use copy::PopulateError;
 pub use mounting::MountError;
+pub(crate) use mounting::{is_mounted, unmount};
 pub use observer::VolumeChange;
 pub use options::OptionsError;
+pub(crate) use plugin::{PluginMount, VolumeHold};
 pub use replace::DataPlace;
 pub use spec::{Seed, VolumeSpec};
 
@@ -56,14 +63,21 @@ const KEEP_MARKER: &str = "kept";
 pub struct Volume {
     pub name: String,
     pub driver: String,
-    /// The directory that containers mount.
+    /// The directory that containers mount. Empty for a plugin's volume that is not mounted.
     pub mountpoint: PathBuf,
     pub labels: BTreeMap<String, String>,
-    /// Driver options: `type`, `device` and `o`, or empty.
+    /// Driver options. Those of `local` are `type`, `device` and `o`, or none.
     pub options: BTreeMap<String, String>,
     /// Creation time in RFC 3339 format.
     pub created_at: String,
     pub scope: String,
+}
+
+impl Volume {
+    /// Returns whether a plugin provides the volume. Its files are then not in the volumes directory.
+    pub fn is_plugin(&self) -> bool {
+        plugin_name(&self.driver).is_some()
+    }
 }
 
 /// Error from a volume operation.
@@ -88,6 +102,23 @@ pub enum VolumeError {
         name: String,
         #[source]
         source: MountError,
+    },
+    /// The volume's plugin is missing or failed.
+    #[error("volume {name:?}")]
+    Plugin {
+        name: String,
+        #[source]
+        source: PluginError,
+    },
+    /// The name belongs to a volume of another driver.
+    #[error(
+        "volume {name:?} exists with driver {found:?}, not {expected:?}; use another name, or remove it (shoal volume rm \
+         {name})"
+    )]
+    OtherDriver {
+        name: String,
+        expected: String,
+        found: String,
     },
     /// Setting options would hide the volume's local files.
     #[error(
@@ -151,6 +182,7 @@ struct Shared {
     /// Per-volume locks for mounting and unmounting, so that an unresponsive server blocks only its own
     /// volume.
     mount_locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    plugin: plugin::PluginState,
 }
 
 impl Volumes {
@@ -159,6 +191,10 @@ impl Volumes {
     /// # Errors
     /// Fails if the directory is unusable.
     pub async fn open(dir: &Path) -> Result<Self, VolumeError> {
+        Self::open_with(dir, Plugins::default()).await
+    }
+
+    async fn open_with(dir: &Path, plugins: Plugins) -> Result<Self, VolumeError> {
         let dir = dir.to_owned();
         let opened = blocking(move || {
             std::fs::create_dir_all(&dir).on("create", &dir)?;
@@ -175,6 +211,7 @@ impl Volumes {
                     changed: watch::Sender::new(()),
                     observer: observer::Observer::default(),
                     mount_locks: Mutex::default(),
+                    plugin: plugin::PluginState::new(plugins),
                 }),
             })
         });
@@ -190,8 +227,12 @@ impl Volumes {
     /// Returns the named volume, creating it from `spec` if it does not exist.
     ///
     /// # Errors
-    /// Fails on an invalid name or spec, or on a disk error. No partial volume is left behind.
+    /// Fails on an invalid name or spec, if the volume has another driver, or on a disk or plugin error. No
+    /// partial volume is left behind.
     pub async fn ensure(&self, name: &str, spec: VolumeSpec) -> Result<Volume, VolumeError> {
+        if let Some(plugin) = plugin_name(&spec.driver).map(str::to_owned) {
+            return self.ensure_plugin(name, &plugin, spec).await;
+        }
         self.run_blocking(name, move |shared, name| shared.ensure(name, spec))
             .await
     }
@@ -229,7 +270,8 @@ impl Volumes {
             .await
     }
 
-    /// Removes a volume and its contents. `users` lists the containers that mount it.
+    /// Removes a volume and its contents. `users` lists the containers that mount it. Of a plugin's volume,
+    /// only the node's record is removed; see [`Self::destroy`].
     ///
     /// # Errors
     /// Fails if the volume is in use, kept or missing, or on a disk error. Calling again resumes the removal.
@@ -246,7 +288,10 @@ impl Volumes {
     /// # Errors
     /// Fails if `path` is not a directory, or on a disk error. The volume then stays empty.
     pub async fn populate(&self, name: &str, lowers: &[PathBuf], path: &Path) -> Result<(), PopulateError> {
-        check_name(name)?;
+        let volume = self.inspect(name).await?;
+        if volume.is_plugin() || !volume.options.is_empty() {
+            return self.populate_subpath((name, Path::new(".")), lowers, path).await;
+        }
         let (shared, name) = (Arc::clone(&self.shared), name.to_owned());
         let (lowers, path) = (lowers.to_vec(), path.to_owned());
         let work = move || shared.populate(&name, &lowers, &path);
@@ -323,7 +368,7 @@ impl Shared {
         let _guard = self.lock();
         match self.read(name) {
             Err(VolumeError::NotFound { .. }) => {}
-            other => return other,
+            existing => return spec.check_driver(existing?),
         }
         options::check(&spec).map_err(|source| VolumeError::Options {
             name: name.to_owned(),
@@ -345,7 +390,16 @@ impl Shared {
         disk: impl Fn(DiskError) -> E,
         fill: impl FnOnce(&Path) -> Result<(), E>,
     ) -> Result<Volume, E> {
-        let record = VolumeRecord::new(jiff::Timestamp::now().to_string(), spec);
+        self.create_from(name, VolumeRecord::now(spec), disk, fill)
+    }
+
+    fn create_from<E>(
+        &self,
+        name: &str,
+        record: VolumeRecord,
+        disk: impl Fn(DiskError) -> E,
+        fill: impl FnOnce(&Path) -> Result<(), E>,
+    ) -> Result<Volume, E> {
         let (temp_dir, final_dir) = (self.dir.join(format!("{TEMP_PREFIX}{name}")), self.dir.join(name));
         let data = temp_dir.join("_data");
         remove_tree(&temp_dir).map_err(&disk)?;
@@ -367,11 +421,17 @@ impl Shared {
         }
         outcome?;
         self.changed.send_replace(());
-        self.observer.notify(VolumeChange::Created, name);
-        Ok(self.describe(name, record))
+        let volume = self.describe(name, record);
+        self.observer
+            .notify_with_driver(VolumeChange::Created, name, &volume.driver);
+        Ok(volume)
     }
 
     fn read(&self, name: &str) -> Result<Volume, VolumeError> {
+        Ok(self.describe(name, self.read_record(name)?))
+    }
+
+    fn read_record(&self, name: &str) -> Result<VolumeRecord, VolumeError> {
         let path = self.dir.join(name);
         // Check `_data` last: a network file system mounted there may hang.
         if !path.join("volume.json").exists() && !path.join("_data").is_dir() {
@@ -379,19 +439,29 @@ impl Shared {
                 name: name.to_owned(),
             });
         }
-        let record = VolumeRecord::read(&path, name)?;
-        Ok(self.describe(name, record))
+        VolumeRecord::read(&path, name)
     }
 
     fn describe(&self, name: &str, record: VolumeRecord) -> Volume {
+        let or_local = |text: String| {
+            if text.is_empty() {
+                options::LOCAL.to_owned()
+            } else {
+                text
+            }
+        };
+        let mountpoint = match record.driver.is_empty() {
+            true => Some(self.dir.join(name).join("_data")),
+            false => record.mount.and_then(|mount| mount.live.and(mount.path)),
+        };
         Volume {
             name: name.to_owned(),
-            driver: "local".to_owned(),
-            mountpoint: self.dir.join(name).join("_data"),
+            driver: or_local(record.driver),
+            mountpoint: mountpoint.unwrap_or_default(),
             labels: record.labels,
             options: record.options,
             created_at: record.created_at,
-            scope: "local".to_owned(),
+            scope: or_local(record.scope),
         }
     }
 
@@ -457,14 +527,13 @@ impl Shared {
                 containers: users,
             });
         }
-        if path.join(KEEP_MARKER).exists() {
-            return Err(VolumeError::Kept {
-                name: name.to_owned(),
-            });
-        }
+        self.check_not_kept(name)?;
+        let driver = self
+            .read(name)
+            .map_or_else(|_| options::LOCAL.to_owned(), |volume| volume.driver);
         let temp_dir = self.dir.join(format!("{TEMP_PREFIX}{name}"));
         // Unmount first, so that the files of the mounted file system are not deleted.
-        mounting::unmount(&path.join("_data")).map_err(|source| VolumeError::Mount {
+        unmount(&path.join("_data")).map_err(|source| VolumeError::Mount {
             name: name.to_owned(),
             source,
         })?;
@@ -472,7 +541,8 @@ impl Shared {
             .and_then(|()| std::fs::rename(&path, &temp_dir).on("remove", &path))
             .inspect(|()| {
                 self.changed.send_replace(());
-                self.observer.notify(VolumeChange::Removed, name);
+                self.observer
+                    .notify_with_driver(VolumeChange::Removed, name, &driver);
                 step("volume-remove.1-hidden");
             })
             .and_then(|()| remove_tree(&temp_dir));
@@ -480,6 +550,15 @@ impl Shared {
             name: name.to_owned(),
             source,
         })
+    }
+
+    fn check_not_kept(&self, name: &str) -> Result<(), VolumeError> {
+        match self.dir.join(name).join(KEEP_MARKER).exists() {
+            true => Err(VolumeError::Kept {
+                name: name.to_owned(),
+            }),
+            false => Ok(()),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, ()> {

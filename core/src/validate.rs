@@ -52,6 +52,9 @@ pub const MAX_PATHS: usize = 1024;
 /// Maximum problems that a node may report. They are meant to be read by a person.
 pub const MAX_PROBLEMS: usize = 64;
 
+/// Maximum number of volume plugins that a node reports.
+const MAX_VOLUME_DRIVERS: usize = 100;
+
 /// Maximum CDI devices per node, and names per generic resource. Each GPU and each of its partitions has
 /// several names.
 pub const MAX_DEVICES: usize = 1024;
@@ -118,6 +121,12 @@ pub fn description(description: &NodeDescription) -> Vec<FieldError> {
     if let Some(name) = description.volumes.iter().find(is_long) {
         let found = format!("{} bytes: {name:.64?}", name.len());
         errors.expected("volumes", "names of at most 255 bytes", found);
+    }
+    let is_invalid = |name: &String| is_long(&name) || name.contains(char::is_control);
+    let drivers = &description.volume_drivers;
+    if drivers.len() > MAX_VOLUME_DRIVERS || drivers.iter().any(is_invalid) {
+        let found = format!("{} names", drivers.len());
+        errors.expected("volume_drivers", "at most 100 lines of at most 255 bytes", found);
     }
     for (n, problem) in description.problems.iter().enumerate() {
         for (part, text) in [("what", &problem.what), ("remedy", &problem.remedy)] {

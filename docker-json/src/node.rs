@@ -112,7 +112,12 @@ fn write_description(description: &NodeDescription, dialect: Dialect) -> Value {
     match dialect {
         Dialect::Engine => {
             object["Resources"]["GenericResources"] = generic;
-            object["Engine"]["Plugins"] = list(PLUGINS, |(kind, name)| json!({"Type": kind, "Name": name}));
+            let drivers = description
+                .volume_drivers
+                .iter()
+                .map(|name| ("Volume", name.as_str()));
+            let plugins = PLUGINS.into_iter().chain(drivers);
+            object["Engine"]["Plugins"] = list(plugins, |(kind, name)| json!({"Type": kind, "Name": name}));
             object["TLSInfo"] = json!({});
             object
         }
@@ -123,6 +128,7 @@ fn write_description(description: &NodeDescription, dialect: Dialect) -> Value {
                 "Routes": description.routes,
                 "Problems": list(&description.problems, |problem| json!({"What": problem.what, "Remedy": problem.remedy})),
                 "Volumes": description.volumes,
+                "VolumeDrivers": description.volume_drivers,
                 "HostPaths": description.host_paths,
                 "Encryption": description.encryption.map(|encryption| json!({
                     "PublicKey": encryption.key,

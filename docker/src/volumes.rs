@@ -20,7 +20,7 @@ pub(crate) const CALLS: &[Call] = &[
         "POST",
         "/volumes/create",
         [],
-        "creates a volume; the driver is `local`",
+        "creates a volume, with `local` or a plugin as its driver",
         create
     ),
     served!("GET", "/volumes/{name}", [], "inspects a volume", inspect),
@@ -41,7 +41,7 @@ pub(crate) const CALLS: &[Call] = &[
     refused!(
         "PUT",
         "/volumes/{name}",
-        "it only applies to plugin volumes, and there are no plugins"
+        "it only applies to CSI volumes, which are not supported"
     ),
 ];
 
@@ -85,7 +85,7 @@ fn is_unused(volume: &v1::Volume) -> bool {
 }
 
 /// Returns the driver name. Older daemons omit it because they only have `local`.
-fn driver(volume: &v1::Volume) -> &str {
+pub(crate) fn driver(volume: &v1::Volume) -> &str {
     match volume.driver.as_str() {
         "" => "local",
         driver => driver,
@@ -109,7 +109,7 @@ pub(crate) fn details(volume: &v1::Volume) -> Value {
         "Mountpoint": volume.path,
         "Name": volume.name,
         "Options": Some(&volume.options).filter(|options| !options.is_empty()),
-        "Scope": "local",
+        "Scope": if volume.global { "global" } else { "local" },
     })
 }
 

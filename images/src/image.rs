@@ -10,7 +10,7 @@ pub(crate) mod config;
 mod crash;
 mod digest;
 pub(crate) mod find;
-pub(crate) mod go_json;
+pub mod go_json;
 pub(crate) mod manifest;
 mod overrides;
 pub(crate) mod platform;
@@ -63,6 +63,7 @@ pub use crate::archive::LoadError;
 pub use crate::archive::import::ImportError;
 pub use crate::archive::save::SaveError;
 use crate::registry::Origin;
+pub use crate::registry::tls_config;
 pub use crate::registry::{
     BlobBytes, BlobSource, CERTS_DIRS, Credential, InsecureRegistry, Mirror, Proxies, PullError, PushError,
     RegistryError, RegistrySettingError, RegistrySettings, SourceError,

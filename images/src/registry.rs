@@ -21,6 +21,7 @@ mod search;
 mod settings;
 mod signatures;
 mod tags;
+mod tls_files;
 mod transport;
 mod trust;
 mod upload;
@@ -56,6 +57,7 @@ pub use proxy::Proxies;
 pub(crate) use push::Push;
 pub use push::PushError;
 pub use settings::{CERTS_DIRS, InsecureRegistry, Mirror, RegistrySettingError, RegistrySettings};
+pub use tls_files::tls_config;
 pub(crate) use transport::next_chunk;
 
 /// Number of layers fetched in parallel, as in Docker. More would only share the same bandwidth.

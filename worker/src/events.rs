@@ -36,9 +36,6 @@ use tokio::sync::watch;
 /// How long a caller waits for a manager or for a container's exit before it continues without.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The driver of all volumes.
-const VOLUME_DRIVER: (&str, &str) = ("driver", "local");
-
 type Attributes = BTreeMap<String, String>;
 
 /// The handle to the node's event journal. Cheap to clone.
@@ -84,12 +81,12 @@ impl NodeEvents {
             ..Shared::default()
         }));
         let observer = events.clone();
-        runtime.volumes().observe(move |change, name| {
+        runtime.volumes().observe(move |change, name, driver| {
             let action = match change {
                 VolumeChange::Created => "create",
                 VolumeChange::Removed => "destroy",
             };
-            observer.record("volume", action, name, &[VOLUME_DRIVER]);
+            observer.record("volume", action, name, &[("driver", driver)]);
         });
         events
     }

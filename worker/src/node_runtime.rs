@@ -183,8 +183,21 @@ impl NodeRuntime {
 
     async fn remove_volumes(&self, volumes: Vec<String>) {
         for volume in volumes {
-            if let Err(error) = self.runtime.volumes().remove(&volume, &[]).await {
-                tracing::debug!(volume, error = %error_chain(&error), "cannot remove an anonymous volume");
+            let store = self.runtime.volumes().clone();
+            let is_plugin = store
+                .inspect(&volume)
+                .await
+                .is_ok_and(|volume| volume.is_plugin());
+            let removal = async move {
+                if let Err(error) = store.destroy(&volume, &[], false).await {
+                    tracing::debug!(volume, error = %error_chain(&error), "cannot remove an anonymous volume");
+                }
+            };
+            if is_plugin {
+                // A plugin may hang, which must not delay the cleanup of other containers.
+                tokio::spawn(removal);
+            } else {
+                removal.await;
             }
         }
     }
@@ -323,6 +336,9 @@ impl TaskRuntime for NodeRuntime {
     }
 
     async fn kill(&self, id: &ContainerId, signal: Signal) -> Result<(), Failure> {
+        if signal != Signal::KILL {
+            self.runtime.drain_plugin(id).await;
+        }
         match self.runtime.kill(id, signal).await {
             Ok(()) | Err(KillError::NotFound(_) | KillError::NotRunning(_)) => Ok(()),
             Err(error) => Err(to_failure(&error)),
@@ -347,7 +363,12 @@ impl TaskRuntime for NodeRuntime {
     }
 
     async fn wait(&self, id: &ContainerId) -> Result<Exit, Failure> {
-        self.runtime.wait(id).await.map_err(|error| to_failure(&error))
+        let exit = self.runtime.wait(id).await.map_err(|error| to_failure(&error))?;
+        // Unmount before the exit is reported, because the replacement may start on another node at once.
+        self.runtime.release_plugin_volumes(id).await;
+        self.runtime
+            .lost_volume(id)
+            .map_or(Ok(exit), |reason| Err(Failure::new(reason)))
     }
 
     async fn probe(&self, id: &ContainerId, plan: &HealthPlan) -> ProbeResult {

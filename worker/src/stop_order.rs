@@ -3,6 +3,7 @@
 //! No manager is reachable then, so each container carries the names of its dependencies in a label.
 
 use shoal_agent_runtime::ContainerStatus;
+use shoal_agent_runtime::plugins::PLUGIN_LABEL;
 use std::collections::BTreeSet;
 
 pub(crate) const SERVICE_NAME_LABEL: &str = "shoal.service.name";
@@ -11,8 +12,10 @@ pub(crate) const SERVICE_NAME_LABEL: &str = "shoal.service.name";
 /// indirectly.
 const DEPENDS_ON_LABEL: &str = "shoal.service.depends-on";
 
-/// Splits containers into groups, in the order in which they must be stopped.
-pub fn groups(mut containers: Vec<ContainerStatus>) -> Vec<Vec<ContainerStatus>> {
+/// Splits containers into groups, in the order in which they must be stopped. Volume plugins come last.
+pub fn groups(containers: Vec<ContainerStatus>) -> Vec<Vec<ContainerStatus>> {
+    let is_plugin = |status: &ContainerStatus| status.labels.contains_key(PLUGIN_LABEL);
+    let (plugins, mut containers): (Vec<_>, Vec<_>) = containers.into_iter().partition(is_plugin);
     let mut groups = Vec::new();
     while !containers.is_empty() {
         let lists = containers
@@ -37,6 +40,7 @@ pub fn groups(mut containers: Vec<ContainerStatus>) -> Vec<Vec<ContainerStatus>>
         groups.push(now);
         containers = later;
     }
+    groups.extend((!plugins.is_empty()).then_some(plugins));
     groups
 }
 

@@ -43,6 +43,7 @@ const KILL_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// passes through `Withdrawing` before `PreStop`. A task with no running process skips ahead to `Detaching`.
 ///
 /// - `Attaching`, `Withdrawing` and `Detaching` apply only to tasks with their own network interfaces.
+/// - `Deferred` precedes `Creating` for a task with plugin volumes that may not start yet.
 /// - `PostStart` and `PreStop` apply only to tasks with such hooks.
 /// - A failure to fetch, create or attach waits in `Refused` until the restart delay has passed.
 /// - If no manager is reachable, the worker restarts the task itself: `Gone` returns to `Fetching` with the
@@ -51,6 +52,9 @@ const KILL_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 enum Phase {
     Waiting,
     Fetching,
+    /// The container is not created yet, because that mounts its plugin volumes. The task that this one replaces
+    /// may still have them attached to another node.
+    Deferred,
     Creating,
     Attaching {
         retry_at: Option<Instant>,
@@ -218,6 +222,7 @@ impl TaskMachine {
             Phase::Gone => self.in_place.due(),
             Phase::Waiting
             | Phase::Fetching
+            | Phase::Deferred
             | Phase::Creating
             | Phase::Checking
             | Phase::Starting
@@ -276,6 +281,7 @@ impl TaskMachine {
         self.restart_delay_until = Some(now + hold).filter(|_| !hold.is_zero());
         match self.phase {
             Phase::Ready => self.leave_ready(now),
+            Phase::Deferred => self.create(now),
             Phase::Waiting | Phase::Refused(_) | Phase::Attaching { retry_at: Some(_) } if self.should_stop() => {
                 self.end(TaskOutcome::shutdown(None), now);
             }
@@ -360,6 +366,7 @@ impl TaskMachine {
             Phase::Attaching { retry_at: Some(at) } if at <= now => self.attach(),
             Phase::Gone if self.in_place.take_due(now) => self.restart(now),
             Phase::Waiting
+            | Phase::Deferred
             | Phase::Fetching
             | Phase::Creating
             | Phase::Attaching { .. }

@@ -9,6 +9,7 @@ mod mounts;
 pub use limits::limits;
 pub use mounts::{
     all_mounts, anonymous_volumes, bind_sources_to_create, files_id, image_volumes, is_anonymous_of,
+    plugin_mounts,
 };
 
 use crate::assignment::AssignedTask;

@@ -1,7 +1,8 @@
 //! Reports the named volumes on this node's disk in its description, so that the managers schedule tasks next
 //! to their data.
 //!
-//! The list is read at startup and whenever a volume is created or removed.
+//! The list is read at startup and whenever a volume is created or removed. The node's volume plugins are
+//! reported too.
 
 use crate::host_paths::is_local_dir;
 use crate::local::is_anonymous;
@@ -36,7 +37,8 @@ fn local_named(volumes: Vec<Volume>) -> BTreeSet<String> {
 /// Returns whether the volume's files are on this node only. Blocks while a file server does not respond.
 fn is_node_local(volume: &Volume) -> bool {
     let bound_dir = VolumeDriver::bound_dir(&volume.options);
-    volume.options.is_empty() || bound_dir.is_some_and(|dir| is_local_dir(Path::new(dir)))
+    !volume.is_plugin()
+        && (volume.options.is_empty() || bound_dir.is_some_and(|dir| is_local_dir(Path::new(dir))))
 }
 
 /// Keeps the volume names in the node description up to date. A new volume is reported immediately, because
@@ -88,6 +90,20 @@ pub(crate) async fn remove_expired(runtime: Runtime) {
     }
 }
 
+/// Keeps the volume plugins in the node description up to date.
+pub(crate) async fn watch_plugins(runtime: Runtime, description: watch::Sender<NodeDescription>) {
+    let mut available = runtime.volumes().plugins().available();
+    loop {
+        let names = available.borrow_and_update().clone();
+        description.send_if_modified(|description| {
+            std::mem::replace(&mut description.volume_drivers, names) != description.volume_drivers
+        });
+        if available.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -109,7 +125,9 @@ mod tests {
         let mut unnamed = volume("0123", "");
         let label = "com.docker.volume.anonymous".to_owned();
         unnamed.labels.insert(label, String::new());
-        let all = vec![unnamed, volume("data", ""), volume("share", "nfs")];
+        let mut remote = volume("remote", "");
+        remote.driver = "rclone".to_owned();
+        let all = vec![unnamed, remote, volume("data", ""), volume("share", "nfs")];
         assert_eq!(local_named(all), ["data".to_owned()].into());
         let dir = tempfile::tempdir().unwrap();
         let bound = |name: &str, dir: &Path| {

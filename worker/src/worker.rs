@@ -377,12 +377,14 @@ fn describe_changes(
     });
     let watching = watch_host(runtime.clone(), disk_problem, host);
     let watching_volumes = volumes::watch_volumes(runtime.clone(), description.clone());
+    let watching_plugins = volumes::watch_plugins(runtime.clone(), description.clone());
     let updating = update_description(network.status(), host_state, description.clone(), ports);
     let describing = tokio::spawn(async move {
         tokio::select! {
             () = updating => {}
             () = watching => {}
             () = watching_volumes => {}
+            () = watching_plugins => {}
             () = maintenance => {}
         }
     });
@@ -412,7 +414,7 @@ async fn describe(runtime: &Runtime, config: &WorkerConfig) -> Result<NodeDescri
         encryption: None,
         paths: BTreeMap::new(),
         host_paths: BTreeMap::new(),
-        volume_drivers: Default::default(),
+        volume_drivers: runtime.volumes().plugins().available().borrow().clone(),
         model_version: shoal_core::store::ENTRY_VERSION,
     })
 }

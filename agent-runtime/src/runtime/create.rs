@@ -246,6 +246,8 @@ impl Runtime {
         let (inner, spec, directory) = (Arc::clone(&self.inner), Arc::clone(spec), directory.clone());
         let id = spec.id.clone();
         let filled = tokio::task::spawn_blocking(move || {
+            let mut spec = Arc::unwrap_or_clone(spec);
+            super::plugins::prepare(&inner, &mut spec)?;
             let AppliedCdi { spec, devices, hooks } =
                 AppliedCdi::new(&spec, &inner.config.cdi_dirs).map_err(CreateError::from_spec)?;
             let inputs = BundleInputs {

@@ -83,6 +83,8 @@ struct Root {
     directory: OwnedFd,
     // The layer's lock prevents a second mount of the same files.
     layer: Option<Rootfs>,
+    // A plugin stops serving a volume once it is unmounted, even if it is still open.
+    _holds: Vec<crate::volumes::VolumeHold>,
 }
 
 impl Runtime {
@@ -202,10 +204,16 @@ impl Runtime {
             return Ok(Root {
                 directory,
                 layer: None,
+                _holds: Vec::new(),
             });
         }
         let layer = self.inner.snapshots.reopen(self.snapshot_id(id).as_str()).await?;
         let layer = layer.ok_or_else(|| FilesError::NotFound(id.clone()))?;
+        let used = at.mounts.iter().filter(|mount| mount.kind == MountKind::Volume);
+        let holds = used
+            .clone()
+            .map(|mount| self.inner.volumes.hold(&mount.source))
+            .collect();
         let opened = async {
             let mounts = volumes::host_mounts(&self.inner, &at.mounts).await?;
             run_blocking(move || {
@@ -214,13 +222,13 @@ impl Runtime {
                 Ok(Root {
                     directory: with_mounts(overlay, &layer.work, mounts)?,
                     layer: Some(layer),
+                    _holds: holds,
                 })
             })
             .await
         };
         let root = opened.await;
         // The root has its own references to the volumes' file systems.
-        let used = at.mounts.iter().filter(|mount| mount.kind == MountKind::Volume);
         volumes::release(&self.inner, used.map(|mount| mount.source.clone()).collect()).await;
         root
     }

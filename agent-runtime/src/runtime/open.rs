@@ -23,7 +23,7 @@ use crate::volumes::{VolumeError, Volumes};
 
 use super::config::RuntimeConfig;
 use super::sealed::SealedProgram;
-use super::{Inner, Runtime, cgroup, volumes};
+use super::{Inner, Runtime, cgroup, plugin_mounts, plugins, volumes};
 
 /// Error from opening the runtime.
 #[derive(Debug, thiserror::Error)]
@@ -107,6 +107,7 @@ impl Runtime {
         };
         runtime.inner.apparmor.load().await;
         runtime.adopt().await;
+        tokio::spawn(plugin_mounts::monitor(Arc::downgrade(&runtime.inner)));
         Ok(runtime)
     }
 
@@ -114,6 +115,10 @@ impl Runtime {
     /// cgroups and snapshots that have no run directory. Other daemons' resources are not touched.
     async fn adopt(&self) {
         let existing = self.inner.container_ids().unwrap_or_default();
+        // Register all plugins first, because removing leftovers unmounts the directories of unknown ones.
+        for id in &existing {
+            plugins::adopt(&self.inner, id);
+        }
         for id in &existing {
             let directory = self.inner.run_dir(id);
             let complete = [layout::INIT_PID, layout::EXIT]
@@ -148,6 +153,9 @@ impl Runtime {
             self.remove_leftovers(&id).await;
         }
         volumes::release_unused(&self.inner).await;
+        if let Err(error) = plugins::unshare_unused(&self.inner).await {
+            tracing::warn!(%error, "failed to unmount the directory of a removed plugin");
+        }
     }
 
     async fn remove_leftovers(&self, id: &ContainerId) {

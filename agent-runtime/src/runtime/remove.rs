@@ -15,7 +15,7 @@ use shoal_run_dir::pid::PidRecord;
 use crate::container::id::ContainerId;
 
 use super::process::Process;
-use super::{Runtime, cgroup, freezer, volumes};
+use super::{Runtime, cgroup, freezer, plugins, volumes};
 
 /// How long to wait for a shim to exit after its container. It only has to flush the log, which takes long
 /// only if the disk hangs.
@@ -100,7 +100,10 @@ impl Runtime {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             other => other.map_err(failed("the run directory"))?,
         }
+        self.inner.volumes.plugins().unregister(id);
         volumes::release(&self.inner, volumes).await;
+        let unshared = plugins::unshare_unused(&self.inner).await;
+        unshared.map_err(failed("a plugin's propagated mount"))?;
         self.inner.crash_point("shoald.remove.5-directory-gone");
         Ok(())
     }

@@ -17,11 +17,12 @@ use crate::container::mount::{Mount, MountKind};
 use crate::container::spec::ContainerSpec;
 use crate::container::status::ContainerState;
 use crate::files::mounts::HostMount;
+use crate::plugins::plugin_name;
 use crate::volumes::VolumeError;
 
 use super::create::CreateError;
 use super::list::ListError;
-use super::{Inner, Runtime, bundle};
+use super::{Inner, Runtime, bundle, plugin_mounts};
 
 impl Runtime {
     /// Maps each volume to the containers that mount it and have not exited, including volumes declared by
@@ -49,7 +50,7 @@ pub(super) async fn ensure(
     spec: &ContainerSpec,
     rootfs: &Rootfs,
 ) -> Result<BTreeMap<String, PathBuf>, CreateError> {
-    let mut directories = BTreeMap::new();
+    let (mut directories, mut from_plugins) = (BTreeMap::new(), Vec::new());
     for (index, mount) in spec
         .mounts
         .iter()
@@ -62,7 +63,7 @@ pub(super) async fn ensure(
         };
         let name = &mount.source;
         let volume_spec = spec.volumes.get(name).cloned().unwrap_or_default();
-        if let Some(seed) = &volume_spec.seed {
+        if let (Some(seed), None) = (&volume_spec.seed, plugin_name(&volume_spec.driver)) {
             let image: Digest = seed.image.parse().map_err(|error| failed(&error))?;
             let lowers = rootfs.mounted.get(&image).map_or(&[][..], Vec::as_slice);
             let seeded = inner
@@ -72,13 +73,22 @@ pub(super) async fn ensure(
             seeded.map_err(|error| failed(&error))?;
         }
         let volume = inner.volumes.ensure(name, volume_spec.clone()).await;
-        let volume = volume.map_err(|error| failed(&error))?;
-        // If the spec sets different options, update the volume. A spec without options uses it unchanged.
-        if !volume_spec.options.is_empty() && volume_spec.options != volume.options {
-            let changed = inner.volumes.set_options(name, volume_spec).await;
-            changed.map_err(|error| failed(&error))?;
+        let mut volume = volume.map_err(|error| failed(&error))?;
+        if volume.is_plugin() {
+            let mounted = inner.volumes.mount_plugin(name).await;
+            let mounted = mounted.map_err(|error| failed(&error))?;
+            volume.mountpoint.clone_from(&mounted.path);
+            from_plugins.push(mounted);
+            // Record the mount at once, so that the monitor checks it.
+            plugin_mounts::write(&inner.run_dir(&spec.id), &from_plugins).map_err(|error| failed(&error))?;
+        } else {
+            // If the spec sets different options, update the volume. A spec without options uses it unchanged.
+            if !volume_spec.options.is_empty() && volume_spec.options != volume.options {
+                let changed = inner.volumes.set_options(name, volume_spec).await;
+                changed.map_err(|error| failed(&error))?;
+            }
+            inner.volumes.mount(name).await.map_err(|error| failed(&error))?;
         }
-        inner.volumes.mount(name).await.map_err(|error| failed(&error))?;
         if !mount.options.iter().any(|option| option == "nocopy") {
             let (volumes, lowers) = (&inner.volumes, &rootfs.lowers);
             let populated = match subpath(mount) {
@@ -138,6 +148,7 @@ pub(super) fn volume_names(directory: &RunDir) -> BTreeSet<String> {
 
 /// Unmounts each of the given volumes that no container uses.
 pub(super) async fn release(inner: &Arc<Inner>, names: BTreeSet<String>) {
+    plugin_mounts::release(inner, &names).await;
     for name in names {
         let (runtime, volume) = (Arc::clone(inner), name.clone());
         let is_used = move || {
@@ -154,9 +165,15 @@ pub(super) async fn release(inner: &Arc<Inner>, names: BTreeSet<String>) {
     }
 }
 
-/// Unmounts unused volumes that a previous daemon left mounted.
+/// Unmounts unused local volumes that a previous daemon left mounted. Plugins' mounts are only adopted, and only
+/// now, so that the daemon's start never waits for a plugin.
 pub(super) async fn release_unused(inner: &Arc<Inner>) {
     let listed = inner.volumes.list().await.unwrap_or_default();
-    let mounted = listed.into_iter().filter(|volume| !volume.options.is_empty());
+    let (of_plugins, local): (Vec<_>, Vec<_>) =
+        listed.into_iter().partition(crate::volumes::Volume::is_plugin);
+    let mounted = local.into_iter().filter(|volume| !volume.options.is_empty());
     release(inner, mounted.map(|volume| volume.name).collect()).await;
+    for volume in of_plugins {
+        inner.volumes.adopt_plugin_mount(&volume.name).await;
+    }
 }

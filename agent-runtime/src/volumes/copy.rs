@@ -63,22 +63,33 @@ impl Volumes {
         lowers: &[PathBuf],
         path: &Path,
     ) -> Result<(), PopulateError> {
-        let data = self.inspect(name).await?.mountpoint;
-        let (shared, name, subpath) = (Arc::clone(&self.shared), name.to_owned(), subpath.to_owned());
+        let volume = self.inspect(name).await?;
+        let is_mounted = volume.is_plugin() || !volume.options.is_empty();
+        let volume_lock = self.shared.mount_lock(name);
+        let _guard = volume_lock.lock().await;
+        let (shared, subpath) = (Arc::clone(&self.shared), subpath.to_owned());
         let (lowers, path) = (lowers.to_vec(), path.to_owned());
         let work = move || {
-            let _guard = shared.lock();
+            // A mounted file system may hang, which must not block other volumes.
+            let _guard = (!is_mounted).then(|| shared.lock());
             // An unusable subpath is reported when it is mounted.
-            let Ok(Some(directory)) = open_if_empty(&data, &subpath) else {
+            let Ok(Some(directory)) = open_if_empty(&volume.mountpoint, &subpath) else {
                 return Ok(());
             };
             // Go through the descriptor, because another container can replace the path with a symlink.
             let destination = PathBuf::from(format!("/proc/self/fd/{}/.", directory.as_raw_fd()));
             let disk = |source| PopulateError::Disk {
-                name: name.clone(),
+                name: volume.name.clone(),
                 source,
             };
-            fill_in_place(&lowers, &path, (&destination, &data), &disk)
+            let data = shared.dir.join(&volume.name).join("_data");
+            match copy_from_image(&lowers, &path, (&destination, &data), &disk) {
+                Ok(true) => sync(&destination).map_err(disk),
+                Ok(false) => Ok(()),
+                // Other nodes may have written to a plugin's volume meanwhile, so a partial copy stays.
+                Err(error) if volume.is_plugin() => Err(error),
+                Err(error) => clear_directory(&destination).map_err(disk).and(Err(error)),
+            }
         };
         blocking(work)
             .await
@@ -130,9 +141,6 @@ impl Shared {
         if entries.next().is_some() {
             return Ok(());
         }
-        if !volume.options.is_empty() {
-            return fill_in_place(lowers, path, (data, data), &disk);
-        }
         let temp_dir = self.dir.join(name).join("_data.new");
         remove_tree(&temp_dir).map_err(disk)?;
         let copied = copy_from_image(lowers, path, (&temp_dir, data), &disk);
@@ -152,23 +160,6 @@ impl Shared {
                 Err(error)
             }
         }
-    }
-}
-
-/// Populates a directory that cannot be replaced by a rename. Removes the partial copy on error.
-fn fill_in_place(
-    lowers: &[PathBuf],
-    path: &Path,
-    (destination, data): (&Path, &Path),
-    disk: &impl Fn(DiskError) -> PopulateError,
-) -> Result<(), PopulateError> {
-    let copied = copy_from_image(lowers, path, (destination, data), disk);
-    if copied.is_err() {
-        clear_directory(destination).map_err(disk)?;
-    }
-    match copied? {
-        true => sync(data).map_err(disk),
-        false => Ok(()),
     }
 }
 

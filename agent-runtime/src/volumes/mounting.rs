@@ -68,6 +68,9 @@ impl Volumes {
     /// Fails if the volume does not exist or its device or server is unavailable.
     pub async fn mount(&self, name: &str) -> Result<(), VolumeError> {
         let volume = self.inspect(name).await?;
+        if volume.is_plugin() {
+            return self.mount_plugin(name).await.map(drop);
+        }
         if volume.options.is_empty() {
             return Ok(());
         }
@@ -90,7 +93,7 @@ impl Volumes {
             .await
     }
 
-    /// Unmounts a volume's file system, unless `is_used` returns `true`.
+    /// Unmounts a local volume's file system, unless `is_used` returns `true`.
     ///
     /// # Errors
     /// Fails if unmounting fails.
@@ -99,6 +102,10 @@ impl Volumes {
         name: &str,
         is_used: impl FnOnce() -> bool + Send + 'static,
     ) -> Result<(), VolumeError> {
+        // The lock of a plugin's volume may be held for as long as the plugin hangs.
+        if self.inspect(name).await.is_ok_and(|volume| volume.is_plugin()) {
+            return Ok(());
+        }
         let lock = self.shared.mount_lock(name);
         let _guard = lock.lock().await;
         self.run_blocking(name, move |shared, name| {
@@ -144,7 +151,7 @@ impl Shared {
         written.map_err(|source| VolumeError::Disk { name, source })
     }
 
-    fn mount_lock(&self, name: &str) -> Arc<tokio::sync::Mutex<()>> {
+    pub(super) fn mount_lock(&self, name: &str) -> Arc<tokio::sync::Mutex<()>> {
         let mut locks = self.mount_locks.lock().unwrap_or_else(PoisonError::into_inner);
         locks.retain(|_, lock| Arc::strong_count(lock) > 1);
         Arc::clone(locks.entry(name.to_owned()).or_default())
@@ -168,6 +175,10 @@ async fn mount(volume: &Volume) -> Result<(), MountError> {
     command.arg("-n");
     if call.internal {
         command.arg("-i");
+        // Otherwise mount(8) responds to a denied login with a second, read-only attempt.
+        if !call.options.split(',').any(|option| option == "ro") {
+            command.arg("-w");
+        }
     }
     command
         .args(["-T", "/proc/self/fd/0"])
@@ -228,6 +239,12 @@ fn explain(stderr: &str, kind: &str, mount_point: &Path) -> String {
     let lines = stderr.lines().map(|line| line.trim().trim_start_matches(&prefix));
     let lines = lines.filter(|line| !line.is_empty() && !line.starts_with("dmesg("));
     let text = lines.collect::<Vec<_>>().join(" ");
+    let is_share = matches!(kind, "nfs" | "nfs4" | "cifs" | "smb3");
+    // mount(8) describes `EACCES` as if a local device were write-protected.
+    if is_share && (text.contains("write-protected") || text.contains("read-only")) {
+        return "the server denied access; check the user name and password, and that it admits this node"
+            .to_owned();
+    }
     let advice = if text.contains("unknown filesystem type") {
         format!(
             "; the kernel of this node does not know {kind}: install its module, or correct the option type"
@@ -235,7 +252,10 @@ fn explain(stderr: &str, kind: &str, mount_point: &Path) -> String {
     } else if text.contains("helper program") {
         format!("; where the options are right, install the program mount.{kind} on this node")
     } else if text.contains("does not exist") || text.contains("No such file") {
-        "; the option device must be there on every node that runs the service".to_owned()
+        match is_share {
+            true => "; check that the server exports this path".to_owned(),
+            false => "; the option device must be there on every node that runs the service".to_owned(),
+        }
     } else {
         String::new()
     };
@@ -253,7 +273,7 @@ fn resolve(server: &str) -> Result<IpAddr, MountError> {
 }
 
 /// Lazily unmounts everything at `mount_point`. As in Docker, open files stay usable.
-pub(super) fn unmount(mount_point: &Path) -> Result<(), MountError> {
+pub(crate) fn unmount(mount_point: &Path) -> Result<(), MountError> {
     for _covered in 0..MAX_STACKED {
         if !is_mounted(mount_point)? {
             return Ok(());
@@ -265,7 +285,7 @@ pub(super) fn unmount(mount_point: &Path) -> Result<(), MountError> {
 }
 
 /// Checks the kernel's mount table, because accessing the path would hang on an unreachable server.
-fn is_mounted(mount_point: &Path) -> Result<bool, MountError> {
+pub(crate) fn is_mounted(mount_point: &Path) -> Result<bool, MountError> {
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").map_err(table_error(mount_point))?;
     let mount_point = escape(&mount_point.display().to_string());
     Ok(mounts

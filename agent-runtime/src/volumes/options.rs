@@ -7,18 +7,12 @@ use std::net::IpAddr;
 
 use super::VolumeSpec;
 
-/// The only supported driver.
+/// The built-in driver.
 pub(super) const LOCAL: &str = "local";
 
 /// Error from validating a volume's options.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OptionsError {
-    /// The driver is not `local`.
-    #[error(
-        "volume driver {driver:?} is not on this node: drivers of Docker's plugins are not supported; use \"local\", \
-         whose options type, device and o mount what mount(8) can"
-    )]
-    Driver { driver: String },
     /// The option is unknown.
     #[error("the local driver has no option {option:?}: expected type, device and o")]
     Unknown { option: String },
@@ -30,6 +24,11 @@ pub enum OptionsError {
     /// A value contains a control character.
     #[error("option {option:?} has a control character")]
     Character { option: String },
+    /// A CIFS password has an escaped comma, which mount(8) would drop.
+    #[error(
+        "a CIFS password in option \"o\" cannot contain a comma; use credentials=FILE, which needs mount.cifs"
+    )]
+    PasswordComma,
 }
 
 /// Arguments for mount(8).
@@ -42,13 +41,8 @@ pub(super) struct MountCall {
     pub(super) internal: bool,
 }
 
-/// Validates a volume's driver and options.
+/// Validates a local volume's options.
 pub(super) fn check(spec: &VolumeSpec) -> Result<(), OptionsError> {
-    if !spec.driver.is_empty() && spec.driver != LOCAL {
-        return Err(OptionsError::Driver {
-            driver: spec.driver.clone(),
-        });
-    }
     for (option, value) in &spec.options {
         if !["type", "device", "o"].contains(&option.as_str()) {
             return Err(OptionsError::Unknown {
@@ -60,6 +54,13 @@ pub(super) fn check(spec: &VolumeSpec) -> Result<(), OptionsError> {
                 option: option.clone(),
             });
         }
+    }
+    let value = |name: &str| spec.options.get(name).map_or("", String::as_str);
+    let password = value("o")
+        .split_once("password=")
+        .and_then(|(_, rest)| rest.split_once(','));
+    if matches!(value("type"), "cifs" | "smb3") && password.is_some_and(|(_, rest)| rest.starts_with(',')) {
+        return Err(OptionsError::PasswordComma);
     }
     let has = |name: &str| spec.options.get(name).is_some_and(|value| !value.is_empty());
     match ["type", "device"].into_iter().find(|name| !has(name)) {
@@ -115,17 +116,19 @@ fn prepare_nfs<E>(call: &mut MountCall, resolve: &impl Fn(&str) -> Result<IpAddr
     Ok(())
 }
 
-/// Adds a numeric `addr=` for the server in `//SERVER/SHARE`, unless `addr=` or `ip=` is set.
+/// Gives the kernel's SMB client a numeric address: that of `addr=` or `ip=`, or else of `//SERVER/SHARE`.
 fn prepare_smb<E>(call: &mut MountCall, resolve: &impl Fn(&str) -> Result<IpAddr, E>) -> Result<(), E> {
     call.internal = true;
     let server = call
         .device
         .strip_prefix("//")
         .and_then(|rest| rest.split('/').next());
-    let Some(server) = server.filter(|server| !server.is_empty()) else {
-        return Ok(());
-    };
-    if !has_option(&call.options, &["addr", "ip"]) {
+    let mut words: Vec<String> = call.options.split(',').map(str::to_owned).collect();
+    if let Some(word) = words.iter_mut().find(|word| has_option(word, &["addr", "ip"])) {
+        let server = word.split_once('=').map_or("", |(_, server)| server);
+        *word = format!("addr={}", address(server, resolve)?);
+        call.options = words.join(",");
+    } else if let Some(server) = server.filter(|server| !server.is_empty()) {
         let address = address(server, resolve)?;
         let comma = if call.options.is_empty() { "" } else { "," };
         call.options.push_str(&format!("{comma}addr={address}"));
@@ -153,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn rejects_invalid_driver_and_options() {
+    fn rejects_invalid_options() {
         let error_text = |driver: &str, all: &[(&str, &str)]| {
             let spec = VolumeSpec {
                 driver: driver.to_owned(),
@@ -168,8 +171,7 @@ mod tests {
         assert_eq!(error_text("", &[]), "");
         assert_eq!(error_text("local", &[("type", "tmpfs"), ("device", "tmpfs")]), "");
         for (driver, all, words) in [
-            ("rexray", &[][..], "driver \"rexray\" is not on this node"),
-            ("", &[("size", "1g")], "no option \"size\""),
+            ("", &[("size", "1g")][..], "no option \"size\""),
             (
                 "",
                 &[("o", "bind"), ("device", "/srv")],
@@ -177,6 +179,11 @@ mod tests {
             ),
             ("", &[("type", "nfs")], "option \"device\" is missing"),
             ("", &[("type", "nfs"), ("device", "a\nb")], "control character"),
+            (
+                "",
+                &[("type", "cifs"), ("o", "password=a,,b")],
+                "cannot contain a comma",
+            ),
         ] {
             let text = error_text(driver, all);
             assert!(text.contains(words), "{text}");
@@ -230,6 +237,13 @@ mod tests {
             share,
             "credentials=/etc/smb",
             (share, "credentials=/etc/smb", false),
+        );
+        let by_name = ("addr=files.example,password=a", "addr=10.0.0.9,password=a");
+        check(
+            "cifs",
+            "//other/share",
+            by_name.0,
+            ("//other/share", by_name.1, true),
         );
         assert_eq!(mount_call(&BTreeMap::new(), resolve), Ok(None));
         let unknown = options(&[("type", "nfs"), ("device", ":/x"), ("o", "addr=nowhere")]);

@@ -10,9 +10,15 @@ use serde::{Deserialize, Serialize};
 use shoal_images::content::disk::{DiskError, DiskResult};
 use shoal_images::content::sync_directory;
 
+use super::plugin::MountRecord;
 use super::{VolumeError, VolumeSpec};
+use crate::plugins::plugin_name;
 
-const VERSION: u32 = 1;
+/// The version of a local volume's record.
+const LOCAL_VERSION: u32 = 1;
+
+/// The version of a plugin volume's record. Earlier releases reject it instead of treating the volume as local.
+const VERSION: u32 = 2;
 
 /// Maximum record size. Labels come from a user's spec, which has a smaller limit.
 const MAX_BYTES: u64 = 1 << 20;
@@ -26,16 +32,33 @@ pub(super) struct VolumeRecord {
     pub(super) labels: BTreeMap<String, String>,
     #[serde(default)]
     pub(super) options: BTreeMap<String, String>,
+    /// The plugin's name; empty for `local`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) driver: String,
+    /// The scope that the plugin reported.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) scope: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) mount: Option<MountRecord>,
 }
 
 impl VolumeRecord {
     pub(super) fn new(created_at: String, spec: VolumeSpec) -> Self {
+        let plugin = plugin_name(&spec.driver);
         Self {
-            version: VERSION,
+            version: plugin.map_or(LOCAL_VERSION, |_| VERSION),
+            driver: plugin.unwrap_or_default().to_owned(),
+            scope: String::new(),
+            mount: None,
             created_at,
             labels: spec.labels,
             options: spec.options,
         }
+    }
+
+    /// Returns the record of a volume that is created now.
+    pub(super) fn now(spec: VolumeSpec) -> Self {
+        Self::new(jiff::Timestamp::now().to_string(), spec)
     }
 
     pub(super) fn read(dir: &Path, name: &str) -> Result<Self, VolumeError> {

@@ -7,15 +7,17 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::Volume;
+use super::options::LOCAL;
+use super::{Volume, VolumeError};
+use crate::plugins::plugin_name;
 
 /// Settings for creating a volume.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeSpec {
-    /// `local` or empty, which means `local`. No other driver is supported.
+    /// `local` or a plugin's name. If empty, a new volume is local, and an existing one may have any driver.
     #[serde(default)]
     pub driver: String,
-    /// Driver options for mount(8): `type`, `device` and `o`.
+    /// Driver options. `local` passes `type`, `device` and `o` to mount(8).
     #[serde(default)]
     pub options: BTreeMap<String, String>,
     /// User-defined labels.
@@ -38,12 +40,6 @@ impl VolumeSpec {
     /// Returns a warning for each setting that the existing `volume` does not match.
     pub fn differences(&self, volume: &Volume) -> Vec<String> {
         let mut warnings = Vec::new();
-        if !self.driver.is_empty() && self.driver != volume.driver {
-            warnings.push(format!(
-                "volume {} exists with driver {}: driver {} is ignored",
-                volume.name, volume.driver, self.driver
-            ));
-        }
         for (setting, requested, actual) in [
             ("options", &self.options, &volume.options),
             ("labels", &self.labels, &volume.labels),
@@ -57,5 +53,19 @@ impl VolumeSpec {
             }
         }
         warnings
+    }
+
+    /// Returns the existing `volume`, unless this spec asks for another driver. Options without a driver are
+    /// those of `local`.
+    pub(super) fn check_driver(&self, volume: Volume) -> Result<Volume, VolumeError> {
+        let expected = plugin_name(&self.driver).unwrap_or(LOCAL);
+        if expected == volume.driver || (self.driver.is_empty() && self.options.is_empty()) {
+            return Ok(volume);
+        }
+        Err(VolumeError::OtherDriver {
+            name: volume.name,
+            expected: expected.to_owned(),
+            found: volume.driver,
+        })
     }
 }

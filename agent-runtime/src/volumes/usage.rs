@@ -9,7 +9,7 @@ use super::{VolumeError, Volumes};
 const BLOCK_BYTES: u64 = 512;
 
 impl Volumes {
-    /// Returns a volume's size on disk. A volume with driver options is a mount of another file system and
+    /// Returns a volume's size on disk. A volume with a plugin or driver options is a mount of another file system and
     /// counts as zero.
     ///
     /// # Errors
@@ -17,7 +17,7 @@ impl Volumes {
     pub async fn disk_usage(&self, name: &str) -> Result<u64, VolumeError> {
         self.run_blocking(name, |shared, name| {
             let volume = shared.read(name)?;
-            let is_local = volume.options.is_empty();
+            let is_local = volume.options.is_empty() && !volume.is_plugin();
             Ok(if is_local {
                 bytes_on_disk(&volume.mountpoint)
             } else {

@@ -9,7 +9,11 @@ use super::{
 };
 use crate::seccomp::Seccomp;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    time::Duration,
+};
 
 /// Label of a container whose process starts only after a client has attached, as with `docker run`.
 pub const AWAITS_CLIENT: &str = "shoal.awaits-client";
@@ -150,6 +154,18 @@ impl ContainerSpec {
             MountSource::Bind { .. } | MountSource::Tmpfs { .. } => None,
         });
         std::iter::once(main).chain(mounts)
+    }
+
+    /// Returns the volume plugins that the mounts name, as nodes report them: without the tag `latest`.
+    pub fn volume_plugins(&self) -> BTreeSet<String> {
+        let names = self.mounts.iter().filter_map(|mount| match &mount.source {
+            MountSource::Volume { driver, .. } => Some(driver.name.as_str()),
+            MountSource::Bind { .. } | MountSource::Tmpfs { .. } | MountSource::Image { .. } => None,
+        });
+        let plugins = names.filter(|name| !matches!(*name, "" | "local"));
+        plugins
+            .map(|name| name.strip_suffix(":latest").unwrap_or(name).to_owned())
+            .collect()
     }
 
     /// Returns the mounted images with mutable references to their digests.

@@ -18,6 +18,7 @@ pub(crate) enum Filter {
     Platform,
     Constraint,
     Device,
+    VolumeDriver,
     Encryption,
     Version,
     Resources,
@@ -62,6 +63,10 @@ pub(crate) fn check(entry: &NodeInfo, requirements: &Requirements) -> Result<(),
         return Err(Filter::Device);
     }
     let described = node.description.as_ref();
+    let has_driver = |name| described.is_some_and(|described| described.volume_drivers.contains(name));
+    if !requirements.volume_drivers.iter().all(has_driver) {
+        return Err(Filter::VolumeDriver);
+    }
     let has_key = described.is_some_and(|described| described.encryption.is_some());
     if !requirements.encrypted.is_empty() && !has_key {
         return Err(Filter::Encryption);
@@ -153,6 +158,7 @@ impl Rejections {
                 Filter::Platform
                 | Filter::Constraint
                 | Filter::Device
+                | Filter::VolumeDriver
                 | Filter::Encryption
                 | Filter::Version
                 | Filter::HostPath,
@@ -202,6 +208,10 @@ pub(super) fn describe_filter(filter: Filter, requirements: &Requirements) -> St
         Filter::Device => format!(
             "no CDI spec describes the requested devices ({})",
             join(devices::describe_all(&requirements.devices))
+        ),
+        Filter::VolumeDriver => format!(
+            "volume plugin not installed or not responding ({})",
+            join(requirements.volume_drivers.iter().cloned())
         ),
         Filter::Encryption => format!(
             "no key for encrypted networks ({}): the node's version of Shoal is too old for them",

@@ -11,6 +11,7 @@ use crate::{
     store::StoreView,
     volumes,
 };
+use std::collections::BTreeSet;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Requirements {
@@ -20,6 +21,8 @@ pub(crate) struct Requirements {
     pub(crate) resources: Resources,
     pub(crate) generic: GenericReservations,
     pub(crate) devices: CdiDevices,
+    /// The volume plugins that the tasks' mounts name.
+    pub(crate) volume_drivers: BTreeSet<String>,
     pub(crate) constraints: Vec<Constraint>,
     pub(crate) platforms: Vec<Platform>,
     /// Ports published in host mode.
@@ -44,6 +47,7 @@ impl Requirements {
             && self.resources.memory <= other.resources.memory
             && self.generic == other.generic
             && self.devices == other.devices
+            && self.volume_drivers.is_subset(&other.volume_drivers)
             && self.constraints == other.constraints
             && (self.platforms.is_empty() || other.platforms.iter().all(|it| self.platforms.contains(it)))
             && self.ports == other.ports
@@ -70,6 +74,7 @@ impl Requirements {
             resources: revision.task.reservations,
             generic: revision.task.generic_reservations.clone(),
             devices: revision.task.container.cdi.clone(),
+            volume_drivers: container.volume_plugins(),
             constraints,
             platforms: match placement.selected_platforms.is_empty() {
                 true => placement.platforms.clone(),

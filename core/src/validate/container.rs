@@ -281,14 +281,19 @@ fn submounts(errors: &mut FieldErrors, field: String, mount: &Mount) {
     }
 }
 
-/// Rejects volume drivers other than `local`. Nodes support no other, so the task could never start.
+/// Checks that a volume driver is `local` or could be a plugin's name, which is a file name or an image reference.
 fn volume_driver(errors: &mut FieldErrors, field: &str, driver: &str) {
-    if !matches!(driver, "" | "local") {
-        let message = format!(
-            "there is no volume driver {driver:?}: Docker's plugins are not supported; use \"local\", whose options type, \
-             device and o mount NFS, CIFS and other file systems"
+    let is_valid = driver.len() <= 255
+        && !driver.starts_with(|c: char| !c.is_ascii_alphanumeric())
+        && driver
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-_./:@".contains(c));
+    if !is_valid {
+        errors.expected(
+            field,
+            "\"local\" or a plugin's name as the volume driver",
+            format!("{driver:?}"),
         );
-        errors.invalid(field, message);
     }
 }
 

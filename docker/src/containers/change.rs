@@ -85,6 +85,7 @@ async fn start_standalone(app: &App, resolved: &v1::OwnContainer) -> Result<Http
     let lock = app.attachments.lock_start(&resolved.id).await;
     links::check_targets(app, resolved).await?;
     sharing::check_start(app, resolved).await?;
+    crate::plugins::check_start(app, resolved).await?;
     let clients = app.attachments.take(&resolved.id);
     let rpc = v1::StartContainerRequest {
         container: Some(local_reference(&resolved.id)),
@@ -189,6 +190,7 @@ pub(super) async fn restart(app: App, request: Request) -> Result<HttpResponse, 
         Owner::Service(task) => return task_lifecycle::restart(&app, &task, stop_options(&request)?).await,
     };
     sharing::check_start(&app, &resolved).await?;
+    crate::plugins::check_start(&app, &resolved).await?;
     let rpc = v1::StopContainerRequest {
         container: Some(local_reference(&resolved.id)),
         request_id: request_id(),

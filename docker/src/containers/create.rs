@@ -399,10 +399,6 @@ mod tests {
     fn errors_name_the_unsupported_field() {
         for (host, expect) in [
             (
-                json!({"Binds": ["v:/v"], "VolumeDriver": "nfs"}),
-                "HostConfig.VolumeDriver \"nfs\" is not supported",
-            ),
-            (
                 json!({"LogConfig": {"Type": "syslog"}}),
                 "HostConfig.LogConfig.Type \"syslog\" is not supported",
             ),

@@ -95,6 +95,8 @@ fn details(info: &v1::InfoResponse, cluster: Option<&v1::GetClusterResponse>) ->
     let version = if info.cgroup.contains('2') { "2" } else { "1" };
     let system = std::fs::read_to_string("/etc/os-release").unwrap_or_default();
     let registries = info.registries.clone().unwrap_or_default();
+    let plugins = node.volume_drivers.iter().map(String::as_str);
+    let volume_drivers: Vec<&str> = std::iter::once("local").chain(plugins).collect();
     let stopped = info.containers.saturating_sub(info.containers_running);
     json!({
         "ID": info.node_id,
@@ -104,7 +106,7 @@ fn details(info: &v1::InfoResponse, cluster: Option<&v1::GetClusterResponse>) ->
         "Driver": "overlayfs",
         "DriverStatus": [["Snapshotter", info.snapshotter]],
         "Plugins": {
-            "Volume": ["local"], "Network": ["bridge", "host", "null", "overlay"], "Authorization": null,
+            "Volume": volume_drivers, "Network": ["bridge", "host", "null", "overlay"], "Authorization": null,
             "Log": ["json-file", "local"],
         },
         "MemoryLimit": true, "SwapLimit": true, "KernelMemoryTCP": false, "CpuCfsPeriod": true, "CpuCfsQuota": true, "CPUShares": true,

@@ -11,8 +11,19 @@ use serde::forward_to_deserialize_any;
 use serde_json::{Error, Map, Value};
 
 /// Parses one document.
-pub(crate) fn from_slice<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
-    T::deserialize(GoValue(serde_json::from_slice(bytes)?))
+///
+/// # Errors
+/// Fails if it is not JSON or has the wrong structure.
+pub fn from_slice<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
+    from_value(serde_json::from_slice(bytes)?)
+}
+
+/// Converts a parsed document.
+///
+/// # Errors
+/// Fails if it has the wrong structure.
+pub fn from_value<T: DeserializeOwned>(value: Value) -> Result<T, Error> {
+    T::deserialize(GoValue(value))
 }
 
 struct GoValue(Value);

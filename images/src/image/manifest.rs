@@ -27,13 +27,16 @@ pub(crate) const DOCKER_MANIFEST: &str = "application/vnd.docker.distribution.ma
 pub(crate) const DOCKER_INDEX: &str = "application/vnd.docker.distribution.manifest.list.v2+json";
 const OCI_CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 const DOCKER_CONFIG: &str = "application/vnd.docker.container.image.v1+json";
+/// A managed Docker plugin's configuration. It lists its layers as an image's does, and sets no defaults.
+const PLUGIN_CONFIG: &str = "application/vnd.docker.plugin.v1+json";
 const OCI_LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
 
-/// Accepted config media types, as in Docker: the two standard ones, the empty one, and wrong ones written by
-/// old registries and clients.
-const CONFIG_TYPES: [&str; 6] = [
+/// Accepted config media types, as in Docker: the standard ones, the empty one, and wrong ones written by old
+/// registries and clients.
+const CONFIG_TYPES: [&str; 7] = [
     OCI_CONFIG,
     DOCKER_CONFIG,
+    PLUGIN_CONFIG,
     "application/octet-stream",
     "application/json",
     "text/html",

@@ -72,6 +72,14 @@ pub(crate) struct LayerPlan {
     pub(crate) chain_id: Digest,
 }
 
+impl LayerPlan {
+    /// Returns whether the blob, whose own digest is verified, may have contents with this digest. `docker plugin
+    /// create` stores the compressed blob's digest as the diff ID, which identifies the contents just as well.
+    pub(crate) fn accepts(&self, contents: &Digest) -> bool {
+        self.diff_id == *contents || self.diff_id == self.blob
+    }
+}
+
 /// Computes the chain IDs of (blob digest, diff ID) pairs, bottom first.
 pub(crate) fn plan_layers(layers: &[(Digest, Digest)]) -> Vec<LayerPlan> {
     let diff_ids: Vec<Digest> = layers.iter().map(|(_, diff_id)| diff_id.clone()).collect();
@@ -176,7 +184,7 @@ impl Staging {
             layer: plan.blob.clone(),
             source,
         })?;
-        if layer.diff_id != plan.diff_id {
+        if !plan.accepts(&layer.diff_id) {
             return Err(CommitError::DiffId {
                 layer: plan.blob.clone(),
                 expected: plan.diff_id.clone(),

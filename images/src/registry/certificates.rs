@@ -73,7 +73,7 @@ impl Certificates {
         Ok(all)
     }
 
-    fn add_roots(&mut self, path: &Path) -> Result<(), CertFileError> {
+    pub(super) fn add_roots(&mut self, path: &Path) -> Result<(), CertFileError> {
         let (certs, note) = read_certificates(path)?;
         // Skip expired and not yet valid CA certificates, as Docker does. TLS libraries do not check this for
         // roots.
@@ -89,14 +89,23 @@ impl Certificates {
             let problem = "expected its key beside it, as .key (certificates of CAs are called .crt)";
             return Err(file_error(path, problem));
         }
+        self.add_pair(path, &key_path, provider)
+    }
+
+    pub(super) fn add_pair(
+        &mut self,
+        path: &Path,
+        key_path: &Path,
+        provider: &CryptoProvider,
+    ) -> Result<(), CertFileError> {
         let (chain, note) = read_certificates(path)?;
-        let key = PrivateKeyDer::from_pem_slice(&read(&key_path)?).map_err(|_unreadable| {
+        let key = PrivateKeyDer::from_pem_slice(&read(key_path)?).map_err(|_unreadable| {
             let problem = "expected a private key in PEM format that needs no password";
-            file_error(&key_path, problem)
+            file_error(key_path, problem)
         })?;
         let pair = CertifiedKey::from_der(chain, key, provider).map_err(|error| {
             let problem = format!("it does not match the certificate in {}: {error}", path.display());
-            file_error(&key_path, problem)
+            file_error(key_path, problem)
         })?;
         self.clients.push(Arc::new(pair));
         self.client_files.push(format!("{}{note}", path.display()));

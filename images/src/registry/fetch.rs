@@ -84,7 +84,7 @@ pub(super) async fn fetch_layer(
         return Err(fetch.mismatch(expected.to_string(), blob.digest.to_string()));
     }
     if let (Some(plan), Some((path, layer))) = (plan, layer) {
-        if layer.diff_id != plan.diff_id {
+        if !plan.accepts(&layer.diff_id) {
             let expected = format!("contents with digest {}", plan.diff_id);
             return Err(fetch.mismatch(expected, format!("contents with digest {}", layer.diff_id)));
         }

@@ -38,8 +38,8 @@ const MISTAKES: &[(&str, &str, &str)] = &[
     ),
     (
         "volumes: ['a:/a']",
-        "volumes: { a: { driver: rexray } }",
-        "no volume driver \"rexray\"",
+        "volumes: { a: { driver: 'rex ray' } }",
+        "a plugin's name as the volume driver",
     ),
 ];
 

@@ -243,7 +243,7 @@ fn invalid_requests_are_rejected_by_name() -> Result<()> {
         ("400", "/images/search?term=a&limit=101", "outside the range"),
         ("404", "/volumes/nosuch?unknown=1", "no such volume"),
         ("404", "/plugins/team/sshfs/json", "not found"),
-        ("501", "/plugins/privileges?remote=a", "there are no plugins"),
+        ("501", "/plugins/privileges?remote=a", "shoal plugin"),
     ] {
         let response = get(status, path)?;
         ensure!(

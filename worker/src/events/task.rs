@@ -6,7 +6,7 @@
 
 use super::containers::ContainerInfo;
 use super::journal::AwaitedStatus;
-use super::{Attributes, ExecEvents, NodeEvents, State, VOLUME_DRIVER, attributes, event};
+use super::{Attributes, ExecEvents, NodeEvents, State, attributes, event};
 use crate::assignment::AssignedTask;
 use crate::clock;
 use crate::health::HealthStatus;
@@ -25,7 +25,8 @@ pub(crate) struct TaskEvents {
     network: Arc<NetworkHub>,
     /// The ID under which users know the container, once it is tracked.
     id: Option<String>,
-    volumes: Vec<Mount>,
+    /// The volume mounts, each with the driver that the task names.
+    volumes: Vec<(Mount, String)>,
     is_pulling: bool,
     run: Option<Run>,
     /// The exit of a container that was found exited, until it is recorded.
@@ -190,9 +191,9 @@ impl TaskEvents {
             for network in &networks {
                 network.record(state, "connect", id);
             }
-            for volume in &self.volumes {
+            for (volume, driver) in &self.volumes {
                 let details = attributes(&[
-                    VOLUME_DRIVER,
+                    ("driver", driver),
                     ("container", id),
                     ("destination", &volume.target.to_string_lossy()),
                     ("read/write", &(!volume.read_only).to_string()),
@@ -251,8 +252,8 @@ impl TaskEvents {
             for network in &run.networks {
                 network.record(state, "disconnect", id);
             }
-            for volume in &self.volumes {
-                let details = attributes(&[VOLUME_DRIVER, ("container", id)]);
+            for (volume, driver) in &self.volumes {
+                let details = attributes(&[("driver", driver), ("container", id)]);
                 state
                     .journal
                     .push(event("volume", "unmount", &volume.source, details));
@@ -289,8 +290,15 @@ impl TaskEvents {
                 details.map(|details| details.config).unwrap_or_default()
             }
         };
-        self.volumes = translate::all_mounts(&container, task, &image.volumes);
-        self.volumes.retain(|mount| mount.kind == MountKind::Volume);
+        let mounts = translate::all_mounts(&container, task, &image.volumes).into_iter();
+        let volumes = mounts
+            .filter(|mount| mount.kind == MountKind::Volume)
+            .map(|mount| {
+                let mut plugins = translate::plugin_mounts(task);
+                let plugin = plugins.find(|(target, _)| mount.target.as_os_str() == *target);
+                (mount, plugin.map_or("local", |(_, plugin)| plugin).to_owned())
+            });
+        self.volumes = volumes.collect();
         self.events.state().containers.inherit_labels(id, image.labels);
     }
 

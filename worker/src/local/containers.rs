@@ -47,8 +47,16 @@ impl LocalService {
 impl LocalService {
     pub(super) async fn mounts(&self, posted: &PostedReport) -> Vec<v1::ContainerMount> {
         let volumes = &self.runtime.config().volumes_dir;
-        let mounts = self.runtime_mounts(posted).await.into_iter();
-        mounts.map(|mount| mount_to_proto(mount, volumes)).collect()
+        let mut mounts = Vec::new();
+        for mount in self.runtime_mounts(posted).await {
+            let is_volume = mount.kind == MountKind::Volume;
+            let mut mount = mount_to_proto(mount, volumes);
+            if is_volume && let Ok(volume) = self.runtime.volumes().inspect(&mount.name).await {
+                mount.source = volume.mountpoint.display().to_string();
+            }
+            mounts.push(mount);
+        }
+        mounts
     }
 
     /// Returns the mounts of a task's container, including the volumes that its image declares.

@@ -6,6 +6,7 @@ use super::{LocalService, error_status};
 use crate::assignment::AssignedTask;
 use crate::clock;
 use crate::translate::is_anonymous_of;
+use shoal_agent_runtime::plugins::{PluginError, plugin_name};
 use shoal_agent_runtime::volumes::{Volume, VolumeError, VolumeSpec};
 use shoal_api::v1::{self, ErrorCode};
 use shoal_core::error_chain;
@@ -83,7 +84,7 @@ impl LocalService {
             let volumes = self.runtime.volumes();
             let bytes = volumes.disk_usage(&volume.name).await.unwrap_or_default();
             let users = self.users().await?.remove(&volume.name).unwrap_or_default();
-            match self.remove_even_if_kept(&volume.name, &users).await {
+            match self.remove_even_if_kept(&volume.name, &users, false).await {
                 Ok(()) => {
                     pruned.reclaimed_bytes += bytes;
                     pruned.removed.push(volume.name);
@@ -103,7 +104,10 @@ impl LocalService {
         request: &v1::VolumeRemoveRequest,
     ) -> Result<v1::VolumeRemoveResponse, Status> {
         let users = self.users().await?.remove(&request.name).unwrap_or_default();
-        match self.remove_even_if_kept(&request.name, &users).await {
+        match self
+            .remove_even_if_kept(&request.name, &users, request.force)
+            .await
+        {
             Ok(()) => Ok(v1::VolumeRemoveResponse {}),
             Err(VolumeError::NotFound { .. }) if request.force => Ok(v1::VolumeRemoveResponse {}),
             Err(error) => Err(to_status(&error)),
@@ -119,11 +123,16 @@ impl LocalService {
         Ok(v1::VolumeKeepResponse {})
     }
 
-    async fn remove_even_if_kept(&self, name: &str, users: &[String]) -> Result<(), VolumeError> {
+    async fn remove_even_if_kept(
+        &self,
+        name: &str,
+        users: &[String],
+        force: bool,
+    ) -> Result<(), VolumeError> {
         if users.is_empty() {
             self.runtime.volumes().set_kept(name, false).await?;
         }
-        self.runtime.volumes().remove(name, users).await
+        self.runtime.volumes().destroy(name, users, force).await
     }
 
     /// Returns the users of each volume: unfinished tasks that mount it by name, with or without a container,
@@ -167,6 +176,7 @@ fn volume_to_proto(volume: Volume, users: &BTreeMap<String, Vec<String>>) -> v1:
         anonymous: is_anonymous(&volume),
         path: volume.mountpoint.display().to_string(),
         created_at: clock::parse_wall(&volume.created_at).0,
+        global: volume.scope == "global",
         name: volume.name,
         driver: volume.driver,
         labels: volume.labels.into_iter().collect(),
@@ -178,21 +188,26 @@ fn volume_to_proto(volume: Volume, users: &BTreeMap<String, Vec<String>>) -> v1:
 fn to_status(error: &VolumeError) -> Status {
     let code = match error {
         VolumeError::Name { .. } | VolumeError::Options { .. } => ErrorCode::Invalid,
+        VolumeError::Plugin {
+            source: PluginError::NotFound { .. } | PluginError::NotVolumeDriver { .. },
+            ..
+        } => ErrorCode::Invalid,
         VolumeError::NotFound { .. } => ErrorCode::NotFound,
-        VolumeError::InUse { .. } => ErrorCode::InUse,
+        VolumeError::InUse { .. } | VolumeError::OtherDriver { .. } => ErrorCode::InUse,
         _ => ErrorCode::Internal,
     };
     error_status(code, error)
 }
 
 /// Returns whether the request selects this volume. As in Docker, only anonymous volumes are pruned unless
-/// `all` is set.
+/// `all` is set, and never a plugin's, which other nodes may use.
 fn should_prune(request: &v1::VolumePruneRequest, volume: &v1::Volume) -> bool {
     let has = |filter: &String| match filter.split_once('=') {
         Some((key, value)) => volume.labels.get(key).is_some_and(|actual| actual == value),
         None => volume.labels.contains_key(filter),
     };
     (request.all || volume.anonymous)
+        && plugin_name(&volume.driver).is_none()
         && !request.except.contains(&volume.name)
         && request.labels.iter().all(has)
         && !request.without_labels.iter().any(has)

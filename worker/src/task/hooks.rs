@@ -78,6 +78,7 @@ impl TaskMachine {
             }
             Phase::Waiting
             | Phase::Fetching
+            | Phase::Deferred
             | Phase::Creating
             | Phase::Attaching { .. }
             | Phase::Refused(_)

@@ -46,12 +46,25 @@ impl TaskMachine {
         match result {
             Ok(image) => {
                 self.image = image;
-                self.phase = Phase::Creating;
-                self.set_status(TaskState::Preparing, "creating the container", None);
-                self.out.push(Output::Do(Step::Create));
+                self.create(now);
             }
             Err(failure) => self.reject(failure, now),
         }
+    }
+
+    pub(super) fn create(&mut self, now: Instant) {
+        if self.should_stop() {
+            return self.end(TaskOutcome::shutdown(None), now);
+        }
+        if self.desired < DesiredState::Running
+            && crate::translate::plugin_mounts(&self.task).next().is_some()
+        {
+            self.phase = Phase::Deferred;
+            return self.set_status(TaskState::Ready, "ready to start", None);
+        }
+        self.phase = Phase::Creating;
+        self.set_status(TaskState::Preparing, "creating the container", None);
+        self.out.push(Output::Do(Step::Create));
     }
 
     pub(super) fn reject(&mut self, failure: Failure, now: Instant) {

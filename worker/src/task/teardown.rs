@@ -29,6 +29,7 @@ impl TaskMachine {
             | Phase::Stopping { .. } => {}
             Phase::Waiting
             | Phase::Fetching
+            | Phase::Deferred
             | Phase::Creating
             | Phase::Attaching { .. }
             | Phase::Refused(_)

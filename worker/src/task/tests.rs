@@ -2,6 +2,7 @@
 
 mod hooks;
 mod links;
+mod plugins;
 mod restarts;
 
 use super::teardown::MAX_REMOVE_ATTEMPTS;

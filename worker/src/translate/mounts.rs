@@ -1,6 +1,7 @@
 //! Translates a task's mounts and volumes for the runtime, and names its anonymous volumes.
 
 use crate::assignment::AssignedTask;
+use shoal_agent_runtime::plugins::plugin_name;
 use shoal_agent_runtime::volumes::{Seed, VolumeSpec};
 use shoal_agent_runtime::{ContainerId, Mount, MountKind};
 use shoal_core::model::{self, BindRecursive, IpcMode, MountSource, Propagation, VolumeDriver};
@@ -56,6 +57,15 @@ pub fn is_anonymous_of(id: &ContainerId, volume: &str) -> bool {
         .strip_prefix(id.as_str())
         .and_then(|rest| rest.strip_prefix('-'));
     index.is_some_and(|index| index.parse::<usize>().is_ok())
+}
+
+/// Returns the target and the plugin of each mount that names a volume plugin.
+pub fn plugin_mounts(task: &AssignedTask) -> impl Iterator<Item = (&str, &str)> {
+    let mounts = task.spec.container.mounts.iter();
+    mounts.filter_map(|mount| match &mount.source {
+        MountSource::Volume { driver, .. } => Some((mount.target.as_str(), plugin_name(&driver.name)?)),
+        MountSource::Bind { .. } | MountSource::Tmpfs { .. } | MountSource::Image { .. } => None,
+    })
 }
 
 /// Returns the bind sources that must be created before they are mounted.

@@ -59,14 +59,6 @@ const ROWS: &[RejectedValues] = &[
     },
     RejectedValues {
         command: "service create",
-        flag: "mount",
-        description: "`volume-driver=` with a plugin",
-        instead: "the driver `local`, which mounts NFS and CIFS too",
-        rejected: &["src=data,dst=/a,volume-driver=rclone"],
-        accepted: &["src=data,dst=/a,volume-driver=local"],
-    },
-    RejectedValues {
-        command: "service create",
         flag: "stop-grace-period",
         description: "more than an hour",
         instead: "at most `1h`",

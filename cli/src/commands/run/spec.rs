@@ -12,7 +12,8 @@ use crate::{
     units::parse_cpus,
 };
 use shoal_core::model::{
-    Bytes, CpuNanos, EndpointMode, Mode, Mount, REMOVE_AT_END, RestartPolicy, ServiceSpec, TaskSpec,
+    Bytes, CpuNanos, EndpointMode, Mode, Mount, MountSource, REMOVE_AT_END, RestartPolicy, ServiceSpec,
+    TaskSpec,
 };
 use shoal_core::syntax::{RestartError, RestartMode, parse_restart, parse_tmpfs};
 use std::{
@@ -58,6 +59,9 @@ pub(crate) struct CreateArgs {
     /// Bind mount a host path or a volume: SOURCE:TARGET[:ro]
     #[arg(short, long, value_name = "VOLUME", value_parser = parse_volume)]
     volume: Vec<Mount>,
+    /// Volume driver for the volumes of --volume
+    #[arg(long, value_name = "DRIVER")]
+    volume_driver: Option<String>,
     /// Mount a tmpfs directory: PATH[:size=64m,mode=1777,…]
     #[arg(long, value_name = "PATH", value_parser = parse_tmpfs)]
     tmpfs: Vec<Mount>,
@@ -182,13 +186,25 @@ pub(super) fn build_spec(args: CreateArgs, env: BTreeMap<String, String>) -> Res
     container.oom_score_adj = args.oom_score_adj;
     args.isolation.apply(container);
     args.log.apply(container);
-    crate::spec::add_mounts(&mut container.mounts, args.volume.into_iter().chain(args.tmpfs))?;
+    let volumes = with_driver(args.volume, args.volume_driver.as_deref());
+    crate::spec::add_mounts(&mut container.mounts, volumes.into_iter().chain(args.tmpfs))?;
     container.stop_signal = args.stop_signal;
     container.stop_grace = args.stop_timeout.map(Duration::from_secs);
     if args.rm {
         spec.labels.insert(REMOVE_AT_END.to_owned(), String::new());
     }
     Ok(spec)
+}
+
+/// Sets the driver of the volumes among `mounts`. Specs leave the name of `local` empty.
+fn with_driver(mut mounts: Vec<Mount>, name: Option<&str>) -> Vec<Mount> {
+    let plugin = name.filter(|name| *name != "local");
+    for mount in &mut mounts {
+        if let (MountSource::Volume { driver, .. }, Some(plugin)) = (&mut mount.source, plugin) {
+            plugin.clone_into(&mut driver.name);
+        }
+    }
+    mounts
 }
 
 /// A restart policy in Docker's syntax.

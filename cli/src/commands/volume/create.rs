@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct CreateArgs {
-    /// Volume driver
+    /// Volume driver: local, or the name of a plugin
     #[arg(short, long, default_value = "local")]
     driver: String,
     /// Set a driver option; local supports type, device and o, as in mount(8)

@@ -40,5 +40,10 @@ async fn find(connection: &Connection, name: String) -> Result<Value> {
     let request = v1::VolumeInspectRequest { name };
     let response = connection.local().volume_inspect(request).await;
     let volume = response.map_err(rpc_error)?.into_inner().volume;
-    Ok(json(&volume.context("the daemon sent no volume")?))
+    let volume = volume.context("the daemon sent no volume")?;
+    let mut details = json(&volume);
+    if volume.global {
+        details["Scope"] = "global".into();
+    }
+    Ok(details)
 }

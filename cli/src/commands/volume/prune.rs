@@ -1,6 +1,6 @@
 //! `shoal volume prune`.
 //!
-//! As in Docker, named volumes are only removed with `--all`.
+//! As in Docker, named volumes are only removed with `--all`, and the volumes of plugins never.
 
 use super::{Client, users::reserved_volumes};
 use crate::{

@@ -13,7 +13,7 @@ use shoal_api::v1;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct RmArgs {
-    /// Do not fail if the volume does not exist
+    /// Do not fail if the volume does not exist; forget a volume that its plugin cannot remove
     #[arg(short, long)]
     force: bool,
     /// Volume names

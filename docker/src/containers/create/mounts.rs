@@ -32,13 +32,13 @@ const OPTIONS: [(&str, &str); 4] = [
 pub(super) fn read(host: &Value, version: (u32, u32)) -> Result<Vec<Mount>, ApiError> {
     let mut mounts = Vec::new();
     for entry in texts(&host["Binds"]) {
-        let mount = read_bind(entry)?;
+        let mut mount = read_bind(entry)?;
         // `VolumeDriver` only applies to the volumes in `Binds`.
-        let driver = text(&host["VolumeDriver"]);
-        if matches!(mount.source, MountSource::Volume { .. }) && !matches!(driver, "" | "local") {
-            return Err(ApiError::unsupported(format!(
-                "HostConfig.VolumeDriver {driver:?}"
-            )));
+        let name = text(&host["VolumeDriver"]);
+        if let MountSource::Volume { driver, .. } = &mut mount.source
+            && name != "local"
+        {
+            name.clone_into(&mut driver.name);
         }
         mounts.push(mount);
     }

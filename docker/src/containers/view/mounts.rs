@@ -41,13 +41,19 @@ fn describe(mount: &Mount, host: &Value, context: &InspectContext) -> Option<Val
                 .find(|option| Propagation::from_name(option).is_some());
             json!({"Type": "bind", "Source": path, "Propagation": in_long.or(in_short).unwrap_or(propagation.name())})
         }
-        MountSource::Volume { name, .. } => {
+        MountSource::Volume { name, driver, .. } => {
             let name = name.as_ref()?;
             let volume = context.volumes.iter().find(|volume| volume.name == *name);
+            let requested = if driver.name.is_empty() {
+                "local"
+            } else {
+                &driver.name
+            };
+            let driver = volume.map_or(requested, crate::volumes::driver);
             // Docker gives the volumes in `Binds` and `Mounts` a shared SELinux label by default.
             let is_labelled = mode.is_empty() && (long.is_some() || short.is_some());
             json!({
-                "Type": "volume", "Name": name, "Driver": "local", "Mode": if is_labelled { "z" } else { mode },
+                "Type": "volume", "Name": name, "Driver": driver, "Mode": if is_labelled { "z" } else { mode },
                 "Source": volume.map_or("", |volume| &volume.path),
             })
         }
