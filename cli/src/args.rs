@@ -85,6 +85,9 @@ pub(crate) enum Command {
     /// Manage backups and their stores
     #[command(subcommand)]
     Backup(commands::backup::BackupCommand),
+    /// Manage volume plugins
+    #[command(subcommand)]
+    Plugin(commands::plugin::PluginCommand),
     /// Show and reclaim a node's disk space
     System(commands::system::SystemArgs),
     /// List a node's containers

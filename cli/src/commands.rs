@@ -32,6 +32,7 @@ pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod pause;
 pub(crate) mod payload;
+pub(crate) mod plugin;
 pub(crate) mod ps;
 mod resolve;
 pub(crate) mod run;
@@ -154,6 +155,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<()> {
         Command::Logout(args) => logout::run(args),
         Command::Volume(volumes) => volume::run(&client, volumes).await,
         Command::Backup(command) => backup::run(&client, command).await,
+        Command::Plugin(command) => Box::pin(plugin::run(&client, command)).await,
         Command::System(system) => system::run(&client, system).await,
         Command::Ps(args) => ps::run(&client, args).await,
         Command::Logs(args) => logs::run(&client, args).await,

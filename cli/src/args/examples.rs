@@ -47,6 +47,10 @@ pub(crate) const CONTEXT_IMPORT: &str = "Examples:
   # Import a file from `shoal cluster client-cert` as the context 'prod'
   shoal context import prod ada.toml";
 
+pub(crate) const PLUGIN_INSTALL: &str = "Examples:
+  # Install rclone's plugin as the volume driver 'rclone', with verbose logs
+  shoal plugin install --alias rclone rclone/docker-volume-rclone:amd64 args=-v";
+
 pub(crate) const STACK_DEPLOY: &str = "Examples:
   # Deploy the Compose file in this directory as the stack 'app'
   shoal stack deploy app
