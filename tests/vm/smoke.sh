@@ -49,10 +49,17 @@ asking() { # until /tmp/enough is there: a line for each request
     done > /tmp/asked
 }
 same() { [ "$1" = "$2" ] || { echo "before: $1, after: $2"; false; }; }
+finish() {
+    since_boot "all is done"
+    if [ $failed = 0 ]; then echo "vm: passed"; else echo "vm: failed"; fi
+    poweroff -f
+}
 
 echo "kernel: $(uname -rm), controllers $(cat /sys/fs/cgroup/cgroup.controllers)"
 mkdir -p image/bin && cp /bin/busybox image/bin/ && for name in sh sleep cat echo mknod mount id head tail hostname httpd mkdir nslookup wget; do ln -s busybox "image/bin/$name"; done
 tar -C image -cf image.tar .
+
+if [ "${only_shares:-}" = true ]; then . /opt/shares.sh; finish; fi
 
 since_boot "the demo begins"
 check "the demo shows all that it has to" demo
@@ -108,7 +115,6 @@ check "no control group is left" sh -c '! ls -d /sys/fs/cgroup/shoal-* 2>/dev/nu
 check "no link is left" sh -c '! ip -o link | grep shoal'
 check "no process is left" sh -c '! ps | grep -v grep | grep shoal-'
 check "no mount is left" sh -c '! grep shoal /proc/mounts'
+. /opt/shares.sh
 . /opt/mesh.sh
-since_boot "all is done"
-if [ $failed = 0 ]; then echo "vm: passed"; else echo "vm: failed"; fi
-poweroff -f
+finish

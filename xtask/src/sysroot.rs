@@ -47,8 +47,11 @@ impl Sysroot {
         found.with_context(|| format!("there is no {path} in {}", self.dir.display()))
     }
 
+    /// Returns a shared library. Samba keeps its private ones in a subdirectory.
     pub(crate) fn library(&self, name: &str) -> Result<PathBuf> {
-        self.find(&format!("lib/{}/{name}", self.arch.gnu_triplet()))
+        let dir = format!("lib/{}", self.arch.gnu_triplet());
+        self.find(&format!("{dir}/samba/{name}"))
+            .or_else(|_| self.find(&format!("{dir}/{name}")))
     }
 
     /// Returns the shared libraries that a program needs directly or indirectly, by name. They include the loader.

@@ -3,6 +3,7 @@
 //!
 //! The machine boots from one archive with the six programs, parts of Debian and the scripts of `tests/vm`. Their
 //! console output decides the result. A machine of another architecture runs the programs that go into the packages.
+//! `SHOAL_VM_ONLY=shares` runs only the checks of NFS and CIFS volumes.
 
 mod initramfs;
 
@@ -29,7 +30,7 @@ const GOAL: Duration = Duration::from_secs(300);
 const TIMEOUT: Duration = Duration::from_secs(1200);
 
 /// The machine's packages besides the kernel.
-const PACKAGES: [&str; 8] = [
+const PACKAGES: [&str; 12] = [
     "apparmor",
     "bash",
     "busybox-static",
@@ -37,7 +38,11 @@ const PACKAGES: [&str; 8] = [
     "iproute2",
     "libgcc-s1",
     "libseccomp2",
+    "mount",
+    "nfs-kernel-server",
     "procps",
+    "rpcbind",
+    "samba",
 ];
 
 const PASSED: &str = "vm: passed";
@@ -112,6 +117,7 @@ fn boot(dir: &Path, mut qemu: Command) -> Result<()> {
 
 /// Returns the QEMU command. It uses emulation, so the host needs no virtualization support.
 fn qemu_command(arch: Arch, kernel: &Path, initramfs: &Path) -> Command {
+    let only_shares = std::env::var("SHOAL_VM_ONLY").is_ok_and(|part| part == "shares");
     let (board, cpu, console) = match arch {
         // Disable the fast string instructions, with which the kernel would copy byte by byte at one emulator
         // step each. Five-level paging would add a step for each page.
@@ -127,9 +133,10 @@ fn qemu_command(arch: Arch, kernel: &Path, initramfs: &Path) -> Command {
         "-M", board, "-cpu", cpu, "-accel", "tcg", "-smp", "2", "-m", "2500",
     ]);
     machine.args(["-nographic", "-no-reboot", "-nic", "none"]);
-    // Disable address randomization, because the emulator translates code once per load address.
+    // Disable address randomization, because the emulator translates code once per load address. The kernel
+    // passes unknown parameters to the scripts as variables.
     machine.arg("-append").arg(format!(
-        "console={console} quiet panic=-1 rdinit=/init norandmaps mitigations=off"
+        "console={console} quiet panic=-1 rdinit=/init norandmaps mitigations=off only_shares={only_shares}"
     ));
     machine.arg("-kernel").arg(kernel);
     machine.arg("-initrd").arg(initramfs);

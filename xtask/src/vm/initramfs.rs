@@ -18,8 +18,9 @@ use std::{
 const REPOSITORY: &str = "opt/shoal";
 
 /// Programs copied from Debian, as (source, path in the machine). busybox is not enough: the demo needs the
-/// full tools, such as an `ip` that can link namespaces, and the daemon needs `apparmor_parser`.
-const DEBIAN_PROGRAMS: [(&str, &str); 7] = [
+/// full tools, such as an `ip` that can link namespaces, and the daemon needs `apparmor_parser` and `mount`.
+/// There is no `mount.nfs` or `mount.cifs`, since nodes must not need them.
+const DEBIAN_PROGRAMS: [(&str, &str); 14] = [
     ("bin/busybox", "bin/busybox"),
     ("sbin/apparmor_parser", "bin/apparmor_parser"),
     ("bin/bash", "opt/demo/bash"),
@@ -27,13 +28,21 @@ const DEBIAN_PROGRAMS: [(&str, &str); 7] = [
     ("bin/pgrep", "opt/demo/pgrep"),
     ("bin/ps", "opt/demo/ps"),
     ("bin/timeout", "opt/demo/timeout"),
+    ("bin/mount", "opt/shares/mount"),
+    ("sbin/rpcbind", "opt/shares/rpcbind"),
+    ("sbin/exportfs", "opt/shares/exportfs"),
+    ("sbin/rpc.mountd", "opt/shares/rpc.mountd"),
+    ("sbin/rpc.nfsd", "opt/shares/rpc.nfsd"),
+    ("sbin/smbd", "opt/shares/smbd"),
+    ("bin/smbpasswd", "opt/shares/smbpasswd"),
 ];
 
 /// Files of this repository and their paths in the machine.
-const SCRIPTS: [(&str, &str); 6] = [
+const SCRIPTS: [(&str, &str); 7] = [
     ("tests/vm/init", "init"),
     ("tests/vm/smoke.sh", "opt/smoke.sh"),
     ("tests/vm/mesh.sh", "opt/mesh.sh"),
+    ("tests/vm/shares.sh", "opt/shares.sh"),
     ("tests/vm/curl", "opt/demo/curl"),
     ("scripts/demo-dev", "opt/shoal/scripts/demo-dev"),
     (
@@ -43,7 +52,10 @@ const SCRIPTS: [(&str, &str); 6] = [
 ];
 
 /// Kernel modules that the test needs, which the kernel loads on demand. The rest is built into Debian's kernel.
-const MODULES: [&str; 11] = [
+const MODULES: [&str; 14] = [
+    "kernel/fs/nls/nls_utf8.ko",
+    "kernel/net/sunrpc/sunrpc.ko",
+    "kernel/net/sunrpc/auth_gss/auth_rpcgss.ko",
     "kernel/fs/overlayfs/overlay.ko",
     "kernel/drivers/net/veth.ko",
     "kernel/drivers/net/ipvlan/ipvlan.ko",
@@ -57,9 +69,19 @@ const MODULES: [&str; 11] = [
     "kernel/net/ipv4/udp_diag.ko",
 ];
 
-/// Directories with further modules, and the prefix of their names: nftables, conntrack and WireGuard's ciphers. Some
+/// Directories with further modules, and the prefix of their names: nftables, conntrack, NFS, SMB and ciphers. Some
 /// directories exist for only one architecture.
-const MODULE_DIRS: [(&str, &str); 6] = [
+const MODULE_DIRS: [(&str, &str); 16] = [
+    ("kernel/crypto", ""),
+    ("kernel/fs/fscache", ""),
+    ("kernel/fs/lockd", ""),
+    ("kernel/fs/netfs", ""),
+    ("kernel/fs/nfs", ""),
+    ("kernel/fs/nfs_common", ""),
+    ("kernel/fs/nfsd", ""),
+    ("kernel/fs/smb/client", ""),
+    ("kernel/fs/smb/common", ""),
+    ("kernel/net/dns_resolver", ""),
     ("kernel/net/netfilter", "nf"),
     ("kernel/net/ipv4/netfilter", "nf"),
     ("kernel/net/ipv6/netfilter", "nf"),
@@ -87,6 +109,7 @@ pub(super) fn create(dir: &Path, debian: &Sysroot, dist: &Path, hello: &Path) ->
         run_command(strip)?;
     }
     copy(hello, &tree.join(REPOSITORY).join("target/dist/hello.tar"))?;
+    copy(&debian.find("etc/netconfig")?, &tree.join("etc/netconfig"))?;
     add_modules(&tree, debian)?;
     pack(&tree, dir.join("initramfs.cpio"))
 }
@@ -118,8 +141,9 @@ fn add_modules(tree: &Path, debian: &Sysroot) -> Result<()> {
     let mut modules: Vec<PathBuf> = MODULES.iter().map(PathBuf::from).collect();
     for (dir, prefix) in MODULE_DIRS {
         for entry in fs::read_dir(from.join(dir)).into_iter().flatten() {
-            let name = entry?.file_name();
-            if name.to_string_lossy().starts_with(prefix) {
+            let entry = entry?;
+            let name = entry.file_name();
+            if entry.file_type()?.is_file() && name.to_string_lossy().starts_with(prefix) {
                 modules.push(Path::new(dir).join(name));
             }
         }
