@@ -10,7 +10,7 @@ use std::{
     fs,
     io::{BufRead, BufReader, Read, Write},
     net::TcpStream,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -62,7 +62,7 @@ fn tasks_recover_from_a_killed_plugin_and_a_power_cut() -> Result<()> {
     host.signal("-CONT", &plugin.pid())?;
     host.wait_volume_drivers(&["rclone"])?;
     expect_rows(&host)?;
-    ensure!(host.running("db", 1)? == [task.clone()]);
+    ensure!(host.running("db", 1)? == [task.as_str()]);
 
     drop(plugin);
     let failed = host.wait_ended("db", "Failed")?;
@@ -109,9 +109,14 @@ fn start_mock(
             let Ok((method, request)) = read_request(&stream) else {
                 return;
             };
-            received.lock().unwrap().push((method.clone(), request));
+            received
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .push((method.clone(), request));
             let body = match method.as_str() {
-                method if method == hangs => return held.lock().unwrap().push(stream),
+                method if method == hangs => {
+                    return held.lock().unwrap_or_else(PoisonError::into_inner).push(stream);
+                }
                 method if method == garbles => "<html>",
                 _ => r#"{"Implements": ["VolumeDriver"]}"#,
             };
@@ -150,7 +155,7 @@ fn hanging_plugin_blocks_only_its_volumes() -> Result<()> {
     let requests = start_mock(&host, ("stuck", 7003), "Mount", "")?;
     let first = |method: &str| {
         until(method, WAIT_TIMEOUT, || {
-            let requests = requests.lock().unwrap();
+            let requests = requests.lock().unwrap_or_else(PoisonError::into_inner);
             let found = requests.iter().find(|(called, _)| called == method);
             found.map(|(_, request)| request.clone()).context("not called")
         })
@@ -244,7 +249,7 @@ fn managed_plugin_runs_on_every_node_and_recovers() -> Result<()> {
     two.restart_daemon()?;
     two.wait_volume_drivers(&["files"])?;
     until("the volume", WAIT_TIMEOUT, || expect_rows(one))?;
-    ensure!(one.running("db", 1)? == [task.clone()]);
+    ensure!(one.running("db", 1)? == [task.as_str()]);
 
     let containers = two.containers()?;
     let plugin = containers

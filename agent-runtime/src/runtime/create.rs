@@ -242,7 +242,7 @@ impl Runtime {
             .map_err(|error| snapshot(&error))?;
         let apparmor = self.inner.apparmor.profile_for(spec).await;
         let apparmor = apparmor.map_err(CreateError::from_spec)?;
-        let volumes = super::volumes::ensure(&self.inner, spec, &rootfs).await?;
+        let volumes = Box::pin(super::volumes::ensure(&self.inner, spec, &rootfs)).await?;
         let (inner, spec, directory) = (Arc::clone(&self.inner), Arc::clone(spec), directory.clone());
         let id = spec.id.clone();
         let filled = tokio::task::spawn_blocking(move || {

@@ -101,7 +101,7 @@ impl Runtime {
             other => other.map_err(failed("the run directory"))?,
         }
         self.inner.volumes.plugins().unregister(id);
-        volumes::release(&self.inner, volumes).await;
+        Box::pin(volumes::release(&self.inner, volumes)).await;
         let unshared = plugins::unshare_unused(&self.inner).await;
         unshared.map_err(failed("a plugin's propagated mount"))?;
         self.inner.crash_point("shoald.remove.5-directory-gone");

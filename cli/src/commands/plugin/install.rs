@@ -112,7 +112,7 @@ pub(super) async fn set(connection: &Connection, args: SetArgs) -> Result<()> {
         pull_image(connection, &image).await?;
     }
     configure(connection, &mut service.spec, &image, &args.settings).await?;
-    update(connection, &args.plugin, service, args.wait).await
+    Box::pin(update(connection, &args.plugin, service, args.wait)).await
 }
 
 pub(super) async fn upgrade(connection: &Connection, args: UpgradeArgs) -> Result<()> {
@@ -122,7 +122,7 @@ pub(super) async fn upgrade(connection: &Connection, args: UpgradeArgs) -> Resul
     pull_image(connection, &reference).await?;
     configure(connection, &mut service.spec, &reference, &[]).await?;
     authorize(connection, &service.spec, args.pull).await?;
-    update(connection, &args.plugin, service, args.wait).await
+    Box::pin(update(connection, &args.plugin, service, args.wait)).await
 }
 
 pub(super) fn without_digest(reference: &str) -> &str {
