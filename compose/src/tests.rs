@@ -244,6 +244,7 @@ fn load_text(text: &str) -> Loaded {
 #[test]
 fn rendered_yaml_round_trips() {
     for name in [
+        "backups",
         "full",
         "v3",
         "override",

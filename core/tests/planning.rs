@@ -44,5 +44,8 @@ mod scenarios;
 #[path = "planning/upgrade.rs"]
 mod upgrade;
 #[cfg(test)]
+#[path = "planning/volume_operations.rs"]
+mod volume_operations;
+#[cfg(test)]
 #[path = "planning/world.rs"]
 mod world;

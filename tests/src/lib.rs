@@ -5,6 +5,7 @@
 
 #![cfg(target_os = "linux")]
 
+mod backups;
 mod cluster;
 mod crash_points;
 mod data_job;
@@ -35,6 +36,7 @@ mod terminal;
 mod transfers;
 mod wait;
 
+pub use backups::{STORE_PASSWORD, folder_store};
 pub use cluster::{cluster, cluster_with, finish, join, leader, named, nodes, wait_nodes};
 pub use data_job::DataJob;
 pub use datagrams::{DatagramCount, Datagrams};

@@ -4,7 +4,7 @@
 use super::world::{self, World};
 use shoal_core::{explain, model::*, planner::PlannerInput, request::Request};
 
-fn add_node(world: &mut World, name: &str) -> NodeId {
+pub(super) fn add_node(world: &mut World, name: &str) -> NodeId {
     let (node, description) = world::node(&mut world.ids, name);
     let id = node.id.clone();
     world.add_node(node, description);
@@ -12,7 +12,7 @@ fn add_node(world: &mut World, name: &str) -> NodeId {
     id
 }
 
-fn give_volume(world: &mut World, node: &NodeId, volume: &str) {
+pub(super) fn give_volume(world: &mut World, node: &NodeId, volume: &str) {
     world
         .workers
         .get_mut(node)
@@ -44,7 +44,7 @@ fn set_availability(world: &mut World, id: &NodeId, availability: Availability) 
     world.settle();
 }
 
-fn service(name: &str, replicas: u32, source: MountSource) -> ServiceSpec {
+pub(super) fn service(name: &str, replicas: u32, source: MountSource) -> ServiceSpec {
     let mut spec = world::service(name, Mode::Replicated { replicas });
     spec.task.container.mounts.push(Mount {
         source,
@@ -54,24 +54,24 @@ fn service(name: &str, replicas: u32, source: MountSource) -> ServiceSpec {
     spec
 }
 
-fn create(world: &mut World, spec: ServiceSpec) {
+pub(super) fn create(world: &mut World, spec: ServiceSpec) {
     world.request(&Request::CreateService { spec }).unwrap();
     world.settle();
 }
 
-fn volume(name: &str) -> MountSource {
+pub(super) fn volume(name: &str) -> MountSource {
     MountSource::volume(Some(name.to_owned()), false)
 }
 
 /// Returns the nodes of the service's live tasks.
-fn nodes_of(world: &World, name: &str) -> Vec<Option<NodeId>> {
+pub(super) fn nodes_of(world: &World, name: &str) -> Vec<Option<NodeId>> {
     let service = world.view().service_by_name(name).unwrap();
     let tasks = world.view().tasks_of_service(&service.id);
     let live = tasks.filter(|task| task.desired <= DesiredState::Running);
     live.map(|task| task.node.clone()).collect()
 }
 
-fn why(world: &World, name: &str) -> String {
+pub(super) fn why(world: &World, name: &str) -> String {
     let service = world.view().service_by_name(name).unwrap();
     let reasons = explain::service(world.view(), service, world.now).reasons;
     reasons.into_iter().map(|reason| reason.detail).collect()
