@@ -20,6 +20,7 @@ use shoal_core::{
     model::{DesiredState, NodeId, NodeState, Revision, Task, TaskId, TaskState},
     node_scope::is_node_scoped,
     store::StoreView,
+    volumes::holds::incoming_tasks,
 };
 use std::sync::Arc;
 
@@ -29,7 +30,7 @@ const MAX_HOLDERS: usize = 8;
 /// Returns a task for which the node needs the image, which entitles the node to read it. A task that the
 /// node requested itself does not count.
 pub(crate) fn task_needing(view: &StoreView, node: &NodeId, image: &str) -> Option<TaskId> {
-    let mut tasks = view.tasks_on_node(node);
+    let mut tasks = view.tasks_on_node(node).chain(incoming_tasks(view, node));
     let task = tasks
         .find(|task| is_current(task) && !is_node_scoped(view, task) && task_uses_image(view, task, image))?;
     Some(task.id.clone())

@@ -4,6 +4,7 @@
 
 use super::{backups, has, holds, reports, usage};
 use crate::{
+    limits::MAX_OPERATION_VOLUMES,
     model::{
         BackupPolicy, ClusterVolume, Node, NodeId, NodeState, OperationId, StaleReason, VolumeOperation,
         WallTime,
@@ -199,6 +200,9 @@ fn most_overdue(
             .get(name)
             .is_some_and(|other| other.every == policy.every)
     });
+    if names.len() > MAX_OPERATION_VOLUMES {
+        names = [name.clone()].into();
+    }
     let request = OperationRequest::Backup {
         names,
         node: Some(node.to_string()),

@@ -8,7 +8,7 @@ use crate::{
     model::{
         ClusterVolume, Node, NodeId, NodeState, ServiceId, Slot, StaleCopy, Task, TaskSpec, VolumeOperation,
     },
-    orchestrator::tasks::is_stopped,
+    orchestrator::tasks::{is_live, is_stopped},
     store::StoreView,
 };
 use std::{path::Path, sync::Arc};
@@ -30,6 +30,21 @@ pub fn is_quiet(view: &StoreView, operation: &VolumeOperation) -> bool {
         .into_iter()
         .flat_map(|node| view.tasks_on_node(node));
     tasks.all(|task| is_stopped(view, task) || !uses(view, operation, task))
+}
+
+/// Returns the tasks on other nodes that will follow the volumes which the node is receiving.
+pub fn incoming_tasks<'a>(view: &'a StoreView, node: &'a NodeId) -> impl Iterator<Item = &'a Arc<Task>> {
+    let operations = view
+        .volume_operations()
+        .filter(move |it| it.kind.installs() && !it.is_finished() && it.node == *node);
+    operations.flat_map(move |operation| {
+        let sources = operation
+            .nodes()
+            .into_iter()
+            .filter(move |source| *source != node);
+        let tasks = sources.flat_map(|source| view.tasks_on_node(source));
+        tasks.filter(|task| is_live(task) && uses(view, operation, task))
+    })
 }
 
 /// Describes why an unscheduled task, whose data is at `locations`, must wait for the cluster's records.

@@ -148,7 +148,11 @@ impl VolumesService {
                 Some(_) => {
                     let source =
                         backups::source(&self.handle.view(), name, *replica, None).map_err(refusal_status)?;
-                    Some(self.select(&source, "", None).await?)
+                    let newest = self
+                        .backups_in(source.store.repository(&source.path()))
+                        .await?
+                        .pop();
+                    newest.map(|backup| (source.store.name.clone(), source.path(), backup))
                 }
                 None => None,
             };

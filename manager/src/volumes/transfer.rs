@@ -12,7 +12,7 @@ use shoal_core::{
     store::StoreView,
     volumes,
 };
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 use tokio::time::timeout;
 
 /// How long a node may take to report a volume that it has installed.
@@ -26,6 +26,7 @@ impl Attempt<'_> {
             .iter()
             .find_map(|volume| volume.source.as_ref());
         if self.operation.step != OperationStep::Installing {
+            self.fetch_images().await?;
             match source.filter(|_| self.operation.kind == OperationKind::Move) {
                 Some(source) => tokio::select! {
                     result = self.transfer(source) => result?,
@@ -40,6 +41,24 @@ impl Attempt<'_> {
             self.enter(OperationStep::Installing).await?;
         }
         self.install(source == Some(&self.operation.node)).await
+    }
+
+    /// Has the target fetch the images of the running tasks, so that these are not stopped in vain or for longer.
+    async fn fetch_images(&self) -> Result<(), JobError> {
+        let images: BTreeMap<String, String> = {
+            let view = self.runner.handle.view();
+            let tasks = volumes::holds::incoming_tasks(&view, &self.operation.node);
+            let revisions = tasks.filter_map(|task| view.revision(&task.revision_key()));
+            let images = revisions.flat_map(|revision| revision.task.container.images());
+            images
+                .filter_map(|(image, digest)| Some((digest?.to_owned(), image.to_owned())))
+                .collect()
+        };
+        if !images.is_empty() {
+            self.simple(Action::FetchImages(v1::FetchImagesJob { images }))
+                .await?;
+        }
+        Ok(())
     }
 
     async fn install(&self, is_in_place: bool) -> Result<(), AttemptError> {

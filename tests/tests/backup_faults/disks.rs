@@ -32,10 +32,7 @@ fn a_target_without_room_fails_the_move_or_restore_and_is_cleaned_up() -> Result
     one.shoal(&["volume", "backup", "data"])?;
     for args in [["move", "--to"], ["restore", "--node"]] {
         let error = one.shoal_fails(1, &["volume", args[0], args[1], "small", "data"])?;
-        ensure!(
-            error.contains("on node small") && error.contains("full"),
-            "{error}"
-        );
+        ensure!(error.contains(" small") && error.contains("full"), "{error}");
         wait_for_cleanup(&hosts[1])?;
         ensure!(one.run_script("db.1", "md5sum /data/file")? == sum);
     }

@@ -104,7 +104,8 @@ impl Cluster {
             Step::Copying => std::fs::write(run_dir.join("gate"), "")?,
             Step::Stopping | Step::Installing => drop(self.hosts[0].run_script("db.1", "touch /gate")?),
         }
-        let root = format!("/proc/{}/root", self.host(&source)?.task_pid("db.1")?);
+        let pid = self.host(&source)?.shoal(&["ps", "--format", "{{.Pid}}"])?;
+        let root = format!("/proc/{}/root", pid.trim());
         let mut command = self
             .host(client)?
             .shoal_command(&["volume", verb, args[0], args[1], "data"]);

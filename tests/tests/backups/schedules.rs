@@ -57,6 +57,8 @@ fn a_stack_is_backed_up_on_schedule_with_its_hooks_and_project_folders() -> Resu
     let row = host.wait_volume("app_data", "Backup", "pre_backup[0]")?;
     ensure!(text(&row, "Backup").contains("exited with code 1"), "{row}");
     host.wait_content("app_db.1", "/cleaned", "")?;
+    let warning = String::from_utf8(host.shoal_output(&["volume", "ls"])?.stderr)?;
+    ensure!(warning.contains("pre_backup[0]"), "{warning}");
     let events = host.shoal(&[
         "events",
         "--since",

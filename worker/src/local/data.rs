@@ -112,6 +112,7 @@ impl DataJob {
         let mut result = v1::DataJobResult::default();
         match action {
             Action::Backup(settings) => result.backups = to_wire(self.back_up(settings, requests).await?),
+            Action::FetchImages(job) => self.unless_cancelled(self.fetch_images(job.images)).await??,
             Action::Restore(_) => self.restore().await?,
             Action::Send(_) => self.send(requests).await?,
             Action::Receive(_) => self.receive(requests).await?,

@@ -52,7 +52,7 @@ async fn follow_one(client: &Client, id: &str) -> Result<()> {
                 }
                 return print(&operation_result(&operation, &response.hostname, now()));
             }
-            OperationStep::Failed => return Err(failure(&operation)),
+            OperationStep::Failed => return Err(failure(&operation, &response.hostname)),
             step if step != shown.0 || shown.1.elapsed() >= PROGRESS_INTERVAL => {
                 note_line(&operation_status(&operation, &response));
                 shown = (step, Instant::now());
@@ -97,9 +97,14 @@ async fn poll(
     }
 }
 
-fn failure(operation: &VolumeOperation) -> anyhow::Error {
+fn failure(operation: &VolumeOperation, host: &str) -> anyhow::Error {
+    let target = if operation.kind == OperationKind::Move {
+        format!(" to {host}")
+    } else {
+        String::new()
+    };
     let message = one_line(&format!(
-        "the {} of {} failed: {}",
+        "the {} of {}{target} failed: {}",
         operation.kind.name(),
         operation_subject(operation),
         operation.error

@@ -5,16 +5,23 @@
 use super::Client;
 use crate::{
     commands::now,
+    connect::Connection,
     filter::{FilterArgs, label_matches},
-    output::{ListArgs, print},
+    output::{ListArgs, note_line, print},
     response::{collect, rpc_error},
     view::{
-        backup::volume_listing,
+        backup::{backup_status, volume_listing},
         volume::{driver, listing},
     },
 };
 use anyhow::Result;
 use shoal_api::v1;
+use shoal_core::model::BackupStatus;
+use std::{collections::BTreeSet, time::Duration};
+use tokio::time::timeout;
+
+/// How long to wait for the state of the backups after listing a node's volumes.
+const WARNING_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct LsArgs {
@@ -48,16 +55,43 @@ pub(crate) async fn run(client: &Client, args: LsArgs) -> Result<()> {
             _ => volume.name.contains(value),
         })
     });
-    print(&listing(&volumes).render(&args.list)?)
+    print(&listing(&volumes).render(&args.list)?)?;
+    if !args.list.quiet && args.list.format.is_none() {
+        // Workers and managers without a quorum cannot tell, and still list their volumes.
+        drop(timeout(WARNING_TIMEOUT, warn_of_backups(&connection, &volumes)).await);
+    }
+    Ok(())
+}
+
+/// Prints a warning for each of the volumes that has a failed or late backup on some node.
+async fn warn_of_backups(connection: &Connection, listed: &[v1::Volume]) -> Result<()> {
+    let names: BTreeSet<&String> = listed.iter().map(|volume| &volume.name).collect();
+    for volume in cluster_volumes(connection, false).await? {
+        let status = BackupStatus::try_from(volume.backup.unwrap_or_default())?;
+        if names.contains(&volume.name)
+            && (status.late || status.failures > 0 || !status.check_error.is_empty())
+        {
+            let status = backup_status(&status, true, now());
+            note_line(&format!(
+                "Warning: last backup of {} on {}: {status}",
+                volume.name, volume.hostname
+            ));
+        }
+    }
+    Ok(())
+}
+
+async fn cluster_volumes(connection: &Connection, sizes: bool) -> Result<Vec<v1::VolumeSummary>> {
+    let batches = connection
+        .volumes()
+        .list_volumes(v1::ListVolumesRequest { sizes })
+        .await;
+    collect(batches.map_err(rpc_error)?.into_inner(), |batch| batch.volumes).await
 }
 
 async fn list_cluster(client: &Client, args: LsArgs) -> Result<()> {
     args.filter.check(&["dangling", "name", "node"])?;
-    let request = v1::ListVolumesRequest {
-        sizes: !args.list.quiet,
-    };
-    let batches = client.connect().await?.volumes().list_volumes(request).await;
-    let mut volumes = collect(batches.map_err(rpc_error)?.into_inner(), |batch| batch.volumes).await?;
+    let mut volumes = cluster_volumes(&client.connect().await?, !args.list.quiet).await?;
     let is_on = |volume: &v1::VolumeSummary, node: &str| volume.hostname == node || volume.node == node;
     volumes.retain(|volume| {
         client.node.as_ref().is_none_or(|node| is_on(volume, node))

@@ -151,6 +151,10 @@ fn restored_volume(view: &StoreView, volume: &RestoredVolume) -> PlanResult<Oper
                 .or_else(|| Some(holders.find(is_free)?.id.clone()))
                 .or(recorded)
         }
+        (None, None, _) if volumes::is_path(name) => {
+            let message = format!("expected a volume name for the copy, found the path {name}");
+            return Err(Rejection::new(RejectionCode::Invalid, message));
+        }
         (None, None, _) => match holders.next() {
             Some(node) => {
                 let message = format!("node {} already has a volume named {name}", node.name());
