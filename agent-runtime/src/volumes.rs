@@ -157,6 +157,11 @@ pub enum VolumeError {
     /// The volumes directory is unusable.
     #[error("cannot use the volumes directory")]
     Directory(#[source] DiskError),
+    /// A backup, restore or move is using the volume.
+    #[error(
+        "volume {name:?} is being backed up, restored or moved; wait, or run `shoal volume cancel {name}`"
+    )]
+    Copying { name: String },
     /// A staged copy could not be created or put in place.
     #[error(transparent)]
     Replace(DiskError),

@@ -5,8 +5,8 @@
 
 use crate::{
     model::{
-        BackupStore, Cluster, ClusterId, ExternalCa, Hold, IdGen, JoinTokens, Node, NodeState, NodeStatus,
-        OperationStep, RequestId, Role, VolumeOperation, WallTime,
+        BackupStore, Cluster, ClusterId, ClusterVolume, ExternalCa, Hold, IdGen, JoinTokens, Node, NodeState,
+        NodeStatus, OperationStep, RequestId, Role, StaleReason, VolumeOperation, WallTime,
     },
     rejection::{Rejection, RejectionCode},
     request::new_unlock_key,
@@ -74,6 +74,19 @@ pub fn first_entry(view: &StoreView, mut cluster: Cluster, manager: Node, hold: 
         node.into()
     }));
     // Repeating an old restore or move could replace newer data.
+    // A copy that was stale at the time of the backup may be the volume by now, so it must not expire.
+    changes.extend(
+        view.cluster_volumes()
+            .filter(|volume| !volume.stale.is_empty())
+            .map(|volume| {
+                let mut volume = ClusterVolume::clone(volume);
+                volume
+                    .stale
+                    .iter_mut()
+                    .for_each(|copy| copy.reason = StaleReason::Diverged);
+                Change::from(volume)
+            }),
+    );
     let unfinished = view.volume_operations().filter(|it| !it.is_finished());
     changes.extend(unfinished.map(|operation| {
         Change::from(VolumeOperation {

@@ -1,7 +1,7 @@
 //! Records the results of the cluster's own backups, and guards and ends the hold after a restore.
 
 use super::{
-    Request, Response,
+    OperationRequest, Request, Response, VolumeChange,
     transaction::{PlanResult, Transaction},
 };
 use crate::{
@@ -88,10 +88,14 @@ pub(super) fn check_hold(view: &StoreView, request: &Request) -> PlanResult<()> 
         | Request::DeployStack { .. }
         | Request::RollbackStack { .. }
         | Request::ConvertCluster { .. }
-            if view.is_on_hold() =>
-        {
-            Err(on_hold())
-        }
+        | Request::ChangeVolumes(VolumeChange::Start {
+            request:
+                OperationRequest::Backup { .. }
+                | OperationRequest::Restore { .. }
+                | OperationRequest::Move { .. }
+                | OperationRequest::RemoveBackup { .. },
+            ..
+        }) if view.is_on_hold() => Err(on_hold()),
         _ => Ok(()),
     }
 }

@@ -50,7 +50,7 @@ pub fn urgent(view: &StoreView) -> Vec<Chore> {
             chores.push(Chore::Discard(operation.id.clone()));
         }
     }
-    for volume in view.cluster_volumes() {
+    for volume in view.cluster_volumes().filter(|_| !view.is_on_hold()) {
         chores.extend(stale_copies(view, volume));
     }
     chores
@@ -59,6 +59,9 @@ pub fn urgent(view: &StoreView) -> Vec<Chore> {
 /// Returns the chores that follow from the time.
 pub fn periodic(view: &StoreView, now: WallTime) -> Vec<Chore> {
     let mut chores = Vec::from_iter(expired_operations(view, now));
+    if view.is_on_hold() {
+        return chores;
+    }
     chores.extend(view.cluster_volumes().flat_map(|volume| rejoined(view, volume)));
     let running: Vec<_> = view.volume_operations().filter(|it| !it.is_finished()).collect();
     let mut policies = backups::policies(view);

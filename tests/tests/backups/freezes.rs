@@ -49,6 +49,7 @@ fn the_shim_thaws_a_container_if_the_daemon_dies_or_hangs() -> Result<()> {
             Ok(std::fs::remove_file(host.external_path("/run/frozen".as_ref()))?)
         })?;
         ensure!(signal == "-STOP" || host.shoal(&["ps"])?.contains("Paused"));
+        super::fails(host, &["volume", "rm", "data"], "is being backed up")?;
         std::fs::remove_file(&alive)?;
         let daemon = host.daemon_pid()?.to_string();
         host.signal(signal, &daemon)?;

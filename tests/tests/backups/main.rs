@@ -1,5 +1,6 @@
 //! Backups, restores and moves of volumes on real hosts. `backup_faults` kills nodes in the middle of them.
 
+mod disaster;
 mod freezes;
 mod moves;
 mod restores;

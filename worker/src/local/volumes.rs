@@ -129,6 +129,16 @@ impl LocalService {
         users: &[String],
         force: bool,
     ) -> Result<(), VolumeError> {
+        if self
+            .worker
+            .borrow()
+            .as_ref()
+            .is_some_and(|worker| worker.storage.data_jobs.uses(name))
+        {
+            return Err(VolumeError::Copying {
+                name: name.to_owned(),
+            });
+        }
         if users.is_empty() {
             self.runtime.volumes().set_kept(name, false).await?;
         }
@@ -193,7 +203,9 @@ fn to_status(error: &VolumeError) -> Status {
             ..
         } => ErrorCode::Invalid,
         VolumeError::NotFound { .. } => ErrorCode::NotFound,
-        VolumeError::InUse { .. } | VolumeError::OtherDriver { .. } => ErrorCode::InUse,
+        VolumeError::InUse { .. } | VolumeError::Copying { .. } | VolumeError::OtherDriver { .. } => {
+            ErrorCode::InUse
+        }
         _ => ErrorCode::Internal,
     };
     error_status(code, error)

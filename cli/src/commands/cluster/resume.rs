@@ -2,7 +2,7 @@
 
 use super::Client;
 use crate::{
-    commands::now,
+    commands::{now, volume::operations::recover_all},
     connect::Connection,
     failure::{Exit, usage},
     output::{layout, one_line, print},
@@ -22,6 +22,9 @@ pub(crate) struct ResumeArgs {
     /// Only show the differences; the cluster stays on hold
     #[arg(long, conflicts_with = "force")]
     dry_run: bool,
+    /// Then restore the volumes of the nodes that have not rejoined, as `shoal volume recover --all` does
+    #[arg(long, conflicts_with = "dry_run")]
+    restore_volumes: bool,
 }
 
 pub(crate) async fn run(client: &Client, args: ResumeArgs) -> Result<()> {
@@ -38,7 +41,11 @@ pub(crate) async fn run(client: &Client, args: ResumeArgs) -> Result<()> {
         return Err(Exit(1).into());
     }
     resume(&connection, false).await?;
-    print("\nThe cluster was resumed.\n")
+    print("\nThe cluster was resumed.\n")?;
+    if args.restore_volumes {
+        recover_all(client).await?;
+    }
+    Ok(())
 }
 
 async fn resume(connection: &Connection, dry_run: bool) -> Result<v1::ResumeClusterResponse> {

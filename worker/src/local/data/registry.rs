@@ -40,6 +40,11 @@ impl DataJobs {
         (leader == newest.0).then(|| newest.1.clone())
     }
 
+    /// Returns whether a job is using the volume.
+    pub(crate) fn uses(&self, name: &str) -> bool {
+        self.locked.borrow().contains(name)
+    }
+
     /// Waits until no other job uses the volumes.
     pub(super) async fn lock(&self, names: BTreeSet<String>) -> VolumeLock {
         let mut changes = self.locked.subscribe();
