@@ -35,7 +35,7 @@ pub(crate) fn policy(reader: &mut Reader<'_>, extension: &Field<'_>) -> Option<B
             "every" => policy.every = reader.duration(&value),
             "keep" => policy.keep = retention(reader, &value),
             "consistency" => {
-                policy.consistency = reader.keyword(&value, &Consistency::NAMES).unwrap_or_default()
+                policy.consistency = reader.keyword(&value, &Consistency::NAMES).unwrap_or_default();
             }
             "max_pause" => policy.max_pause = reader.duration(&value).unwrap_or(policy.max_pause),
             // The only remaining key is `chunks`.

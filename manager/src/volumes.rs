@@ -112,7 +112,7 @@ impl VolumeRunner {
                 next_schedule = Instant::now() + SCHEDULE_INTERVAL;
                 due.extend(chores::periodic(&view, wall_now()));
                 self.with_transfers(|transfers| {
-                    transfers.retain(|id, _| view.volume_operation(id).is_some())
+                    transfers.retain(|id, _| view.volume_operation(id).is_some());
                 });
             }
             due.retain(|chore| running.iter().all(|(other, _)| other != chore));

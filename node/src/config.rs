@@ -178,11 +178,6 @@ impl NodeConfig {
         let docker_api = DockerApi::from_settings(&args, &file);
         let images = image_limits(args.images, &file)?;
         let suffix = if dev { "shoal-dev" } else { "shoal" };
-        // A single-node cluster needs no well-known port, and an ephemeral one cannot conflict.
-        let default_listen = match dev {
-            true => SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0),
-            false => SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), PORT),
-        };
         let registries = registry_settings(
             &flags_or_file(args.registries.insecure, file.insecure_registries),
             &flags_or_file(args.registries.mirrors, file.registry_mirrors),
@@ -219,7 +214,7 @@ impl NodeConfig {
                 .listen
                 .filter(|_| !(dev && args.ambient.listen))
                 .or(file.listen)
-                .unwrap_or(default_listen),
+                .unwrap_or(default_listen(dev)),
             advertise: args
                 .advertise
                 .filter(|_| !(dev && args.ambient.advertise))
@@ -343,6 +338,14 @@ fn parse_all<T: FromStr<Err = RegistrySettingError>>(
             .map_err(|error: T::Err| invalid_value(field, error.expected, text))
     };
     texts.iter().map(parse).collect()
+}
+
+fn default_listen(dev: bool) -> SocketAddr {
+    match dev {
+        // A single-node cluster needs no well-known port, and an ephemeral one cannot conflict.
+        true => SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0),
+        false => SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), PORT),
+    }
 }
 
 /// Returns the values of a repeatable flag, or those of the settings file if the flag was not given.

@@ -338,7 +338,7 @@ impl Shim {
             Request::Attach { replay } => self.attach(id, *replay, descriptors),
             Request::CloseStdin => self.close_stdin(id),
             Request::GuardFreeze { after_ms, cgroup_v2 } => {
-                self.guard_freeze(id, (*after_ms, *cgroup_v2), descriptors)
+                self.guard_freeze(id, (*after_ms, *cgroup_v2), descriptors);
             }
         }
     }

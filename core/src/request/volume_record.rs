@@ -85,10 +85,10 @@ pub(super) fn change(tx: &mut Transaction<'_>, change: &VolumeChange) -> PlanRes
             track(tx, name, resolve::node(tx.base(), node.as_str())?)?;
         }
         VolumeChange::MarkLate { name, replica, late } => {
-            edit_status(tx, name, *replica, |status| status.late = *late)
+            edit_status(tx, name, *replica, |status| status.late = *late);
         }
         VolumeChange::ClearStale { name, node } => {
-            clear_stale(tx, name, resolve::node(tx.base(), node.as_str())?)
+            clear_stale(tx, name, resolve::node(tx.base(), node.as_str())?);
         }
     }
     Ok(Response::Done)

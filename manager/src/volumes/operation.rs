@@ -199,7 +199,7 @@ impl Attempt<'_> {
     /// Answers a job that is ready for its last pass.
     pub(super) async fn quiesce(&self, input: &JobInput, remaining: u64) -> Result<(), AttemptError> {
         self.runner.with_transfers(|transfers| {
-            transfers.entry(self.operation.id.clone()).or_default().remaining = remaining
+            transfers.entry(self.operation.id.clone()).or_default().remaining = remaining;
         });
         self.stop_tasks().await?;
         input.send(Request::Quiesced(v1::NoParameters {})).await;

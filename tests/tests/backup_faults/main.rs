@@ -145,24 +145,28 @@ impl Cluster {
 
         let needs_victim = victim == Victim::Target || (victim == Victim::Source && verb != "restore");
         ensure!(has_succeeded != needs_victim, "{messages:#?}");
+        let node = if has_succeeded { worker } else { &source };
+        let result = if has_succeeded { verb } else { "" };
+        self.verify(
+            result,
+            node,
+            if result == "restore" { &saved } else { &latest },
+            backups,
+        )
+    }
+
+    /// Verifies the state after the operation `completed`, or after a failed one if that is empty.
+    fn verify(&self, completed: &str, node: &str, content: &str, earlier_backups: usize) -> Result<()> {
         let manager = &self.hosts[0];
-        manager.wait_volume("data", "Node", if has_succeeded { worker } else { &source })?;
+        manager.wait_volume("data", "Node", node)?;
         until("a new task", WAIT_TIMEOUT, || {
             manager.run_script("db.1", "test ! -e /stopping")
         })?;
-        manager.wait_content(
-            "db.1",
-            "/data/file",
-            if has_succeeded && verb == "restore" {
-                &saved
-            } else {
-                &latest
-            },
-        )?;
-        if has_succeeded && verb == "move" {
-            manager.wait_content("db.1", "/data/at-stop", &latest)?;
+        manager.wait_content("db.1", "/data/file", content)?;
+        if completed == "move" {
+            manager.wait_content("db.1", "/data/at-stop", content)?;
         }
-        ensure!(manager.backups("data")?.len() == backups + usize::from(has_succeeded && verb == "backup"));
+        ensure!(manager.backups("data")?.len() == earlier_backups + usize::from(completed == "backup"));
         self.hosts[3..].iter().try_for_each(wait_for_cleanup)
     }
 

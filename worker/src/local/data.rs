@@ -122,7 +122,7 @@ impl DataJob {
             Action::Measure(_) => result.sizes = self.unless_cancelled(self.measure()).await?,
             Action::Init(_) => drop(self.maintain(|repository, _| Job::Init { repository }).await?),
             Action::List(_) => {
-                result.backups = to_wire(self.maintain(|repository, _| Job::List { repository }).await?)
+                result.backups = to_wire(self.maintain(|repository, _| Job::List { repository }).await?);
             }
             Action::Retain(keep) => drop(
                 self.maintain(|repository, _| Job::Retain {

@@ -62,13 +62,13 @@ pub(in crate::request) fn advance(
     let mut operation = VolumeOperation::clone(stored);
     match progress {
         OperationProgress::Begin if operation.step == OperationStep::Installing => {
-            operation.attempts = attempt.saturating_add(1)
+            operation.attempts = attempt.saturating_add(1);
         }
         OperationProgress::Begin if attempt >= MAX_ATTEMPTS => {
-            fail(tx, &mut operation, "it was interrupted too often")
+            fail(tx, &mut operation, "it was interrupted too often");
         }
         OperationProgress::Begin => {
-            (operation.attempts, operation.step) = (attempt + 1, OperationStep::Copying)
+            (operation.attempts, operation.step) = (attempt + 1, OperationStep::Copying);
         }
         OperationProgress::Step(step) => operation.step = *step,
         OperationProgress::Complete { backups, warning } => {
@@ -132,12 +132,12 @@ fn fail(tx: &mut Transaction<'_>, operation: &mut VolumeOperation, error: &str) 
     for volume in &operation.volumes {
         match operation.kind {
             OperationKind::Backup => edit_status(tx, &volume.name, volume.replica, |status| {
-                status.record_failure(&error, now)
+                status.record_failure(&error, now);
             }),
             OperationKind::Check | OperationKind::FullCheck => {
                 edit_status(tx, &volume.name, volume.replica, |status| {
-                    status.record_check(&error, now)
-                })
+                    status.record_check(&error, now);
+                });
             }
             // The target may have installed its copy, which must not be mistaken for the replica.
             OperationKind::Restore | OperationKind::Move
@@ -186,12 +186,12 @@ fn complete(tx: &mut Transaction<'_>, operation: &mut VolumeOperation, backups: 
                     )
                 })?;
                 edit_status(tx, name, replica, |status| {
-                    status.record_success(store, backup.clone(), now)
+                    status.record_success(store, backup.clone(), now);
                 });
                 volume.backup = Some(backup);
             }
             OperationKind::Check | OperationKind::FullCheck => {
-                edit_status(tx, name, replica, |status| status.record_check("", now))
+                edit_status(tx, name, replica, |status| status.record_check("", now));
             }
             OperationKind::RemoveBackup => edit_status(tx, name, replica, |status| {
                 if status.store == store {

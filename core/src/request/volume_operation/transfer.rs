@@ -3,7 +3,7 @@
 use super::{OperationPlan, check_no_container, check_ready, describe, progress};
 use crate::{
     host_paths,
-    model::{Backup, BackupPolicy, Node, NodeId, OperationKind, OperationVolume},
+    model::{Backup, BackupPolicy, Node, NodeId, OperationKind, OperationVolume, Timestamp},
     rejection::{Rejection, RejectionCode},
     request::{
         transaction::{PlanResult, Transaction},
@@ -228,21 +228,7 @@ fn choose_target<'a>(
         .into_iter()
         .filter(|user| host_paths::is_movable(user.service))
         .collect();
-    let obstacle = |node: &Node| {
-        if node
-            .description
-            .as_ref()
-            .is_none_or(|it| it.model_version < FORMAT_VOLUME_OPERATIONS)
-        {
-            return Some("it runs an older version of Shoal".to_owned());
-        }
-        let is_stale = |name: &&String| !volumes::has(view, node, name) && volumes::reports(node, name);
-        let stale = names
-            .iter()
-            .find(is_stale)
-            .map(|name| format!("an outdated copy of {name} there is not set aside yet"));
-        stale.or_else(|| scheduler::volumes::obstacle(view, node, &followers, tx.now))
-    };
+    let obstacle = |node: &Node| obstacle(view, node, (names, &followers), tx.now);
     if let Some(node) = named {
         check_ready(node)?;
         return match obstacle(node) {
@@ -285,6 +271,29 @@ fn choose_target<'a>(
                 format!("no node can take {}: {reason}", describe(names)),
             )
         })
+}
+
+/// Describes why the node cannot take the volumes and their users, if it cannot.
+fn obstacle(
+    view: &StoreView,
+    node: &Node,
+    (names, users): (&BTreeSet<String>, &[&DataUser<'_>]),
+    now: Timestamp,
+) -> Option<String> {
+    if node
+        .description
+        .as_ref()
+        .is_none_or(|it| it.model_version < FORMAT_VOLUME_OPERATIONS)
+    {
+        return Some("it runs an older version of Shoal".to_owned());
+    }
+    match names
+        .iter()
+        .find(|name| !volumes::has(view, node, name) && volumes::reports(node, name))
+    {
+        Some(name) => Some(format!("an outdated copy of {name} there is not set aside yet")),
+        None => scheduler::volumes::obstacle(view, node, users, now),
+    }
 }
 
 /// Rejects taking volumes away from a user that cannot follow them to another node.

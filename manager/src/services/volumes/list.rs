@@ -62,7 +62,7 @@ pub(super) fn summaries(view: &StoreView) -> Vec<v1::VolumeSummary> {
     for user in usage::users(view) {
         for name in &user.volumes {
             edit(name, &user.node, &|row| {
-                row.users.push(user.service.spec.name.clone())
+                row.users.push(user.service.spec.name.clone());
             });
         }
     }
@@ -78,7 +78,7 @@ pub(super) fn summaries(view: &StoreView) -> Vec<v1::VolumeSummary> {
         for volume in &operation.volumes {
             let node = volume.source.as_ref().unwrap_or(&operation.node);
             edit(&volume.name, node, &|row| {
-                row.set_operation(operation.kind.into())
+                row.set_operation(operation.kind.into());
             });
         }
     }
