@@ -86,8 +86,14 @@ impl AddressAllocator {
         networks: impl Iterator<Item = &'a NetworkId>,
         now: Timestamp,
     ) -> Result<Vec<Attachment>, AddressesExhausted> {
-        let attachments = networks.map(|network| self.next(view, network, now));
-        let attachments = attachments.collect::<Result<Vec<_>, _>>()?;
+        let mut before = Vec::new();
+        let attachments = networks.map(|network| {
+            let pool = self.pool(view, network);
+            before.extend(pool.map(|pool| (Arc::clone(&pool.network), pool.changed)));
+            self.next(view, network, now)
+        });
+        let attachments = attachments.collect::<Result<Vec<_>, _>>();
+        let attachments = attachments.inspect_err(|_| self.undo_growth(before))?;
         for attachment in &attachments {
             if let Some(pool) = self.pools.get_mut(&attachment.network) {
                 pool.last = attachment.number;
@@ -95,6 +101,23 @@ impl AddressAllocator {
             }
         }
         Ok(attachments)
+    }
+
+    /// Takes back the subnets that a failed allocation has added, given its networks as they were before.
+    fn undo_growth(&mut self, before: Vec<(Arc<Network>, bool)>) {
+        let mut has_undone = false;
+        for (network, changed) in before {
+            let Some(pool) = self.pools.get_mut(&network.id) else {
+                continue;
+            };
+            if !Arc::ptr_eq(&pool.network, &network) {
+                (pool.dynamic_ranges, pool.network, pool.changed) =
+                    (dynamic_ranges(&network), network, changed);
+                has_undone = true;
+            }
+            // The full network comes last, and may be able to grow into one of these subnets.
+            pool.exhausted.take_if(|_| has_undone);
+        }
     }
 
     /// Excludes a static address from dynamic allocation.

@@ -183,6 +183,16 @@ fn chosen_subnets_bound_the_network() {
 }
 
 #[test]
+fn a_network_does_not_grow_for_a_task_that_another_one_blocks() {
+    let (mut world, _) = small("10.128.0.0/24", ENTRY_VERSION);
+    add_network(&mut world, "automatic", &[]);
+    add_network(&mut world, "chosen", &["192.168.7.0/29"]);
+    let before = subnets(&world, "automatic");
+    run(&mut world, service("web", 10, &["automatic", "chosen"]));
+    assert_eq!((running(&world), subnets(&world, "automatic")), (5, before));
+}
+
+#[test]
 fn quarantine_alone_does_not_grow_a_network() {
     let (mut world, _) = small("10.0.0.0/22", ENTRY_VERSION);
     add_network(&mut world, "app", &[]);
