@@ -40,7 +40,7 @@ pub(crate) fn listing(volumes: &[Volume]) -> Listing {
             driver(volume).into(),
             volume.name.as_str().into(),
             volume.path.as_str().into(),
-            "local".into(),
+            scope(volume).into(),
             format_labels(&volume.labels).into(),
             rfc3339(WallTime(volume.created_at)).into(),
             volume.containers.to_string().into(),
@@ -63,6 +63,10 @@ pub(crate) fn driver(volume: &Volume) -> &str {
     }
 }
 
+fn scope(volume: &Volume) -> &'static str {
+    if volume.global { "global" } else { "local" }
+}
+
 /// Returns Docker's keys plus the tasks that use the volume.
 pub(crate) fn json(volume: &Volume) -> Value {
     json!({
@@ -72,7 +76,7 @@ pub(crate) fn json(volume: &Volume) -> Value {
         "Mountpoint": volume.path,
         "Name": volume.name,
         "Options": volume.options,
-        "Scope": "local",
+        "Scope": scope(volume),
         "Tasks": volume.users,
     })
 }

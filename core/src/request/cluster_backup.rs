@@ -26,6 +26,8 @@ pub enum BackupReport {
     /// The repository was checked. The error is empty if it is intact.
     Checked(String),
     Late,
+    /// A backup was removed, and this is the newest remaining one.
+    Removed(Option<Backup>),
 }
 
 /// Records a result. If the cluster has a policy, only the results for its store count.
@@ -44,6 +46,8 @@ pub(super) fn record(tx: &mut Transaction<'_>, store: &str, report: &BackupRepor
         }
         BackupReport::Failed(error) => status.record_failure(&shorten(error), tx.wall),
         BackupReport::Checked(error) => status.record_check(&shorten(error), tx.wall),
+        BackupReport::Removed(newest) if status.store == store => status.last.clone_from(newest),
+        BackupReport::Removed(_) => {}
         // A backup may have completed since the caller found it overdue.
         BackupReport::Late => status.late = policy.is_some_and(|policy| status.is_late(policy, tx.wall)),
     }

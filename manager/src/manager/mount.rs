@@ -73,7 +73,12 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
     let host_paths = HostPathsService::new(handle(), components.nodes.clone());
     let resolver = Arc::new(Resolver::new(deps.resolver, finder));
     let containers = ContainersService::new(handle(), Arc::clone(&resolver), facts.node.clone());
-    let volumes = VolumesService::new(handle(), components.volumes.clone(), facts.node.clone());
+    let volumes = VolumesService::new(
+        handle(),
+        components.volumes.clone(),
+        facts.node.clone(),
+        Arc::clone(&deps.backups.store_lock),
+    );
     let ca = CaService::new(
         handle(),
         deps.authority,

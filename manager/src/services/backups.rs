@@ -5,13 +5,13 @@ use super::{
     volumes::{RpcResult, VolumesService},
 };
 use shoal_api::{
-    convert::{Details, Malformed, status},
+    convert::{Details, Malformed, error_details, status},
     v1::{self, ErrorCode, backups_server::Backups, data_job::Action},
 };
 use shoal_core::{
     backup_schedule::CHECK_PERCENT,
     model::{BackupStore, CLUSTER_REPOSITORY, StoreLocation},
-    request::{OperationRequest, Request as Write, StoreChange},
+    request::{BackupReport, OperationRequest, Request as Write, StoreChange},
     volumes::backups::{self, BackupSource},
 };
 use std::sync::Arc;
@@ -45,6 +45,17 @@ impl VolumesService {
             store: Arc::clone(&source.store),
             volume: Some(source),
         })
+    }
+
+    async fn record_for_cluster(&self, store: &str, report: BackupReport) -> Result<(), Status> {
+        self.write(
+            Write::RecordClusterBackup {
+                store: store.to_owned(),
+                report,
+            },
+            "",
+        )
+        .await
     }
 
     /// Stores a new or changed store, after `action` has shown that its location and password work.
@@ -170,8 +181,14 @@ impl Backups for VolumesService {
         let NamedRepository { store, volume } = self.resolve_repository(&repository.unwrap_or_default())?;
         let Some(BackupSource { name, replica, .. }) = volume else {
             let percent = if read_all { 100 } else { CHECK_PERCENT.into() };
-            self.on_repository((store.repository(CLUSTER_REPOSITORY), ""), Action::Check(percent))
+            let _guard = self.cluster_lock.lock().await;
+            let result = self
+                .on_repository((store.repository(CLUSTER_REPOSITORY), ""), Action::Check(percent))
+                .await;
+            let error = result.as_ref().err().map(|error| error_details(error).message);
+            self.record_for_cluster(&store.name, BackupReport::Checked(error.unwrap_or_default()))
                 .await?;
+            result?;
             return Ok(Response::new(v1::StartedOperations::default()));
         };
         self.start(
@@ -211,7 +228,14 @@ impl Backups for VolumesService {
             .map_err(refusal_status)?
             .clone();
         let Some(BackupSource { name, replica, .. }) = named.volume else {
-            self.on_repository((repository, &backup.id), Action::Remove(v1::NoParameters {}))
+            let _guard = self.cluster_lock.lock().await;
+            self.on_repository(
+                (repository.clone(), &backup.id),
+                Action::Remove(v1::NoParameters {}),
+            )
+            .await?;
+            let newest = self.backups_in(repository).await?.pop();
+            self.record_for_cluster(&store, BackupReport::Removed(newest))
                 .await?;
             return Ok(Response::new(v1::StartedOperations::default()));
         };

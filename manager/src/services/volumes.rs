@@ -30,8 +30,8 @@ use shoal_core::{
         usage,
     },
 };
-use std::time::Duration;
-use tokio::time::timeout;
+use std::{sync::Arc, time::Duration};
+use tokio::{sync::Mutex, time::timeout};
 use tonic::{Request, Response, Status};
 
 pub(super) type RpcResult<T> = Result<Response<T>, Status>;
@@ -46,11 +46,23 @@ pub(crate) struct VolumesService {
     pub(super) runner: VolumeRunner,
     /// This manager's node, which opens repositories for it.
     pub(super) node: NodeId,
+    /// Held while a job uses the cluster's own repository.
+    pub(super) cluster_lock: Arc<Mutex<()>>,
 }
 
 impl VolumesService {
-    pub(crate) fn new(handle: DriverHandle, runner: VolumeRunner, node: NodeId) -> Self {
-        Self { handle, runner, node }
+    pub(crate) fn new(
+        handle: DriverHandle,
+        runner: VolumeRunner,
+        node: NodeId,
+        cluster_lock: Arc<Mutex<()>>,
+    ) -> Self {
+        Self {
+            handle,
+            runner,
+            node,
+            cluster_lock,
+        }
     }
 
     pub(super) async fn write(&self, write: Write, request_id: &str) -> Result<(), Status> {

@@ -79,6 +79,17 @@ fn a_cluster_with_postgres_is_rebuilt_on_new_machines() -> Result<()> {
     // The volume's backup is newer than the cluster's, which therefore has no record of it.
     one.wait_volume("shop_db", "Node", "two")?;
     follow_manual(one, &server, "The cluster", "cluster backup --to", "")?;
+    let saved = one.shoal(&["backup", "ls", "-q", "--cluster"])?;
+    follow_manual(one, &server, "The cluster", "cluster backup --to", "")?;
+    let newest = one
+        .shoal(&["backup", "ls", "-q", "--cluster"])?
+        .replace(&saved, "");
+    one.shoal(&["backup", "rm", "--cluster", "--backup", newest.trim()])?;
+    ensure!(
+        one.shoal(&["cluster", "info", "--format", "json"])?
+            .contains(saved.trim())
+    );
+    one.shoal(&["backup", "check", "--cluster"])?;
     let commits = db.wait_commits(100)?;
     follow_manual(one, &server, "Volumes", "volume backup", "")?;
     db.wait_commits(db.commits()? + 1)?;
