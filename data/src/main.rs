@@ -49,7 +49,12 @@ fn prepare() -> io::Result<()> {
 
 fn run(job: Job, control: &Control) -> Result<Outcome> {
     match job {
-        Job::Init { repository } => drop(Repository::init(&repository)?),
+        Job::Init { repository } => {
+            Repository::init(&repository)?;
+            // Only a restore reads parts of files. A server that cannot do that must not be found out then.
+            storage::connect(&repository.location)?
+                .read(&format!("{}/config", repository.path), Some(1..2))?;
+        }
         Job::Backup(job) => return backup::run(&job, control).map(Outcome::Backups),
         Job::Restore {
             repository,

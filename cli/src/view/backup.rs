@@ -162,6 +162,9 @@ pub(crate) fn operation_subject(operation: &VolumeOperation) -> String {
 /// Describes what a running operation is doing.
 pub(crate) fn operation_status(operation: &VolumeOperation, progress: &v1::AwaitOperationResponse) -> String {
     let activity = match operation.step {
+        OperationStep::Stopping if operation.volumes.iter().all(|volume| volume.source.is_none()) => {
+            "verified".to_owned()
+        }
         OperationStep::Stopping if operation.kind == OperationKind::Restore => {
             "stopping its tasks".to_owned()
         }

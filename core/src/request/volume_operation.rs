@@ -151,11 +151,14 @@ fn find_node<'a>(
     match (nodes.as_slice(), named) {
         ([node], _) => check_ready(node).map(|()| *node),
         ([], named) => {
-            let message = match named {
-                Some(node) => format!("node {} does not have {subject}", node.name()),
-                None => format!("no node has {subject}"),
+            let is_missing = |name: &&String| !view.nodes().any(|node| volumes::has(view, node, name));
+            let message = match (named, names.iter().find(is_missing)) {
+                (Some(node), _) => format!("node {} does not have {subject}", node.name()),
+                (None, Some(name)) => format!("no node has volume {name} on its own disk"),
+                (None, None) => format!("{subject} are not on the same node"),
             };
-            Err(Rejection::new(RejectionCode::NotFound, message).with_hint("see `shoal volume ls --cluster`"))
+            Err(Rejection::new(RejectionCode::NotFound, message)
+                .with_hint("use the names and paths in `shoal volume ls --cluster`"))
         }
         (several, _) => {
             let hosts: Vec<_> = several.iter().take(5).map(|node| node.name()).collect();

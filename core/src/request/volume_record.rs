@@ -15,7 +15,7 @@ use crate::{
     resolve,
     store::{ObjectKey, StoreView},
     validate::backup::{check_hooks, check_policy, check_volume_name},
-    volumes::{self, backups::check_store_exists, holds},
+    volumes::{self, backups::check_store_exists, holds, usage},
 };
 
 /// Maximum number of stale copies on removed nodes that a record remembers, in case their machines return.
@@ -137,8 +137,8 @@ pub(super) fn edit_status(
     });
 }
 
-/// Returns the number of the volume's replica on the node, and records one if there is none. A volume that
-/// succeeds a vanished one continues its repository.
+/// Returns the number of the volume's replica on the node, and records one if there is none. The number is that
+/// of its task if possible. A volume that succeeds a vanished one continues its repository.
 pub(super) fn track(tx: &mut Transaction<'_>, name: &str, node: &Node) -> PlanResult<u32> {
     check_capacity(&tx.view, name)?;
     let (view, now) = (tx.base(), tx.wall);
@@ -154,9 +154,15 @@ pub(super) fn track(tx: &mut Transaction<'_>, name: &str, node: &Node) -> PlanRe
                 .map(|(number, _)| *number)
         };
         let rejoined = find(&|it| it.hostname == node.name() && holds::is_lost(view, &it.node));
-        let vanished = || find(&|it| is_removed_from_node(view, name, it) && !is_busy(view, name, &it.node));
+        let has_vanished =
+            |it: &VolumeReplica| is_removed_from_node(view, name, it) && !is_busy(view, name, &it.node);
+        let slot = || {
+            usage::slot_number(&usage::users_on(view, &node.id), name)
+                .filter(|number| volume.replicas.get(number).is_none_or(has_vanished))
+        };
         let number = rejoined
-            .or_else(vanished)
+            .or_else(slot)
+            .or_else(|| find(&has_vanished))
             .unwrap_or_else(|| unused_number(volume));
         place(volume, number, node, BackupStatus::starting(now));
         number

@@ -3,8 +3,8 @@
 use super::{has, holds::is_lost, is_path, raw_names, usage};
 use crate::{
     model::{
-        Backup, BackupHooks, BackupPolicy, BackupStore, NodeId, NodeState, Service, StackSpec,
-        VolumeOperation, WallTime,
+        Backup, BackupHooks, BackupPolicy, BackupStore, NodeId, NodeState, OperationVolume, Service,
+        StackSpec, VolumeOperation, WallTime,
     },
     rejection::{Rejection, RejectionCode},
     resolve,
@@ -74,7 +74,7 @@ pub fn store_or_only<'a>(view: &'a StoreView, name: Option<&str>) -> Result<&'a 
             RejectionCode::Invalid,
             "the cluster has several backup stores",
         )
-        .with_hint("name one of those in `shoal backup store ls`")),
+        .with_hint("name one with --from or --to, or check the volume's name")),
     }
 }
 
@@ -152,6 +152,20 @@ pub fn hooks(view: &StoreView, operation: &VolumeOperation) -> Vec<(String, Back
         .collect()
 }
 
+/// Returns whether the last check of the repository that the operation uses for this volume has failed.
+pub fn has_failed_check(view: &StoreView, volume: &OperationVolume) -> bool {
+    let replica = view
+        .cluster_volume(&volume.name)
+        .and_then(|record| record.replicas.get(&volume.replica));
+    let is_same_store = |store: &String| {
+        volume
+            .policy
+            .as_ref()
+            .is_some_and(|policy| policy.store == *store)
+    };
+    replica.is_some_and(|it| !it.backup.check_error.is_empty() && is_same_store(&it.backup.store))
+}
+
 /// Returns the repository of a volume. `replica` and `store` are needed only if there is a choice.
 pub fn source(
     view: &StoreView,
@@ -212,7 +226,8 @@ pub fn select<'a>(
         (None, _) if id.is_empty() => format!("{source} has no backup from that time or earlier"),
         (None, _) => format!("{source} has no backup {id:?}"),
     };
-    Err(Rejection::new(RejectionCode::NotFound, message).with_hint("`shoal backup ls` lists the backups"))
+    Err(Rejection::new(RejectionCode::NotFound, message)
+        .with_hint("`shoal backup ls` lists the backups, and --from selects another store"))
 }
 
 /// Volumes of a lost node that must be restored together.
@@ -255,31 +270,32 @@ pub fn lost_groups(view: &StoreView, reference: Option<&str>) -> Result<Vec<Lost
                 .get(&node)
                 .is_some_and(|of_node| of_node.contains_key(name))
         };
-        let is_unrecorded = |name: &str| {
+        let users = usage::users_on(view, &node);
+        let unrecorded = |name: &str| {
+            let number = usage::slot_number(&users, name).unwrap_or(1);
             view.cluster_volume(name)
-                .is_none_or(|volume| volume.replicas.is_empty())
+                .is_none_or(|volume| !volume.replicas.contains_key(&number))
+                .then_some(number)
         };
         let replica = |name: &str| match record(name) {
             Some((number, replica)) => (replica.backup.last.is_some() || has_policy(name)).then_some(number),
-            None => (has_policy(name) && is_unrecorded(name)).then_some(1),
+            None => unrecorded(name).filter(|_| has_policy(name)),
         };
         let recorded = view.cluster_volumes().map(|volume| volume.name.clone());
         let names = recorded.filter(|name| replica(name).is_some());
         let names = names
             .chain(usage::pinning_groups(view, &node).into_iter().flatten())
             .collect();
-        lost.extend(
-            usage::groups(&usage::users_on(view, &node), names)
-                .into_iter()
-                .map(|group| LostGroup {
-                    node: node.clone(),
-                    hostname: hostname.clone(),
-                    volumes: group
-                        .into_iter()
-                        .map(|name| (name.clone(), replica(&name)))
-                        .collect(),
-                }),
-        );
+        lost.extend(usage::groups(&users, names).into_iter().map(|group| {
+            LostGroup {
+                node: node.clone(),
+                hostname: hostname.clone(),
+                volumes: group
+                    .into_iter()
+                    .map(|name| (name.clone(), replica(&name)))
+                    .collect(),
+            }
+        }));
     }
     Ok(lost)
 }

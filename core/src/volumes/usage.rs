@@ -83,6 +83,21 @@ fn volume_of(view: &StoreView, node: &Node, name: String) -> Option<String> {
     has(view, node, &volume).then_some(volume)
 }
 
+/// Returns the lowest number of a service's replica that mounts the volume by a name which all its replicas share.
+pub(crate) fn slot_number(users: &[DataUser<'_>], name: &str) -> Option<u32> {
+    let shares_name = |user: &&DataUser<'_>| {
+        user.volumes.contains(name) && raw_names(&user.service.spec.task.container).any(|raw| raw == name)
+    };
+    let numbers = users
+        .iter()
+        .filter(shares_name)
+        .filter_map(|user| match user.slot {
+            Slot::Replica(number) => Some(number),
+            Slot::Node(_) => None,
+        });
+    numbers.min()
+}
+
 /// Returns the volumes together with all others that a user needs on the same node.
 pub(crate) fn group(users: &[DataUser<'_>], mut volumes: BTreeSet<String>) -> BTreeSet<String> {
     let mut apart: Vec<&DataUser<'_>> = users.iter().collect();

@@ -448,3 +448,33 @@ fn a_global_task_stops_for_a_restore_and_returns() {
         (2, vec![Some(one)])
     );
 }
+
+#[test]
+fn a_replica_of_a_volume_has_the_number_of_its_task() {
+    let (mut world, _, two) = cluster();
+    world
+        .request(&Request::ScaleServices {
+            scales: vec![("db".to_owned(), 2)],
+        })
+        .unwrap();
+    world.settle();
+    world.run_workers();
+    schedule(&mut world);
+    let backup = OperationRequest::Backup {
+        names: names(&["data"]),
+        node: Some("n2".to_owned()),
+        store: None,
+        consistency: None,
+    };
+    let id = start(&mut world, backup).unwrap();
+    assert_eq!(
+        world.view().volume_operation(&id).unwrap().volumes[0].repository,
+        "volumes/data/2"
+    );
+    lose(&mut world, &two);
+    let groups = backups::lost_groups(world.view(), None).unwrap();
+    assert_eq!(
+        groups[0].volumes,
+        [("data".to_owned(), Some(2)), ("log".to_owned(), Some(2))].into()
+    );
+}

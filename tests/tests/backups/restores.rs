@@ -46,16 +46,28 @@ fn a_volume_is_restored_to_a_point_in_time_and_restic_reads_its_backups() -> Res
     host.shoal(&["backup", "check", "--read-all", "data"])?;
     host.shoal(&["backup", "rm", "--backup", &text(&rows[1], "ID"), "data"])?;
     host.wait_volume("data", "LastBackup", &text(&rows[0], "Time"))?;
-    damage(&store.join("volumes/data/1/data"))?;
+    // After a failed check, a backup counts only if the repository passes a full one.
+    let packs = store.join("volumes/data/1/data");
+    damage(&packs)?;
+    fails(host, &["backup", "check", "--read-all", "data"], "damaged")?;
+    damage(&packs)?;
+    host.shoal(&["volume", "backup", "data"])?;
+    ensure!(!text(&host.wait_volume("data", "Backup", "ago")?, "Backup").contains("failed"));
+    damage(&packs)?;
     fails(host, &["backup", "check", "--read-all", "data"], "damaged")?;
     host.wait_volume("data", "Backup", "check failed")?;
     write(host, "fourth")?;
-    fails(host, &["volume", "restore", "data"], "damaged")?;
+    fails(host, &["volume", "backup", "data"], "damaged")?;
+    fails(
+        host,
+        &["volume", "restore", "--at", &text(&rows[0], "Time"), "data"],
+        "damaged",
+    )?;
     host.wait_content("db.1", "/data/file", "fourth")?;
     finish(hosts)
 }
 
-/// Inverts every byte of a repository's packs.
+/// Inverts every byte of a repository's packs. A second call repairs them.
 fn damage(packs: &std::path::Path) -> Result<()> {
     for dir in std::fs::read_dir(packs)? {
         for pack in std::fs::read_dir(dir?.path())? {

@@ -17,11 +17,14 @@ use crate::{
 use anyhow::Result;
 use shoal_api::v1;
 use shoal_core::model::BackupStatus;
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 use tokio::time::timeout;
 
 /// How long to wait for the state of the backups after listing a node's volumes.
 const WARNING_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// More warnings would bury the list. `--cluster` shows all problems.
+const MAX_WARNINGS: usize = 5;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct LsArgs {
@@ -58,25 +61,28 @@ pub(crate) async fn run(client: &Client, args: LsArgs) -> Result<()> {
     print(&listing(&volumes).render(&args.list)?)?;
     if !args.list.quiet && args.list.format.is_none() {
         // Workers and managers without a quorum cannot tell, and still list their volumes.
-        drop(timeout(WARNING_TIMEOUT, warn_of_backups(&connection, &volumes)).await);
+        drop(timeout(WARNING_TIMEOUT, warn_of_backups(&connection)).await);
     }
     Ok(())
 }
 
-/// Prints a warning for each of the volumes that has a failed or late backup on some node.
-async fn warn_of_backups(connection: &Connection, listed: &[v1::Volume]) -> Result<()> {
-    let names: BTreeSet<&String> = listed.iter().map(|volume| &volume.name).collect();
-    for volume in cluster_volumes(connection, false).await? {
-        let status = BackupStatus::try_from(volume.backup.unwrap_or_default())?;
-        if names.contains(&volume.name)
-            && (status.late || status.failures > 0 || !status.check_error.is_empty())
-        {
-            let status = backup_status(&status, true, now());
-            note_line(&format!(
-                "Warning: last backup of {} on {}: {status}",
-                volume.name, volume.hostname
-            ));
-        }
+/// Prints a warning for the cluster's first few volumes whose backups have failed or are late.
+async fn warn_of_backups(connection: &Connection) -> Result<()> {
+    let volumes = cluster_volumes(connection, false).await?.into_iter();
+    let problems = volumes.filter_map(|volume| {
+        let status = BackupStatus::try_from(volume.backup?).ok()?;
+        let has_problem = status.late || status.failures > 0 || !status.check_error.is_empty();
+        has_problem.then(|| {
+            format!(
+                "{} on {}: {}",
+                volume.name,
+                volume.hostname,
+                backup_status(&status, true, now())
+            )
+        })
+    });
+    for problem in problems.take(MAX_WARNINGS) {
+        note_line(&format!("Warning: last backup of {problem}"));
     }
     Ok(())
 }
