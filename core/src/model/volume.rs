@@ -99,7 +99,7 @@ pub struct OperationVolume {
     pub replica: u32,
     /// The node that had the replica when the operation began.
     pub source: Option<NodeId>,
-    /// The store and the settings to use. A move has none.
+    /// The store and the settings to use. A move has none, and only a scheduled backup has an interval.
     pub policy: Option<BackupPolicy>,
     /// The repository's path in the store. It belongs to another volume if a backup is restored under a new name.
     pub repository: String,

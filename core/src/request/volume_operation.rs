@@ -36,6 +36,8 @@ pub enum OperationRequest {
         store: Option<String>,
         /// Overrides the policy's.
         consistency: Option<Consistency>,
+        /// False if a user has asked for it.
+        is_scheduled: bool,
     },
     Restore {
         volumes: Vec<RestoredVolume>,
@@ -80,9 +82,10 @@ pub(super) fn start(
             node,
             store,
             consistency,
+            is_scheduled,
         } => {
             let node = find_node(view, names, node.as_deref())?;
-            backup(tx, names, node, store.as_deref(), *consistency)?
+            backup(tx, names, node, (store.as_deref(), *consistency), *is_scheduled)?
         }
         OperationRequest::Restore { volumes, to } => transfer::restore(tx, volumes, to.as_deref())?,
         OperationRequest::Move { names, from, to } => {
@@ -198,8 +201,8 @@ fn backup(
     tx: &mut Transaction<'_>,
     names: &BTreeSet<String>,
     node: &Node,
-    store: Option<&str>,
-    consistency: Option<Consistency>,
+    (store, consistency): (Option<&str>, Option<Consistency>),
+    is_scheduled: bool,
 ) -> PlanResult<OperationPlan> {
     let view = tx.base();
     let policies = backups::policies(view);
@@ -214,8 +217,9 @@ fn backup(
         let mut policy = own.cloned().unwrap_or_else(|| BackupPolicy::new(store.clone()));
         if policy.store != *store {
             // The policy's retention is not meant for backups in other stores.
-            (policy.store, policy.keep, policy.every) = (store.clone(), Default::default(), None);
+            (policy.store, policy.keep) = (store.clone(), Default::default());
         }
+        policy.every.take_if(|_| !is_scheduled);
         policy.consistency = consistency.unwrap_or(policy.consistency);
         let replica = track(tx, name, node)?;
         volumes.push(OperationVolume {

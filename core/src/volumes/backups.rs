@@ -152,6 +152,18 @@ pub fn hooks(view: &StoreView, operation: &VolumeOperation) -> Vec<(String, Back
         .collect()
 }
 
+/// For the first scheduled backup of a replica, returns when the cluster began to record it. Older backups in its
+/// repository belong to other data, which a new and possibly empty volume must not supersede by itself.
+pub fn first_backup_since(view: &StoreView, volume: &OperationVolume) -> Option<WallTime> {
+    volume.policy.as_ref()?.every?;
+    let status = &view
+        .cluster_volume(&volume.name)?
+        .replicas
+        .get(&volume.replica)?
+        .backup;
+    status.last.is_none().then_some(status.checked_at)
+}
+
 /// Returns whether the last check of the repository that the operation uses for this volume has failed.
 pub fn has_failed_check(view: &StoreView, volume: &OperationVolume) -> bool {
     let replica = view

@@ -211,6 +211,7 @@ fn most_overdue(
         node: Some(node.to_string()),
         store: None,
         consistency: None,
+        is_scheduled: true,
     };
     Some((since, request))
 }

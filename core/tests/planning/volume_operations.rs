@@ -301,6 +301,7 @@ fn the_volumes_of_a_task_are_backed_up_together_and_one_operation_at_a_time() {
         node: Some(one.to_string()),
         store: None,
         consistency: None,
+        is_scheduled: true,
     };
     assert_eq!(scheduled(&world), std::slice::from_ref(&both));
     let id = start(&mut world, both.clone()).unwrap();
@@ -465,6 +466,7 @@ fn a_replica_of_a_volume_has_the_number_of_its_task() {
         node: Some("n2".to_owned()),
         store: None,
         consistency: None,
+        is_scheduled: true,
     };
     let id = start(&mut world, backup).unwrap();
     assert_eq!(

@@ -324,6 +324,7 @@ impl Volumes for VolumesService {
             node: request.node,
             store: request.store,
             consistency,
+            is_scheduled: false,
         };
         self.start(backup, &request.request_id).await
     }

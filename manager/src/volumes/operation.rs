@@ -209,6 +209,9 @@ impl Attempt<'_> {
 
     async fn back_up(&self) -> Result<Completion, AttemptError> {
         let node = &self.operation.node;
+        for volume in &self.operation.volumes {
+            self.check_history(volume).await?;
+        }
         let job = self.job(Action::Backup(self.backup_settings()));
         let backups = tokio::select! {
             result = async { self.follow_backup(self.jobs.start(node, job).await?).await } => result?,
@@ -241,6 +244,33 @@ impl Attempt<'_> {
             }
         }
         Ok((backups, warning))
+    }
+
+    /// Fails if a schedule would continue the backups of another cluster, or of a volume that was lost.
+    async fn check_history(&self, volume: &OperationVolume) -> Result<(), AttemptError> {
+        let first = {
+            let view = self.runner.handle.view();
+            backups::first_backup_since(&view, volume).zip(repository(&view, volume))
+        };
+        let Some((since, repository)) = first else {
+            return Ok(());
+        };
+        let list = Action::List(v1::NoParameters {});
+        let listed = self
+            .jobs
+            .on_repository(&self.operation.node, (repository, ""), list)
+            .await?;
+        if listed
+            .iter()
+            .all(|backup| i128::from(backup.generation) >= i128::from(since.0))
+        {
+            return Ok(());
+        }
+        let name = &volume.name;
+        Err(AttemptError::Failed(format!(
+            "the store has earlier backups of {name} that this cluster has no record of; restore one (shoal volume \
+             restore {name}), or continue them with the present data (shoal volume backup {name})"
+        )))
     }
 
     /// Returns the operation's repositories whose last check has failed.

@@ -146,3 +146,36 @@ fn a_failed_backup_saves_nothing_and_leaves_the_container_running() -> Result<()
     write(host, "second")?;
     finish(hosts)
 }
+
+#[test]
+fn a_schedule_does_not_supersede_the_backups_of_a_lost_volume() -> Result<()> {
+    let hosts = vec![Host::with_busybox("history")?];
+    let host = &hosts[0];
+    folder_store(&hosts)?;
+    host.shoal(&["volume", "create", "data"])?;
+    host.wait_volume("data", "Status", "available")?;
+    std::fs::write(host.wait_volume_dir("data")?.join("file"), "precious")?;
+    host.shoal(&["volume", "backup", "data"])?;
+    let saved = host.backups("data")?;
+    host.shoal(&["volume", "rm", "data"])?;
+    host.wait_volume("data", "Status", "removed")?;
+    host.shoal(&["volume", "forget", "data"])?;
+
+    host.shoal(&[
+        "volume",
+        "create",
+        "--backup-to",
+        "far",
+        "--backup-every",
+        "1h",
+        "--backup-keep",
+        "last=1",
+        "data",
+    ])?;
+    host.wait_volume("data", "Backup", "shoal volume restore data")?;
+    ensure!(host.backups("data")? == saved);
+    host.shoal(&["volume", "restore", "data"])?;
+    ensure!(!text(&host.wait_volume("data", "Backup", "ago")?, "Backup").contains("failed"));
+    ensure!(std::fs::read_to_string(host.wait_volume_dir("data")?.join("file"))? == "precious");
+    finish(hosts)
+}

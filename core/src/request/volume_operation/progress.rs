@@ -248,6 +248,17 @@ fn install(
         .and_then(|it| Some(it.replicas.get(&volume.replica)?.hostname.as_str()));
     edit(tx, name, |record| {
         record.stale.retain(|copy| copy.node != target.id);
+        if let Some(replica) = record
+            .replicas
+            .get_mut(&volume.replica)
+            .filter(|it| it.backup.last.is_none() && status.last.is_some())
+        {
+            // The restored backup is the first that the cluster knows of.
+            replica.backup = BackupStatus {
+                attempted_at: replica.backup.attempted_at,
+                ..status.clone()
+            };
+        }
         match has_data {
             true => place(record, volume.replica, target, status),
             false => record
