@@ -5,8 +5,8 @@
 
 use crate::{
     model::{
-        Backup, BackupStatus, Node, OperationId, OperationKind, OperationStep, OperationVolume, Service,
-        StaleCopy, StaleReason, VolumeNode, VolumeOperation,
+        Backup, BackupStatus, Node, NodeId, OperationId, OperationKind, OperationStep, OperationVolume,
+        Service, StaleCopy, StaleReason, VolumeNode, VolumeOperation,
     },
     rejection::{Rejection, RejectionCode},
     request::{
@@ -284,6 +284,12 @@ fn install(
             reason,
         },
     );
+    redirect_tasks(tx, name, source, &target.id);
+    Ok(())
+}
+
+/// Changes the recorded location of the replicas that use the volume on `source`.
+fn redirect_tasks(tx: &mut Transaction<'_>, name: &str, source: &NodeId, target: &NodeId) {
     let follows = |node: &VolumeNode| node.node == *source && node.volumes.contains(name);
     let services: Vec<_> = tx
         .view
@@ -298,9 +304,8 @@ fn install(
             .values_mut()
             .filter(|location| follows(location))
         {
-            location.node = target.id.clone();
+            location.node = target.clone();
         }
         tx.put(service);
     }
-    Ok(())
 }
