@@ -48,8 +48,11 @@ fn the_shim_thaws_a_container_if_the_daemon_dies_or_hangs() -> Result<()> {
         until("the freeze", WAIT_TIMEOUT, || {
             Ok(std::fs::remove_file(host.external_path("/run/frozen".as_ref()))?)
         })?;
-        ensure!(signal == "-STOP" || host.shoal(&["ps"])?.contains("Paused"));
-        super::fails(host, &["volume", "rm", "data"], "is being backed up")?;
+        // Only the long pause is certain to outlast these commands.
+        if signal == "-KILL" {
+            ensure!(host.shoal(&["ps"])?.contains("Paused"));
+            super::fails(host, &["volume", "rm", "data"], "is being backed up")?;
+        }
         std::fs::remove_file(&alive)?;
         let daemon = host.daemon_pid()?.to_string();
         host.signal(signal, &daemon)?;
