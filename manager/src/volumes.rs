@@ -35,6 +35,9 @@ const SCHEDULE_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest time between two examinations of the store, which bounds their cost while it changes quickly.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
 
+/// Like `MIN_INTERVAL`, in a cluster that has no backup store and no record of a volume.
+const IDLE_INTERVAL: Duration = Duration::from_millis(200);
+
 /// The delay before a failed chore is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
@@ -126,7 +129,7 @@ impl VolumeRunner {
                 && view.cluster_volumes().next().is_none()
                 && view.volume_operations().next().is_none();
             drop(view);
-            sleep(if is_idle { MIN_INTERVAL * 10 } else { MIN_INTERVAL }).await;
+            sleep(if is_idle { IDLE_INTERVAL } else { MIN_INTERVAL }).await;
             let wait = if is_idle { Duration::MAX } else { SCHEDULE_INTERVAL };
             if let Ok(Err(_stopped)) = timeout(wait, applied.changed()).await {
                 return;

@@ -58,16 +58,20 @@ impl VolumesService {
         .await
     }
 
-    /// Stores a new or changed store, after `action` has shown that its location and password work.
+    /// Stores a new or changed store, after verifying that a restore could read from it.
     async fn save_store(
         &self,
         change: StoreChange,
         store: &BackupStore,
-        action: Action,
         request_id: &str,
     ) -> Result<(), Status> {
         change.check(&self.handle.view()).map_err(refusal_status)?;
-        self.on_repository((store.repository(CLUSTER_REPOSITORY), ""), action)
+        let repository = store.repository(CLUSTER_REPOSITORY);
+        if store.read_only || matches!(change, StoreChange::Update(_)) {
+            // This fails unless the store is already there, so that the next job creates nothing.
+            self.backups_in(repository.clone()).await?;
+        }
+        self.on_repository((repository, ""), Action::Init(v1::NoParameters {}))
             .await?;
         self.write(Write::ChangeBackupStore(change), request_id).await
     }
@@ -99,11 +103,7 @@ impl Backups for VolumesService {
             } == *old
         });
         if !is_retry {
-            let action = match store.read_only {
-                true => Action::List(v1::NoParameters {}),
-                false => Action::Init(v1::NoParameters {}),
-            };
-            self.save_store(StoreChange::Create(store.clone()), &store, action, &request_id)
+            self.save_store(StoreChange::Create(store.clone()), &store, &request_id)
                 .await?;
         }
         Ok(Response::new(v1::CreateStoreResponse {}))
@@ -130,14 +130,8 @@ impl Backups for VolumesService {
             location,
             ..BackupStore::clone(&old)
         };
-        // Listing fails unless the store's backups are at the new location.
-        self.save_store(
-            StoreChange::Update(store.clone()),
-            &store,
-            Action::List(v1::NoParameters {}),
-            &request_id,
-        )
-        .await?;
+        self.save_store(StoreChange::Update(store.clone()), &store, &request_id)
+            .await?;
         Ok(Response::new(v1::UpdateStoreResponse {}))
     }
 

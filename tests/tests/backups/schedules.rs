@@ -144,6 +144,23 @@ fn a_failed_backup_saves_nothing_and_leaves_the_container_running() -> Result<()
     fails(host, &["volume", "backup", "data"], &path)?;
     ensure!(!store.exists(), "the backup went to the node's own disk");
     write(host, "second")?;
+
+    // A store can be pointed only to a place that has its files.
+    fails(host, &["backup", "store", "update", "--url", &path, "far"], &path)?;
+    ensure!(!store.exists(), "the update created a store");
+    let moved = store.with_extension("gone").display().to_string();
+    host.shoal(&["backup", "store", "update", "--url", &moved, "far"])?;
+    host.shoal(&[
+        "backup",
+        "store",
+        "create",
+        "--read-only",
+        "--password-file",
+        "/root/password",
+        "old",
+        &moved,
+    ])?;
+    fails(host, &["volume", "backup", "--to", "old", "data"], "read-only")?;
     finish(hosts)
 }
 
