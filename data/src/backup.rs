@@ -13,6 +13,7 @@ mod verify;
 
 use crate::{
     control::Control,
+    damage,
     error::Result,
     progress,
     repository::Repository,
@@ -141,7 +142,8 @@ impl<'a> Volume<'a> {
             });
         }
         snapshot.time = time.to_zoned(snapshot.time.time_zone().clone());
-        verify::snapshot(&self.repository, &snapshot, &source)?;
+        let read_data = damage::is_marked(&self.spec.repository)?;
+        verify::snapshot(&self.repository, &snapshot, &source, read_data)?;
         Ok(snapshot)
     }
 

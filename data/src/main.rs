@@ -6,6 +6,7 @@
 mod backend;
 mod backup;
 mod control;
+mod damage;
 mod error;
 mod maintenance;
 mod progress;
@@ -61,16 +62,22 @@ fn run(job: Job, control: &Control) -> Result<Outcome> {
             backup,
             target,
         } => {
-            let description = restore::run(&repository, &backup, &target)?;
+            let description = restore::run(&repository, &backup, &target)
+                .map_err(|error| damage::record(&repository, error))?;
             return Ok(Outcome::Restored { description });
         }
         Job::List { repository } => return maintenance::list(&repository).map(Outcome::Backups),
-        Job::Retain { repository, keep } => maintenance::retain(&repository, keep)?,
+        Job::Retain {
+            repository,
+            keep,
+            description,
+        } => maintenance::retain(&repository, keep, description.as_deref())?,
         Job::Remove { repository, backup } => maintenance::remove(&repository, &backup)?,
         Job::Check {
             repository,
             read_percent,
-        } => maintenance::check(&repository, read_percent)?,
+        } => maintenance::check(&repository, read_percent)
+            .map_err(|error| damage::record(&repository, error))?,
         Job::Send { dirs } => transfer::send(&dirs, control)?,
         Job::Receive { dirs } => transfer::receive(&dirs)?,
     }

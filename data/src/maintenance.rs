@@ -1,6 +1,6 @@
 //! Lists, removes and checks backups.
 
-use crate::{error::Result, repository::Repository, snapshot};
+use crate::{damage, error::Result, repository::Repository, snapshot};
 use rustic_core::{CheckOptions, FileType, KeepOptions, PruneOptions, ReadSubsetOption, jiff::Zoned};
 use shoal_core::model::{self, Backup, Retention};
 
@@ -11,12 +11,13 @@ pub(crate) fn list(spec: &model::Repository) -> Result<Vec<Backup>> {
     Ok(repository.snapshots()?.iter().map(snapshot::to_backup).collect())
 }
 
-pub(crate) fn retain(spec: &model::Repository, keep: Retention) -> Result<()> {
+pub(crate) fn retain(spec: &model::Repository, keep: Retention, description: Option<&str>) -> Result<()> {
     let Some(repository) = Repository::find(spec)? else {
         return Ok(());
     };
     if !keep.keeps_all() {
-        let snapshots = repository.snapshots()?;
+        let mut snapshots = repository.snapshots()?;
+        snapshots.retain(|snapshot| description.is_none() || snapshot.description.as_deref() == description);
         let last = snapshots.last().map(|snapshot| snapshot.id);
         let decisions = repository.explain(keep_options(keep).apply(snapshots, &Zoned::now()))?;
         for decision in decisions {
@@ -40,6 +41,9 @@ pub(crate) fn remove(spec: &model::Repository, backup: &str) -> Result<()> {
 
 pub(crate) fn check(spec: &model::Repository, read_percent: u8) -> Result<()> {
     let repository = Repository::existing(spec)?;
+    // A sample could miss the damage that an earlier job has found.
+    let is_marked = damage::is_marked(spec)?;
+    let read_percent = if is_marked { 100 } else { read_percent };
     let subset = match read_percent {
         100.. => ReadSubsetOption::All,
         percent => ReadSubsetOption::Percentage(percent.into()),
@@ -49,7 +53,7 @@ pub(crate) fn check(spec: &model::Repository, read_percent: u8) -> Result<()> {
         .read_data_subset(subset);
     let results = repository.with(|open| open.check(options))?;
     if results.is_ok().is_ok() {
-        return Ok(());
+        return if is_marked { damage::clear(spec) } else { Ok(()) };
     }
     // Warnings are about packs of interrupted backups. rustic does not export the type of the level.
     let errors = results

@@ -6,11 +6,12 @@ use crate::{
     snapshot::{self, TOP_DIR},
     tree::BLOCK_BYTES,
 };
+use bytes::Bytes;
 use bytesize::ByteSize;
 use rustic_core::{
-    ConfigOptions, Credentials, FileType, Id, IndexedFullStatus, KeyOptions, OpenStatus, RepositoryBackends,
-    RepositoryOptions, RusticResult,
-    repofile::{Chunker, Node, SnapshotFile},
+    ConfigOptions, Credentials, DataId, FileType, Id, IndexedFullStatus, KeyOptions, OpenStatus,
+    RepositoryBackends, RepositoryOptions, RusticResult,
+    repofile::{BlobType, Chunker, Node, SnapshotFile},
 };
 use shoal_core::model::{self, CLUSTER_REPOSITORY, Chunking};
 use std::{
@@ -112,6 +113,13 @@ impl Repository {
                 repository: self.backend.name.clone(),
                 id: text.to_owned(),
             })
+    }
+
+    /// Returns a blob's content, or `None` if it does not match its id.
+    pub(crate) fn read_blob(&self, indexed: &Indexed, blob: &DataId) -> Result<Option<Bytes>> {
+        let bytes = indexed.cat_blob(BlobType::Data, blob.to_hex().as_str()).ok();
+        self.backend.check()?;
+        Ok(bytes.filter(|bytes| blob.blob_matches_reader(bytes.len() as u64, &mut &bytes[..])))
     }
 
     /// Visits a snapshot's entries in the order of a listing, with paths relative to its top directory.

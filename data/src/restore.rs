@@ -13,7 +13,7 @@ use crate::{
 use rayon::prelude::{IntoParallelIterator as _, ParallelIterator as _};
 use rustic_core::{
     DataId, Id,
-    repofile::{BlobType, Node, SnapshotFile, SnapshotId},
+    repofile::{Node, SnapshotFile, SnapshotId},
 };
 use shoal_core::model;
 use std::{
@@ -168,12 +168,8 @@ impl Restore<'_> {
             let Piece {
                 blob, length, path, ..
             } = &copies[0];
-            let bytes = self.indexed.cat_blob(BlobType::Data, blob.to_hex().as_str()).ok();
-            backend.check()?;
-            let bytes = bytes.filter(|bytes| {
-                bytes.len() == *length as usize
-                    && blob.blob_matches_reader(bytes.len() as u64, &mut &bytes[..])
-            });
+            let bytes = self.repository.read_blob(self.indexed, blob)?;
+            let bytes = bytes.filter(|bytes| bytes.len() == *length as usize);
             let bytes = bytes.ok_or_else(|| backend.damaged(&format!("data of {path:?} is corrupt")))?;
             for piece in copies {
                 self.writer

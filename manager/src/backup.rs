@@ -21,7 +21,7 @@ pub(crate) use images::ImageCollector;
 use shoal_api::storage::encode_snapshot;
 use shoal_core::{
     error_chain,
-    model::{Backup, BackupStore, CLUSTER_REPOSITORY, Chunking, NodeId, SecretText},
+    model::{Backup, BackupStore, CLUSTER_REPOSITORY, Chunking, NodeId, Repository, SecretText},
     rejection::{Rejection, RejectionCode},
     request::{BackupReport, Request, on_hold},
     store::StoreView,
@@ -52,8 +52,20 @@ pub(crate) enum BackupError {
     Staging(#[from] io::Error),
     #[error(transparent)]
     Job(#[from] JobError),
+    #[error(
+        "the store's newest backup is older than this cluster; restore it on a machine that is in no cluster (shoal \
+         cluster restore), or supersede it with the present state (shoal cluster backup)"
+    )]
+    EarlierCluster,
     #[error("the backup is complete, but its result could not be recorded")]
     Record(#[from] WriteError),
+}
+
+/// The reason why a backup starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Trigger {
+    User,
+    Schedule,
 }
 
 /// Makes the cluster's backups. Cheap to clone.
@@ -93,10 +105,10 @@ pub(crate) fn staging_root(dir: &Path) -> PathBuf {
 
 impl ClusterBackups {
     /// Backs up to the named store, or to that of the cluster's policy, and records the result.
-    pub(crate) async fn back_up(&self, store: &str) -> Result<StoredBackup, BackupError> {
+    pub(crate) async fn back_up(&self, store: &str, trigger: Trigger) -> Result<StoredBackup, BackupError> {
         let _guard = self.store_lock.lock().await;
         let store = writable_store(&self.handle.view(), store).map_err(BackupError::Rejected)?;
-        let result = self.write_to_store(&store).await;
+        let result = self.write_to_store(&store, trigger).await;
         let report = match &result {
             Ok(stored) => BackupReport::Completed {
                 backup: stored.backup.clone(),
@@ -129,8 +141,16 @@ impl ClusterBackups {
         Ok(StagedBackup { dir, manifest, state })
     }
 
-    async fn write_to_store(&self, store: &BackupStore) -> Result<StoredBackup, BackupError> {
+    async fn write_to_store(
+        &self,
+        store: &BackupStore,
+        trigger: Trigger,
+    ) -> Result<StoredBackup, BackupError> {
         let repository = store.repository(CLUSTER_REPOSITORY);
+        if trigger == Trigger::Schedule {
+            self.check_history(&repository).await?;
+        }
+        let cluster_id = self.handle.view().cluster().map(|cluster| cluster.id.to_string());
         let (staged, password) = (self.stage().await?, repository.password.clone());
         let staged = blocking(move || staged.write_state_file(&password).map(|()| staged)).await?;
         let scratch = TempDir::new_in(&self.staging_root)?;
@@ -140,7 +160,7 @@ impl ClusterBackups {
                 repository: repository.clone(),
                 chunking: Chunking::Content,
                 generation: 0,
-                description: String::new(),
+                description: cluster_id.clone().unwrap_or_default(),
             }],
             scratch: scratch.path().to_owned(),
             consistent: false,
@@ -152,8 +172,13 @@ impl ClusterBackups {
         drop(staged);
         let policy = self.handle.view().cluster().and_then(|it| it.spec.backup.clone());
         let policy = policy.filter(|policy| policy.store == store.name && !policy.keep.keeps_all());
-        if let Some(keep) = policy.map(|policy| policy.keep)
-            && let Err(error) = run_job(&self.program, &Job::Retain { repository, keep }).await
+        let retention = policy.map(|policy| Job::Retain {
+            repository,
+            keep: policy.keep,
+            description: cluster_id,
+        });
+        if let Some(job) = retention
+            && let Err(error) = run_job(&self.program, &job).await
         {
             warnings.insert(
                 0,
@@ -166,6 +191,20 @@ impl ClusterBackups {
             images,
             warnings,
         })
+    }
+
+    /// Fails if a schedule's first backup would supersede those of an earlier cluster. A restore would otherwise
+    /// select the new and possibly empty cluster by default.
+    async fn check_history(&self, repository: &Repository) -> Result<(), BackupError> {
+        let cluster = self.handle.view().cluster().cloned();
+        let Some(cluster) = cluster.filter(|cluster| cluster.status.backup.last.is_none()) else {
+            return Ok(());
+        };
+        let repository = repository.clone();
+        match backups_in(run_job(&self.program, &Job::List { repository }).await?).pop() {
+            Some(newest) if newest.time < cluster.meta.created_at => Err(BackupError::EarlierCluster),
+            _ => Ok(()),
+        }
     }
 
     async fn record(&self, store: &str, report: BackupReport) -> Result<(), WriteError> {

@@ -129,6 +129,7 @@ impl OpenedBackup {
             location,
             path: CLUSTER_REPOSITORY.to_owned(),
             password: password.clone(),
+            read_only: true,
         };
         let list = Job::List {
             repository: repository.clone(),

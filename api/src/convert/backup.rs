@@ -93,6 +93,7 @@ wire_struct!(Repository <=> v1::Repository {
     location,
     path,
     password,
+    read_only,
 });
 
 wire_struct!(BackupPolicy <=> v1::BackupPolicy {

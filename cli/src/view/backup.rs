@@ -255,6 +255,7 @@ mod tests {
             location: StoreLocation::S3(bucket),
             path: "volumes/db/1".to_owned(),
             password: SecretText::default(),
+            read_only: false,
         };
         assert_eq!(
             restic_address(&repository),

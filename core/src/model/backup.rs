@@ -53,6 +53,9 @@ pub struct Repository {
     /// The repository's path in the store.
     pub path: String,
     pub password: SecretText,
+    /// Whether the store belongs to another cluster.
+    #[serde(default)]
+    pub read_only: bool,
 }
 
 /// A password or key. It is never printed.
@@ -183,6 +186,7 @@ impl BackupStore {
                 CLUSTER_REPOSITORY => self.password.clone(),
                 _ => derive(),
             },
+            read_only: self.read_only,
         }
     }
 

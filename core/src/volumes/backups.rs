@@ -164,20 +164,6 @@ pub fn first_backup_since(view: &StoreView, volume: &OperationVolume) -> Option<
     status.last.is_none().then_some(status.checked_at)
 }
 
-/// Returns whether the last check of the repository that the operation uses for this volume has failed.
-pub fn has_failed_check(view: &StoreView, volume: &OperationVolume) -> bool {
-    let replica = view
-        .cluster_volume(&volume.name)
-        .and_then(|record| record.replicas.get(&volume.replica));
-    let is_same_store = |store: &String| {
-        volume
-            .policy
-            .as_ref()
-            .is_some_and(|policy| policy.store == *store)
-    };
-    replica.is_some_and(|it| !it.backup.check_error.is_empty() && is_same_store(&it.backup.store))
-}
-
 /// Returns the repository of a volume. `replica` and `store` are needed only if there is a choice.
 pub fn source(
     view: &StoreView,

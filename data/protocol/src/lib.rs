@@ -35,7 +35,12 @@ pub enum Job {
     List { repository: Repository },
     /// Removes the backups that `keep` does not select, and the data that no backup needs. The last backup in
     /// the order of `List` always stays.
-    Retain { repository: Repository, keep: Retention },
+    Retain {
+        repository: Repository,
+        keep: Retention,
+        /// If set, backups with another description neither count nor are removed.
+        description: Option<String>,
+    },
     /// Removes one backup, and the data that no other backup needs.
     Remove { repository: Repository, backup: String },
     /// Verifies the repository's structure, and reads this percentage of its data.

@@ -223,6 +223,7 @@ fn retention_keeps_the_last_backup_of_the_highest_generation() -> Result<()> {
             last: 1,
             ..Retention::default()
         },
+        description: None,
     })?;
     assert_eq!(store.list()?, [made[2].clone(), made[0].clone()]);
     let backup = made[2].id.clone();

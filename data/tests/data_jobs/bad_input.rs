@@ -73,6 +73,41 @@ fn damage_is_reported_by_every_job_that_needs_the_data() -> Result<()> {
 }
 
 #[test]
+fn after_damage_is_found_a_backup_succeeds_only_if_its_own_data_is_intact() -> Result<()> {
+    let store = Store::folder()?;
+    fs::write(store.path("volume/file"), noise(1, 300_000))?;
+    let first = store.backup_live()?;
+    let dir = store.path("store").join(REPOSITORY);
+    let (pack, marker) = (largest_file(&dir.join("data"))?, dir.join("damaged"));
+    let intact = fs::read(&pack)?;
+    overwrite(&pack, 100_000, b"rot")?;
+    let check = |read_only, read_percent| {
+        let mut repository = store.repository(REPOSITORY);
+        repository.read_only = read_only;
+        store.run(&Job::Check {
+            repository,
+            read_percent,
+        })
+    };
+    fails(check(true, 100), "is damaged")?;
+    assert!(!marker.exists());
+
+    fails(store.restore(&first, "restored"), "is damaged")?;
+    fails(store.backup_live(), "the new backup needs the corrupt file")?;
+    assert_eq!(store.snapshot_files()?, 1);
+    fs::write(store.path("volume/file"), noise(2, 300_000))?;
+    let restored = store.restore(&store.backup_live()?, "restored")?;
+    assert_eq!(fs::read(restored.join("file"))?, noise(2, 300_000));
+
+    fails(check(false, 0), "is damaged")?;
+    fs::write(&pack, intact)?;
+    store.restic().check()?;
+    check(false, 0)?;
+    assert!(!marker.exists());
+    Ok(())
+}
+
+#[test]
 fn an_unreadable_file_or_a_refused_owner_fails_the_job() -> Result<()> {
     let mut store = Store::folder()?;
     let file = store.path("volume/private");

@@ -49,6 +49,7 @@ impl Store {
             location: self.location.clone(),
             path: path.to_owned(),
             password: SecretText(PASSWORD.to_owned()),
+            read_only: false,
         }
     }
 

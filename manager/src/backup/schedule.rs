@@ -3,7 +3,7 @@
 //! The store has the schedule's state, so a new leader continues it. A job ends when its manager loses the
 //! leadership.
 
-use super::{ClusterBackups, run_job, writable_store};
+use super::{ClusterBackups, Trigger, run_job, writable_store};
 use crate::driver::wall_now;
 use shoal_core::{
     backup_schedule::CHECK_PERCENT,
@@ -60,7 +60,7 @@ impl ClusterBackups {
                 continue;
             };
             if status.is_due(&policy, wall_now()) {
-                if let Err(error) = self.back_up(&store.name).await {
+                if let Err(error) = self.back_up(&store.name, Trigger::Schedule).await {
                     let error = error_chain(&error);
                     tracing::warn!(store = store.name, error, "the cluster's backup failed");
                 }

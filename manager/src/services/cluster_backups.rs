@@ -4,7 +4,7 @@ mod resume;
 
 use super::{refusal_status, write_error_status};
 use crate::{
-    backup::{BackupError, ClusterBackups, blocking, check_cluster},
+    backup::{BackupError, ClusterBackups, Trigger, blocking, check_cluster},
     routing::NodeRouter,
 };
 use shoal_api::{
@@ -54,7 +54,7 @@ impl cluster_backups_server::ClusterBackups for ClusterBackupsService {
         &self,
         request: Request<v1::BackUpClusterRequest>,
     ) -> Result<Response<v1::BackUpClusterResponse>, Status> {
-        let backup = self.backups.back_up(&request.get_ref().store);
+        let backup = self.backups.back_up(&request.get_ref().store, Trigger::User);
         let stored = self.shutdown.run_until_cancelled(backup).await;
         let stored = stored.ok_or_else(stopping)?.map_err(backup_status)?;
         Ok(Response::new(v1::BackUpClusterResponse {
@@ -162,6 +162,6 @@ fn backup_status(error: BackupError) -> Status {
             status(Details::new(ErrorCode::Disk, message).with_hint(hint))
         }
         // Managers would retry `Unavailable`, and record a failure for each attempt.
-        BackupError::Job(_) => status(Details::new(ErrorCode::Busy, message)),
+        BackupError::EarlierCluster | BackupError::Job(_) => status(Details::new(ErrorCode::Busy, message)),
     }
 }

@@ -132,9 +132,8 @@ impl Attempt<'_> {
                     .pop();
                 return Ok((newest.into_iter().map(Into::into).collect(), String::new()));
             }
-            // A sample could miss the damage that an earlier check has found.
-            OperationKind::Check if self.suspects().is_empty() => drop(check(CHECK_PERCENT.into()).await?),
-            OperationKind::Check | OperationKind::FullCheck => drop(check(100).await?),
+            OperationKind::Check => drop(check(CHECK_PERCENT.into()).await?),
+            OperationKind::FullCheck => drop(check(100).await?),
             OperationKind::Restore | OperationKind::Move => self.replace().await?,
         }
         Ok(Completion::default())
@@ -217,15 +216,6 @@ impl Attempt<'_> {
             result = async { self.follow_backup(self.jobs.start(node, job).await?).await } => result?,
             error = self.jobs.node_lost(node) => return Err(error.into()),
         };
-        for repository in self.suspects() {
-            let checked = self
-                .jobs
-                .on_repository(node, (repository, ""), Action::Check(100))
-                .await;
-            checked.map_err(|error| {
-                AttemptError::Failed(format!("the new backup may depend on damaged data: {error}"))
-            })?;
-        }
         let mut warning = String::new();
         for volume in &self.operation.volumes {
             let keep = volume
@@ -271,17 +261,6 @@ impl Attempt<'_> {
             "the store has earlier backups of {name} that this cluster has no record of; restore one (shoal volume \
              restore {name}), or continue them with the present data (shoal volume backup {name})"
         )))
-    }
-
-    /// Returns the operation's repositories whose last check has failed.
-    fn suspects(&self) -> Vec<Repository> {
-        let view = self.runner.handle.view();
-        let volumes = self
-            .operation
-            .volumes
-            .iter()
-            .filter(|volume| backups::has_failed_check(&view, volume));
-        volumes.filter_map(|volume| repository(&view, volume)).collect()
     }
 
     async fn follow_backup(&self, mut call: JobCall) -> Result<Vec<Backup>, AttemptError> {

@@ -11,7 +11,7 @@ fn a_volume_is_restored_to_a_point_in_time_and_restic_reads_its_backups() -> Res
     database(host, host.name())?;
     host.run_script(
         "db.1",
-        "ln -s /etc/passwd /data/link; chown 70:71 /data; chmod 750 /data",
+        "echo kept >/data/kept; ln -s /etc/passwd /data/link; chown 70:71 /data; chmod 750 /data",
     )?;
     fails(host, &["volume", "restore", "data"], "has no backup")?;
     host.shoal(&["volume", "backup", "data"])?;
@@ -46,12 +46,13 @@ fn a_volume_is_restored_to_a_point_in_time_and_restic_reads_its_backups() -> Res
     host.shoal(&["backup", "check", "--read-all", "data"])?;
     host.shoal(&["backup", "rm", "--backup", &text(&rows[1], "ID"), "data"])?;
     host.wait_volume("data", "LastBackup", &text(&rows[0], "Time"))?;
-    // After a failed check, a backup counts only if the repository passes a full one.
+    // After a failed check, a backup counts only if its data can be read.
     let packs = store.join("volumes/data/1/data");
     damage(&packs)?;
     fails(host, &["backup", "check", "--read-all", "data"], "damaged")?;
     damage(&packs)?;
     host.shoal(&["volume", "backup", "data"])?;
+    host.shoal(&["backup", "check", "data"])?;
     ensure!(!text(&host.wait_volume("data", "Backup", "ago")?, "Backup").contains("failed"));
     damage(&packs)?;
     fails(host, &["backup", "check", "--read-all", "data"], "damaged")?;

@@ -1,6 +1,7 @@
 //! Backing up a cluster, losing its machines, and restoring it on new ones at other addresses.
 
 mod bad_input;
+mod used_store;
 
 use super::{cluster, finish, join, spread, wait_nodes};
 use anyhow::{Context, Result, ensure};

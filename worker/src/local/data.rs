@@ -128,6 +128,7 @@ impl DataJob {
                 self.maintain(|repository, _| Job::Retain {
                     repository,
                     keep: keep.into(),
+                    description: None,
                 })
                 .await?,
             ),

@@ -30,8 +30,7 @@ pub enum OperationProgress {
     Step(OperationStep),
     /// The operation has succeeded.
     Complete {
-        /// For a backup, one for each volume; a repository whose last check had failed has passed a full one. After a
-        /// removal, the newest remaining backup.
+        /// For a backup, one for each volume. After a removal, the newest remaining one.
         backups: Vec<Backup>,
         /// A problem that does not affect the result.
         warning: String,
@@ -186,11 +185,7 @@ fn complete(tx: &mut Transaction<'_>, operation: &mut VolumeOperation, backups: 
                         format!("the node reported no backup of {name}"),
                     )
                 })?;
-                let was_checked = volumes::backups::has_failed_check(tx.base(), volume);
                 edit_status(tx, name, replica, |status| {
-                    if was_checked {
-                        status.record_check("", now);
-                    }
                     status.record_success(store, backup.clone(), now);
                 });
                 volume.backup = Some(backup);
