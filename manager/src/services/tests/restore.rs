@@ -200,6 +200,12 @@ async fn policy_survives_older_clients_and_a_failed_backup_is_recorded() {
     })
     .await;
     assert!(cluster().status.backup.error.contains("shoal-data was not found"));
+    // The schedule fails when it lists the store. A manual backup gets as far as staging.
+    let mut backups = ClusterBackupsClient::new(admin(&manager, state.path()).await);
+    backups
+        .back_up(v1::BackUpClusterRequest::default())
+        .await
+        .unwrap_err();
     let staging = std::fs::read_dir(state.path().join("raft.backup-staging")).unwrap();
     assert_eq!(staging.count(), 0);
     update(None, false).await;
