@@ -43,7 +43,7 @@ demo-dev: setup
 	PROGRAMS=$(CURDIR)/target/dist/$(KIND) scripts/demo-dev
 
 VM_PACKAGES = qemu-system-$(if $(filter arm64,$(ARCH)),arm,x86) cpio
-TEST_PACKAGES = python3-pip vde-wirefilter vdeplug golang-cfssl strace
+TEST_PACKAGES = python3-pip vde-wirefilter vdeplug golang-cfssl strace pebble
 
 # Lints, unit tests, a short simulation and the host tests. Every change must pass it. Needs root.
 test:
@@ -59,7 +59,7 @@ test-unit:
 
 # `make test`, plus `deny`, the slow host tests, packages, the soak, a long simulation and both emulated machines.
 test-all: deny
-	@scripts/setup $(TEST_PACKAGES) $(VM_PACKAGES) systemd
+	@scripts/setup $(TEST_PACKAGES) $(VM_PACKAGES) systemd chromium websocketd
 	$(CARGO) xtask ci --all
 	$(MAKE) package test-vm KIND=dev ARCH=$(filter-out $(HOST_ARCH),amd64 arm64)
 	@$(MAKE) --no-print-directory check-clients
@@ -107,9 +107,9 @@ fuzz: setup
 test-upgrade: setup
 	$(CARGO) xtask upgrade
 
-# Measures Shoal beside runc, etcd, wireguard-go, restic and rsync, and rewrites docs/benchmarks.md.
+# Measures Shoal beside runc, etcd, wireguard-go, restic, rsync and three proxies, and rewrites docs/benchmarks.md.
 bench:
-	@scripts/setup python3-pip runc etcd-server wireguard-go wireguard-tools rsync time
+	@scripts/setup python3-pip runc etcd-server wireguard-go wireguard-tools rsync time nghttp2-client
 	$(CARGO) xtask clients
 	PATH="$$PATH:$(CURDIR)/target/clients/docker/usr/bin" $(CARGO) xtask bench
 
@@ -122,7 +122,7 @@ install: setup
 install-files:
 	install -d $(addprefix $(DESTDIR)$(PREFIX)/,bin libexec/shoal lib/systemd/system)
 	install $(addprefix $(PROGRAMS)/,shoal shoald) $(DESTDIR)$(PREFIX)/bin/
-	install $(addprefix $(PROGRAMS)/,shoal-shim shoal-spawn shoal-net shoal-docker shoal-data) $(DESTDIR)$(PREFIX)/libexec/shoal/
+	install $(addprefix $(PROGRAMS)/,shoal-shim shoal-spawn shoal-net shoal-docker shoal-data shoal-http) $(DESTDIR)$(PREFIX)/libexec/shoal/
 	sed 's|/usr/bin/|$(PREFIX)/bin/|' packaging/shoald.service >$(DESTDIR)$(PREFIX)/lib/systemd/system/shoald.service
 	scripts/install-help $(PROGRAMS) $(DESTDIR)$(PREFIX)/share
 

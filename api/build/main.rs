@@ -28,7 +28,7 @@ const REDACTED: [&str; 12] = [
     ".shoal.v1.UpdatePayloadRequest",
 ];
 
-const FILES: [&str; 22] = [
+const FILES: [&str; 23] = [
     "access",
     "bootstrap",
     "ca",
@@ -46,6 +46,7 @@ const FILES: [&str; 22] = [
     "operations",
     "payloads",
     "raft",
+    "routing",
     "storage",
     "streams",
     "users",

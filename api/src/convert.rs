@@ -23,6 +23,7 @@ mod node;
 mod object;
 mod payload;
 mod raft;
+mod routing;
 mod service;
 mod stack;
 mod standalone;

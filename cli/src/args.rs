@@ -55,6 +55,9 @@ pub(crate) enum Command {
     /// Manage nodes
     #[command(subcommand)]
     Node(commands::node::NodeCommand),
+    /// List HTTP routes and their certificates
+    #[command(subcommand)]
+    Route(commands::route::RouteCommand),
     /// Manage users and their client certificates
     #[command(subcommand)]
     User(commands::user::UserCommand),

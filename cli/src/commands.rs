@@ -35,6 +35,7 @@ pub(crate) mod payload;
 pub(crate) mod plugin;
 pub(crate) mod ps;
 mod resolve;
+pub(crate) mod route;
 pub(crate) mod run;
 pub(crate) mod service;
 mod session;
@@ -142,6 +143,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<()> {
         Command::Secret(command) => payload::run(&client, command).await,
         Command::Config(command) => payload::run(&client, command).await,
         Command::Node(command) => node::run(&client, command).await,
+        Command::Route(command) => route::run(&client, command).await,
         Command::User(command) => user::run(&client, command).await,
         Command::Build(args) => build::run(&client, *args).await,
         Command::Builder(args) => builder::run(&client, args).await,

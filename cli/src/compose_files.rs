@@ -33,6 +33,9 @@ pub(crate) struct ComposeArgs {
     /// Treat unsupported options as errors instead of warnings
     #[arg(long)]
     strict: bool,
+    /// Translate Traefik's labels into routes, and refuse those that have no equivalent
+    #[arg(long)]
+    traefik_labels: bool,
 }
 
 /// The sources of the stack's name.
@@ -87,6 +90,7 @@ impl ComposeArgs {
             env_files: self.env_files.clone(),
             profiles: self.profiles.clone(),
             strict: self.strict,
+            traefik_labels: self.traefik_labels,
             skip_interpolation,
         };
         let mut loaded = shoal_compose::load(&options, &mut LocalFiles);

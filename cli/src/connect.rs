@@ -24,7 +24,8 @@ use shoal_api::{
         cluster_backups_client::ClusterBackupsClient, containers_client::ContainersClient,
         control_client::ControlClient, exec_client::ExecClient, images_client::ImagesClient,
         local_client::LocalClient, logs_client::LogsClient, payloads_client::PayloadsClient,
-        users_client::UsersClient, volumes_client::VolumesClient, watch_client::WatchClient,
+        routing_client::RoutingClient, users_client::UsersClient, volumes_client::VolumesClient,
+        watch_client::WatchClient,
     },
 };
 use slow_notice::SlowNotice;
@@ -304,6 +305,10 @@ impl Connection {
 
     pub(crate) fn payloads(&self) -> PayloadsClient<ClientChannel> {
         PayloadsClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    pub(crate) fn routing(&self) -> RoutingClient<ClientChannel> {
+        RoutingClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
     pub(crate) fn users(&self) -> UsersClient<ClientChannel> {

@@ -212,6 +212,7 @@ fn convert_object(object: v1::Object) -> Option<Result<WatchEvent>> {
         | Object::Payload(_)
         | Object::PayloadVersion(_)
         | Object::User(_)
+        | Object::HostCertificate(_)
         | Object::BackupStore(_)
         | Object::ClusterVolume(_)
         | Object::VolumeOperation(_)

@@ -13,6 +13,7 @@ mod names;
 mod networks;
 mod payloads;
 mod ports;
+mod routing;
 mod task_flags;
 mod update_flags;
 mod values;

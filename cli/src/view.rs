@@ -14,6 +14,7 @@ pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod payload;
 pub(crate) mod process;
+pub(crate) mod route;
 pub(crate) mod service;
 pub(crate) mod stack;
 pub(crate) mod stats;

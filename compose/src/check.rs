@@ -96,6 +96,8 @@ const SERVICE_KEYS: &[(&str, &[&str])] = &[
     ("task.container.stop_grace", &["stop_grace_period"]),
     ("task.container.log", &["logging.options"]),
     ("task.container.health", &["healthcheck"]),
+    ("task.container.probe", &["x-shoal.health"]),
+    ("routing", &["x-shoal"]),
     ("task.container", &[""]),
 ];
 

@@ -9,7 +9,9 @@
 
 mod extension;
 
-pub(crate) use extension::{BACKUP, DATA_EXTENSION, EXTENSION, RETENTION, SERVICE_EXTENSION};
+pub(crate) use extension::{
+    BACKUP, CANARY, DATA_EXTENSION, EXTENSION, PROBE, RETENTION, ROUTE, SERVICE_EXTENSION,
+};
 
 /// How a known key is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -22,6 +22,7 @@ mod reader;
 mod render;
 mod report;
 mod service;
+mod traefik;
 mod tree;
 mod volumes;
 mod volumes_from;

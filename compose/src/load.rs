@@ -20,6 +20,7 @@ use crate::{
     render::render,
     report::{Diagnostic, Report, Severity},
     service::{self, Build, Scope},
+    traefik,
     tree::{Directive, Location, Node, Value},
     volumes, volumes_from,
 };
@@ -78,6 +79,8 @@ pub struct Options {
     pub profiles: Vec<String>,
     /// Treats warnings as errors.
     pub strict: bool,
+    /// Translates Traefik's labels into routes.
+    pub traefik_labels: bool,
     /// Leaves variables unexpanded. Only the merged YAML is produced then.
     pub skip_interpolation: bool,
 }
@@ -124,7 +127,10 @@ pub fn load(options: &Options, files: &mut dyn Files) -> Loaded {
         project_dir: options.project_dir.clone(),
         ..Loaded::default()
     };
-    if let Some(tree) = merged {
+    if let Some(mut tree) = merged {
+        if options.traefik_labels {
+            traefik::translate(&mut reader, &mut tree);
+        }
         loaded.merged = render(&tree, !options.skip_interpolation);
         // Without interpolation, values still contain `${…}`, so no stack can be built from them.
         if !options.skip_interpolation {

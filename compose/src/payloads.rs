@@ -106,8 +106,16 @@ impl<'a> Payloads<'a> {
     ) {
         let containers = stack.services.values().map(|service| &service.task.container);
         let uses = containers.flat_map(|container| &container.payloads);
+        let routes = stack
+            .services
+            .values()
+            .flat_map(|service| &service.routing.routes);
+        let of_routes = routes
+            .flat_map(|route| route.secrets())
+            .map(|name| (PayloadKind::Secret, name.clone()));
         let used: BTreeSet<(PayloadKind, String)> = uses
             .map(|payload| (payload.kind, payload.source.clone()))
+            .chain(of_routes)
             .collect();
         for (name, declared) in self.secrets {
             if used.contains(&(PayloadKind::Secret, name.clone())) {

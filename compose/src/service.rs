@@ -11,6 +11,7 @@ mod deploy;
 mod devices;
 mod dns;
 mod environment;
+mod extension;
 mod health;
 mod hooks;
 mod limits;
@@ -39,7 +40,7 @@ use network::NetworkKeys;
 use shoal_core::{
     model::{
         Addresses, BackupHooks, ContainerSpec, Labels, Mode, ModeKind, RestartCondition, RestartPolicy,
-        ServiceSpec, TaskSpec,
+        RoutingSpec, ServiceSpec, TaskSpec,
     },
     syntax::nearest,
 };
@@ -82,6 +83,7 @@ struct Draft<'a> {
     platform: Vec<String>,
     label_files: Option<Field<'a>>,
     labels: Labels,
+    routing: RoutingSpec,
 }
 
 /// Reads a service. Returns `None` if it is in no active profile, or if it is invalid, which is reported.
@@ -117,7 +119,7 @@ pub(crate) fn read(
             || mounts::read_key(reader, &mut draft.container, key, (&inner, scope))
             || payloads::read_key(reader, &mut draft.container, key, (&inner, scope));
         if key == keys::EXTENSION {
-            let hooks = hooks::backup_hooks(reader, &inner, scope);
+            let hooks = extension::read(reader, &inner, &mut draft, scope);
             scope.backup_hooks.insert(name.to_owned(), hooks);
         } else if !handled {
             read_other_key(reader, &mut draft, key, &inner);
@@ -225,6 +227,7 @@ fn finish(
         depends_on: Vec::new(),
         own: None,
         docker_spec: String::new(),
+        routing: draft.routing,
     })
 }
 

@@ -124,6 +124,7 @@ fn changed(old: &ContainerSpec, new: &ContainerSpec) -> Vec<Field> {
         unset_env => keyed("unset variables", 13),
         console_size => keyed("console size", 13),
         literal => keyed("templates", 13),
+        probe => keyed("health", 15),
     })
 }
 

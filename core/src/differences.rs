@@ -4,9 +4,11 @@
 
 use crate::{
     container_fields,
-    model::{ContainerSpec, Mode, PayloadKind, Revision, ServiceSpec, StackRevision, TaskSpec},
+    model::{ContainerSpec, HttpRoute, Mode, PayloadKind, Revision, ServiceSpec, StackRevision, TaskSpec},
+    routes,
+    store::StoreView,
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Reported when the specs are equal but the content of their secrets or configs differs.
 pub(crate) const CONTENT: &str = "content of secrets or configs";
@@ -68,12 +70,41 @@ pub(crate) fn between_specs(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String>
         .filter(|name| was.env.get(*name) != is.env.get(*name));
     lines.extend(changed.map(|name| format!("environment: {name}")));
     lines.extend(changed_sections(old, new).map(str::to_owned));
+    lines.extend(between_routes(old, new));
     lines.extend(
         container_fields::changed_keys(was, is)
             .into_iter()
             .map(str::to_owned),
     );
     lines
+}
+
+/// Returns one line for each secret of the service's routes whose content differs.
+pub(crate) fn route_secrets(old: &StoreView, new: &StoreView, spec: &ServiceSpec) -> Vec<String> {
+    let names: BTreeSet<_> = spec.routing.routes.iter().flat_map(HttpRoute::secrets).collect();
+    let changed = names
+        .into_iter()
+        .filter(|name| routes::secret(old, name) != routes::secret(new, name));
+    changed
+        .map(|name| format!("routes: new content of secret {name}"))
+        .collect()
+}
+
+fn between_routes(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
+    let [was, is]: [BTreeMap<_, _>; 2] = [old, new].map(|spec| {
+        spec.routing
+            .routes
+            .iter()
+            .map(|route| (route.to_string(), route))
+            .collect()
+    });
+    let names: BTreeSet<_> = was.keys().chain(is.keys()).collect();
+    let describe = |name: &String| match (was.get(name), is.get(name)) {
+        (None, _) => Some(format!("routes: {name} added")),
+        (_, None) => Some(format!("routes: {name} removed")),
+        (was, is) => (was != is).then(|| format!("routes: {name} changed")),
+    };
+    names.into_iter().filter_map(describe).collect()
 }
 
 fn between_modes(old: Mode, new: Mode) -> Vec<String> {
@@ -114,6 +145,7 @@ fn changed_sections(old: &ServiceSpec, new: &ServiceSpec) -> impl Iterator<Item 
         depends_on,
         own: _,
         docker_spec: _,
+        routing,
     } = old;
     let TaskSpec {
         container: was,
@@ -149,6 +181,7 @@ fn changed_sections(old: &ServiceSpec, new: &ServiceSpec) -> impl Iterator<Item 
         (*update != new.update, "update config"),
         (*rollback != new.rollback, "rollback config"),
         (*depends_on != new.depends_on, "depends_on"),
+        (routing.canary != new.routing.canary, "canary"),
         (payloads_differ(PayloadKind::Secret), "secrets"),
         (payloads_differ(PayloadKind::Config), "configs"),
     ]

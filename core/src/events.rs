@@ -58,10 +58,11 @@ pub enum EventSubject {
     User,
     Volume,
     BackupStore,
+    Certificate,
 }
 
 impl EventSubject {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Cluster,
         Self::Config,
         Self::Network,
@@ -73,6 +74,7 @@ impl EventSubject {
         Self::User,
         Self::Volume,
         Self::BackupStore,
+        Self::Certificate,
     ];
 
     /// Returns the name used in output and in the `type=` filter.
@@ -89,6 +91,7 @@ impl EventSubject {
             Self::User => "user",
             Self::Volume => "volume",
             Self::BackupStore => "backup-store",
+            Self::Certificate => "certificate",
         }
     }
 }
@@ -121,10 +124,13 @@ pub enum EventAction {
     RestoreFailed,
     Move,
     MoveFailed,
+    /// An ACME server issued a certificate.
+    Issue,
+    OrderFailed,
 }
 
 impl EventAction {
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 19] = [
         Self::Create,
         Self::Update,
         Self::Remove,
@@ -142,6 +148,8 @@ impl EventAction {
         Self::RestoreFailed,
         Self::Move,
         Self::MoveFailed,
+        Self::Issue,
+        Self::OrderFailed,
     ];
 
     /// Returns the name used in output and in the `event=` filter.
@@ -164,6 +172,8 @@ impl EventAction {
             Self::RestoreFailed => "restore_failed",
             Self::Move => "move",
             Self::MoveFailed => "move_failed",
+            Self::Issue => "issue",
+            Self::OrderFailed => "order_failed",
         }
     }
 }

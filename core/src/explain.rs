@@ -5,7 +5,7 @@
 
 use crate::{
     allocator::AddressAllocator,
-    dependencies,
+    canary, dependencies,
     model::{
         DesiredState, Mode, NodeId, RevisionKey, Service, Slot, Task, TaskId, TaskState, Timestamp,
         UpdateState, WaitCode, WaitOwner,
@@ -57,7 +57,7 @@ pub fn counts(view: &StoreView, service: &Service) -> (u32, u32) {
     let live = || view.tasks_of_service(&service.id).filter(|task| is_live(task));
     // Count slots, because a start-first update briefly runs two tasks in one.
     let running = live()
-        .filter(|task| task.status.state == TaskState::Running)
+        .filter(|task| task.status.state == TaskState::Running && !task.slot.is_canary())
         .map(|task| &task.slot)
         .collect::<BTreeSet<_>>()
         .len();
@@ -142,6 +142,7 @@ fn update_reason(view: &StoreView, service: &Service, now: Timestamp) -> Vec<Wai
     };
     let (code, owner) = match update.state {
         UpdateState::Completed | UpdateState::RolledBack => return Vec::new(),
+        UpdateState::Updating if canary::awaits_user(service) => ("updating", WaitOwner::User),
         UpdateState::Updating => ("updating", WaitOwner::Updater),
         UpdateState::Paused => ("update-paused", WaitOwner::User),
         UpdateState::RollingBack => ("rolling-back", WaitOwner::Updater),

@@ -6,6 +6,8 @@
 
 pub mod allocator;
 pub mod backup_schedule;
+pub mod canary;
+pub mod certificates;
 pub mod check;
 pub mod constraint;
 mod container_fields;
@@ -37,6 +39,7 @@ pub mod resolve;
 pub mod restart;
 pub mod restore;
 mod rollback;
+pub mod routes;
 mod scheduler;
 pub mod seccomp;
 pub mod stack_history;

@@ -152,7 +152,7 @@ pub fn stack(spec: &StackSpec) -> Vec<FieldError> {
 }
 
 /// Returns the size of a spec in a compact encoding, which is close to its size in the log.
-pub fn encoded_bytes(spec: &ServiceSpec) -> usize {
+pub fn encoded_bytes(spec: &impl serde::Serialize) -> usize {
     postcard::to_extend(spec, Vec::new()).map_or(0, |bytes| bytes.len())
 }
 

@@ -6,6 +6,7 @@
 
 pub mod backup;
 pub mod bytes;
+pub mod certificate;
 pub mod cluster;
 pub mod container;
 pub mod container_id;
@@ -18,6 +19,7 @@ pub mod node;
 pub mod payload;
 pub mod project;
 pub mod resources;
+pub mod route;
 pub mod sandbox;
 mod service;
 pub mod stack;
@@ -34,6 +36,7 @@ pub use backup::{
     Repository, Retention, S3Bucket, SecretText, StackBackups, StoreLocation,
 };
 pub use bytes::Bytes;
+pub use certificate::{AcmeAccount, AcmeOrder, HostCertificate, IssuedCertificate};
 pub use cluster::{Cluster, ClusterSpec, ClusterStatus, ExternalCa, Hold, IMPLICIT_LABEL, JoinTokens};
 pub use container::{
     AWAITS_CLIENT, BindRecursive, BlockIo, ContainerSpec, Device, DeviceIo, DnsSpec, HealthCheck, HealthTest,
@@ -68,6 +71,10 @@ pub use project::{
     project_digest,
 };
 pub use resources::{CpuNanos, Resources};
+pub use route::{
+    CANARY_SLOT_BASE, CanarySpec, CanaryStatus, HttpRoute, NetworkProbe, RouteProtocol, RouteTls,
+    RoutingSettings, RoutingSpec,
+};
 pub use sandbox::{CgroupSettings, ConsoleSize, Sandbox};
 pub use service::{
     Dependency, FailureAction, Mode, ModeKind, Placement, PortMode, Preference, PreviousSpec, Protocol,

@@ -53,6 +53,7 @@ pub fn contains(full: &StoreView, node: &NodeId, object: &Object) -> bool {
         | Object::Payload(_)
         | Object::PayloadVersion(_)
         | Object::User(_)
+        | Object::HostCertificate(_)
         | Object::BackupStore(_)
         | Object::ClusterVolume(_)
         | Object::VolumeOperation(_) => false,

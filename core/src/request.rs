@@ -21,6 +21,8 @@ mod payload;
 mod previous_spec;
 mod privileges;
 mod replicas;
+mod route_conflicts;
+mod routing;
 mod service;
 mod stack;
 #[cfg(test)]
@@ -49,6 +51,7 @@ pub use cluster::{UNLOCK_KEY_DIGITS, UNLOCK_KEY_PREFIX, upgrade};
 pub use cluster_backup::{BackupReport, on_hold};
 pub use container::{ContainerChange, ContainerUpdate};
 pub use pause::UpdateTarget;
+pub use routing::RoutingChange;
 use service::ServiceUpdate;
 use transaction::Transaction;
 pub use user::UserChange;
@@ -210,6 +213,7 @@ pub enum Request {
     ChangeUser(UserChange),
     ChangeBackupStore(StoreChange),
     ChangeVolumes(VolumeChange),
+    ChangeRouting(RoutingChange),
     /// A request that a node makes with its node certificate. It is limited to that node's standalone
     /// containers and bridge networks.
     AsNode {
@@ -325,11 +329,12 @@ pub fn plan(
     cluster_backup::check_hold(view, request)?;
     let mut tx = Transaction::new(view, ctx);
     let response = write(&mut tx, request)?;
-    let version = tx.version;
+    let (version, after) = (tx.version, tx.view.clone());
     let changes = tx.finish();
     formats::check(&changes, version)?;
     privileges::check(view, &changes)?;
     replicas::check(view, &changes)?;
+    route_conflicts::check(view, &after, &changes)?;
     if changes.len() > MAX_CHANGES {
         return Err(Rejection::new(
             RejectionCode::TooLarge,
@@ -415,6 +420,7 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Reject
         Request::ChangeUser(change) => user::change(tx, change),
         Request::ChangeBackupStore(change) => backup_store::change(tx, change),
         Request::ChangeVolumes(change) => volume_record::change(tx, change),
+        Request::ChangeRouting(change) => routing::change(tx, change),
         Request::AsNode { node, request } => as_node::write(tx, node, request),
         Request::ImportContainers(_) => Err(as_node::import_needs_node()),
         Request::ConvertCluster { node, to } => implicit::convert(tx, node, to),

@@ -24,6 +24,9 @@ pub fn as_new_cluster(original: &Cluster, ids: &mut IdGen) -> Cluster {
     cluster.id = ClusterId::mint(ids);
     cluster.spec.external_cas.clear();
     cluster.spec.legacy_admins = false;
+    // The hosts' DNS records lead to the original, so orders would only use up its rate limits.
+    cluster.spec.routing.acme.clear();
+    cluster.status.acme_account = None;
     let status = &mut cluster.status;
     status.root_certificate.clear();
     status.sealed_root_key.clear();

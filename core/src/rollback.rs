@@ -5,11 +5,13 @@
 //! kept, and the others are quarantined.
 
 use crate::{
-    model::{FailureAction, RestartCondition, RevisionKey, Service, Task, TaskState, UpdateState},
+    model::{
+        FailureAction, RestartCondition, RevisionKey, Service, Task, TaskState, UpdateState, UpdateStatus,
+    },
     orchestrator::tasks::{has_unschedulable_node, is_live},
     rejection::{Rejection, RejectionCode},
     request::endpoint::{AllocationContext, build_resolved},
-    restart,
+    restart, routes,
     store::StoreView,
 };
 
@@ -17,7 +19,7 @@ use crate::{
 /// successfully, and otherwise the previous rollback target, if there is one.
 pub(crate) fn last_good(view: &StoreView, service: &Service) -> u64 {
     match service.previous_revision {
-        Some(previous) if !has_run(view, service) => previous,
+        Some(previous) if service.unpromoted_canary().is_some() || !has_run(view, service) => previous,
         Some(_) | None => service.revision,
     }
 }
@@ -77,12 +79,13 @@ fn ran_well(view: &StoreView, service: &Service, task: &Task) -> bool {
     end.since(started) > service.spec.update.monitor || (!has_failed && task.restarts.count == 0)
 }
 
-/// Returns the service restored to revision `number`. The caller sets its update status and stores it.
+/// Returns the service restored to the revision of `status`. The caller stores it.
 pub(crate) fn restore(
     ctx: &mut AllocationContext<'_>,
     service: &Service,
-    number: u64,
+    mut status: UpdateStatus,
 ) -> Result<Service, Rejection> {
+    let number = status.revision;
     let key = RevisionKey {
         service: service.id.clone(),
         number,
@@ -118,6 +121,13 @@ pub(crate) fn restore(
     next.endpoint = build_resolved(ctx, &next.spec, revision.networks.clone(), Some(service))?;
     next.payloads.clone_from(&revision.payloads);
     next.revision = number;
+    if number != service.revision {
+        status.moved_routes = routes::retarget(
+            &mut next.spec.routing.routes,
+            &routes::at_revision(service, number),
+        );
+        next.update = Some(status);
+    }
     // Do not wait for dependencies again if a task of this revision has already started.
     let has_run = ctx
         .view

@@ -9,6 +9,7 @@ mod device;
 mod names;
 mod port;
 mod restart;
+pub mod route;
 mod security;
 mod suggest;
 mod text;

@@ -9,9 +9,10 @@ mod stage;
 pub(crate) use progress::UpdateProgress;
 
 use crate::{
+    canary,
     draft::Draft,
     model::{
-        Availability, DesiredState, FailureAction, Service, Slot, Task, TaskState, Timestamp, UpdateConfig,
+        Availability, DesiredState, FailureAction, Service, Slot, TaskState, Timestamp, UpdateConfig,
         UpdateOrder, UpdateState, UpdateStatus,
     },
     orchestrator::{
@@ -27,6 +28,7 @@ use crate::{
 ///
 /// The first case that applies wins, for updates and rollbacks alike:
 /// - Too many new tasks failed while monitored: pause until the user updates again, or roll back.
+/// - Canaries wait for their promotion: replace only their slots.
 /// - The slots in progress or in their delay use up the parallelism: wait.
 /// - A slot is still old. With stop-first, stop its task and create the new one, which is held until the old
 ///   one has stopped. With start-first, create the new one; the slot orchestrator stops the old one once it
@@ -40,10 +42,15 @@ pub(crate) fn reconcile(
 ) -> Option<Timestamp> {
     let update = service.update.as_ref().filter(|_| is_updating(service))?;
     let config = config(service, update);
-    if let Some(failed) = progress.too_many_failures(config) {
-        let failed = draft.view().task(failed)?.clone();
-        fail(draft, service, config, &failed);
+    if let Some(reason) = failure(draft.view(), service, progress, config) {
+        fail(draft, service, config, &reason);
         return None;
+    }
+    if service.unpromoted_canary().is_some() {
+        for slot in progress.old().filter(|slot| slot.is_canary()) {
+            replace(draft, service, slot, UpdateOrder::StopFirst);
+        }
+        return canary::observe(draft, service);
     }
     let (in_progress, skipped) = progress.in_progress_and_skipped(draft.view(), service);
     let is_stalled = progress.old().next().is_none() && in_progress == 0;
@@ -149,17 +156,29 @@ fn replace(draft: &mut Draft<'_>, service: &Service, slot: &Slot, order: UpdateO
     }
 }
 
+/// Returns the reason to apply the failure action, if there is one.
+fn failure(
+    view: &StoreView,
+    service: &Service,
+    progress: &UpdateProgress,
+    config: &UpdateConfig,
+) -> Option<String> {
+    let Some(id) = progress.too_many_failures(config) else {
+        let (_, canary) = service.unpromoted_canary()?;
+        return canary
+            .failure
+            .clone()
+            .filter(|_| config.failure_action != FailureAction::Continue);
+    };
+    let status = &view.task(id)?.status;
+    let error = status.error.as_deref().unwrap_or(status.state.name());
+    Some(format!(
+        "due to failure or early termination of task {id}: {error}"
+    ))
+}
+
 /// Applies the update's failure action.
-fn fail(draft: &mut Draft<'_>, service: &Service, config: &UpdateConfig, failed: &Task) {
-    let error = failed
-        .status
-        .error
-        .as_deref()
-        .unwrap_or(failed.status.state.name());
-    let reason = format!(
-        "due to failure or early termination of task {}: {error}",
-        failed.id
-    );
+fn fail(draft: &mut Draft<'_>, service: &Service, config: &UpdateConfig, reason: &str) {
     if is_rolling_back(service) {
         let message = format!("rollback paused {reason}");
         return finish(draft, service, UpdateState::RollbackPaused, message);
@@ -187,10 +206,11 @@ fn roll_back(draft: &mut Draft<'_>, service: &Service, message: String) -> Resul
         started_at: draft.wall,
         finished_at: None,
         monitor_until: None,
+        canary: None,
+        moved_routes: Vec::new(),
     };
-    let mut next = rollback::restore(&mut draft.allocation(), service, number)
+    let mut next = rollback::restore(&mut draft.allocation(), service, status)
         .map_err(|rejection| rejection.to_string())?;
-    next.update = Some(status);
     // Clear the rollback target, so that another rollback cannot return to the revision that just failed.
     next.previous_revision = None;
     next.previous_spec = None;
@@ -239,6 +259,7 @@ fn finish(draft: &mut Draft<'_>, service: &Service, state: UpdateState, message:
         update.monitor_until = None;
         let done = matches!(state, UpdateState::Completed | UpdateState::RolledBack);
         update.finished_at = done.then_some(wall);
+        update.canary.take_if(|_| done);
     }
     draft.put_service(next);
 }

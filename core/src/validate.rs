@@ -12,6 +12,7 @@ mod hooks;
 mod names;
 mod network;
 mod payload;
+mod routing;
 mod sandbox;
 mod service;
 mod stack;
@@ -253,6 +254,7 @@ pub fn cluster(spec: &ClusterSpec) -> Vec<FieldError> {
         errors.expected("max_snapshots", "at most 1000", spec.max_snapshots);
     }
     external_ca::check(&mut errors, &spec.external_cas);
+    routing::settings(&mut errors, &spec.routing);
     errors.list
 }
 

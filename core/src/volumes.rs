@@ -84,7 +84,7 @@ fn raw_names(spec: &ContainerSpec) -> impl Iterator<Item = &String> {
     })
 }
 
-fn is_node_local(driver: &VolumeDriver) -> bool {
+pub(crate) fn is_node_local(driver: &VolumeDriver) -> bool {
     matches!(driver.name.as_str(), "" | "local")
         && (driver.options.is_empty() || VolumeDriver::bound_dir(&driver.options).is_some())
 }

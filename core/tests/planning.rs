@@ -38,6 +38,9 @@ mod restore;
 #[path = "planning/resuming.rs"]
 mod resuming;
 #[cfg(test)]
+#[path = "planning/routing.rs"]
+mod routing;
+#[cfg(test)]
 #[path = "planning/scenarios.rs"]
 mod scenarios;
 #[cfg(test)]

@@ -38,6 +38,8 @@ pub(crate) fn write(container: &ContainerSpec, keys: &[PayloadKey], dialect: Dia
         ipc_service, cpuset, cpu_shares, oom_kill_disable, annotations, post_start, pre_stop, block_io,
         // Set only through Docker's API for standalone containers, which reports them itself.
         cgroup: _, sandbox: _, unset_env: _, console_size: _, literal: _,
+        // Written by `service::routing`.
+        probe: _,
         // Written by `privileges::write`.
         no_new_privileges: _, seccomp_unconfined: _, seccomp_profile: _, apparmor: _, system_paths_unconfined: _,
         // Written by `template::write`.
@@ -153,6 +155,7 @@ pub(crate) fn read(mut fields: Fields) -> Result<ContainerSpec, ReadError> {
         unset_env: Vec::new(),
         console_size: None,
         literal: false,
+        probe: None,
         system_paths_unconfined: false,
         network_service: None,
         // Set by `privileges::read`.

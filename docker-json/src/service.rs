@@ -3,6 +3,7 @@
 mod canonical;
 pub mod notation;
 pub(crate) mod port;
+mod routing;
 pub mod spec;
 mod update_config;
 

@@ -4,6 +4,7 @@
 //! and owns the sockets, disk and clocks.
 
 pub mod access;
+mod acme;
 pub mod authority;
 pub mod backup;
 pub mod bootstrap;
@@ -30,6 +31,7 @@ mod tests;
 mod transport;
 mod volumes;
 
+pub use acme::route_certificates;
 pub use bootstrap::{BootstrapConfig, BootstrapError, BootstrappedCluster, PoolsError, RequestedPools};
 pub use joining::prepare_joining;
 pub use manager::{Manager, ManagerConfig, StartError};

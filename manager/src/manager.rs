@@ -210,6 +210,7 @@ impl Manager {
         );
         tasks.spawn(raft_thread.run(raft));
         tasks.spawn(backup_schedule);
+        tasks.spawn(crate::acme::run(components.handle.clone()));
         Ok(Self {
             components,
             routes,

@@ -15,6 +15,7 @@ pub(crate) mod images;
 pub mod members;
 pub(crate) mod node_changes;
 pub(crate) mod payloads;
+pub(crate) mod routing;
 #[cfg(test)]
 mod tests;
 pub(crate) mod users;
@@ -65,13 +66,14 @@ pub(crate) fn read_error_status(error: &ReadError) -> Status {
     status(Details::new(ErrorCode::Unavailable, error.to_string()).with_hint(HINT_RETRY))
 }
 
-/// Returns the cluster without the secrets that only managers may see: the root key, the unlock key and the
-/// join secrets.
+/// Returns the cluster without the secrets that only managers may see: the root key, the unlock key, the
+/// ACME account and the join secrets.
 fn redact_cluster(cluster: &Cluster) -> Cluster {
     Cluster {
         status: ClusterStatus {
             sealed_root_key: Vec::new(),
             unlock_key: String::new(),
+            acme_account: None,
             join_tokens: shoal_core::model::JoinTokens::default(),
             ..cluster.status.clone()
         },
@@ -94,6 +96,7 @@ fn redact(object: Object) -> Object {
         | Object::ClusterVolume(_)
         | Object::VolumeOperation(_) => object,
         Object::BackupStore(store) => store.redacted().into(),
+        Object::HostCertificate(certificate) => certificate.redacted().into(),
         Object::PayloadVersion(version) => Object::PayloadVersion(Arc::new(PayloadVersion {
             content: PayloadContent::default(),
             ..PayloadVersion::clone(&version)

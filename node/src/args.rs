@@ -80,6 +80,9 @@ pub struct NodeArgs {
     /// Path to shoal-data [default: next to shoald, or in ../libexec/shoal]
     #[arg(long, global = true, env = "SHOAL_DATA_HELPER", value_name = "FILE")]
     pub data_helper: Option<PathBuf>,
+    /// Path to shoal-http [default: next to shoald, or in ../libexec/shoal]
+    #[arg(long, global = true, env = "SHOAL_HTTP_HELPER", value_name = "FILE")]
+    pub http_helper: Option<PathBuf>,
 
     /// Serve the Docker API on docker.sock in the run directory [default: true]
     #[arg(long, env = "SHOAL_DOCKER_API", value_parser = clap::builder::BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true)]

@@ -137,6 +137,7 @@ struct SettingsFile {
     net: Option<PathBuf>,
     docker: Option<PathBuf>,
     data_helper: Option<PathBuf>,
+    http_helper: Option<PathBuf>,
     docker_api: Option<bool>,
     docker_read_api: Option<bool>,
     docker_listen: Option<SocketAddr>,
@@ -199,6 +200,7 @@ impl NodeConfig {
             net: args.net.or(file.net),
             docker: args.docker.or(file.docker),
             data: args.data_helper.or(file.data_helper),
+            http: args.http_helper.or(file.http_helper),
         };
         let config = Self {
             dev,

@@ -54,6 +54,7 @@ pub async fn down(config: &NodeConfig, purge: bool) -> Result<(), DownError> {
     }
     let dirs = NodeDirs::acquire(config)?;
     let runtime = dirs.open_runtime(config).await?;
+    shoal_worker::proxy::kill_all(&config.run_dir).await;
     remove_containers(&runtime).await?;
     if purge {
         // Remove the volumes through the runtime before deleting the state directory. A volume may have

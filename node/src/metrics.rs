@@ -1,8 +1,9 @@
 //! Serves `GET /metrics` for Prometheus on a separate address, disabled by default.
 //!
 //! Values are collected on each request, not in the background. The endpoint is unauthenticated, so it
-//! exposes nothing secret: labels contain only service names and task IDs.
+//! exposes nothing secret: labels contain only service names, routes and task IDs.
 
+mod certificates;
 mod manager;
 mod page;
 mod process;
@@ -94,7 +95,7 @@ async fn serve_connection(stream: TcpStream, roles: Arc<Roles>) {
 async fn respond(request: &Request<Incoming>, roles: &Roles) -> Response<String> {
     match (request.method(), request.uri().path()) {
         (&Method::GET, "/metrics") => match gather(roles).await.text() {
-            Ok(text) => text_response(StatusCode::OK, CONTENT_TYPE, text),
+            Ok(text) => text_response(StatusCode::OK, CONTENT_TYPE, text + &roles.route_metrics().await),
             Err(error) => plain_response(StatusCode::INTERNAL_SERVER_ERROR, &format!("{error}\n")),
         },
         (_, "/metrics") => plain_response(StatusCode::METHOD_NOT_ALLOWED, "expected GET\n"),
@@ -114,6 +115,7 @@ async fn gather(roles: &Roles) -> Page {
     worker::add(&mut page, roles).await;
     if let Some(manager) = roles.manager() {
         manager::add(&mut page, &manager);
+        certificates::add(&mut page, &manager.view());
     }
     page
 }

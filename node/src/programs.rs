@@ -1,5 +1,4 @@
-//! Locates `shoal-shim`, `shoal-spawn`, `shoal-net`, `shoal-docker` and `shoal-data`: at a configured path, next to
-//! `shoald`, or in the libexec directory.
+//! Locates the helper programs: at a configured path, next to `shoald`, or in the libexec directory.
 //!
 //! Runs once at startup and never searches `PATH`.
 
@@ -16,6 +15,8 @@ pub struct Programs {
     pub docker: Option<PathBuf>,
     /// Optional too. Backups and moves of volumes need it.
     pub data: DataProgram,
+    /// Only routes need it. If it is missing, this is the path next to `shoald`.
+    pub http: PathBuf,
 }
 
 /// Helper paths that are set explicitly in the configuration.
@@ -26,6 +27,7 @@ pub struct ProgramOverrides {
     pub net: Option<PathBuf>,
     pub docker: Option<PathBuf>,
     pub data: Option<PathBuf>,
+    pub http: Option<PathBuf>,
 }
 
 /// A helper program that was not found.
@@ -57,6 +59,8 @@ impl Programs {
             net: find(named.net, "shoal-net", "--net", exe)?,
             docker: optional(find(named.docker, "shoal-docker", "--docker", exe))?,
             data: DataProgram(optional(find(named.data, "shoal-data", "--data-helper", exe))?),
+            http: optional(find(named.http, "shoal-http", "--http-helper", exe))?
+                .unwrap_or_else(|| exe.with_file_name("shoal-http")),
         })
     }
 }

@@ -239,6 +239,19 @@ impl Roles {
         worker.as_ref().map(|worker| worker.network_status())
     }
 
+    /// Returns the metrics of the node's routes in Prometheus's text format.
+    pub(crate) async fn route_metrics(&self) -> String {
+        let metrics = self
+            .worker
+            .borrow()
+            .as_ref()
+            .map(|worker| worker.proxy_metrics.clone());
+        match metrics {
+            Some(metrics) => metrics.text().await,
+            None => String::new(),
+        }
+    }
+
     /// Returns the local manager, or `None` if there is none or the roles are starting or stopping.
     pub(crate) fn manager(&self) -> Option<DriverHandle> {
         let running = self.running.try_lock().ok()?;

@@ -52,6 +52,8 @@ pub struct Tables {
     pub groups: OrdMap<GroupId, Arc<Group>>,
     /// Published ports and their backends.
     pub ports: BTreeMap<PortKey, Arc<Published>>,
+    /// The TCP backends to which the host's HTTP proxy connects, by service. They have no VIP.
+    pub routed: OrdMap<GroupId, Arc<Published>>,
     /// The other nodes and their containers' addresses.
     pub others: OtherNodes,
 }
@@ -321,6 +323,16 @@ impl Tables {
         filtered
     }
 
+    /// Returns the backends that the host can reach in any network: those of published ports and of routes.
+    pub(crate) fn host_backends(&self) -> impl Iterator<Item = (Protocol, &Published)> {
+        let ports = self.ports.iter().map(|(key, port)| (key.protocol, port.as_ref()));
+        ports.chain(
+            self.routed
+                .values()
+                .map(|routed| (Protocol::Tcp, routed.as_ref())),
+        )
+    }
+
     /// Returns the subnets of the networks that this node knows.
     pub(crate) fn subnets(&self) -> impl Iterator<Item = Prefix> {
         self.networks
@@ -330,7 +342,7 @@ impl Tables {
 
     /// Returns whether an active or draining backend has this address.
     pub(crate) fn has_backend(&self, address: IpAddr) -> bool {
-        self.ports.values().any(|port| port.has_backend(address))
+        self.host_backends().any(|(_, port)| port.has_backend(address))
             || self.groups.values().any(|group| group.has_backend(address))
     }
 
@@ -348,13 +360,14 @@ impl Tables {
 
     /// Returns whether other nodes may have been sending connections to this local address. They cannot if
     /// its network is node-local or has `icc` disabled, unless it is a backend of a load-balanced published
-    /// port.
+    /// port or of a route.
     pub(crate) fn is_reached_from_other_nodes(&self, address: IpAddr) -> bool {
         let is_isolated = |network: &Network| !network.icc || network.local;
         let mut published = self
             .ports
             .values()
-            .filter(|port| port.vip != Addresses::default());
+            .filter(|port| port.vip != Addresses::default())
+            .chain(self.routed.values());
         !self.network_of(address).is_some_and(is_isolated) || published.any(|port| port.has_backend(address))
     }
 
@@ -365,11 +378,11 @@ impl Tables {
 
     /// Returns whether this address may receive new connections.
     pub(crate) fn is_active_backend(&self, address: IpAddr) -> bool {
-        let mut ports = self.ports.values();
+        let mut ports = self.host_backends();
         self.groups
             .values()
             .any(|group| group.backends.contains(&address))
-            || ports.any(|port| backends_at(&port.backends, address).next().is_some())
+            || ports.any(|(_, port)| backends_at(&port.backends, address).next().is_some())
     }
 
     /// Returns the addresses of all draining backends.

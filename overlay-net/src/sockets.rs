@@ -1,5 +1,5 @@
 //! Socket diagnostics: closes client sockets whose backend has stopped, so that idle clients notice, and
-//! lists pending handshakes.
+//! lists pending handshakes and open connections.
 //!
 //! Runs in the namespace of the sockets. On a kernel without `INET_DIAG_DESTROY`, such clients wait for their
 //! own timeouts.
@@ -13,11 +13,17 @@ use crate::nft::Family;
 
 /// `TCPDIAG_GETSOCK`. Unlike its successor `SOCK_DIAG_BY_FAMILY`, it lists both families at once.
 const GET_TCP: u16 = 18;
+/// `TCP_ESTABLISHED`.
+const ESTABLISHED: u8 = 1;
+/// `TCP_FIN_WAIT1`: the program has closed the socket, but not all of its data has arrived.
+const CLOSING: u8 = 4;
 /// `TCP_SYN_RECV`.
 const HALF_OPEN: u8 = 3;
 /// The offset of the socket's cookie, which follows its family, ports, addresses and link in both
 /// `struct inet_diag_req` and `struct inet_diag_msg`.
 const COOKIE_OFFSET: usize = 44;
+/// The offset of the peer's address in the same structures.
+const PEER_OFFSET: usize = 24;
 /// `SOCK_DESTROY`.
 const DESTROY: u16 = 21;
 /// `IPPROTO_TCP`.
@@ -32,9 +38,9 @@ pub(crate) struct Connection {
     pub(crate) to: SocketAddr,
 }
 
-/// A connection in `SYN_RECV`, as the start of its `struct inet_diag_msg`.
+/// A TCP socket, as the start of its `struct inet_diag_msg`.
 #[derive(Debug)]
-pub(crate) struct Handshake([u8; COOKIE_OFFSET]);
+pub(crate) struct SocketId([u8; COOKIE_OFFSET]);
 
 /// Destroys the client sockets of these connections in the calling thread's namespace. Ignores those that are
 /// already closed.
@@ -52,18 +58,40 @@ pub(crate) fn destroy(connections: &[Connection]) -> Result<(), NetlinkError> {
 
 /// Lists the pending handshakes in the calling thread's namespace. This walks the machine's whole table of
 /// connections.
-pub(crate) fn half_open() -> Result<Vec<Handshake>, NetlinkError> {
-    let any = Handshake([0; COOKIE_OFFSET]);
-    let each = |found: &mut Vec<_>, _, body: &[u8]| found.extend(body.first_chunk().copied().map(Handshake));
-    Socket::open(Protocol::SocketDiag)?.dump(GET_TCP, &any.request(), |_| {}, Vec::new, each)
+pub(crate) fn half_open() -> Result<Vec<SocketId>, NetlinkError> {
+    list(1 << HALF_OPEN)
+}
+
+/// Returns the local port and the peer's address of each open TCP connection in the calling thread's namespace.
+pub fn open_connections() -> Result<Vec<(u16, IpAddr)>, NetlinkError> {
+    let sockets = list(1 << ESTABLISHED | 1 << HALF_OPEN | 1 << CLOSING)?;
+    let describe = |SocketId(bytes): &SocketId| {
+        let peer = match bytes[0] == Family::V4.number() {
+            true => IpAddr::from(*bytes[PEER_OFFSET..].first_chunk::<4>()?),
+            false => IpAddr::from(*bytes[PEER_OFFSET..].first_chunk::<16>()?),
+        };
+        Some((u16::from_be_bytes([bytes[4], bytes[5]]), peer.to_canonical()))
+    };
+    Ok(sockets.iter().filter_map(describe).collect())
+}
+
+/// Lists the sockets whose state has its bit set in `states`.
+fn list(states: u32) -> Result<Vec<SocketId>, NetlinkError> {
+    let any = SocketId([0; COOKIE_OFFSET]);
+    let each = |found: &mut Vec<_>, _, body: &[u8]| found.extend(body.first_chunk().copied().map(SocketId));
+    Socket::open(Protocol::SocketDiag)?.dump(GET_TCP, &any.request(states), |_| {}, Vec::new, each)
 }
 
 /// Returns those of the handshakes that are still pending, by looking up each of them.
-pub(crate) fn still_half_open(handshakes: Vec<Handshake>) -> Result<Vec<Handshake>, NetlinkError> {
+pub(crate) fn still_half_open(handshakes: Vec<SocketId>) -> Result<Vec<SocketId>, NetlinkError> {
     let mut socket = Socket::open(Protocol::SocketDiag)?;
     let mut pending = Vec::new();
     for handshake in handshakes {
-        let found = socket.get(GET_TCP, &handshake.request(), |_: &mut Message<'_>| {})?;
+        let found = socket.get(
+            GET_TCP,
+            &handshake.request(1 << HALF_OPEN),
+            |_: &mut Message<'_>| {},
+        )?;
         if found.is_some_and(|(_, body)| body.get(1) == Some(&HALF_OPEN)) {
             pending.push(handshake);
         }
@@ -71,15 +99,15 @@ pub(crate) fn still_half_open(handshakes: Vec<Handshake>) -> Result<Vec<Handshak
     Ok(pending)
 }
 
-impl Handshake {
+impl SocketId {
     /// Encodes a `struct inet_diag_req`.
-    fn request(&self) -> Vec<u8> {
+    fn request(&self, states: u32) -> Vec<u8> {
         let mut bytes = self.0.to_vec();
         // No address lengths and no extensions.
         bytes[1..4].fill(0);
         // No socket cookie.
         bytes.extend_from_slice(&[0xff; 8]);
-        bytes.extend_from_slice(&(1_u32 << HALF_OPEN).to_ne_bytes());
+        bytes.extend_from_slice(&states.to_ne_bytes());
         bytes.extend_from_slice(&[0; 4]);
         bytes
     }

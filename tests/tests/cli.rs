@@ -248,6 +248,7 @@ fn binaries_find_each_other_under_a_prefix() -> Result<()> {
         ("shoal-net", "libexec/shoal"),
         ("shoal-docker", "libexec/shoal"),
         ("shoal-data", "libexec/shoal"),
+        ("shoal-http", "libexec/shoal"),
     ] {
         fs::create_dir_all(prefix.join(dir))?;
         install(&dist().join("dev").join(program), &prefix.join(dir).join(program))?;

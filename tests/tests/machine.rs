@@ -151,6 +151,7 @@ fn client_and_daemon_report_missing_privileges() -> Result<()> {
         "shoal-net",
         "shoal-docker",
         "shoal-data",
+        "shoal-http",
         "shoal-shim",
         "shoal-spawn",
     ] {

@@ -13,6 +13,10 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 const DEFAULT_START_INTERVAL: Duration = Duration::from_secs(5);
 const DEFAULT_RETRIES: u32 = 3;
 
+/// Until its first success, a network probe is repeated after a tenth of the uptime, within these bounds.
+const MIN_NETWORK_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_NETWORK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Maximum number of bytes kept of a probe's output, as in Docker. Enough for a message, yet small for
 /// thousands of tasks.
 pub const OUTPUT_LIMIT: usize = 4096;
@@ -26,7 +30,7 @@ const MAX_LOGGED_PROBES: usize = 5;
 /// consecutive failures, and back to `Healthy` on the next success.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthPlan {
-    /// The command to run in the container.
+    /// The command to run in the container. Empty if the task's spec has a network probe.
     pub command: Vec<String>,
     pub interval: Duration,
     pub timeout: Duration,
@@ -43,15 +47,6 @@ impl HealthPlan {
         image: Option<&HealthCheck>,
         shell: &[String],
     ) -> Option<Self> {
-        let pick = |field: fn(&HealthCheck) -> Option<Duration>, default| {
-            [service, image]
-                .into_iter()
-                .flatten()
-                .find_map(field)
-                // Docker treats 0 as unset.
-                .filter(|duration| !duration.is_zero())
-                .unwrap_or(default)
-        };
         let test = [service, image]
             .into_iter()
             .flatten()
@@ -65,20 +60,51 @@ impl HealthPlan {
             }
             HealthTest::CmdShell(line) => shell.iter().cloned().chain([line]).collect(),
         };
+        Some(Self::with_timings(command, service, image))
+    }
+
+    /// Returns the plan of a network probe. It probes more often at first, but a task gets as much time to start as
+    /// with a command.
+    pub fn for_network(service: Option<&HealthCheck>) -> Self {
+        let mut plan = Self::with_timings(Vec::new(), service, None);
+        plan.start_period = plan
+            .start_period
+            .saturating_add(plan.interval.saturating_mul(plan.retries));
+        plan
+    }
+
+    pub fn is_network(&self) -> bool {
+        self.command.is_empty()
+    }
+
+    fn with_timings(
+        command: Vec<String>,
+        service: Option<&HealthCheck>,
+        image: Option<&HealthCheck>,
+    ) -> Self {
+        let pick = |field: fn(&HealthCheck) -> Option<Duration>, default| {
+            [service, image]
+                .into_iter()
+                .flatten()
+                .find_map(field)
+                // Docker treats 0 as unset.
+                .filter(|duration| !duration.is_zero())
+                .unwrap_or(default)
+        };
         let retries = [service, image]
             .into_iter()
             .flatten()
             .find_map(|check| check.retries)
             .filter(|retries| *retries > 0)
             .unwrap_or(DEFAULT_RETRIES);
-        Some(Self {
+        Self {
             command,
             interval: pick(|check| check.interval, DEFAULT_INTERVAL),
             timeout: pick(|check| check.timeout, DEFAULT_TIMEOUT),
             start_period: pick(|check| check.start_period, Duration::ZERO),
             start_interval: pick(|check| check.start_interval, DEFAULT_START_INTERVAL),
             retries,
-        })
+        }
     }
 }
 
@@ -214,8 +240,13 @@ impl Health {
     }
 
     fn interval(&self, now: Instant) -> Duration {
-        let within_start = now.saturating_duration_since(self.started) < self.plan.start_period;
-        if within_start && self.verdict == HealthStatus::Starting {
+        let (uptime, is_starting) = (
+            now.saturating_duration_since(self.started),
+            self.verdict == HealthStatus::Starting,
+        );
+        if is_starting && self.plan.is_network() {
+            (uptime / 10).clamp(MIN_NETWORK_INTERVAL, MAX_NETWORK_INTERVAL)
+        } else if is_starting && uptime < self.plan.start_period {
             self.plan.start_interval
         } else {
             self.plan.interval

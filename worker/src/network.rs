@@ -22,6 +22,7 @@ pub(crate) use status::{
     HostState, PortConflicts, cdi_devices, encryption, host_problems, update_description, warning_lines,
     watch_host,
 };
+pub(crate) use translation::RoutedServices;
 #[cfg(test)]
 pub(crate) use translation::{difference, full_diff};
 

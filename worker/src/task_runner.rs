@@ -14,8 +14,10 @@ use crate::events::TaskEvents;
 use crate::hooks;
 use crate::host_paths;
 use crate::network::{NetworkHub, PortConflicts};
+use crate::network_probe;
 use crate::pauses::PausedContainers;
 use crate::payloads;
+use crate::proxy::drain;
 use crate::pull_progress;
 use crate::runtime::TaskRuntime;
 use crate::task::{
@@ -219,7 +221,7 @@ impl<R: TaskRuntime> TaskRunner<R> {
             input = Input::DependenciesPending;
         }
         if matches!(input, Input::SetDesired { .. }) {
-            self.shared.network.wait_for_departure(&self.task.id).await;
+            self.wait_for_traffic().await;
         }
         if matches!(input, Input::Ended { .. }) && self.shared.board.was_killed(&self.task.id) {
             self.machine.mark_killed();
@@ -239,6 +241,17 @@ impl<R: TaskRuntime> TaskRunner<R> {
             self.shared.runtime.forget_payloads(&self.task.id);
         }
         self.perform(outputs).await;
+    }
+
+    /// Waits until a task that is leaving gets no new connections, and has answered its routed requests.
+    async fn wait_for_traffic(&self) {
+        let network = &self.shared.network;
+        let ports = network.wait_for_departure(&self.task.id).await;
+        if !ports.is_empty()
+            && let Ok(namespace) = self.shared.runtime.namespace(&self.container).await
+        {
+            drain::wait_for_requests(network, &namespace, &ports, self.task.spec.container.stop_grace).await;
+        }
     }
 
     async fn perform(&mut self, outputs: Vec<Output>) {
@@ -391,7 +404,10 @@ async fn execute<R: TaskRuntime>(
         Step::Attach => Input::Attached(attach(runtime, network, task, id).await),
         Step::CheckPorts => Input::PortsChecked(runtime.check_ports(task).await),
         Step::Start => Input::Started(runtime.start(id).await),
-        Step::Probe(plan) => Input::Probed(runtime.probe(id, &plan).await),
+        Step::Probe(plan) => Input::Probed(match &task.spec.container.probe {
+            Some(probe) => network_probe::run(runtime.namespace(id).await, task, probe, plan.timeout).await,
+            None => runtime.probe(id, &plan).await,
+        }),
         Step::Hooks(kind) => hooks::run(runtime, task, id, kind).await,
         Step::Admit => {
             network.restore(&task.id).await;

@@ -153,6 +153,8 @@ pub(crate) mod network {
                 networks: networks.iter().map(|net| (network(*net), use_of(*net))).collect(),
                 ports: Vec::new(),
                 stack: None,
+                routes: Vec::new(),
+                canary: None,
             };
             self.0.services.insert(service(number), described);
         }

@@ -108,6 +108,8 @@ pub fn container_spec(
         mac_address: _,
         // The managers expand templates.
         literal: _,
+        // Performed by the worker.
+        probe: _,
     } = container;
     let model::Sandbox {
         host_uts,

@@ -19,6 +19,7 @@ use crate::network::{
 use crate::node_runtime::NodeRuntime;
 use crate::pauses::PausedContainers;
 use crate::payloads::PayloadCache;
+use crate::proxy;
 use crate::runtime::TaskRuntime;
 use crate::session::{self, Contact, LeaveState, SessionContext, keep_open};
 use crate::storage::{DiskMaintenance, Storage};
@@ -66,6 +67,8 @@ pub struct WorkerConfig {
     /// The node-local network settings.
     pub side: NodeNetConfig,
     pub net: NetConfig,
+    /// The path of `shoal-http`, which need not exist until there are routes.
+    pub http_program: PathBuf,
     /// Thresholds for image garbage collection.
     pub images: ImageLimits,
     /// Direct connections to other nodes. Without them, all images pass through a manager.
@@ -113,7 +116,7 @@ pub struct Worker {
     leaving: watch::Sender<LeaveState>,
     session: JoinHandle<()>,
     supervisor: JoinHandle<()>,
-    _describing: AbortOnDropHandle<()>,
+    _background: [AbortOnDropHandle<()>; 2],
 }
 
 /// Updates the host name and address that a running worker reports.
@@ -136,6 +139,7 @@ impl Worker {
     ///
     /// # Errors
     /// Fails if the stored state or the containers of an earlier daemon cannot be read.
+    #[expect(clippy::too_many_lines, reason = "connects every component")]
     pub async fn start(
         config: WorkerConfig,
         runtime: Runtime,
@@ -173,6 +177,7 @@ impl Worker {
             clients: Arc::clone(&clients),
             pauses: Arc::clone(&pauses),
         });
+        let (proxy_metrics, proxying) = proxy::spawn(&config, &network, &dial, &contacted);
         let view = WorkerView {
             board: Arc::clone(&board),
             clients,
@@ -185,6 +190,7 @@ impl Worker {
             pauses,
             storage,
             disk: disk_problem,
+            proxy_metrics,
         };
         let session_context = SessionContext {
             streams: streams(&dial, &view, runtime),
@@ -206,7 +212,7 @@ impl Worker {
             leaving,
             session: session::thread::spawn(keep_open(session_context, link)),
             supervisor: tokio::spawn(supervisor.run(inbox)),
-            _describing: describing,
+            _background: [describing, proxying],
         })
     }
 

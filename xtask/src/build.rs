@@ -1,4 +1,4 @@
-//! `cargo xtask build`: builds the seven programs into one directory, where `shoald` finds its helpers.
+//! `cargo xtask build`: builds the eight programs into one directory, where `shoald` finds its helpers.
 //!
 //! Release builds compile `shoal-shim` and `shoal-spawn` separately, statically and for size, because every container has a shim.
 
@@ -33,24 +33,26 @@ pub(crate) struct BuildArgs {
 /// Static linking and fixed addresses keep the shim's private memory small.
 const STATIC_FLAGS: &str = "-C target-feature=+crt-static -C relocation-model=static";
 
-/// The packages of `shoal`, `shoald`, `shoal-net`, `shoal-docker` and `shoal-data`.
-pub(crate) const PRODUCT: [&str; 5] = [
+/// The packages of `shoal`, `shoald`, `shoal-net`, `shoal-docker`, `shoal-data` and `shoal-http`.
+pub(crate) const PRODUCT: [&str; 6] = [
     "shoal-cli",
     "shoal-node",
     "shoal-overlay-net",
     "shoal-docker",
     "shoal-data",
+    "shoal-http",
 ];
 
 /// The static programs, whose packages have the same names.
 const HELPERS: [&str; 2] = ["shoal-shim", "shoal-spawn"];
 
-pub(crate) const PROGRAMS: [&str; 7] = [
+pub(crate) const PROGRAMS: [&str; 8] = [
     "shoal",
     "shoald",
     "shoal-net",
     "shoal-docker",
     "shoal-data",
+    "shoal-http",
     "shoal-shim",
     "shoal-spawn",
 ];
@@ -96,9 +98,9 @@ pub(crate) fn run(args: &BuildArgs) -> Result<PathBuf> {
     Ok(dist)
 }
 
-/// Builds only an optimised `shoal-data`, and returns its directory.
-pub(crate) fn data_program() -> Result<PathBuf> {
-    run_command(cargo(["build", "--release", "--package", "shoal-data"]))?;
+/// Builds only one optimised program, and returns its directory.
+pub(crate) fn one_program(package: &str) -> Result<PathBuf> {
+    run_command(cargo(["build", "--release", "--package", package]))?;
     Ok(root().join("target/release"))
 }
 

@@ -46,16 +46,19 @@ const SEAWEEDFS: &str = "seaweedfs==4.09";
 
 #[derive(Args)]
 pub(crate) struct ClientsArgs {
-    /// Also install dockerode, Testcontainers, Ansible and the devcontainers CLI, for the slow host tests.
+    /// Also install dockerode, Testcontainers, Ansible, etcd and the devcontainers CLI, for the slow host tests.
     #[arg(long)]
     pub(crate) all: bool,
 }
 
 pub(crate) fn run(args: &ClientsArgs) -> Result<()> {
+    let dir = root().join("target/clients");
     if args.all {
         scenarios::install()?;
+        for name in ["etcd-client", "etcd-server"] {
+            install_once(&dir, name, "Debian's", |dir| debian(dir, name))?;
+        }
     }
-    let dir = root().join("target/clients");
     storage_tools()?;
     install_once(&dir, "docker-py", &format!("{PACKAGES:?} {TESTS}"), docker_py)?;
     install_once(&dir, "prometheus", "Debian's", |dir| debian(dir, "prometheus"))?;
@@ -101,6 +104,16 @@ pub(crate) fn storage_tools() -> Result<()> {
         })?;
     }
     install_once(&dir, "seaweedfs", "none", mark_unavailable)
+}
+
+/// Unpacks the proxies that routes are measured against, and returns their parent directory.
+pub(crate) fn proxies() -> Result<PathBuf> {
+    let dir = root().join("target/clients");
+    for (name, package) in [("traefik", TRAEFIK), ("caddy", "caddy>=2.10")] {
+        install_once(&dir, name, package, |dir| conda(dir, package))?;
+    }
+    install_once(&dir, "nginx", "Debian's", |dir| debian(dir, "nginx"))?;
+    Ok(dir)
 }
 
 fn mark_unavailable(dir: &Path) -> Result<()> {

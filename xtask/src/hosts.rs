@@ -37,7 +37,7 @@ const SLOW_PROGRAMS: [&str; 8] = [
 ];
 
 /// Individual tests, outside `SLOW_PROGRAMS`, that only `--all` runs. Each is passed to `--skip`.
-const SLOW_TESTS: &[&str] = &["overlay::firewalls::"];
+const SLOW_TESTS: &[&str] = &["browser_and_grpc::", "overlay::firewalls::"];
 
 #[derive(Args)]
 pub(crate) struct HostsArgs {
@@ -154,6 +154,7 @@ fn processes(resources: &mut BTreeSet<String>) -> Result<()> {
         "shoal-net-old",
         "shoal-docker",
         "shoal-data",
+        "shoal-http",
         "shoal",
         "hello",
         "busybox",

@@ -37,7 +37,7 @@ enum Task {
     Ci(ci::CiArgs),
     /// Check file sizes, headers, crate dependencies and paths in documents.
     Tidy,
-    /// Build the seven programs into target/dist/KIND.
+    /// Build the eight programs into target/dist/KIND.
     Build(build::BuildArgs),
     /// Build the example images as `docker save` archives in target/dist.
     Image,

@@ -1,7 +1,7 @@
 //! `cargo xtask vm`: runs the demo and a smoke test in an emulated machine, on Debian's kernel with only
 //! cgroup v2.
 //!
-//! The machine boots from one archive with the seven programs, parts of Debian and the scripts of `tests/vm`. Their
+//! The machine boots from one archive with the eight programs, parts of Debian and the scripts of `tests/vm`. Their
 //! console output decides the result. A machine of another architecture runs the programs that go into the packages.
 //! `SHOAL_VM_ONLY=shares` runs only the checks of NFS and CIFS volumes.
 

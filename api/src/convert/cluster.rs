@@ -34,6 +34,7 @@ wire_struct!(ClusterSpec <=> v1::ClusterSpec {
     external_cas with OrDefault,
     legacy_admins with Or(true),
     backup,
+    routing with OmitDefault,
 });
 
 wire_tuple!(v1::ExternalCas { list } <=> Vec<ExternalCa>);
@@ -57,6 +58,7 @@ wire_struct!(ClusterStatus <=> v1::ClusterStatus {
     backup with OmitDefault,
     backup_warnings,
     hold,
+    acme_account,
 } flatten join_tokens: JoinTokens {
     worker <=> worker_join_secret,
     manager <=> manager_join_secret,

@@ -87,6 +87,7 @@ wire_struct!(ContainerSpec <=> v1::ContainerSpec {
     unset_env,
     console_size,
     literal,
+    probe,
 });
 
 wire_struct!(CgroupSettings <=> v1::CgroupSettings {

@@ -25,7 +25,8 @@ same_variants!(
     User,
     BackupStore,
     ClusterVolume,
-    VolumeOperation
+    VolumeOperation,
+    HostCertificate
 );
 same_variants!(EventKind, v1::EventKind, Created, Updated, Removed);
 
@@ -54,6 +55,7 @@ impl Wire<v1::Object> for Object {
             Self::User(it) => WireObject::User(it.into_wire()),
             Self::BackupStore(it) => WireObject::BackupStore(it.into_wire()),
             Self::ClusterVolume(it) => WireObject::ClusterVolume(it.into_wire()),
+            Self::HostCertificate(it) => WireObject::HostCertificate(it.into_wire()),
             Self::VolumeOperation(it) => WireObject::VolumeOperation(it.into_wire()),
         };
         v1::Object { object: Some(object) }
@@ -74,6 +76,9 @@ impl Wire<v1::Object> for Object {
             Some(WireObject::User(it)) => decode(it, "user").map(Self::User),
             Some(WireObject::BackupStore(it)) => decode(it, "backup_store").map(Self::BackupStore),
             Some(WireObject::ClusterVolume(it)) => decode(it, "cluster_volume").map(Self::ClusterVolume),
+            Some(WireObject::HostCertificate(it)) => {
+                decode(it, "host_certificate").map(Self::HostCertificate)
+            }
             Some(WireObject::VolumeOperation(it)) => {
                 decode(it, "volume_operation").map(Self::VolumeOperation)
             }
@@ -102,6 +107,7 @@ impl Wire<v1::ObjectKey> for ObjectKey {
             Self::User(name) => Key::User(name.into_wire()),
             Self::BackupStore(name) => Key::BackupStore(name.into_wire()),
             Self::ClusterVolume(name) => Key::ClusterVolume(name.into_wire()),
+            Self::HostCertificate(name) => Key::HostCertificate(name.into_wire()),
             Self::VolumeOperation(id) => Key::VolumeOperation(id.into_wire()),
         };
         v1::ObjectKey { key: Some(key) }
@@ -122,6 +128,7 @@ impl Wire<v1::ObjectKey> for ObjectKey {
             Some(Key::User(name)) => decode(name, "user").map(Self::User),
             Some(Key::BackupStore(name)) => decode(name, "backup_store").map(Self::BackupStore),
             Some(Key::ClusterVolume(name)) => decode(name, "cluster_volume").map(Self::ClusterVolume),
+            Some(Key::HostCertificate(name)) => decode(name, "host_certificate").map(Self::HostCertificate),
             Some(Key::VolumeOperation(id)) => decode(id, "volume_operation").map(Self::VolumeOperation),
             None => Err(Malformed::new("key", "is of an unknown kind")),
         }

@@ -4,7 +4,7 @@
 
 use super::{
     Malformed, Wire,
-    codecs::{OrDefault, UnspecifiedIsDefault},
+    codecs::{OmitDefault, OrDefault, UnspecifiedIsDefault},
 };
 use crate::v1;
 use shoal_core::model::{
@@ -80,6 +80,7 @@ wire_struct!(ServiceSpec <=> v1::ServiceSpec {
     depends_on,
     own,
     docker_spec,
+    routing with OmitDefault,
 });
 
 wire_struct!(Dependency <=> v1::Dependency {
@@ -130,6 +131,8 @@ wire_struct!(UpdateStatus <=> v1::UpdateStatus {
     started_at,
     finished_at,
     monitor_until,
+    canary,
+    moved_routes,
 });
 
 wire_struct!(PublishedPort <=> v1::PublishedPort {

@@ -62,6 +62,8 @@ wire_struct!(TableService <=> v1::TableService {
     networks,
     ports,
     stack,
+    routes,
+    canary,
 });
 
 wire_struct!(TableServiceNetwork <=> v1::TableUse {

@@ -184,6 +184,7 @@ fn decodes_entries_without_network_fields() {
                 | v1::object::Object::Network(_)
                 | v1::object::Object::Payload(_)
                 | v1::object::Object::User(_)
+                | v1::object::Object::HostCertificate(_)
                 | v1::object::Object::BackupStore(_)
                 | v1::object::Object::ClusterVolume(_)
                 | v1::object::Object::VolumeOperation(_)

@@ -4,7 +4,7 @@ use super::Malformed;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use shoal_core::model::{
     Bytes, ClusterId, CpuNanos, MacAddress, NetworkId, NodeId, OperationId, PayloadContent, PayloadId,
-    PublicKey, ServiceId, StackId, TaskId, Timestamp, Version, WallTime,
+    PublicKey, RouteTls, ServiceId, StackId, TaskId, Timestamp, Version, WallTime,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -142,7 +142,7 @@ text!(
     StackId,
     TaskId
 );
-text!(IpAddr, IpNet, Ipv4Net, Ipv6Net, MacAddress);
+text!(IpAddr, IpNet, Ipv4Net, Ipv6Net, MacAddress, RouteTls);
 
 /// A port number. Protobuf has no 16-bit type.
 impl Wire<u32> for u16 {

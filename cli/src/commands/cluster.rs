@@ -16,6 +16,7 @@ mod rejoin;
 mod restore;
 mod resume;
 mod rotate_keys;
+mod routing;
 mod settings;
 mod unlock;
 mod unlock_key;

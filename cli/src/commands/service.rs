@@ -8,6 +8,7 @@ mod inspect;
 mod logs;
 mod ls;
 mod pause;
+mod promote;
 mod ps;
 mod rm;
 mod rollback;
@@ -52,6 +53,8 @@ pub(crate) enum ServiceCommand {
     Pause(pause::PauseArgs),
     /// Resume the paused rolling update of a service
     Resume(pause::ResumeArgs),
+    /// Continue the update of a service beyond its canaries
+    Promote(promote::PromoteArgs),
     /// Scale one or more replicated services
     #[command(after_help = examples::SERVICE_SCALE)]
     Scale(scale::ScaleArgs),
@@ -79,6 +82,7 @@ pub(crate) async fn run(client: &Client, command: ServiceCommand) -> Result<()> 
         ServiceCommand::Logs(args) => logs::run(client, args).await,
         ServiceCommand::Pause(args) => pause::pause(client, args).await,
         ServiceCommand::Resume(args) => pause::resume(client, args).await,
+        ServiceCommand::Promote(args) => promote::run(client, args).await,
         ServiceCommand::Rm(args) => rm::run(client, args).await,
         ServiceCommand::Why(args) => why::run(client, args).await,
     }

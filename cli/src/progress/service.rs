@@ -2,7 +2,7 @@
 //!
 //! A service has converged when the newest task of every slot runs the current revision, no older task runs,
 //! no update is in progress, and every task has outlived the monitor period. A job has converged when it has
-//! completed.
+//! completed, and an update with canaries when they wait for their promotion.
 
 use super::task::{is_done, is_on_down_node};
 use shoal_core::{
@@ -131,6 +131,13 @@ impl ServiceProgress {
         };
         if self.removed {
             return true;
+        }
+        if let Some((_, canary)) = service.unpromoted_canary() {
+            let is_paused = service
+                .update
+                .as_ref()
+                .is_some_and(|update| update.state == UpdateState::Paused);
+            return canary.healthy_since.is_some() && !is_paused;
         }
         let updating = service.update.as_ref().is_some_and(|update| {
             let in_progress = matches!(update.state, UpdateState::Updating | UpdateState::RollingBack);

@@ -4,6 +4,7 @@ use super::{
     service::ServiceProgress,
     task::{explain_wait, is_done, is_on_down_node},
 };
+use crate::units::human_duration;
 use shoal_core::model::{DesiredState, Mode, Service, Slot, Task, TaskState, UpdateState, Wait, WaitOwner};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -84,7 +85,9 @@ impl ServiceProgress {
     pub(super) fn status(&self, now: Duration) -> Option<Status> {
         let service = self.service.as_ref()?;
         let mut done: Vec<_> = self.newest_tasks().into_values().collect();
-        done.retain(|task| is_done(task, service));
+        done.retain(|task| {
+            is_done(task, service) && task.slot.is_canary() == service.unpromoted_canary().is_some()
+        });
         let phase = if self.is_stable(now) {
             Phase::Converged
         } else if self.is_complete() {
@@ -111,6 +114,17 @@ impl ServiceProgress {
     }
 
     fn replica_count(&self, service: &Service, done: &[&Task]) -> String {
+        if let Some((canary, _)) = service.unpromoted_canary() {
+            let promotion = match canary.promote_after {
+                Some(delay) => format!("promotion after {}", human_duration(delay).to_lowercase()),
+                None => format!("continue with `shoal service promote {}`", service.spec.name),
+            };
+            return format!(
+                "{} of {} canaries running; {promotion}",
+                done.len(),
+                canary.replicas
+            );
+        }
         let desired = match service.spec.mode {
             Mode::Replicated { replicas } => replicas.to_string(),
             Mode::ReplicatedJob { completions, .. } => completions.to_string(),

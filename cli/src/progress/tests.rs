@@ -215,6 +215,8 @@ fn blocked_update_fails() {
         started_at: WallTime(0),
         finished_at: None,
         monitor_until: None,
+        canary: None,
+        moved_routes: Vec::new(),
     };
     update.set_blocked(Some("node n3 is paused"));
     world.service.update = Some(update);
@@ -330,6 +332,8 @@ fn update_counts_only_new_tasks_and_waits_for_completion() {
         started_at: WallTime(0),
         finished_at: None,
         monitor_until: None,
+        canary: None,
+        moved_routes: Vec::new(),
     };
     world.service.update = Some(update.clone());
     world.send_service();
@@ -504,6 +508,8 @@ fn automatic_rollback_fails_and_manual_rollback_converges() {
             started_at: WallTime(0),
             finished_at: None,
             monitor_until: None,
+            canary: None,
+            moved_routes: Vec::new(),
         };
         world.service.update = Some(update.clone());
         let message = previous.is_none().then(|| "web: web.1 failed".to_owned());

@@ -9,6 +9,7 @@ use super::{
     networks::{self, NetworkArg, parse_network},
     payloads::{CreatePayloads, UpdatePayloads},
     ports::{PortPattern, Ports, flatten, parse_port_pattern, parse_ports},
+    routing::UpdateRoutes,
     values::{Pair, parse_extra_host, parse_pair, parse_preference, parse_ulimit},
 };
 use crate::input::read_commented;
@@ -18,8 +19,8 @@ use crate::{
 };
 use anyhow::{Context, Result};
 use clap::Args;
-use shoal_core::model::{DnsSpec, Labels, Mount, Preference, ServiceSpec, Ulimit};
-use shoal_core::syntax::CommentStyle;
+use shoal_core::model::{DnsSpec, HttpRoute, Labels, Mount, Preference, ServiceSpec, Ulimit};
+use shoal_core::syntax::{CommentStyle, route::parse_route};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
@@ -46,6 +47,9 @@ pub(crate) struct CreateLists {
     payloads: CreatePayloads,
     #[command(flatten)]
     isolation: CreateIsolation,
+    /// Serve a host over HTTPS on every node: HOST[/PATH]:PORT[,OPTION=VALUE…]
+    #[arg(long, value_parser = parse_route)]
+    route: Vec<HttpRoute>,
     /// Port to publish: [ADDRESS:][PUBLISHED:]TARGET[/udp], or published=…,target=…,protocol=…,mode=ingress|host
     #[arg(short, long, value_name = "PORT", value_parser = parse_ports)]
     publish: Vec<Ports>,
@@ -107,6 +111,7 @@ impl CreateLists {
         spec: &mut ServiceSpec,
         local_env: &dyn Fn(&str) -> Option<String>,
     ) -> std::result::Result<(), String> {
+        spec.routing.routes = self.route;
         let container = &mut spec.task.container;
         for Pair { key, value } in self.env {
             match value.or_else(|| local_env(&key)) {
@@ -167,6 +172,8 @@ pub(crate) struct UpdateLists {
     payloads: UpdatePayloads,
     #[command(flatten)]
     isolation: UpdateIsolation,
+    #[command(flatten)]
+    routes: UpdateRoutes,
     /// Add a published port
     #[arg(long, value_name = "PORT", value_parser = parse_ports)]
     publish_add: Vec<Ports>,
@@ -250,6 +257,7 @@ impl UpdateLists {
         spec: &mut ServiceSpec,
         local_env: &dyn Fn(&str) -> Option<String>,
     ) -> std::result::Result<(), String> {
+        self.routes.apply(spec)?;
         let container = &mut spec.task.container;
         remove_keys(&mut container.env, &self.env_rm);
         for Pair { key, value } in self.env_add {

@@ -7,6 +7,7 @@ use super::{
     devices::parse_generic_resource,
     isolation::IsolationFlags,
     log_flags::LogFlags,
+    routing::{CanaryFlags, ProbeFlags},
     update_flags::UpdateFlags,
     values::{one_of, unsupported},
 };
@@ -74,7 +75,11 @@ pub(crate) struct TaskFlags {
     #[command(flatten)]
     update: UpdateFlags,
     #[command(flatten)]
+    canary: CanaryFlags,
+    #[command(flatten)]
     health: HealthFlags,
+    #[command(flatten)]
+    probe: ProbeFlags,
     #[command(flatten)]
     pub(crate) log: LogFlags,
     #[command(flatten)]
@@ -199,6 +204,8 @@ impl TaskFlags {
         self.restart.apply(spec);
         self.update.apply(spec);
         self.health.apply(spec);
+        self.probe.apply(spec);
+        self.canary.apply(spec)?;
         Ok(())
     }
 }

@@ -160,8 +160,20 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
     add("Endpoint mode", spec.endpoint_mode.name().to_owned());
     add("Addresses", addresses(&service.endpoint.vips).join(", "));
     add("Ports", format_ports(ports(service)));
+    add("Routes", format_routes(service));
     add("Created", ago(service.meta.created_at, now));
     crate::output::fields(lines)
+}
+
+fn format_routes(service: &Service) -> String {
+    let routes: Vec<_> = service
+        .spec
+        .routing
+        .routes
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    routes.join(", ")
 }
 
 /// Formats generic reservations as `2 gpu, 1 ssd`.

@@ -8,7 +8,43 @@ pub(crate) const EXTENSION: &str = "x-shoal";
 /// At the top level, and of a volume.
 pub(crate) const DATA_EXTENSION: Keys = &[("backup", Supported)];
 
-pub(crate) const SERVICE_EXTENSION: Keys = &[("post_backup", Supported), ("pre_backup", Supported)];
+pub(crate) const SERVICE_EXTENSION: Keys = &[
+    ("canary", Supported),
+    ("health", Supported),
+    ("post_backup", Supported),
+    ("pre_backup", Supported),
+    ("routes", Supported),
+];
+
+pub(crate) const ROUTE: Keys = &[
+    ("auth_headers", Supported),
+    ("basic_auth", Supported),
+    ("basic_auth_users", Supported),
+    ("forward_auth", Supported),
+    ("host", Supported),
+    ("path", Supported),
+    ("port", Supported),
+    ("protocol", Supported),
+    ("redirect", Supported),
+    ("sticky", Supported),
+    ("strip_path", Supported),
+    ("timeout", Supported),
+    ("tls", Supported),
+];
+
+pub(crate) const CANARY: Keys = &[
+    ("max_errors", Supported),
+    ("promote", Supported),
+    ("replicas", Supported),
+    ("weight", Supported),
+];
+
+pub(crate) const PROBE: Keys = &[
+    ("host", Supported),
+    ("http", Supported),
+    ("path", Supported),
+    ("tcp", Supported),
+];
 
 pub(crate) const BACKUP: Keys = &[
     ("chunks", Supported),

@@ -10,7 +10,7 @@ use crate::{
     keys,
     reader::{Field, Reader},
 };
-use shoal_core::model::{BackupHooks, ContainerSpec, Hook};
+use shoal_core::model::{ContainerSpec, Hook};
 
 /// Reads `key` if this module handles it, and returns whether it does.
 pub(super) fn read_key(
@@ -24,26 +24,16 @@ pub(super) fn read_key(
         "pre_stop" => &mut container.pre_stop,
         _ => return false,
     };
-    for item in reader.list(field) {
-        hooks.extend(hook(reader, &item, scope));
-    }
+    hooks.extend(list(reader, field, scope));
     true
 }
 
-/// Reads a service's `x-shoal`.
-pub(super) fn backup_hooks(reader: &mut Reader<'_>, extension: &Field<'_>, scope: &Scope<'_>) -> BackupHooks {
-    let mut hooks = BackupHooks::default();
-    for (key, field) in reader.entries(extension, keys::SERVICE_EXTENSION) {
-        let list = if key == "pre_backup" {
-            &mut hooks.pre
-        } else {
-            &mut hooks.post
-        };
-        for item in reader.list(&field) {
-            list.extend(hook(reader, &item, scope));
-        }
-    }
-    hooks
+pub(super) fn list(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Vec<Hook> {
+    reader
+        .list(field)
+        .iter()
+        .filter_map(|item| hook(reader, item, scope))
+        .collect()
 }
 
 fn hook(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Option<Hook> {

@@ -67,6 +67,7 @@ impl Batch {
                 | Object::Payload(_)
                 | Object::PayloadVersion(_)
                 | Object::User(_)
+                | Object::HostCertificate(_)
                 | Object::BackupStore(_)
                 | Object::ClusterVolume(_)
                 | Object::VolumeOperation(_) => {}

@@ -2,7 +2,7 @@
 //! the node's network tables.
 //!
 //! A node receives the networks of its tasks with all their services and endpoints, and all services with
-//! ingress ports. Members of `ingress` cannot reach each other, so a task in that network adds nothing to the
+//! ingress ports or routes. Members of `ingress` cannot reach each other, so a task in that network adds nothing to the
 //! scope.
 
 use super::{
@@ -15,10 +15,12 @@ use super::{
 };
 use crate::{
     allocator::gateways,
+    canary,
     model::{
         Attachment, DesiredState, INGRESS, Network, NetworkId, Node, NodeId, NodeState, PortMode,
         PublishedPort, Service, ServiceId, Task, TaskId, TaskState,
     },
+    routes,
     store::{AddressHolder, StoreView},
 };
 use ipnet::IpNet;
@@ -121,6 +123,8 @@ pub(super) fn table_service(service: &Service) -> TableService {
         networks,
         ports: service.endpoint.ports.clone(),
         stack: service.stack.clone(),
+        routes: routes::of_service(service).to_vec(),
+        canary: canary::table_entry(service),
     }
 }
 
@@ -228,10 +232,10 @@ fn revision_ports(view: &StoreView, task: &Task, service: Option<&Service>) -> O
     (revision.ports != service.endpoint.ports).then(|| revision.ports.clone())
 }
 
-/// Returns whether the service has an ingress port, which every node serves.
+/// Returns whether the service has an ingress port or a route, which every node serves.
 pub(super) fn is_published(service: &Service) -> bool {
     let mut ports = service.endpoint.ports.iter();
-    ports.any(|port| port.mode == PortMode::Ingress)
+    ports.any(|port| port.mode == PortMode::Ingress) || !service.spec.routing.routes.is_empty()
 }
 
 /// Reference counts of the networks and services that a node's tasks use.
@@ -363,5 +367,7 @@ pub(super) fn tasks_in<'a>(view: &'a StoreView, network: &NetworkId) -> impl Ite
 
 fn published(view: &StoreView) -> impl Iterator<Item = &ServiceId> {
     let services = view.publishing_services().into_iter();
-    services.filter(|id| view.service(id).is_some_and(|service| is_published(service)))
+    services
+        .filter(|id| view.service(id).is_some_and(|service| is_published(service)))
+        .chain(view.routed_services().map(|service| &service.id))
 }

@@ -5,8 +5,8 @@
 //! that they no longer list.
 
 use crate::model::{
-    Addresses, Attachment, NetworkDriver, NetworkId, NodeId, PublicKey, PublishedPort, ServiceId, Slot,
-    StackId, TaskId,
+    Addresses, Attachment, HttpRoute, NetworkDriver, NetworkId, NodeId, PublicKey, PublishedPort, ServiceId,
+    Slot, StackId, TaskId, Timestamp,
 };
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
@@ -136,6 +136,19 @@ pub struct TableService {
     /// The service's stack.
     #[serde(default)]
     pub stack: Option<StackId>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<HttpRoute>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub canary: Option<TableCanary>,
+}
+
+/// How proxies treat a service's canary slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableCanary {
+    /// Their percentage of the requests. If unset, they are balanced like other tasks.
+    pub weight: Option<u32>,
+    /// Identifies the update. The count of their errors starts over when this changes.
+    pub since: Timestamp,
 }
 
 /// A service's VIP and aliases in one network.

@@ -6,8 +6,9 @@
 use super::{ClusterEvent, EventAction, EventSubject, ObjectRef, RemovedOwners, volumes};
 use crate::{
     model::{
-        Cluster, HEALTHY, HealthTest, Labels, Mode, Network, Node, NodeId, OUT_OF_MEMORY, Payload,
-        PayloadKind, Service, ServiceId, Slot, Stack, StackId, Task, TaskState, TaskStatus, UNHEALTHY,
+        Cluster, HEALTHY, HealthTest, HostCertificate, Labels, Mode, Network, Node, NodeId, OUT_OF_MEMORY,
+        Payload, PayloadKind, Service, ServiceId, Slot, Stack, StackId, Task, TaskState, TaskStatus,
+        UNHEALTHY,
     },
     store::{Event, EventKind, Object, StoreView},
 };
@@ -104,6 +105,9 @@ impl EventBuilder<'_> {
                 let update = cluster_updated(old, new).map(|attributes| (EventAction::Update, attributes));
                 let backups = volumes::backup_actions(&old.status.backup, &new.status.backup);
                 update.into_iter().chain(backups).collect()
+            }
+            (Object::HostCertificate(new), old) if change.kind != EventKind::Removed => {
+                certificate_actions(old.as_ref(), new)
             }
             (Object::ClusterVolume(new), Some(Object::ClusterVolume(old))) => {
                 volumes::volume_actions(Some(old), new)
@@ -255,6 +259,7 @@ impl EventBuilder<'_> {
             }
             Object::User(user) => named(EventSubject::User, &user.name),
             Object::BackupStore(store) => named(EventSubject::BackupStore, &store.name),
+            Object::HostCertificate(it) => named(EventSubject::Certificate, &it.host),
             Object::ClusterVolume(volume) => named(EventSubject::Volume, &volume.name),
             Object::VolumeOperation(operation) => {
                 named(EventSubject::Volume, &operation.volumes.first()?.name)
@@ -424,6 +429,10 @@ fn service_updated(old: &Service, new: &Service) -> Option<Attributes> {
     changes.add(keys, state(old), state(new), |state| {
         state.map_or("", |state| state.name()).to_owned()
     });
+    let canary = |service: &Service| service.unpromoted_canary().is_some();
+    changes.add(["canary.old", "canary.new"], canary(old), canary(new), |it| {
+        it.to_string()
+    });
     changes.finish(old.spec != new.spec || old.revision != new.revision)
 }
 
@@ -461,6 +470,20 @@ fn cluster_updated(old: &Cluster, new: &Cluster) -> Option<Attributes> {
     let [was, is] = [old, new].map(|cluster| cluster.status.hold.is_some());
     changes.add(["hold.old", "hold.new"], was, is, |hold| hold.to_string());
     changes.finish(tokens || old.spec != new.spec)
+}
+
+fn certificate_actions(old: Option<&Object>, new: &HostCertificate) -> Vec<(EventAction, Attributes)> {
+    let (issued, failures) = match old {
+        Some(Object::HostCertificate(old)) => (old.issued.as_ref(), old.failures),
+        _ => (None, 0),
+    };
+    if new.issued.as_ref() != issued {
+        vec![(EventAction::Issue, Attributes::new())]
+    } else if new.failures > failures {
+        vec![(EventAction::OrderFailed, [("error", new.error.clone())].into())]
+    } else {
+        Vec::new()
+    }
 }
 
 fn stack_updated(old: &Stack, new: &Stack) -> Option<Attributes> {

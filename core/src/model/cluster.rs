@@ -2,7 +2,10 @@
 //!
 //! There is exactly one. The I/O layer encrypts the root's private key; this crate treats it as opaque bytes.
 
-use super::{AddressPools, BackupPolicy, BackupStatus, ClusterId, Labels, Meta, NodeId, WallTime};
+use super::{
+    AcmeAccount, AddressPools, BackupPolicy, BackupStatus, ClusterId, Labels, Meta, NodeId, RoutingSettings,
+    WallTime,
+};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -51,6 +54,8 @@ pub struct ClusterSpec {
     /// The store, schedule and retention of the cluster's own backups.
     #[serde(default)]
     pub backup: Option<BackupPolicy>,
+    #[serde(default)]
+    pub routing: RoutingSettings,
 }
 
 impl ClusterSpec {
@@ -93,6 +98,7 @@ impl Default for ClusterSpec {
             external_cas: Vec::new(),
             legacy_admins: true,
             backup: None,
+            routing: RoutingSettings::default(),
         }
     }
 }
@@ -121,6 +127,8 @@ pub struct ClusterStatus {
     /// Set from `cluster restore` until `cluster resume`.
     #[serde(default)]
     pub hold: Option<Hold>,
+    #[serde(default)]
+    pub acme_account: Option<AcmeAccount>,
 }
 
 /// The state of a restored cluster in which no task starts or ends and nothing is backed up.

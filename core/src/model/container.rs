@@ -4,8 +4,8 @@
 //! default. Only the image digest is resolved here.
 
 use super::{
-    Bytes, CdiDevices, CgroupSettings, ConsoleSize, CpuNanos, Labels, MacAddress, PROJECT_SEED_LABEL,
-    PayloadUse, Sandbox, project_digest,
+    Bytes, CdiDevices, CgroupSettings, ConsoleSize, CpuNanos, Labels, MacAddress, NetworkProbe,
+    PROJECT_SEED_LABEL, PayloadUse, Sandbox, project_digest,
 };
 use crate::seccomp::Seccomp;
 use serde::{Deserialize, Serialize};
@@ -125,6 +125,9 @@ pub struct ContainerSpec {
     pub console_size: Option<ConsoleSize>,
     /// Disables template expansion, so that `{{` in the environment and in mounts is ordinary text.
     pub literal: bool,
+    /// Replaces the test of the health check.
+    #[serde(default)]
+    pub probe: Option<NetworkProbe>,
 }
 
 impl ContainerSpec {

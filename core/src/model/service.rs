@@ -4,8 +4,9 @@
 //! one, and the updater then replaces the tasks of older revisions. Defaults match Swarm's.
 
 use super::{
-    ContainerSpec, EndpointMode, Labels, Meta, NetworkUse, NodeId, PayloadKey, Platform, ResolvedNetworkUse,
-    Resources, ServiceEndpoint, ServiceId, StackId, StandaloneSpec, Timestamp, WallTime,
+    CanaryStatus, ContainerSpec, EndpointMode, HttpRoute, Labels, Meta, NetworkUse, NodeId, PayloadKey,
+    Platform, ResolvedNetworkUse, Resources, RoutingSpec, ServiceEndpoint, ServiceId, StackId,
+    StandaloneSpec, Timestamp, WallTime,
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -77,7 +78,7 @@ impl PreviousSpec {
         }
     }
 
-    /// Returns the whole spec. `task` is the task spec of the revision, and `current` supplies the name and the
+    /// Returns the whole spec. `task` is the task spec of the revision, and `current` supplies the name, the routing and the
     /// dependencies.
     pub fn to_spec(&self, task: &TaskSpec, current: &ServiceSpec) -> ServiceSpec {
         ServiceSpec {
@@ -92,6 +93,7 @@ impl PreviousSpec {
             depends_on: current.depends_on.clone(),
             own: None,
             docker_spec: self.docker_spec.clone(),
+            routing: current.routing.clone(),
         }
     }
 }
@@ -132,6 +134,8 @@ pub struct ServiceSpec {
     /// such as the order of variables, and the other fields take precedence.
     #[serde(default)]
     pub docker_spec: String,
+    #[serde(default)]
+    pub routing: RoutingSpec,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -337,6 +341,12 @@ pub struct UpdateStatus {
     pub finished_at: Option<WallTime>,
     /// When monitoring of the last replaced task ends.
     pub monitor_until: Option<Timestamp>,
+    /// Set while the update has canaries.
+    #[serde(default)]
+    pub canary: Option<CanaryStatus>,
+    /// The routes that had another port or protocol in the previous revision, as they were then.
+    #[serde(default)]
+    pub moved_routes: Vec<HttpRoute>,
 }
 
 /// Separates the message of an update from the reason why it cannot finish.

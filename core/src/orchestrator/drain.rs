@@ -10,6 +10,7 @@ use super::{
     tasks::{create, is_unplaceable, slot_tasks},
 };
 use crate::{
+    canary,
     draft::Draft,
     model::{Mode, REMOVE_AT_END, Service, Slot, Task, TaskState, Timestamp, UpdateOrder},
     restart,
@@ -90,7 +91,7 @@ fn start_move(draft: &mut Draft<'_>, service: &Service, slot: &Slot) {
     // start-first would retry forever.
     let was_tried = tasks.iter().any(|task| {
         task.sequence > current.sequence
-            && task.revision == service.revision
+            && task.revision == canary::stable_revision(service, slot).unwrap_or(service.revision)
             && restart::ended_by_itself(task)
     });
     if updater::order(service, &service.spec.update) == UpdateOrder::StartFirst && !was_tried {

@@ -9,6 +9,7 @@ use super::{
     tasks::{InheritedState, create, for_each_replica, is_live, slot_tasks, stop},
 };
 use crate::{
+    canary,
     draft::Draft,
     model::{DesiredState, NodeId, Service, Slot, Task, TaskState},
     store::StoreView,
@@ -20,15 +21,19 @@ use std::{
 
 /// The numbers of a service's slots that are not vacant.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct ReplicaSlots(BTreeSet<u32>);
+pub(crate) struct ReplicaSlots {
+    replicas: BTreeSet<u32>,
+    canaries: BTreeSet<u32>,
+}
 
 impl ReplicaSlots {
     pub(super) fn record(&mut self, view: &StoreView, number: u32, tasks: &[Arc<Task>]) {
-        set_member(
-            &mut self.0,
-            number,
-            state_of(view, tasks.iter()) != SlotState::Vacant,
-        );
+        let set = if Slot::Replica(number).is_canary() {
+            &mut self.canaries
+        } else {
+            &mut self.replicas
+        };
+        set_member(set, number, state_of(view, tasks.iter()) != SlotState::Vacant);
     }
 }
 
@@ -40,10 +45,14 @@ impl ReplicaSlots {
 pub(crate) fn reconcile(
     draft: &mut Draft<'_>,
     (service, replicas): (&Service, u32),
-    ReplicaSlots(slots): &ReplicaSlots,
+    ReplicaSlots {
+        replicas: slots,
+        canaries,
+    }: &ReplicaSlots,
     surplus: &mut Vec<u32>,
     budget: usize,
 ) -> bool {
+    canary::reconcile_slots(draft, service, canaries);
     let desired = usize::try_from(replicas).unwrap_or(usize::MAX);
     let difference = desired.abs_diff(slots.len());
     if slots.len() <= desired {
@@ -86,7 +95,8 @@ fn occupied<'a>(view: &'a StoreView, service: &Service) -> Vec<OccupiedSlot<'a>>
     for_each_replica(view, service, |number, tasks| {
         let state = state_of(view, tasks.iter().copied());
         let live = tasks.iter().rev().find(|task| is_live(task));
-        slots.extend((state != SlotState::Vacant).then(|| OccupiedSlot {
+        let is_replica = state != SlotState::Vacant && !Slot::Replica(number).is_canary();
+        slots.extend(is_replica.then(|| OccupiedSlot {
             number,
             live: state == SlotState::Live,
             running: live.is_some_and(|task| task.status.state == TaskState::Running),

@@ -20,6 +20,7 @@ use super::{
 };
 use crate::{
     allocator::AddressesExhausted,
+    canary,
     dependencies::recovery,
     draft::Draft,
     model::{
@@ -275,11 +276,13 @@ pub(super) fn inherited_on_move(view: &StoreView, service: &Service, task: &Task
 }
 
 /// Returns the revision for the task's replacement if that should keep the task's revision: the service's
-/// current revision still waits for its dependencies, while the task's has already run in this slot.
+/// current revision still waits for its dependencies, while the task's has already run in this slot. Before
+/// canaries are promoted, it is the previous revision.
 fn running_revision(view: &StoreView, service: &Service, task: &Task) -> Option<u64> {
     let slot = slot_tasks(view, service, &task.slot);
     let runs = service.awaits_dependencies && !awaits_dependencies(service, &slot, task.revision);
     runs.then_some(task.revision)
+        .or(canary::stable_revision(service, &task.slot))
 }
 
 /// Returns whether the slot should still have a task. A global slot ends when its node becomes ineligible, a

@@ -6,6 +6,7 @@
 use super::{sharing, slot};
 use crate::{
     allocator::{AddressesExhausted, lagging_node_message, reserved},
+    canary,
     dependencies::recovery,
     draft::Draft,
     model::{
@@ -98,7 +99,8 @@ pub(crate) fn awaits_dependencies(service: &Service, slot: &[Arc<Task>], revisio
 /// Creates the slot's next task, with the service's current revision unless it inherits another.
 pub(crate) fn create(draft: &mut Draft<'_>, service: &Service, slot: &Slot, inherited: InheritedState) {
     let before = slot_tasks(draft.view(), service, slot);
-    let revision = inherited.revision.unwrap_or(service.revision);
+    let revision = inherited.revision.or(canary::stable_revision(service, slot));
+    let revision = revision.unwrap_or(service.revision);
     let stops_first = |old: &Arc<Task>| is_live(old) && !slot::starts_first(service, old, revision);
     let held = before.iter().any(stops_first)
         || before.iter().any(|task| is_stopping(draft.view(), task))

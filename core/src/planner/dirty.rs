@@ -279,6 +279,7 @@ impl DirtySet {
             | Object::Payload(_)
             | Object::PayloadVersion(_)
             | Object::User(_)
+            | Object::HostCertificate(_)
             | Object::BackupStore(_) => {}
         }
     }

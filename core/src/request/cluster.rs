@@ -2,7 +2,7 @@
 //! created by the I/O layer and only stored here.
 
 use super::{
-    RequestContext, Response, check_version, cluster_backup, network,
+    RequestContext, Response, check_version, cluster_backup, network, routing,
     transaction::{PlanResult, Transaction},
 };
 use crate::{
@@ -113,6 +113,10 @@ pub(super) fn update(tx: &mut Transaction<'_>, version: Version, spec: &ClusterS
     if spec.data_path_port != cluster.spec.data_path_port {
         let message = "the data path port cannot be changed after the cluster is created";
         return Err(Rejection::new(RejectionCode::Unsupported, message).with_field("data_path_port"));
+    }
+    if spec.routing != cluster.spec.routing {
+        // The change may have removed the cause of failed orders.
+        routing::retry(tx, None)?;
     }
     if *spec != cluster.spec {
         let mut updated = Cluster {

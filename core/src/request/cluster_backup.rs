@@ -1,7 +1,7 @@
 //! Records the results of the cluster's own backups, and guards and ends the hold after a restore.
 
 use super::{
-    OperationRequest, Request, Response, VolumeChange,
+    OperationRequest, Request, Response, RoutingChange, VolumeChange,
     transaction::{PlanResult, Transaction},
 };
 use crate::{
@@ -91,6 +91,7 @@ pub(super) fn check_hold(view: &StoreView, request: &Request) -> PlanResult<()> 
         | Request::ChangeContainer { .. }
         | Request::DeployStack { .. }
         | Request::RollbackStack { .. }
+        | Request::ChangeRouting(RoutingChange::Promote { .. })
         | Request::ConvertCluster { .. }
         | Request::ChangeVolumes(VolumeChange::Start {
             request:

@@ -9,8 +9,8 @@ use crate::{
     container_fields,
     model::{
         Addresses, ClusterSpec, ContainerIdFormat, Dependency, NetworkSpec, NetworkUse, NodeId, Protocol,
-        PublishedPort, Service, ServiceSpec, StackBackups, StackNetwork, StackSpec, StopOptions, TaskSpec,
-        UpdateConfig, UpdateState,
+        PublishedPort, RoutingSpec, Service, ServiceSpec, StackBackups, StackNetwork, StackSpec, StopOptions,
+        TaskSpec, UpdateConfig, UpdateState,
     },
     rejection::{Rejection, RejectionCode},
     store::{Change, ENTRY_VERSION, OLDEST_VERSION, Object, StoreView},
@@ -79,6 +79,7 @@ fn required_format(object: &Object) -> u32 {
         Object::Payload(_) | Object::PayloadVersion(_) => 4,
         Object::User(_) => 12,
         Object::BackupStore(_) | Object::ClusterVolume(_) | Object::VolumeOperation(_) => 14,
+        Object::HostCertificate(_) => 15,
     }
 }
 
@@ -107,6 +108,7 @@ fn cluster_format(spec: &ClusterSpec) -> u32 {
         external_cas,
         legacy_admins,
         backup,
+        routing,
     } = spec;
     let default = ClusterSpec::default();
     newest([
@@ -118,6 +120,7 @@ fn cluster_format(spec: &ClusterSpec) -> u32 {
         since(11, !external_cas.is_empty()),
         since(12, !legacy_admins),
         since(14, backup.is_some()),
+        since(15, *routing != default.routing),
     ])
 }
 
@@ -156,6 +159,7 @@ fn service_format(spec: &ServiceSpec) -> u32 {
         own,
         // Dropped, not rejected, in an older format.
         docker_spec: _,
+        routing,
     } = spec;
     // Before format 4, `monitor` was the only update option.
     let only_monitor = UpdateConfig {
@@ -170,6 +174,7 @@ fn service_format(spec: &ServiceSpec) -> u32 {
         since(4, *rollback != UpdateConfig::default()),
         since(5, mode.is_job()),
         since(8, own.is_some()),
+        since(15, *routing != RoutingSpec::default()),
         since(NODE_SCOPE, own.as_ref().is_some_and(|own| own.node_scoped)),
     ])
 }

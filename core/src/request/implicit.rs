@@ -99,6 +99,9 @@ fn remove_unused(tx: &mut Transaction<'_>) {
     for user in view.users().take(STEP_OBJECTS) {
         tx.delete(ObjectKey::User(user.name.clone()));
     }
+    for it in view.certificates().take(STEP_OBJECTS) {
+        tx.delete(ObjectKey::HostCertificate(it.host.clone()));
+    }
     for it in view.backup_stores().take(STEP_OBJECTS) {
         tx.delete(ObjectKey::BackupStore(it.name.clone()));
     }

@@ -15,7 +15,7 @@ use crate::{
     },
     registry::login_registry,
     rejection::{Rejection, RejectionCode},
-    resolve,
+    resolve, routes,
     store::{ObjectKey, StoreView},
     templates, validate,
 };
@@ -79,7 +79,16 @@ pub(super) fn update(
 
 pub(super) fn remove(tx: &mut Transaction<'_>, kind: PayloadKind, reference: &str) -> PlanResult<Response> {
     let payload = resolve::payload(tx.base(), kind, reference)?;
-    let users = users(tx.base(), payload);
+    let mut users = users(tx.base(), payload);
+    let in_routes = |service: &&Arc<Service>| {
+        let mut secrets = routes::of_service(service)
+            .iter()
+            .flat_map(|route| route.secrets());
+        kind == PayloadKind::Secret && secrets.any(|name| *name == payload.spec.name)
+    };
+    if users.is_empty() {
+        users.extend(tx.base().routed_services().filter(in_routes).cloned());
+    }
     if !users.is_empty() {
         let names: Vec<String> = users
             .iter()
@@ -179,7 +188,10 @@ pub(super) fn users(view: &StoreView, payload: &Payload) -> Vec<Arc<Service>> {
 pub(super) fn in_use(view: &StoreView) -> BTreeSet<PayloadId> {
     let staying = view.services().filter(|service| service.removal.is_none());
     let keys = staying.flat_map(|service| &service.payloads);
-    keys.map(|key| key.payload.clone()).collect()
+    let names = routes::all(view).flat_map(|(_, route)| route.secrets());
+    let of_routes =
+        names.filter_map(|name| Some(view.payload_by_name(PayloadKind::Secret, name)?.id.clone()));
+    keys.map(|key| key.payload.clone()).chain(of_routes).collect()
 }
 
 /// Updates a service to this version of one payload. Its other payloads keep their versions.

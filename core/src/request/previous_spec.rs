@@ -78,10 +78,13 @@ fn roll_back_to(
     // The endpoint is rebuilt with the restored endpoint mode and the revision's allocated ports.
     let mut base = current.clone();
     base.spec.endpoint_mode = spec.endpoint_mode;
-    let mut next = rollback::restore(&mut AllocationContext::from_transaction(tx), &base, revision)?;
-    next.spec = spec;
+    let status = service::rolling_back_status(revision, tx);
+    let mut next = rollback::restore(&mut AllocationContext::from_transaction(tx), &base, status)?;
+    next.spec = ServiceSpec {
+        routing: next.spec.routing,
+        ..spec
+    };
     if revision != current.revision {
-        next.update = Some(service::rolling_back_status(revision, tx));
         next.previous_revision = Some(current.revision);
     }
     record(tx, current, &mut next);

@@ -4,14 +4,15 @@
 //! Removal deletes the service at once, and the planner then stops its tasks.
 
 use super::{
-    Response, check_version, endpoint, payload, previous_spec, stack,
+    Response, check_version, endpoint, payload, previous_spec, routing, stack,
     transaction::{PlanResult, Transaction},
 };
 use crate::{
     constraint::Constraint,
     model::{
-        Addresses, Meta, Mode, NetworkUse, PayloadKey, Preference, Revision, RevisionKey, STACK_LABEL,
-        Service, ServiceId, ServiceSpec, StackId, StackSpec, UpdateOrder, UpdateState, UpdateStatus, Version,
+        Addresses, CanaryStatus, Meta, Mode, NetworkUse, PayloadKey, Preference, Revision, RevisionKey,
+        STACK_LABEL, Service, ServiceId, ServiceSpec, StackId, StackSpec, UpdateOrder, UpdateState,
+        UpdateStatus, Version,
     },
     rejection::{Rejection, RejectionCode},
     resolve, rollback,
@@ -127,12 +128,12 @@ pub(super) fn roll_back(
         let message = format!("service {name:?} is at revision {number} already");
         return Err(Rejection::new(RejectionCode::Invalid, message).with_field("to"));
     }
+    let status = rolling_back_status(number, tx);
     let mut next = rollback::restore(
         &mut endpoint::AllocationContext::from_transaction(tx),
         service,
-        number,
+        status,
     )?;
-    next.update = Some(rolling_back_status(number, tx));
     next.previous_revision = Some(service.revision);
     previous_spec::record(tx, service, &mut next);
     let warnings = warnings(&next.spec);
@@ -295,10 +296,18 @@ pub(super) fn apply_update_with(
         next.awaits_dependencies = !next.spec.depends_on.is_empty();
         let can_go_back = !is_job && tx.version >= FORMAT_PREVIOUS_REVISION;
         next.previous_revision = can_go_back.then(|| rollback::last_good(tx.base(), service));
+        next = routing::begin_update(tx, service, next)?;
         tx.put(revision(&next));
     } else if let Some(update) = resumed_status(service, tx) {
         // As in Swarm, repeating an update resumes it if it is paused.
         next.update = Some(update);
+    }
+    if let Some(update) = next
+        .update
+        .as_mut()
+        .filter(|_| next.spec.routing.canary.is_none())
+    {
+        update.canary = None;
     }
     previous_spec::record(tx, service, &mut next);
     let differs = next != *service;
@@ -448,9 +457,20 @@ fn revision(service: &Service) -> Revision {
 
 /// Returns the status with which a paused update or rollback resumes. Earlier failures no longer count.
 pub(super) fn resumed_status(service: &Service, tx: &Transaction<'_>) -> Option<UpdateStatus> {
-    match service.update.as_ref()?.state {
-        UpdateState::Paused => Some(updating_status(service.revision, tx)),
-        UpdateState::RollbackPaused => Some(rolling_back_status(service.revision, tx)),
+    let update = service.update.as_ref()?;
+    match update.state {
+        UpdateState::Paused => Some(UpdateStatus {
+            canary: update.canary.as_ref().map(|old| CanaryStatus {
+                promoted: old.promoted,
+                ..CanaryStatus::default()
+            }),
+            moved_routes: update.moved_routes.clone(),
+            ..updating_status(service.revision, tx)
+        }),
+        UpdateState::RollbackPaused => Some(UpdateStatus {
+            moved_routes: update.moved_routes.clone(),
+            ..rolling_back_status(service.revision, tx)
+        }),
         UpdateState::Updating
         | UpdateState::Completed
         | UpdateState::RollingBack
@@ -467,6 +487,8 @@ fn updating_status(revision: u64, tx: &Transaction<'_>) -> UpdateStatus {
         started_at: tx.wall,
         finished_at: None,
         monitor_until: None,
+        canary: None,
+        moved_routes: Vec::new(),
     }
 }
 

@@ -46,6 +46,7 @@ pub(super) fn roll_back(
 ) -> PlanResult<Response> {
     let stack = resolve::stack(tx.base(), reference)?;
     let spec = stack_history::restored(tx.base(), stack, to)?;
+    tx.skips_canaries = true;
     apply(tx, spec, prune)
 }
 
@@ -459,6 +460,7 @@ impl Deploy<'_> {
         } else {
             StackAction::Keep
         };
+        details.extend(differences::route_secrets(tx.base(), &tx.view, &current.spec));
         self.changes.push(change(current, action, details));
         Ok(())
     }

@@ -30,6 +30,8 @@ pub(super) struct Transaction<'a> {
     pub(super) stack: PendingServices,
     /// Published ports that the transaction's services request explicitly.
     pub(super) requested_ports: RequestedPorts,
+    /// Set for a rollback, whose updates start no canaries.
+    pub(super) skips_canaries: bool,
     pub(super) ids: &'a mut IdGen,
     pub(super) now: Timestamp,
     pub(super) wall: WallTime,
@@ -49,6 +51,7 @@ impl<'a> Transaction<'a> {
             pending: PendingServices::new(),
             stack: PendingServices::new(),
             requested_ports: RequestedPorts::new(),
+            skips_canaries: false,
             ids: ctx.ids,
             now: ctx.now,
             wall: ctx.wall,

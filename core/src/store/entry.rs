@@ -31,7 +31,8 @@ use serde::{Deserialize, Serialize};
 ///   - containers that a worker manages (`node_scoped`)
 ///   - cgroup settings, sandbox, `ipc=none`, unset variables, console size, literal text
 /// - 14: backup stores and policies, volume records and operations, a node's volume drivers
-pub const ENTRY_VERSION: u32 = 14;
+/// - 15: routes, certificates, canaries, HTTP and TCP health checks
+pub const ENTRY_VERSION: u32 = 15;
 
 /// The format assumed for members that report none, as those of version 2 did.
 pub const OLDEST_VERSION: u32 = 2;

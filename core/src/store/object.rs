@@ -4,9 +4,9 @@
 //! place that builds an `Object` is the codec for entries and snapshots.
 
 use crate::model::{
-    BackupStore, Cluster, ClusterVolume, Meta, Network, NetworkId, Node, NodeId, OperationId, Payload,
-    PayloadId, PayloadKey, PayloadVersion, Revision, RevisionKey, Service, ServiceId, Stack, StackId, Task,
-    TaskId, User, VolumeOperation,
+    BackupStore, Cluster, ClusterVolume, HostCertificate, Meta, Network, NetworkId, Node, NodeId,
+    OperationId, Payload, PayloadId, PayloadKey, PayloadVersion, Revision, RevisionKey, Service, ServiceId,
+    Stack, StackId, Task, TaskId, User, VolumeOperation,
 };
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -27,6 +27,7 @@ pub enum Object {
     BackupStore(Arc<BackupStore>),
     ClusterVolume(Arc<ClusterVolume>),
     VolumeOperation(Arc<VolumeOperation>),
+    HostCertificate(Arc<HostCertificate>),
 }
 
 /// Identifies a stored object. The cluster is a singleton and needs no id.
@@ -45,6 +46,7 @@ pub enum ObjectKey {
     BackupStore(String),
     ClusterVolume(String),
     VolumeOperation(OperationId),
+    HostCertificate(String),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -62,6 +64,7 @@ pub enum ObjectKind {
     BackupStore,
     ClusterVolume,
     VolumeOperation,
+    HostCertificate,
 }
 
 /// One operation of an entry.
@@ -89,6 +92,7 @@ impl Object {
             Self::BackupStore(it) => ObjectKey::BackupStore(it.name.clone()),
             Self::ClusterVolume(it) => ObjectKey::ClusterVolume(it.name.clone()),
             Self::VolumeOperation(it) => ObjectKey::VolumeOperation(it.id.clone()),
+            Self::HostCertificate(it) => ObjectKey::HostCertificate(it.host.clone()),
         }
     }
 
@@ -107,6 +111,7 @@ impl Object {
             Self::BackupStore(_) => ObjectKind::BackupStore,
             Self::ClusterVolume(_) => ObjectKind::ClusterVolume,
             Self::VolumeOperation(_) => ObjectKind::VolumeOperation,
+            Self::HostCertificate(_) => ObjectKind::HostCertificate,
         }
     }
 
@@ -125,6 +130,7 @@ impl Object {
             Self::BackupStore(it) => it.meta,
             Self::ClusterVolume(it) => it.meta,
             Self::VolumeOperation(it) => it.meta,
+            Self::HostCertificate(it) => it.meta,
         }
     }
 
@@ -145,6 +151,7 @@ impl Object {
             Self::BackupStore(it) => Arc::make_mut(it).meta = meta,
             Self::ClusterVolume(it) => Arc::make_mut(it).meta = meta,
             Self::VolumeOperation(it) => Arc::make_mut(it).meta = meta,
+            Self::HostCertificate(it) => Arc::make_mut(it).meta = meta,
         }
         self
     }
@@ -166,6 +173,7 @@ impl ObjectKey {
             Self::BackupStore(_) => ObjectKind::BackupStore,
             Self::ClusterVolume(_) => ObjectKind::ClusterVolume,
             Self::VolumeOperation(_) => ObjectKind::VolumeOperation,
+            Self::HostCertificate(_) => ObjectKind::HostCertificate,
         }
     }
 }
@@ -214,5 +222,6 @@ object_from!(
     User,
     BackupStore,
     ClusterVolume,
-    VolumeOperation
+    VolumeOperation,
+    HostCertificate
 );

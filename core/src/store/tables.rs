@@ -196,6 +196,9 @@ impl StoreView {
             Object::BackupStore(it) => {
                 self.backup_stores.insert(it.name.clone(), it);
             }
+            Object::HostCertificate(it) => {
+                self.certificates.insert(it.host.clone(), it);
+            }
             Object::ClusterVolume(it) => {
                 self.cluster_volumes.insert(it.name.clone(), it);
             }
@@ -311,6 +314,7 @@ impl StoreView {
                 Some(Object::Node(node))
             }
             ObjectKey::User(name) => self.users.remove(name).map(Object::User),
+            ObjectKey::HostCertificate(host) => self.certificates.remove(host).map(Object::HostCertificate),
             ObjectKey::BackupStore(key) => self.backup_stores.remove(key).map(Object::BackupStore),
             ObjectKey::ClusterVolume(key) => self.cluster_volumes.remove(key).map(Object::ClusterVolume),
             ObjectKey::VolumeOperation(key) => {
@@ -373,6 +377,9 @@ impl StoreView {
                 .ports
                 .insert((port.protocol, port.published, id.clone()));
         }
+        if !service.spec.routing.routes.is_empty() {
+            self.indexes.routed_services.insert(id.clone(), service.clone());
+        }
         let name = Arc::from(service.spec.name.as_str());
         match &service.spec.own {
             Some(standalone) => {
@@ -400,6 +407,7 @@ impl StoreView {
                 .ports
                 .remove(&(port.protocol, port.published, id.clone()));
         }
+        self.indexes.routed_services.remove(&service.id);
         let name = Arc::from(service.spec.name.as_str());
         match &service.spec.own {
             Some(standalone) => self

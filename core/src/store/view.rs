@@ -10,9 +10,9 @@ use super::{
     object::{Object, ObjectKey},
 };
 use crate::model::{
-    BackupStore, Cluster, ClusterVolume, Network, NetworkId, Node, NodeId, OperationId, Payload, PayloadId,
-    PayloadKey, PayloadKind, PayloadVersion, Protocol, RequestId, Revision, RevisionKey, Service, ServiceId,
-    Slot, Stack, StackId, Task, TaskId, Timestamp, User, VolumeOperation,
+    BackupStore, Cluster, ClusterVolume, HostCertificate, Network, NetworkId, Node, NodeId, OperationId,
+    Payload, PayloadId, PayloadKey, PayloadKind, PayloadVersion, Protocol, RequestId, Revision, RevisionKey,
+    Service, ServiceId, Slot, Stack, StackId, Task, TaskId, Timestamp, User, VolumeOperation,
 };
 use imbl::{OrdMap, OrdSet};
 use std::{
@@ -37,6 +37,7 @@ pub struct StoreView {
     pub(super) payload_versions: OrdMap<PayloadKey, Arc<PayloadVersion>>,
     pub(super) users: OrdMap<String, Arc<User>>,
     pub(super) backup_stores: OrdMap<String, Arc<BackupStore>>,
+    pub(super) certificates: OrdMap<String, Arc<HostCertificate>>,
     pub(super) cluster_volumes: OrdMap<String, Arc<ClusterVolume>>,
     pub(super) volume_operations: OrdMap<OperationId, Arc<VolumeOperation>>,
     pub(super) requests: OrdMap<RequestId, RequestOutcome>,
@@ -78,6 +79,7 @@ pub(super) struct Indexes {
     pub(super) payload_references: OrdSet<(PayloadKey, RevisionKey)>,
     pub(super) network_services: OrdMap<(NetworkId, ServiceId), Arc<Service>>,
     pub(super) ports: OrdSet<(Protocol, u16, ServiceId)>,
+    pub(super) routed_services: OrdMap<ServiceId, Arc<Service>>,
     pub(super) numbers: AddressIndex,
     pub(super) stack_services: OrdMap<(StackId, ServiceId), Arc<Service>>,
     pub(super) slot_tasks: OrdMap<(ServiceId, Slot, TaskId), Arc<Task>>,
@@ -357,6 +359,19 @@ impl StoreView {
             .filter_map(|(_, _, service)| self.services.get(service))
     }
 
+    /// Returns the services that have routes.
+    pub fn routed_services(&self) -> impl Iterator<Item = &Arc<Service>> {
+        self.indexes.routed_services.values()
+    }
+
+    pub fn certificate(&self, host: &str) -> Option<&Arc<HostCertificate>> {
+        self.certificates.get(host)
+    }
+
+    pub fn certificates(&self) -> impl Iterator<Item = &Arc<HostCertificate>> {
+        self.certificates.values()
+    }
+
     /// Returns the services that publish any port.
     pub(crate) fn publishing_services(&self) -> BTreeSet<&ServiceId> {
         self.indexes.ports.iter().map(|(_, _, service)| service).collect()
@@ -484,6 +499,7 @@ impl StoreView {
             ObjectKey::Cluster => self.cluster.clone().map(Object::Cluster),
             ObjectKey::Node(id) => self.nodes.get(id).cloned().map(Object::Node),
             ObjectKey::User(name) => self.users.get(name).cloned().map(Object::User),
+            ObjectKey::HostCertificate(host) => self.certificate(host).cloned().map(Object::HostCertificate),
             ObjectKey::BackupStore(key) => self.backup_stores.get(key).cloned().map(Object::BackupStore),
             ObjectKey::ClusterVolume(key) => {
                 self.cluster_volumes.get(key).cloned().map(Object::ClusterVolume)
@@ -528,6 +544,7 @@ impl StoreView {
             .chain(self.backup_stores().cloned().map(Object::BackupStore))
             .chain(self.cluster_volumes().cloned().map(Object::ClusterVolume))
             .chain(self.volume_operations().cloned().map(Object::VolumeOperation))
+            .chain(self.certificates().cloned().map(Object::HostCertificate))
     }
 }
 

@@ -177,6 +177,7 @@ fn settled_at(task: &Arc<Task>) -> Option<Timestamp> {
 }
 
 /// Returns whether this update started the task and it exited on its own within the monitor period.
+/// A canary is monitored for as long as it exists.
 fn counts_as_failure(
     service: &Service,
     (update, config): (&UpdateStatus, &UpdateConfig),
@@ -193,6 +194,6 @@ fn counts_as_failure(
         && restart::ended_by_itself(task)
         && !restart::was_lost(task)
         && status.at >= update.since
-        && is_monitored
+        && (is_monitored || task.slot.is_canary())
         && !is_expected
 }

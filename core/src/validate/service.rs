@@ -3,7 +3,7 @@
 //!
 //! Dependencies need not exist: a missing one is ignored.
 
-use super::{FieldErrors, container, labels, names};
+use super::{FieldErrors, container, labels, names, routing};
 use crate::{
     allocator::host_ips_overlap,
     constraint::{Constraint, ParseConstraintError},
@@ -86,6 +86,7 @@ pub(super) fn body(errors: &mut FieldErrors, spec: &ServiceSpec, stack: Option<&
     }
     dependencies(errors, spec);
     ports(errors, spec);
+    routing::service(errors, spec);
     if let Some(container) = &spec.own {
         standalone(errors, spec, container);
     }

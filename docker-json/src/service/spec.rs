@@ -44,6 +44,8 @@ pub(crate) fn write_resolved(
         own: _,
         // Used by `notation::apply`.
         docker_spec: _,
+        // Written by `routing::add`.
+        routing: _,
     } = spec;
     let mut object = json!({
         "Name": name,
@@ -61,7 +63,7 @@ pub(crate) fn write_resolved(
     }
     match dialect {
         Dialect::Engine => notation::apply(spec, object),
-        Dialect::Shoal => object,
+        Dialect::Shoal => super::routing::add(spec, object),
     }
 }
 
@@ -98,6 +100,7 @@ pub fn read(mut fields: Fields, network_names: &BTreeMap<String, String>) -> Res
         depends_on: Vec::new(),
         own: None,
         docker_spec: String::new(),
+        routing: Default::default(),
     };
     fields.finish()?;
     Ok(spec)

@@ -341,6 +341,7 @@ fn replayed_response(outcome: &RequestOutcome) -> Response {
             | ObjectKey::Task(_)
             | ObjectKey::PayloadVersion(_)
             | ObjectKey::User(_)
+            | ObjectKey::HostCertificate(_)
             | ObjectKey::BackupStore(_)
             | ObjectKey::ClusterVolume(_)
             | ObjectKey::VolumeOperation(_),

@@ -43,6 +43,7 @@ pub(super) fn check(view: &StoreView, events: &[&Event]) -> Result<(), String> {
             | Object::Payload(_)
             | Object::PayloadVersion(_)
             | Object::User(_)
+            | Object::HostCertificate(_)
             | Object::BackupStore(_)
             | Object::ClusterVolume(_)
             | Object::VolumeOperation(_) => {}

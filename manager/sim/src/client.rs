@@ -11,8 +11,8 @@ use shoal_core::{
         AddressPools, Availability, Bytes, Cluster, ClusterId, ClusterSpec, ClusterStatus, ContainerSpec,
         CpuNanos, Dependency, FailureAction, IdGen, Labels, Meta, Mode, Mount, MountSource, Node, NodeId,
         NodeSpec, NodeState, NodeStatus, Placement, RequestId, Resources, RestartCondition, RestartPolicy,
-        Role, Service, ServiceSpec, StackSpec, StartCondition, TaskSpec, Timestamp, UpdateConfig,
-        UpdateOrder, WallTime,
+        Role, RoutingSpec, Service, ServiceSpec, StackSpec, StartCondition, TaskSpec, Timestamp,
+        UpdateConfig, UpdateOrder, WallTime,
     },
     rejection::RejectionCode,
     request::{Request, Response},
@@ -314,6 +314,7 @@ fn service_spec(name: String, mode: Mode, rng: &mut Rng) -> ServiceSpec {
         own: None,
         docker_spec: String::new(),
         rollback: UpdateConfig::default(),
+        routing: RoutingSpec::default(),
     }
 }
 

@@ -20,6 +20,7 @@ use crate::{
         members::MembersService,
         node_changes::NodeChangesService,
         payloads::PayloadsService,
+        routing::RoutingService,
         users::UsersService,
         volumes::VolumesService,
         watch::WatchService,
@@ -35,8 +36,8 @@ use shoal_api::{
         dispatcher_server::DispatcherServer, exec_server::ExecServer, host_paths_server::HostPathsServer,
         images_server::ImagesServer, logs_server::LogsServer, members_server::MembersServer,
         node_changes_server::NodeChangesServer, payloads_server::PayloadsServer, raft_server::RaftServer,
-        streams_server::StreamsServer, users_server::UsersServer, volumes_server::VolumesServer,
-        watch_server::WatchServer,
+        routing_server::RoutingServer, streams_server::StreamsServer, users_server::UsersServer,
+        volumes_server::VolumesServer, watch_server::WatchServer,
     },
 };
 use shoal_core::model::IdGen;
@@ -90,6 +91,11 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
     let streaming = components.streams_shutdown.clone();
     let backups = ClusterBackupsService::new(deps.backups, components.nodes.clone(), streaming.clone());
     let changes = NodeChangesService::new(handle(), streaming.clone());
+    let routing = RoutingService::new(handle(), streaming.clone());
+    let (logs, exec) = (
+        LogsService::new(handle(), broker.clone()),
+        ExecService::new(handle(), broker.clone()),
+    );
     let dispatcher = DispatcherService::new(handle(), broker.clone(), caller_node, deps.roster, streaming);
     let raft = RaftService {
         cluster: components.cluster.clone(),
@@ -124,14 +130,9 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
         )
         .add_service(bounded!(RaftServer::new(raft)))
         .add_service(bounded!(MembersServer::new(members)))
-        .add_service(bounded!(LogsServer::new(LogsService::new(
-            handle(),
-            broker.clone()
-        ))))
-        .add_service(bounded!(ExecServer::new(ExecService::new(
-            handle(),
-            broker.clone()
-        ))))
+        .add_service(bounded!(RoutingServer::new(routing)))
+        .add_service(bounded!(LogsServer::new(logs)))
+        .add_service(bounded!(ExecServer::new(exec)))
         .add_service(bounded!(StreamsServer::new(StreamsService::new(
             broker,
             caller_node

@@ -138,6 +138,7 @@ impl WatchFilter {
             | Object::Payload(_)
             | Object::PayloadVersion(_)
             | Object::User(_)
+            | Object::HostCertificate(_)
             | Object::BackupStore(_)
             | Object::ClusterVolume(_)
             | Object::VolumeOperation(_) => (None, None, None),
@@ -161,6 +162,7 @@ impl WatchFilter {
             | Object::Node(_)
             | Object::PayloadVersion(_)
             | Object::User(_)
+            | Object::HostCertificate(_)
             | Object::BackupStore(_)
             | Object::ClusterVolume(_)
             | Object::VolumeOperation(_) => None,
@@ -192,6 +194,7 @@ impl WatchFilter {
             | Object::Payload(_)
             | Object::PayloadVersion(_)
             | Object::User(_)
+            | Object::HostCertificate(_)
             | Object::BackupStore(_)
             | Object::ClusterVolume(_)
             | Object::VolumeOperation(_) => false,

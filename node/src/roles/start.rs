@@ -173,6 +173,7 @@ impl Roles {
                 open_host_ports: self.config.open_host_ports.clone(),
             },
             net: self.net.clone(),
+            http_program: self.config.programs.http.clone(),
             images: self.config.images,
             peers: Some(Peers::new(live, &membership.cluster)?),
             events: self.events.clone(),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::Engine;
 use crate::desired::Endpoint;
 use crate::namespace::Namespace;
-use crate::sockets::{self, Handshake};
+use crate::sockets::{self, SocketId};
 
 /// The kernel sends no event when a handshake completes, so it is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -51,7 +51,7 @@ pub(crate) async fn await_handshakes(namespaces: Vec<Namespace>) {
 }
 
 /// A namespace and its pending handshakes, or `None` if they are yet to be listed.
-type Awaited = (Namespace, Option<Vec<Handshake>>);
+type Awaited = (Namespace, Option<Vec<SocketId>>);
 
 /// Returns the handshakes that are still pending. Skips namespaces whose sockets cannot be read.
 async fn check(awaited: Vec<Awaited>) -> Vec<Awaited> {

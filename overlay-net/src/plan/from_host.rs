@@ -1,7 +1,7 @@
 //! The router's rules for packets from the host: its own processes, and clients of published ports.
 //!
 //! The host can reach every port in this node's non-internal networks. Elsewhere it can reach only the
-//! targets of published ports, to which the loopback proxy connects directly.
+//! targets of published ports and routes, to which its proxies connect directly.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -46,9 +46,8 @@ pub(super) fn update_targets(
     let is_published = |(protocol, target): &(Protocol, SocketAddr)| {
         let mut ports = desired
             .tables
-            .ports
-            .iter()
-            .filter(|(key, _)| key.protocol == *protocol);
+            .host_backends()
+            .filter(|(other, _)| other == protocol);
         ports.any(|(_, port)| port.backends.contains(target) || port.draining.contains(target))
     };
     let members = scope.host_targets.iter().filter_map(|target| {
@@ -88,9 +87,9 @@ pub(super) fn no_return(family: Family) -> Vec<Expression> {
 }
 
 fn published(desired: &Desired) -> impl Iterator<Item = (Protocol, SocketAddr)> {
-    desired.tables.ports.iter().flat_map(|(key, port)| {
+    desired.tables.host_backends().flat_map(|(protocol, port)| {
         let backends = port.backends.iter().chain(&port.draining);
-        backends.map(|backend| (key.protocol, *backend))
+        backends.map(move |backend| (protocol, *backend))
     })
 }
 

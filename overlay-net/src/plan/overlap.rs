@@ -47,9 +47,9 @@ pub(super) fn destinations(tag: &Tag, desired: &Desired, observed: &Observed) ->
     let subnets: Vec<Prefix> = desired.tables.subnets().collect();
     let within = |ranges: &[Prefix], address: IpAddr| ranges.iter().any(|range| range.contains(address));
     let mut addresses: BTreeSet<IpAddr> = published_targets(desired).collect();
-    // The loopback proxy connects to backends directly, even in networks that only other nodes have.
-    let ports = desired.tables.ports.values();
-    let backends = ports.flat_map(|port| port.backends.iter().chain(&port.draining));
+    // The host's proxies connect to backends directly, even in networks that only other nodes have.
+    let ports = desired.tables.host_backends();
+    let backends = ports.flat_map(|(_, port)| port.backends.iter().chain(&port.draining));
     addresses.extend(
         backends
             .map(SocketAddr::ip)
@@ -76,9 +76,8 @@ pub(super) fn routes_backend(desired: &Desired, observed: &Observed, address: Ip
     let mut foreign = observed.host.foreign_routes.iter();
     let is_backend = desired
         .tables
-        .ports
-        .values()
-        .any(|port| port.has_backend(address));
+        .host_backends()
+        .any(|(_, port)| port.has_backend(address));
     Some(is_backend && !foreign.any(|route| route.to == Prefix::host(address)))
 }
 
@@ -100,7 +99,7 @@ fn addresses_in_use(desired: &Desired) -> impl Iterator<Item = IpAddr> {
         let backends = group.backends.iter().chain(&group.draining);
         group.vip.iter().chain(backends.copied())
     });
-    let ports = desired.tables.ports.values().flat_map(|port| {
+    let ports = desired.tables.host_backends().flat_map(|(_, port)| {
         let backends = port.backends.iter().chain(&port.draining);
         port.vip.iter().chain(backends.map(SocketAddr::ip))
     });

@@ -101,6 +101,13 @@ impl Scope {
     }
 
     fn add_port_changes(&mut self, before: &Tables, after: &Tables) {
+        for (_, sides) in changed_entries(&before.routed, &after.routed) {
+            let [old, new] = sides.map(|side| side.cloned().unwrap_or_default());
+            let targets =
+                differing(&old.backends, &new.backends).chain(differing(&old.draining, &new.draining));
+            self.host_targets
+                .extend(targets.map(|target| (Protocol::Tcp, target)));
+        }
         for (port, sides) in changed(&before.ports, &after.ports, same) {
             match sides {
                 [Some(old), Some(new)] if old.vip == new.vip && new.vip.iter().next().is_some() => {

@@ -17,12 +17,13 @@ use std::{
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/package");
 
-const FILES: [&str; 16] = [
+const FILES: [&str; 17] = [
     "usr/bin/shoal",
     "usr/bin/shoald",
     "usr/lib/systemd/system/shoald.service",
     "usr/libexec/shoal/shoal-data",
     "usr/libexec/shoal/shoal-docker",
+    "usr/libexec/shoal/shoal-http",
     "usr/libexec/shoal/shoal-net",
     "usr/libexec/shoal/shoal-shim",
     "usr/libexec/shoal/shoal-spawn",

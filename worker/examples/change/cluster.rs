@@ -57,6 +57,8 @@ pub(crate) fn tables() -> Outcome<NetworkTables> {
             networks: BTreeMap::from([(network_id(), network_use)]),
             ports: Vec::new(),
             stack: None,
+            routes: Vec::new(),
+            canary: None,
         };
         tables.services.insert(service_id(service), described);
         for number in 1..=ENDPOINTS {

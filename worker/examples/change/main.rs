@@ -85,6 +85,7 @@ async fn measure_session(dir: &Path, programs: &Path, net: NetConfig) -> Outcome
     })
     .await?;
     let config = WorkerConfig {
+        http_program: "shoal-http".into(),
         peers: None,
         events: Default::default(),
         start_reported: Default::default(),

@@ -141,7 +141,9 @@ impl TaskEvents {
                 run.first_signal.get_or_insert(*signal);
                 self.events.signalling(container, *signal);
             }
-            Step::Probe(plan) => run.probe = Some(self.events.exec_starting(container, "", &plan.command)),
+            Step::Probe(plan) if !plan.is_network() => {
+                run.probe = Some(self.events.exec_starting(container, "", &plan.command));
+            }
             _ => {}
         }
     }

@@ -185,3 +185,25 @@ fn logs_the_latest_probes_and_the_failing_streak() {
     assert_eq!(outputs, ["2", "3", "4", "5", "6"]);
     assert_eq!(health.log().failing_streak, 2);
 }
+
+#[test]
+fn frequent_network_probes_leave_a_task_the_usual_time_to_start() {
+    let start = Instant::now();
+    let mut health = Health::new(
+        HealthPlan::for_network(None),
+        start,
+        HealthStatus::Starting,
+        start,
+    );
+    let mut now = health.next_deadline().unwrap();
+    assert_eq!(now - start, Duration::from_millis(100));
+    let failure = |started_at| ProbeResult {
+        started_at,
+        exit_code: Some(1),
+        output: String::new(),
+    };
+    while health.handle(failure(now), now) == HealthStatus::Starting {
+        now = health.next_deadline().unwrap();
+    }
+    assert_eq!((now - start).as_secs(), 92);
+}

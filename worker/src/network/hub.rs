@@ -8,9 +8,9 @@
 use super::admin::NetworkAdmin;
 use super::build_network::BuildNetwork;
 use super::has_links;
-use super::node_side::NodeNetConfig;
+use super::node_side::{self, NodeNetConfig};
 use super::overlay::Overlay;
-use super::translation::{LocalState, Translation, difference};
+use super::translation::{LocalState, RoutedServices, Translation, difference};
 use crate::assignment::{AssignedTask, Position};
 use crate::task::{AttachFailure, Failure};
 use futures::future::BoxFuture;
@@ -21,7 +21,8 @@ use shoal_core::model::{NetworkId, NodeId, TaskId};
 use shoal_overlay_net::address::Mac;
 use shoal_overlay_net::desired::{Attachment, Desired, Endpoint, EndpointId, Name, ResolverSpec};
 use shoal_overlay_net::{AttachError, NetStatus, OpenError};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -34,6 +35,12 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(3);
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 
 type AttachCall = BoxFuture<'static, Result<(), AttachError>>;
+
+struct Departure {
+    /// Closes when the other nodes have confirmed.
+    confirmed: watch::Receiver<()>,
+    routed_ports: BTreeSet<u16>,
+}
 
 /// The initial state of a hub.
 pub(crate) struct HubConfig<'a> {
@@ -56,9 +63,10 @@ pub(crate) struct NetworkHub {
     changes: watch::Sender<u64>,
     /// Number of those changes that have been applied.
     applied: watch::Receiver<u64>,
-    /// Tasks that other nodes are being asked to remove from load balancing. Each channel closes when that is
-    /// done.
-    departures: Mutex<BTreeMap<TaskId, watch::Receiver<()>>>,
+    /// Tasks that other nodes are being asked to remove from load balancing.
+    departures: Mutex<BTreeMap<TaskId, Departure>>,
+    /// The routed services as of the applied tables, so the host can reach all their tasks.
+    routed: watch::Receiver<RoutedServices>,
     /// Attach calls that have timed out. A retry waits for the same call, because a new one would queue behind it
     /// and time out as well.
     attaching: Mutex<BTreeMap<TaskId, (Endpoint, AttachCall)>>,
@@ -93,6 +101,7 @@ impl NetworkHub {
             endpoints: endpoints.collect(),
         };
         let overlay = open(desired).await?;
+        let (route, routed) = watch::channel(translation.routed_services());
         let translation = Arc::new(Mutex::new(translation));
         let (changes, changed) = watch::channel(0);
         let (reached, applied) = watch::channel(0);
@@ -102,6 +111,7 @@ impl NetworkHub {
             Arc::clone(&translation),
             changed,
             reached,
+            route,
         ));
         Ok(Self {
             steps: BuildNetwork::new(Arc::clone(&overlay), steps, host),
@@ -110,6 +120,7 @@ impl NetworkHub {
             changes,
             applied,
             departures: Mutex::default(),
+            routed,
             attaching: Mutex::default(),
             _applier: applier,
         })
@@ -154,14 +165,22 @@ impl NetworkHub {
     /// them connections. That runs in the background, so that it does not delay task starts.
     pub(crate) async fn update(&self, at: Position, diff: &TablesDiff) {
         let leaving = self.state().leaving(diff);
+        let ports: Vec<_> = leaving
+            .keys()
+            .map(|task| self.state().routed_ports(task))
+            .collect();
         self.change_and_apply(|translation| translation.update(at, diff))
             .await;
         let addresses: Vec<_> = leaving.values().flatten().copied().collect();
         if addresses.is_empty() {
             return;
         }
-        let (done, departure) = watch::channel(());
-        locked(&self.departures).extend(leaving.into_keys().map(|task| (task, departure.clone())));
+        let (done, confirmed) = watch::channel(());
+        let departures = ports.into_iter().map(|routed_ports| Departure {
+            confirmed: confirmed.clone(),
+            routed_ports,
+        });
+        locked(&self.departures).extend(leaving.into_keys().zip(departures));
         let overlay = Arc::clone(&self.overlay);
         tokio::spawn(async move {
             // The overlay has its own timeout of one second. This one guards against an unresponsive overlay.
@@ -171,12 +190,28 @@ impl NetworkHub {
     }
 
     /// Waits until other nodes have stopped sending new connections to a task that `update` took out of
-    /// service. Call this before sending the stop signal.
-    pub(crate) async fn wait_for_departure(&self, task: &TaskId) {
-        let departure = locked(&self.departures).remove(task);
-        if let Some(mut departure) = departure {
-            let _closed = departure.changed().await;
-        }
+    /// service. Call this before sending the stop signal. Returns the ports on which proxies may still have requests.
+    pub(crate) async fn wait_for_departure(&self, task: &TaskId) -> BTreeSet<u16> {
+        let Some(mut departure) = locked(&self.departures).remove(task) else {
+            return BTreeSet::new();
+        };
+        let _closed = departure.confirmed.changed().await;
+        departure.routed_ports
+    }
+
+    pub(crate) fn routed_services(&self) -> watch::Receiver<RoutedServices> {
+        self.routed.clone()
+    }
+
+    /// Lets containers connect to the ports of this node's proxy.
+    pub(crate) async fn set_proxy_ports(&self, ports: Option<[u16; 2]>) {
+        self.change_and_apply(|translation| translation.set_proxy_ports(ports))
+            .await;
+    }
+
+    /// Returns whether containers see some node's host at this address.
+    pub(crate) fn is_host_address(&self, address: IpAddr) -> bool {
+        node_side::is_host_address(&self.state().source().pools, address)
     }
 
     /// Stops sending new connections to these local tasks, which are about to be stopped.
@@ -310,20 +345,26 @@ async fn apply_changes(
     translation: Arc<Mutex<Translation>>,
     mut changes: watch::Receiver<u64>,
     applied: watch::Sender<u64>,
+    routed: watch::Sender<RoutedServices>,
 ) {
     while changes.changed().await.is_ok() {
         let Some(overlay) = overlay.upgrade() else {
             return;
         };
-        let (tables, latest) = {
+        let (tables, services, latest) = {
             // The counter changes only under this lock, so it matches the tables.
             let translation = locked(&translation);
-            (translation.tables(), *changes.borrow_and_update())
+            (
+                translation.tables(),
+                translation.routed_services(),
+                *changes.borrow_and_update(),
+            )
         };
         if let Err(error) = overlay.apply(tables).await {
             // The overlay keeps the tables and retries on its own.
             tracing::warn!(error = %error_chain(&error), "new network tables were only partly applied");
         }
+        routed.send_if_modified(|current| std::mem::replace(current, services) != *current);
         applied.send_replace(latest);
     }
 }

@@ -97,6 +97,16 @@ pub(super) fn to_range(prefix: Prefix) -> Option<IpNet> {
     IpNet::new(address, prefix.length()).ok()
 }
 
+/// Returns whether an address is in the ranges from which nodes take their host addresses.
+pub(super) fn is_host_address(pools: &[IpNet], address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => address.is_link_local(),
+        IpAddr::V6(_) => pools
+            .iter()
+            .any(|pool| IpNet::new(pool.network(), 64).is_ok_and(|it| it.contains(&address))),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -8,6 +8,7 @@
 mod build;
 mod hosts;
 mod others;
+mod routes;
 mod service;
 mod wires;
 
@@ -18,11 +19,12 @@ pub(super) use build::protocol;
 use build::{Entry, Layout, Member, stack_scope};
 use hosts::{NamedTask, Phase};
 use ipnet::IpNet;
+pub(crate) use routes::RoutedServices;
 use service::{ServiceEntries, ServiceTables};
 use shoal_core::dispatcher::{NetworkTables, TableEndpoint, TableNetwork, TableService, TablesDiff};
 use shoal_core::model::{self, NodeId, ServiceId, TaskId};
 use shoal_overlay_net::desired::{
-    GroupId, Network, NetworkId, NodeNet, PortKey, Revision, Subinterface, Tables,
+    GroupId, Network, NetworkId, NodeNet, PortKey, Protocol, Revision, Subinterface, Tables,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -60,6 +62,8 @@ pub(crate) struct Translation {
     service_keys: BTreeMap<ServiceId, ServiceKeys>,
     port_owners: BTreeMap<PortKey, ServiceId>,
     tables: Tables,
+    routed: RoutedServices,
+    proxy_ports: Option<[u16; 2]>,
     /// The revision of the last update from the managers that changed the tables.
     changed: Revision,
     /// The cluster state version of `source`.
@@ -80,6 +84,8 @@ impl Translation {
             local_states: BTreeMap::new(),
             service_keys: BTreeMap::new(),
             port_owners: BTreeMap::new(),
+            routed: RoutedServices::new(),
+            proxy_ports: None,
             tables: Tables {
                 node: side.node_net(&[]),
                 networks: build_network::network(side.build_subnet())
@@ -257,6 +263,9 @@ impl Translation {
         let mut touched = BTreeSet::new();
         for (task, old) in tasks.iter().copied().zip(before) {
             let new = self.entries_of(task);
+            // A routed task has no entries on a node that lacks its networks.
+            let services = [&old, &new].into_iter().flatten().map(|(id, _)| id);
+            touched.extend(services.filter(|id| self.routed.contains_key(*id)).cloned());
             if old == new {
                 continue;
             }
@@ -341,6 +350,12 @@ impl Translation {
         let ports = on_host.flat_map(|service| &service.ports);
         node.open_host_ports
             .extend(ports.map(|port| (protocol(port.protocol), port.published)));
+        node.open_host_ports.extend(
+            self.proxy_ports
+                .into_iter()
+                .flatten()
+                .map(|port| (Protocol::Tcp, port)),
+        );
         node
     }
 
@@ -392,6 +407,7 @@ impl Translation {
             .collect();
         for (id, new) in &entries {
             self.clear(id, new);
+            self.update_routes(id);
         }
         for (id, new) in entries {
             self.put(id, new);

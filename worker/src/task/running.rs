@@ -23,11 +23,15 @@ impl TaskMachine {
 
     /// Starts health checking. Called once the process is running and its image has been inspected.
     pub(super) fn start_health_checks(&mut self, now: Instant) {
-        let plan = HealthPlan::merge(
-            self.task.spec.container.health.as_ref(),
-            self.image.health.as_ref(),
-            &self.image.shell,
-        );
+        let container = &self.task.spec.container;
+        let plan = match container.probe {
+            Some(_) => Some(HealthPlan::for_network(container.health.as_ref())),
+            None => HealthPlan::merge(
+                container.health.as_ref(),
+                self.image.health.as_ref(),
+                &self.image.shell,
+            ),
+        };
         let verdict = if self.was_running {
             HealthStatus::Healthy
         } else {

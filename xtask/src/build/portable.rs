@@ -22,7 +22,7 @@ const GLIBC: &str = "2.28";
 /// The pip arguments that install zig and cargo-zigbuild. `--no-deps` keeps pip from choosing another zig.
 const TOOLS: [&str; 3] = ["--no-deps", "ziglang==0.15.2", "cargo-zigbuild==0.24.1"];
 
-/// Builds `shoal`, `shoald`, `shoal-net`, `shoal-docker` and `shoal-data`, and returns their directory.
+/// Builds `shoal`, `shoald`, `shoal-net`, `shoal-docker`, `shoal-data` and `shoal-http`, and returns their directory.
 pub(super) fn build(arch: Arch, profile: &str) -> Result<PathBuf> {
     let (dir, target_dir) = (root().join("target/zig"), root().join("target/portable"));
     let tools = install_tools(&dir)?;

@@ -10,7 +10,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The workspace crates that each crate may depend on.
-const ALLOWED: [(&str, &[&str]); 26] = [
+const ALLOWED: [(&str, &[&str]); 28] = [
     ("shoal-template", &[]),
     ("shoal-core", &["shoal-template"]),
     ("shoal-compose", &["shoal-core"]),
@@ -31,6 +31,7 @@ const ALLOWED: [(&str, &[&str]); 26] = [
             "shoal-builder",
             "shoal-core",
             "shoal-data-protocol",
+            "shoal-http-protocol",
             "shoal-images",
             "shoal-overlay-net",
         ],
@@ -47,7 +48,9 @@ const ALLOWED: [(&str, &[&str]); 26] = [
     ("shoal-overlay-net", &["shoal-wireguard"]),
     ("shoal-wireguard", &[]),
     ("shoal-data-protocol", &["shoal-core"]),
+    ("shoal-http-protocol", &["shoal-core"]),
     ("shoal-data", &["shoal-core", "shoal-data-protocol"]),
+    ("shoal-http", &["shoal-core", "shoal-http-protocol"]),
     (
         "shoal-node",
         &[

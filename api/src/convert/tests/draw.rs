@@ -5,6 +5,7 @@
 mod backup;
 mod network;
 mod payload;
+mod routing;
 
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use shoal_core::{
@@ -157,6 +158,7 @@ impl ValueGen {
                     url: d.text(),
                     certificate: d.text(),
                 }),
+                routing: self.routing_settings(),
             },
             status: ClusterStatus {
                 root_certificate: self.text(),
@@ -174,6 +176,7 @@ impl ValueGen {
                     backup_time: d.wall(),
                     restored_at: d.wall(),
                 }),
+                acme_account: self.maybe(Self::acme_account),
             },
         }
     }
@@ -410,6 +413,7 @@ impl ValueGen {
             unset_env: self.list(Self::text),
             console_size: self.maybe(Self::console_size),
             literal: self.flag(),
+            probe: self.maybe(Self::probe),
         }
     }
 
@@ -568,6 +572,7 @@ impl ValueGen {
                 node_scoped: d.flag(),
             }),
             docker_spec: self.text(),
+            routing: self.routing(),
         }
     }
 
@@ -599,6 +604,8 @@ impl ValueGen {
                 started_at: d.wall(),
                 finished_at: d.maybe(Self::wall),
                 monitor_until: d.maybe(Self::timestamp),
+                canary: d.maybe(Self::canary_status),
+                moved_routes: d.list(Self::route),
             }),
             payloads: self.list(Self::payload_key),
             awaits_dependencies: self.flag(),
@@ -782,6 +789,7 @@ impl ValueGen {
             self.backup_store().into(),
             self.cluster_volume().into(),
             self.volume_operation().into(),
+            self.certificate().into(),
         ]
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Join tokens are secret, so only `--format` shows them.
 
-use super::{Client, address_pools, backup_policy, format_pools};
+use super::{Client, address_pools, backup_policy, format_pools, routing};
 use crate::{
     commands::now,
     output::{Template, fields, print, render_inspect},
@@ -97,6 +97,7 @@ fn cluster_json(response: &v1::GetClusterResponse) -> Result<Value> {
             "AutoLockManagers": settings.autolock,
             "LegacyAdmins": settings.legacy_admins,
             "ExternalCAs": cas,
+            "Routing": routing::json(&settings.routing),
         },
         "DataPathPort": settings.data_path_port,
         "DefaultAddrPool": v4,
@@ -183,6 +184,7 @@ fn cluster_rows(response: &v1::GetClusterResponse) -> Result<Vec<(&'static str, 
         ("Legacy admins", legacy.to_owned()),
         ("Privileged", privileged.to_owned()),
     ];
+    rows.extend(routing::rows(&settings.routing));
     rows.extend(backup_policy::rows(&settings, &cluster_status(cluster)?));
     Ok(rows)
 }

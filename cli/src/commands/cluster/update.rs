@@ -5,6 +5,7 @@
 use super::{
     Client,
     backup_policy::BackupPolicyArgs,
+    routing::RoutingArgs,
     settings::SettingArgs,
     unlock_key::{print_instructions, warn_about_new_key},
 };
@@ -17,6 +18,7 @@ use crate::{
 };
 use anyhow::{Context, Result};
 use shoal_api::v1;
+use shoal_core::model::RoutingSettings;
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(["allow_privileged", "legacy_admins", "task_history_limit", "cert_expiry", "dispatcher_heartbeat", "snapshot_interval", "max_snapshots", "autolock", "external_ca", "backup_to", "backup_every", "backup_keep", "no_backup"]))]
@@ -32,6 +34,8 @@ pub(crate) struct UpdateArgs {
     settings: SettingArgs,
     #[command(flatten)]
     backup: BackupPolicyArgs,
+    #[command(flatten)]
+    routing: RoutingArgs,
 }
 
 pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
@@ -47,6 +51,7 @@ pub(super) async fn fetch_cluster(connection: &Connection) -> Result<v1::Cluster
 }
 
 async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
+    let mut changed_routing = false;
     retry_on_conflict(async || {
         let cluster = fetch_cluster(connection).await?;
         let mut spec = cluster.spec.unwrap_or_default();
@@ -54,6 +59,14 @@ async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
         spec.legacy_admins = args.legacy_admins.or(spec.legacy_admins);
         args.settings.apply(&mut spec);
         spec.backup = args.backup.apply(spec.backup)?;
+        let routing = args.routing.apply(
+            spec.routing
+                .map(TryInto::try_into)
+                .transpose()?
+                .unwrap_or_default(),
+        )?;
+        changed_routing = routing != RoutingSettings::default();
+        spec.routing = Some(routing.into());
         let request = v1::UpdateClusterRequest {
             version: cluster.meta.unwrap_or_default().version,
             spec: Some(spec),
@@ -71,6 +84,7 @@ async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
     if let Some(flag) = args
         .settings
         .ignored_flag(&stored)
+        .or((changed_routing && stored.routing.is_none()).then_some("the settings for routes"))
         .or(legacy.map(|_| "--legacy-admins"))
         .or(args
             .backup

@@ -90,7 +90,11 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
         let request = v1::UpdateServiceRequest {
             reference: id.clone(),
             version: current.meta.version.0,
-            spec: Some(spec.into()),
+            // The manager keeps the stored routing unless the field is present.
+            spec: Some(v1::ServiceSpec {
+                routing: Some(spec.routing.clone().into()),
+                ..spec.into()
+            }),
             force: args.force,
             request_id: request_id(),
             no_resolve_image: args.no_resolve_image,

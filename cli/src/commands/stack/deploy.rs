@@ -10,6 +10,7 @@ use super::{
 use crate::{
     commands::{
         request_id,
+        route::warn_of_bad_certificates,
         service::{WaitArgs, print_warnings},
     },
     complete::{Names, names},
@@ -86,6 +87,10 @@ pub(crate) async fn run(client: &Client, args: DeployArgs) -> Result<()> {
             .filter(|image| !is_project_image(image));
         registry_login::send_to_cluster(&connection, images).await?;
     }
+    let has_routes = spec
+        .services
+        .values()
+        .any(|service| !service.routing.routes.is_empty());
     let request = v1::DeployStackRequest {
         spec: Some(spec.into()),
         prune: args.prune,
@@ -101,6 +106,9 @@ pub(crate) async fn run(client: &Client, args: DeployArgs) -> Result<()> {
         .map_err(rpc_error)?
         .into_inner();
     print(&binds)?;
+    if has_routes && !args.plan {
+        warn_of_bad_certificates(&connection, &response.changes).await;
+    }
     report(&connection, response, args.plan, args.wait).await
 }
 

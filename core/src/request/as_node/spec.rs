@@ -25,6 +25,8 @@ pub(super) fn check_container(scope: &Scope<'_>, spec: &ServiceSpec) -> PlanResu
         depends_on,
         own,
         docker_spec: _,
+        // Validation allows a standalone container no routes.
+        routing: _,
     } = spec;
     let Some(StandaloneSpec {
         node,
@@ -200,6 +202,7 @@ fn references(container: &ContainerSpec) -> ContainerReferences<'_> {
         unset_env: _,
         console_size: _,
         literal: _,
+        probe: _,
         image,
         mounts,
         payloads,

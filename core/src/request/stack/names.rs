@@ -1,6 +1,9 @@
 //! Prefixes the names in a stack's spec with the name of the stack.
 
-use crate::model::{StackNetwork, StackPayload, StackSpec};
+use crate::{
+    model::{RouteTls, StackNetwork, StackPayload, StackSpec},
+    syntax::route::HttpUrl,
+};
 use std::collections::BTreeSet;
 
 /// Converts names from the compose file to stored names.
@@ -40,6 +43,33 @@ pub(super) fn qualify(stack: &mut StackSpec) {
                 spec.name = format!("{}_{name}", stack.name);
             }
             StackPayload::Own { .. } | StackPayload::External(_) => {}
+        }
+    }
+    qualify_routes(stack, &names);
+}
+
+/// Replaces the names of the secrets and services in routes by the stored names.
+fn qualify_routes(stack: &mut StackSpec, services: &BTreeSet<String>) {
+    for route in stack
+        .services
+        .values_mut()
+        .flat_map(|service| &mut service.routing.routes)
+    {
+        let certificate = match &mut route.tls {
+            RouteTls::Secret(name) => Some(name),
+            RouteTls::Auto | RouteTls::Off => None,
+        };
+        for name in certificate.into_iter().chain(&mut route.basic_auth) {
+            match stack.secrets.get(name) {
+                Some(StackPayload::Own { spec, .. }) => name.clone_from(&spec.name),
+                Some(StackPayload::External(stored)) => name.clone_from(stored),
+                None => {}
+            }
+        }
+        if let Some(url) = &mut route.forward_auth
+            && HttpUrl::parse(url).is_some_and(|url| services.contains(url.host))
+        {
+            *url = url.replacen("://", &format!("://{}_", stack.name), 1);
         }
     }
 }

@@ -139,6 +139,7 @@ pub(super) fn read(
         payloads: Vec::new(),
         post_start: Vec::new(),
         pre_stop: Vec::new(),
+        probe: None,
     };
     options::security(&document.host["SecurityOpt"], kernel, &mut container)?;
     Ok(container)

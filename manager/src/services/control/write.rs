@@ -144,7 +144,17 @@ impl ControlService {
         message: v1::UpdateServiceRequest,
         attempt: Attempt,
     ) -> Result<v1::UpdateServiceResponse, Status> {
+        let has_routing = message.spec.as_ref().is_some_and(|spec| spec.routing.is_some());
         let mut spec: ServiceSpec = parse_spec(message.spec)?;
+        // Keep the settings that an older client has dropped.
+        if !has_routing && let Ok(old) = resolve::service(&self.handle.view(), &message.reference) {
+            spec.routing = old.spec.routing.clone();
+            spec.task.container.probe = spec
+                .task
+                .container
+                .probe
+                .or(old.spec.task.container.probe.clone());
+        }
         let mut version = Version(message.version);
         if !message.no_resolve_image {
             let view = self.handle.view();
@@ -353,6 +363,7 @@ impl ControlService {
             given.autolock = given.autolock.or(current.autolock);
             given.legacy_admins = given.legacy_admins.or(current.legacy_admins);
             given.external_cas = given.external_cas.take().or(current.external_cas);
+            given.routing = given.routing.take().or(current.routing);
             given.backup = given.backup.take().or(current.backup);
             given.backup.take_if(|_| message.remove_backup);
         }

@@ -304,7 +304,7 @@ fn target_port(port: &PublishedPort, endpoint: &TableEndpoint) -> Option<u16> {
 }
 
 /// Returns the addresses that published ports forward to: the first of each family.
-fn backend_addresses(endpoint: &TableEndpoint) -> impl Iterator<Item = IpAddr> {
+pub(super) fn backend_addresses(endpoint: &TableEndpoint) -> impl Iterator<Item = IpAddr> {
     let attachments = || endpoint.attachments.iter().map(|attachment| attachment.addresses);
     let v4 = attachments().find_map(|addresses| addresses.v4);
     let v6 = attachments().find_map(|addresses| addresses.v6);

@@ -168,6 +168,8 @@ impl ValueGen {
             networks: self.list(|d| (d.network_id(), network(d))).into_iter().collect(),
             ports: self.ports(),
             stack: self.maybe(Self::stack_id),
+            routes: self.list(Self::route),
+            canary: self.maybe(Self::table_canary),
         }
     }
 

@@ -1,0 +1,99 @@
+//! Conversions for routes, canaries, network probes and certificates.
+
+use super::codecs::{OmitDefault, OrDefault, UnspecifiedIsDefault};
+use crate::v1;
+use shoal_core::{
+    dispatcher::TableCanary,
+    model::{
+        AcmeAccount, AcmeOrder, CanarySpec, CanaryStatus, HostCertificate, HttpRoute, IssuedCertificate,
+        NetworkProbe, RouteProtocol, RoutingSettings, RoutingSpec,
+    },
+};
+
+same_variants!(RouteProtocol, v1::RouteProtocol, Http1, H2c);
+
+wire_struct!(RoutingSpec <=> v1::RoutingSpec {
+    routes,
+    canary,
+});
+
+wire_struct!(HttpRoute <=> v1::HttpRoute {
+    host,
+    path,
+    port,
+    protocol with UnspecifiedIsDefault,
+    strip_path,
+    sticky,
+    tls with OmitDefault,
+    redirect,
+    basic_auth,
+    basic_auth_users,
+    forward_auth,
+    auth_headers,
+    timeout <=> timeout_ns,
+});
+
+wire_struct!(RoutingSettings <=> v1::RoutingSettings {
+    http_port,
+    https_port,
+    nodes,
+    trusted_proxies,
+    access_log,
+    acme,
+    acme_root,
+    acme_email,
+});
+
+wire_struct!(CanarySpec <=> v1::CanarySpec {
+    replicas,
+    weight,
+    promote_after <=> promote_after_ns,
+    max_errors,
+});
+
+wire_struct!(CanaryStatus <=> v1::CanaryStatus {
+    healthy_since,
+    promoted,
+    failure,
+});
+
+wire_struct!(TableCanary <=> v1::TableCanary {
+    weight,
+    since,
+});
+
+wire_struct!(NetworkProbe <=> v1::NetworkProbe {
+    port,
+    path,
+    host,
+});
+
+wire_struct!(HostCertificate <=> v1::HostCertificate {
+    host,
+    meta with OrDefault,
+    directory,
+    issued,
+    order,
+    next_attempt,
+    failures,
+    error,
+});
+
+wire_struct!(IssuedCertificate <=> v1::IssuedCertificate {
+    pem,
+    not_before,
+    not_after,
+});
+
+wire_struct!(AcmeOrder <=> v1::AcmeOrder {
+    url,
+    key,
+});
+
+wire_struct!(AcmeAccount <=> v1::AcmeAccount {
+    directory,
+    email,
+    url,
+    key,
+    thumbprint,
+});

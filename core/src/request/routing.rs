@@ -1,0 +1,164 @@
+//! Records the progress of certificates, and starts, promotes or fails canaries.
+
+use super::{
+    Response,
+    transaction::{PlanResult, Transaction},
+};
+use crate::{
+    canary,
+    certificates::{self, OrderReport},
+    model::{
+        AcmeAccount, CanaryStatus, Cluster, HostCertificate, Service, ServiceId, Timestamp, UpdateState,
+    },
+    rejection::{Rejection, RejectionCode},
+    resolve,
+    routes::{self, MAX_ROUTES},
+    store::ObjectKey,
+};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RoutingChange {
+    /// Stores the ACME account, or forgets one that the server does not know.
+    SetAccount(Option<AcmeAccount>),
+    Order {
+        host: String,
+        directory: String,
+        report: OrderReport,
+    },
+    /// Makes the failed order of this host, or of all hosts, due now.
+    Retry {
+        host: Option<String>,
+    },
+    RemoveObsoleteCertificates,
+    /// Lets the update of a service continue beyond its canaries.
+    Promote {
+        reference: String,
+    },
+    /// Fails the canaries of the update that began or was resumed at `since`.
+    FailCanary {
+        service: ServiceId,
+        since: Timestamp,
+        reason: String,
+    },
+}
+
+pub(super) fn change(tx: &mut Transaction<'_>, change: &RoutingChange) -> PlanResult<Response> {
+    let view = tx.base();
+    match change {
+        RoutingChange::SetAccount(account) => {
+            if let Some(mut cluster) = view.cluster().map(|it| Cluster::clone(it)) {
+                cluster.status.acme_account.clone_from(account);
+                tx.put(cluster);
+            }
+        }
+        RoutingChange::Order {
+            host,
+            directory,
+            report,
+        } => {
+            let mut certificate = view
+                .certificate(host)
+                .map(|it| HostCertificate::clone(it))
+                .unwrap_or_default();
+            certificate.host.clone_from(host);
+            certificate.record(directory, report, tx.wall);
+            tx.put(certificate);
+        }
+        RoutingChange::Retry { host } => retry(tx, host.as_deref())?,
+        RoutingChange::RemoveObsoleteCertificates => {
+            for host in certificates::obsolete(view, tx.wall).take(MAX_ROUTES) {
+                tx.delete(ObjectKey::HostCertificate(host.to_owned()));
+            }
+        }
+        RoutingChange::Promote { reference } => promote(tx, reference)?,
+        RoutingChange::FailCanary {
+            service,
+            since,
+            reason,
+        } => {
+            if let Some(service) = view.service(service)
+                && service
+                    .update
+                    .as_ref()
+                    .is_some_and(|it| it.since == *since && it.state == UpdateState::Updating)
+                && let Some((_, status)) = service.unpromoted_canary()
+            {
+                let failure = Some(reason.clone());
+                tx.put(canary::with_status(
+                    service,
+                    CanaryStatus {
+                        failure,
+                        ..status.clone()
+                    },
+                ));
+            }
+        }
+    }
+    Ok(Response::Done)
+}
+
+/// Completes the status of an update to a new revision: the routes that it moves, and its canaries.
+pub(super) fn begin_update(tx: &Transaction<'_>, old: &Service, mut next: Service) -> PlanResult<Service> {
+    let Some((update, previous)) = next.update.as_mut().zip(next.previous_revision) else {
+        return Ok(next);
+    };
+    update.moved_routes =
+        routes::retarget(&mut routes::at_revision(old, previous), &next.spec.routing.routes);
+    if tx.skips_canaries || next.spec.routing.canary.is_none() || next.spec.mode.replicas() == Some(0) {
+        return Ok(next);
+    }
+    if let Some(route) = update.moved_routes.first() {
+        let message =
+            format!("route {route} changes its port or protocol, so the canaries would get all requests");
+        return Err(
+            Rejection::new(RejectionCode::Invalid, message).with_hint("turn canaries off for this update")
+        );
+    }
+    Ok(canary::with_status(&next, CanaryStatus::default()))
+}
+
+pub(super) fn retry(tx: &mut Transaction<'_>, host: Option<&str>) -> PlanResult<()> {
+    let failed = tx.base().certificates().filter(|it| it.failures > 0);
+    for certificate in failed.filter(|it| host.is_none_or(|host| host == it.host)) {
+        tx.put(HostCertificate {
+            next_attempt: tx.wall,
+            ..HostCertificate::clone(certificate)
+        });
+    }
+    match host.filter(|_| tx.is_empty()) {
+        Some(host) => Err(Rejection::new(
+            RejectionCode::NotFound,
+            format!("no order for {host:?} has failed"),
+        )
+        .with_hint("`shoal route ls` shows the state of each certificate")),
+        None => Ok(()),
+    }
+}
+
+fn promote(tx: &mut Transaction<'_>, reference: &str) -> PlanResult<()> {
+    let service = resolve::service(tx.base(), reference)?;
+    let is_paused = service
+        .update
+        .as_ref()
+        .is_some_and(|it| it.state == UpdateState::Paused);
+    let problem = match service.unpromoted_canary() {
+        None => "has no canaries to promote",
+        Some(_) if is_paused => "has a paused update; resume it first, or roll it back",
+        Some((_, status)) if status.healthy_since.is_none() => "has canaries that are not healthy",
+        Some((_, status)) => {
+            tx.put(canary::with_status(
+                service,
+                CanaryStatus {
+                    promoted: true,
+                    ..status.clone()
+                },
+            ));
+            return Ok(());
+        }
+    };
+    Err(Rejection::new(
+        RejectionCode::Invalid,
+        format!("service {:?} {problem}", service.spec.name),
+    )
+    .with_hint("`shoal service why` shows the state of its update"))
+}

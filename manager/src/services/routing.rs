@@ -1,0 +1,217 @@
+//! The `Routing` service: lists routes, promotes canaries, and exchanges configuration and reports with the proxies.
+//!
+//! Reports stay in the leader's memory. Nodes repeat their totals, so a new leader has them within a second.
+
+mod feed;
+
+use super::{control::write::parse_request_id, volumes::RpcResult, write_error_status};
+use crate::{access::caller_node, acme::route_certificates, driver::DriverHandle};
+use feed::ConfigFeed;
+use shoal_api::{
+    limits::STREAM_CHUNKS,
+    v1::{self, routing_server::Routing},
+};
+use shoal_core::{
+    canary, explain,
+    model::{NodeId, ServiceId, Timestamp, UpdateState},
+    request::{Request as Write, RoutingChange},
+    routes,
+    store::StoreView,
+};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status};
+
+/// A report that its node has not repeated for this long is dropped.
+const REPORT_LIFETIME: Duration = Duration::from_secs(10);
+
+/// The first model version whose workers run a proxy.
+const ROUTES_VERSION: u32 = 15;
+
+#[derive(Debug)]
+pub(crate) struct RoutingService {
+    handle: DriverHandle,
+    feed: Arc<ConfigFeed>,
+    reports: Mutex<BTreeMap<NodeId, NodeReport>>,
+    shutdown: CancellationToken,
+}
+
+#[derive(Debug)]
+struct NodeReport {
+    received: Instant,
+    problem: String,
+    /// The numbers of requests and errors, by update.
+    canaries: BTreeMap<(ServiceId, Timestamp), (u64, u64)>,
+}
+
+#[tonic::async_trait]
+impl Routing for RoutingService {
+    async fn list_routes(&self, _: Request<v1::ListRoutesRequest>) -> RpcResult<v1::ListRoutesResponse> {
+        let view = self.handle.view();
+        let certificates = &route_certificates(&view);
+        let routes = view.routed_services().flat_map(|service| {
+            let (running, desired) = explain::counts(&view, service);
+            routes::of_service(service)
+                .iter()
+                .map(move |route| v1::RouteSummary {
+                    route: Some(route.clone().into()),
+                    service: service.spec.name.clone(),
+                    running_tasks: running,
+                    desired_tasks: desired,
+                    certificate: certificates.get(route.host.as_str()).cloned().map(Into::into),
+                })
+        });
+        Ok(Response::new(v1::ListRoutesResponse {
+            routes: routes.collect(),
+            settings: view.cluster().map(|cluster| cluster.spec.routing.clone().into()),
+            problems: self.problems(&view),
+        }))
+    }
+
+    async fn retry_orders(
+        &self,
+        request: Request<v1::RetryOrdersRequest>,
+    ) -> RpcResult<v1::RetryOrdersResponse> {
+        let v1::RetryOrdersRequest { host, request_id } = request.into_inner();
+        self.propose(RoutingChange::Retry { host }, &request_id).await?;
+        Ok(Response::new(v1::RetryOrdersResponse {}))
+    }
+
+    async fn promote(&self, request: Request<v1::PromoteRequest>) -> RpcResult<v1::PromoteResponse> {
+        let v1::PromoteRequest {
+            reference,
+            request_id,
+        } = request.into_inner();
+        self.propose(RoutingChange::Promote { reference }, &request_id)
+            .await?;
+        Ok(Response::new(v1::PromoteResponse {}))
+    }
+
+    type FollowProxyConfigStream = ReceiverStream<Result<v1::ProxyConfigChange, Status>>;
+
+    async fn follow_proxy_config(
+        &self,
+        request: Request<v1::FollowProxyConfigRequest>,
+    ) -> RpcResult<Self::FollowProxyConfigStream> {
+        let (node, feed, shutdown) = (node_of(&request)?, Arc::clone(&self.feed), self.shutdown.clone());
+        let (output, changes) = mpsc::channel(STREAM_CHUNKS);
+        tokio::spawn(async move {
+            tokio::select! {
+                () = shutdown.cancelled() => {}
+                () = output.closed() => {}
+                _ = feed.send(&node, &output) => {}
+            }
+        });
+        Ok(Response::new(changes.into()))
+    }
+
+    async fn report_proxy(&self, request: Request<v1::ProxyReport>) -> RpcResult<v1::ReportProxyResponse> {
+        for failure in self.record(node_of(&request)?, request.get_ref()) {
+            self.propose(failure, "").await?;
+        }
+        Ok(Response::new(v1::ReportProxyResponse {}))
+    }
+}
+
+impl RoutingService {
+    pub(crate) fn new(handle: DriverHandle, shutdown: CancellationToken) -> Self {
+        let feed = Arc::new(ConfigFeed::new(handle.clone()));
+        let running = Arc::clone(&feed);
+        tokio::spawn(
+            shutdown
+                .clone()
+                .run_until_cancelled_owned(async move { running.run().await }),
+        );
+        Self {
+            handle,
+            feed,
+            reports: Mutex::default(),
+            shutdown,
+        }
+    }
+
+    async fn propose(&self, change: RoutingChange, id: &str) -> Result<(), Status> {
+        let result = self
+            .handle
+            .propose(Write::ChangeRouting(change), parse_request_id(id)?)
+            .await;
+        result.map(drop).map_err(write_error_status)
+    }
+
+    /// Stores a report, and returns the failures of canaries that the new totals show.
+    fn record(&self, node: NodeId, report: &v1::ProxyReport) -> Vec<RoutingChange> {
+        let add =
+            |sum: (u64, u64), more: &(u64, u64)| (sum.0.saturating_add(more.0), sum.1.saturating_add(more.1));
+        let mut canaries = BTreeMap::new();
+        for count in report.canaries.iter().take(routes::MAX_ROUTES) {
+            if let Ok(service) = count.service.parse() {
+                let sum = canaries.entry((service, Timestamp(count.since))).or_default();
+                *sum = add(*sum, &(count.requests, count.errors));
+            }
+        }
+        let updates: Vec<_> = canaries.keys().cloned().collect();
+        let (view, mut reports) = (self.handle.view(), self.reports());
+        reports.insert(
+            node,
+            NodeReport {
+                received: Instant::now(),
+                problem: format!("{:.500}", report.problem),
+                canaries,
+            },
+        );
+        let failures = updates.into_iter().filter_map(|key| {
+            let service = view.service(&key.0)?;
+            service
+                .update
+                .as_ref()
+                .filter(|it| it.state == UpdateState::Updating)?;
+            let (requests, errors) = reports
+                .values()
+                .filter_map(|it| it.canaries.get(&key))
+                .fold((0, 0), add);
+            let reason = canary::judge(service, requests, errors)?;
+            Some(RoutingChange::FailCanary {
+                service: key.0,
+                since: key.1,
+                reason,
+            })
+        });
+        failures.collect()
+    }
+
+    fn problems(&self, view: &StoreView) -> Vec<String> {
+        let (nodes, reports) = (routes::serving_nodes(view), self.reports());
+        if nodes.is_empty() {
+            return vec!["no node matches the constraints of --route-nodes".to_owned()];
+        }
+        let problems = nodes.iter().filter_map(|id| {
+            let node = view.node(id)?.description.as_ref()?;
+            let problem = match node.model_version {
+                ..ROUTES_VERSION => "its version of Shoal serves no routes; upgrade it",
+                _ => &reports.get(id)?.problem,
+            };
+            (!problem.is_empty()).then(|| format!("node {}: {problem}", node.hostname))
+        });
+        let broken = routes::all(view).filter(|(_, route)| routes::lacks_auth_service(view, route));
+        problems
+            .chain(broken.map(|(_, route)| format!("route {route}: its authentication service is missing")))
+            .collect()
+    }
+
+    fn reports(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeReport>> {
+        let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
+        reports.retain(|_, report| report.received.elapsed() < REPORT_LIFETIME);
+        reports
+    }
+}
+
+fn node_of<T>(request: &Request<T>) -> Result<NodeId, Status> {
+    caller_node(request.extensions())
+        .ok_or_else(|| Status::permission_denied("expected a node's certificate"))
+}

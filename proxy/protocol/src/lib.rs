@@ -1,0 +1,99 @@
+//! The messages between `shoald` and `shoal-http`, and a client that starts and controls the program.
+//!
+//! The program receives its HTTP and HTTPS listeners as standard input and output. It creates the Unix socket
+//! `PID.sock`, on which it answers each JSON line ([`Command`]) with another ([`Status`]). A daemon also
+//! controls the proxy of the release before it, so messages may only gain optional fields.
+
+mod process;
+
+pub use process::{Listeners, ProxyPaths, ProxyProcess};
+
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use shoal_core::{
+    dispatcher::TableCanary,
+    model::{HttpRoute, ServiceId, Slot, Timestamp},
+    routes::ProxyConfig,
+};
+use std::{io, net::IpAddr, sync::Arc};
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
+    net::UnixStream,
+};
+
+/// Maximum length of one line. It fits the largest secrets for the maximum number of routes.
+const MAX_LINE_BYTES: u64 = 320 << 20;
+
+/// A request to the proxy. It accepts connections once it has a configuration.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Command {
+    pub config: Option<Arc<ProxyConfig>>,
+    /// Replaces all services.
+    pub services: Option<Vec<Arc<RoutedService>>>,
+    /// Makes the proxy close its listeners, and exit after its last connection.
+    pub retire: bool,
+    /// Requests [`Status::metrics`].
+    pub metrics: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoutedService {
+    pub id: ServiceId,
+    pub name: String,
+    pub routes: Vec<HttpRoute>,
+    pub canary: Option<TableCanary>,
+    pub tasks: Vec<RoutedTask>,
+}
+
+/// A running, healthy task.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoutedTask {
+    pub address: IpAddr,
+    pub slot: Slot,
+    /// A draining task finishes its requests but receives no new ones.
+    pub draining: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Status {
+    pub canaries: Vec<CanaryCount>,
+    /// Names the tasks that keep refusing connections.
+    pub problems: Vec<String>,
+    /// In Prometheus's text format.
+    pub metrics: String,
+}
+
+/// The responses of the canaries on one port of a service during one update.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CanaryCount {
+    pub service: ServiceId,
+    pub since: Timestamp,
+    pub requests: u64,
+    pub errors: u64,
+}
+
+/// Either end of a control connection.
+#[derive(Debug)]
+pub struct Channel(BufReader<UnixStream>);
+
+impl Channel {
+    pub fn new(stream: UnixStream) -> Self {
+        Self(BufReader::new(stream))
+    }
+
+    pub async fn send(&mut self, message: &impl Serialize) -> io::Result<()> {
+        let mut line = serde_json::to_vec(message)?;
+        line.push(b'\n');
+        self.0.get_mut().write_all(&line).await
+    }
+
+    pub async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<T> {
+        let mut line = Vec::new();
+        (&mut self.0)
+            .take(MAX_LINE_BYTES)
+            .read_until(b'\n', &mut line)
+            .await?;
+        Ok(serde_json::from_slice(&line)?)
+    }
+}

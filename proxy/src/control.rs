@@ -1,0 +1,99 @@
+//! The proxy's shared state, and the loop that applies the daemon's commands to it.
+//!
+//! The loop has the main thread to itself, so that load does not delay a change.
+
+use crate::{access_log::AccessLog, lock, metrics, server, table::Table};
+use shoal_http_protocol::{Channel, Command, Status};
+use std::{
+    io,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+use tokio::{net::UnixListener, time::interval};
+use tokio_util::sync::CancellationToken;
+
+/// The interval at which unused connections to tasks are closed.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(crate) struct Proxy {
+    table: Mutex<Arc<Table>>,
+    pub(crate) access_log: AccessLog,
+    /// Cancelled by the first configuration.
+    pub(crate) configured: CancellationToken,
+    pub(crate) retiring: CancellationToken,
+}
+
+/// Runs the proxy until it has retired.
+pub(crate) async fn run(control: std::os::unix::net::UnixListener) -> io::Result<()> {
+    let (control, proxy) = (UnixListener::from_std(control)?, Arc::new(Proxy::default()));
+    let sweep = async {
+        let mut ticks = interval(SWEEP_INTERVAL);
+        loop {
+            ticks.tick().await;
+            proxy.table().pools.values().for_each(|pool| pool.close_idle());
+        }
+    };
+    tokio::select! {
+        result = tokio::spawn(server::run(Arc::clone(&proxy))) => result?,
+        () = proxy.serve_daemons(&control) => Ok(()),
+        () = sweep => Ok(()),
+    }
+}
+
+impl Proxy {
+    pub(crate) fn table(&self) -> Arc<Table> {
+        Arc::clone(&lock(&self.table))
+    }
+
+    async fn serve_daemons(&self, control: &UnixListener) {
+        loop {
+            let Ok((stream, _)) = control.accept().await else {
+                tokio::time::sleep(server::ACCEPT_PAUSE).await;
+                continue;
+            };
+            let mut channel = Channel::new(stream);
+            while let Ok(command) = channel.receive().await
+                && channel.send(&self.apply(command)).await.is_ok()
+            {}
+        }
+    }
+
+    fn apply(&self, command: Command) -> Status {
+        let has_config = command.config.is_some();
+        if has_config || command.services.is_some() {
+            let old = self.table();
+            let config = command.config.unwrap_or_else(|| Arc::clone(&old.config));
+            let new = Arc::new(Table::build(
+                &old,
+                config,
+                command.services.unwrap_or_else(|| old.services.clone()),
+            ));
+            *lock(&self.table) = Arc::clone(&new);
+            let removed = old.pools.iter().filter(|(key, _)| !new.pools.contains_key(key));
+            removed.for_each(|(_, pool)| pool.close());
+        }
+        if has_config {
+            self.configured.cancel();
+        }
+        if command.retire {
+            self.retiring.cancel();
+        }
+        let table = self.table();
+        let mut problems: Vec<_> = table.pools.values().filter_map(|pool| pool.problem()).collect();
+        problems.sort();
+        Status {
+            problems,
+            canaries: table
+                .pools
+                .values()
+                .filter_map(|pool| pool.canary_count())
+                .collect(),
+            metrics: if command.metrics {
+                metrics::render(&table, &self.access_log)
+            } else {
+                String::new()
+            },
+        }
+    }
+}

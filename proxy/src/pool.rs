@@ -1,0 +1,257 @@
+//! The tasks behind one port of a service: selects one for each request, and holds requests while there is none.
+
+use crate::{
+    backend::{Backend, Lease, REFUSED_PAUSE},
+    body::Refusal,
+    lock,
+};
+use http::StatusCode;
+use rand::seq::IndexedRandom as _;
+use ring::hmac;
+use shoal_core::model::{HttpRoute, RouteProtocol, ServiceId, Slot};
+use shoal_http_protocol::{CanaryCount, RoutedService};
+use std::{
+    collections::HashMap,
+    net::{IpAddr, SocketAddr},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+use tokio::{
+    sync::{Notify, OwnedSemaphorePermit, Semaphore},
+    time::{Instant, timeout},
+};
+
+/// How long a request waits for a task, and how many requests may wait.
+const MAX_HOLD: Duration = Duration::from_secs(30);
+const MAX_HELD: usize = 1_000;
+
+/// The further time that a request waits while a task stops, since its replacement may start only afterwards.
+const MAX_HOLD_FOR_STOP: Duration = Duration::from_secs(300);
+
+/// Half of the proxy's connections, so that a service that hangs leaves room for the others.
+const MAX_REQUESTS: usize = 10_000;
+
+const OVERLOADED: Refusal = Refusal(
+    StatusCode::SERVICE_UNAVAILABLE,
+    "too many requests wait for the service",
+);
+
+pub(crate) struct Pool {
+    port: u16,
+    pub(crate) protocol: RouteProtocol,
+    pub(crate) cookie_name: String,
+    members: Mutex<Members>,
+    changed: Notify,
+    /// Closed when the pool has no route any more.
+    held: Semaphore,
+    requests: Arc<Semaphore>,
+}
+
+#[derive(Default)]
+struct Members {
+    service: Option<Arc<RoutedService>>,
+    /// Includes the draining backends.
+    by_address: HashMap<IpAddr, Arc<Backend>>,
+    by_cookie: HashMap<String, Arc<Backend>>,
+    regular: Vec<Arc<Backend>>,
+    /// The backends that receive `weight` percent of the requests.
+    weighted: Vec<Arc<Backend>>,
+    weight: u32,
+    has_draining: bool,
+    canary_count: Option<CanaryCount>,
+}
+
+impl Pool {
+    pub(crate) fn new(service: &ServiceId, route: &HttpRoute) -> Self {
+        Self {
+            port: route.port,
+            protocol: route.protocol,
+            cookie_name: format!("shoal-{:.8}", keyed_hash(service, "name")),
+            members: Mutex::default(),
+            changed: Notify::new(),
+            held: Semaphore::new(MAX_HELD),
+            requests: Arc::new(Semaphore::new(MAX_REQUESTS)),
+        }
+    }
+
+    pub(crate) fn update(&self, service: &Arc<RoutedService>) {
+        let mut members = lock(&self.members);
+        if members.service.as_ref() == Some(service) {
+            return;
+        }
+        let old = std::mem::take(&mut *members);
+        let weight = service.canary.and_then(|canary| canary.weight);
+        (members.service, members.weight) = (Some(Arc::clone(service)), weight.unwrap_or(0));
+        members.canary_count = service.canary.map(|canary| {
+            let new = CanaryCount {
+                service: service.id.clone(),
+                since: canary.since,
+                requests: 0,
+                errors: 0,
+            };
+            old.canary_count
+                .filter(|count| count.since == canary.since)
+                .unwrap_or(new)
+        });
+        members.has_draining = service.tasks.iter().any(|task| task.draining);
+        for task in &service.tasks {
+            let known = old
+                .by_address
+                .get(&task.address)
+                .filter(|it| task.draining || !it.draining.is_cancelled());
+            let backend = known
+                .cloned()
+                .unwrap_or_else(|| self.new_backend(&service.id, task.address, &task.slot));
+            members.by_address.insert(task.address, Arc::clone(&backend));
+            match weight.filter(|_| backend.is_canary) {
+                _ if task.draining => backend.drain(),
+                Some(0) => {}
+                share => {
+                    members
+                        .by_cookie
+                        .insert(backend.cookie.clone(), Arc::clone(&backend));
+                    if share.is_some() {
+                        members.weighted.push(backend);
+                    } else {
+                        members.regular.push(backend);
+                    }
+                }
+            }
+        }
+        for (_, backend) in old
+            .by_address
+            .iter()
+            .filter(|(address, _)| !members.by_address.contains_key(address))
+        {
+            backend.drain();
+            backend.gone.cancel();
+        }
+        self.changed.notify_waiters();
+    }
+
+    /// Refuses the held requests, and lets the others finish.
+    pub(crate) fn close(&self) {
+        self.held.close();
+        lock(&self.members)
+            .by_address
+            .values()
+            .for_each(|backend| backend.drain());
+    }
+
+    pub(crate) fn close_idle(&self) {
+        lock(&self.members)
+            .by_address
+            .values()
+            .for_each(|backend| backend.close_idle());
+    }
+
+    pub(crate) fn admit(&self) -> Result<OwnedSemaphorePermit, Refusal> {
+        Arc::clone(&self.requests).try_acquire_owned().or(Err(OVERLOADED))
+    }
+
+    /// Returns a connection to a task, preferably the one that the sticky `cookie` names.
+    pub(crate) async fn lease(&self, cookie: Option<&str>, is_repeatable: bool) -> Result<Lease, Refusal> {
+        let (start, mut place) = (Instant::now(), None);
+        let (mut now, mut deadline) = (start, start + MAX_HOLD);
+        while now < deadline {
+            let selected = lock(&self.members).select(cookie, now);
+            if let Some(backend) = selected {
+                if let Some(lease) = backend.lease(is_repeatable, now).await {
+                    return Ok(lease);
+                }
+            } else if self.held.is_closed() {
+                break;
+            } else {
+                if place.is_none() {
+                    place = Some(self.held.try_acquire().or(Err(OVERLOADED))?);
+                }
+                if lock(&self.members).has_draining && now - start < MAX_HOLD_FOR_STOP {
+                    deadline = now + MAX_HOLD;
+                }
+                let _elapsed = timeout(REFUSED_PAUSE, self.changed.notified()).await;
+            }
+            now = Instant::now();
+        }
+        Err(Refusal(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "no task of the service accepts connections",
+        ))
+    }
+
+    pub(crate) fn problem(&self) -> Option<String> {
+        let members = lock(&self.members);
+        let (name, port) = (&members.service.as_ref()?.name, self.port);
+        members
+            .by_cookie
+            .values()
+            .any(|backend| backend.is_unreachable())
+            .then(|| {
+                format!("a task of {name} accepts no connections: check that it listens on 0.0.0.0:{port}")
+            })
+    }
+
+    pub(crate) fn held(&self) -> usize {
+        MAX_HELD - self.held.available_permits()
+    }
+
+    /// Counts the outcome of a request if a canary has handled it.
+    pub(crate) fn record(&self, backend: &Backend, is_error: bool) {
+        if backend.is_canary
+            && !backend.draining.is_cancelled()
+            && let Some(count) = &mut lock(&self.members).canary_count
+        {
+            count.requests += 1;
+            count.errors += u64::from(is_error);
+        }
+    }
+
+    pub(crate) fn canary_count(&self) -> Option<CanaryCount> {
+        lock(&self.members)
+            .canary_count
+            .clone()
+            .filter(|count| count.requests > 0)
+    }
+
+    fn new_backend(&self, service: &ServiceId, address: IpAddr, slot: &Slot) -> Arc<Backend> {
+        let cookie = match slot {
+            Slot::Replica(number) => keyed_hash(service, &number.to_string()),
+            Slot::Node(node) => keyed_hash(service, node.as_str()),
+        };
+        Arc::new(Backend::new(
+            SocketAddr::new(address, self.port),
+            self.protocol,
+            cookie,
+            slot.is_canary(),
+        ))
+    }
+}
+
+impl Members {
+    fn select(&self, cookie: Option<&str>, now: Instant) -> Option<Arc<Backend>> {
+        let sticky = cookie
+            .and_then(|cookie| self.by_cookie.get(cookie))
+            .filter(|it| it.load(now).is_some());
+        let balanced = || {
+            let wants_canary = self.regular.is_empty() || rand::random_range(0..100) < self.weight;
+            let canary = wants_canary.then(|| less_busy(&self.weighted, now)).flatten();
+            canary.or_else(|| less_busy(&self.regular, now))
+        };
+        sticky.or_else(balanced).cloned()
+    }
+}
+
+/// Returns the less busy of two random backends or, if both are paused, the least busy of all.
+fn less_busy(backends: &[Arc<Backend>], now: Instant) -> Option<&Arc<Backend>> {
+    fn least<'a>(backends: impl Iterator<Item = &'a Arc<Backend>>, now: Instant) -> Option<&'a Arc<Backend>> {
+        let loads = backends.filter_map(|backend| Some((backend.load(now)?, backend)));
+        loads.min_by_key(|(load, _)| *load).map(|(_, backend)| backend)
+    }
+    let pair = backends.choose_multiple(&mut rand::rng(), 2);
+    least(pair, now).or_else(|| least(backends.iter(), now))
+}
+
+/// Returns a value that is the same on every node and tells a client nothing. The service's random ID is the key.
+fn keyed_hash(service: &ServiceId, text: &str) -> String {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, service.as_str().as_bytes());
+    hex::encode(&hmac::sign(&key, text.as_bytes()).as_ref()[..8])
+}

@@ -1,0 +1,208 @@
+//! The routes by host and path.
+//!
+//! A table is immutable. Its successor takes over the pools, certificates and counters that still apply, so a
+//! change does not touch the connections of other routes.
+
+use crate::{basic_auth::Users, metrics::RouteMetrics, pool::Pool, tls::Certificate};
+use http::HeaderName;
+use shoal_core::{
+    model::{HttpRoute, RouteProtocol, ServiceId},
+    routes::{ProxyConfig, auth_target, certificate_key, secret_key},
+    syntax::route::HttpUrl,
+};
+use shoal_http_protocol::RoutedService;
+use std::{
+    cmp::Reverse,
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+/// The longest silence during a request, unless its route sets another.
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
+
+type PoolKey = (ServiceId, u16, RouteProtocol);
+
+#[derive(Default)]
+pub(crate) struct Table {
+    pub(crate) config: Arc<ProxyConfig>,
+    pub(crate) services: Vec<Arc<RoutedService>>,
+    pub(crate) pools: HashMap<PoolKey, Arc<Pool>>,
+    sites: HashMap<String, Site>,
+}
+
+/// The routes of one host.
+pub(crate) struct Site {
+    /// Never empty. The longest path comes first.
+    routes: Vec<Arc<Route>>,
+    pub(crate) certificate: Arc<Certificate>,
+}
+
+pub(crate) struct Route {
+    pub(crate) spec: HttpRoute,
+    pub(crate) service: String,
+    /// `None` for a redirect.
+    pub(crate) pool: Option<Arc<Pool>>,
+    /// `None` without basic authentication, and until its secret has arrived.
+    pub(crate) users: Option<Arc<Users>>,
+    /// `None` without forward authentication, and if that service has no route.
+    pub(crate) auth_pool: Option<Arc<Pool>>,
+    /// The `auth_headers` of all routes of the service. Its tasks trust them, so no client may send them.
+    pub(crate) reserved_headers: Arc<[HeaderName]>,
+    pub(crate) metrics: Arc<RouteMetrics>,
+}
+
+impl Table {
+    pub(crate) fn build(old: &Self, config: Arc<ProxyConfig>, services: Vec<Arc<RoutedService>>) -> Self {
+        let mut table = Self {
+            config,
+            pools: pools(old, &services),
+            services: services.clone(),
+            sites: HashMap::new(),
+        };
+        let old_routes: HashMap<_, _> = old
+            .routes()
+            .map(|it| ((&it.spec.host, &it.spec.path), it))
+            .collect();
+        let mut auth_pools = HashMap::new();
+        for service in &services {
+            let reserved: BTreeSet<_> = service
+                .routes
+                .iter()
+                .flat_map(|spec| &spec.auth_headers)
+                .collect();
+            let reserved: Arc<[_]> = reserved.iter().filter_map(|name| name.parse().ok()).collect();
+            for spec in &service.routes {
+                let before = old_routes.get(&(&spec.host, &spec.path));
+                let route = Route {
+                    spec: spec.clone(),
+                    service: service.name.clone(),
+                    pool: table.pools.get(&pool_key(service, spec)).cloned(),
+                    users: table.users(spec, before.and_then(|it| it.users.as_ref())),
+                    auth_pool: auth_pools
+                        .entry(&spec.forward_auth)
+                        .or_insert_with(|| table.auth_pool(spec))
+                        .clone(),
+                    reserved_headers: Arc::clone(&reserved),
+                    metrics: before.map(|it| Arc::clone(&it.metrics)).unwrap_or_default(),
+                };
+                let new_site = || Site {
+                    routes: Vec::new(),
+                    certificate: certificate(old, &table.config, spec),
+                };
+                table
+                    .sites
+                    .entry(spec.host.clone())
+                    .or_insert_with(new_site)
+                    .routes
+                    .push(Arc::new(route));
+            }
+        }
+        for site in table.sites.values_mut() {
+            site.routes.sort_by_key(|route| Reverse(route.spec.path.len()));
+        }
+        table
+    }
+
+    /// Finds a lower-case host name, or else the wildcard for its first label.
+    pub(crate) fn site(&self, host: &str) -> Option<&Site> {
+        self.sites
+            .get(host)
+            .or_else(|| self.sites.get(&format!("*.{}", host.split_once('.')?.1)))
+    }
+
+    pub(crate) fn routes(&self) -> impl Iterator<Item = &Arc<Route>> {
+        self.sites.values().flat_map(|site| &site.routes)
+    }
+
+    fn users(&self, spec: &HttpRoute, before: Option<&Arc<Users>>) -> Option<Arc<Users>> {
+        let mut file = spec.has_basic_auth().then(|| spec.basic_auth_users.join("\n"))?;
+        if let Some(name) = &spec.basic_auth {
+            file.extend(["\n", &self.config.credentials.get(&secret_key(name))?.0]);
+        }
+        before
+            .filter(|users| users.file == file)
+            .cloned()
+            .or_else(|| Users::parse(file).map(Arc::new))
+    }
+
+    fn auth_pool(&self, spec: &HttpRoute) -> Option<Arc<Pool>> {
+        let url = HttpUrl::parse(spec.forward_auth.as_ref()?)?;
+        let candidates = self.services.iter().flat_map(|service| {
+            service
+                .routes
+                .iter()
+                .map(move |route| (service.name.as_str(), route, (service, route)))
+        });
+        let (service, route) = auth_target(&url, candidates)?;
+        self.pools.get(&pool_key(service, route)).cloned()
+    }
+}
+
+impl Site {
+    /// Returns a route for the settings that all of them share: the host and `tls`.
+    pub(crate) fn first(&self) -> &HttpRoute {
+        &self.routes[0].spec
+    }
+
+    pub(crate) fn has_paths(&self) -> bool {
+        !self.first().path.is_empty()
+    }
+
+    pub(crate) fn route(&self, path: &str) -> Option<&Arc<Route>> {
+        self.routes.iter().find(|route| route.spec.covers(path))
+    }
+
+    /// Returns the route whose path is a prefix of these segments, ignoring case.
+    pub(crate) fn route_ignoring_case(&self, segments: &[&str]) -> Option<&Arc<Route>> {
+        self.routes.iter().find(|route| {
+            let mut prefix = route.spec.path.split('/').skip(1).enumerate();
+            prefix.all(|(index, own)| segments.get(index).is_some_and(|it| it.eq_ignore_ascii_case(own)))
+        })
+    }
+}
+
+impl Route {
+    pub(crate) fn timeout(&self) -> Duration {
+        self.spec.timeout.unwrap_or(DEFAULT_TIMEOUT)
+    }
+}
+
+fn pool_key(service: &RoutedService, route: &HttpRoute) -> PoolKey {
+    (service.id.clone(), route.port, route.protocol)
+}
+
+fn pools(old: &Table, services: &[Arc<RoutedService>]) -> HashMap<PoolKey, Arc<Pool>> {
+    let mut pools = HashMap::new();
+    for service in services {
+        for route in service.routes.iter().filter(|route| route.port != 0) {
+            pools.entry(pool_key(service, route)).or_insert_with_key(|key| {
+                let pool = old
+                    .pools
+                    .get(key)
+                    .cloned()
+                    .unwrap_or_else(|| Arc::new(Pool::new(&service.id, route)));
+                pool.update(service);
+                pool
+            });
+        }
+    }
+    pools
+}
+
+/// Returns a host's certificate. The previous one stays while the new one is missing or unusable.
+fn certificate(old: &Table, config: &ProxyConfig, spec: &HttpRoute) -> Arc<Certificate> {
+    let site = old.sites.get(&spec.host);
+    let before = site.and_then(|site| old.config.credentials.get(&certificate_key(site.first())));
+    if let Some(pem) = config
+        .credentials
+        .get(&certificate_key(spec))
+        .filter(|pem| Some(*pem) != before)
+    {
+        match Certificate::parse(&pem.0) {
+            Ok(certificate) => return Arc::new(certificate),
+            Err(error) => tracing::warn!(host = spec.host, %error, "cannot use a certificate"),
+        }
+    }
+    site.map(|site| Arc::clone(&site.certificate)).unwrap_or_default()
+}

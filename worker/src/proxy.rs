@@ -1,0 +1,137 @@
+//! Runs `shoal-http` while the cluster has routes.
+//!
+//! Routes and tasks come from the network tables. Settings, certificates and user lists come from a stream of their
+//! own (`link`), so that they never reach this node's disk. The proxy outlives the daemon.
+
+pub(crate) mod drain;
+mod link;
+mod processes;
+
+use crate::dial::Dial;
+use crate::network::NetworkHub;
+use crate::session::Contact;
+use crate::worker::WorkerConfig;
+use link::{ManagerLink, ProxyRole};
+use processes::Processes;
+use shoal_api::v1;
+use shoal_http_protocol::{ProxyPaths, ProxyProcess, Status};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio_util::task::AbortOnDropHandle;
+
+/// The proxy's directory in the run directory and in the worker's state directory.
+const DIR: &str = "http";
+
+/// The interval of status requests and reports, and of attempts to start the proxy.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Reads the proxy's metrics. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct ProxyMetrics(mpsc::Sender<oneshot::Sender<String>>);
+
+impl ProxyMetrics {
+    /// Returns the metrics in Prometheus's text format. Without a proxy, the text is empty.
+    pub async fn text(&self) -> String {
+        let (reply, text) = oneshot::channel();
+        drop(self.0.send(reply).await);
+        text.await.unwrap_or_default()
+    }
+}
+
+/// Kills the proxies of a node whose worker has stopped.
+pub async fn kill_all(run_dir: &Path) {
+    for process in ProxyProcess::find(&run_dir.join(DIR)).await {
+        process.kill().await;
+    }
+}
+
+/// Supervises the proxy until the handle is dropped.
+pub(crate) fn spawn(
+    config: &WorkerConfig,
+    network: &Arc<NetworkHub>,
+    dial: &Arc<dyn Dial>,
+    contact: &watch::Receiver<Contact>,
+) -> (ProxyMetrics, AbortOnDropHandle<()>) {
+    let paths = ProxyPaths {
+        program: config.http_program.clone(),
+        sockets: config.facts.run_dir.join(DIR),
+        logs: config.state_dir.join(DIR),
+    };
+    let (reports, (metrics, scrapes)) = (watch::Sender::default(), mpsc::channel(1));
+    let link = ManagerLink {
+        dial: Arc::clone(dial),
+        role: watch::Sender::default(),
+        reports: reports.subscribe(),
+    };
+    let supervising = supervise(
+        paths,
+        Arc::clone(network),
+        link.role.subscribe(),
+        reports,
+        scrapes,
+    );
+    let linking = link.run(network.routed_services(), contact.clone());
+    let task = tokio::spawn(async move {
+        tokio::join!(supervising, linking);
+    });
+    (ProxyMetrics(metrics), AbortOnDropHandle::new(task))
+}
+
+async fn supervise(
+    paths: ProxyPaths,
+    network: Arc<NetworkHub>,
+    mut roles: watch::Receiver<ProxyRole>,
+    reports: watch::Sender<v1::ProxyReport>,
+    mut scrapes: mpsc::Receiver<oneshot::Sender<String>>,
+) {
+    let (mut processes, mut routed) = (Processes::adopt(paths).await, network.routed_services());
+    let mut scrape: Option<oneshot::Sender<String>> = None;
+    loop {
+        let services = routed.borrow_and_update().clone();
+        let role = roles.borrow_and_update().clone();
+        let (error, has_routes) = (
+            processes.reconcile(&services, &role).await.err(),
+            !services.is_empty(),
+        );
+        let status = processes.update(services, role, scrape.is_some()).await;
+        network.set_proxy_ports(processes.ports()).await;
+        report(
+            &reports,
+            error.map_or_else(|| status.problems.join("; "), |error| error.to_string()),
+            &status,
+        );
+        if let Some(reply) = scrape.take() {
+            drop(reply.send(status.metrics));
+        }
+        let polls = has_routes || !processes.is_empty();
+        tokio::select! {
+            Ok(()) = routed.changed() => {}
+            Ok(()) = roles.changed() => {}
+            Some(reply) = scrapes.recv() => scrape = Some(reply),
+            () = processes.crashed() => {}
+            () = tokio::time::sleep(POLL_INTERVAL), if polls => {}
+        }
+    }
+}
+
+/// Queues a report, unless both it and the previous one are empty.
+fn report(reports: &watch::Sender<v1::ProxyReport>, problem: String, status: &Status) {
+    let canaries = status.canaries.iter().map(|count| v1::CanaryCount {
+        service: count.service.to_string(),
+        since: count.since.0,
+        requests: count.requests,
+        errors: count.errors,
+    });
+    let report = v1::ProxyReport {
+        problem,
+        canaries: canaries.collect(),
+    };
+    reports.send_if_modified(|current| {
+        if !report.problem.is_empty() && report.problem != current.problem {
+            tracing::error!(reason = report.problem, "cannot serve routes; retrying");
+        }
+        std::mem::replace(current, report) != *current || *current != v1::ProxyReport::default()
+    });
+}
