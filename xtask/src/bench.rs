@@ -22,6 +22,7 @@ mod memory;
 mod network;
 mod output;
 mod programs;
+mod proxy;
 mod pulls;
 mod report;
 mod rounds;
@@ -69,6 +70,8 @@ enum Benchmark {
     Fleet,
     Rounds,
     Backups,
+    Proxy,
+    Routes,
     Placements,
     Sessions,
 }
@@ -94,7 +97,9 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
         backups::require_tools()?;
     }
     let dist = if benchmarks == [Benchmark::Backups] && !args.dev {
-        build::data_program()?
+        build::one_program("shoal-data")?
+    } else if benchmarks == [Benchmark::Proxy] && !args.dev {
+        build::one_program("shoal-http")?
     } else {
         build::run(&BuildArgs {
             dev: args.dev,
@@ -152,6 +157,8 @@ impl Benchmark {
             Self::Fleet => "Three managers and a fleet of light-weight workers",
             Self::Rounds => "Memory and disk over time",
             Self::Backups => "Backups and moves of a database",
+            Self::Proxy => "The HTTP proxy",
+            Self::Routes => "Routes on three hosts",
             Self::Placements | Self::Sessions => "Simulation, without network or disk",
         }
     }
@@ -168,6 +175,8 @@ impl Benchmark {
             Self::Memory => memory::measure(dist, report).context("memory"),
             Self::Rounds => rounds::measure(dist, report).context("rounds"),
             Self::Backups => backups::measure(dist, report).context("backups and moves"),
+            Self::Proxy => proxy::measure(dist, report).context("the proxy"),
+            Self::Routes => hosts::measure_routes(dist, report).context("routes"),
             Self::Start => cluster::measure_start(dist, report).context("start"),
             Self::Placements => simulated::measure(report).context("placements"),
             Self::Sessions => simulated::measure_sessions(report).context("sessions"),

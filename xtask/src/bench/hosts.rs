@@ -12,6 +12,7 @@ mod encryption;
 mod fleet;
 mod large;
 mod loss;
+mod routes;
 mod scale;
 mod scaling;
 mod starts;
@@ -32,6 +33,7 @@ use swarm::Swarm;
 pub(crate) use distribution::measure as measure_distribution;
 pub(crate) use encryption::require_wireguard_go;
 pub(crate) use fleet::measure as measure_fleet;
+pub(crate) use routes::measure as measure_routes;
 pub(crate) use scale::measure as measure_scale;
 pub(crate) use writes::require_etcd;
 
