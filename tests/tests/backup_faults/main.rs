@@ -13,7 +13,8 @@ use shoal_tests::{
 use std::{
     io::{BufRead as _, BufReader},
     os::unix::fs::PermissionsExt as _,
-    process::Stdio,
+    path::Path,
+    process::{Child, Stdio},
 };
 
 /// Records its stop in the volume, so that a move must carry the very last write.
@@ -118,7 +119,7 @@ impl Cluster {
         } else {
             format!("{root}/stopping").into()
         };
-        until("the step", WAIT_TIMEOUT, || Ok(std::fs::metadata(&marker)?))?;
+        wait_for_step(&marker, &mut process).with_context(|| Vec::from_iter(&mut messages).join("\n"))?;
         if step == Step::Installing {
             self.signal_daemon(target, "-STOP")?;
             std::fs::remove_file(format!("{root}/gate"))?;
@@ -167,6 +168,13 @@ impl Cluster {
             manager.wait_content("db.1", "/data/at-stop", content)?;
         }
         ensure!(manager.backups("data")?.len() == earlier_backups + usize::from(completed == "backup"));
+        // A node is refused as a target until the managers know that its outdated copy is set aside.
+        until("the outdated copy to be set aside", WAIT_TIMEOUT, || {
+            let other = manager.inspect("node", if node == "a" { "b" } else { "a" })?;
+            let volumes = other["Description"]["Volumes"].as_array().context("no volumes")?;
+            ensure!(volumes.iter().all(|name| name != "data"), "{volumes:?}");
+            Ok(())
+        })?;
         self.hosts[3..].iter().try_for_each(wait_for_cleanup)
     }
 
@@ -174,6 +182,14 @@ impl Cluster {
         let host = self.host(name)?;
         host.signal(signal, &host.daemon_pid()?.to_string())
     }
+}
+
+/// Waits until the marker of a step exists. Kills the command otherwise, so that its output can be read.
+fn wait_for_step(marker: &Path, command: &mut Child) -> Result<()> {
+    until("the step", WAIT_TIMEOUT, || {
+        Ok(std::fs::metadata(marker).map(drop)?)
+    })
+    .inspect_err(|_| drop(command.kill()))
 }
 
 /// Waits until the host has no temporary directory of an operation.
