@@ -28,8 +28,9 @@ const REDACTED: [&str; 12] = [
     ".shoal.v1.UpdatePayloadRequest",
 ];
 
-const FILES: [&str; 23] = [
+const FILES: [&str; 24] = [
     "access",
+    "automation",
     "bootstrap",
     "ca",
     "cluster_backup",

@@ -10,6 +10,7 @@
 #[macro_use]
 mod macros;
 
+mod automation;
 mod backup;
 mod batch;
 mod cluster;

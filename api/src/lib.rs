@@ -9,6 +9,7 @@ pub mod batch;
 pub mod buildkit;
 pub mod call;
 pub mod convert;
+pub mod forward;
 pub mod identity;
 pub mod limits;
 pub mod logs;

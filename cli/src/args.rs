@@ -55,6 +55,9 @@ pub(crate) enum Command {
     /// Manage nodes
     #[command(subcommand)]
     Node(commands::node::NodeCommand),
+    /// List and run jobs, and control their schedules
+    #[command(subcommand)]
+    Job(commands::job::JobCommand),
     /// List HTTP routes and their certificates
     #[command(subcommand)]
     Route(commands::route::RouteCommand),
@@ -121,6 +124,8 @@ pub(crate) enum Command {
     Update(commands::container::UpdateArgs),
     /// List the port mappings of a container
     Port(commands::container::PortArgs),
+    /// Forward local TCP ports to a service, task or container
+    PortForward(commands::port_forward::PortForwardArgs),
     /// Attach standard input, output and error to a running container
     Attach(commands::attach::AttachArgs),
     /// Execute a command in a running container

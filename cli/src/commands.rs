@@ -23,6 +23,7 @@ pub(crate) mod generate_man;
 pub(crate) mod image;
 pub(crate) mod info;
 pub(crate) mod inspect;
+pub(crate) mod job;
 pub(crate) mod kill;
 pub(crate) mod login;
 pub(crate) mod logout;
@@ -33,6 +34,7 @@ pub(crate) mod node;
 pub(crate) mod pause;
 pub(crate) mod payload;
 pub(crate) mod plugin;
+pub(crate) mod port_forward;
 pub(crate) mod ps;
 mod resolve;
 pub(crate) mod route;
@@ -143,6 +145,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<()> {
         Command::Secret(command) => payload::run(&client, command).await,
         Command::Config(command) => payload::run(&client, command).await,
         Command::Node(command) => node::run(&client, command).await,
+        Command::Job(command) => job::run(&client, command).await,
         Command::Route(command) => route::run(&client, command).await,
         Command::User(command) => user::run(&client, command).await,
         Command::Build(args) => build::run(&client, *args).await,
@@ -182,6 +185,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<()> {
         Command::Wait(args) => container::wait(&client, args).await,
         Command::Update(args) => container::update(&client, args).await,
         Command::Port(args) => container::port(&client, args).await,
+        Command::PortForward(args) => port_forward::run(&client, args).await,
         Command::Attach(args) => attach::run(&client, args).await,
         Command::Exec(args) => exec::run(&client, args).await,
         Command::Info(target) => info::run(&target.node.apply_to(&client), target.args).await,

@@ -20,12 +20,12 @@ use shoal_api::{
     access::FIRST_TRY,
     limits::MAX_MESSAGE_BYTES,
     v1::{
-        backups_client::BackupsClient, bootstrap_client::BootstrapClient, ca_client::CaClient,
-        cluster_backups_client::ClusterBackupsClient, containers_client::ContainersClient,
-        control_client::ControlClient, exec_client::ExecClient, images_client::ImagesClient,
-        local_client::LocalClient, logs_client::LogsClient, payloads_client::PayloadsClient,
-        routing_client::RoutingClient, users_client::UsersClient, volumes_client::VolumesClient,
-        watch_client::WatchClient,
+        automation_client::AutomationClient, backups_client::BackupsClient,
+        bootstrap_client::BootstrapClient, ca_client::CaClient, cluster_backups_client::ClusterBackupsClient,
+        containers_client::ContainersClient, control_client::ControlClient, exec_client::ExecClient,
+        images_client::ImagesClient, local_client::LocalClient, logs_client::LogsClient,
+        payloads_client::PayloadsClient, routing_client::RoutingClient, users_client::UsersClient,
+        volumes_client::VolumesClient, watch_client::WatchClient,
     },
 };
 use slow_notice::SlowNotice;
@@ -305,6 +305,10 @@ impl Connection {
 
     pub(crate) fn payloads(&self) -> PayloadsClient<ClientChannel> {
         PayloadsClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    pub(crate) fn automation(&self) -> AutomationClient<ClientChannel> {
+        AutomationClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
     pub(crate) fn routing(&self) -> RoutingClient<ClientChannel> {

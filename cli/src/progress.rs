@@ -17,7 +17,7 @@ pub(crate) use change_log::without_digits;
 pub(crate) use follow::{FollowOptions, follow};
 pub(crate) use removal::{RemovalArgs, wait_for_removal};
 pub(crate) use screen::Screen;
-pub(crate) use watch::{Watch, WatchEvent};
+pub(crate) use watch::{Watch, WatchEvent, watch_service};
 
 use service::ServiceProgress;
 use status::Status;
@@ -73,7 +73,9 @@ impl Progress {
                 }
             }
             WatchEvent::Task(task) => {
-                if let Some(watched) = self.services.get_mut(task.service.as_str()) {
+                if let Some(watched) = self.services.get_mut(task.service.as_str())
+                    && !watched.is_scheduled()
+                {
                     // Do not count failed tasks from the initial snapshot: their cause may have been fixed
                     // long ago.
                     if self.live {

@@ -2,6 +2,7 @@
 //!
 //! clap parses the values, so an invalid one is a usage error. The managers do the semantic validation.
 
+mod automation;
 mod devices;
 mod io_flags;
 mod isolation;

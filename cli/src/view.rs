@@ -10,6 +10,7 @@ pub(crate) mod disk;
 mod golden;
 pub(crate) mod history;
 pub(crate) mod image;
+pub(crate) mod job;
 pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod payload;

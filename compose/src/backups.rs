@@ -33,6 +33,10 @@ pub(crate) fn policy(reader: &mut Reader<'_>, extension: &Field<'_>) -> Option<B
         match key {
             "to" => policy.store = reader.text(&value).unwrap_or_default(),
             "every" => policy.every = reader.duration(&value),
+            "cron" => {
+                policy.cron.get_or_insert_default().expression = reader.text(&value).unwrap_or_default();
+            }
+            "timezone" => policy.cron.get_or_insert_default().timezone = reader.text(&value),
             "keep" => policy.keep = retention(reader, &value),
             "consistency" => {
                 policy.consistency = reader.keyword(&value, &Consistency::NAMES).unwrap_or_default();

@@ -98,6 +98,8 @@ const SERVICE_KEYS: &[(&str, &[&str])] = &[
     ("task.container.health", &["healthcheck"]),
     ("task.container.probe", &["x-shoal.health"]),
     ("routing", &["x-shoal"]),
+    ("automation.affinity", &["x-shoal.placement"]),
+    ("automation", &["x-shoal"]),
     ("task.container", &[""]),
 ];
 

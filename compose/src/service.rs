@@ -3,6 +3,7 @@
 //! The submodules each read a group of keys into a `Draft`. `finish` then resolves settings that depend on
 //! several keys, such as limits, networks and ports.
 
+mod automation;
 mod block_io;
 mod build;
 mod confinement;
@@ -39,8 +40,8 @@ use limits::ResourceSettings;
 use network::NetworkKeys;
 use shoal_core::{
     model::{
-        Addresses, BackupHooks, ContainerSpec, Labels, Mode, ModeKind, RestartCondition, RestartPolicy,
-        RoutingSpec, ServiceSpec, TaskSpec,
+        Addresses, AutomationSpec, BackupHooks, ContainerSpec, Labels, Mode, ModeKind, RestartCondition,
+        RestartPolicy, RoutingSpec, ServiceSpec, TaskSpec,
     },
     syntax::nearest,
 };
@@ -84,6 +85,7 @@ struct Draft<'a> {
     label_files: Option<Field<'a>>,
     labels: Labels,
     routing: RoutingSpec,
+    automation: AutomationSpec,
 }
 
 /// Reads a service. Returns `None` if it is in no active profile, or if it is invalid, which is reported.
@@ -204,7 +206,12 @@ fn finish(
         let attachments = network.networks.iter_mut();
         attachments.for_each(|attachment| attachment.addresses = Addresses::default());
     }
-    let restart = resolve_restart(reader, (draft.deploy.restart, draft.restart), mode);
+    let restart = resolve_restart(
+        reader,
+        (draft.deploy.restart, draft.restart),
+        mode,
+        &draft.automation,
+    );
     draft.deploy.placement.constraints.extend(draft.platform);
     Some(ServiceSpec {
         name: format!("{}_{name}", scope.stack),
@@ -228,6 +235,7 @@ fn finish(
         own: None,
         docker_spec: String::new(),
         routing: draft.routing,
+        automation: draft.automation,
     })
 }
 
@@ -299,13 +307,16 @@ fn resolve_restart(
     reader: &mut Reader<'_>,
     (deploy, compose): (GivenPolicy<'_>, GivenPolicy<'_>),
     mode: Mode,
+    automation: &AutomationSpec,
 ) -> RestartPolicy {
     if let (Some(_), Some((_, field))) = (&deploy, &compose) {
         reader.note(field, "deploy.restart_policy overrides it, as with Docker");
     }
     let given = deploy.or(compose);
     let mut policy = given.as_ref().map(|(policy, _)| *policy).unwrap_or_default();
-    if mode.is_job() && policy.condition == RestartCondition::Any {
+    if automation.schedule.is_some() && given.is_none() {
+        policy.condition = RestartCondition::None;
+    } else if mode.is_job() && policy.condition == RestartCondition::Any {
         policy.condition = RestartCondition::OnFailure;
     }
     policy

@@ -2,7 +2,7 @@
 //!
 //! Schedules use wall time, because the age of a backup includes the time in which the cluster was down.
 
-use crate::model::{Backup, BackupPolicy, BackupStatus, WallTime};
+use crate::model::{Backup, BackupPolicy, BackupStatus, CronSchedule, WallTime};
 use std::time::Duration;
 
 /// The delay before a failed backup is retried. It doubles with every failure, up to the policy's interval.
@@ -17,6 +17,34 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The percentage of the data that a scheduled check reads.
 pub const CHECK_PERCENT: u8 = 10;
 
+impl BackupPolicy {
+    pub fn is_scheduled(&self) -> bool {
+        self.every.is_some() || self.cron.is_some()
+    }
+
+    /// Replaces the schedule by an interval or a cron expression, if one is given. An interval of 0 removes it.
+    pub fn set_schedule(&mut self, every: Option<Duration>, cron: Option<String>, timezone: Option<String>) {
+        if every.is_some() || cron.is_some() {
+            let timezone = timezone.or(self.cron.take().and_then(|old| old.timezone));
+            self.cron = cron.map(|expression| CronSchedule { expression, timezone });
+            self.every = every.filter(|every| !every.is_zero());
+        }
+    }
+
+    /// Returns the time from `start` until the `count`th scheduled backup after it.
+    fn time_until(&self, start: WallTime, count: u32) -> Option<Duration> {
+        let Some(cron) = &self.cron else {
+            return Some(self.every?.saturating_mul(count));
+        };
+        let calendar = cron.calendar().ok()?;
+        Some(
+            (0..count)
+                .try_fold(start, |time, _| calendar.next_after(time))?
+                .since(start),
+        )
+    }
+}
+
 impl BackupStatus {
     /// Returns the status of a schedule that begins now.
     pub fn starting(now: WallTime) -> Self {
@@ -29,7 +57,7 @@ impl BackupStatus {
 
     /// Returns whether a scheduled backup should start. The first one in a store is due at once.
     pub fn is_due(&self, policy: &BackupPolicy, now: WallTime) -> bool {
-        let Some(every) = policy.every else {
+        let Some(every) = policy.time_until(self.attempted_at, 1) else {
             return false;
         };
         if self.failures > 0 {
@@ -44,21 +72,19 @@ impl BackupStatus {
 
     /// Returns whether the newest backup is overdue by more than one interval.
     pub fn is_late(&self, policy: &BackupPolicy, now: WallTime) -> bool {
-        let Some(every) = policy.every else {
-            return false;
-        };
         let since = match &self.last {
             Some(last) if self.failures > 0 => last.time,
             Some(_) => self.attempted_at,
             // No repository has been checked yet, so this is when the schedule began.
             None => self.checked_at,
         };
-        now.since(since) > every.saturating_add(every.max(MIN_GRACE))
+        let times = policy.time_until(since, 1).zip(policy.time_until(since, 2));
+        times.is_some_and(|(first, second)| now.since(since) > second.max(first.saturating_add(MIN_GRACE)))
     }
 
     pub fn is_check_due(&self, policy: &BackupPolicy, now: WallTime) -> bool {
         let has_repository = self.last.is_some() && self.store == policy.store;
-        policy.every.is_some() && has_repository && has_passed(self.checked_at, CHECK_INTERVAL, now)
+        policy.is_scheduled() && has_repository && has_passed(self.checked_at, CHECK_INTERVAL, now)
     }
 
     pub fn record_success(&mut self, store: &str, backup: Backup, now: WallTime) {
@@ -112,6 +138,31 @@ mod tests {
         };
         status.record_success("far", backup, minute(0));
         status
+    }
+
+    #[test]
+    fn a_cron_schedule_is_due_at_its_next_time_and_late_at_the_one_after() {
+        let hour = |count: i64| WallTime(count * 3_600_000_000_000);
+        let cron = CronSchedule {
+            expression: "0 3 * * *".to_owned(),
+            timezone: Some("Europe/Berlin".to_owned()),
+        };
+        let policy = BackupPolicy {
+            cron: Some(cron),
+            ..BackupPolicy::new("far".to_owned())
+        };
+        let mut status = BackupStatus::default();
+        status.record_success("far", Backup::default(), hour(12));
+        let states = [25, 26, 50, 51].map(|at| {
+            (
+                status.is_due(&policy, hour(at)),
+                status.is_late(&policy, hour(at)),
+            )
+        });
+        assert_eq!(
+            states,
+            [(false, false), (true, false), (true, false), (true, true)]
+        );
     }
 
     #[test]

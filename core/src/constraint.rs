@@ -1,7 +1,7 @@
 //! Parses placement constraints such as `node.labels.zone==a` and matches them against nodes.
 //!
-//! The syntax is Swarm's: only `==` and `!=`, all constraints must hold, values are case-insensitive, a
-//! missing label is the empty string, and `node.ip` takes an address or a CIDR network.
+//! `==` and `!=` are Swarm's: all constraints must hold, values are case-insensitive, a missing label is the empty
+//! string, and `node.ip` takes an address or a CIDR network. Shoal adds `[not] in (a, b)` and `[not] exists`.
 
 use crate::model::Node;
 use std::{fmt, net::IpAddr, str::FromStr};
@@ -10,10 +10,17 @@ use std::{fmt, net::IpAddr, str::FromStr};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Constraint {
     key: Key,
-    /// True for `==`, false for `!=`.
+    /// False for `!=` and `not`.
     equal: bool,
-    /// The value as the user wrote it.
-    value: String,
+    operand: Operand,
+}
+
+/// The values as the user wrote them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Operand {
+    Value(String),
+    Set(Vec<String>),
+    Exists,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +32,7 @@ enum Key {
     Arch,
     NodeLabel(String),
     EngineLabel(String),
-    Ip(Network),
+    Ip(Vec<Network>),
     /// A key that Swarm accepts but does not know. No node satisfies it, with either operator.
     Unknown(String),
 }
@@ -40,7 +47,9 @@ struct Network {
 /// An error from parsing a constraint.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseConstraintError {
-    #[error("expected <key>==<value> or <key>!=<value>, found {text:?}")]
+    #[error(
+        "expected <key>==<value>, <key>!=<value>, <key> [not] in (<value>, …) or <key> [not] exists, found {text:?}"
+    )]
     Operator { text: String },
     #[error(
         "expected node.id, node.hostname, node.role, node.platform.os, node.platform.arch, node.ip, node.labels.<name> or engine.labels.<name>, found {key:?}"
@@ -56,11 +65,18 @@ impl FromStr for Constraint {
     type Err = ParseConstraintError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (key, equal, value) = split(text).ok_or_else(|| ParseConstraintError::Operator {
-            text: text.to_owned(),
-        })?;
+        let (key, equal, operand) =
+            split(text)
+                .or_else(|| split_words(text))
+                .ok_or_else(|| ParseConstraintError::Operator {
+                    text: text.to_owned(),
+                })?;
         let valid = |c: char| c.is_alphanumeric() || "-_./:+ *()?@%&".contains(c);
-        if value.is_empty() || !value.chars().all(valid) {
+        if let Some(value) = operand
+            .values()
+            .iter()
+            .find(|value| value.is_empty() || !value.chars().all(valid))
+        {
             return Err(ParseConstraintError::Value {
                 value: value.to_owned(),
             });
@@ -71,27 +87,68 @@ impl FromStr for Constraint {
             "node.role" => Key::Role,
             "node.platform.os" => Key::Os,
             "node.platform.arch" => Key::Arch,
-            "node.ip" => Key::Ip(value.parse()?),
+            "node.ip" => Key::Ip(
+                operand
+                    .values()
+                    .iter()
+                    .map(|value| value.parse())
+                    .collect::<Result<_, _>>()?,
+            ),
             lower => {
                 label_key(key, lower).ok_or_else(|| ParseConstraintError::Key { key: key.to_owned() })?
             }
         };
-        Ok(Self {
-            key,
-            equal,
-            value: value.to_owned(),
-        })
+        Ok(Self { key, equal, operand })
     }
 }
 
-fn split(text: &str) -> Option<(&str, bool, &str)> {
+fn split(text: &str) -> Option<(&str, bool, Operand)> {
     let (at, equal) = match (text.find("=="), text.find("!=")) {
         (Some(equal), Some(unequal)) if unequal < equal => (unequal, false),
         (Some(equal), _) => (equal, true),
         (None, Some(unequal)) => (unequal, false),
         (None, None) => return None,
     };
-    Some((text[..at].trim(), equal, text[at + 2..].trim()))
+    Some((
+        text[..at].trim(),
+        equal,
+        Operand::Value(text[at + 2..].trim().to_owned()),
+    ))
+}
+
+/// Splits `KEY [not] in (A, B)` or `KEY [not] exists`.
+fn split_words(text: &str) -> Option<(&str, bool, Operand)> {
+    let (key, rest) = text.trim().split_once(char::is_whitespace)?;
+    let negated = rest.trim_start().strip_prefix("not");
+    let operand = match negated.unwrap_or(rest).trim_start() {
+        "exists" => Operand::Exists,
+        rest => {
+            let list = rest
+                .strip_prefix("in")?
+                .trim_start()
+                .strip_prefix('(')?
+                .strip_suffix(')')?;
+            Operand::Set(list.split(',').map(|value| value.trim().to_owned()).collect())
+        }
+    };
+    Some((key, negated.is_none(), operand))
+}
+
+impl Operand {
+    fn values(&self) -> &[String] {
+        match self {
+            Self::Value(value) => std::slice::from_ref(value),
+            Self::Set(values) => values,
+            Self::Exists => &[],
+        }
+    }
+}
+
+/// Returns whether `text` names a node or engine label.
+pub(crate) fn is_label(text: &str) -> bool {
+    let prefixes = ["node.labels.", "engine.labels."];
+    let mut names = prefixes.iter().filter_map(|prefix| text.strip_prefix(prefix));
+    names.any(|name| !name.is_empty())
 }
 
 /// Parses a label key. The prefix is case-insensitive; the label name is not.
@@ -111,32 +168,37 @@ impl Constraint {
     /// Returns whether the node satisfies the constraint. A node without a description has empty values.
     pub fn matches(&self, node: &Node) -> bool {
         let described = node.description.as_ref();
-        let same = |found: Option<&str>| found.unwrap_or("").eq_ignore_ascii_case(&self.value);
-        let equal = match &self.key {
-            Key::NodeId => same(Some(node.id.as_str())),
-            Key::Hostname => same(described.map(|d| d.hostname.as_str())),
-            Key::Role => same(Some(node.spec.role.name())),
-            Key::Os => same(described.map(|d| d.platform.os.as_str())),
-            Key::Arch => {
-                let found = described.map_or("", |d| d.platform.arch.as_str());
-                normalize_arch(found).eq_ignore_ascii_case(normalize_arch(&self.value))
-            }
-            Key::NodeLabel(name) => same(node.spec.labels.get(name).map(String::as_str)),
-            Key::EngineLabel(name) => same(
-                described
-                    .and_then(|d| d.engine_labels.get(name))
-                    .map(String::as_str),
-            ),
-            Key::Ip(network) => described.is_some_and(|d| network.contains(&d.address)),
+        let found = match &self.key {
+            Key::NodeId => Some(node.id.as_str()),
+            Key::Hostname => described.map(|d| d.hostname.as_str()),
+            Key::Role => Some(node.spec.role.name()),
+            Key::Os => described.map(|d| d.platform.os.as_str()),
+            Key::Arch => described.map(|d| normalize_arch(&d.platform.arch)),
+            Key::NodeLabel(name) => node.spec.labels.get(name).map(String::as_str),
+            Key::EngineLabel(name) => described
+                .and_then(|d| d.engine_labels.get(name))
+                .map(String::as_str),
+            Key::Ip(_) => described.map(|d| d.address.as_str()),
             Key::Unknown(_) => return false,
         };
+        let mut values = self.operand.values().iter();
+        let equal = found.is_some_and(|found| match &self.key {
+            _ if self.operand == Operand::Exists => true,
+            Key::Ip(networks) => networks.iter().any(|network| network.contains(found)),
+            Key::Arch => values.any(|value| found.eq_ignore_ascii_case(normalize_arch(value))),
+            _ => values.any(|value| found.eq_ignore_ascii_case(value)),
+        });
         equal == self.equal
+    }
+
+    /// Returns whether the operator is `==` or `!=`.
+    pub(crate) fn is_comparison(&self) -> bool {
+        matches!(self.operand, Operand::Value(_))
     }
 }
 
 impl fmt::Display for Constraint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let operator = if self.equal { "==" } else { "!=" };
         let key = match &self.key {
             Key::NodeId => "node.id",
             Key::Hostname => "node.hostname",
@@ -145,10 +207,15 @@ impl fmt::Display for Constraint {
             Key::Arch => "node.platform.arch",
             Key::Ip(_) => "node.ip",
             Key::Unknown(key) => key,
-            Key::NodeLabel(name) => return write!(f, "node.labels.{name}{operator}{}", self.value),
-            Key::EngineLabel(name) => return write!(f, "engine.labels.{name}{operator}{}", self.value),
+            Key::NodeLabel(name) => &format!("node.labels.{name}"),
+            Key::EngineLabel(name) => &format!("engine.labels.{name}"),
         };
-        write!(f, "{key}{operator}{}", self.value)
+        let (operator, not) = if self.equal { ("==", "") } else { ("!=", "not ") };
+        match &self.operand {
+            Operand::Value(value) => write!(f, "{key}{operator}{value}"),
+            Operand::Set(values) => write!(f, "{key} {not}in ({})", values.join(", ")),
+            Operand::Exists => write!(f, "{key} {not}exists"),
+        }
     }
 }
 
@@ -156,11 +223,11 @@ impl fmt::Display for Constraint {
 /// no node.
 pub fn parse_all(texts: &[String]) -> Vec<Constraint> {
     let never = |text: &str| {
-        let (key, equal, value) = split(text).unwrap_or((text, true, ""));
+        let (key, equal, operand) = split(text).unwrap_or((text, true, Operand::Value(String::new())));
         Constraint {
             key: Key::Unknown(key.to_owned()),
             equal,
-            value: value.to_owned(),
+            operand,
         }
     };
     texts

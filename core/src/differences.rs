@@ -61,7 +61,10 @@ pub fn between_stacks(old: &StackRevision, new: &StackRevision) -> Vec<String> {
 /// Returns one line for each difference between two specs of a service.
 pub(crate) fn between_specs(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
     let (was, is) = (&old.task.container, &new.task.container);
-    let mut lines = between_modes(old.mode, new.mode);
+    let mut lines = match new.automation.autoscale {
+        Some(_) => Vec::new(),
+        None => between_modes(old.mode, new.mode),
+    };
     lines.extend(between_images(was, is));
     // Values may be secret, so show only names.
     let names: BTreeSet<_> = was.env.keys().chain(is.env.keys()).collect();
@@ -146,6 +149,7 @@ fn changed_sections(old: &ServiceSpec, new: &ServiceSpec) -> impl Iterator<Item 
         own: _,
         docker_spec: _,
         routing,
+        automation,
     } = old;
     let TaskSpec {
         container: was,
@@ -182,6 +186,10 @@ fn changed_sections(old: &ServiceSpec, new: &ServiceSpec) -> impl Iterator<Item 
         (*rollback != new.rollback, "rollback config"),
         (*depends_on != new.depends_on, "depends_on"),
         (routing.canary != new.routing.canary, "canary"),
+        (automation.schedule != new.automation.schedule, "schedule"),
+        (automation.autoscale != new.automation.autoscale, "autoscale"),
+        (automation.rebalance != new.automation.rebalance, "rebalance"),
+        (automation.affinity != new.automation.affinity, "placement rules"),
         (payloads_differ(PayloadKind::Secret), "secrets"),
         (payloads_differ(PayloadKind::Config), "configs"),
     ]

@@ -4,6 +4,7 @@
 //! another one. Event names match Docker's where Docker has one. Buffering and delivery are left to the
 //! manager.
 
+mod automation;
 mod derive;
 mod filter;
 mod node;
@@ -127,10 +128,17 @@ pub enum EventAction {
     /// An ACME server issued a certificate.
     Issue,
     OrderFailed,
+    RunStart,
+    RunComplete,
+    RunFailed,
+    RunSkip,
+    Autoscale,
+    Rebalance,
+    RebalanceFailed,
 }
 
 impl EventAction {
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 26] = [
         Self::Create,
         Self::Update,
         Self::Remove,
@@ -150,6 +158,13 @@ impl EventAction {
         Self::MoveFailed,
         Self::Issue,
         Self::OrderFailed,
+        Self::RunStart,
+        Self::RunComplete,
+        Self::RunFailed,
+        Self::RunSkip,
+        Self::Autoscale,
+        Self::Rebalance,
+        Self::RebalanceFailed,
     ];
 
     /// Returns the name used in output and in the `event=` filter.
@@ -174,6 +189,13 @@ impl EventAction {
             Self::MoveFailed => "move_failed",
             Self::Issue => "issue",
             Self::OrderFailed => "order_failed",
+            Self::RunStart => "run_start",
+            Self::RunComplete => "run_complete",
+            Self::RunFailed => "run_failed",
+            Self::RunSkip => "run_skip",
+            Self::Autoscale => "autoscale",
+            Self::Rebalance => "rebalance",
+            Self::RebalanceFailed => "rebalance_failed",
         }
     }
 }

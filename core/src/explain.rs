@@ -3,6 +3,10 @@
 //! Computes on demand what each task is waiting for, which component has to act, and the last failure. Called
 //! by the I/O layer to serve reads; nothing here is stored.
 
+mod automation;
+
+pub use automation::automation;
+
 use crate::{
     allocator::AddressAllocator,
     canary, dependencies,
@@ -12,7 +16,7 @@ use crate::{
     },
     orchestrator::{
         drain,
-        job::in_current_run,
+        job::{in_current_run, is_between_runs},
         slot::{SlotState, is_desired, state_of},
         tasks::is_live,
     },
@@ -63,6 +67,7 @@ pub fn counts(view: &StoreView, service: &Service) -> (u32, u32) {
         .len();
     let desired = match service.spec.mode {
         Mode::Replicated { replicas } => replicas,
+        _ if is_between_runs(service) => 0,
         // As in Swarm, this is the concurrency limit, even after the job is done.
         Mode::ReplicatedJob { concurrent, .. } => concurrent,
         Mode::GlobalJob => count(live().map(|task| &task.slot).collect::<BTreeSet<_>>().len()),
@@ -110,7 +115,10 @@ pub fn service(view: &StoreView, service: &Service, now: Timestamp) -> ServiceEx
     let is_job = service.spec.mode.is_job();
     reasons.retain(|reason| !is_job || reason.code != TaskState::Complete.name());
     let mut summary = summary(service, running, desired, &reasons);
-    if is_job {
+    if is_between_runs(service) {
+        "no run is active".clone_into(&mut summary);
+        reasons.clear();
+    } else if is_job {
         let (completed, open) = (completed(view, service), !reasons.is_empty());
         summary = job_summary(service, (desired, completed), open.then_some(summary));
     }

@@ -5,7 +5,9 @@
 //! the same state always produces the same bytes.
 
 pub mod allocator;
+pub mod autoscaler;
 pub mod backup_schedule;
+pub mod calendar;
 pub mod canary;
 pub mod certificates;
 pub mod check;
@@ -22,6 +24,7 @@ pub mod events;
 pub mod explain;
 pub mod hold;
 pub mod host_paths;
+mod job_runs;
 pub mod limits;
 pub mod liveness;
 pub mod log_attributes;
@@ -32,6 +35,7 @@ pub mod node_scope;
 mod orchestrator;
 pub mod planner;
 mod reaper;
+pub mod rebalancer;
 pub mod registry;
 pub mod rejection;
 pub mod request;

@@ -4,6 +4,7 @@
 //! These are plain values: validation is in `validate`, storage in `store`, and the protobuf forms in the
 //! `api` crate.
 
+pub mod automation;
 pub mod backup;
 pub mod bytes;
 pub mod certificate;
@@ -31,6 +32,10 @@ pub mod user;
 pub mod volume;
 pub mod wait;
 
+pub use automation::{
+    Affinity, AutomationSpec, AutomationStatus, AutoscaleSpec, CronSchedule, JobRun, JobSchedule, JobStatus,
+    Overlap, RebalanceStatus, ReplicaMove, RunState, ScaleStep, SkippedRun,
+};
 pub use backup::{
     Backup, BackupHooks, BackupPolicy, BackupStatus, BackupStore, CLUSTER_REPOSITORY, Chunking, Consistency,
     Repository, Retention, S3Bucket, SecretText, StackBackups, StoreLocation,

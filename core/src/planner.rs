@@ -20,10 +20,11 @@ use crate::{
     allocator::{AddressAllocator, TableProgress},
     dependencies,
     draft::Draft,
-    liveness::{Liveness, heartbeat_period},
+    job_runs,
+    liveness::{GRACE_PERIODS, Liveness, heartbeat_period},
     model::{IdGen, Mode, NetworkId, NodeId, Service, ServiceId, Slot, Timestamp, WallTime},
     orchestrator::{census::Census, drain, job, replicated, slot, slot::SlotState, standalone},
-    reaper,
+    reaper, rebalancer,
     scheduler::Scheduler,
     store::{Change, Event, StoreView},
     updater,
@@ -75,6 +76,8 @@ pub struct Planner {
     period: Duration,
     /// Whether the cluster is on hold. Only the nodes' states and reports are then stored.
     is_on_hold: bool,
+    /// The time by which all live nodes have reported to this leader.
+    reports_due: Timestamp,
 }
 
 impl Planner {
@@ -108,6 +111,7 @@ impl Planner {
 
     /// Resets every node's heartbeat expiry. Used by a new leader, and by one whose own loop stalled.
     pub fn restart_liveness(&mut self, view: &StoreView, now: Timestamp) {
+        self.reports_due = now.after(heartbeat_period(view).saturating_mul(GRACE_PERIODS));
         self.liveness
             .restart(watched_nodes(view), now, heartbeat_period(view));
     }
@@ -227,6 +231,9 @@ impl Planner {
         if let Some(service) = self.dirty.backlog.pop_ready(&mut self.dirty.drains) {
             return self.run_batch(draft, &service, batch, Self::reconcile_drain);
         }
+        if let Some(service) = self.dirty.backlog.pop_ready(&mut self.dirty.schedules) {
+            return self.run_batch(draft, &service, batch, Self::reconcile_schedule);
+        }
         if let Some(service) = self.dirty.revisions.pop_first() {
             reaper::reap_revisions(draft, &service);
             return 1;
@@ -242,6 +249,11 @@ impl Planner {
             let used = self.scheduler.run(draft, budget);
             self.mark_touched(draft, ChangeSource::Scheduler);
             return used.max(1);
+        }
+        // Rebalance after the scheduler, so that the moves of other services have taken their resources.
+        if let Some(service) = self.dirty.backlog.pop_ready(&mut self.dirty.rebalances) {
+            return draft.view().nodes().count()
+                + self.run_batch(draft, &service, batch, Self::reconcile_rebalance);
         }
         usize::from(self.dirty.backlog.resume())
     }
@@ -291,6 +303,7 @@ impl Planner {
                 if slot::is_updating(&service) {
                     self.dirty.updates.insert(id.clone());
                 }
+                self.dirty.mark_active_automation(&service);
                 self.dirty.slot_waits(id, slot, &outcome.waits);
                 exhausted = outcome.waits.exhausted;
                 if outcome.state != SlotState::Live && reaper::should_auto_remove(draft.view(), &service) {
@@ -425,6 +438,39 @@ impl Planner {
         }
         if let Some(at) = progress.retry_at {
             self.dirty.wake_at(at, Timer::Drain(id.clone()));
+        }
+    }
+
+    fn reconcile_schedule(
+        &mut self,
+        draft: &mut Draft<'_>,
+        service: &Service,
+        census: &Census,
+        _batch: usize,
+    ) {
+        if let Some(at) = job_runs::reconcile(draft, service, &census.job, self.reports_due) {
+            self.dirty.wake_at(at, Timer::Schedule(service.id.clone()));
+        }
+        let next = draft.view().service(&service.id);
+        if let Some(next) = next.filter(|next| next.automation.job.runs != service.automation.job.runs) {
+            self.dirty.mark_service(next);
+        }
+    }
+
+    fn reconcile_rebalance(
+        &mut self,
+        draft: &mut Draft<'_>,
+        service: &Service,
+        census: &Census,
+        batch: usize,
+    ) {
+        // A node that failed together with the previous leader still appears ready, and must get no replicas.
+        let retry_at = match draft.now < self.reports_due {
+            true => Some(self.reports_due),
+            false => rebalancer::reconcile(draft, service, &census.drain, batch),
+        };
+        if let Some(at) = retry_at {
+            self.dirty.wake_at(at, Timer::Rebalance(service.id.clone()));
         }
     }
 

@@ -5,7 +5,10 @@
 //! name or an unambiguous id prefix. A payload is a secret or a config. Image digests are resolved before a
 //! request gets here.
 
+mod affinity_conflicts;
 mod as_node;
+mod automation;
+mod automation_warnings;
 mod backup_store;
 mod cluster;
 mod cluster_backup;
@@ -45,6 +48,7 @@ use crate::{
     store::{Change, StoreView},
     transfer::NodeContainers,
 };
+pub use automation::{AutomationChange, JobAction};
 pub use backup_store::StoreChange;
 pub(crate) use cluster::new_unlock_key;
 pub use cluster::{UNLOCK_KEY_DIGITS, UNLOCK_KEY_PREFIX, upgrade};
@@ -214,6 +218,7 @@ pub enum Request {
     ChangeBackupStore(StoreChange),
     ChangeVolumes(VolumeChange),
     ChangeRouting(RoutingChange),
+    ChangeAutomation(AutomationChange),
     /// A request that a node makes with its node certificate. It is limited to that node's standalone
     /// containers and bridge networks.
     AsNode {
@@ -328,13 +333,14 @@ pub fn plan(
 ) -> Result<(Vec<Change>, Response), Rejection> {
     cluster_backup::check_hold(view, request)?;
     let mut tx = Transaction::new(view, ctx);
-    let response = write(&mut tx, request)?;
+    let mut response = write(&mut tx, request)?;
     let (version, after) = (tx.version, tx.view.clone());
     let changes = tx.finish();
     formats::check(&changes, version)?;
     privileges::check(view, &changes)?;
     replicas::check(view, &changes)?;
     route_conflicts::check(view, &after, &changes)?;
+    affinity_conflicts::check(view, &after, &changes)?;
     if changes.len() > MAX_CHANGES {
         return Err(Rejection::new(
             RejectionCode::TooLarge,
@@ -345,6 +351,7 @@ pub fn plan(
         )
         .with_hint("split it into smaller requests"));
     }
+    automation_warnings::add(&mut response, view, &after, &changes);
     Ok((changes, response))
 }
 
@@ -421,6 +428,7 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Reject
         Request::ChangeBackupStore(change) => backup_store::change(tx, change),
         Request::ChangeVolumes(change) => volume_record::change(tx, change),
         Request::ChangeRouting(change) => routing::change(tx, change),
+        Request::ChangeAutomation(change) => automation::change(tx, change),
         Request::AsNode { node, request } => as_node::write(tx, node, request),
         Request::ImportContainers(_) => Err(as_node::import_needs_node()),
         Request::ConvertCluster { node, to } => implicit::convert(tx, node, to),

@@ -318,6 +318,7 @@ mod tests {
             volume_nodes: Default::default(),
             removal: None,
             previous_spec: None,
+            automation: Default::default(),
         }
     }
 
@@ -350,6 +351,7 @@ mod tests {
             restarts: RestartHistory::default(),
             wait: None,
             stop: Default::default(),
+            run: 0,
         }
     }
 

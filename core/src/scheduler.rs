@@ -2,8 +2,9 @@
 //!
 //! Tasks of one revision are identical, so they are filtered and ranked as a group; if one finds no node,
 //! none does. Such a group is parked until a node changes in a way that could admit it. Called by the
-//! planner. A task is placed once and never rebalanced.
+//! planner. A task is placed once; the rebalancer moves a replica by replacing its task.
 
+pub(crate) mod affinity;
 pub(crate) mod filter;
 mod generic;
 mod rank;
@@ -13,6 +14,7 @@ pub(crate) mod table;
 pub(crate) mod volumes;
 
 pub(crate) use filter::Rejections;
+pub(crate) use rank::label_value;
 pub(crate) use requirements::Requirements;
 
 use crate::{
@@ -25,6 +27,7 @@ use crate::{
     store::StoreView,
     waiting,
 };
+use affinity::AffinityRules;
 use rank::NodeSelector;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,6 +36,9 @@ use std::{
 use successor::{predecessor, predecessor_stopping};
 use table::NodeTable;
 use volumes::VolumeWaiters;
+
+/// Examining this many nodes costs about as much as placing one task.
+const NODES_PER_STEP: usize = 8;
 
 /// The scheduling queues and the node cache. All of it can be rebuilt from a view.
 #[derive(Debug, Default)]
@@ -112,7 +118,7 @@ impl Scheduler {
 
     /// Returns whether `run` has anything to do.
     pub(crate) fn has_work(&self) -> bool {
-        let again = self.by_volume.retry && !self.by_volume.is_empty();
+        let again = self.by_volume.retry && self.any_waits();
         !self.pending.is_empty() || again || (self.any_waits() && !self.stale.is_empty())
     }
 
@@ -125,7 +131,7 @@ impl Scheduler {
         self.refresh(draft);
         let mut used = 0;
         while used < budget {
-            let Some((key, tasks)) = self.next_group() else {
+            let Some((key, tasks)) = self.next_group(draft.view()) else {
                 break;
             };
             used += self.run_group(draft, &key, tasks, budget - used);
@@ -134,11 +140,33 @@ impl Scheduler {
         used
     }
 
-    fn next_group(&mut self) -> Option<(RevisionKey, BTreeSet<TaskId>)> {
+    fn next_group(&mut self, view: &StoreView) -> Option<(RevisionKey, BTreeSet<TaskId>)> {
         let start = self.interrupted.take().map_or(Bound::Unbounded, Bound::Excluded);
         let mut groups = self.pending.range((start, Bound::Unbounded)).chain(&self.pending);
-        let key = groups.next()?.0.clone();
+        let mut key = groups.next()?.0.clone();
+        // Place a service before those whose affinity rules name it. Preferred rules may form a cycle.
+        let mut visited = BTreeSet::from([key.service.clone()]);
+        while let Some(first) = self
+            .named_groups(view, &key.service)
+            .into_iter()
+            .find(|it| visited.insert(it.service.clone()))
+        {
+            key = first;
+        }
         self.pending.remove_entry(&key)
+    }
+
+    /// Returns the pending groups of the services that this service's affinity rules name.
+    fn named_groups(&self, view: &StoreView, service: &ServiceId) -> Vec<RevisionKey> {
+        let names = view
+            .service(service)
+            .into_iter()
+            .flat_map(|it| it.spec.automation.affinity.services());
+        let others = names.filter_map(|name| view.service_by_name(name));
+        others
+            .map(|other| other.revision_key())
+            .filter(|key| self.pending.contains_key(key))
+            .collect()
     }
 
     /// Takes one task out of a parked group. The others follow only while placements succeed, so the cost of a free
@@ -158,6 +186,12 @@ impl Scheduler {
             for (key, tasks) in self.by_volume.take() {
                 self.pending.entry(key).or_default().extend(tasks);
             }
+            // A parked group's affinity rules are out of date after a change of any node or service.
+            let groups = self
+                .parked
+                .iter()
+                .filter(|(_, group)| group.requirements.affinity.has_required());
+            self.retry_groups(groups.map(|(key, _)| key.clone()).collect());
         }
         for node in std::mem::take(&mut self.stale) {
             self.table.refresh(draft.view(), &node, draft.now);
@@ -178,10 +212,14 @@ impl Scheduler {
                     again.then(|| key.clone())
                 })
                 .collect();
-            for key in open {
-                if let Some(task) = self.unpark(&key) {
-                    self.pending.entry(key).or_default().insert(task);
-                }
+            self.retry_groups(open);
+        }
+    }
+
+    fn retry_groups(&mut self, keys: Vec<RevisionKey>) {
+        for key in keys {
+            if let Some(task) = self.unpark(&key) {
+                self.pending.entry(key).or_default().insert(task);
             }
         }
     }
@@ -203,12 +241,15 @@ impl Scheduler {
         budget: usize,
     ) -> usize {
         // The tasks of a removed service are deleted in batches. Those that remain must not start meanwhile.
-        let (Some(_), Some(revision)) = (draft.view().service(&key.service), draft.view().revision(key))
-        else {
+        let (Some(service), Some(revision)) = (
+            draft.view().service(&key.service).cloned(),
+            draft.view().revision(key),
+        ) else {
             self.parked.remove(key);
             return 1;
         };
-        let requirements = Requirements::of(draft.view(), revision);
+        let mut requirements = Requirements::of(draft.view(), revision);
+        let has_followers = affinity::has_followers(draft.view(), &service);
         let mut selector = NodeSelector::new(&self.table, &requirements);
         let mut used = 0;
         while used < budget {
@@ -219,9 +260,16 @@ impl Scheduler {
             let Some(task) = draft.view().task(&id).cloned() else {
                 continue;
             };
+            if requirements.affinity.separates_replicas() {
+                requirements.affinity = AffinityRules::of(draft.view(), &service, Some(&task.slot));
+                selector = NodeSelector::new(&self.table, &requirements);
+                used = budget.min(used + self.table.len() / NODES_PER_STEP);
+            }
             if let Some(node) = &task.node {
                 self.run_preassigned(draft, &task, node, &requirements);
-            } else if self.run_by_volumes(draft, &task, &requirements) {
+            } else if self.run_by_volumes(draft, &task, &requirements)
+                || (has_followers && self.run_on_previous_node(draft, &task, &requirements))
+            {
                 // The placement may have used resources that the selector has cached.
                 selector = NodeSelector::new(&self.table, &requirements);
             } else if let Some(node) = selector.next(&self.table, &requirements) {
@@ -247,6 +295,22 @@ impl Scheduler {
             self.pending.insert(key.clone(), tasks);
         }
         used
+    }
+
+    /// Places a task where its slot last ran, so that other services stay near it. Returns whether that was possible.
+    fn run_on_previous_node(
+        &mut self,
+        draft: &mut Draft<'_>,
+        task: &Task,
+        requirements: &Requirements,
+    ) -> bool {
+        let previous = affinity::previous_node(draft.view(), task);
+        let Some(node) = previous.filter(|node| self.table.accepts(node, requirements)) else {
+            return false;
+        };
+        let generic = self.place(&node, requirements);
+        assign(draft, task, node, generic);
+        true
     }
 
     /// Parks up to `budget` tasks of a group that no node accepts, and returns their number. The others stay
@@ -336,6 +400,10 @@ impl Scheduler {
             rejections.code(),
             rejections.describe(requirements),
         );
+        if requirements.affinity.has_required() {
+            // The rule also depends on other nodes.
+            return self.by_volume.add(task);
+        }
         self.parked_on
             .entry(node.clone())
             .or_default()

@@ -3,6 +3,7 @@
 //! Called by `request` on every user write, and by the CLI's and compose's tests. Nothing downstream
 //! validates again. Features that are known but not implemented are reported as unsupported.
 
+mod automation;
 pub mod backup;
 mod capabilities;
 mod container;

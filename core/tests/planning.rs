@@ -2,6 +2,9 @@
 //! histories, and performance on a large cluster.
 
 #[cfg(test)]
+#[path = "planning/automation.rs"]
+mod automation;
+#[cfg(test)]
 #[path = "planning/bounded.rs"]
 mod bounded;
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! A service: its spec, its allocated endpoint, and the status of its update or job.
 
+mod automation;
 mod canonical;
 pub mod notation;
 pub(crate) mod port;
@@ -34,6 +35,10 @@ pub fn write(service: &Service, stack: &str, dialect: Dialect) -> Value {
     }
     if service.spec.mode.is_job() {
         object["JobStatus"] = write_job_status(service, dialect);
+    }
+    if service.is_scheduled() && dialect == Dialect::Engine {
+        // Docker's CLI would otherwise wait for a run, which the update has not started.
+        object["UpdateStatus"] = json!({"State": "completed", "Message": "the job runs on its schedule"});
     }
     match dialect {
         Dialect::Engine => object,
@@ -114,5 +119,14 @@ fn write_update_status(status: &UpdateStatus, dialect: Dialect) -> Value {
 
 /// Writes `JobStatus`. Only a new run updates a job, so its update time is the time of the last run.
 fn write_job_status(service: &Service, dialect: Dialect) -> Value {
-    json!({"JobIteration": write_iteration(service.revision), "LastExecution": dialect.time(service.meta.updated_at)})
+    let run = service
+        .automation
+        .job
+        .runs
+        .last()
+        .filter(|_| service.is_scheduled());
+    let (number, time) = run.map_or((service.revision, service.meta.updated_at), |run| {
+        (run.number, run.started_at)
+    });
+    json!({"JobIteration": write_iteration(number), "LastExecution": dialect.time(time)})
 }

@@ -35,7 +35,8 @@ pub fn write(task: &Task, context: &TaskContext<'_>, dialect: Dialect) -> Value 
     object["ServiceID"] = json!(task.service);
     object["DesiredState"] = desired_state(task, context.is_job).into();
     if context.is_job {
-        object["JobIteration"] = service::write_iteration(task.revision);
+        object["JobIteration"] =
+            service::write_iteration(if task.run > 0 { task.run } else { task.revision });
     }
     object["Status"] = write_status(task, context.ports, dialect);
     let more = match dialect {

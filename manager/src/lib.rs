@@ -6,6 +6,7 @@
 pub mod access;
 mod acme;
 pub mod authority;
+mod autoscaler;
 pub mod backup;
 pub mod bootstrap;
 pub mod crash;

@@ -3,6 +3,7 @@
 //! A service converts the request, calls the handle and converts the result; it makes no decisions. Requests
 //! are authorized before they get here.
 
+pub(crate) mod automation;
 mod backups;
 pub mod ca;
 pub(crate) mod cluster_backups;

@@ -327,7 +327,7 @@ impl Roles {
             },
             None => {
                 self.check_not_member()?;
-                let created = self.bootstrap(spec, None).await?;
+                let created = Box::pin(self.bootstrap(spec, None)).await?;
                 created.0.save(&self.config.state("node"))?;
                 created
             }

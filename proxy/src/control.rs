@@ -5,6 +5,7 @@
 use crate::{access_log::AccessLog, lock, metrics, server, table::Table};
 use shoal_http_protocol::{Channel, Command, Status};
 use std::{
+    collections::{BTreeMap, BTreeSet},
     io,
     sync::{Arc, Mutex},
     time::Duration,
@@ -52,10 +53,21 @@ impl Proxy {
                 tokio::time::sleep(server::ACCEPT_PAUSE).await;
                 continue;
             };
-            let mut channel = Channel::new(stream);
-            while let Ok(command) = channel.receive().await
-                && channel.send(&self.apply(command)).await.is_ok()
-            {}
+            // An error means that the daemon has gone.
+            drop(self.serve_daemon(Channel::new(stream)).await);
+        }
+    }
+
+    async fn serve_daemon(&self, mut channel: Channel) -> io::Result<()> {
+        let starved = Arc::clone(&self.table().starved);
+        loop {
+            let command: Command = channel.receive().await?;
+            let wants_notice = command.notices;
+            channel.send(&self.apply(command)).await?;
+            tokio::select! {
+                _ = channel.readable() => {}
+                () = starved.notified(), if wants_notice => channel.send_notice().await?,
+            }
         }
     }
 
@@ -82,7 +94,14 @@ impl Proxy {
         let table = self.table();
         let mut problems: Vec<_> = table.pools.values().filter_map(|pool| pool.problem()).collect();
         problems.sort();
+        let (mut waiting, mut request_micros) = (BTreeSet::new(), BTreeMap::new());
+        for ((service, ..), pool) in &table.pools {
+            waiting.extend((pool.held() > 0).then(|| service.clone()));
+            *request_micros.entry(service.clone()).or_default() += pool.requests.total_micros();
+        }
         Status {
+            waiting,
+            request_micros,
             problems,
             canaries: table
                 .pools

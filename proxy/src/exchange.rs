@@ -4,13 +4,13 @@ use crate::{
     access_log::Entry,
     backend::Lease,
     client::Client,
+    in_flight::Admission,
     table::{DEFAULT_TIMEOUT, Route},
 };
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::sync::OwnedSemaphorePermit;
 
 /// The status that is recorded if the client leaves before the response, as in nginx.
 const CLIENT_LEFT: u16 = 499;
@@ -20,7 +20,7 @@ pub(crate) struct Exchange {
     route: Option<Arc<Route>>,
     pub(crate) lease: Option<Lease>,
     /// The request's place among those of its pool.
-    pub(crate) admission: Option<OwnedSemaphorePermit>,
+    pub(crate) admission: Option<Admission>,
     /// Set if the access log is on.
     pub(crate) entry: Option<Box<Entry>>,
     pub(crate) error: Option<&'static str>,

@@ -13,6 +13,7 @@ mod early_response;
 mod exchange;
 mod handler;
 mod headers;
+mod in_flight;
 mod metrics;
 mod path;
 mod pool;

@@ -3,6 +3,7 @@
 use crate::{
     backend::{Backend, Lease, REFUSED_PAUSE},
     body::Refusal,
+    in_flight::{Admission, InFlight},
     lock,
 };
 use http::StatusCode;
@@ -17,7 +18,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    sync::{Notify, OwnedSemaphorePermit, Semaphore},
+    sync::{Notify, Semaphore, SemaphorePermit},
     time::{Instant, timeout},
 };
 
@@ -27,9 +28,6 @@ const MAX_HELD: usize = 1_000;
 
 /// The further time that a request waits while a task stops, since its replacement may start only afterwards.
 const MAX_HOLD_FOR_STOP: Duration = Duration::from_secs(300);
-
-/// Half of the proxy's connections, so that a service that hangs leaves room for the others.
-const MAX_REQUESTS: usize = 10_000;
 
 const OVERLOADED: Refusal = Refusal(
     StatusCode::SERVICE_UNAVAILABLE,
@@ -44,7 +42,8 @@ pub(crate) struct Pool {
     changed: Notify,
     /// Closed when the pool has no route any more.
     held: Semaphore,
-    requests: Arc<Semaphore>,
+    pub(crate) requests: InFlight,
+    starved: Arc<Notify>,
 }
 
 #[derive(Default)]
@@ -58,11 +57,13 @@ struct Members {
     weighted: Vec<Arc<Backend>>,
     weight: u32,
     has_draining: bool,
+    /// Whether a request has had to wait for these members. Only the first one notifies the daemon.
+    has_starved: bool,
     canary_count: Option<CanaryCount>,
 }
 
 impl Pool {
-    pub(crate) fn new(service: &ServiceId, route: &HttpRoute) -> Self {
+    pub(crate) fn new(service: &ServiceId, route: &HttpRoute, starved: Arc<Notify>) -> Self {
         Self {
             port: route.port,
             protocol: route.protocol,
@@ -70,7 +71,8 @@ impl Pool {
             members: Mutex::default(),
             changed: Notify::new(),
             held: Semaphore::new(MAX_HELD),
-            requests: Arc::new(Semaphore::new(MAX_REQUESTS)),
+            requests: InFlight::default(),
+            starved,
         }
     }
 
@@ -145,8 +147,8 @@ impl Pool {
             .for_each(|backend| backend.close_idle());
     }
 
-    pub(crate) fn admit(&self) -> Result<OwnedSemaphorePermit, Refusal> {
-        Arc::clone(&self.requests).try_acquire_owned().or(Err(OVERLOADED))
+    pub(crate) fn admit(&self) -> Result<Admission, Refusal> {
+        self.requests.admit().ok_or(OVERLOADED)
     }
 
     /// Returns a connection to a task, preferably the one that the sticky `cookie` names.
@@ -163,7 +165,7 @@ impl Pool {
                 break;
             } else {
                 if place.is_none() {
-                    place = Some(self.held.try_acquire().or(Err(OVERLOADED))?);
+                    place = Some(self.hold()?);
                 }
                 if lock(&self.members).has_draining && now - start < MAX_HOLD_FOR_STOP {
                     deadline = now + MAX_HOLD;
@@ -210,6 +212,15 @@ impl Pool {
             .canary_count
             .clone()
             .filter(|count| count.requests > 0)
+    }
+
+    /// Takes a place among the requests that wait for a task.
+    fn hold(&self) -> Result<SemaphorePermit<'_>, Refusal> {
+        let place = self.held.try_acquire().or(Err(OVERLOADED))?;
+        if !std::mem::replace(&mut lock(&self.members).has_starved, true) {
+            self.starved.notify_one();
+        }
+        Ok(place)
     }
 
     fn new_backend(&self, service: &ServiceId, address: IpAddr, slot: &Slot) -> Arc<Backend> {

@@ -17,6 +17,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+use tokio::sync::Notify;
 
 /// The longest silence during a request, unless its route sets another.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
@@ -29,6 +30,8 @@ pub(crate) struct Table {
     pub(crate) services: Vec<Arc<RoutedService>>,
     pub(crate) pools: HashMap<PoolKey, Arc<Pool>>,
     sites: HashMap<String, Site>,
+    /// Notified when a request finds no task, so that a service can be scaled up from zero.
+    pub(crate) starved: Arc<Notify>,
 }
 
 /// The routes of one host.
@@ -59,6 +62,7 @@ impl Table {
             pools: pools(old, &services),
             services: services.clone(),
             sites: HashMap::new(),
+            starved: Arc::clone(&old.starved),
         };
         let old_routes: HashMap<_, _> = old
             .routes()
@@ -181,7 +185,7 @@ fn pools(old: &Table, services: &[Arc<RoutedService>]) -> HashMap<PoolKey, Arc<P
                     .pools
                     .get(key)
                     .cloned()
-                    .unwrap_or_else(|| Arc::new(Pool::new(&service.id, route)));
+                    .unwrap_or_else(|| Arc::new(Pool::new(&service.id, route, Arc::clone(&old.starved))));
                 pool.update(service);
                 pool
             });

@@ -12,8 +12,10 @@ mod data;
 mod details;
 mod disk_usage;
 mod files;
+mod forward;
 mod images;
 mod info;
+mod load;
 mod network;
 mod operations;
 mod progress;
@@ -21,18 +23,16 @@ mod project;
 mod stats;
 mod stopping;
 mod target;
+mod view;
 mod volumes;
 
 pub(crate) use data::DataJobs;
 pub(crate) use images::read_blob;
+pub use view::WorkerView;
 pub(crate) use volumes::is_anonymous;
 
 use crate::board::Board;
 use crate::events::{EventStream, NodeEvents};
-use crate::network::{BuildNetwork, NetworkAdmin};
-use crate::pauses::PausedContainers;
-use crate::session::Contact;
-use crate::storage::Storage;
 use crate::streams::{TaskStreams, direct};
 use context::ContextKeyCache;
 use futures::stream::BoxStream;
@@ -40,8 +40,7 @@ use shoal_agent_runtime::Runtime;
 use shoal_api::convert::{Details, status};
 use shoal_api::v1::{self, ErrorCode, local_server::Local};
 use shoal_core::error_chain;
-use shoal_core::model::{NodeDescription, NodeProblem, Role};
-use shoal_overlay_net::NetStatus;
+use shoal_core::model::Role;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -69,50 +68,6 @@ pub struct LocalService {
     worker: watch::Receiver<Option<WorkerView>>,
     contexts: Arc<ContextKeyCache>,
     events: NodeEvents,
-}
-
-/// The parts of a running worker that the local service uses.
-#[derive(Clone, Debug)]
-pub struct WorkerView {
-    pub(crate) board: Arc<Board>,
-    pub(crate) clients: Arc<crate::clients::AttachedClients>,
-    pub(crate) facts: Arc<NodeFacts>,
-    pub(crate) description: watch::Receiver<NodeDescription>,
-    pub(crate) contact: watch::Receiver<Contact>,
-    pub(crate) network: watch::Receiver<NetStatus>,
-    /// Provides build steps with network egress.
-    pub(crate) steps: BuildNetwork,
-    pub(crate) network_admin: NetworkAdmin,
-    pub(crate) pauses: Arc<PausedContainers>,
-    pub(crate) storage: Storage,
-    /// The current problem with the worker's disk, if any.
-    pub(crate) disk: watch::Receiver<Option<NodeProblem>>,
-    pub proxy_metrics: crate::proxy::ProxyMetrics,
-}
-
-impl WorkerView {
-    /// Returns the name of the standalone container with this ID, if it has a task on this node.
-    pub fn container_name(&self, id: &shoal_agent_runtime::ContainerId) -> Option<String> {
-        let mut tasks = self.board.all().into_iter().map(|posted| posted.task);
-        let task = tasks.find(|task| task.layer().as_ref() == Some(id))?;
-        Some(task.service_name.clone())
-    }
-
-    /// Returns whether the standalone container with this ID has a task that has not ended.
-    pub fn is_running(&self, id: &shoal_agent_runtime::ContainerId) -> bool {
-        let mut tasks = self.board.all().into_iter();
-        tasks.any(|posted| posted.task.layer().as_ref() == Some(id) && !posted.report.state.is_terminal())
-    }
-
-    /// Returns the status of this node's container network.
-    pub fn network_status(&self) -> NetStatus {
-        self.network.borrow().clone()
-    }
-
-    /// Subscribes to the network status. The channel closes when the network's reconciler stops.
-    pub fn watch_network(&self) -> watch::Receiver<NetStatus> {
-        self.network.clone()
-    }
 }
 
 impl std::fmt::Debug for LocalService {
@@ -189,6 +144,20 @@ impl Local for LocalService {
     type ContainerLogsStream = direct::LogOutput;
     type EventsStream = EventStream;
     type RunDataJobStream = data::DataJobEvents;
+    type ForwardPortStream = forward::ForwardedStream;
+
+    async fn forward_port(
+        &self,
+        request: Request<Streaming<v1::ForwardedData>>,
+    ) -> Result<Response<forward::ForwardedStream>, Status> {
+        self.forward(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn sample_load(&self, request: Request<v1::LoadQuery>) -> Result<Response<v1::LoadSample>, Status> {
+        Ok(Response::new(
+            self.read_load(request.into_inner().try_into()?).await.into(),
+        ))
+    }
 
     async fn run_data_job(
         &self,

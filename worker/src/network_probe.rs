@@ -59,7 +59,8 @@ pub(crate) async fn run(
     }
 }
 
-async fn connect(namespace: PathBuf, address: SocketAddr) -> Outcome<TcpStream> {
+/// Connects from inside a network namespace.
+pub(crate) async fn connect(namespace: PathBuf, address: SocketAddr) -> Outcome<TcpStream> {
     let create = if address.is_ipv4() {
         TcpSocket::new_v4
     } else {

@@ -29,14 +29,24 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reads the proxy's metrics. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct ProxyMetrics(mpsc::Sender<oneshot::Sender<String>>);
+pub struct ProxyMetrics(mpsc::Sender<Scrape>);
+
+#[derive(Debug)]
+struct Scrape {
+    with_text: bool,
+    reply: oneshot::Sender<Status>,
+}
 
 impl ProxyMetrics {
     /// Returns the metrics in Prometheus's text format. Without a proxy, the text is empty.
     pub async fn text(&self) -> String {
-        let (reply, text) = oneshot::channel();
-        drop(self.0.send(reply).await);
-        text.await.unwrap_or_default()
+        self.status(true).await.metrics
+    }
+
+    pub(crate) async fn status(&self, with_text: bool) -> Status {
+        let (reply, status) = oneshot::channel();
+        drop(self.0.send(Scrape { with_text, reply }).await);
+        status.await.unwrap_or_default()
     }
 }
 
@@ -84,10 +94,10 @@ async fn supervise(
     network: Arc<NetworkHub>,
     mut roles: watch::Receiver<ProxyRole>,
     reports: watch::Sender<v1::ProxyReport>,
-    mut scrapes: mpsc::Receiver<oneshot::Sender<String>>,
+    mut scrapes: mpsc::Receiver<Scrape>,
 ) {
     let (mut processes, mut routed) = (Processes::adopt(paths).await, network.routed_services());
-    let mut scrape: Option<oneshot::Sender<String>> = None;
+    let mut scrape: Option<Scrape> = None;
     loop {
         let services = routed.borrow_and_update().clone();
         let role = roles.borrow_and_update().clone();
@@ -95,22 +105,24 @@ async fn supervise(
             processes.reconcile(&services, &role).await.err(),
             !services.is_empty(),
         );
-        let status = processes.update(services, role, scrape.is_some()).await;
+        let status = processes
+            .update(services, role, scrape.as_ref().is_some_and(|it| it.with_text))
+            .await;
         network.set_proxy_ports(processes.ports()).await;
         report(
             &reports,
             error.map_or_else(|| status.problems.join("; "), |error| error.to_string()),
             &status,
         );
-        if let Some(reply) = scrape.take() {
-            drop(reply.send(status.metrics));
+        if let Some(Scrape { reply, .. }) = scrape.take() {
+            drop(reply.send(status));
         }
         let polls = has_routes || !processes.is_empty();
         tokio::select! {
             Ok(()) = routed.changed() => {}
             Ok(()) = roles.changed() => {}
-            Some(reply) = scrapes.recv() => scrape = Some(reply),
-            () = processes.crashed() => {}
+            Some(next) = scrapes.recv() => scrape = Some(next),
+            () = processes.changed() => {}
             () = tokio::time::sleep(POLL_INTERVAL), if polls => {}
         }
     }
@@ -127,6 +139,7 @@ fn report(reports: &watch::Sender<v1::ProxyReport>, problem: String, status: &St
     let report = v1::ProxyReport {
         problem,
         canaries: canaries.collect(),
+        waiting: status.waiting.iter().map(ToString::to_string).collect(),
     };
     reports.send_if_modified(|current| {
         if !report.problem.is_empty() && report.problem != current.problem {

@@ -103,6 +103,7 @@ wire_struct!(BackupPolicy <=> v1::BackupPolicy {
     consistency,
     max_pause <=> max_pause_ns,
     chunking,
+    cron,
 });
 
 wire_struct!(infallible Retention <=> v1::Retention {

@@ -45,6 +45,7 @@ wire_struct!(Service <=> v1::Service {
     volume_nodes,
     removal,
     previous_spec,
+    automation with OmitDefault,
 });
 
 wire_struct!(PreviousSpec <=> v1::PreviousSpec {
@@ -81,6 +82,7 @@ wire_struct!(ServiceSpec <=> v1::ServiceSpec {
     own,
     docker_spec,
     routing with OmitDefault,
+    automation with OmitDefault,
 });
 
 wire_struct!(Dependency <=> v1::Dependency {

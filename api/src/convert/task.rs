@@ -69,6 +69,7 @@ wire_struct!(Task <=> v1::Task {
     restarts with OrDefault,
     wait,
     stop with OmitDefault,
+    run,
 });
 
 wire_struct!(RestartHistory <=> v1::Restarts {

@@ -64,7 +64,7 @@ pub(crate) enum ClusterCommand {
     /// Show or rotate the key that unlocks managers
     UnlockKey(unlock_key::UnlockKeyArgs),
     /// Update the cluster's settings
-    Update(update::UpdateArgs),
+    Update(Box<update::UpdateArgs>),
     /// Issue an administrator certificate for remote access
     #[command(after_help = examples::CLUSTER_CLIENT_CERT)]
     ClientCert(client_cert::ClientCertArgs),
@@ -86,7 +86,7 @@ pub(crate) async fn run(client: &Client, command: ClusterCommand) -> Result<()> 
         ClusterCommand::RotateKeys(args) => rotate_keys::run(client, args).await,
         ClusterCommand::Unlock => unlock::run(client).await,
         ClusterCommand::UnlockKey(args) => unlock_key::run(client, args).await,
-        ClusterCommand::Update(args) => update::run(client, args).await,
+        ClusterCommand::Update(args) => update::run(client, *args).await,
         ClusterCommand::ClientCert(args) => client_cert::run(client, args).await,
         ClusterCommand::Info(args) => info::run(client, args).await,
     }

@@ -38,7 +38,7 @@ pub(crate) enum PluginCommand {
 pub(crate) async fn run(client: &Client, command: PluginCommand) -> Result<()> {
     let connection = client.connect().await?;
     match command {
-        PluginCommand::Install(args) => install::install(&connection, args).await,
+        PluginCommand::Install(args) => Box::pin(install::install(&connection, args)).await,
         PluginCommand::Ls(args) => list::ls(&connection, args).await,
         PluginCommand::Inspect(args) => list::inspect(&connection, args).await,
         PluginCommand::Set(args) => install::set(&connection, args).await,

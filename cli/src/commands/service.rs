@@ -10,6 +10,7 @@ mod ls;
 mod pause;
 mod promote;
 mod ps;
+mod rebalance;
 mod rm;
 mod rollback;
 mod scale;
@@ -55,6 +56,8 @@ pub(crate) enum ServiceCommand {
     Resume(pause::ResumeArgs),
     /// Continue the update of a service beyond its canaries
     Promote(promote::PromoteArgs),
+    /// Move replicas from crowded nodes to emptier ones
+    Rebalance(rebalance::RebalanceArgs),
     /// Scale one or more replicated services
     #[command(after_help = examples::SERVICE_SCALE)]
     Scale(scale::ScaleArgs),
@@ -83,6 +86,7 @@ pub(crate) async fn run(client: &Client, command: ServiceCommand) -> Result<()> 
         ServiceCommand::Pause(args) => pause::pause(client, args).await,
         ServiceCommand::Resume(args) => pause::resume(client, args).await,
         ServiceCommand::Promote(args) => promote::run(client, args).await,
+        ServiceCommand::Rebalance(args) => rebalance::run(client, args).await,
         ServiceCommand::Rm(args) => rm::run(client, args).await,
         ServiceCommand::Why(args) => why::run(client, args).await,
     }

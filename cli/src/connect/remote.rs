@@ -36,10 +36,11 @@ const PROBE_PERIOD: Duration = Duration::from_millis(300);
 /// Size of the gRPC message prefix: the compression flag and the length.
 const FRAME_BYTES: usize = 5;
 /// RPCs with streaming requests, which cannot be replayed.
-const STREAMING_RPCS: [&str; 6] = [
+const STREAMING_RPCS: [&str; 7] = [
     "/shoal.v1.Exec/Attach",
     "/shoal.v1.Exec/Run",
     "/shoal.v1.Local/ContainerPathWrite",
+    shoal_api::forward::FORWARD_PORT_PATH,
     "/shoal.v1.Local/ImageBuild",
     "/shoal.v1.Local/ImageImport",
     "/shoal.v1.Local/ImageLoad",

@@ -2,7 +2,7 @@
 //!
 //! A service has converged when the newest task of every slot runs the current revision, no older task runs,
 //! no update is in progress, and every task has outlived the monitor period. A job has converged when it has
-//! completed, and an update with canaries when they wait for their promotion.
+//! completed or has a schedule, and an update with canaries when they wait for their promotion.
 
 use super::task::{is_done, is_on_down_node};
 use shoal_core::{
@@ -63,6 +63,9 @@ impl ServiceProgress {
             self.failed_before.clear();
         }
         let service = self.service.insert(service);
+        if service.is_scheduled() {
+            self.tasks.clear();
+        }
         let update = service.update.as_ref();
         let rollback = update.filter(|update| update.state == UpdateState::RollingBack)?;
         self.is_rollback = true;
@@ -97,6 +100,11 @@ impl ServiceProgress {
         self.blocked_since = keep(self.blocked_since, self.blocked_reason().is_some());
     }
 
+    /// Returns whether the service is a scheduled job, whose tasks are no result of the watched change.
+    pub(super) fn is_scheduled(&self) -> bool {
+        self.service.as_ref().is_some_and(Service::is_scheduled)
+    }
+
     pub(super) fn name(&self) -> &str {
         self.service
             .as_ref()
@@ -129,7 +137,7 @@ impl ServiceProgress {
         let Some(service) = &self.service else {
             return self.removed;
         };
-        if self.removed {
+        if self.removed || service.is_scheduled() {
             return true;
         }
         if let Some((_, canary)) = service.unpromoted_canary() {

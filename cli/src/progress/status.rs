@@ -114,6 +114,14 @@ impl ServiceProgress {
     }
 
     fn replica_count(&self, service: &Service, done: &[&Task]) -> String {
+        if let Some(schedule) = &service.spec.automation.schedule {
+            let state = if service.automation.job.suspended {
+                "suspended"
+            } else {
+                "scheduled"
+            };
+            return format!("{state} ({})", schedule.cron);
+        }
         if let Some((canary, _)) = service.unpromoted_canary() {
             let promotion = match canary.promote_after {
                 Some(delay) => format!("promotion after {}", human_duration(delay).to_lowercase()),
@@ -151,7 +159,7 @@ impl ServiceProgress {
     /// Explains why a global service has no tasks. With no task, there is no wait code to show.
     fn missing_nodes_wait(&self, service: &Service) -> Option<WaitGroup> {
         let is_global = matches!(service.spec.mode, Mode::Global | Mode::GlobalJob);
-        (is_global && self.newest_tasks().is_empty()).then(|| WaitGroup {
+        (is_global && !service.is_scheduled() && self.newest_tasks().is_empty()).then(|| WaitGroup {
             subject: service.spec.name.clone(),
             reason: "waiting for an active node that matches the constraints and platforms".to_owned(),
             needs_user: false,

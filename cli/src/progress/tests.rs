@@ -64,6 +64,7 @@ impl World {
             volume_nodes: Default::default(),
             removal: None,
             previous_spec: None,
+            automation: Default::default(),
         };
         let progress = Progress::new(&[service.id.to_string()]);
         let mut world = Self {
@@ -117,6 +118,7 @@ impl World {
             restarts: RestartHistory::default(),
             wait: None,
             stop: Default::default(),
+            run: 0,
         }
     }
 

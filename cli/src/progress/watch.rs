@@ -6,9 +6,9 @@ use crate::{
     connect::Connection,
     response::{is_transient, rpc_error, watch_events},
 };
-use anyhow::Result;
+use anyhow::{Result, bail};
 use shoal_api::v1;
-use shoal_core::model::{Service, Task, Timestamp};
+use shoal_core::model::{Service, ServiceId, Task, Timestamp};
 use std::time::{Duration, Instant};
 use tokio_stream::StreamExt;
 use tonic::{Status, Streaming};
@@ -39,6 +39,37 @@ pub(crate) struct Watch<'c> {
     events: Option<Streaming<v1::WatchResponse>>,
     /// When the connection was lost.
     lost_at: Option<Instant>,
+}
+
+/// Passes each version of a service to `examine`, until that returns a value or fails.
+pub(crate) async fn watch_service<T>(
+    connection: &Connection,
+    id: &ServiceId,
+    mut examine: impl FnMut(&Service) -> Result<Option<T>>,
+) -> Result<T> {
+    let request = v1::WatchRequest {
+        kinds: vec![v1::Kind::Service.into()],
+        services: vec![id.to_string()],
+        snapshot: true,
+        ..v1::WatchRequest::default()
+    };
+    let (mut watch, mut exists) = (Watch::open(connection, request).await?, false);
+    loop {
+        for event in watch.next().await? {
+            match event {
+                WatchEvent::Service(service) => match examine(&service)? {
+                    Some(value) => return Ok(value),
+                    None => exists = true,
+                },
+                WatchEvent::Reset => exists = false,
+                WatchEvent::SnapshotEnd { .. } if exists => {}
+                WatchEvent::SnapshotEnd { .. } | WatchEvent::ServiceRemoved(_) => {
+                    bail!("the service was removed")
+                }
+                WatchEvent::Task(_) | WatchEvent::TaskRemoved(_) => {}
+            }
+        }
+    }
 }
 
 impl<'c> Watch<'c> {

@@ -4,6 +4,7 @@
 //! existing one.
 
 use super::{
+    automation::AutomationFlags,
     devices::parse_generic_resource,
     isolation::IsolationFlags,
     log_flags::LogFlags,
@@ -76,6 +77,8 @@ pub(crate) struct TaskFlags {
     update: UpdateFlags,
     #[command(flatten)]
     canary: CanaryFlags,
+    #[command(flatten)]
+    automation: AutomationFlags,
     #[command(flatten)]
     health: HealthFlags,
     #[command(flatten)]
@@ -201,6 +204,16 @@ impl TaskFlags {
         self.log.apply(container);
         set(&mut spec.endpoint_mode, self.endpoint_mode);
         self.amounts.apply(spec);
+        let was_scheduled = spec.automation.schedule.is_some();
+        self.automation.apply(&mut spec.automation)?;
+        // The schedule repeats a failed run, so by default the restart policy does not.
+        let limit = self
+            .restart
+            .restart_max_attempts
+            .or(spec.task.restart.max_attempts);
+        if !was_scheduled && spec.automation.schedule.is_some() && limit.is_none() {
+            spec.task.restart.condition = RestartCondition::None;
+        }
         self.restart.apply(spec);
         self.update.apply(spec);
         self.health.apply(spec);

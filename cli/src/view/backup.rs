@@ -144,9 +144,13 @@ pub(crate) fn backup_status(status: &BackupStatus, has_policy: bool, now: WallTi
 }
 
 fn describe_policy(policy: &BackupPolicy) -> String {
-    let every = policy.every.map_or("on request".to_owned(), |every| {
-        format!("every {}s", every.as_secs())
-    });
+    let cron = policy
+        .cron
+        .as_ref()
+        .map_or("on request".to_owned(), |cron| format!("at {cron}"));
+    let every = policy
+        .every
+        .map_or(cron, |every| format!("every {}s", every.as_secs()));
     format!(
         "to {} {every}, keep {}, {}",
         policy.store,

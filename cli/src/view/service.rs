@@ -10,7 +10,8 @@ use crate::{
 };
 use serde_json::Value;
 use shoal_core::model::{
-    ContainerSpec, Hook, IpcMode, Mode, PayloadKind, PublishedPort, Service, TaskSpec, WallTime,
+    AutomationSpec, ContainerSpec, Hook, IpcMode, Mode, PayloadKind, PublishedPort, Service, TaskSpec,
+    WallTime,
 };
 use shoal_docker_json::{Dialect, service};
 
@@ -142,7 +143,10 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
         .map(|mount| mount.target.as_str())
         .collect();
     add("Mounts", mounts.join(", "));
-    for (name, value) in payloads_and_hooks(container) {
+    for (name, value) in payloads_and_hooks(container)
+        .into_iter()
+        .chain(automation(&spec.automation))
+    {
         add(name, value);
     }
     add("Host access", host_access(container).join(", "));
@@ -163,6 +167,23 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
     add("Routes", format_routes(service));
     add("Created", ago(service.meta.created_at, now));
     crate::output::fields(lines)
+}
+
+fn automation(spec: &AutomationSpec) -> [(&'static str, String); 4] {
+    [
+        (
+            "Schedule",
+            spec.schedule.as_ref().map(|schedule| schedule.cron.to_string()),
+        ),
+        (
+            "Autoscale",
+            spec.autoscale
+                .map(|it| format!("{} to {} replicas", it.min, it.max)),
+        ),
+        ("Rebalance", spec.rebalance.then(|| "automatic".to_owned())),
+        ("Placement", Some(spec.affinity.to_string())),
+    ]
+    .map(|(name, value)| (name, value.unwrap_or_default()))
 }
 
 fn format_routes(service: &Service) -> String {
@@ -281,6 +302,7 @@ mod tests {
                 volume_nodes: Default::default(),
                 removal: None,
                 previous_spec: None,
+                automation: Default::default(),
             },
             running: 1,
             desired: 1,

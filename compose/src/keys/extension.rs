@@ -9,11 +9,39 @@ pub(crate) const EXTENSION: &str = "x-shoal";
 pub(crate) const DATA_EXTENSION: Keys = &[("backup", Supported)];
 
 pub(crate) const SERVICE_EXTENSION: Keys = &[
+    ("autoscale", Supported),
     ("canary", Supported),
     ("health", Supported),
+    ("placement", Supported),
     ("post_backup", Supported),
     ("pre_backup", Supported),
+    ("rebalance", Supported),
     ("routes", Supported),
+    ("schedule", Supported),
+];
+
+pub(crate) const SCHEDULE: Keys = &[
+    ("catch_up", Supported),
+    ("cron", Supported),
+    ("overlap", Supported),
+    ("timeout", Supported),
+    ("timezone", Supported),
+];
+
+pub(crate) const AUTOSCALE: Keys = &[
+    ("cpu", Supported),
+    ("down_after", Supported),
+    ("max", Supported),
+    ("min", Supported),
+    ("requests", Supported),
+];
+
+pub(crate) const AFFINITY: Keys = &[
+    ("apart", Supported),
+    ("by", Supported),
+    ("near", Supported),
+    ("prefer_apart", Supported),
+    ("prefer_near", Supported),
 ];
 
 pub(crate) const ROUTE: Keys = &[
@@ -49,9 +77,11 @@ pub(crate) const PROBE: Keys = &[
 pub(crate) const BACKUP: Keys = &[
     ("chunks", Supported),
     ("consistency", Supported),
+    ("cron", Supported),
     ("every", Supported),
     ("keep", Supported),
     ("max_pause", Supported),
+    ("timezone", Supported),
     ("to", Supported),
 ];
 

@@ -1,6 +1,6 @@
-//! Reads a service's `x-shoal`: routes, canaries, the HTTP or TCP health check, and backup hooks.
+//! Reads a service's `x-shoal`: routes, canaries, automation, the HTTP or TCP health check, and backup hooks.
 
-use super::{Draft, Scope, did_you_mean, hooks};
+use super::{Draft, Scope, automation, did_you_mean, hooks};
 use crate::{
     keys,
     reader::{Field, Reader},
@@ -27,10 +27,21 @@ pub(super) fn read(
             }
             "canary" => draft.routing.canary = Some(canary(reader, &field)),
             "health" => draft.container.probe = probe(reader, &field),
+            "schedule" => draft.automation.schedule = Some(automation::schedule(reader, &field)),
+            "autoscale" => draft.automation.autoscale = Some(automation::autoscale(reader, &field)),
+            "rebalance" => draft.automation.rebalance = reader.boolean(&field).unwrap_or_default(),
+            "placement" => draft.automation.affinity = automation::affinity(reader, &field),
             "pre_backup" => backup.pre = hooks::list(reader, &field, scope),
             // The only remaining key is `post_backup`.
             _ => backup.post = hooks::list(reader, &field, scope),
         }
+    }
+    // Elsewhere an empty value counts as absent. Here an unset variable would then run the job at once.
+    if extension.node.get("schedule").is_some() && draft.automation.schedule.is_none() {
+        reader.error(
+            extension,
+            "schedule is empty: give it a value, or remove it to run the job with each deploy",
+        );
     }
     backup
 }

@@ -113,6 +113,7 @@ fn service(ids: &mut IdGen) -> Service {
         volume_nodes: Default::default(),
         removal: None,
         previous_spec: None,
+        automation: Default::default(),
     }
 }
 

@@ -94,3 +94,40 @@ fn unknown_key_matches_no_node_and_keeps_its_text() {
         assert_eq!(parsed.to_string(), text);
     }
 }
+
+#[test]
+fn matches_sets_and_presence() {
+    for (text, expect) in [
+        ("node.labels.Zone in (west, east)", true),
+        ("node.labels.Zone in(west)", false),
+        ("node.labels.Zone not in (west,east)", false),
+        ("node.labels.none notin (east)", true),
+        ("node.platform.arch in (aarch64, x86_64)", true),
+        ("node.ip in (192.168.0.0/16, 10.0.0.0/8)", true),
+        ("engine.labels.disk exists", true),
+        ("node.labels.none exists", false),
+        ("node.labels.none not exists", true),
+    ] {
+        let constraint: Constraint = text.parse().unwrap();
+        assert_eq!(constraint.matches(&node()), expect, "{text}");
+    }
+    for text in [
+        "node.id in ()",
+        "node.id in (a,)",
+        "node.id in (a",
+        "node.id in a",
+        "node.ip in (x)",
+        "exists",
+    ] {
+        assert!(text.parse::<Constraint>().is_err(), "{text}");
+    }
+}
+
+proptest::proptest! {
+    #[test]
+    fn a_parsed_constraint_survives_formatting(text in r"node\.(id|labels\.[aé ]{1,2}) ?(not )?(in ?\([aé, ()]{0,5}\)|exists|[=!a]{1,4})") {
+        if let Ok(constraint) = text.parse::<Constraint>() {
+            proptest::prop_assert_eq!(constraint.to_string().parse(), Ok(constraint));
+        }
+    }
+}

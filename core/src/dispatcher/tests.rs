@@ -54,6 +54,7 @@ impl World {
             restarts: RestartHistory::default(),
             wait: None,
             stop: Default::default(),
+            run: 0,
         };
         let mut world = Self {
             store: Store::new(),

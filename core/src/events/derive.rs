@@ -3,7 +3,7 @@
 //! Most changes produce no event, such as address quarantine, request bookkeeping, and task states before the
 //! start. Events carry the names that objects had at the time, even if the objects are gone by now.
 
-use super::{ClusterEvent, EventAction, EventSubject, ObjectRef, RemovedOwners, volumes};
+use super::{ClusterEvent, EventAction, EventSubject, ObjectRef, RemovedOwners, automation, volumes};
 use crate::{
     model::{
         Cluster, HEALTHY, HealthTest, HostCertificate, Labels, Mode, Network, Node, NodeId, OUT_OF_MEMORY,
@@ -105,6 +105,13 @@ impl EventBuilder<'_> {
                 let update = cluster_updated(old, new).map(|attributes| (EventAction::Update, attributes));
                 let backups = volumes::backup_actions(&old.status.backup, &new.status.backup);
                 update.into_iter().chain(backups).collect()
+            }
+            (Object::Service(new), Some(Object::Service(old))) => {
+                let update = service_updated(old, new).map(|attributes| (EventAction::Update, attributes));
+                update
+                    .into_iter()
+                    .chain(automation::actions(&old.automation, &new.automation))
+                    .collect()
             }
             (Object::HostCertificate(new), old) if change.kind != EventKind::Removed => {
                 certificate_actions(old.as_ref(), new)
@@ -433,6 +440,8 @@ fn service_updated(old: &Service, new: &Service) -> Option<Attributes> {
     changes.add(["canary.old", "canary.new"], canary(old), canary(new), |it| {
         it.to_string()
     });
+    let [was, is] = [old, new].map(|service| service.automation.job.suspended);
+    changes.add(["suspended.old", "suspended.new"], was, is, |it| it.to_string());
     changes.finish(old.spec != new.spec || old.revision != new.revision)
 }
 

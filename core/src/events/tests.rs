@@ -80,6 +80,7 @@ fn service(ids: &mut IdGen) -> Service {
         volume_nodes: Default::default(),
         removal: None,
         previous_spec: None,
+        automation: Default::default(),
     }
 }
 
@@ -134,6 +135,7 @@ fn task(ids: &mut IdGen, service: &Service, node: &Node) -> Task {
         restarts: RestartHistory::default(),
         wait: None,
         stop: Default::default(),
+        run: 0,
         generic: Default::default(),
         network_container: None,
     }

@@ -3,7 +3,7 @@
 //! A store is a folder or an S3 bucket. It holds one restic repository for the cluster and one for each
 //! replica of a volume.
 
-use super::{Hook, Meta, WallTime};
+use super::{CronSchedule, Hook, Meta, WallTime};
 use hmac::{Hmac, Mac as _};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
@@ -67,7 +67,7 @@ pub struct SecretText(pub String);
 pub struct BackupPolicy {
     /// The name of a [`BackupStore`].
     pub store: String,
-    /// The interval between backups. Without one, backups are made only on request.
+    /// The interval between backups. Without it and `cron`, backups are made only on request.
     pub every: Option<Duration>,
     pub keep: Retention,
     pub consistency: Consistency,
@@ -75,6 +75,9 @@ pub struct BackupPolicy {
     pub max_pause: Duration,
     /// Applies when a repository is created.
     pub chunking: Chunking,
+    /// The times of backups, as an alternative to `every`.
+    #[serde(default)]
+    pub cron: Option<CronSchedule>,
 }
 
 /// The backups to keep, with restic's meaning: the newest `last` ones, and the newest one of each of the last
@@ -232,6 +235,7 @@ impl BackupPolicy {
         Self {
             store,
             every: None,
+            cron: None,
             keep: Retention::default(),
             consistency: Consistency::default(),
             max_pause: Self::DEFAULT_MAX_PAUSE,

@@ -4,9 +4,9 @@
 //! one, and the updater then replaces the tasks of older revisions. Defaults match Swarm's.
 
 use super::{
-    CanaryStatus, ContainerSpec, EndpointMode, HttpRoute, Labels, Meta, NetworkUse, NodeId, PayloadKey,
-    Platform, ResolvedNetworkUse, Resources, RoutingSpec, ServiceEndpoint, ServiceId, StackId,
-    StandaloneSpec, Timestamp, WallTime,
+    AutomationSpec, AutomationStatus, CanaryStatus, ContainerSpec, EndpointMode, HttpRoute, Labels, Meta,
+    NetworkUse, NodeId, PayloadKey, Platform, ResolvedNetworkUse, Resources, RoutingSpec, ServiceEndpoint,
+    ServiceId, StackId, StandaloneSpec, Timestamp, WallTime,
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -47,6 +47,17 @@ pub struct Service {
     /// The spec before the last change by a user. An automatic rollback clears it.
     #[serde(default)]
     pub previous_spec: Option<PreviousSpec>,
+    #[serde(default)]
+    pub automation: AutomationStatus,
+}
+
+impl Service {
+    pub fn revision_key(&self) -> RevisionKey {
+        RevisionKey {
+            service: self.id.clone(),
+            number: self.revision,
+        }
+    }
 }
 
 /// An earlier spec of a service, which Docker's API shows and rolls back to. Its task spec is in a revision.
@@ -78,13 +89,17 @@ impl PreviousSpec {
         }
     }
 
-    /// Returns the whole spec. `task` is the task spec of the revision, and `current` supplies the name, the routing and the
-    /// dependencies.
+    /// Returns the whole spec. `task` is the task spec of the revision, and `current` supplies the name, the routing, the
+    /// automation, an autoscaled replica count and the dependencies.
     pub fn to_spec(&self, task: &TaskSpec, current: &ServiceSpec) -> ServiceSpec {
         ServiceSpec {
             name: current.name.clone(),
             labels: self.labels.clone(),
-            mode: self.mode,
+            mode: if current.automation.autoscale.is_some() {
+                current.mode
+            } else {
+                self.mode
+            },
             task: task.clone(),
             ports: self.ports.clone(),
             endpoint_mode: self.endpoint_mode,
@@ -94,6 +109,7 @@ impl PreviousSpec {
             own: None,
             docker_spec: self.docker_spec.clone(),
             routing: current.routing.clone(),
+            automation: current.automation.clone(),
         }
     }
 }
@@ -136,6 +152,8 @@ pub struct ServiceSpec {
     pub docker_spec: String,
     #[serde(default)]
     pub routing: RoutingSpec,
+    #[serde(default)]
+    pub automation: AutomationSpec,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,7 +163,7 @@ pub enum Mode {
     },
     /// One task on every eligible node.
     Global,
-    /// Tasks that run to completion. Each revision of the service is a separate run.
+    /// Tasks that run to completion. Without a schedule, each revision of the service is a separate run.
     ReplicatedJob {
         completions: u32,
         /// Maximum number of concurrent tasks; at least 1.

@@ -61,6 +61,9 @@ pub struct Task {
     pub wait: Option<Wait>,
     /// Overrides of the revision's stop signal and grace period.
     pub stop: StopOptions,
+    /// The number of a scheduled job's run, or 0.
+    #[serde(default)]
+    pub run: u64,
 }
 
 impl Task {

@@ -1,7 +1,7 @@
 //! The cluster's two clocks: cluster time for decisions, and wall time for display.
 //!
 //! The leader stamps each entry with cluster time, which is monotonic; all deadlines use it. Wall time is
-//! used only for display, certificates and calendar dates.
+//! used only for display, certificates and schedules.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;

@@ -44,6 +44,11 @@ pub(crate) struct DrainSlots {
 }
 
 impl DrainSlots {
+    /// Returns whether no replica is starting or has to leave its node.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.leaving.is_empty() && self.starting.is_empty()
+    }
+
     pub(super) fn record(&mut self, view: &StoreView, service: &Service, slot: &Slot, tasks: &[Arc<Task>]) {
         let current = slot::current_task(service, tasks);
         let is_leaving = current.is_some_and(|task| planned_eviction(view, service, task).is_some());
@@ -113,7 +118,7 @@ pub(crate) fn planned_eviction(view: &StoreView, service: &Service, task: &Task)
 }
 
 /// Returns whether the service's tasks are replicas that another node can take over.
-pub(super) fn is_movable(service: &Service) -> bool {
+pub(crate) fn is_movable(service: &Service) -> bool {
     let spec = &service.spec;
     matches!(spec.mode, Mode::Replicated { .. })
         && spec.own.is_none()
@@ -122,7 +127,7 @@ pub(super) fn is_movable(service: &Service) -> bool {
 
 /// Returns the time until which a drain waits for this starting task to run, or `None` if the task has
 /// stalled, cannot be placed or keeps failing.
-pub(super) fn awaited_until(task: &Task, now: Timestamp) -> Option<Timestamp> {
+pub(crate) fn awaited_until(task: &Task, now: Timestamp) -> Option<Timestamp> {
     let until = task.status.at.after(STALL_TIMEOUT);
     (until > now && !is_unplaceable(task) && task.restarts.streak < MAX_FAILURES).then_some(until)
 }

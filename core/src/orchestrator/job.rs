@@ -1,7 +1,7 @@
 //! Jobs: services whose tasks run to completion, with one slot per completion.
 //!
-//! Each revision is one run of the job. An update stops the previous run's tasks at once and starts every
-//! slot again. The slot orchestrator restarts failed tasks.
+//! Without a schedule, each revision is one run of the job; with one, `job_runs` decides. A new run stops the
+//! previous run's tasks at once and starts every slot again. The slot orchestrator restarts failed tasks.
 
 use super::{
     census::set_member,
@@ -16,11 +16,36 @@ use crate::{
 };
 use std::{collections::BTreeSet, sync::Arc};
 
+/// Maximum number of tasks that a slot keeps for the logs of recent runs, which may have been retried often.
+const MAX_RECENT_TASKS: usize = 25;
+
+/// Returns whether the service is a scheduled job that has no active run, and therefore gets no tasks.
+pub(crate) fn is_between_runs(service: &Service) -> bool {
+    service.is_scheduled() && service.automation.job.active_run().is_none()
+}
+
+/// Returns whether this task of a scheduled job has certainly not started, so that replacing it cannot double a run.
+///
+/// Such tasks are held until their node has reported them ready.
+pub(super) fn is_unstarted(service: &Service, task: &Task) -> bool {
+    service.is_scheduled() && task.desired == DesiredState::Ready
+}
+
+/// Returns how many of the slot's tasks belong to the recorded runs of a scheduled job.
+pub(super) fn recent_task_count(view: &StoreView, service: &Service, slot: &Slot) -> usize {
+    let oldest = service.automation.job.runs.first().map_or(0, |run| run.number);
+    let recent = view
+        .tasks_of_slot(&service.id, slot)
+        .filter(|task| task.run >= oldest && !is_live(task));
+    recent.take(MAX_RECENT_TASKS).count()
+}
+
 /// Returns whether the task belongs to the current run. Tasks from earlier runs of a job or standalone
 /// container are history.
 pub(crate) fn in_current_run(service: &Service, task: &Task) -> bool {
     match &service.spec.own {
         Some(standalone) => task.sequence > standalone.earlier_tasks,
+        None if service.is_scheduled() => task.run == service.automation.job.last_number(),
         None => !service.spec.mode.is_job() || task.revision == service.revision,
     }
 }
@@ -32,7 +57,7 @@ pub(crate) fn current_run_tasks(view: &StoreView, service: &Service, slot: &Slot
     tasks
 }
 
-/// Stops the slot's remaining tasks from earlier runs of a job.
+/// Stops the slot's remaining tasks from runs of a job that have ended.
 pub(crate) fn end_earlier_runs(draft: &mut Draft<'_>, service: &Service, slot: &Slot) {
     if !service.spec.mode.is_job() {
         return;
@@ -40,6 +65,13 @@ pub(crate) fn end_earlier_runs(draft: &mut Draft<'_>, service: &Service, slot: &
     for task in slot_tasks(draft.view(), service, slot) {
         if is_live(&task) && !in_current_run(service, &task) {
             stop(draft, &task, DesiredState::Shutdown, "the job runs again");
+        } else if is_live(&task) && task.run > 0 && is_between_runs(service) {
+            stop(
+                draft,
+                &task,
+                DesiredState::Shutdown,
+                "its run was stopped or has timed out",
+            );
         }
     }
 }
@@ -59,6 +91,16 @@ pub(crate) struct JobSlots {
 }
 
 impl JobSlots {
+    /// Returns whether no task of the job is running, will run, or is still stopping.
+    pub(crate) fn is_idle(&self, view: &StoreView, service: &Service) -> bool {
+        if service.spec.mode.is_global() {
+            return !view
+                .tasks_of_service(&service.id)
+                .any(|task| is_live(task) || is_stopping(view, task));
+        }
+        self.running.is_empty() && self.held.is_empty()
+    }
+
     pub(super) fn record(&mut self, view: &StoreView, service: &Service, number: u32, tasks: &[Arc<Task>]) {
         let Mode::ReplicatedJob { completions, .. } = service.spec.mode else {
             *self = Self::default();
@@ -96,6 +138,9 @@ pub(crate) fn reconcile(
     }
     if !slots.surplus.is_empty() {
         return false;
+    }
+    if is_between_runs(service) {
+        return true;
     }
     let idle = usize::try_from(concurrent)
         .unwrap_or(usize::MAX)

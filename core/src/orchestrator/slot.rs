@@ -99,6 +99,7 @@ pub(crate) fn reconcile(
     if state == SlotState::Vacant
         && let (true, Slot::Node(node)) = (global::is_global(service), slot)
         && global::is_eligible(draft.view(), service, node)
+        && !job::is_between_runs(service)
     {
         create(draft, service, slot, InheritedState::default());
         state = SlotState::Live;
@@ -109,6 +110,7 @@ pub(crate) fn reconcile(
     let keep = match state {
         _ if service.spec.own.is_some() => 1,
         _ if is_updating(service) => 2,
+        _ if service.is_scheduled() => job::recent_task_count(draft.view(), service, slot),
         SlotState::Ended => 1,
         // Keep the previous task: `recovery` reads it to detect a reboot or node loss.
         SlotState::Live if !service.spec.depends_on.is_empty() && is_held(draft.view(), service, slot) => 1,
@@ -225,7 +227,10 @@ fn reconcile_live(
 
 /// Applies the restart policy to a task that finished although it should be running.
 fn restart_ended(draft: &mut Draft<'_>, service: &Service, task: &Task) {
-    let policy = policy(draft.view(), task);
+    let mut policy = policy(draft.view(), task);
+    if job::is_unstarted(service, task) && restart::was_lost(task) {
+        policy.condition = RestartCondition::OnFailure;
+    }
     stop(draft, task, DesiredState::Shutdown, "");
     let RestartDecision::Restart { not_before, restarts } = restart::decide(&policy, task) else {
         return;
@@ -253,8 +258,9 @@ pub(super) fn relocate(draft: &mut Draft<'_>, service: &Service, task: &Task, ev
     // finished.
     let follows = service.spec.own.is_none() && is_desired(draft.view(), service, &task.slot);
     // Replace the task regardless of the restart policy if this is a move rather than a restart: a planned
-    // move, an operation on its volume, or a task that never ran because its node lacks a bind source.
+    // move, an operation on its volume, or a task that never ran.
     let is_move = matches!(eviction, Eviction::PathMissing | Eviction::VolumeHeld)
+        || job::is_unstarted(service, task)
         || (eviction.is_planned() && drain::is_movable(service));
     if follows && (is_move || !restart::is_final(&policy, task)) {
         let inherited = inherited_on_move(draft.view(), service, task);
@@ -263,7 +269,7 @@ pub(super) fn relocate(draft: &mut Draft<'_>, service: &Service, task: &Task, ev
 }
 
 /// Returns the state that the replacement of an evicted task inherits.
-pub(super) fn inherited_on_move(view: &StoreView, service: &Service, task: &Task) -> InheritedState {
+pub(crate) fn inherited_on_move(view: &StoreView, service: &Service, task: &Task) -> InheritedState {
     let mut restarts = task.restarts.clone();
     if task.status.state == TaskState::Running {
         restarts.streak = 0;
@@ -335,7 +341,8 @@ fn promote(
         let old_runs = slot.iter().filter(|other| other.id != task.id).any(|other| {
             is_stopping(view, other) || (is_live(other) && !starts_first(service, other, task.revision))
         });
-        if delayed.is_none() && !old_runs && dependency.is_none() {
+        let awaits_node = job::is_unstarted(service, task) && task.status.state < TaskState::Ready;
+        if delayed.is_none() && !awaits_node && !old_runs && dependency.is_none() {
             next.desired = DesiredState::Running;
         }
     }

@@ -103,6 +103,7 @@ pub(crate) fn create(draft: &mut Draft<'_>, service: &Service, slot: &Slot, inhe
     let revision = revision.unwrap_or(service.revision);
     let stops_first = |old: &Arc<Task>| is_live(old) && !slot::starts_first(service, old, revision);
     let held = before.iter().any(stops_first)
+        || service.is_scheduled()
         || before.iter().any(|task| is_stopping(draft.view(), task))
         || before
             .last()
@@ -148,6 +149,11 @@ pub(crate) fn create(draft: &mut Draft<'_>, service: &Service, slot: &Slot, inhe
         restarts: inherited.restarts,
         wait: None,
         stop: StopOptions::default(),
+        run: if service.is_scheduled() {
+            service.automation.job.last_number()
+        } else {
+            0
+        },
     };
     if attach(draft, &mut task).is_none() {
         sharing::assign_shared_container(draft, &mut task);

@@ -22,6 +22,8 @@ pub(crate) enum Timer {
     Slot(ServiceId, Slot),
     Update(ServiceId),
     Drain(ServiceId),
+    Schedule(ServiceId),
+    Rebalance(ServiceId),
     Network(NetworkId),
     Removal(ServiceId),
 }
@@ -48,6 +50,8 @@ pub(crate) struct DirtySet {
     pub(crate) drains: BTreeSet<ServiceId>,
     /// All services with replicas that are waiting to leave a node.
     pub(super) draining: BTreeSet<ServiceId>,
+    pub(super) schedules: BTreeSet<ServiceId>,
+    pub(super) rebalances: BTreeSet<ServiceId>,
     /// Services whose update may be waiting for a node. May include finished updates.
     updating: BTreeSet<ServiceId>,
     /// Slots that wait for a dependency to run again after a reboot or node loss, by the dependency's name.
@@ -102,6 +106,8 @@ impl DirtySet {
             && self.services.is_empty()
             && self.updates.is_empty()
             && self.drains.is_empty()
+            && self.schedules.is_empty()
+            && self.rebalances.is_empty()
             && self.revisions.is_empty()
             && self.removals.is_empty()
             && self.networks.is_empty())
@@ -130,22 +136,24 @@ impl DirtySet {
             };
             self.armed.remove(&timer);
             match timer {
-                Timer::Slot(service, slot) => {
-                    self.slots.insert((service, slot));
-                }
-                Timer::Update(service) => {
-                    self.updates.insert(service);
-                }
-                Timer::Drain(service) => {
-                    self.drains.insert(service);
-                }
-                Timer::Network(network) => {
-                    self.networks.insert(network);
-                }
-                Timer::Removal(service) => {
-                    self.removals.insert(service);
-                }
-            }
+                Timer::Slot(service, slot) => self.slots.insert((service, slot)),
+                Timer::Update(service) => self.updates.insert(service),
+                Timer::Drain(service) => self.drains.insert(service),
+                Timer::Schedule(service) => self.schedules.insert(service),
+                Timer::Rebalance(service) => self.rebalances.insert(service),
+                Timer::Network(network) => self.networks.insert(network),
+                Timer::Removal(service) => self.removals.insert(service),
+            };
+        }
+    }
+
+    /// Marks the service's run or rebalance, which any change of a slot may advance.
+    pub(super) fn mark_active_automation(&mut self, service: &Service) {
+        if service.automation.job.active_run().is_some() {
+            self.schedules.insert(service.id.clone());
+        }
+        if service.active_rebalance().is_some() {
+            self.rebalances.insert(service.id.clone());
         }
     }
 
@@ -319,6 +327,12 @@ impl DirtySet {
         }
         self.dependencies
             .extend(self.awaiting.waiting_for(&service.spec.name).cloned());
+        if service.is_scheduled() {
+            self.schedules.insert(service.id.clone());
+        }
+        if service.spec.automation.rebalance || service.active_rebalance().is_some() {
+            self.rebalances.insert(service.id.clone());
+        }
         if global::is_global(service) {
             self.globals.insert(service.id.clone());
         }
@@ -541,6 +555,7 @@ fn is_only_scaled(old: &Service, new: &Service) -> bool {
         unscaled.meta = old.meta;
         unscaled.spec.mode = old.spec.mode;
         unscaled.previous_spec.clone_from(&old.previous_spec);
+        unscaled.automation.scaled.clone_from(&old.automation.scaled);
         unscaled == *old
     }
 }

@@ -1,7 +1,7 @@
 //! Records the results of the cluster's own backups, and guards and ends the hold after a restore.
 
 use super::{
-    OperationRequest, Request, Response, RoutingChange, VolumeChange,
+    AutomationChange, JobAction, OperationRequest, Request, Response, RoutingChange, VolumeChange,
     transaction::{PlanResult, Transaction},
 };
 use crate::{
@@ -57,7 +57,7 @@ pub(super) fn record(tx: &mut Transaction<'_>, store: &str, report: &BackupRepor
 
 /// Adjusts the status to the cluster's new policy. A schedule starts over if it is new or has another store.
 pub(super) fn apply_policy(cluster: &mut Cluster, old: Option<&BackupPolicy>, now: WallTime) {
-    let scheduled_store = |policy: &BackupPolicy| policy.every.map(|_| policy.store.clone());
+    let scheduled_store = |policy: &BackupPolicy| policy.is_scheduled().then(|| policy.store.clone());
     match cluster.spec.backup.as_ref().and_then(scheduled_store) {
         None => cluster.status.backup.late = false,
         Some(store) if old.and_then(scheduled_store).as_ref() == Some(&store) => {}
@@ -92,6 +92,14 @@ pub(super) fn check_hold(view: &StoreView, request: &Request) -> PlanResult<()> 
         | Request::DeployStack { .. }
         | Request::RollbackStack { .. }
         | Request::ChangeRouting(RoutingChange::Promote { .. })
+        | Request::ChangeAutomation(
+            AutomationChange::Rebalance { .. }
+            | AutomationChange::Scale { .. }
+            | AutomationChange::Job {
+                action: JobAction::Run,
+                ..
+            },
+        )
         | Request::ConvertCluster { .. }
         | Request::ChangeVolumes(VolumeChange::Start {
             request:

@@ -6,11 +6,11 @@
 //! format here or, for `ContainerSpec`, in `container_fields`.
 
 use crate::{
-    container_fields,
+    constraint, container_fields,
     model::{
-        Addresses, ClusterSpec, ContainerIdFormat, Dependency, NetworkSpec, NetworkUse, NodeId, Protocol,
-        PublishedPort, RoutingSpec, Service, ServiceSpec, StackBackups, StackNetwork, StackSpec, StopOptions,
-        TaskSpec, UpdateConfig, UpdateState,
+        Addresses, AutomationSpec, AutomationStatus, BackupPolicy, ClusterSpec, ContainerIdFormat,
+        Dependency, NetworkSpec, NetworkUse, NodeId, Protocol, PublishedPort, RoutingSpec, Service,
+        ServiceSpec, StackBackups, StackNetwork, StackSpec, StopOptions, TaskSpec, UpdateConfig, UpdateState,
     },
     rejection::{Rejection, RejectionCode},
     store::{Change, ENTRY_VERSION, OLDEST_VERSION, Object, StoreView},
@@ -71,14 +71,19 @@ fn required_format(object: &Object) -> u32 {
     match object {
         Object::Cluster(cluster) => cluster_format(&cluster.spec),
         Object::Node(_) => OLDEST_VERSION,
-        Object::Service(service) => service_format(&service.spec).max(since(4, is_rollback(service))),
+        Object::Service(service) => newest([
+            service_format(&service.spec),
+            since(4, is_rollback(service)),
+            since(16, service.automation != AutomationStatus::default()),
+        ]),
         Object::Revision(revision) => task_format(&revision.task),
         Object::Task(task) => since(8, task.stop != StopOptions::default()),
         Object::Stack(stack) => stack_format(&stack.spec),
         Object::Network(network) => network_format(&network.spec),
         Object::Payload(_) | Object::PayloadVersion(_) => 4,
         Object::User(_) => 12,
-        Object::BackupStore(_) | Object::ClusterVolume(_) | Object::VolumeOperation(_) => 14,
+        Object::ClusterVolume(volume) => volume.policy.as_ref().map_or(14, policy_format),
+        Object::BackupStore(_) | Object::VolumeOperation(_) => 14,
         Object::HostCertificate(_) => 15,
     }
 }
@@ -119,7 +124,8 @@ fn cluster_format(spec: &ClusterSpec) -> u32 {
         since(11, *autolock),
         since(11, !external_cas.is_empty()),
         since(12, !legacy_admins),
-        since(14, backup.is_some()),
+        newest(backup.iter().map(policy_format)),
+        constraints_format(&routing.nodes),
         since(15, *routing != default.routing),
     ])
 }
@@ -142,6 +148,13 @@ fn stack_format(spec: &StackSpec) -> u32 {
         newest(networks),
         since(4, !secrets.is_empty() || !configs.is_empty()),
         since(14, *backups != StackBackups::default()),
+        newest(
+            backups
+                .default
+                .iter()
+                .chain(backups.volumes.values())
+                .map(policy_format),
+        ),
     ])
 }
 
@@ -160,6 +173,7 @@ fn service_format(spec: &ServiceSpec) -> u32 {
         // Dropped, not rejected, in an older format.
         docker_spec: _,
         routing,
+        automation,
     } = spec;
     // Before format 4, `monitor` was the only update option.
     let only_monitor = UpdateConfig {
@@ -175,8 +189,20 @@ fn service_format(spec: &ServiceSpec) -> u32 {
         since(5, mode.is_job()),
         since(8, own.is_some()),
         since(15, *routing != RoutingSpec::default()),
+        since(16, *automation != AutomationSpec::default()),
         since(NODE_SCOPE, own.as_ref().is_some_and(|own| own.node_scoped)),
     ])
+}
+
+fn policy_format(policy: &BackupPolicy) -> u32 {
+    newest([14, since(16, policy.cron.is_some())])
+}
+
+fn constraints_format(texts: &[String]) -> u32 {
+    since(
+        16,
+        constraint::parse_all(texts).iter().any(|it| !it.is_comparison()),
+    )
 }
 
 fn is_rollback(service: &Service) -> bool {
@@ -226,6 +252,7 @@ fn task_format(task: &TaskSpec) -> u32 {
         newest(networks.iter().map(network_use_format)),
         since(5, !generic_reservations.is_empty()),
         since(13, !placement.selected_platforms.is_empty()),
+        constraints_format(&placement.constraints),
     ])
 }
 

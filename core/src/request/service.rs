@@ -4,11 +4,11 @@
 //! Removal deletes the service at once, and the planner then stops its tasks.
 
 use super::{
-    Response, check_version, endpoint, payload, previous_spec, routing, stack,
+    Response, automation, check_version, endpoint, payload, previous_spec, routing, stack,
     transaction::{PlanResult, Transaction},
 };
 use crate::{
-    constraint::Constraint,
+    constraint::{self, Constraint},
     model::{
         Addresses, CanaryStatus, Meta, Mode, NetworkUse, PayloadKey, Preference, Revision, RevisionKey,
         STACK_LABEL, Service, ServiceId, ServiceSpec, StackId, StackSpec, UpdateOrder, UpdateState,
@@ -75,9 +75,15 @@ pub(super) fn update(
         false => payload::resolve_versions(&tx.view, desired.spec, stack, &service.payloads)?,
     };
     apply_update_with(tx, service, desired, (stack, Some(payloads)))?;
+    let mut warnings = warnings(desired.spec);
+    // Docker's `stack deploy` sends a count with every update, so another count is no error.
+    let ignored =
+        automation::manual_scaling_error(desired.spec).filter(|_| desired.spec.mode != service.spec.mode);
+    warnings
+        .extend(ignored.map(|error| format!("the requested replica count is ignored: {}", error.message)));
     Ok(Response::Service {
         id: service.id.clone(),
-        warnings: warnings(desired.spec),
+        warnings,
     })
 }
 
@@ -112,7 +118,7 @@ pub(super) fn roll_back(
     if service.spec.mode.is_job() {
         let message = format!("service {name:?} is a job, which cannot be rolled back");
         return Err(Rejection::new(RejectionCode::Invalid, message).with_hint(format!(
-            "`shoal service update` changes it and runs it again; `shoal service update --force {name}` runs it as it is"
+            "`shoal service update` changes it, and `shoal job run {name}` runs it as it is"
         )));
     }
     let Some(number) = to.or(service.previous_revision) else {
@@ -151,6 +157,7 @@ pub(super) fn scale(tx: &mut Transaction<'_>, scales: &[(String, u32)]) -> PlanR
         let service =
             resolve::service(tx.base(), reference).map_err(|rejection| rejection.with_field(&field))?;
         reject_container(service, "start")?;
+        automation::manual_scaling_error(&service.spec).map_or(Ok(()), Err)?;
         let mut spec = service.spec.clone();
         match &mut spec.mode {
             Mode::Replicated { replicas: current }
@@ -213,6 +220,7 @@ pub(super) fn insert(
     stack: Option<(&StackId, &StackSpec)>,
 ) -> PlanResult<ServiceId> {
     previous_spec::drop_unstorable(tx, &mut spec);
+    let automation = automation::adopt_spec(&mut spec, None, tx.wall);
     let endpoint = endpoint::build(tx, &spec, stack.map(|(_, spec)| spec), None)?;
     let payloads = payload::resolve_versions(&tx.view, &spec, stack.map(|(_, spec)| spec), &[])?;
     let awaits_dependencies = !spec.depends_on.is_empty();
@@ -237,6 +245,7 @@ pub(super) fn insert(
         volume_nodes: Default::default(),
         removal: None,
         previous_spec: None,
+        automation,
     };
     let id = service.id.clone();
     tx.put(revision(&service));
@@ -271,15 +280,16 @@ pub(super) fn apply_update_with(
     spec.task.force_update = spec.task.force_update.wrapping_add(desired.force.into());
     previous_spec::drop_unstorable(tx, &mut spec);
     let mut next = service.clone();
+    next.automation = automation::adopt_spec(&mut spec, Some(service), tx.wall);
     next.endpoint = endpoint::build(tx, &spec, stack, Some(service))?;
     next.payloads = match payloads {
         Some(kept) => kept,
         None => payload::resolve_versions(&tx.view, &spec, stack, &[])?,
     };
-    // Each revision of a job is one run, and any change to its spec starts a new run.
+    // Each revision of a job without a schedule is one run, and any change to its spec starts a new run.
     let is_job = spec.mode.is_job();
     let same = spec.task == service.spec.task
-        && (!is_job || spec == service.spec)
+        && (!is_job || spec.automation.schedule.is_some() || spec == service.spec)
         && next.endpoint.networks == service.endpoint.networks
         && next.endpoint.ports == service.endpoint.ports
         && next.payloads == service.payloads;
@@ -296,6 +306,7 @@ pub(super) fn apply_update_with(
         next.awaits_dependencies = !next.spec.depends_on.is_empty();
         let can_go_back = !is_job && tx.version >= FORMAT_PREVIOUS_REVISION;
         next.previous_revision = can_go_back.then(|| rollback::last_good(tx.base(), service));
+        automation::wake_for_update(&mut next, tx.wall);
         next = routing::begin_update(tx, service, next)?;
         tx.put(revision(&next));
     } else if let Some(update) = resumed_status(service, tx) {
@@ -367,11 +378,16 @@ pub(super) fn warnings(spec: &ServiceSpec) -> Vec<String> {
         }
     }
     for Preference::Spread(label) in &spec.task.placement.preferences {
-        if !is_label(label) {
+        if !constraint::is_label(label) {
             warnings.push(format!(
                 "tasks are spread over node.labels.<name> or engine.labels.<name>, and not over {label:?}"
             ));
         }
+    }
+    if spec.automation.schedule.is_none()
+        && let Some(cron) = spec.labels.get("swarm.cronjob.schedule")
+    {
+        warnings.push(format!("only swarm-cronjob reads the labels of {}; a job with `x-shoal: {{schedule: {cron:?}}}` needs no such tool", spec.name));
     }
     let is_static = |used: &NetworkUse| used.addresses != Addresses::default();
     if spec.update.order == UpdateOrder::StartFirst && spec.task.networks.iter().any(is_static) {
@@ -382,13 +398,6 @@ pub(super) fn warnings(spec: &ServiceSpec) -> Vec<String> {
         );
     }
     warnings
-}
-
-/// Returns whether `text` names a node or engine label that tasks can be spread over.
-fn is_label(text: &str) -> bool {
-    let prefixes = ["node.labels.", "engine.labels."];
-    let mut names = prefixes.iter().filter_map(|prefix| text.strip_prefix(prefix));
-    names.any(|name| !name.is_empty())
 }
 
 fn check(spec: &ServiceSpec, stack: Option<&String>) -> Result<(), Rejection> {

@@ -510,7 +510,7 @@ impl Deploy<'_> {
             return Vec::new();
         };
         match (deployed.mode.replicas(), current.spec.mode.replicas()) {
-            (Some(was), Some(is)) if was != is => {
+            (Some(was), Some(is)) if was != is && current.spec.automation.autoscale.is_none() => {
                 vec![format!("replicas: scaled by hand from {was} to {is}")]
             }
             _ if deployed.task.container.image != current.spec.task.container.image => {

@@ -220,6 +220,7 @@ fn backup(
             (policy.store, policy.keep) = (store.clone(), Default::default());
         }
         policy.every.take_if(|_| !is_scheduled);
+        policy.cron.take_if(|_| !is_scheduled);
         policy.consistency = consistency.unwrap_or(policy.consistency);
         let replica = track(tx, name, node)?;
         volumes.push(OperationVolume {

@@ -35,6 +35,7 @@ fn ended(state: TaskState, started: u64, at: u64, restarts: RestartHistory) -> T
         restarts,
         wait: None,
         stop: Default::default(),
+        run: 0,
     }
 }
 

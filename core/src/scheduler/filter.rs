@@ -21,6 +21,8 @@ pub(crate) enum Filter {
     VolumeDriver,
     Encryption,
     Version,
+    /// The required affinity rule with this index.
+    Affinity(usize),
     Resources,
     HostPort,
     MaxReplicas,
@@ -73,6 +75,9 @@ pub(crate) fn check(entry: &NodeInfo, requirements: &Requirements) -> Result<(),
     }
     if described.map_or(0, |described| described.model_version) < requirements.model_version {
         return Err(Filter::Version);
+    }
+    if let Some(rule) = requirements.affinity.first_unmet(node) {
+        return Err(Filter::Affinity(rule));
     }
     if requirements.resources.cpu > entry.free.cpu
         || requirements.resources.memory > entry.free.memory
@@ -161,6 +166,7 @@ impl Rejections {
                 | Filter::VolumeDriver
                 | Filter::Encryption
                 | Filter::Version
+                | Filter::Affinity(_)
                 | Filter::HostPath,
             ) => WaitCode::ConstraintUnmet,
             Some(Filter::Resources) => WaitCode::InsufficientResources,
@@ -205,6 +211,10 @@ pub(super) fn describe_filter(filter: Filter, requirements: &Requirements) -> St
                 join(requirements.constraints.iter().map(ToString::to_string))
             )
         }
+        Filter::Affinity(rule) => format!(
+            "placement rule not met ({})",
+            requirements.affinity.describe(rule)
+        ),
         Filter::Device => format!(
             "no CDI spec describes the requested devices ({})",
             join(devices::describe_all(&requirements.devices))
@@ -256,7 +266,7 @@ fn join(parts: impl Iterator<Item = String>) -> String {
 }
 
 /// Formats CPU as cores, with up to three decimals.
-fn cores(cpu: CpuNanos) -> String {
+pub(crate) fn cores(cpu: CpuNanos) -> String {
     let thousandths = cpu.0 / 1_000_000;
     let text = format!("{}.{:03}", thousandths / 1000, thousandths % 1000);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()

@@ -3,7 +3,7 @@
 //! With spread preferences, nodes are grouped into a tree by label value, and at each level the branch with
 //! the fewest tasks of the service is taken. Without preferences, the sorted indexes of `NodeTable` are
 //! walked, so placing one task need not visit the whole cluster. Nodes on which the revision keeps failing
-//! come last.
+//! come last. Preferred affinity rules take precedence over spreading.
 
 use super::{
     Rejections, Requirements, filter,
@@ -22,7 +22,8 @@ type Rank = (u32, u32, u32, NodeId);
 #[derive(Debug)]
 pub(super) struct NodeSelector {
     walk: Walk,
-    ranked: Branch,
+    /// One spread tree for each number of unmet preferred rules.
+    ranked: BTreeMap<usize, Branch>,
     failing: BTreeSet<Rank>,
     rejections: Rejections,
 }
@@ -53,11 +54,11 @@ impl NodeSelector {
     pub(super) fn new(table: &NodeTable, requirements: &Requirements) -> Self {
         let mut selector = Self {
             walk: Walk::Fresh(None),
-            ranked: Branch::default(),
+            ranked: BTreeMap::new(),
             failing: BTreeSet::new(),
             rejections: Rejections::default(),
         };
-        if !requirements.preferences.is_empty() {
+        if !requirements.preferences.is_empty() || requirements.affinity.has_preferred() {
             selector.walk = Walk::Done;
             for (_, id) in table.by_load() {
                 selector.add(table, id, requirements, None);
@@ -74,7 +75,7 @@ impl NodeSelector {
         if let Some(node) = self.next_host(table, requirements) {
             return Some(node);
         }
-        while let Some((_, _, _, id)) = self.ranked.pop() {
+        while let Some((_, _, _, id)) = self.ranked.values_mut().find_map(Branch::pop) {
             if self.passes(table, &id, requirements) {
                 return Some(id);
             }
@@ -135,10 +136,13 @@ impl NodeSelector {
             let path: Vec<_> = requirements
                 .preferences
                 .iter()
-                .map(|p| value(&entry.node, p))
+                .map(|Preference::Spread(label)| label_value(&entry.node, label))
                 .collect();
             let more = more.unwrap_or(rank.1);
-            self.ranked.insert(&path, rank, more);
+            self.ranked
+                .entry(requirements.affinity.penalty(&entry.node))
+                .or_default()
+                .insert(&path, rank, more);
         }
     }
 
@@ -230,8 +234,8 @@ impl Branch {
     }
 }
 
-fn value<'a>(node: &'a Node, preference: &Preference) -> &'a str {
-    let Preference::Spread(label) = preference;
+/// Returns the value of a label such as `node.labels.zone`, which is empty if the node lacks it.
+pub(crate) fn label_value<'a>(node: &'a Node, label: &str) -> &'a str {
     let labels = if let Some(name) = label.strip_prefix("node.labels.") {
         node.spec.labels.get(name)
     } else {

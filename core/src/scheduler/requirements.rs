@@ -1,6 +1,6 @@
 //! The node requirements of one revision's tasks, computed once per group by the scheduler and by `explain`.
 
-use super::generic::GenericReservations;
+use super::{affinity::AffinityRules, generic::GenericReservations};
 use crate::{
     constraint::{self, Constraint},
     container_fields, host_paths,
@@ -24,6 +24,7 @@ pub(crate) struct Requirements {
     /// The volume plugins that the tasks' mounts name.
     pub(crate) volume_drivers: BTreeSet<String>,
     pub(crate) constraints: Vec<Constraint>,
+    pub(crate) affinity: AffinityRules,
     pub(crate) platforms: Vec<Platform>,
     /// Ports published in host mode.
     pub(crate) ports: Vec<PublishedPort>,
@@ -76,6 +77,9 @@ impl Requirements {
             devices: revision.task.container.cdi.clone(),
             volume_drivers: container.volume_plugins(),
             constraints,
+            affinity: service
+                .map(|service| AffinityRules::of(view, service, None))
+                .unwrap_or_default(),
             platforms: match placement.selected_platforms.is_empty() {
                 true => placement.platforms.clone(),
                 false => placement.selected_platforms.clone(),

@@ -4,7 +4,7 @@
 //! incrementally as the scheduler places tasks. Schedulable nodes are indexed by load, so placing one task
 //! does not scan all of them.
 
-use super::{Requirements, generic, requirements::host_ports};
+use super::{Requirements, filter, generic, requirements::host_ports};
 use crate::{
     allocator::host_ips_overlap,
     model::{
@@ -163,6 +163,13 @@ impl NodeTable {
 
     pub(crate) fn get(&self, node: &NodeId) -> Option<&NodeInfo> {
         self.nodes.get(node)
+    }
+
+    /// Returns whether the node passes all filters, and the revision does not keep failing on it.
+    pub(crate) fn accepts(&self, node: &NodeId, requirements: &Requirements) -> bool {
+        self.get(node).is_some_and(|entry| {
+            entry.repeated_failures(&requirements.key) == 0 && filter::check(entry, requirements).is_ok()
+        })
     }
 
     pub(crate) fn len(&self) -> usize {

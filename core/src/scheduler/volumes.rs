@@ -3,7 +3,7 @@
 //! `crate::volumes` determines which nodes have a task's data.
 
 use super::{
-    Requirements, Scheduler, assign, filter,
+    AffinityRules, Requirements, Scheduler, assign, filter,
     filter::Filter,
     mark_pending,
     table::{NodeInfo, NodeTable},
@@ -115,11 +115,8 @@ pub(crate) fn obstacle(
     table.refresh(view, &node.id, now);
     users.iter().find_map(|user| {
         let (service, name) = (user.service, &user.service.spec.name);
-        let key = RevisionKey {
-            service: service.id.clone(),
-            number: service.revision,
-        };
-        let requirements = Requirements::of(view, view.revision(&key)?);
+        let mut requirements = Requirements::of(view, view.revision(&service.revision_key())?);
+        requirements.affinity = AffinityRules::of(view, service, Some(&user.slot));
         match filter::check(table.get(&node.id)?, &requirements) {
             Err(Filter::Ready) => return Some("it is not active".to_owned()),
             Err(Filter::HostPath) | Ok(()) => {}

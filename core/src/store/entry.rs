@@ -32,7 +32,8 @@ use serde::{Deserialize, Serialize};
 ///   - cgroup settings, sandbox, `ipc=none`, unset variables, console size, literal text
 /// - 14: backup stores and policies, volume records and operations, a node's volume drivers
 /// - 15: routes, certificates, canaries, HTTP and TCP health checks
-pub const ENTRY_VERSION: u32 = 15;
+/// - 16: cron schedules, autoscaling, rebalancing, affinity, constraints with `in` and `exists`
+pub const ENTRY_VERSION: u32 = 16;
 
 /// The format assumed for members that report none, as those of version 2 did.
 pub const OLDEST_VERSION: u32 = 2;

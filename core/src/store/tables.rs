@@ -377,6 +377,16 @@ impl StoreView {
                 .ports
                 .insert((port.protocol, port.published, id.clone()));
         }
+        if service.spec.automation.autoscale.is_some() {
+            self.indexes
+                .autoscaled_services
+                .insert(id.clone(), service.clone());
+        }
+        for name in service.spec.automation.affinity.services() {
+            self.indexes
+                .affinities
+                .insert((name.clone(), Some(id.clone())), service.clone());
+        }
         if !service.spec.routing.routes.is_empty() {
             self.indexes.routed_services.insert(id.clone(), service.clone());
         }
@@ -408,6 +418,12 @@ impl StoreView {
                 .remove(&(port.protocol, port.published, id.clone()));
         }
         self.indexes.routed_services.remove(&service.id);
+        self.indexes.autoscaled_services.remove(&service.id);
+        for name in service.spec.automation.affinity.services() {
+            self.indexes
+                .affinities
+                .remove(&(name.clone(), Some(service.id.clone())));
+        }
         let name = Arc::from(service.spec.name.as_str());
         match &service.spec.own {
             Some(standalone) => self

@@ -94,6 +94,7 @@ fn service(n: usize, flavour: usize) -> Service {
         volume_nodes: Default::default(),
         removal: None,
         previous_spec: None,
+        automation: Default::default(),
     }
 }
 
@@ -134,6 +135,7 @@ fn task(n: usize, flavour: usize) -> Task {
         restarts: RestartHistory::default(),
         wait: None,
         stop: Default::default(),
+        run: 0,
     }
 }
 

@@ -80,6 +80,9 @@ pub(super) struct Indexes {
     pub(super) network_services: OrdMap<(NetworkId, ServiceId), Arc<Service>>,
     pub(super) ports: OrdSet<(Protocol, u16, ServiceId)>,
     pub(super) routed_services: OrdMap<ServiceId, Arc<Service>>,
+    pub(super) autoscaled_services: OrdMap<ServiceId, Arc<Service>>,
+    /// Services by the names in their affinity rules.
+    pub(super) affinities: OrdMap<(String, Option<ServiceId>), Arc<Service>>,
     pub(super) numbers: AddressIndex,
     pub(super) stack_services: OrdMap<(StackId, ServiceId), Arc<Service>>,
     pub(super) slot_tasks: OrdMap<(ServiceId, Slot, TaskId), Arc<Task>>,
@@ -357,6 +360,19 @@ impl StoreView {
             .range((protocol, port, ServiceId::LOWEST)..)
             .take_while(move |(by, at, _)| (*by, *at) == (protocol, port))
             .filter_map(|(_, _, service)| self.services.get(service))
+    }
+
+    pub fn autoscaled_services(&self) -> impl Iterator<Item = &Arc<Service>> {
+        self.indexes.autoscaled_services.values()
+    }
+
+    /// Returns the services whose affinity rules contain this name.
+    pub(crate) fn services_with_affinity_to<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> impl Iterator<Item = &'a Arc<Service>> {
+        let following = self.indexes.affinities.range((name.to_owned(), None)..);
+        following.map_while(move |((other, _), service)| (other == name).then_some(service))
     }
 
     /// Returns the services that have routes.

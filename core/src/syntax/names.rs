@@ -6,7 +6,8 @@
 use super::RestartMode;
 use crate::model::{
     Availability, BindRecursive, Chunking, Consistency, EndpointMode, FailureAction, ModeKind, NetworkDriver,
-    NodeState, PortMode, Propagation, Protocol, RestartCondition, Role, UpdateOrder, UpdateState,
+    NodeState, Overlap, PortMode, Propagation, Protocol, RestartCondition, Role, RunState, UpdateOrder,
+    UpdateState,
 };
 
 /// Implements the names of an enum. A value's first name is canonical; any others are accepted aliases.
@@ -90,6 +91,11 @@ names!(NodeState {
     Down => "down",
 });
 
+names!(Overlap {
+    Skip => "skip",
+    Replace => "replace",
+});
+
 names!(PortMode {
     Host => "host",
     Ingress => "ingress",
@@ -124,6 +130,13 @@ names!(RestartMode {
 names!(Role {
     Worker => "worker",
     Manager => "manager",
+});
+
+names!(RunState {
+    Running => "running",
+    Completed => "completed",
+    Failed => "failed",
+    Stopped => "stopped",
 });
 
 names!(UpdateOrder {

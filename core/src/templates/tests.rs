@@ -206,6 +206,7 @@ fn volume_keeps_name_from_before_stack_labels() {
             volume_nodes: [(1, found)].into(),
             removal: None,
             previous_spec: None,
+            automation: Default::default(),
         };
         let context = TemplateContext {
             labels: labels(&service.spec, Some("shop")),

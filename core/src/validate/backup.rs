@@ -1,6 +1,6 @@
 //! Validates backup stores, policies and hooks.
 
-use super::{FieldErrors, MAX_NAME_BYTES, MAX_TEXT_BYTES, hooks, names};
+use super::{FieldErrors, MAX_NAME_BYTES, MAX_TEXT_BYTES, automation, hooks, names};
 use crate::{
     model::{
         BackupHooks, BackupPolicy, BackupStore, MAX_HOST_PATH_BYTES, S3Bucket, StackSpec, StoreLocation,
@@ -51,6 +51,12 @@ pub fn check_policy(field: &str, policy: &BackupPolicy) -> Vec<FieldError> {
     names::check(&mut errors, &format!("{field}.to"), &policy.store);
     if let Some(every) = policy.every.filter(|every| *every < MIN_INTERVAL) {
         errors.expected(format!("{field}.every"), "at least 1s", format!("{every:?}"));
+    }
+    if let Some(cron) = &policy.cron {
+        automation::cron(&mut errors, field, cron);
+        if policy.every.is_some() {
+            errors.expected(format!("{field}.cron"), "either `every` or `cron`", "both");
+        }
     }
     if policy.max_pause.is_zero() || policy.max_pause > MAX_PAUSE {
         let found = format!("{:?}", policy.max_pause);

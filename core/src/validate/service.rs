@@ -3,7 +3,7 @@
 //!
 //! Dependencies need not exist: a missing one is ignored.
 
-use super::{FieldErrors, container, labels, names, routing};
+use super::{FieldErrors, automation, container, labels, names, routing};
 use crate::{
     allocator::host_ips_overlap,
     constraint::{Constraint, ParseConstraintError},
@@ -87,6 +87,7 @@ pub(super) fn body(errors: &mut FieldErrors, spec: &ServiceSpec, stack: Option<&
     dependencies(errors, spec);
     ports(errors, spec);
     routing::service(errors, spec);
+    automation::service(errors, spec);
     if let Some(container) = &spec.own {
         standalone(errors, spec, container);
     }
@@ -114,7 +115,12 @@ fn standalone(errors: &mut FieldErrors, spec: &ServiceSpec, container: &Standalo
 
 /// Rejects static addresses in a service with more than one task.
 fn static_addresses(errors: &mut FieldErrors, spec: &ServiceSpec) {
-    let found = match spec.mode.replicas() {
+    let found = match spec
+        .automation
+        .autoscale
+        .map(|it| it.max)
+        .or(spec.mode.replicas())
+    {
         Some(0 | 1) => return,
         Some(replicas) => format!("{replicas} replicas"),
         None => "a global one".to_owned(),
@@ -136,7 +142,7 @@ fn job(errors: &mut FieldErrors, spec: &ServiceSpec) {
         if *config != UpdateConfig::default() {
             errors.invalid(
                 field,
-                "a job is not updated task by task: a change ends all of its tasks and runs it again",
+                "a job is not updated task by task: each run starts all of its tasks",
             );
         }
     }

@@ -155,7 +155,7 @@ pub fn hooks(view: &StoreView, operation: &VolumeOperation) -> Vec<(String, Back
 /// For the first scheduled backup of a replica, returns when the cluster began to record it. Older backups in its
 /// repository belong to other data, which a new and possibly empty volume must not supersede by itself.
 pub fn first_backup_since(view: &StoreView, volume: &OperationVolume) -> Option<WallTime> {
-    volume.policy.as_ref()?.every?;
+    volume.policy.as_ref().filter(|policy| policy.is_scheduled())?;
     let status = &view
         .cluster_volume(&volume.name)?
         .replicas

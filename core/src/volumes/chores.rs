@@ -165,7 +165,7 @@ fn most_overdue(
 ) -> Option<(WallTime, OperationRequest)> {
     let due = policies
         .iter()
-        .filter(|(_, policy)| policy.every.is_some())
+        .filter(|(_, policy)| policy.is_scheduled())
         .filter_map(|(name, policy)| {
             match view
                 .cluster_volume(name)
@@ -201,7 +201,7 @@ fn most_overdue(
     names.retain(|name| {
         policies
             .get(name)
-            .is_some_and(|other| other.every == policy.every)
+            .is_some_and(|other| other.every == policy.every && other.cron == policy.cron)
     });
     if names.len() > MAX_OPERATION_VOLUMES {
         names = [name.clone()].into();

@@ -28,6 +28,8 @@ pub(crate) struct World {
     pub(crate) workers: BTreeMap<NodeId, Worker>,
     pub(crate) ids: IdGen,
     pub(crate) now: Timestamp,
+    /// The wall clock minus cluster time, in nanoseconds.
+    pub(crate) wall_offset: i64,
     pub(crate) budget: usize,
     /// The newest Raft log entry format that every manager supports.
     pub(crate) version: u32,
@@ -85,6 +87,7 @@ impl World {
             workers: BTreeMap::new(),
             ids: IdGen::from_number(seed),
             now: Timestamp(1),
+            wall_offset: 0,
             budget: 2000,
             version,
             waits_seen: BTreeSet::new(),
@@ -142,7 +145,7 @@ impl World {
     }
 
     pub(crate) fn wall(&self) -> WallTime {
-        WallTime(i64::try_from(self.now.0).unwrap())
+        WallTime(i64::try_from(self.now.0).unwrap() + self.wall_offset)
     }
 
     /// Applies changes as one entry and delivers its events to the sessions.

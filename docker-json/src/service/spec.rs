@@ -46,6 +46,8 @@ pub(crate) fn write_resolved(
         docker_spec: _,
         // Written by `routing::add`.
         routing: _,
+        // Written by `automation::add`.
+        automation: _,
     } = spec;
     let mut object = json!({
         "Name": name,
@@ -63,7 +65,7 @@ pub(crate) fn write_resolved(
     }
     match dialect {
         Dialect::Engine => notation::apply(spec, object),
-        Dialect::Shoal => super::routing::add(spec, object),
+        Dialect::Shoal => super::automation::add(&spec.automation, super::routing::add(spec, object)),
     }
 }
 
@@ -101,6 +103,7 @@ pub fn read(mut fields: Fields, network_names: &BTreeMap<String, String>) -> Res
         own: None,
         docker_spec: String::new(),
         routing: Default::default(),
+        automation: Default::default(),
     };
     fields.finish()?;
     Ok(spec)

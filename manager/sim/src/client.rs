@@ -8,11 +8,11 @@ mod networks;
 use super::rng::Rng;
 use shoal_core::{
     model::{
-        AddressPools, Availability, Bytes, Cluster, ClusterId, ClusterSpec, ClusterStatus, ContainerSpec,
-        CpuNanos, Dependency, FailureAction, IdGen, Labels, Meta, Mode, Mount, MountSource, Node, NodeId,
-        NodeSpec, NodeState, NodeStatus, Placement, RequestId, Resources, RestartCondition, RestartPolicy,
-        Role, RoutingSpec, Service, ServiceSpec, StackSpec, StartCondition, TaskSpec, Timestamp,
-        UpdateConfig, UpdateOrder, WallTime,
+        AddressPools, AutomationSpec, Availability, Bytes, Cluster, ClusterId, ClusterSpec, ClusterStatus,
+        ContainerSpec, CpuNanos, Dependency, FailureAction, IdGen, Labels, Meta, Mode, Mount, MountSource,
+        Node, NodeId, NodeSpec, NodeState, NodeStatus, Placement, RequestId, Resources, RestartCondition,
+        RestartPolicy, Role, RoutingSpec, Service, ServiceSpec, StackSpec, StartCondition, TaskSpec,
+        Timestamp, UpdateConfig, UpdateOrder, WallTime,
     },
     rejection::RejectionCode,
     request::{Request, Response},
@@ -315,6 +315,7 @@ fn service_spec(name: String, mode: Mode, rng: &mut Rng) -> ServiceSpec {
         docker_spec: String::new(),
         rollback: UpdateConfig::default(),
         routing: RoutingSpec::default(),
+        automation: AutomationSpec::default(),
     }
 }
 

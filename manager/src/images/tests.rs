@@ -69,6 +69,7 @@ fn task(number: u64, desired: DesiredState, state: TaskState) -> Task {
         restarts: RestartHistory::default(),
         wait: None,
         stop: Default::default(),
+        run: 0,
     }
 }
 
@@ -102,6 +103,7 @@ fn state(tasks: &[(NodeState, DesiredState, TaskState)]) -> StoreView {
         volume_nodes: Default::default(),
         removal: None,
         previous_spec: None,
+        automation: Default::default(),
     };
     let mut changes: Vec<Change> = vec![service.into(), revision.into()];
     for (number, (node_state, desired, state)) in (1..).zip(tasks) {

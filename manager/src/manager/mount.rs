@@ -10,6 +10,7 @@ use crate::{
     images::ImageFinder,
     resolver::ImageResolver,
     services::{
+        automation::AutomationService,
         ca::CaService,
         cluster_backups::ClusterBackupsService,
         containers::ContainersService,
@@ -31,13 +32,14 @@ use crate::{
 use shoal_api::{
     limits::MAX_MESSAGE_BYTES,
     v1::{
-        backups_server::BackupsServer, ca_server::CaServer, cluster_backups_server::ClusterBackupsServer,
-        containers_server::ContainersServer, control_server::ControlServer,
-        dispatcher_server::DispatcherServer, exec_server::ExecServer, host_paths_server::HostPathsServer,
-        images_server::ImagesServer, logs_server::LogsServer, members_server::MembersServer,
-        node_changes_server::NodeChangesServer, payloads_server::PayloadsServer, raft_server::RaftServer,
-        routing_server::RoutingServer, streams_server::StreamsServer, users_server::UsersServer,
-        volumes_server::VolumesServer, watch_server::WatchServer,
+        automation_server::AutomationServer, backups_server::BackupsServer, ca_server::CaServer,
+        cluster_backups_server::ClusterBackupsServer, containers_server::ContainersServer,
+        control_server::ControlServer, dispatcher_server::DispatcherServer, exec_server::ExecServer,
+        host_paths_server::HostPathsServer, images_server::ImagesServer, logs_server::LogsServer,
+        members_server::MembersServer, node_changes_server::NodeChangesServer,
+        payloads_server::PayloadsServer, raft_server::RaftServer, routing_server::RoutingServer,
+        streams_server::StreamsServer, users_server::UsersServer, volumes_server::VolumesServer,
+        watch_server::WatchServer,
     },
 };
 use shoal_core::model::IdGen;
@@ -65,6 +67,7 @@ pub(super) struct ServiceDeps {
     pub(super) backups: ClusterBackups,
 }
 
+#[expect(clippy::too_many_lines, reason = "names every service")]
 pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps: ServiceDeps) -> Routes {
     let handle = || components.handle.clone();
     let broker = components.broker.clone();
@@ -92,6 +95,7 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
     let backups = ClusterBackupsService::new(deps.backups, components.nodes.clone(), streaming.clone());
     let changes = NodeChangesService::new(handle(), streaming.clone());
     let routing = RoutingService::new(handle(), streaming.clone());
+    let automation = AutomationService::new(handle(), components.nodes.clone(), streaming.clone());
     let (logs, exec) = (
         LogsService::new(handle(), broker.clone()),
         ExecService::new(handle(), broker.clone()),
@@ -131,6 +135,7 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
         .add_service(bounded!(RaftServer::new(raft)))
         .add_service(bounded!(MembersServer::new(members)))
         .add_service(bounded!(RoutingServer::new(routing)))
+        .add_service(bounded!(AutomationServer::new(automation)))
         .add_service(bounded!(LogsServer::new(logs)))
         .add_service(bounded!(ExecServer::new(exec)))
         .add_service(bounded!(StreamsServer::new(StreamsService::new(

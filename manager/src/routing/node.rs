@@ -9,6 +9,7 @@ use http::{HeaderName, Request, Response, header::HOST};
 use hyper_util::rt::TokioIo;
 use shoal_api::{
     convert::{Details, HINT_RETRY, refusal_details, status},
+    forward::FORWARD_PORT_PATH,
     limits::{CHUNK_BYTES, MAX_MESSAGE_BYTES},
     v1::{
         ErrorCode, LocalStreamRequest, StreamDown, StreamUp, local_client::LocalClient, stream_down::Down,
@@ -85,6 +86,11 @@ impl NodeRouter {
         self.connections.lock().clear();
     }
 
+    /// Drops the cached connection to a node that does not respond. Its host may have restarted.
+    pub(crate) fn disconnect(&self, node: &NodeId) {
+        self.connections.lock().remove(node);
+    }
+
     /// Returns a client of a node's `Local` service, for this manager's own calls.
     pub(crate) fn client(&self, node: &NodeId) -> LocalClient<NodeChannel> {
         LocalClient::new(NodeChannel {
@@ -125,7 +131,11 @@ impl NodeRouter {
             None | Some("self") => self.own.clone(),
             Some(reference) => self.resolve_node(reference).await?,
         };
-        let mut connection = self.connection(&node).await?;
+        let mut connection = match request.uri().path() {
+            // A client that stops reading would use up the flow-control window of a shared connection.
+            FORWARD_PORT_PATH => self.open(&node).await?,
+            _ => self.connection(&node).await?,
+        };
         let response = match connection.channel.ready().await {
             Ok(channel) => channel.call(request).await,
             Err(error) => Err(error),
@@ -145,18 +155,22 @@ impl NodeRouter {
         })
     }
 
+    async fn open(&self, node: &NodeId) -> Result<NodeConnection, Status> {
+        let failure = Arc::default();
+        let channel = connect(&self.broker, node, Arc::clone(&failure)).await?;
+        Ok(NodeConnection {
+            channel,
+            failure,
+            last_used: Instant::now(),
+        })
+    }
+
     async fn connection(&self, node: &NodeId) -> Result<NodeConnection, Status> {
         if let Some(cached) = self.connections.lock().get_mut(node) {
             cached.last_used = Instant::now();
             return Ok(cached.clone());
         }
-        let failure = Arc::default();
-        let channel = connect(&self.broker, node, Arc::clone(&failure)).await?;
-        let connection = NodeConnection {
-            channel,
-            failure,
-            last_used: Instant::now(),
-        };
+        let connection = self.open(node).await?;
         self.connections.lock().insert(node.clone(), connection.clone());
         tokio::spawn(evict_when_idle(Arc::clone(&self.connections), node.clone()));
         Ok(connection)

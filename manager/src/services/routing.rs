@@ -12,7 +12,7 @@ use shoal_api::{
     v1::{self, routing_server::Routing},
 };
 use shoal_core::{
-    canary, explain,
+    autoscaler, canary, explain,
     model::{NodeId, ServiceId, Timestamp, UpdateState},
     request::{Request as Write, RoutingChange},
     routes,
@@ -114,6 +114,16 @@ impl Routing for RoutingService {
     async fn report_proxy(&self, request: Request<v1::ProxyReport>) -> RpcResult<v1::ReportProxyResponse> {
         for failure in self.record(node_of(&request)?, request.get_ref()) {
             self.propose(failure, "").await?;
+        }
+        let (view, waiting) = (
+            self.handle.view(),
+            request.get_ref().waiting.iter().take(routes::MAX_ROUTES),
+        );
+        for change in
+            Vec::from_iter(waiting.filter_map(|id| autoscaler::wake(view.service(&id.parse().ok()?)?)))
+        {
+            // The node repeats its report while requests wait.
+            drop(self.handle.propose(Write::ChangeAutomation(change), None).await);
         }
         Ok(Response::new(v1::ReportProxyResponse {}))
     }

@@ -116,10 +116,7 @@ impl Roles {
     ) -> Result<(Identity, AddressPools, BoundListener), RolesError> {
         let names = names(&containers);
         let ranges = current.map(address_ranges).unwrap_or_default();
-        match self
-            .bootstrap(spec, Some(Predecessor { containers, ranges }))
-            .await
-        {
+        match Box::pin(self.bootstrap(spec, Some(Predecessor { containers, ranges }))).await {
             Err(RolesError::Bootstrap(BootstrapError::Write(error))) if !names.is_empty() => {
                 let reason = error_chain(&error);
                 Err(RolesError::NotKept { names, reason })

@@ -14,7 +14,12 @@ use shoal_core::{
     model::{HttpRoute, ServiceId, Slot, Timestamp},
     routes::ProxyConfig,
 };
-use std::{io, net::IpAddr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    net::IpAddr,
+    sync::Arc,
+};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::UnixStream,
@@ -34,6 +39,8 @@ pub struct Command {
     pub retire: bool,
     /// Requests [`Status::metrics`].
     pub metrics: bool,
+    /// Lets the proxy send an empty line, before the next command, when a request finds no task.
+    pub notices: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +69,10 @@ pub struct Status {
     pub problems: Vec<String>,
     /// In Prometheus's text format.
     pub metrics: String,
+    /// The services whose requests wait for a task.
+    pub waiting: BTreeSet<ServiceId>,
+    /// The total time that each service's requests have been in flight, in microseconds.
+    pub request_micros: BTreeMap<ServiceId, u64>,
 }
 
 /// The responses of the canaries on one port of a service during one update.
@@ -88,7 +99,20 @@ impl Channel {
         self.0.get_mut().write_all(&line).await
     }
 
+    pub async fn send_notice(&mut self) -> io::Result<()> {
+        self.0.get_mut().write_all(b"\n").await
+    }
+
+    /// Waits for a message or a notice, and returns false if the connection has ended. Cancel-safe.
+    pub async fn readable(&mut self) -> bool {
+        self.0.fill_buf().await.is_ok_and(|bytes| !bytes.is_empty())
+    }
+
+    /// Returns the next message, and skips a notice before it.
     pub async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<T> {
+        if self.0.fill_buf().await?.starts_with(b"\n") {
+            self.0.consume(1);
+        }
         let mut line = Vec::new();
         (&mut self.0)
             .take(MAX_LINE_BYTES)

@@ -156,6 +156,11 @@ impl ProxyProcess {
         identify(format!("/proc/{}/exe", self.pid).as_ref()) == identify(program)
     }
 
+    /// Waits for a notice. Returns false if the process has exited instead.
+    pub async fn notice(&mut self) -> bool {
+        self.channel.readable().await
+    }
+
     pub async fn exited(&self) {
         drop(self.pidfd.readable().await);
     }

@@ -95,6 +95,7 @@ impl Rig {
             services: Some(vec![Arc::new(self.service.clone())]),
             retire: false,
             metrics: true,
+            notices: true,
         };
         let mut active = None;
         for process in self.processes.iter_mut().rev() {

@@ -117,6 +117,7 @@ fn ended(number: u32) -> TaskAssignment {
             restarts: RestartHistory::default(),
             wait: None,
             stop: Default::default(),
+            run: 0,
         },
         service_name: "service-0".to_owned(),
         stack_name: String::new(),

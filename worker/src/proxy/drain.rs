@@ -28,7 +28,7 @@ pub(crate) async fn wait_for_requests(
     let (start, limit) = (Instant::now(), grace.unwrap_or_default().max(MAX_DRAIN));
     sleep(PROXY_LAG).await;
     while start.elapsed() < limit {
-        // The namespace is opened anew, because that fails once the container has exited.
+        // Reopen the namespace each time, because that fails once the container has exited.
         let path = namespace.to_owned();
         let list = move || Namespace::open(&path).ok()?.enter(open_connections).ok()?.ok();
         let connections = tokio::task::spawn_blocking(list)

@@ -71,6 +71,7 @@ impl Processes {
             services: (old_services.as_ref() != Some(&services))
                 .then(|| services.values().cloned().collect()),
             retire: false,
+            notices: true,
             metrics,
         };
         self.sent = Some((services, role));
@@ -102,11 +103,13 @@ impl Processes {
         self.active.is_none() && self.retiring.is_empty()
     }
 
-    /// Completes when the active process has exited.
-    pub(super) async fn crashed(&mut self) {
-        match &self.active {
-            Some(process) => process.exited().await,
-            None => std::future::pending().await,
+    /// Completes when the active process has sent a notice or has exited.
+    pub(super) async fn changed(&mut self) {
+        let Some(process) = &mut self.active else {
+            return std::future::pending().await;
+        };
+        if process.notice().await {
+            return;
         }
         tracing::warn!("shoal-http exited; restarting it");
         self.retiring.extend(self.active.take());

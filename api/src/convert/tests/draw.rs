@@ -2,6 +2,7 @@
 //!
 //! The same seed yields the same values, so a failure is reproducible. The values need not pass validation.
 
+mod automation;
 mod backup;
 mod network;
 mod payload;
@@ -573,6 +574,7 @@ impl ValueGen {
             }),
             docker_spec: self.text(),
             routing: self.routing(),
+            automation: self.automation(),
         }
     }
 
@@ -624,6 +626,7 @@ impl ValueGen {
                 after: d.list(Self::service_id).into_iter().collect(),
                 until: d.timestamp(),
             }),
+            automation: self.automation_status(),
             previous_spec: self.maybe(Self::previous_spec),
         }
     }
@@ -724,6 +727,7 @@ impl ValueGen {
             desired: self.pick(&[D::Ready, D::Running, D::Shutdown, D::Remove]),
             status: self.status(),
             not_before: self.maybe(Self::timestamp),
+            run: self.number(),
             sequence: self.number(),
             restarts: RestartHistory {
                 count: self.number_u32(),

@@ -22,18 +22,28 @@ pub(super) struct BackupPolicyArgs {
     /// Interval between backups of the cluster; 0 for backups on request only
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     backup_every: Option<Duration>,
+    /// Times of backups as a cron expression, such as "30 2 * * *"
+    #[arg(long, value_name = "CRON", conflicts_with = "backup_every")]
+    backup_cron: Option<String>,
+    /// Time zone of --backup-cron (at first: UTC)
+    #[arg(long, value_name = "ZONE", requires = "backup_cron")]
+    backup_timezone: Option<String>,
     /// Backups of the cluster to keep, such as last=3,daily=7,weekly=4 (at first: all)
     #[arg(long, value_name = "RULES", value_parser = parse_retention)]
     backup_keep: Option<Retention>,
     /// Stop backing up the cluster; existing backups stay in their store
-    #[arg(long, conflicts_with_all = ["backup_to", "backup_every", "backup_keep"])]
+    #[arg(long, conflicts_with_all = ["backup_to", "backup_every", "backup_cron", "backup_keep"])]
     pub(super) no_backup: bool,
 }
 
 impl BackupPolicyArgs {
     /// Returns the current policy with these flags applied.
     pub(super) fn apply(&self, current: Option<v1::BackupPolicy>) -> Result<Option<v1::BackupPolicy>> {
-        if self.backup_to.is_none() && self.backup_every.is_none() && self.backup_keep.is_none() {
+        if self.backup_to.is_none()
+            && self.backup_every.is_none()
+            && self.backup_cron.is_none()
+            && self.backup_keep.is_none()
+        {
             return Ok(current.filter(|_| !self.no_backup));
         }
         let mut policy = match (current, &self.backup_to) {
@@ -49,10 +59,11 @@ impl BackupPolicyArgs {
             }
         };
         policy.store = self.backup_to.clone().unwrap_or(policy.store);
-        policy.every = self
-            .backup_every
-            .or(policy.every)
-            .filter(|every| !every.is_zero());
+        policy.set_schedule(
+            self.backup_every,
+            self.backup_cron.clone(),
+            self.backup_timezone.clone(),
+        );
         policy.keep = self.backup_keep.unwrap_or(policy.keep);
         Ok(Some(policy.into()))
     }
@@ -76,7 +87,9 @@ pub(super) fn rows(spec: &ClusterSpec, status: &ClusterStatus) -> Vec<(&'static 
         let every = policy
             .every
             .map(|every| format!("every {}", human_duration(every).to_lowercase()));
-        let every = every.unwrap_or_else(|| "on request".to_owned());
+        let every = every
+            .or(policy.cron.as_ref().map(|cron| format!("at {cron}")))
+            .unwrap_or_else(|| "on request".to_owned());
         format!(
             "to store {}, {every}; keeping {}",
             policy.store,
@@ -121,7 +134,7 @@ pub(super) fn add_json(cluster: &mut Value, spec: &ClusterSpec, status: &Cluster
     })));
     cluster["Spec"]["Backup"] = json!(spec.backup.as_ref().map(|policy| json!({
         "Store": policy.store, "Every": policy.every.map(|every| every.as_nanos()),
-        "Keep": policy.keep.to_rules(),
+        "Cron": policy.cron.as_ref().map(ToString::to_string), "Keep": policy.keep.to_rules(),
     })));
     let backup = &status.backup;
     cluster["Backup"] = json!({

@@ -30,7 +30,7 @@ pub(crate) struct UpdateArgs {
     /// Service command arguments, split as a shell does
     #[arg(long, value_name = "COMMAND", value_parser = parse_command_line)]
     args: Option<CommandLine>,
-    /// Replace all tasks even if nothing changed, or run a job again
+    /// Replace all tasks even if nothing changed, or run an unscheduled job again
     #[arg(long)]
     force: bool,
     /// Roll back to the last earlier revision that ran
@@ -90,9 +90,10 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
         let request = v1::UpdateServiceRequest {
             reference: id.clone(),
             version: current.meta.version.0,
-            // The manager keeps the stored routing unless the field is present.
+            // The manager keeps the stored values unless these fields are present.
             spec: Some(v1::ServiceSpec {
                 routing: Some(spec.routing.clone().into()),
+                automation: Some(spec.automation.clone().into()),
                 ..spec.into()
             }),
             force: args.force,
@@ -138,7 +139,11 @@ fn apply_flags(
         container.args = (!words.is_empty()).then_some(words);
     }
     args.lists.apply(&mut spec, local_env)?;
+    let mode = spec.mode;
     args.flags.apply(&mut spec)?;
+    if spec.automation.autoscale.is_some() && spec.mode != mode {
+        return Err("--replicas: the autoscaler sets the count; use --autoscale-min, --autoscale-max or --no-autoscale".to_owned());
+    }
     Ok(spec)
 }
 

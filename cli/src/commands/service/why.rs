@@ -13,6 +13,7 @@ use crate::{
 use anyhow::Result;
 use shoal_api::v1::{self, slot::Slot};
 use std::time::Duration;
+use tonic::Code;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct WhyArgs {
@@ -73,6 +74,24 @@ pub(crate) async fn run(client: &Client, args: WhyArgs) -> Result<()> {
         response.desired,
         one_line(&response.summary)
     );
+    match connection
+        .automation()
+        .explain(v1::ExplainRequest {
+            reference: response.id,
+        })
+        .await
+    {
+        Ok(explanation) => text.extend(
+            explanation
+                .get_ref()
+                .lines
+                .iter()
+                .map(|line| one_line(line) + "\n"),
+        ),
+        // An older manager has no automation, and rejects calls that it does not know.
+        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {}
+        Err(status) => return Err(rpc_error(status)),
+    }
     if !response.reasons.is_empty() {
         text.push_str(&listing.render(&args.list)?);
     }

@@ -29,6 +29,12 @@ pub(crate) struct BackupFlags {
     /// Interval between backups, such as 1h; 0 backs up only on request
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     backup_every: Option<Duration>,
+    /// Times of backups as a cron expression, such as "30 2 * * *"
+    #[arg(long, value_name = "CRON", conflicts_with = "backup_every")]
+    backup_cron: Option<String>,
+    /// Time zone of --backup-cron (at first: UTC)
+    #[arg(long, value_name = "ZONE", requires = "backup_cron")]
+    backup_timezone: Option<String>,
     /// Backups to keep: all (the default), or counts such as last=3,hourly=24,daily=7,weekly=4,monthly=6,yearly=1
     #[arg(long, value_name = "RULES", value_parser = parse_retention)]
     backup_keep: Option<Retention>,
@@ -149,15 +155,20 @@ impl BackupFlags {
 
     fn apply(&self, current: Option<BackupPolicy>) -> Result<BackupPolicy> {
         let base = current.or_else(|| self.backup_to.clone().map(BackupPolicy::new));
-        let base =
+        let mut base =
             base.ok_or_else(|| usage("the volume has no backup store yet; name one with --backup-to"))?;
+        base.set_schedule(
+            self.backup_every,
+            self.backup_cron.clone(),
+            self.backup_timezone.clone(),
+        );
         Ok(BackupPolicy {
             store: self.backup_to.clone().unwrap_or(base.store),
-            every: self.backup_every.or(base.every).filter(|every| !every.is_zero()),
             keep: self.backup_keep.unwrap_or(base.keep),
             consistency: self.backup_consistency.unwrap_or(base.consistency),
             max_pause: self.backup_max_pause.unwrap_or(base.max_pause),
             chunking: self.backup_chunks.unwrap_or(base.chunking),
+            ..base
         })
     }
 }

@@ -172,6 +172,7 @@ mod tests {
             restarts: Default::default(),
             wait: None,
             stop: Default::default(),
+            run: 0,
         };
         Summary {
             task,

@@ -124,6 +124,7 @@ impl World {
             volume_nodes: Default::default(),
             removal: None,
             previous_spec: None,
+            automation: Default::default(),
         };
         self.apply(vec![revision(&service).into(), service.clone().into()]);
         service
@@ -149,6 +150,7 @@ impl World {
             restarts: RestartHistory::default(),
             wait: None,
             stop: Default::default(),
+            run: 0,
         };
         self.apply(vec![task.clone().into()]);
         task

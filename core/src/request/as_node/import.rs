@@ -156,6 +156,7 @@ fn ended_task(tx: &Transaction<'_>, node: &NodeId, service: &Service, old: &Task
         restarts: RestartHistory::default(),
         wait: None,
         stop: StopOptions::default(),
+        run: 0,
     }
 }
 

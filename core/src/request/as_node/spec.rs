@@ -25,8 +25,9 @@ pub(super) fn check_container(scope: &Scope<'_>, spec: &ServiceSpec) -> PlanResu
         depends_on,
         own,
         docker_spec: _,
-        // Validation allows a standalone container no routes.
+        // Validation allows a standalone container neither of these.
         routing: _,
+        automation: _,
     } = spec;
     let Some(StandaloneSpec {
         node,

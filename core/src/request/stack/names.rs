@@ -25,6 +25,7 @@ pub(super) fn qualify(stack: &mut StackSpec) {
         for shared in shared
             .into_iter()
             .flatten()
+            .chain(service.automation.affinity.lists_mut().into_iter().flatten())
             .filter(|shared| names.contains(*shared))
         {
             *shared = format!("{}_{shared}", stack.name);

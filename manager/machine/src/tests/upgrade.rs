@@ -48,6 +48,7 @@ fn log_without_networks(ids: &mut IdGen) -> RestoredState {
         volume_nodes: Default::default(),
         removal: None,
         previous_spec: None,
+        automation: Default::default(),
     };
     let entry = Entry {
         min_version: 1,

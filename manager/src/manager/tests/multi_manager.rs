@@ -22,7 +22,7 @@ impl TestCluster {
     /// Starts `count` managers and waits until all are voters.
     async fn start(count: usize) -> Self {
         let state = tempfile::tempdir().unwrap();
-        let first = TestManager::bootstrap(state.path()).await;
+        let first = Box::pin(TestManager::bootstrap(state.path())).await;
         let mut cluster = Self {
             root: first.root(state.path()),
             managers: vec![first],
@@ -30,7 +30,7 @@ impl TestCluster {
         };
         while cluster.managers.len() < count {
             let state = tempfile::tempdir().unwrap();
-            let manager = TestManager::join(&cluster.managers[0], state.path()).await;
+            let manager = Box::pin(TestManager::join(&cluster.managers[0], state.path())).await;
             cluster.managers.push(manager);
             cluster.states.push(state);
         }

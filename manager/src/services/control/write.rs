@@ -144,9 +144,16 @@ impl ControlService {
         message: v1::UpdateServiceRequest,
         attempt: Attempt,
     ) -> Result<v1::UpdateServiceResponse, Status> {
+        let has_automation = message
+            .spec
+            .as_ref()
+            .is_some_and(|spec| spec.automation.is_some());
         let has_routing = message.spec.as_ref().is_some_and(|spec| spec.routing.is_some());
         let mut spec: ServiceSpec = parse_spec(message.spec)?;
         // Keep the settings that an older client has dropped.
+        if !has_automation && let Ok(old) = resolve::service(&self.handle.view(), &message.reference) {
+            spec.automation = old.spec.automation.clone();
+        }
         if !has_routing && let Ok(old) = resolve::service(&self.handle.view(), &message.reference) {
             spec.routing = old.spec.routing.clone();
             spec.task.container.probe = spec
@@ -410,6 +417,7 @@ mod tests {
             volume_nodes: Default::default(),
             removal: None,
             previous_spec: None,
+            automation: Default::default(),
         }
     }
 

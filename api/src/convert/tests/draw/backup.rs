@@ -31,6 +31,7 @@ impl ValueGen {
         BackupPolicy {
             store: self.text(),
             every: self.maybe(Self::duration),
+            cron: self.maybe(Self::cron),
             keep: Retention {
                 last: self.number_u32(),
                 hourly: self.number_u32(),

@@ -1,0 +1,112 @@
+//! Warns of schedules, autoscaling targets and affinity rules that are valid, but probably not intended.
+
+use super::Response;
+use crate::{
+    model::{RestartCondition, Service},
+    orchestrator::tasks::is_live,
+    scheduler::{affinity::AffinityRules, filter::cores, label_value},
+    store::{Change, Object, StoreView},
+};
+
+/// Adds the warnings about the changed services to a request's response.
+pub(super) fn add(response: &mut Response, before: &StoreView, after: &StoreView, changes: &[Change]) {
+    let (Response::Service { warnings, .. } | Response::Stack { warnings, .. }) = response else {
+        return;
+    };
+    for change in changes {
+        if let Change::Put(Object::Service(service)) = change
+            && service.removal.is_none()
+        {
+            let found = [
+                endless_retries(service),
+                scheduled_dependency(after, service),
+                unreachable_target(after, service),
+                left_asleep(before, service),
+                unused_label(after, service),
+                broken_rule(after, service),
+            ];
+            warnings.extend(
+                found
+                    .into_iter()
+                    .flatten()
+                    .map(|text| format!("{}: {text}", service.spec.name)),
+            );
+        }
+    }
+}
+
+fn endless_retries(service: &Service) -> Option<String> {
+    let (schedule, policy) = (
+        service.spec.automation.schedule.as_ref()?,
+        &service.spec.task.restart,
+    );
+    (policy.condition != RestartCondition::None
+        && policy.max_attempts.is_none()
+        && schedule.timeout.is_none())
+    .then(|| {
+        "its restart policy retries a failing run without end; set a maximum of attempts or a timeout"
+            .to_owned()
+    })
+}
+
+fn scheduled_dependency(view: &StoreView, service: &Service) -> Option<String> {
+    let mut others = service
+        .spec
+        .depends_on
+        .iter()
+        .filter_map(|dependency| view.service_by_name(&dependency.service));
+    let job = &others
+        .find(|other| other.is_scheduled() && service.awaits_dependencies)?
+        .spec
+        .name;
+    Some(format!(
+        "it depends on a scheduled job, which a deploy does not run; if it waits, use `shoal job run {job}`"
+    ))
+}
+
+fn unreachable_target(view: &StoreView, service: &Service) -> Option<String> {
+    let target = service.spec.automation.autoscale?.cpu?;
+    let largest = view
+        .nodes()
+        .filter_map(|node| Some(node.description.as_ref()?.resources.cpu))
+        .max();
+    let limit = largest
+        .into_iter()
+        .chain(service.spec.task.container.limits.cpu)
+        .min()
+        .filter(|limit| *limit <= target)?;
+    Some(format!(
+        "its autoscaling target of {} CPUs is never exceeded, because a task can use at most {}",
+        cores(target),
+        cores(limit)
+    ))
+}
+
+fn left_asleep(before: &StoreView, service: &Service) -> Option<String> {
+    before.service(&service.id)?.spec.automation.autoscale?;
+    (service.spec.automation.autoscale.is_none() && service.spec.mode.replicas() == Some(0))
+        .then(|| "it has 0 replicas, and requests no longer start it; use `shoal service scale`".to_owned())
+}
+
+fn unused_label(view: &StoreView, service: &Service) -> Option<String> {
+    let label = service.spec.automation.affinity.by.as_ref()?;
+    view.nodes()
+        .all(|node| label_value(node, label).is_empty())
+        .then(|| format!("no node has {label}, so its placement rules apply to single nodes"))
+}
+
+fn broken_rule(view: &StoreView, service: &Service) -> Option<String> {
+    service.spec.automation.affinity.services().next()?;
+    let rules = AffinityRules::of(view, service, None);
+    // The update replaces the tasks of other revisions anyway.
+    let mut tasks = view
+        .tasks_of_service(&service.id)
+        .filter(|task| is_live(task) && task.revision == service.revision);
+    tasks.find_map(|task| {
+        let node = view.node(task.node.as_ref()?)?;
+        Some(format!(
+            "its task on {} is not {}, which may leave no node for a replacement; `shoal service update --force {}` places it again",
+            node.name(), rules.describe_broken(node)?, service.spec.name
+        ))
+    })
+}

@@ -1,0 +1,112 @@
+//! The `Automation` service: controls jobs, starts rebalancing, and explains automatic decisions.
+
+use super::{control::write::parse_request_id, refusal_status, volumes::RpcResult, write_error_status};
+use crate::{
+    autoscaler::AutoscaleRunner,
+    driver::{DriverHandle, wall_now},
+    routing::NodeRouter,
+};
+use shoal_api::v1::{self, automation_server::Automation};
+use shoal_core::{
+    explain,
+    model::Service,
+    rebalancer,
+    request::{AutomationChange, Request as Write},
+    resolve,
+    store::StoreView,
+};
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status};
+
+#[derive(Debug)]
+pub(crate) struct AutomationService {
+    handle: DriverHandle,
+    autoscaler: AutoscaleRunner,
+}
+
+#[tonic::async_trait]
+impl Automation for AutomationService {
+    async fn change_job(&self, request: Request<v1::ChangeJobRequest>) -> RpcResult<v1::ChangeJobResponse> {
+        let request = request.into_inner();
+        let change = AutomationChange::Job {
+            reference: request.reference.clone(),
+            action: request.action().try_into()?,
+        };
+        self.propose(change, &request.request_id).await?;
+        let job = self.read(request.reference, |_, job| job.clone().into()).await?;
+        Ok(Response::new(v1::ChangeJobResponse { job: Some(job) }))
+    }
+
+    async fn rebalance(&self, request: Request<v1::RebalanceRequest>) -> RpcResult<v1::RebalanceResponse> {
+        let (
+            v1::RebalanceRequest {
+                reference,
+                plan,
+                request_id,
+            },
+            now,
+        ) = (request.into_inner(), self.handle.now());
+        if !plan {
+            self.propose(AutomationChange::Rebalance { reference }, &request_id)
+                .await?;
+            return Ok(Response::new(v1::RebalanceResponse::default()));
+        }
+        let moves = self
+            .read(reference, move |view, service| {
+                rebalancer::plan(view, service, now)
+            })
+            .await?;
+        let moves = moves
+            .map_err(refusal_status)?
+            .into_iter()
+            .map(Into::into)
+            .collect();
+        Ok(Response::new(v1::RebalanceResponse { moves }))
+    }
+
+    async fn explain(&self, request: Request<v1::ExplainRequest>) -> RpcResult<v1::ExplainResponse> {
+        let (autoscaler, now) = (self.autoscaler.clone(), self.handle.now());
+        let lines = self.read(request.into_inner().reference, move |view, service| {
+            explain::automation(
+                view,
+                service,
+                autoscaler.explain(&service.id).as_deref(),
+                now,
+                wall_now(),
+            )
+        });
+        Ok(Response::new(v1::ExplainResponse { lines: lines.await? }))
+    }
+}
+
+impl AutomationService {
+    /// Creates the service, and runs the autoscaler until `shutdown`.
+    pub(crate) fn new(handle: DriverHandle, nodes: NodeRouter, shutdown: CancellationToken) -> Self {
+        let autoscaler = AutoscaleRunner::new(handle.clone(), nodes);
+        tokio::spawn(shutdown.run_until_cancelled_owned(autoscaler.clone().run()));
+        Self { handle, autoscaler }
+    }
+
+    async fn propose(&self, change: AutomationChange, id: &str) -> Result<(), Status> {
+        let result = self
+            .handle
+            .propose(Write::ChangeAutomation(change), parse_request_id(id)?)
+            .await;
+        result.map(drop).map_err(write_error_status)
+    }
+
+    /// Examines a service on a blocking thread, because planning the moves of a large one takes a while.
+    async fn read<T: Send + 'static>(
+        &self,
+        reference: String,
+        examine: impl FnOnce(&StoreView, &Service) -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let view = self.handle.view();
+        let result =
+            tokio::task::spawn_blocking(move || Ok(examine(&view, resolve::service(&view, &reference)?)))
+                .await;
+        result
+            .map_err(|error| Status::internal(error.to_string()))?
+            .map_err(refusal_status)
+    }
+}

@@ -1,0 +1,56 @@
+//! The state of a running worker, as the local service and the daemon read it.
+
+use super::NodeFacts;
+use crate::board::Board;
+use crate::network::{BuildNetwork, NetworkAdmin};
+use crate::pauses::PausedContainers;
+use crate::session::Contact;
+use crate::storage::Storage;
+use shoal_core::model::{NodeDescription, NodeProblem};
+use shoal_overlay_net::NetStatus;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The parts of a running worker that the local service uses.
+#[derive(Clone, Debug)]
+pub struct WorkerView {
+    pub(crate) board: Arc<Board>,
+    pub(crate) clients: Arc<crate::clients::AttachedClients>,
+    pub(crate) facts: Arc<NodeFacts>,
+    pub(crate) description: watch::Receiver<NodeDescription>,
+    pub(crate) contact: watch::Receiver<Contact>,
+    pub(crate) network: watch::Receiver<NetStatus>,
+    /// Provides build steps with network egress.
+    pub(crate) steps: BuildNetwork,
+    pub(crate) network_admin: NetworkAdmin,
+    pub(crate) pauses: Arc<PausedContainers>,
+    pub(crate) storage: Storage,
+    /// The current problem with the worker's disk, if any.
+    pub(crate) disk: watch::Receiver<Option<NodeProblem>>,
+    pub proxy_metrics: crate::proxy::ProxyMetrics,
+}
+
+impl WorkerView {
+    /// Returns the name of the standalone container with this ID, if it has a task on this node.
+    pub fn container_name(&self, id: &shoal_agent_runtime::ContainerId) -> Option<String> {
+        let mut tasks = self.board.all().into_iter().map(|posted| posted.task);
+        let task = tasks.find(|task| task.layer().as_ref() == Some(id))?;
+        Some(task.service_name.clone())
+    }
+
+    /// Returns whether the standalone container with this ID has a task that has not ended.
+    pub fn is_running(&self, id: &shoal_agent_runtime::ContainerId) -> bool {
+        let mut tasks = self.board.all().into_iter();
+        tasks.any(|posted| posted.task.layer().as_ref() == Some(id) && !posted.report.state.is_terminal())
+    }
+
+    /// Returns the status of this node's container network.
+    pub fn network_status(&self) -> NetStatus {
+        self.network.borrow().clone()
+    }
+
+    /// Subscribes to the network status. The channel closes when the network's reconciler stops.
+    pub fn watch_network(&self) -> watch::Receiver<NetStatus> {
+        self.network.clone()
+    }
+}
