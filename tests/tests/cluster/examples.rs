@@ -1,7 +1,7 @@
 //! Deploys `compose-examples/` on three hosts.
 //!
-//! Every example gets a dry run (`stack deploy --plan`). `hello`, `web-and-redis` and `batch` are also run,
-//! because their images can be built from this tree or from Debian packages.
+//! Every example gets a dry run (`stack deploy --plan`). `hello`, `web-and-redis`, `automation` and `batch` are
+//! also run, because their images can be built from this tree or from Debian packages.
 
 use super::{cluster, finish, spread};
 use anyhow::{Context, Result, ensure};
@@ -46,6 +46,9 @@ fn the_examples_run_on_three_hosts() -> Result<()> {
     hello(&lan, manager)?;
     web_and_redis(&lan, manager)?;
     batch(manager)?;
+    deploy(manager, "automation", &[])?;
+    manager.shoal(&["job", "run", "automation_reset"])?;
+    ensure!(manager.shoal(&["job", "logs", "automation_reset"])? == "OK\n");
     finish(hosts)
 }
 

@@ -4,6 +4,7 @@ mod browser_and_grpc;
 mod certificates;
 mod load;
 mod one_node;
+mod scaling;
 mod updates;
 
 use anyhow::{Result, ensure};
