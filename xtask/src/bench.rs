@@ -72,6 +72,7 @@ enum Benchmark {
     Backups,
     Proxy,
     Routes,
+    Automation,
     Placements,
     Sessions,
 }
@@ -159,6 +160,7 @@ impl Benchmark {
             Self::Backups => "Backups and moves of a database",
             Self::Proxy => "The HTTP proxy",
             Self::Routes => "Routes on three hosts",
+            Self::Automation => "Schedules and autoscaling on three hosts",
             Self::Placements | Self::Sessions => "Simulation, without network or disk",
         }
     }
@@ -177,6 +179,7 @@ impl Benchmark {
             Self::Backups => backups::measure(dist, report).context("backups and moves"),
             Self::Proxy => proxy::measure(dist, report).context("the proxy"),
             Self::Routes => hosts::measure_routes(dist, report).context("routes"),
+            Self::Automation => hosts::measure_automation(dist, report).context("automation"),
             Self::Start => cluster::measure_start(dist, report).context("start"),
             Self::Placements => simulated::measure(report).context("placements"),
             Self::Sessions => simulated::measure_sessions(report).context("sessions"),

@@ -6,6 +6,7 @@
 //! node ls`) and `SHOAL_BENCH_SWARM_IMAGE` names an image on them that contains `sleep`. etcd comes from
 //! Debian's package.
 
+mod automation;
 mod churn;
 mod distribution;
 mod encryption;
@@ -30,6 +31,7 @@ use shoal_tests::{Host, HostOptions, Lan, WAIT_TIMEOUT, json_lines, text, until}
 use std::{collections::BTreeMap, path::Path};
 use swarm::Swarm;
 
+pub(crate) use automation::measure as measure_automation;
 pub(crate) use distribution::measure as measure_distribution;
 pub(crate) use encryption::require_wireguard_go;
 pub(crate) use fleet::measure as measure_fleet;

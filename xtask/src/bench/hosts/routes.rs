@@ -50,7 +50,7 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     cluster.finish()
 }
 
-fn request(net: &Netns, number: u8, host: &str) -> Result<()> {
+pub(super) fn request(net: &Netns, number: u8, host: &str) -> Result<()> {
     let mut stream = net.connect(&format!("198.51.100.{number}:80"))?;
     stream.write_all(format!("GET / HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").as_bytes())?;
     let response = read_to_string(stream)?;
