@@ -69,6 +69,11 @@ pub(super) fn write(dir: &Path, arch: Arch, extra: &[(&str, PathBuf)]) -> Result
             add(library.to_owned(), read(Path::new(path))?);
         }
     }
+    for entry in fs::read_dir(root().join("dashboard/web/vendor"))? {
+        let entry = entry?;
+        let library = format!("{} (JavaScript, in the dashboard)", entry.file_name().display());
+        add(library, read(&entry.path().join("LICENSE"))?);
+    }
     for (library, path) in extra {
         add((*library).to_owned(), read(path)?);
     }

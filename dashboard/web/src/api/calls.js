@@ -1,0 +1,121 @@
+// Multiplexes calls and streams over the session's WebSocket.
+
+/** @typedef {{id: number, message?: unknown, error?: api.ErrorDetails}} CallFrame */
+
+/** The delay before an interrupted stream is opened again. */
+const REOPEN_MS = 2000;
+
+/** @type {api.ErrorDetails} */
+export const DISCONNECTED = { code: "ERROR_CODE_UNAVAILABLE", message: "the connection to the manager was lost" };
+
+/**
+ * Errors that repeating the call does not resolve.
+ * @type {api.ErrorDetails["code"][]}
+ */
+const PERMANENT = ["ERROR_CODE_INVALID", "ERROR_CODE_NOT_FOUND", "ERROR_CODE_FORBIDDEN", "ERROR_CODE_TOO_LARGE"];
+
+/** @type {Map<number, {onMessage(message: unknown): unknown, onEnd(error?: api.ErrorDetails): void}>} */
+const open = new Map();
+/** @type {WebSocket | undefined} */
+let socket;
+let lastId = 0;
+
+/**
+ * Starts a call. If `onMessage` returns a promise, the message is acknowledged once it resolves, which slows the sender.
+ * @template {api.Method} M
+ * @param {M} method
+ * @param {api.Requests[M]} request
+ * @param {(message: api.Responses[M]) => unknown} onMessage
+ * @param {(error?: api.ErrorDetails) => void} onEnd
+ */
+export function stream(method, request, onMessage, onEnd) {
+  const id = ++lastId;
+  open.set(id, { onMessage, onEnd });
+  if (socket) send(id, { call: method, message: request });
+  else queueMicrotask(() => end(id, DISCONNECTED));
+  return {
+    /** @param {api.Requests[M]} message */
+    send: (message) => send(id, { message }),
+    cancel() {
+      send(id, { cancel: true });
+      open.delete(id);
+    },
+  };
+}
+
+/**
+ * Returns the response, with the batches of a streamed list joined. Rejects with `api.ErrorDetails`.
+ * @template {api.Method} M
+ * @param {M} method
+ * @param {api.Requests[M]} request
+ * @param {AbortSignal} [signal] Cancels the call, whose promise then stays pending.
+ * @returns {Promise<api.Responses[M]>}
+ */
+export function call(method, request, signal) {
+  return new Promise((resolve, reject) => {
+    /** @type {any} */
+    const response = {};
+    /** @param {object} batch */
+    const merge = (batch) => {
+      for (const [key, value] of Object.entries(batch)) {
+        response[key] = Array.isArray(response[key]) ? response[key].concat(value) : value;
+      }
+    };
+    const { cancel } = stream(method, request, merge, (error) => {
+      signal?.removeEventListener("abort", cancel);
+      if (error) reject(error);
+      else resolve(response);
+    });
+    signal?.addEventListener("abort", cancel);
+  });
+}
+
+/**
+ * Keeps a stream open across interruptions, and returns a function that closes it.
+ * @template {api.Method} M
+ * @param {M} method
+ * @param {() => api.Requests[M]} request Called for each attempt.
+ * @param {(message: api.Responses[M]) => unknown} onMessage
+ * @param {(error?: api.ErrorDetails) => void} onEnd Called after each attempt.
+ */
+export function follow(method, request, onMessage, onEnd) {
+  let cancel = () => {};
+  const start = () => {
+    cancel = stream(method, request(), onMessage, (error) => {
+      onEnd(error);
+      if (PERMANENT.includes(error?.code)) return;
+      const timer = setTimeout(start, REOPEN_MS);
+      cancel = () => clearTimeout(timer);
+    }).cancel;
+  };
+  start();
+  return () => cancel();
+}
+
+/**
+ * Fails the open calls, and makes later ones on `next`.
+ * @param {WebSocket | undefined} next
+ */
+export function setSocket(next) {
+  socket = next;
+  for (const id of Array.from(open.keys())) end(id, DISCONNECTED);
+}
+
+/** @param {CallFrame} frame */
+export async function receive({ id, message, error }) {
+  if (!message) return end(id, error);
+  await open.get(id)?.onMessage(message);
+  send(id, { ack: true });
+}
+
+/** @param {number} id @param {object} frame */
+function send(id, frame) {
+  if (open.has(id) && socket?.readyState === WebSocket.OPEN) socket.send(JSON.stringify({ id, ...frame }));
+}
+
+/** @param {number} id @param {api.ErrorDetails} [error] */
+function end(id, error) {
+  const handlers = open.get(id);
+  open.delete(id);
+  handlers?.onEnd(error);
+}

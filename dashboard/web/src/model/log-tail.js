@@ -1,0 +1,83 @@
+// Follows a log, and keeps its newest lines in the order of their times.
+
+import { fromBase64 } from "../api/base64.js";
+import { DISCONNECTED, follow } from "../api/calls.js";
+import { cluster } from "../api/cluster.js";
+import { slotName } from "./status.js";
+
+/** Together, these two limit the memory of a log. */
+export const MAX_LINES = 2000;
+const MAX_LINE_BYTES = 8192;
+const MAX_NOTICES = 3;
+/** The interval at which new lines are shown. After MAX_LINES in one interval, the sender has to wait. */
+const FLUSH_MS = 100;
+
+// oxlint-disable-next-line no-control-regex
+const COLOURS_AND_LINE_END = /\u001b\[[0-9;?]*[A-Za-z]|\r?\n$/g;
+const decoder = new TextDecoder();
+
+/** @typedef {{key: number, wall: string, source: string, text: string, isStderr: boolean}} Line */
+/** @typedef {{lines: Line[], notices: string[], error?: api.ErrorDetails}} Tail */
+
+/**
+ * Returns a function that stops following.
+ * @param {api.Service} service
+ * @param {api.LogsRequest} request
+ * @param {(tail: Tail) => void} onChange
+ */
+export function followLog(service, request, onChange) {
+  /** @type {Tail} */
+  const tail = { lines: [], notices: [] };
+  /** @type {Map<string, api.LogCursor>} */
+  const cursors = new Map();
+  /** @type {Line[]} */
+  let pending = [];
+  let flushed = Promise.withResolvers();
+  let [lastKey, isDirty] = [0, false];
+
+  /** @param {api.LogsResponse} response */
+  const onMessage = ({ lines: batch, notice }) => {
+    [isDirty, tail.error] = [true, undefined];
+    if (notice?.message) tail.notices = [...new Set([...tail.notices, notice.message])].slice(-MAX_NOTICES);
+    if (!batch) return;
+    if (batch.cursor) cursors.set(batch.task, batch.cursor);
+    const source = batch.slot?.replica ? `${slotName(batch.slot)}@${batch.nodeName}` : `${batch.nodeName}`;
+    for (const { wall = "0", data, stdio } of batch.lines?.slice(-MAX_LINES) ?? []) {
+      pending.push({ key: ++lastKey, wall, source, text: decode(data), isStderr: stdio === "STDIO_STDERR" });
+    }
+    return pending.length >= MAX_LINES ? flushed.promise : undefined;
+  };
+
+  const flush = () => {
+    if (!isDirty) return;
+    const tasks = new Set(cluster.tasksOf(service).map((task) => task.id));
+    for (const id of cursors.keys()) if (!tasks.has(id)) cursors.delete(id);
+    if (pending.length > 0) {
+      tail.lines = [...tail.lines, ...pending].sort((a, b) => Number(a.wall) - Number(b.wall)).slice(-MAX_LINES);
+    }
+    onChange({ ...tail });
+    flushed.resolve(undefined);
+    [pending, flushed, isDirty] = [[], Promise.withResolvers(), false];
+  };
+
+  const timer = setInterval(flush, FLUSH_MS);
+  const stop = follow(
+    "Logs/Stream",
+    () => ({ ...request, cursors: Object.fromEntries(cursors) }),
+    onMessage,
+    (error) => {
+      [isDirty, tail.error] = [true, error === DISCONNECTED ? undefined : error];
+    },
+  );
+  return () => {
+    clearInterval(timer);
+    stop();
+  };
+}
+
+/** @param {string | undefined} data */
+function decode(data) {
+  const bytes = fromBase64(data);
+  const text = decoder.decode(bytes.subarray(0, MAX_LINE_BYTES)).replace(COLOURS_AND_LINE_END, "");
+  return bytes.length > MAX_LINE_BYTES ? `${text}…` : text;
+}

@@ -1,0 +1,72 @@
+// The list of nodes, and one node with its tasks.
+
+import { h } from "preact";
+import { cluster } from "../api/cluster.js";
+import { useNodes, useUsage } from "../api/queries.js";
+import { bytes, plural } from "../format.js";
+import { nodeActions } from "../model/actions.js";
+import { networkProblems } from "../model/problems.js";
+import { nodeRole, nodeStatus } from "../model/status.js";
+import { actionButtons } from "../ui/action-dialog.js";
+import { statusColumn, usageColumns } from "../ui/columns.js";
+import { card, errorNotice, facts, mono, nodeLink, notFound, notice, pageHeader, pairs } from "../ui/elements.js";
+import { liveTasksByNode, nodeMeters } from "../ui/node-map.js";
+import { table } from "../ui/table.js";
+import { TaskTable } from "../ui/task-table.js";
+
+export function Nodes() {
+  const [list, usage] = [useNodes(), useUsage()];
+  const tasks = liveTasksByNode();
+  const nodes = table({
+    title: "All nodes",
+    rows: [...cluster.nodes.values()],
+    id: (node) => node.id,
+    sortBy: "Node",
+    filter: true,
+    empty: ["No nodes"],
+    columns: [
+      { title: "Node", value: (node) => cluster.nodeName(node.id), cell: (node) => nodeLink(node.id) },
+      statusColumn(nodeStatus),
+      { title: "Role", value: (node) => nodeRole(node, list.data) },
+      { title: "Address", minor: true, value: (node) => node.description?.address },
+      { title: "Version", minor: true, value: (node) => node.description?.engineVersion },
+      { title: "Tasks", kind: "number", value: (node) => tasks.get(node.id)?.length ?? 0 },
+      ...usageColumns(usage?.nodes),
+      { title: "", kind: "buttons", cell: (node) => actionButtons(nodeActions(node)) },
+    ],
+  });
+  return [pageHeader("Nodes", { summary: "The machines of the cluster." }), errorNotice(list.error), nodes];
+}
+
+/** @param {import("../pages.js").PageProps} props */
+export function Node({ name: id }) {
+  const [list, usage] = [useNodes(), useUsage()];
+  const node = cluster.nodes.get(id);
+  if (!node) return notFound("node", id);
+  const { address, os, arch, engineVersion, resources } = node.description ?? {};
+  const meters = usage?.nodes?.[id] && nodeMeters(node, usage.nodes[id]);
+  const tasks = [...cluster.services.values()].flatMap((service) => cluster.tasksOf(service));
+  const details = facts({
+    ID: mono(id),
+    Address: address,
+    Platform: os && `${os}/${arch}`,
+    Version: engineVersion,
+    Capacity:
+      resources?.cpuNanos && `${plural(Number(resources.cpuNanos) / 1e9, "CPU")}, ${bytes(resources.memoryBytes)}`,
+    "CPU of tasks": meters?.cpu,
+    "Memory of tasks": meters?.memory,
+    Labels: pairs(node.spec.labels),
+  });
+  return [
+    pageHeader(cluster.nodeName(id), {
+      parent: "nodes",
+      status: nodeStatus(node),
+      summary: nodeRole(node, list.data),
+      actions: actionButtons(nodeActions(node)),
+    }),
+    node.status.state !== "NODE_STATE_READY" && node.status.message && notice("bad", node.status.message),
+    networkProblems(node).map((text) => notice("warn", text)),
+    card("Details", details),
+    h(TaskTable, { tasks: tasks.filter((task) => task.node === id) }),
+  ];
+}

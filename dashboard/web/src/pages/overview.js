@@ -1,0 +1,88 @@
+// The first page: problems, totals, the map of nodes, and stacks.
+
+import { h } from "preact";
+import { useState } from "preact/hooks";
+import { cluster } from "../api/cluster.js";
+import { useNodes, useRoutes, useUsage, useVolumes, useWhy } from "../api/queries.js";
+import { bytes, cpu, plural } from "../format.js";
+import { serviceHealth, totalHealth } from "../model/health.js";
+import { findProblems } from "../model/problems.js";
+import { href } from "../router.js";
+import { badge, card, link, pageHeader, prose } from "../ui/elements.js";
+import { html } from "../ui/html.js";
+import { icon } from "../ui/icons.js";
+import { nodeMap } from "../ui/node-map.js";
+import { stackTable, totalUsage } from "./stacks.js";
+
+/** Each visible problem of a service costs a call. */
+const PROBLEMS_PER_PAGE = 6;
+
+export function Overview() {
+  const [nodes, usage] = [useNodes(), useUsage()];
+  const problems = findProblems(nodes, useVolumes(), useRoutes());
+  return [
+    pageHeader("Overview"),
+    h(Problems, { problems }),
+    totals(usage),
+    nodeMap(nodes.data, usage),
+    stackTable("Stacks", usage, 10),
+  ];
+}
+
+/** @param {{problems: import("../model/problems.js").Problem[]}} props */
+function Problems({ problems }) {
+  const [offset, setOffset] = useState(0);
+  if (problems.length === 0)
+    return html`<div class="notice good">${icon("check")}<p>Nothing needs attention.</p></div>`;
+  const start = offset < problems.length ? offset : 0;
+  const end = Math.min(start + PROBLEMS_PER_PAGE, problems.length);
+  const items = problems.slice(start, end).map(
+    (problem, index) => html`
+      <li key=${problem.service?.id ?? index}>
+        ${badge(problem)}
+        <strong>${problem.link ? link(problem.link, problem.name) : problem.name}</strong>
+        <p class="muted">${problem.service ? h(Explanation, { service: problem.service }) : prose(problem.detail)}</p>
+      </li>`,
+  );
+  const pager = html`
+    <span class="muted">${start + 1}–${end} of ${problems.length}</span>
+    <button disabled=${start === 0} onClick=${() => setOffset(start - PROBLEMS_PER_PAGE)}>Previous</button>
+    <button disabled=${end === problems.length} onClick=${() => setOffset(end)}>Next</button>`;
+  const title = problems[0].tone === "busy" ? "In progress" : "Needs attention";
+  return card(title, html`<ul class="problems">${items}</ul>`, problems.length > PROBLEMS_PER_PAGE && pager);
+}
+
+/** @param {{service: api.Service}} props */
+function Explanation({ service }) {
+  const { data, error } = useWhy(service);
+  const run = service.automation?.job?.runs?.at(-1);
+  if (run?.state === "RUN_STATE_FAILED") return `Run ${run.number}: ${run.message}`;
+  const { running, desired } = serviceHealth(service);
+  const reason = data?.reasons?.find(({ owner }) => owner === "user") ?? data?.reasons?.[0];
+  const why = reason?.detail ? `${reason.code}: ${reason.detail}` : (data?.summary ?? error?.message);
+  return prose([`${running} of ${desired} running`, why].filter(Boolean).join(" · "));
+}
+
+/** @param {api.GetUsageResponse | undefined} usage */
+function totals(usage) {
+  const nodes = [...cluster.nodes.values()];
+  const ready = nodes.filter((node) => node.status.state === "NODE_STATE_READY");
+  const { running, desired } = totalHealth([...cluster.services.values()]);
+  const used = usage && totalUsage(Object.values(usage.nodes ?? {}));
+  /** @param {keyof api.Resources} key */
+  const capacity = (key) => ready.reduce((sum, node) => sum + Number(node.description?.resources?.[key] ?? 0), 0);
+  const [cpus, memory] = [capacity("cpuNanos") / 1e9, capacity("memoryBytes")];
+  /** @param {string} name @param {string} section @param {string | number} value @param {string} note */
+  const tile = (name, section, value, note) => html`
+    <a class="card" href=${href(section)} data-total=${name}>
+      <span>${name}</span><strong>${value.toLocaleString("en")}</strong><span>${note}</span>
+    </a>`;
+  return html`
+    <div class="totals">
+      ${tile("Nodes", "nodes", nodes.length, `${ready.length} ready`)}
+      ${tile("Services", "services", cluster.listedServices().length, plural(cluster.stacks.size, "stack"))}
+      ${tile("Tasks", "services", desired, `${running.toLocaleString("en")} running`)}
+      ${tile("CPU", "nodes", used ? cpu(used.cpus) : "–", cpus ? `of ${cpu(cpus)} (${plural(cpus, "CPU")})` : "of one CPU")}
+      ${tile("Memory", "nodes", used ? bytes(used.memoryBytes) : "–", memory ? `of ${bytes(memory)}` : "in use")}
+    </div>`;
+}

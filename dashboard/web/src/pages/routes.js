@@ -1,0 +1,87 @@
+// HTTP routes and their certificates.
+
+import { h } from "preact";
+import { useRoutes } from "../api/queries.js";
+import { duration, millis } from "../format.js";
+import { status } from "../model/status.js";
+import { href } from "../router.js";
+import { statusColumn } from "../ui/columns.js";
+import { link, meter, notice, pageHeader } from "../ui/elements.js";
+import { table } from "../ui/table.js";
+
+export function Routes() {
+  return [
+    pageHeader("Routes", { summary: "The hosts and paths that the nodes forward to services." }),
+    h(RouteTable, null),
+  ];
+}
+
+/**
+ * Shows the routes of these services, if they have any.
+ * @param {api.Service[]} services
+ */
+export function routesOf(services) {
+  const names = services.filter(({ spec }) => spec.routing?.routes).map(({ spec }) => spec.name);
+  return names.length > 0 && h(RouteTable, { names });
+}
+
+/** @param {{names?: string[]}} props */
+function RouteTable({ names }) {
+  const { data, error } = useRoutes();
+  const routes = table({
+    title: names ? "Routes" : "All routes",
+    rows: data && (data.routes ?? []).filter(({ service }) => names?.includes(service) ?? true),
+    error,
+    id: address,
+    sortBy: "Route",
+    filter: !names,
+    empty: ["No routes", "Add `x-shoal.routes` to a service in its compose file."],
+    columns: [
+      { title: "Route", value: address },
+      statusColumn(certificateStatus, "Certificate"),
+      {
+        title: "Service",
+        value: ({ service }) => service,
+        cell: ({ service }) => link(href("services", service), service),
+      },
+      {
+        title: "Target",
+        value: ({ route }) => (route.redirect ? `Redirect to ${route.redirect}` : `Port ${route.port}`),
+      },
+      {
+        title: "Tasks",
+        cell: ({ runningTasks: running = 0, desiredTasks: desired = 0 }) =>
+          meter(running / desired, running < desired ? "warn" : "good", `${running}/${desired}`),
+      },
+      { title: "Detail", kind: "text", value: detail },
+    ],
+  });
+  return [!names && data?.problems?.map((text) => notice("warn", text)), routes];
+}
+
+/** @param {api.RouteSummary} summary */
+const address = ({ route }) => `${route.host}${route.path ?? ""}`;
+
+/** @param {api.RouteSummary} summary */
+function detail({ route, certificate }) {
+  const basic = route.basicAuth ?? route.basicAuthUsers;
+  return [
+    basic && "Basic authentication",
+    route.forwardAuth && "Forward authentication",
+    route.sticky && "Sticky",
+    certificate?.error,
+  ]
+    .filter(Boolean)
+    .join(" · ");
+}
+
+/** @param {api.RouteSummary} summary */
+function certificateStatus({ route, certificate: { issued, error } = {} }) {
+  if (issued) {
+    const left = millis(issued.notAfter) - Date.now();
+    return left > 0 ? status(error ? "warn" : "good", `Valid for ${duration(left)}`) : status("bad", "Expired");
+  }
+  if (error) return status("bad", "Failed");
+  const isPlain = route.tls === "off" || `.${route.host}`.endsWith(".localhost");
+  return status("idle", isPlain ? "Plain HTTP" : "Self-signed");
+}

@@ -1,0 +1,67 @@
+// One stack: its services, graphs, routes, jobs and deploys.
+
+import { h } from "preact";
+import { cluster } from "../api/cluster.js";
+import { useQuery } from "../api/queries.js";
+import { canOperate } from "../api/session.js";
+import { plural, relativeTime } from "../format.js";
+import { rollBackStack } from "../model/actions.js";
+import { isJob, totalHealth } from "../model/health.js";
+import { status } from "../model/status.js";
+import { href } from "../router.js";
+import { actionButtons } from "../ui/action-dialog.js";
+import { ageColumn } from "../ui/columns.js";
+import { badge, notFound, pageHeader, tabs, tags } from "../ui/elements.js";
+import { Graphs } from "../ui/graphs.js";
+import { table } from "../ui/table.js";
+import { jobTable } from "./jobs.js";
+import { routesOf } from "./routes.js";
+import { ServiceTable } from "./services.js";
+
+/** @param {import("../pages.js").PageProps} props */
+export function Stack({ name, tab = "summary" }) {
+  const stack = [...cluster.stacks.values()].find(({ spec }) => spec.name === name);
+  if (!stack) return notFound("stack", name);
+  const services = cluster.listedServices().filter((service) => service.stack === stack.id);
+  const summary = `${plural(services.length, "service")} · revision ${stack.revision} · deployed ${relativeTime(stack.meta.updatedAt)}`;
+  return [
+    pageHeader(name, { parent: "stacks", status: totalHealth(services), summary }),
+    tabs(href("stacks", name), ["summary", "revisions"], tab),
+    tab === "revisions"
+      ? h(Revisions, { stack })
+      : [
+          h(Graphs, { target: { stack: stack.id }, services }),
+          h(ServiceTable, { title: "Services", services }),
+          routesOf(services),
+          services.some(isJob) && jobTable("Jobs", services),
+        ],
+  ];
+}
+
+/** @param {{stack: api.Stack}} props */
+function Revisions({ stack }) {
+  const { data, error } = useQuery("Control/StackHistory", { reference: stack.id }, { version: stack.meta.version });
+  return table({
+    title: "Revisions",
+    rows: data && (data.revisions ?? []).toReversed(),
+    error,
+    id: (revision) => revision.number,
+    empty: ["No revisions"],
+    columns: [
+      { title: "Revision", value: ({ number }) => `#${number}` },
+      {
+        title: "Status",
+        cell: ({ number, failed }) =>
+          number === stack.revision ? badge(status("good", "Current")) : failed && badge(status("bad", "Failed")),
+      },
+      ageColumn("Deployed", (revision) => revision.deployedAt),
+      { title: "Changes", kind: "text", cell: (revision) => tags(revision.changes) },
+      {
+        title: "",
+        kind: "buttons",
+        cell: ({ number }) =>
+          canOperate() && number !== stack.revision && actionButtons([rollBackStack(stack, number)]),
+      },
+    ],
+  });
+}
