@@ -99,7 +99,9 @@ function Page({ section, rest }) {
 function connectionNotice() {
   if (session.state !== "reconnecting") return errorNotice(cluster.error);
   const reason = session.error ? `: ${session.error.message}` : "";
-  return notice("bad", `The connection to the manager was lost${reason}. This page may be out of date. Reconnecting…`);
+  const text = `The connection to the manager was lost${reason}. This page may be out of date. Reconnecting…`;
+  const isTunnel = ["127.0.0.1", "localhost"].includes(location.hostname);
+  return notice("bad", isTunnel ? `${text}\nCheck that \`shoal dashboard\` is still running.` : text);
 }
 
 function account() {

@@ -12,8 +12,9 @@ const MAX_NOTICES = 3;
 /** The interval at which new lines are shown. After MAX_LINES in one interval, the sender has to wait. */
 const FLUSH_MS = 100;
 
+/** A terminal's escape sequences: CSI, OSC and the short ones. */
 // oxlint-disable-next-line no-control-regex
-const COLOURS_AND_LINE_END = /\u001b\[[0-9;?]*[A-Za-z]|\r?\n$/g;
+const ESCAPES = /\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(?:\x07|\x1b\\)|[ -/]*[0-~])/g;
 const decoder = new TextDecoder();
 
 /** @typedef {{key: number, wall: string, source: string, text: string, isStderr: boolean}} Line */
@@ -78,6 +79,6 @@ export function followLog(service, request, onChange) {
 /** @param {string | undefined} data */
 function decode(data) {
   const bytes = fromBase64(data);
-  const text = decoder.decode(bytes.subarray(0, MAX_LINE_BYTES)).replace(COLOURS_AND_LINE_END, "");
+  const text = decoder.decode(bytes.subarray(0, MAX_LINE_BYTES)).replace(ESCAPES, "").trimEnd();
   return bytes.length > MAX_LINE_BYTES ? `${text}…` : text;
 }

@@ -52,7 +52,7 @@ export function Audit({ name }) {
           html`<span title=${record.credential && `Credential ${record.credential}`}>${record.user}</span>`,
       },
       { title: "Address", minor: true, value: (record) => record.address },
-      { title: "Object", value: (record) => record.object },
+      { title: "Object", kind: "text", value: (record) => record.object },
       { title: "Details", kind: "text", value: (record) => record.details },
     ],
   });

@@ -49,7 +49,7 @@ export const pairs = (map = {}) =>
  */
 export const meter = (share, tone, text) => html`
   <span class="meter ${tone}">
-    <span class="track"><span style=${{ width: `${Math.min(share || 0, 1) * 100}%` }} /></span>
+    <span class="track"><span style=${{ width: share > 0 ? `clamp(3px, ${share * 100}%, 100%)` : "0" }} /></span>
     <span>${text}</span>
   </span>`;
 

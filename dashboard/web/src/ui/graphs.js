@@ -3,7 +3,7 @@
 import { h } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { POLL_MS, useQuery } from "../api/queries.js";
-import { bytes, cpu, dateTime, rounded } from "../format.js";
+import { bytes, cpu, dateTime, millis, rounded } from "../format.js";
 import { select } from "./controls.js";
 import { card, emptyState, notice, whenLoaded } from "./elements.js";
 import { html } from "./html.js";
@@ -51,7 +51,8 @@ const loadPlot = () => Promise.all([import("uplot"), loadStyles("vendor/uplot/uP
 
 /** @param {{target: api.GetUsageHistoryRequest, services: api.Service[]}} props */
 export function Graphs({ target, services }) {
-  const [range, setRange] = useState("1800");
+  const isNew = services.every(({ meta }) => Date.now() - millis(meta.createdAt) < 300_000);
+  const [range, setRange] = useState(isNew ? "300" : "1800");
   const seconds = Number(range);
   const query = useQuery("Usage/GetUsageHistory", { ...target, seconds }, { every: POLL_MS });
   const library = useLazy(loadPlot);

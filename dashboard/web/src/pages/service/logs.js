@@ -59,7 +59,7 @@ function LogView({ service, task, grep, literal }) {
 
   const rows = useMemo(
     () => (frozen ?? tail.lines.slice(-FOLLOWED_LINES)).map((line) => logLine(line, literal)),
-    [frozen ?? tail.lines],
+    [frozen, frozen ?? tail.lines],
   );
   useLayoutEffect(() => {
     const element = /** @type {HTMLElement} */ (view.current);
