@@ -13,11 +13,13 @@ use std::{
 };
 
 /// Messages that contain secrets. `src/redact.rs` implements their `Debug`.
-const REDACTED: [&str; 12] = [
+const REDACTED: [&str; 14] = [
     ".shoal.v1.CreatePayloadRequest",
     ".shoal.v1.GetPayloadResponse",
     ".shoal.v1.GetUnlockKeyResponse",
     ".shoal.v1.ImageBuildSecret",
+    ".shoal.v1.IssuedToken",
+    ".shoal.v1.LoginRequest",
     ".shoal.v1.OwnPayload",
     ".shoal.v1.PassedCall",
     ".shoal.v1.PayloadVersion",
@@ -28,14 +30,16 @@ const REDACTED: [&str; 12] = [
     ".shoal.v1.UpdatePayloadRequest",
 ];
 
-const FILES: [&str; 24] = [
+const FILES: [&str; 27] = [
     "access",
+    "audit",
     "automation",
     "bootstrap",
     "ca",
     "cluster_backup",
     "containers",
     "control",
+    "dashboard",
     "data_jobs",
     "dispatcher",
     "errors",
@@ -50,6 +54,7 @@ const FILES: [&str; 24] = [
     "routing",
     "storage",
     "streams",
+    "usage",
     "users",
     "volumes",
     "watch",
@@ -75,6 +80,10 @@ fn main() -> Result<(), Box<dyn Error>> {
             ".shoal.v1.RaftSnapshotChunk",
         ])
         .skip_debug(REDACTED)
+        .type_attribute(
+            ".shoal.v1.AuditRecord",
+            "#[derive(serde::Serialize, serde::Deserialize)] #[serde(default)]",
+        )
         .file_descriptor_set_path(&descriptors)
         .compile_protos(&protos, &["proto".to_owned()])
         .map_err(add_install_hint)?;
@@ -89,8 +98,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         .compile_protos(&buildkit, &["proto/buildkit".to_owned()])
         .map_err(add_install_hint)?;
     let pool = DescriptorPool::decode(fs::read(&descriptors)?.as_slice())?;
+    fs::write(out.join("descriptors.bin"), without_comments(&pool))?;
     fs::write(out.join("access_table.rs"), access_table(&pool)?)?;
     fs::write(out.join("request_ids.rs"), request_ids(&pool)?)?;
+    fs::write(out.join("audit_table.rs"), audit_table(&pool)?)?;
     Ok(())
 }
 
@@ -113,6 +124,13 @@ fn add_install_hint(error: io::Error) -> Box<dyn Error> {
             .into();
     }
     error.into()
+}
+
+/// Encodes the descriptors without comments and source positions, which are most of their size.
+fn without_comments(pool: &DescriptorPool) -> Vec<u8> {
+    let mut file: Vec<_> = pool.file_descriptor_protos().cloned().collect();
+    file.iter_mut().for_each(|file| file.source_code_info = None);
+    prost_reflect::prost::Message::encode_to_vec(&prost_types::FileDescriptorSet { file })
 }
 
 /// Generates a slice of (path, allowed roles, route), sorted by path for binary search.
@@ -166,6 +184,50 @@ fn request_ids(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
     Ok(text)
 }
 
+/// Generates a slice of (path, recorded fields) for the audited RPCs, sorted by path.
+fn audit_table(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
+    let audit = pool
+        .get_extension_by_name("shoal.v1.audit")
+        .ok_or("option shoal.v1.audit is not declared")?;
+    let mut rows = Vec::new();
+    for method in pool
+        .services()
+        .flat_map(|service| Vec::from_iter(service.methods()))
+    {
+        let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
+        let options = method.options();
+        if options.has_extension(&audit) {
+            let mut fields = String::new();
+            for field in options
+                .get_extension(&audit)
+                .as_str()
+                .unwrap_or_default()
+                .split_whitespace()
+            {
+                let numbers =
+                    field_numbers(&method, field).ok_or(format!("{path} has no string field {field}"))?;
+                write!(fields, "&{numbers:?}, ")?;
+            }
+            rows.push(format!("({path:?}, &[{fields}]),\n"));
+        } else if method.input().get_field_by_name("request_id").is_some() {
+            return Err(format!("{path} is a write: add `option (audit) = …`").into());
+        }
+    }
+    rows.sort();
+    Ok(format!("&[\n{}]\n", rows.concat()))
+}
+
+/// Converts the dotted path of a request's string field to field numbers.
+fn field_numbers(method: &MethodDescriptor, path: &str) -> Option<Vec<u32>> {
+    let (mut kind, mut numbers) = (prost_reflect::Kind::Message(method.input()), Vec::new());
+    for name in path.split('.') {
+        let field = kind.as_message()?.get_field_by_name(name)?;
+        numbers.push(field.number());
+        kind = field.kind();
+    }
+    (kind == prost_reflect::Kind::String).then_some(numbers)
+}
+
 fn allowed_roles(
     allow: &ExtensionDescriptor,
     method: &MethodDescriptor,
@@ -183,6 +245,8 @@ fn allowed_roles(
             Some(4) => Ok("Access::Admin".to_owned()),
             Some(5) => Ok("Access::Socket".to_owned()),
             Some(6) => Ok("Access::Owner".to_owned()),
+            Some(7) => Ok("Access::Viewer".to_owned()),
+            Some(8) => Ok("Access::Operator".to_owned()),
             other => Err(format!("{} allows an unknown role {other:?}", method.full_name()).into()),
         })
         .collect()

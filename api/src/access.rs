@@ -20,6 +20,10 @@ pub enum Access {
     Socket,
     /// A node, limited to its own standalone containers and to the networks that they may join.
     Owner,
+    /// Any user, limited to the user's stacks.
+    Viewer,
+    /// An operator, limited to the operator's stacks.
+    Operator,
 }
 
 /// The node that handles an RPC sent to a manager. Mirrors the protobuf `Route`.

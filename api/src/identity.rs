@@ -20,7 +20,7 @@ pub(crate) use node_tls::node_client_config;
 pub use peer::{Identity, Principal, Validity, client_name};
 pub use root::{Root, root_digest};
 pub use tls::{LiveCredentials, client_config, joining_config, manager_server_name, server_config};
-pub use token::{JoinToken, ParseTokenError, new_secret, secrets_match};
+pub use token::{JoinToken, ParseTokenError, UserToken, new_secret, secrets_match};
 
 use std::time::Duration;
 

@@ -5,6 +5,7 @@
 //! in `v1` and convert at their boundary. Only `call` opens connections; nothing in this crate listens.
 
 pub mod access;
+pub mod audit;
 pub mod batch;
 pub mod buildkit;
 pub mod call;
@@ -15,4 +16,5 @@ pub mod limits;
 pub mod logs;
 mod redact;
 pub mod storage;
+pub mod usage;
 pub mod v1;

@@ -34,6 +34,8 @@ quiet!(CreatePayloadRequest, spec, request_id; |it| it.content.len());
 quiet!(GetPayloadResponse, payload, position; |it| it.content.as_ref().map_or(0, Vec::len));
 quiet!(GetUnlockKeyResponse, ; |it| it.unlock_key.len());
 quiet!(ImageBuildSecret, id; |it| it.content.len());
+quiet!(IssuedToken, id, user; |it| it.token.len());
+quiet!(LoginRequest, ; |it| it.code.len());
 quiet!(OwnPayload, spec; |it| it.content.as_ref().map_or(0, Vec::len));
 quiet!(PassedCall, number, path; |it| it.body.len());
 quiet!(PayloadVersion, key, meta, template; |it| it.content.len());

@@ -15,3 +15,6 @@
 )]
 
 tonic::include_proto!("shoal.v1");
+
+/// The package's encoded `FileDescriptorSet`, without comments and custom options.
+pub static DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

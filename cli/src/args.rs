@@ -61,9 +61,16 @@ pub(crate) enum Command {
     /// List HTTP routes and their certificates
     #[command(subcommand)]
     Route(commands::route::RouteCommand),
-    /// Manage users and their client certificates
+    /// Manage users, their rights and their client certificates
     #[command(subcommand)]
     User(commands::user::UserCommand),
+    /// Manage the tokens of scripts and CI jobs
+    #[command(subcommand)]
+    Token(commands::token::TokenCommand),
+    /// Show who changed what, and which requests were refused
+    Audit(commands::audit::AuditArgs),
+    /// Open the cluster's dashboard in a browser
+    Dashboard(commands::dashboard::DashboardArgs),
     /// Build an image from a Dockerfile
     #[command(after_help = examples::BUILD)]
     Build(Box<commands::build::BuildArgs>),
@@ -96,7 +103,7 @@ pub(crate) enum Command {
     Plugin(commands::plugin::PluginCommand),
     /// Show and reclaim a node's disk space
     System(commands::system::SystemArgs),
-    /// List a node's containers
+    /// List a node's containers, or the cluster's tasks
     Ps(commands::ps::PsArgs),
     /// Fetch the logs of a task
     Logs(commands::logs::LogsArgs),
@@ -137,7 +144,7 @@ pub(crate) enum Command {
     Pause(commands::pause::PauseArgs),
     /// Unpause all processes in one or more containers
     Unpause(commands::pause::PauseArgs),
-    /// Display the running processes of a container
+    /// Show the cluster live, or list the processes of a container
     Top(commands::top::TopArgs),
     /// Display a live stream of container resource usage
     Stats(commands::stats::StatsArgs),
@@ -459,7 +466,7 @@ mod tests {
             ("unpause", false),
             ("top web.1 -o pid,comm", true),
             ("top --node two web.1 aux", true),
-            ("top", false),
+            ("top", true),
             ("stats", true),
             ("cp -aL web.1:/etc/hosts .", true),
             ("cp - web.1:/", true),

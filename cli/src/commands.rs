@@ -4,6 +4,7 @@
 
 mod archive;
 pub(crate) mod attach;
+pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod build;
 pub(crate) mod builder;
@@ -14,6 +15,7 @@ mod conflict;
 pub(crate) mod container;
 pub(crate) mod context;
 pub(crate) mod cp;
+pub(crate) mod dashboard;
 pub(crate) mod dev;
 pub(crate) mod diff;
 pub(crate) mod events;
@@ -23,6 +25,7 @@ pub(crate) mod generate_man;
 pub(crate) mod image;
 pub(crate) mod info;
 pub(crate) mod inspect;
+pub(crate) mod invite;
 pub(crate) mod job;
 pub(crate) mod kill;
 pub(crate) mod login;
@@ -44,6 +47,7 @@ mod session;
 pub(crate) mod stack;
 pub(crate) mod stats;
 pub(crate) mod system;
+pub(crate) mod token;
 pub(crate) mod top;
 pub(crate) mod user;
 pub(crate) mod version;
@@ -147,7 +151,10 @@ pub(crate) async fn run(arguments: Arguments) -> Result<()> {
         Command::Node(command) => node::run(&client, command).await,
         Command::Job(command) => job::run(&client, command).await,
         Command::Route(command) => route::run(&client, command).await,
+        Command::Token(command) => token::run(&client, command).await,
+        Command::Audit(args) => audit::run(&client, args).await,
         Command::User(command) => user::run(&client, command).await,
+        Command::Dashboard(args) => dashboard::run(&client, args).await,
         Command::Build(args) => build::run(&client, *args).await,
         Command::Builder(args) => builder::run(&client, args).await,
         Command::Image(images) => image::run(&client, images).await,

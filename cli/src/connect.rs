@@ -2,7 +2,7 @@
 //!
 //! The order of precedence is `--host` or `--context`, `SHOAL_HOST`, `SHOAL_CONTEXT`, the context set by
 //! `context use`, and the local socket (of the installed daemon, or else of `dev up`). Unix sockets need no
-//! certificate; TCP uses mutual TLS.
+//! certificate; TCP uses mutual TLS, or the token in `SHOAL_TOKEN`.
 
 pub(crate) mod hold_notice;
 mod remote;
@@ -20,11 +20,12 @@ use shoal_api::{
     access::FIRST_TRY,
     limits::MAX_MESSAGE_BYTES,
     v1::{
-        automation_client::AutomationClient, backups_client::BackupsClient,
+        audit_client::AuditClient, automation_client::AutomationClient, backups_client::BackupsClient,
         bootstrap_client::BootstrapClient, ca_client::CaClient, cluster_backups_client::ClusterBackupsClient,
-        containers_client::ContainersClient, control_client::ControlClient, exec_client::ExecClient,
-        images_client::ImagesClient, local_client::LocalClient, logs_client::LogsClient,
-        payloads_client::PayloadsClient, routing_client::RoutingClient, users_client::UsersClient,
+        containers_client::ContainersClient, control_client::ControlClient,
+        dashboard_client::DashboardClient, exec_client::ExecClient, images_client::ImagesClient,
+        local_client::LocalClient, logs_client::LogsClient, payloads_client::PayloadsClient,
+        routing_client::RoutingClient, usage_client::UsageClient, users_client::UsersClient,
         volumes_client::VolumesClient, watch_client::WatchClient,
     },
 };
@@ -156,7 +157,7 @@ fn env_var(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Parses `unix:///path`, `/path`, `tcp://host:port` or `host:port`.
+/// Parses `unix:///path`, `/path`, or a comma-separated list of `tcp://host:port` and `host:port`.
 fn parse_host(text: &str, files: TlsFiles) -> Result<Host> {
     if let Some(path) = text
         .strip_prefix("unix://")
@@ -165,28 +166,30 @@ fn parse_host(text: &str, files: TlsFiles) -> Result<Host> {
         if path.starts_with('/') {
             return Ok(Host::Socket(path.into()));
         }
-    } else {
-        let address = text.strip_prefix("tcp://").unwrap_or(text);
-        let port = address
-            .rsplit_once(':')
-            .and_then(|(_, port)| port.parse::<u16>().ok());
-        let bare = !address.contains(':') || address.ends_with(']');
-        if !address.is_empty() && !address.contains('/') && (port.is_some() || bare) {
-            let address = if port.is_some() {
-                address.to_owned()
-            } else {
-                format!("{address}:2377")
-            };
-            return Ok(Host::Tcp {
-                addresses: vec![address],
-                files,
-                context: None,
-            });
-        }
+    } else if let Some(addresses) = text.split(',').map(parse_address).collect() {
+        return Ok(Host::Tcp {
+            addresses,
+            files,
+            context: None,
+        });
     }
     Err(usage(format!(
         "--host: expected unix:///path or tcp://host:port, found {text:?}"
     )))
+}
+
+fn parse_address(text: &str) -> Option<String> {
+    let address = text.strip_prefix("tcp://").unwrap_or(text);
+    if address.is_empty() || address.contains('/') {
+        return None;
+    }
+    if address
+        .rsplit_once(':')
+        .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+    {
+        return Some(address.to_owned());
+    }
+    (!address.contains(':') || address.ends_with(']')).then(|| format!("{address}:2377"))
 }
 
 /// The transport for requests.
@@ -251,15 +254,37 @@ impl Connection {
         status.is_ok_and(|status| status.get_ref().role() == shoal_api::v1::Role::Worker)
     }
 
+    /// Returns whether the user is limited to some stacks. An older manager has no such users.
+    pub(crate) async fn is_confined(&self) -> bool {
+        self.is_remote && {
+            let user = self.users().who_am_i(shoal_api::v1::WhoAmIRequest {}).await;
+            user.is_ok_and(|user| {
+                user.into_inner()
+                    .rights
+                    .is_some_and(|rights| !rights.stacks.is_empty())
+            })
+        }
+    }
+
     pub(crate) async fn open(host: &Host) -> Result<Self> {
+        let token = env_var("SHOAL_TOKEN");
         let (transport, daemon) = match host {
+            // The socket would ignore the token and grant an administrator's rights.
+            Host::Socket(_) if token.is_some() => {
+                return Err(usage(
+                    "SHOAL_TOKEN needs a manager's address: set SHOAL_HOST=tcp://HOST:2377",
+                ));
+            }
             Host::Socket(path) => (Transport::Socket(socket(path).await?), path.display().to_string()),
             Host::Tcp {
                 addresses,
                 files,
                 context,
             } => {
-                let remote = tls::connect(addresses, files, context.as_ref()).await?;
+                let remote = match &token {
+                    Some(token) => tls::connect_with_token(addresses, token).await?,
+                    None => tls::connect(addresses, files, context.as_ref()).await?,
+                };
                 (Transport::Remote(remote), addresses.join(", "))
             }
         };
@@ -313,6 +338,18 @@ impl Connection {
 
     pub(crate) fn routing(&self) -> RoutingClient<ClientChannel> {
         RoutingClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    pub(crate) fn dashboard(&self) -> DashboardClient<ClientChannel> {
+        DashboardClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    pub(crate) fn usage(&self) -> UsageClient<ClientChannel> {
+        UsageClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    pub(crate) fn audit(&self) -> AuditClient<ClientChannel> {
+        AuditClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
     pub(crate) fn users(&self) -> UsersClient<ClientChannel> {

@@ -17,6 +17,10 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 use std::borrow::Cow;
 use std::io::{ErrorKind, Write};
+use std::sync::OnceLock;
+use tokio::sync::mpsc;
+
+static DIVERTED_NOTES: OnceLock<mpsc::Sender<String>> = OnceLock::new();
 
 /// The output format of a list.
 #[derive(Clone, Debug, Default)]
@@ -141,7 +145,18 @@ pub(crate) fn print_bytes(bytes: &[u8]) -> Result<()> {
 
 /// Prints to standard error, ignoring failures.
 pub(crate) fn note(text: &str) {
-    drop(writeln!(std::io::stderr().lock(), "{}", escape_controls(text)));
+    match DIVERTED_NOTES.get().filter(|notes| !notes.is_closed()) {
+        Some(notes) => drop(notes.try_send(text.to_owned())),
+        None => drop(writeln!(std::io::stderr().lock(), "{}", escape_controls(text))),
+    }
+}
+
+/// Sends notes to the returned receiver while it exists, for a command that draws the whole screen. A note is dropped if
+/// the previous one is still unread. Only the first call has an effect.
+pub(crate) fn divert_notes() -> mpsc::Receiver<String> {
+    let (sender, notes) = mpsc::channel(1);
+    DIVERTED_NOTES.get_or_init(|| sender);
+    notes
 }
 
 /// Prints exactly one line to standard error, for a message that quotes untrusted text.

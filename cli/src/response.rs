@@ -32,7 +32,7 @@ pub(crate) fn rpc_error(status: tonic::Status) -> Error {
         };
         return hinted(
             format!("the connection to the daemon broke: {reason}"),
-            "It may just have ended or been restarted: try again.",
+            "It may just have ended or been restarted, or your rights have changed: try again.",
         );
     }
     let details = error_details(&status);
@@ -57,7 +57,8 @@ pub(crate) fn rpc_error(status: tonic::Status) -> Error {
         ErrorCode::Stale => "It was modified concurrently. Run the command again.".to_owned(),
         ErrorCode::OutcomeUnknown => "The operation may or may not have been applied. Check, then run the command again.".to_owned(),
         ErrorCode::Unavailable => "The manager is unavailable or starting. Try again in a moment.".to_owned(),
-        ErrorCode::Forbidden | ErrorCode::Unauthenticated => {
+        ErrorCode::Forbidden => "`shoal user whoami` shows your rights.".to_owned(),
+        ErrorCode::Unauthenticated => {
             "The call needs an administrator: root or the group shoal on a manager's own socket, or an administrator's certificate.".to_owned()
         }
         _ => String::new(),

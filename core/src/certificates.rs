@@ -37,7 +37,10 @@ pub fn directory(view: &StoreView) -> Option<&str> {
 /// Returns the hosts that should have a certificate from ACME.
 pub fn hosts(view: &StoreView) -> BTreeSet<&str> {
     let routes = routes::all(view).filter(|(_, route)| route.uses_acme());
-    routes.map(|(_, route)| route.host.as_str()).collect()
+    routes
+        .map(|(_, route)| route.host.as_str())
+        .chain(routes::dashboard_host(view))
+        .collect()
 }
 
 /// Returns whether an order for one of [`hosts`] should be placed or resumed now.

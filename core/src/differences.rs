@@ -10,7 +10,7 @@ use crate::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Reported when the specs are equal but the content of their secrets or configs differs.
+/// Reported when the content of a service's secrets or configs differs.
 pub(crate) const CONTENT: &str = "content of secrets or configs";
 
 /// Reported when only options without a label of their own differ.
@@ -59,7 +59,7 @@ pub fn between_stacks(old: &StackRevision, new: &StackRevision) -> Vec<String> {
 }
 
 /// Returns one line for each difference between two specs of a service.
-pub(crate) fn between_specs(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
+pub fn between_specs(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
     let (was, is) = (&old.task.container, &new.task.container);
     let mut lines = match new.automation.autoscale {
         Some(_) => Vec::new(),

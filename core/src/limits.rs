@@ -39,7 +39,7 @@ pub const MAX_STACK_NETWORKS: usize = 1024;
 /// Maximum users per cluster.
 pub const MAX_USERS: usize = 4096;
 
-/// Maximum valid certificates per user. Every change rewrites all of them.
+/// Maximum valid certificates and tokens per user. Every change rewrites all of them.
 pub const MAX_CERTIFICATES: usize = 1024;
 
 /// Maximum number of backup stores in a cluster.

@@ -20,7 +20,8 @@ pub mod node;
 pub mod payload;
 pub mod project;
 pub mod resources;
-pub mod route;
+pub mod rights;
+mod route;
 pub mod sandbox;
 mod service;
 pub mod stack;
@@ -73,9 +74,10 @@ pub use payload::{
 };
 pub use project::{
     PROJECT_CONTENT, PROJECT_FOLDER_LABEL, PROJECT_REPOSITORY, PROJECT_SEED_LABEL, is_project_image,
-    project_digest,
+    project_digest, project_stack,
 };
 pub use resources::{CpuNanos, Resources};
+pub use rights::{PortGrant, SharedKind, SharedObject, UserRights, UserRole};
 pub use route::{
     CANARY_SLOT_BASE, CanarySpec, CanaryStatus, HttpRoute, NetworkProbe, RouteProtocol, RouteTls,
     RoutingSettings, RoutingSpec,
@@ -101,7 +103,7 @@ pub use time::{Timestamp, WallTime};
 pub use underlay::{
     IpvlanFlag, IpvlanMode, MacvlanMode, UNDERLAY_OPTIONS, UnderlayConfig, UnderlayError, UnderlayKind,
 };
-pub use user::{Credential, User};
+pub use user::{Credential, CredentialKind, User};
 pub use volume::{
     ClusterVolume, OperationKind, OperationStep, OperationVolume, StaleCopy, StaleReason, VolumeOperation,
     VolumeReplica,

@@ -43,6 +43,8 @@ pub enum RejectionCode {
     InUse,
     /// No address, subnet or port is available.
     Exhausted,
+    /// The user's rights do not allow it.
+    Forbidden,
 }
 
 impl Rejection {

@@ -7,6 +7,7 @@
 
 mod affinity_conflicts;
 mod as_node;
+mod as_user;
 mod automation;
 mod automation_warnings;
 mod backup_store;
@@ -22,7 +23,7 @@ mod node;
 mod pause;
 mod payload;
 mod previous_spec;
-mod privileges;
+pub(crate) mod privileges;
 mod replicas;
 mod route_conflicts;
 mod routing;
@@ -33,6 +34,7 @@ mod tests;
 mod transaction;
 mod user;
 mod volume_operation;
+mod volume_owners;
 mod volume_record;
 mod volumes;
 
@@ -225,6 +227,11 @@ pub enum Request {
         node: NodeId,
         request: Box<Request>,
     },
+    /// A request of an operator. It is limited to the operator's stacks.
+    AsUser {
+        name: String,
+        request: Box<Request>,
+    },
     /// Adds the containers that a node brings from its previous cluster. Valid only inside `AsNode`.
     ImportContainers(NodeContainers),
     /// Changes the kind of a cluster whose only manager is `node`.
@@ -334,6 +341,7 @@ pub fn plan(
     cluster_backup::check_hold(view, request)?;
     let mut tx = Transaction::new(view, ctx);
     let mut response = write(&mut tx, request)?;
+    volume_owners::record(&mut tx)?;
     let (version, after) = (tx.version, tx.view.clone());
     let changes = tx.finish();
     formats::check(&changes, version)?;
@@ -430,6 +438,7 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Reject
         Request::ChangeRouting(change) => routing::change(tx, change),
         Request::ChangeAutomation(change) => automation::change(tx, change),
         Request::AsNode { node, request } => as_node::write(tx, node, request),
+        Request::AsUser { name, request } => as_user::write(tx, name, request),
         Request::ImportContainers(_) => Err(as_node::import_needs_node()),
         Request::ConvertCluster { node, to } => implicit::convert(tx, node, to),
     }

@@ -3,36 +3,108 @@
 use crate::{
     constraint,
     model::{
-        HttpRoute, NodeId, PayloadContent, PayloadKey, PayloadKind, RouteProtocol, RouteTls, RoutingSettings,
-        SecretText, Service,
+        HttpRoute, NodeId, PayloadContent, PayloadKey, PayloadKind, Role, RouteProtocol, RouteTls,
+        RoutingSettings, SecretText, Service,
     },
     store::StoreView,
     syntax::{decode, route::HttpUrl},
 };
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// Maximum number of routes in a cluster. Every node holds all of them, and their certificates.
 pub const MAX_ROUTES: usize = 2_000;
 
+/// The socket in a manager's run directory to which its proxy forwards the dashboard's requests.
+pub const DASHBOARD_SOCKET: &str = "dashboard.sock";
+
+/// The user and group of the proxy: `nobody`.
+pub const PROXY_USER: u32 = 65_534;
+
 /// The part of a proxy's configuration that is not in the network tables. Nodes keep it only in memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ProxyConfig {
     pub settings: RoutingSettings,
     /// The thumbprint of the ACME account, or empty.
     pub thumbprint: String,
     /// Certificates and user lists, by [`certificate_key`] and [`secret_key`].
     pub credentials: BTreeMap<String, SecretText>,
+    /// The dashboard's host, or empty. No route matches it, even on a node that does not serve the dashboard.
+    pub dashboard_host: String,
+    pub serves_dashboard: bool,
+    /// Set for a manager that serves the dashboard but no routes.
+    pub omits_routes: bool,
+}
+
+/// The configurations of all nodes. Only managers get the dashboard's key, and only [`serving_nodes`] get the
+/// credentials of routes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProxyConfigs {
+    routes: Arc<ProxyConfig>,
+    route_nodes: BTreeSet<NodeId>,
+    dashboards: BTreeMap<NodeId, Arc<ProxyConfig>>,
+}
+
+impl ProxyConfigs {
+    /// Computes the configurations. That of the workers stays shared with `previous` if it is unchanged, which makes
+    /// comparing it cheap.
+    pub fn of(view: &StoreView, previous: &Self) -> Self {
+        let (mut routes, route_nodes) = (Arc::new(ProxyConfig::for_routes(view)), serving_nodes(view));
+        if routes == previous.routes {
+            routes = Arc::clone(&previous.routes);
+        }
+        let dashboards = dashboard_nodes(view).map(|node| {
+            let config = match route_nodes.contains(&node) {
+                true => ProxyConfig::clone(&routes),
+                false => ProxyConfig {
+                    omits_routes: true,
+                    ..ProxyConfig::without_credentials(view)
+                },
+            };
+            (node, Arc::new(config.with_dashboard(view)))
+        });
+        Self {
+            dashboards: dashboards.collect(),
+            routes,
+            route_nodes,
+        }
+    }
+
+    /// Returns a node's configuration, unless the node runs no proxy.
+    pub fn get(&self, node: &NodeId) -> Option<&Arc<ProxyConfig>> {
+        self.dashboards
+            .get(node)
+            .or(self.route_nodes.contains(node).then_some(&self.routes))
+    }
 }
 
 impl ProxyConfig {
-    pub fn of(view: &StoreView) -> Self {
+    fn without_credentials(view: &StoreView) -> Self {
         let mut config = Self::default();
         if let Some(cluster) = view.cluster() {
             config.settings = cluster.spec.routing.clone();
+            config.dashboard_host.clone_from(&cluster.spec.dashboard_host);
             let account = cluster.status.acme_account.as_ref();
             config.thumbprint = account.map(|it| it.thumbprint.clone()).unwrap_or_default();
         }
+        config
+    }
+
+    fn with_dashboard(mut self, view: &StoreView) -> Self {
+        let route = dashboard_route(&self.dashboard_host);
+        let issued = view.certificate(&route.host).and_then(|it| it.issued.as_ref());
+        self.credentials
+            .extend(issued.map(|it| (certificate_key(&route), it.pem.clone())));
+        self.serves_dashboard = true;
+        self
+    }
+
+    fn for_routes(view: &StoreView) -> Self {
+        let mut config = Self::without_credentials(view);
         for (_, route) in all(view) {
             for name in route.secrets() {
                 let text = || secret(view, name).and_then(|content| decode(content.bytes()).ok());
@@ -142,6 +214,27 @@ pub fn serving_nodes(view: &StoreView) -> BTreeSet<NodeId> {
         .nodes()
         .filter(|node| constraints.iter().all(|it| it.matches(node)));
     nodes.map(|node| node.id.clone()).collect()
+}
+
+/// Returns the host at which managers serve the dashboard, if there is one.
+pub fn dashboard_host(view: &StoreView) -> Option<&str> {
+    Some(view.cluster()?.spec.dashboard_host.as_str()).filter(|host| !host.is_empty())
+}
+
+/// Returns the route that stands for the dashboard: all paths, over HTTPS with an ACME certificate.
+pub fn dashboard_route(host: &str) -> HttpRoute {
+    HttpRoute {
+        host: host.to_owned(),
+        ..HttpRoute::default()
+    }
+}
+
+/// Returns the nodes whose proxies serve the dashboard.
+pub fn dashboard_nodes(view: &StoreView) -> impl Iterator<Item = NodeId> {
+    let nodes = dashboard_host(view).into_iter().flat_map(|_| view.nodes());
+    nodes
+        .filter(|node| node.spec.role == Role::Manager)
+        .map(|node| node.id.clone())
 }
 
 /// Selects the route whose tasks serve a forward authentication URL. Each candidate has its service's name.

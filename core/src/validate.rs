@@ -19,6 +19,7 @@ mod service;
 mod stack;
 #[cfg(test)]
 mod tests;
+pub(crate) mod user;
 
 pub use capabilities::CAPABILITIES;
 pub use names::is_container_name;
@@ -256,6 +257,7 @@ pub fn cluster(spec: &ClusterSpec) -> Vec<FieldError> {
     }
     external_ca::check(&mut errors, &spec.external_cas);
     routing::settings(&mut errors, &spec.routing);
+    routing::dashboard_host(&mut errors, &spec.dashboard_host);
     errors.list
 }
 

@@ -8,6 +8,7 @@
 pub mod backups;
 pub mod chores;
 pub mod holds;
+pub(crate) mod owners;
 mod sharing;
 pub mod usage;
 

@@ -29,6 +29,9 @@ mod node_containers;
 #[path = "planning/node_scope.rs"]
 mod node_scope;
 #[cfg(test)]
+#[path = "planning/operators.rs"]
+mod operators;
+#[cfg(test)]
 #[path = "planning/powers.rs"]
 mod powers;
 #[cfg(test)]

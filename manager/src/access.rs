@@ -1,23 +1,28 @@
 //! Authentication and authorization, checked before any handler runs and identically on every connection.
 //!
-//! The certificate or the local socket identifies the caller, the store determines its current rights, and a
+//! A certificate, a token or the local socket identifies the caller, the store determines its current rights, and a
 //! table generated from the protos lists the roles that each RPC allows. An authorized caller is added to the
 //! request's extensions for the handlers.
 
+mod first_message;
 mod layer;
+mod node_calls;
 mod on_behalf;
 mod revocation;
 mod scope;
 #[cfg(test)]
 mod tests;
+mod token;
 
+pub(crate) use first_message::peek_message;
 pub use layer::{AccessLayer, REQUEST_ID};
 pub(crate) use layer::{guarded, handle_call};
 pub(crate) use on_behalf::ON_BEHALF_OF;
-pub(crate) use revocation::check_admin;
+pub(crate) use revocation::user_rights;
 pub(crate) use scope::CallScope;
+pub use token::ConnectionInfo;
 
-use crate::driver::DriverHandle;
+use crate::{audit::AuditLog, driver::DriverHandle};
 use http::{HeaderMap, HeaderValue};
 use shoal_api::{
     access::{Access, allowed},
@@ -26,7 +31,7 @@ use shoal_api::{
     v1::ErrorCode,
 };
 use shoal_core::{
-    model::{ClusterId, NodeId, Role, WallTime},
+    model::{ClusterId, NodeId, Role, UserRole, WallTime},
     store::StoreView,
 };
 use std::time::Duration;
@@ -57,7 +62,7 @@ pub(crate) const EPOCH_HEADER: &str = "shoal-epoch";
 pub enum Peer {
     /// TLS without a certificate.
     Anonymous,
-    /// TLS with a currently valid certificate signed by the cluster's root.
+    /// TLS with a currently valid certificate signed by the cluster's root, or a user's token.
     Certified {
         identity: Identity,
         /// The certificate's issue time.
@@ -65,6 +70,19 @@ pub enum Peer {
     },
     /// The local socket, opened by this user. The socket's file mode controls access.
     Socket { uid: Option<u32> },
+}
+
+impl Peer {
+    /// Returns a client's name and the digest of its credential, which a legacy certificate lacks.
+    pub(crate) fn user(&self) -> Option<(&str, Option<[u8; 32]>)> {
+        let Self::Certified { identity, .. } = self else {
+            return None;
+        };
+        match &identity.party {
+            Principal::Admin { name, credential } => Some((name, *credential)),
+            Principal::Node { .. } => None,
+        }
+    }
 }
 
 /// An authorized caller.
@@ -75,6 +93,7 @@ pub struct Caller {
     pub request_id: String,
     /// The manager that forwarded the call to this one, if any.
     pub via: Option<NodeId>,
+    pub(crate) scope: CallScope,
 }
 
 /// Returns the node whose certificate authenticated the request.
@@ -99,6 +118,7 @@ pub struct AccessGuard {
     handle: DriverHandle,
     /// Calls in progress, excluding the long-lived streams between managers.
     calls: TaskTracker,
+    audit: Option<AuditLog>,
 }
 
 impl AccessGuard {
@@ -107,6 +127,14 @@ impl AccessGuard {
             cluster,
             handle,
             calls: TaskTracker::new(),
+            audit: None,
+        }
+    }
+
+    pub(crate) fn with_audit(self, log: AuditLog) -> Self {
+        Self {
+            audit: Some(log),
+            ..self
         }
     }
 
@@ -225,7 +253,7 @@ impl AccessGuard {
     /// yet applied the join, promotion or user change behind it.
     fn may_be_newer(&self, view: &StoreView, peer: &Peer) -> bool {
         if let Some(identity) = self.admin_identity(peer) {
-            return check_admin(view, identity).is_err();
+            return user_rights(view, identity).is_err();
         }
         let Some((id, role, _)) = self.node_identity(peer) else {
             return false;
@@ -284,8 +312,11 @@ impl AccessGuard {
             return Err(Box::new(Details::new(ErrorCode::Unauthenticated, message)));
         }
         let Principal::Node { id, role } = &identity.party else {
-            check_admin(view, identity)?;
-            return Ok(&[Access::Admin]);
+            return Ok(match user_rights(view, identity)?.role {
+                UserRole::Viewer => &[Access::Viewer],
+                UserRole::Operator => &[Access::Viewer, Access::Operator],
+                UserRole::Admin => &[Access::Admin],
+            });
         };
         let node = view.node(id).ok_or_else(|| Box::new(unknown_node(view, id)))?;
         Ok(match (role, node.spec.role) {
@@ -333,7 +364,20 @@ fn forbidden(path: &str, peer: &Peer, allow: &[Access]) -> Details {
         Peer::Socket { .. } => "the local socket".to_owned(),
         Peer::Certified { identity, .. } => match &identity.party {
             Principal::Node { id, .. } => format!("node {id}"),
-            Principal::Admin { name, .. } => format!("administrator {name}"),
+            Principal::Admin { name, .. } if allow.contains(&Access::Admin) => {
+                let role = if allow.contains(&Access::Operator) {
+                    "operator or admin"
+                } else {
+                    "admin"
+                };
+                let call = path.trim_start_matches("/shoal.v1.");
+                let message = format!("user {name} may not call {call}: it needs the role {role}");
+                return Details::new(ErrorCode::Forbidden, message).with_hint(match call.starts_with("Local/") {
+ true => "this command addresses a node; `ps`, `stats` and `volume ls` show your stacks with --cluster",
+ false => "`shoal user whoami` shows your rights",
+});
+            }
+            Principal::Admin { name, .. } => format!("user {name}"),
         },
     };
     Details::new(
@@ -348,6 +392,8 @@ fn access_name(access: Access) -> &'static str {
         Access::Worker => "workers",
         Access::Manager => "managers",
         Access::Admin => "administrators",
+        Access::Viewer => "viewers",
+        Access::Operator => "operators",
         Access::Socket => "the local socket",
         Access::Owner => "the node that owns the object",
     }

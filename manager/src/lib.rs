@@ -5,11 +5,13 @@
 
 pub mod access;
 mod acme;
+mod audit;
 pub mod authority;
 mod autoscaler;
 pub mod backup;
 pub mod bootstrap;
 pub mod crash;
+mod dashboard;
 mod dedicated;
 pub mod driver;
 mod images;

@@ -12,7 +12,8 @@ use open::OpenedMember;
 pub(crate) use open::{open, own_identity};
 
 use crate::{
-    access::{AccessGuard, guarded},
+    access::AccessGuard,
+    audit::{AuditLog, AuditMember},
     authority::CertificateAuthority,
     backup::{self, ClusterBackups, ImageCollector},
     bootstrap::{self, BootstrapConfig, BootstrapError, BootstrappedCluster},
@@ -29,12 +30,13 @@ use crate::{
     transport::{ManagerAddresses, Outbox, RAFT_PROTOCOL, Transport},
     volumes::VolumeRunner,
 };
-use mount::{ServiceDeps, build_services};
+use mount::{ServiceDeps, build_services, guard_with_dashboard};
 use shoal_api::{
     call::Managers,
     identity::{Credentials, IdentityError, JoinToken, LiveCredentials, server_config},
 };
 use shoal_core::model::{ClusterId, IdGen, NodeId};
+use shoal_dashboard::Dashboard;
 use shoal_data_protocol::DataProgram;
 use shoal_machine::{CorePlanning, MachineConfig, ProtobufCodec, ReadError};
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
@@ -115,6 +117,7 @@ pub enum StartError {
 pub struct Manager {
     components: Components,
     routes: Routes,
+    dashboard: Dashboard,
     guard: Arc<AccessGuard>,
     shutdown: CancellationToken,
     problem: watch::Receiver<Option<String>>,
@@ -174,6 +177,7 @@ impl Manager {
             outbox: outbox.clone(),
         })?;
         let components = Components::new((cluster, raft_id), &node, handle, managers, &shutdown);
+        let audit = components.audit_log(&config, &node)?;
         let backups = components.backups(&config, opened.cluster_key, &resolver);
         let backup_schedule = backups.clone().run_schedule();
         components.discovery.set_candidates(config.managers);
@@ -188,16 +192,14 @@ impl Manager {
                 kernel: config.kernel,
             },
             roster: roster_rx,
+            audit: audit.clone(),
         };
         let announcer = components.announcer(node.clone(), config.address, key_digest);
         let problem = announcer.problem.subscribe();
-        let guard = Arc::new(AccessGuard::new(
-            components.cluster.clone(),
-            components.handle.clone(),
-        ));
+        let guard = AccessGuard::new(components.cluster.clone(), components.handle.clone());
+        let guard = Arc::new(guard.with_audit(audit));
         let routes = build_services(&components, &guard, deps);
-        let router = components.router(&guard, routes.clone());
-        let routes = guarded(routes, Arc::clone(&guard), router);
+        let (routes, dashboard) = guard_with_dashboard(&components, &guard, routes);
         let incoming = server::accept(listener, tls, Arc::clone(&guard), shutdown.child_token());
         let server = tokio::spawn(serve(routes.clone(), incoming.others.map(Ok), shutdown.clone()));
         let mut tasks = components.spawn_tasks(roster, announcer);
@@ -214,6 +216,7 @@ impl Manager {
         Ok(Self {
             components,
             routes,
+            dashboard,
             guard,
             shutdown,
             problem,
@@ -227,6 +230,13 @@ impl Manager {
     /// stream, whose connect info the access guard reads.
     pub fn local_routes(&self) -> Routes {
         self.routes.clone()
+    }
+
+    /// Serves the dashboard to this node's proxy on a Unix socket, whenever the cluster has a dashboard host.
+    pub fn serve_dashboard(&mut self, socket: PathBuf) {
+        let (dashboard, handle) = (self.dashboard.clone(), self.handle().clone());
+        self.tasks
+            .spawn(crate::dashboard::serve_proxy(dashboard, handle, socket));
     }
 
     pub fn handle(&self) -> &DriverHandle {
@@ -375,6 +385,19 @@ impl Components {
             streams_shutdown: shutdown.child_token(),
             peers_shutdown: CancellationToken::new(),
         }
+    }
+
+    /// Starts the audit log. Its directory is beside Raft's, so that it outlasts a demotion.
+    fn audit_log(&self, config: &ManagerConfig, node: &NodeId) -> Result<AuditLog, driver::StartError> {
+        let member = AuditMember {
+            node: node.clone(),
+            raft_id: self.raft_id,
+            handle: self.handle.clone(),
+            managers: self.managers.clone(),
+            addresses: self.addresses.clone(),
+        };
+        let dir = config.dir.with_file_name("audit").join(self.cluster.as_str());
+        AuditLog::start(dir, member).map_err(driver::StartError::Thread)
     }
 
     fn spawn_tasks(&self, roster: watch::Sender<()>, announcer: Announcer) -> JoinSet<()> {

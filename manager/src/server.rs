@@ -1,14 +1,14 @@
 //! The manager's listener: TLS 1.3 on each connection, then gRPC.
 //!
 //! The caller owns the socket. Handshakes run concurrently, limited in number and duration, so that a silent
-//! or slow peer cannot block others. A connection ends when its certificate expires or is revoked.
+//! or slow peer cannot block others. A connection ends when its credential expires or is revoked.
 
 mod limits;
 #[cfg(test)]
 mod tests;
 
 use crate::{
-    access::{AccessGuard, Peer},
+    access::{AccessGuard, ConnectionInfo, Peer},
     transport::RAFT_PROTOCOL,
 };
 use futures::future::{BoxFuture, FutureExt as _, MaybeDone, maybe_done};
@@ -21,12 +21,12 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
-    sync::{Semaphore, mpsc},
+    sync::{Semaphore, mpsc, watch},
     time::{sleep, timeout},
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
@@ -54,11 +54,9 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// A TLS connection with an authenticated or anonymous peer.
 pub struct Connection {
     stream: TlsStream<TcpStream>,
-    peer: Peer,
-    expiry: ConnectionExpiry,
-    /// Resolves when the peer's certificate is revoked. `MaybeDone` allows polling it again after that.
-    revoked: MaybeDone<BoxFuture<'static, ()>>,
-    _slot: ConnectionSlot,
+    info: ConnectionInfo,
+    /// Resolves when the peer's credential expires or is revoked. `MaybeDone` allows polling it again after that.
+    ended: MaybeDone<BoxFuture<'static, ()>>,
 }
 
 /// The accepted connections, by the thread that serves them.
@@ -77,7 +75,7 @@ struct ReadyQueues {
 
 impl ReadyQueues {
     async fn push(&self, connection: Connection) {
-        let is_manager = matches!(&connection.peer, Peer::Certified { identity, .. }
+        let is_manager = matches!(&connection.info.peer, Peer::Certified { identity, .. }
             if matches!(identity.party, Principal::Node { role: Role::Manager, .. }));
         let is_raft = is_manager && connection.stream.get_ref().1.alpn_protocol() == Some(RAFT_PROTOCOL);
         let queue = if is_raft { &self.raft } else { &self.others };
@@ -168,32 +166,83 @@ async fn handshake(
         .peer_certificates()
         .and_then(|chain| chain.first());
     let (peer, expiry) = match presented {
-        None => (
-            Peer::Anonymous,
-            ConnectionExpiry::until(SystemTime::now() + ANONYMOUS_LIFETIME),
-        ),
+        None => (Peer::Anonymous, None),
         Some(der) => {
             let identity = Identity::from_der(der).map_err(io::Error::other)?;
             let validity = Validity::from_der(der).map_err(io::Error::other)?;
             let issued = validity.issued();
             let peer = Peer::Certified { identity, issued };
-            (peer, ConnectionExpiry::until_wall(validity.not_after.0))
+            (peer, Some(ConnectionExpiry::until_wall(validity.not_after.0)))
         }
     };
     let slot = limits
         .connection(&peer)
         .ok_or_else(|| io::Error::other("the peer has too many connections"))?;
-    let watched = peer.clone();
+    let address = stream.get_ref().0.peer_addr()?.ip().to_canonical();
+    let info = ConnectionInfo {
+        peer: peer.clone(),
+        address,
+        bearer: watch::Sender::new(None),
+    };
+    let ended = match expiry {
+        Some(expiry) => certified_lifetime(guard, peer, expiry, slot).boxed(),
+        None => anonymous_lifetime(guard, info.bearer.subscribe(), limits.clone(), slot).boxed(),
+    };
     Ok(Connection {
         stream,
-        peer,
-        expiry,
-        revoked: maybe_done(async move { guard.revoked(&watched).await }.boxed()),
-        _slot: slot,
+        info,
+        ended: maybe_done(ended),
     })
 }
 
+async fn certified_lifetime(
+    guard: Arc<AccessGuard>,
+    peer: Peer,
+    mut expiry: ConnectionExpiry,
+    _slot: ConnectionSlot,
+) {
+    let expired = std::future::poll_fn(|cx| {
+        if expiry.poll_expired(cx) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
+    });
+    tokio::select! {
+        () = expired => {}
+        () = guard.revoked(&peer) => {}
+    }
+}
+
+/// Resolves after a short time, unless a call presents a token. The connection then counts as that user's.
+async fn anonymous_lifetime(
+    guard: Arc<AccessGuard>,
+    mut bearer: watch::Receiver<Option<Peer>>,
+    limits: ConnectionLimits,
+    slot: ConnectionSlot,
+) {
+    drop(timeout(ANONYMOUS_LIFETIME, bearer.changed()).await);
+    let user = bearer.borrow().clone();
+    drop(slot);
+    if let Some(user) = user
+        && let Some(_slot) = limits.connection(&user)
+    {
+        guard.revoked(&user).await;
+    }
+}
+
 impl Connection {
+    /// Fails once the connection must close. Writes check this too, since a peer that stops reading also stops the reads.
+    fn check_lifetime(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        match self.ended.poll_unpin(cx) {
+            Poll::Pending => Ok(()),
+            Poll::Ready(()) => Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                "the connection has no valid credential",
+            )),
+        }
+    }
+
     /// Registers the socket with the current runtime instead of the one that accepted it.
     pub(crate) fn move_to_current_runtime(mut self) -> io::Result<Self> {
         let (socket, _) = self.stream.get_mut();
@@ -205,16 +254,16 @@ impl Connection {
 impl fmt::Debug for Connection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Connection")
-            .field("peer", &self.peer)
+            .field("peer", &self.info.peer)
             .finish_non_exhaustive()
     }
 }
 
 impl Connected for Connection {
-    type ConnectInfo = Peer;
+    type ConnectInfo = ConnectionInfo;
 
-    fn connect_info(&self) -> Peer {
-        self.peer.clone()
+    fn connect_info(&self) -> ConnectionInfo {
+        self.info.clone()
     }
 }
 
@@ -224,25 +273,19 @@ impl AsyncRead for Connection {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // An open connection is always being read, so failing the read is enough to close it.
-        if self.expiry.poll_expired(cx) {
-            let reason = "the connection has outlived its certificate, or was opened without one";
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, reason)));
-        }
-        if self.revoked.poll_unpin(cx).is_ready() {
-            let reason = "the connection's certificate was revoked";
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::PermissionDenied, reason)));
-        }
+        self.check_lifetime(cx)?;
         Pin::new(&mut self.stream).poll_read(cx, buf)
     }
 }
 
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.check_lifetime(cx)?;
         Pin::new(&mut self.stream).poll_write(cx, buf)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check_lifetime(cx)?;
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 

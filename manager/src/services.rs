@@ -19,6 +19,7 @@ pub(crate) mod payloads;
 pub(crate) mod routing;
 #[cfg(test)]
 mod tests;
+pub(crate) mod usage;
 pub(crate) mod users;
 pub(crate) mod volumes;
 pub mod watch;

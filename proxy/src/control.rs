@@ -7,6 +7,7 @@ use shoal_http_protocol::{Channel, Command, Status};
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
+    path::PathBuf,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -20,14 +21,22 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct Proxy {
     table: Mutex<Arc<Table>>,
     pub(crate) access_log: AccessLog,
+    pub(crate) dashboard_socket: PathBuf,
     /// Cancelled by the first configuration.
     pub(crate) configured: CancellationToken,
     pub(crate) retiring: CancellationToken,
 }
 
 /// Runs the proxy until it has retired.
-pub(crate) async fn run(control: std::os::unix::net::UnixListener) -> io::Result<()> {
-    let (control, proxy) = (UnixListener::from_std(control)?, Arc::new(Proxy::default()));
+pub(crate) async fn run(
+    control: std::os::unix::net::UnixListener,
+    dashboard_socket: PathBuf,
+) -> io::Result<()> {
+    let control = UnixListener::from_std(control)?;
+    let proxy = Arc::new(Proxy {
+        dashboard_socket,
+        ..Proxy::default()
+    });
     let sweep = async {
         let mut ticks = interval(SWEEP_INTERVAL);
         loop {
@@ -102,6 +111,7 @@ impl Proxy {
         Status {
             waiting,
             request_micros,
+            responses: metrics::responses(&table),
             problems,
             canaries: table
                 .pools

@@ -4,6 +4,7 @@ use crate::{
     access_log::Entry,
     body::{Content, Refusal, RequestBody, ResponseBody, text_response},
     client::Client,
+    dashboard,
     early_response::ClientBody,
     exchange::Exchange,
     headers::{self, Authority, Origin},
@@ -136,15 +137,18 @@ async fn serve(exchange: &mut Exchange, target: &Target, mut head: Parts, body: 
         head.uri = with_path(&head.uri, &head.uri.path()[spec.path.len()..])?;
         head.headers.insert("x-forwarded-prefix", value(&spec.path)?);
     }
+    if let Some(protocol) = upgrade {
+        headers::set_upgrade(&mut head.headers, protocol);
+    }
+    if route.is_dashboard {
+        return Box::pin(dashboard::send(&exchange.client.proxy, head)).await;
+    }
     let Some(pool) = &route.pool else {
         return match spec.redirect.as_deref().unwrap_or_default() {
             url if url.contains("://") => redirect(&head, url),
             host => redirect(&head, &base_url(origin.scheme(), host, authority.port)),
         };
     };
-    if let Some(protocol) = upgrade {
-        headers::set_upgrade(&mut head.headers, protocol);
-    }
     let cookie = spec
         .sticky
         .then(|| headers::cookie(&head.headers, &pool.cookie_name))

@@ -9,6 +9,7 @@ mod basic_auth;
 mod body;
 mod client;
 mod control;
+mod dashboard;
 mod early_response;
 mod exchange;
 mod handler;
@@ -26,6 +27,7 @@ use rustix::{
     process::{self, DumpableBehavior, Gid, Resource, Rlimit, Uid},
     thread,
 };
+use shoal_core::routes::{DASHBOARD_SOCKET, PROXY_USER};
 use std::{
     io,
     num::NonZero,
@@ -34,9 +36,6 @@ use std::{
     process::ExitCode,
     sync::{Mutex, MutexGuard, PoisonError},
 };
-
-/// The user and group `nobody`.
-const NOBODY: u32 = 65_534;
 
 /// More threads than this would mostly cost memory on a large machine.
 const MAX_THREADS: usize = 16;
@@ -84,16 +83,16 @@ fn run() -> io::Result<()> {
         .worker_threads(threads)
         .enable_all()
         .build()?;
-    runtime.block_on(control::run(control))
+    runtime.block_on(control::run(control, sockets.with_file_name(DASHBOARD_SOCKET)))
 }
 
 /// Becomes `nobody`, with write access to the current directory. It must run before any thread is started.
 fn drop_privileges() -> io::Result<()> {
     if process::geteuid().is_root() {
-        std::os::unix::fs::chown(".", Some(NOBODY), Some(NOBODY))?;
+        std::os::unix::fs::chown(".", Some(PROXY_USER), Some(PROXY_USER))?;
         thread::set_thread_groups(&[])?;
-        thread::set_thread_gid(Gid::from_raw(NOBODY))?;
-        thread::set_thread_uid(Uid::from_raw(NOBODY))?;
+        thread::set_thread_gid(Gid::from_raw(PROXY_USER))?;
+        thread::set_thread_uid(Uid::from_raw(PROXY_USER))?;
     }
     thread::set_no_new_privs(true)?;
     // This keeps the private keys from core dumps and from the user's other processes.

@@ -6,7 +6,8 @@ use prometheus_client::{
     metrics::{MetricType, counter::Counter, family::Family, gauge::Gauge, histogram::Histogram},
     registry::Registry,
 };
-use std::{fmt, time::Duration};
+use shoal_core::model::ServiceId;
+use std::{collections::BTreeMap, fmt, time::Duration};
 
 const SECONDS_BUCKETS: [f64; 8] = [0.005, 0.025, 0.1, 0.25, 1.0, 2.5, 10.0, 30.0];
 
@@ -34,6 +35,28 @@ impl RouteMetrics {
         self.responses[usize::from(is_canary)][usize::from(status / 100).clamp(1, 5) - 1].inc();
         self.seconds.observe(latency.as_secs_f64());
     }
+}
+
+/// Returns the numbers of responses and of server errors, for each service that has had a request.
+pub(crate) fn responses(table: &Table) -> BTreeMap<ServiceId, (u64, u64)> {
+    let mut by_name = BTreeMap::<_, (u64, u64)>::new();
+    for route in table.routes() {
+        let (all, errors) = by_name.entry(&route.service).or_default();
+        for classes @ [.., server_errors] in &route.metrics.responses {
+            *errors += server_errors.get();
+            *all += classes.iter().map(Counter::get).sum::<u64>();
+        }
+    }
+    by_name.retain(|_, (all, _)| *all > 0);
+    table
+        .services
+        .iter()
+        .filter_map(|service| {
+            by_name
+                .get(&service.name)
+                .map(|counts| (service.id.clone(), *counts))
+        })
+        .collect()
 }
 
 /// Returns the metrics in Prometheus's text format.

@@ -7,7 +7,7 @@ use crate::{basic_auth::Users, metrics::RouteMetrics, pool::Pool, tls::Certifica
 use http::HeaderName;
 use shoal_core::{
     model::{HttpRoute, RouteProtocol, ServiceId},
-    routes::{ProxyConfig, auth_target, certificate_key, secret_key},
+    routes::{ProxyConfig, auth_target, certificate_key, dashboard_route, secret_key},
     syntax::route::HttpUrl,
 };
 use shoal_http_protocol::RoutedService;
@@ -41,10 +41,12 @@ pub(crate) struct Site {
     pub(crate) certificate: Arc<Certificate>,
 }
 
+#[derive(Default)]
 pub(crate) struct Route {
     pub(crate) spec: HttpRoute,
     pub(crate) service: String,
-    /// `None` for a redirect.
+    pub(crate) is_dashboard: bool,
+    /// `None` for a redirect and for the dashboard.
     pub(crate) pool: Option<Arc<Pool>>,
     /// `None` without basic authentication, and until its secret has arrived.
     pub(crate) users: Option<Arc<Users>>,
@@ -69,7 +71,12 @@ impl Table {
             .map(|it| ((&it.spec.host, &it.spec.path), it))
             .collect();
         let mut auth_pools = HashMap::new();
-        for service in &services {
+        let served = if table.config.omits_routes {
+            &[]
+        } else {
+            services.as_slice()
+        };
+        for service in served {
             let reserved: BTreeSet<_> = service
                 .routes
                 .iter()
@@ -81,6 +88,7 @@ impl Table {
                 let route = Route {
                     spec: spec.clone(),
                     service: service.name.clone(),
+                    is_dashboard: false,
                     pool: table.pools.get(&pool_key(service, spec)).cloned(),
                     users: table.users(spec, before.and_then(|it| it.users.as_ref())),
                     auth_pool: auth_pools
@@ -104,6 +112,12 @@ impl Table {
         }
         for site in table.sites.values_mut() {
             site.routes.sort_by_key(|route| Reverse(route.spec.path.len()));
+        }
+        if !table.config.dashboard_host.is_empty() {
+            table.sites.insert(
+                table.config.dashboard_host.clone(),
+                dashboard_site(old, &table.config),
+            );
         }
         table
     }
@@ -192,6 +206,32 @@ fn pools(old: &Table, services: &[Arc<RoutedService>]) -> HashMap<PoolKey, Arc<P
         }
     }
     pools
+}
+
+/// Returns the dashboard's site. Workers have it too, so that no wildcard route matches its host.
+fn dashboard_site(old: &Table, config: &ProxyConfig) -> Site {
+    let spec = dashboard_route(&config.dashboard_host);
+    let before = old
+        .sites
+        .get(&spec.host)
+        .map(|site| &site.routes[0])
+        .filter(|route| route.is_dashboard);
+    // Neither a route's key nor, after a demotion, the dashboard's may be carried over.
+    let certificate = match before.is_some() && old.config.serves_dashboard == config.serves_dashboard {
+        true => certificate(old, config, &spec),
+        false => certificate(&Table::default(), config, &spec),
+    };
+    let route = before.cloned().unwrap_or_else(|| {
+        Arc::new(Route {
+            spec,
+            is_dashboard: true,
+            ..Route::default()
+        })
+    });
+    Site {
+        routes: vec![route],
+        certificate,
+    }
 }
 
 /// Returns a host's certificate. The previous one stays while the new one is missing or unusable.

@@ -85,14 +85,12 @@ pub(crate) async fn tunnel(exchange: Box<Exchange>, client: OnUpgrade, task: OnU
             .await
             .ok()
     };
-    if let Some(lease) = &exchange.lease {
-        lease
-            .backend
-            .draining
-            .child_token()
-            .run_until_cancelled(copy)
-            .await;
-    }
+    // Only the dashboard's sockets have no task. Its page reconnects to the next proxy.
+    let end = exchange
+        .lease
+        .as_ref()
+        .map_or(&exchange.client.proxy.retiring, |lease| &lease.backend.draining);
+    end.child_token().run_until_cancelled(copy).await;
 }
 
 /// Gives a request with a `Host` header and a relative URL the form that the protocol needs.
@@ -121,7 +119,10 @@ fn adapt(request: &mut Request<RequestBody>, protocol: RouteProtocol) -> Option<
     Some(())
 }
 
-fn for_client(mut response: Response<Incoming>, may_switch: bool) -> Result<Response<Content>, Refusal> {
+pub(crate) fn for_client(
+    mut response: Response<Incoming>,
+    may_switch: bool,
+) -> Result<Response<Content>, Refusal> {
     let switches = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     let protocol = switches.then(|| response.headers().get(header::UPGRADE).cloned());
     headers::remove_hop_by_hop(response.headers_mut());

@@ -46,6 +46,7 @@ mod task_runner;
 mod testing;
 mod throttle;
 pub mod translate;
+mod usage;
 mod volumes;
 mod worker;
 

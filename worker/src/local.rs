@@ -159,6 +159,23 @@ impl Local for LocalService {
         ))
     }
 
+    async fn node_usage(
+        &self,
+        _: Request<v1::NodeUsageRequest>,
+    ) -> Result<Response<v1::NodeUsageResponse>, Status> {
+        let latest = self.worker.borrow().as_ref().map(|worker| worker.usage.latest());
+        Ok(Response::new(latest.unwrap_or_default()))
+    }
+
+    async fn node_usage_history(
+        &self,
+        request: Request<v1::NodeUsageHistoryRequest>,
+    ) -> Result<Response<v1::NodeUsageHistoryResponse>, Status> {
+        let worker = self.worker.borrow();
+        let history = worker.as_ref().map(|it| it.usage.history(request.get_ref()));
+        Ok(Response::new(history.unwrap_or_default()))
+    }
+
     async fn run_data_job(
         &self,
         request: Request<Streaming<v1::DataJobRequest>>,

@@ -19,6 +19,8 @@ pub enum Membership {
         role: Role,
         /// The managers, in order of preference.
         managers: Vec<KnownManager>,
+        /// Whether the proxy runs for the dashboard, even if there are no routes.
+        serves_dashboard: bool,
     },
     Removed {
         reason: String,
@@ -55,7 +57,12 @@ impl TryFrom<v1::Membership> for Membership {
             epoch: at.epoch,
             index: at.index,
         };
-        Ok(Self::Member { at, role, managers })
+        Ok(Self::Member {
+            at,
+            role,
+            managers,
+            serves_dashboard: message.serves_dashboard,
+        })
     }
 }
 
@@ -65,6 +72,16 @@ impl Membership {
             Self::Member { at, .. } => Some(*at),
             Self::Unknown | Self::Removed { .. } => None,
         }
+    }
+
+    pub(crate) fn serves_dashboard(&self) -> bool {
+        matches!(
+            self,
+            Self::Member {
+                serves_dashboard: true,
+                ..
+            }
+        )
     }
 
     /// Replaces the membership unless the new one is older, since a manager may lag behind the previous one.
@@ -91,6 +108,7 @@ mod tests {
             at: Position { epoch: 1, index },
             role,
             managers: Vec::new(),
+            serves_dashboard: false,
         };
         let mut known = Membership::Unknown;
         assert!(known.replace(member(5, Role::Manager)));

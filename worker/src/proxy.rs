@@ -1,4 +1,4 @@
-//! Runs `shoal-http` while the cluster has routes.
+//! Runs `shoal-http` while the cluster has routes or this node serves the dashboard.
 //!
 //! Routes and tasks come from the network tables. Settings, certificates and user lists come from a stream of their
 //! own (`link`), so that they never reach this node's disk. The proxy outlives the daemon.
@@ -8,6 +8,7 @@ mod link;
 mod processes;
 
 use crate::dial::Dial;
+use crate::membership::Membership;
 use crate::network::NetworkHub;
 use crate::session::Contact;
 use crate::worker::WorkerConfig;
@@ -63,6 +64,7 @@ pub(crate) fn spawn(
     network: &Arc<NetworkHub>,
     dial: &Arc<dyn Dial>,
     contact: &watch::Receiver<Contact>,
+    membership: &watch::Receiver<Membership>,
 ) -> (ProxyMetrics, AbortOnDropHandle<()>) {
     let paths = ProxyPaths {
         program: config.http_program.clone(),
@@ -82,7 +84,7 @@ pub(crate) fn spawn(
         reports,
         scrapes,
     );
-    let linking = link.run(network.routed_services(), contact.clone());
+    let linking = link.run(network.routed_services(), contact.clone(), membership.clone());
     let task = tokio::spawn(async move {
         tokio::join!(supervising, linking);
     });
@@ -101,9 +103,9 @@ async fn supervise(
     loop {
         let services = routed.borrow_and_update().clone();
         let role = roles.borrow_and_update().clone();
-        let (error, has_routes) = (
+        let (error, is_needed) = (
             processes.reconcile(&services, &role).await.err(),
-            !services.is_empty(),
+            role.needs_proxy(&services),
         );
         let status = processes
             .update(services, role, scrape.as_ref().is_some_and(|it| it.with_text))
@@ -117,7 +119,7 @@ async fn supervise(
         if let Some(Scrape { reply, .. }) = scrape.take() {
             drop(reply.send(status));
         }
-        let polls = has_routes || !processes.is_empty();
+        let polls = is_needed || !processes.is_empty();
         tokio::select! {
             Ok(()) = routed.changed() => {}
             Ok(()) = roles.changed() => {}

@@ -116,7 +116,7 @@ pub struct Worker {
     leaving: watch::Sender<LeaveState>,
     session: JoinHandle<()>,
     supervisor: JoinHandle<()>,
-    _background: [AbortOnDropHandle<()>; 2],
+    _background: [AbortOnDropHandle<()>; 3],
 }
 
 /// Updates the host name and address that a running worker reports.
@@ -177,7 +177,9 @@ impl Worker {
             clients: Arc::clone(&clients),
             pauses: Arc::clone(&pauses),
         });
-        let (proxy_metrics, proxying) = proxy::spawn(&config, &network, &dial, &contacted);
+        let (proxy_metrics, proxying) = proxy::spawn(&config, &network, &dial, &contacted, &member);
+        let (usage, sampling) =
+            crate::usage::spawn(&runtime, &board, &proxy_metrics, network.routed_services());
         let view = WorkerView {
             board: Arc::clone(&board),
             clients,
@@ -190,6 +192,7 @@ impl Worker {
             pauses,
             storage,
             disk: disk_problem,
+            usage,
             proxy_metrics,
         };
         let session_context = SessionContext {
@@ -212,7 +215,7 @@ impl Worker {
             leaving,
             session: session::thread::spawn(keep_open(session_context, link)),
             supervisor: tokio::spawn(supervisor.run(inbox)),
-            _background: [describing, proxying],
+            _background: [describing, proxying, sampling],
         })
     }
 

@@ -153,6 +153,7 @@ wire_struct!(ClusterVolume <=> v1::ClusterVolume {
     hooks with OrDefault,
     replicas,
     stale,
+    owner,
 });
 
 wire_struct!(VolumeReplica <=> v1::VolumeReplica {

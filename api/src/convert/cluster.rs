@@ -35,6 +35,7 @@ wire_struct!(ClusterSpec <=> v1::ClusterSpec {
     legacy_admins with Or(true),
     backup,
     routing with OmitDefault,
+    dashboard_host with OmitDefault,
 });
 
 wire_tuple!(v1::ExternalCas { list } <=> Vec<ExternalCa>);

@@ -31,6 +31,7 @@ impl From<RejectionCode> for v1::ErrorCode {
             RejectionCode::TooLarge => Self::TooLarge,
             RejectionCode::InUse => Self::InUse,
             RejectionCode::Exhausted => Self::Exhausted,
+            RejectionCode::Forbidden => Self::Forbidden,
         }
     }
 }

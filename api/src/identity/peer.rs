@@ -28,7 +28,7 @@ pub enum Principal {
         id: NodeId,
         role: Role,
     },
-    /// A client with the administrator role.
+    /// A client. The store has the user's role.
     Admin {
         name: String,
         /// The digest of the certificate's key, which must be a credential of the user `name`. Absent in legacy

@@ -1,4 +1,4 @@
-//! Join tokens: `SHOAL-1-<root digest>-<secret>`.
+//! Join tokens, `SHOAL-1-<root digest>-<secret>`, and users' tokens, which start with `SHOAL-USER-` instead.
 //!
 //! The digest pins the root CA, so that a joining node cannot be misled to another cluster. The secret
 //! determines the node's role. Secrets are compared in constant time.
@@ -11,6 +11,7 @@ use subtle::ConstantTimeEq;
 use zeroize::Zeroize;
 
 const PREFIX: &str = "SHOAL-1-";
+const USER_PREFIX: &str = "SHOAL-USER-";
 
 /// A parsed join token.
 #[derive(Clone, PartialEq, Eq)]
@@ -79,6 +80,36 @@ impl FromStr for JoinToken {
             root_digest,
             secret: secret.to_owned(),
         })
+    }
+}
+
+/// A token that authenticates a user.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UserToken(pub JoinToken);
+
+impl UserToken {
+    pub fn parse(text: &str) -> Option<Self> {
+        let rest = text.trim().strip_prefix(USER_PREFIX)?;
+        format!("{PREFIX}{rest}").parse().ok().map(Self)
+    }
+
+    /// Returns the value that the store keeps of a token's secret or of a login code.
+    pub fn digest(secret: &str) -> [u8; 32] {
+        Sha256::new_with_prefix(USER_PREFIX)
+            .chain_update(secret)
+            .finalize()
+            .into()
+    }
+}
+
+impl fmt::Display for UserToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{USER_PREFIX}{}-{}",
+            hex::encode(self.0.root_digest),
+            self.0.secret
+        )
     }
 }
 

@@ -1,10 +1,16 @@
-//! `shoal ps`: lists the containers of a node.
+//! `shoal ps`: lists the containers of a node, or the tasks of the cluster.
 //!
 //! Works without a manager for the connected node.
 
-use super::{Client, NodeArg, container::list, now};
+use super::{
+    Client, NodeArg,
+    container::list,
+    now,
+    service::{TaskListArgs, list_tasks},
+};
 use crate::{
     connect::Connection,
+    failure::hinted,
     filter::FilterArgs,
     output::{ListArgs, print},
     response::rpc_error,
@@ -18,6 +24,9 @@ pub(crate) struct PsArgs {
     /// Show all containers (default: only running ones)
     #[arg(short, long)]
     all: bool,
+    /// List the tasks of all nodes, with the columns and filters of `service ps`
+    #[arg(long, conflicts_with = "node")]
+    cluster: bool,
     /// Do not truncate output
     #[arg(long)]
     no_trunc: bool,
@@ -30,6 +39,9 @@ pub(crate) struct PsArgs {
 }
 
 pub(crate) async fn run(client: &Client, args: PsArgs) -> Result<()> {
+    if args.cluster {
+        return list_cluster(client, args).await;
+    }
     args.filter.check(&["id", "name", "service", "task"])?;
     let node = args.node.name();
     let connection = args.node.apply_to(client).connect().await?;
@@ -56,6 +68,25 @@ pub(crate) async fn run(client: &Client, args: PsArgs) -> Result<()> {
         })
     });
     print(&container::listing(&containers, args.no_trunc, now()).render(&args.list)?)
+}
+
+async fn list_cluster(client: &Client, args: PsArgs) -> Result<()> {
+    let options = TaskListArgs::new(args.no_trunc, args.filter, args.list);
+    options.check()?;
+    let connection = client.connect().await?;
+    if !connection.is_remote() && connection.is_worker().await {
+        return Err(hinted(
+            "this node is a worker and cannot list the cluster's tasks",
+            "Run the command on a manager.",
+        ));
+    }
+    let request = v1::ListTasksRequest {
+        current_only: !args.all,
+        ..v1::ListTasksRequest::default()
+    };
+    options
+        .show(&connection, list_tasks(&connection, request).await?)
+        .await
 }
 
 /// Replaces the rows of standalone containers with the managers' records, which include containers that never

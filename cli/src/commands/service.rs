@@ -23,6 +23,7 @@ pub(crate) use ls::{FILTERS, list_services, matches};
 pub(crate) use pause::pause_or_resume;
 pub(crate) use ps::{TaskListArgs, list_tasks};
 pub(crate) use update::get_service;
+pub(crate) use why::explain;
 
 use super::Client;
 use crate::args::examples;

@@ -2,6 +2,8 @@
 //!
 //! Rates are the difference between two readings, so the first table appears after one second.
 
+mod cluster;
+
 use super::{Client, NodeArg, resolve::ContainerResolver};
 use crate::{
     complete::{Names, names},
@@ -27,6 +29,9 @@ pub(crate) struct StatsArgs {
     /// Show all containers (default: only running ones)
     #[arg(short, long)]
     all: bool,
+    /// Show the CPU and memory of the tasks on all nodes, every 5 seconds
+    #[arg(long, conflicts_with_all = ["all", "node", "containers"])]
+    cluster: bool,
     /// Print the first result and exit
     #[arg(long)]
     no_stream: bool,
@@ -45,6 +50,9 @@ pub(crate) struct StatsArgs {
 }
 
 pub(crate) async fn run(client: &Client, args: StatsArgs) -> Result<()> {
+    if args.cluster {
+        return cluster::run(client, args).await;
+    }
     let resolver = ContainerResolver::new(client, args.node.clone()).await?;
     let mut streams = open_streams(&resolver, &args).await?;
     let is_drawn = stdout_is_terminal() && !args.no_stream;

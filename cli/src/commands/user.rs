@@ -1,9 +1,9 @@
-//! `shoal user …`: lists users and their client certificates, and revokes them.
-//!
-//! `shoal cluster client-cert` creates both.
+//! `shoal user …`: manages users, and lists and revokes their client certificates.
+
+mod rights;
 
 use super::{
-    Client,
+    Client, invite,
     multi::{InspectFormat, Lookup, for_each_name},
     now, request_id,
 };
@@ -13,25 +13,33 @@ use crate::{
     failure::hinted,
     output::{ListArgs, note, print},
     response::rpc_error,
-    view::user::{ROLE, certificate_listing, json, listing},
+    view::user::{credential_listing, json, listing},
 };
 use anyhow::Result;
 use shoal_api::v1;
-use shoal_core::model::User;
+use shoal_core::model::{CredentialKind, User};
 
 #[derive(Clone, Debug, clap::Subcommand)]
 #[command(defer = true)]
 pub(crate) enum UserCommand {
+    /// Create a user with a role
+    Create(rights::CreateArgs),
+    /// Change a user's rights and close the user's connections
+    Update(rights::UpdateArgs),
+    /// Show your own name and rights
+    Whoami,
+    /// Print a link that logs a user in to the dashboard
+    Invite(invite::InviteArgs),
     /// List users
     #[command(visible_alias = "list")]
     Ls(ListArgs),
     /// Display detailed information on one or more users
     Inspect(InspectArgs),
     /// List client certificates
-    Certs(CertsArgs),
+    Certs(CredentialListArgs),
     /// Revoke client certificates and close their connections
     Revoke(RevokeArgs),
-    /// Remove users and revoke all their certificates
+    /// Remove users and revoke all their certificates and tokens
     #[command(visible_alias = "remove")]
     Rm(RmArgs),
 }
@@ -53,8 +61,8 @@ pub(crate) struct InspectArgs {
 }
 
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct CertsArgs {
-    /// Only list the certificates of this user
+pub(crate) struct CredentialListArgs {
+    /// Only list those of this user
     #[arg(add = names(Names::Users))]
     user: Option<String>,
     /// Do not truncate IDs
@@ -80,25 +88,31 @@ pub(crate) struct RmArgs {
 
 pub(crate) async fn run(client: &Client, command: UserCommand) -> Result<()> {
     let connection = client.connect().await?;
-    let (users, legacy_admins) = list_users(&connection).await?;
-    if legacy_admins && !matches!(command, UserCommand::Inspect(_)) {
+    if matches!(
+        command,
+        UserCommand::Ls(_) | UserCommand::Certs(_) | UserCommand::Revoke(_) | UserCommand::Rm(_)
+    ) && list_users(&connection)
+        .await
+        .is_ok_and(|(_, legacy_admins)| legacy_admins)
+    {
         note(
             "Certificates of older releases belong to no user and are still accepted. \
              `shoal cluster update --legacy-admins=false` revokes them.",
         );
     }
     match command {
-        UserCommand::Ls(list) => print(&listing(&users, now()).render(&list)?),
+        UserCommand::Create(args) => rights::create(&connection, args).await,
+        UserCommand::Update(args) => rights::update(&connection, args).await,
+        UserCommand::Whoami => rights::show_own(&connection).await,
+        UserCommand::Invite(args) => invite::run(client, args).await,
+        UserCommand::Ls(list) => print(&listing(&list_users(&connection).await?.0, now()).render(&list)?),
         UserCommand::Inspect(args) => {
+            let (users, _) = list_users(&connection).await?;
             let lookup = Lookup::resolve(args.users, async |name| find(&users, &name).cloned()).await;
             lookup.print(&args.format, json)
         }
         UserCommand::Certs(args) => {
-            let shown = match &args.user {
-                Some(name) => std::slice::from_ref(find(&users, name)?),
-                None => users.as_slice(),
-            };
-            print(&certificate_listing(shown, now(), args.no_trunc).render(&args.list)?)
+            list_credentials(&connection, &args, &[CredentialKind::Certificate]).await
         }
         UserCommand::Revoke(args) => {
             for_each_name(&args.certificates, async |id| revoke(&connection, id).await).await
@@ -109,12 +123,25 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Result<()> {
     }
 }
 
+pub(super) async fn list_credentials(
+    connection: &Connection,
+    args: &CredentialListArgs,
+    kinds: &[CredentialKind],
+) -> Result<()> {
+    let (users, _) = list_users(connection).await?;
+    let shown = match &args.user {
+        Some(name) => std::slice::from_ref(find(&users, name)?),
+        None => users.as_slice(),
+    };
+    print(&credential_listing(shown, kinds, now(), args.no_trunc).render(&args.list)?)
+}
+
 /// Returns the candidates for shell completion.
 pub(crate) async fn names_and_roles(connection: &Connection) -> Result<Vec<(String, String)>> {
     let (users, _) = list_users(connection).await?;
     Ok(users
         .into_iter()
-        .map(|user| (user.name, ROLE.to_owned()))
+        .map(|user| (user.name, user.rights.role.name().to_owned()))
         .collect())
 }
 
@@ -136,7 +163,7 @@ fn find<'a>(users: &'a [User], name: &str) -> Result<&'a User> {
     })
 }
 
-async fn revoke(connection: &Connection, reference: &str) -> Result<()> {
+pub(super) async fn revoke(connection: &Connection, reference: &str) -> Result<()> {
     let request = v1::RevokeCertificateRequest {
         reference: reference.to_owned(),
         request_id: request_id(),

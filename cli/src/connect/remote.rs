@@ -22,7 +22,7 @@ use std::{
 use tonic::{
     Code, Status,
     body::Body,
-    codegen::http::{HeaderMap, Request, Response},
+    codegen::http::{HeaderMap, HeaderValue, Request, Response, header::AUTHORIZATION},
 };
 use tower::{BoxError, Service, ServiceExt};
 
@@ -36,7 +36,8 @@ const PROBE_PERIOD: Duration = Duration::from_millis(300);
 /// Size of the gRPC message prefix: the compression flag and the length.
 const FRAME_BYTES: usize = 5;
 /// RPCs with streaming requests, which cannot be replayed.
-const STREAMING_RPCS: [&str; 7] = [
+const STREAMING_RPCS: [&str; 8] = [
+    "/shoal.v1.Dashboard/Tunnel",
     "/shoal.v1.Exec/Attach",
     "/shoal.v1.Exec/Run",
     "/shoal.v1.Local/ContainerPathWrite",
@@ -58,14 +59,21 @@ struct Inner {
     connection: Mutex<Option<Connection>>,
     /// The context in which to save the managers' addresses.
     context: Option<String>,
+    authorization: Option<HeaderValue>,
 }
 
 impl Remote {
-    pub(super) fn new(managers: Managers, connection: Connection, context: Option<String>) -> Self {
+    pub(super) fn new(
+        managers: Managers,
+        connection: Connection,
+        context: Option<String>,
+        authorization: Option<HeaderValue>,
+    ) -> Self {
         Self(Arc::new(Inner {
             managers,
             connection: Mutex::new(Some(connection)),
             context,
+            authorization,
         }))
     }
 
@@ -179,7 +187,10 @@ impl Service<Request<Body>> for Remote {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        request
+            .headers_mut()
+            .extend(self.0.authorization.clone().map(|value| (AUTHORIZATION, value)));
         Box::pin(self.clone().send_with_retry(request))
     }
 }

@@ -28,22 +28,28 @@ pub(crate) fn listing(mut response: v1::ListRoutesResponse, now: WallTime) -> Re
             .map(|route| (route.host.clone(), route.path.clone()))
     });
     let mut listing = Listing::new(COLUMNS);
-    for summary in response.routes {
+    for summary in response.routes.into_iter().chain(response.dashboard) {
         let route = HttpRoute::try_from(summary.route.unwrap_or_default())?;
         let certificate = HostCertificate::try_from(summary.certificate.unwrap_or_default())?;
         let auth = [
             route.has_basic_auth().then_some("basic"),
             route.forward_auth.as_ref().map(|_| "forward"),
         ];
+        let (target, tasks) = match summary.service.is_empty() {
+            true => ("dashboard".to_owned(), String::new()),
+            false => (
+                route
+                    .redirect
+                    .clone()
+                    .unwrap_or_else(|| format!(":{}", route.port)),
+                format!("{}/{}", summary.running_tasks, summary.desired_tasks),
+            ),
+        };
         listing.push(vec![
             route.to_string().into(),
             summary.service.into(),
-            route
-                .redirect
-                .clone()
-                .unwrap_or_else(|| format!(":{}", route.port))
-                .into(),
-            format!("{}/{}", summary.running_tasks, summary.desired_tasks).into(),
+            target.into(),
+            tasks.into(),
             Vec::from_iter(auth.into_iter().flatten()).join(", ").into(),
             describe(&route, &certificate, has_acme, now).into(),
             certificate

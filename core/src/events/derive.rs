@@ -396,7 +396,7 @@ pub(super) fn update_attributes(old: &Object, new: &Object) -> Option<Attributes
             Changes::default().finish(old.location != new.location)
         }
         (Object::User(old), Object::User(new)) => {
-            Changes::default().finish(old.credentials != new.credentials)
+            Changes::default().finish(old.credentials != new.credentials || old.rights != new.rights)
         }
         _ => None,
     }

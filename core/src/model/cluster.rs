@@ -56,6 +56,9 @@ pub struct ClusterSpec {
     pub backup: Option<BackupPolicy>,
     #[serde(default)]
     pub routing: RoutingSettings,
+    /// The host at which managers serve the dashboard over HTTPS, or empty.
+    #[serde(default)]
+    pub dashboard_host: String,
 }
 
 impl ClusterSpec {
@@ -99,6 +102,7 @@ impl Default for ClusterSpec {
             legacy_admins: true,
             backup: None,
             routing: RoutingSettings::default(),
+            dashboard_host: String::new(),
         }
     }
 }

@@ -29,3 +29,11 @@ pub fn project_digest(reference: &str) -> Option<&str> {
     let (_, digest) = reference.split_once('@')?;
     is_project_image(reference).then_some(digest)
 }
+
+/// Returns the stack in the tag of an operator's project files, `<hash>-<stack>`. The suffix keeps an operator from
+/// replacing the files of another stack.
+pub fn project_stack(reference: &str) -> Option<&str> {
+    let tag = reference.strip_prefix(PROJECT_REPOSITORY)?.strip_prefix(':')?;
+    let (_, stack) = tag.split_once('-')?;
+    (!tag.contains(['@', '/', ':'])).then_some(stack)
+}

@@ -1,9 +1,8 @@
-//! A user: a name and the client certificates that authenticate it.
+//! A user: a name, its rights, and the certificates and tokens that authenticate it.
 //!
-//! Managers look up a certificate's key on every call, so removing a credential revokes the certificate. Every user is an
-//! administrator.
+//! Managers look up the credential on every call, so removing it from the user revokes it.
 
-use super::{Meta, WallTime};
+use super::{Meta, UserRights, WallTime};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,23 +12,52 @@ pub struct User {
     pub meta: Meta,
     /// Oldest first.
     pub credentials: Vec<Credential>,
+    #[serde(default)]
+    pub rights: UserRights,
 }
 
-/// A client certificate that the cluster accepts.
+/// A client certificate or token that the cluster accepts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credential {
-    /// SHA-256 of the certificate's public key.
+    /// SHA-256 of the certificate's public key, or of the token's secret.
     pub key_digest: [u8; 32],
     pub issued_at: WallTime,
     pub expires_at: WallTime,
-    /// The user who requested the certificate; empty for the local socket.
+    /// The user who requested the credential; empty for the local socket.
     pub issued_by: String,
+    #[serde(default)]
+    pub kind: CredentialKind,
+    /// The credential with which the user requested this one. Revoking it revokes both.
+    #[serde(default)]
+    pub parent: Option<[u8; 32]>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CredentialKind {
+    #[default]
+    Certificate,
+    Token,
+    /// Grants nothing, but can be exchanged for a session once.
+    LoginCode,
+    /// The token of a browser.
+    Session,
+}
+
+impl CredentialKind {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Certificate => "certificate",
+            Self::Token => "token",
+            Self::LoginCode => "login code",
+            Self::Session => "session",
+        }
+    }
 }
 
 impl User {
-    pub fn has_key(&self, digest: &[u8; 32]) -> bool {
+    pub fn credential(&self, digest: &[u8; 32]) -> Option<&Credential> {
         let mut credentials = self.credentials.iter();
-        credentials.any(|credential| credential.key_digest == *digest)
+        credentials.find(|credential| credential.key_digest == *digest)
     }
 }
 

@@ -20,6 +20,9 @@ pub struct ClusterVolume {
     pub replicas: BTreeMap<u32, VolumeReplica>,
     /// Copies that must be set aside before a task may use this name on their node.
     pub stale: Vec<StaleCopy>,
+    /// The name of the stack that owns the volume; empty if only administrators may use it. See `volumes::owners`.
+    #[serde(default)]
+    pub owner: Option<String>,
 }
 
 /// The volume on one node. It keeps its number and its repository when it moves.

@@ -12,6 +12,8 @@ use crate::{
         service_of_container, task_of_container,
     },
     store::StoreView,
+    user_scope::stack_name,
+    volumes::owners::has_prefix,
     waiting,
 };
 use std::{cmp::Reverse, sync::Arc};
@@ -61,7 +63,14 @@ fn candidates<'a>(
     let standalone = view
         .service(&sharer.service)
         .and_then(|sharer| sharer.spec.own.as_ref());
-    let (service, only) = target(view, standalone, service).unzip();
+    // Once service `b_c` of stack `a` is removed, service `c` of stack `a_b` can take its name.
+    let stack = view
+        .service(&sharer.service)
+        .and_then(|sharer| sharer.stack.as_ref());
+    let is_in_stack = has_prefix(service, stack_name(view, stack));
+    let found =
+        target(view, standalone, service).filter(|(other, _)| !is_in_stack || other.stack.as_ref() == stack);
+    let (service, only) = found.unzip();
     let only = only.flatten();
     let is_standalone = service.is_some_and(|service| service.spec.own.is_some());
     let tasks = service

@@ -118,6 +118,9 @@ pub(super) fn update(tx: &mut Transaction<'_>, version: Version, spec: &ClusterS
         // The change may have removed the cause of failed orders.
         routing::retry(tx, None)?;
     }
+    if spec.dashboard_host != cluster.spec.dashboard_host {
+        routing::discard_certificate(tx, &spec.dashboard_host);
+    }
     if *spec != cluster.spec {
         let mut updated = Cluster {
             spec: spec.clone(),

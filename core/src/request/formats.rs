@@ -9,8 +9,9 @@ use crate::{
     constraint, container_fields,
     model::{
         Addresses, AutomationSpec, AutomationStatus, BackupPolicy, ClusterSpec, ContainerIdFormat,
-        Dependency, NetworkSpec, NetworkUse, NodeId, Protocol, PublishedPort, RoutingSpec, Service,
-        ServiceSpec, StackBackups, StackNetwork, StackSpec, StopOptions, TaskSpec, UpdateConfig, UpdateState,
+        CredentialKind, Dependency, NetworkSpec, NetworkUse, NodeId, Protocol, PublishedPort, RoutingSpec,
+        Service, ServiceSpec, StackBackups, StackNetwork, StackSpec, StopOptions, TaskSpec, UpdateConfig,
+        UpdateState, UserRole,
     },
     rejection::{Rejection, RejectionCode},
     store::{Change, ENTRY_VERSION, OLDEST_VERSION, Object, StoreView},
@@ -81,7 +82,14 @@ fn required_format(object: &Object) -> u32 {
         Object::Stack(stack) => stack_format(&stack.spec),
         Object::Network(network) => network_format(&network.spec),
         Object::Payload(_) | Object::PayloadVersion(_) => 4,
-        Object::User(_) => 12,
+        Object::User(user) => {
+            let has_token = user
+                .credentials
+                .iter()
+                .any(|it| it.kind != CredentialKind::Certificate);
+            since(17, has_token || user.rights.role != UserRole::Admin).max(12)
+        }
+        Object::ClusterVolume(volume) if volume.owner.is_some() => 17,
         Object::ClusterVolume(volume) => volume.policy.as_ref().map_or(14, policy_format),
         Object::BackupStore(_) | Object::VolumeOperation(_) => 14,
         Object::HostCertificate(_) => 15,
@@ -114,6 +122,7 @@ fn cluster_format(spec: &ClusterSpec) -> u32 {
         legacy_admins,
         backup,
         routing,
+        dashboard_host,
     } = spec;
     let default = ClusterSpec::default();
     newest([
@@ -127,6 +136,7 @@ fn cluster_format(spec: &ClusterSpec) -> u32 {
         newest(backup.iter().map(policy_format)),
         constraints_format(&routing.nodes),
         since(15, *routing != default.routing),
+        since(17, !dashboard_host.is_empty()),
     ])
 }
 

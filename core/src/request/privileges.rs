@@ -58,7 +58,7 @@ fn adds_nothing(old: &Service, new: &Service) -> bool {
 }
 
 /// Returns the field and description of the first host privilege that a container requests.
-fn first_privilege(spec: &ContainerSpec) -> Option<(&'static str, String)> {
+pub(crate) fn first_privilege(spec: &ContainerSpec) -> Option<(&'static str, String)> {
     let is_default = |name: &&String| {
         let name = name.to_ascii_uppercase();
         DEFAULT_CAPABILITIES.contains(&name.strip_prefix("CAP_").unwrap_or(&name))

@@ -16,7 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const MAX_SECRET_BYTES: usize = 64 << 10;
 
 pub(super) fn check(before: &StoreView, after: &StoreView, changes: &[Change]) -> PlanResult<()> {
-    if routes::all(after).next().is_none() {
+    let dashboard = routes::dashboard_host(after);
+    if dashboard.is_none() && routes::all(after).next().is_none() {
         return Ok(());
     }
     let (mut changed, mut secrets, mut affects_ports) = (Vec::new(), BTreeSet::new(), false);
@@ -42,10 +43,11 @@ pub(super) fn check(before: &StoreView, after: &StoreView, changes: &[Change]) -
             Change::Put(_) | Change::Delete(_) => {}
         }
     }
-    if affects_ports || !changed.is_empty() {
+    let affects_hosts = !changed.is_empty() || dashboard != routes::dashboard_host(before);
+    if affects_ports || affects_hosts {
         check_ports(after)?;
     }
-    if !changed.is_empty() {
+    if affects_hosts {
         check_hosts(after)?;
     }
     for service in changed {
@@ -68,8 +70,11 @@ fn check_ports(view: &StoreView) -> PlanResult<()> {
             .services_on_port(Protocol::Tcp, port)
             .find(|it| it.removal.is_none())
         {
+            let user = routes::all(view)
+                .next()
+                .map_or("the dashboard needs", |_| "routes need");
             let message = format!(
-                "routes need port {port}, so {:?} cannot publish it too",
+                "{user} port {port}, so {:?} cannot publish it too",
                 service.spec.name
             );
             return Err(Rejection::new(RejectionCode::Conflict, message).with_hint(
@@ -90,7 +95,9 @@ fn check_hosts(view: &StoreView) -> PlanResult<()> {
     for (service, route) in routes::all(view) {
         let (host, name) = (&route.host, &service.spec.name);
         let (owner, first) = *hosts.entry(host).or_insert((service, route));
-        let message = if owner.stack != service.stack {
+        let message = if routes::dashboard_host(view) == Some(host) {
+            format!("the dashboard and {name:?} would share {host}")
+        } else if owner.stack != service.stack {
             format!(
                 "a host belongs to one stack, but {:?} and {name:?} would share {host}",
                 owner.spec.name

@@ -135,6 +135,13 @@ pub(super) fn retry(tx: &mut Transaction<'_>, host: Option<&str>) -> PlanResult<
     }
 }
 
+/// Removes the certificate of the dashboard's new host. If the host had a route, workers have seen its key.
+pub(super) fn discard_certificate(tx: &mut Transaction<'_>, host: &str) {
+    if tx.base().certificate(host).is_some() {
+        tx.delete(ObjectKey::HostCertificate(host.to_owned()));
+    }
+}
+
 fn promote(tx: &mut Transaction<'_>, reference: &str) -> PlanResult<()> {
     let service = resolve::service(tx.base(), reference)?;
     let is_paused = service

@@ -154,8 +154,15 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> PlanResult<Re
     }
     let in_use = payload::in_use(&tx.view);
     for payload in own_payloads(tx.base(), &stack.id) {
-        // A secret or config that services outside the stack use is kept, but no longer belongs to a stack.
-        if !in_use.contains(&payload.id) {
+        // A secret or config is kept if other services use it, or if the file declares it as external.
+        let external = StackPayload::External(payload.spec.name.clone());
+        if !in_use.contains(&payload.id)
+            && !stack
+                .spec
+                .payloads(payload.spec.kind)
+                .values()
+                .any(|it| *it == external)
+        {
             payload::delete(tx, &payload);
         } else {
             let mut next = Payload::clone(&payload);
@@ -371,13 +378,18 @@ impl Deploy<'_> {
         if !prune {
             return;
         }
-        let declared = self.spec.secrets.values().chain(self.spec.configs.values());
-        let named: BTreeSet<_> = declared
-            .filter_map(|declared| match declared {
-                StackPayload::Own { spec, .. } => Some((spec.kind, &spec.name)),
-                StackPayload::External(_) => None,
-            })
-            .collect();
+        let declared = [PayloadKind::Secret, PayloadKind::Config]
+            .into_iter()
+            .flat_map(|kind| {
+                self.spec
+                    .payloads(kind)
+                    .values()
+                    .map(move |declared| match declared {
+                        StackPayload::Own { spec, .. } => (kind, &spec.name),
+                        StackPayload::External(name) => (kind, name),
+                    })
+            });
+        let named: BTreeSet<_> = declared.collect();
         let in_use = payload::in_use(&tx.view);
         for payload in own_payloads(tx.base(), self.id) {
             if !named.contains(&(payload.spec.kind, &payload.spec.name)) && !in_use.contains(&payload.id) {
@@ -445,15 +457,16 @@ impl Deploy<'_> {
         let update = service::ServiceUpdate { spec, force: false };
         let action = if service::apply_update(tx, current, &update, Some(self.spec)).map_err(at)? {
             let found = differences::between_specs(&current.spec, spec);
-            if found.is_empty() {
-                let now = tx.view.service(&current.id);
-                let content = now.is_some_and(|now| now.payloads != current.payloads);
-                let detail = if content {
-                    differences::CONTENT
-                } else {
-                    differences::OTHER
-                };
-                details.push(detail.to_owned());
+            let same_uses = current.spec.task.container.payloads == spec.task.container.payloads;
+            if same_uses
+                && tx
+                    .view
+                    .service(&current.id)
+                    .is_some_and(|now| now.payloads != current.payloads)
+            {
+                details.push(differences::CONTENT.to_owned());
+            } else if found.is_empty() {
+                details.push(differences::OTHER.to_owned());
             }
             details.extend(found);
             StackAction::Update

@@ -87,6 +87,10 @@ impl<'a> Transaction<'a> {
         self.used_subnets = Some(UsedSubnets::from_view(&self.view, Some(node)));
     }
 
+    pub(super) fn changes(&self) -> impl Iterator<Item = &Change> {
+        self.changes.iter().flatten()
+    }
+
     /// Returns whether the transaction has no changes yet.
     pub(super) fn is_empty(&self) -> bool {
         self.changes.iter().all(Option::is_none)

@@ -1,59 +1,150 @@
-//! Records and revokes client certificates, and removes users.
+//! Creates, updates and removes users, and records and revokes their credentials.
 //!
-//! The first certificate for a name creates the user. The manager's I/O layer signs certificates; only their
-//! key digests are stored.
+//! The first certificate for a name creates an administrator. The manager's I/O layer signs certificates and generates
+//! tokens; only their digests are stored.
 
 use super::{
-    Response,
+    Response, check_version,
     transaction::{PlanResult, Transaction},
 };
 use crate::{
     limits::{MAX_CERTIFICATES, MAX_USERS},
-    model::{Credential, Meta, User},
+    model::{Credential, CredentialKind, Meta, User, UserRights, Version, WallTime},
     rejection::{Rejection, RejectionCode},
     store::ObjectKey,
+    validate,
 };
+
+/// The lifetime of a browser's session: 12 hours.
+const SESSION_NANOS: i64 = 12 * 3600 * 1_000_000_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UserChange {
-    /// Records a certificate. It replaces the user's earlier one for the same key, so a retry is safe.
+    /// Replaces the rights of a user with this version. Without a version, creates the user.
+    Set {
+        name: String,
+        rights: UserRights,
+        version: Option<Version>,
+    },
+    /// Records a credential. It replaces the user's earlier one for the same key, so a retry is safe.
     AddCredential { name: String, credential: Credential },
-    /// Revokes one certificate, named by its id or a unique prefix of it.
+    /// Replaces a login code by a session. Both are given as digests.
+    Login { code: [u8; 32], session: [u8; 32] },
+    /// Revokes one credential, named by its id or a unique prefix of it.
     RevokeCertificate { reference: String },
-    /// Removes a user, which revokes all of the user's certificates.
+    /// Removes a user, which revokes all of the user's credentials.
     Remove { name: String },
 }
 
 pub(super) fn change(tx: &mut Transaction<'_>, change: &UserChange) -> PlanResult<Response> {
     match change {
+        UserChange::Set {
+            name,
+            rights,
+            version,
+        } => set(tx, name, rights, *version)?,
         UserChange::AddCredential { name, credential } => add_credential(tx, name, credential)?,
+        UserChange::Login { code, session } => log_in(tx, code, *session)?,
         UserChange::RevokeCertificate { reference } => revoke(tx, reference)?,
         UserChange::Remove { name } => remove(tx, name)?,
     }
     Ok(Response::Done)
 }
 
-fn add_credential(tx: &mut Transaction<'_>, name: &str, credential: &Credential) -> PlanResult<()> {
-    let existing = tx.base().user(name);
-    if existing.is_none() && tx.base().users().count() >= MAX_USERS {
+fn set(
+    tx: &mut Transaction<'_>,
+    name: &str,
+    rights: &UserRights,
+    version: Option<Version>,
+) -> PlanResult<()> {
+    validate::user::check(name, rights)?;
+    let user = match (tx.base().user(name), version) {
+        (None, None) => new_user(tx, name)?,
+        (None, Some(_)) => return Err(unknown_user(name)),
+        (Some(_), None) => {
+            let message = format!("there is already a user {name:?}");
+            return Err(Rejection::new(RejectionCode::Conflict, message)
+                .with_hint("change it with `shoal user update`"));
+        }
+        (Some(user), Some(version)) => {
+            check_version("user", name, version, user.meta.version)?;
+            User::clone(user)
+        }
+    };
+    tx.put(User {
+        rights: rights.clone(),
+        ..user
+    });
+    Ok(())
+}
+
+fn new_user(tx: &Transaction<'_>, name: &str) -> PlanResult<User> {
+    if tx.base().users().count() >= MAX_USERS {
         let message = format!("a cluster has at most {MAX_USERS} users");
         return Err(
             Rejection::new(RejectionCode::TooLarge, message).with_hint("remove one with `shoal user rm`")
         );
     }
-    let mut credentials = existing.map(|user| user.credentials.clone()).unwrap_or_default();
-    credentials.retain(|old| old.expires_at > tx.wall && old.key_digest != credential.key_digest);
-    if credentials.len() >= MAX_CERTIFICATES {
-        let message = format!("user {name:?} can have at most {MAX_CERTIFICATES} valid certificates");
-        return Err(Rejection::new(RejectionCode::TooLarge, message)
-            .with_hint("revoke one with `shoal user revoke`, or choose another --name"));
-    }
-    credentials.push(credential.clone());
-    tx.put(User {
+    Ok(User {
         name: name.to_owned(),
         meta: Meta::default(),
-        credentials,
-    });
+        credentials: Vec::new(),
+        rights: UserRights::default(),
+    })
+}
+
+fn unknown_user(name: &str) -> Rejection {
+    Rejection::new(RejectionCode::NotFound, format!("there is no user {name:.80?}"))
+        .with_hint("create it with `shoal user create`")
+}
+
+fn add_credential(tx: &mut Transaction<'_>, name: &str, credential: &Credential) -> PlanResult<()> {
+    let mut user = match tx.base().user(name) {
+        Some(user) => User::clone(user),
+        None if credential.kind == CredentialKind::Certificate => new_user(tx, name)?,
+        None => return Err(unknown_user(name)),
+    };
+    user.credentials
+        .retain(|old| old.expires_at > tx.wall && old.key_digest != credential.key_digest);
+    if user.credentials.len() >= MAX_CERTIFICATES {
+        let message =
+            format!("user {name:?} can have at most {MAX_CERTIFICATES} valid certificates and tokens");
+        return Err(Rejection::new(RejectionCode::TooLarge, message)
+            .with_hint("revoke one with `shoal user revoke`, or choose another user"));
+    }
+    user.credentials.push(credential.clone());
+    tx.put(user);
+    Ok(())
+}
+
+fn log_in(tx: &mut Transaction<'_>, digest: &[u8; 32], session: [u8; 32]) -> PlanResult<()> {
+    let exchange = |user: &User| {
+        let code = user
+            .credential(digest)
+            .filter(|code| code.kind == CredentialKind::LoginCode)?;
+        let mut expires_at = WallTime(tx.wall.0.saturating_add(SESSION_NANOS));
+        if let Some(parent) = &code.parent {
+            expires_at = expires_at.min(user.credential(parent)?.expires_at);
+        }
+        let mut next = user.clone();
+        next.credentials.retain(|other| other != code);
+        next.credentials.push(Credential {
+            key_digest: session,
+            kind: CredentialKind::Session,
+            issued_at: tx.wall,
+            expires_at,
+            ..code.clone()
+        });
+        (expires_at.min(code.expires_at) > tx.wall).then_some(next)
+    };
+    let Some(user) = tx.base().users().find_map(|user| exchange(user)) else {
+        return Err(Rejection::new(
+            RejectionCode::NotFound,
+            "this login link has expired or was already used",
+        )
+        .with_hint("run `shoal dashboard` again, or ask an administrator for a new link"));
+    };
+    tx.put(user);
     Ok(())
 }
 
@@ -64,9 +155,9 @@ fn revoke(tx: &mut Transaction<'_>, reference: &str) -> PlanResult<()> {
     });
     let is_named = |credential: &Credential| !reference.is_empty() && credential.id().starts_with(reference);
     let found: Vec<_> = all.filter(|(_, credential)| is_named(credential)).collect();
-    let hint = "`shoal user certs` lists the ids of certificates";
+    let hint = "`shoal user certs` and `shoal token ls` list the IDs";
     let Some((_, revoked)) = found.first() else {
-        let message = format!("there is no certificate {reference:.80?}");
+        let message = format!("there is no certificate or token {reference:.80?}");
         return Err(Rejection::new(RejectionCode::NotFound, message).with_hint(hint));
     };
     if found
@@ -79,8 +170,14 @@ fn revoke(tx: &mut Transaction<'_>, reference: &str) -> PlanResult<()> {
     // One key can be certified for several users.
     for (user, _) in &found {
         let mut next = User::clone(user);
-        next.credentials
-            .retain(|other| other.key_digest != revoked.key_digest);
+        // A credential is listed after its parent.
+        let mut gone = std::collections::BTreeSet::from([revoked.key_digest]);
+        for other in &next.credentials {
+            if other.parent.is_some_and(|parent| gone.contains(&parent)) {
+                gone.insert(other.key_digest);
+            }
+        }
+        next.credentials.retain(|other| !gone.contains(&other.key_digest));
         tx.put(next);
     }
     Ok(())
@@ -103,7 +200,7 @@ mod tests {
     use super::*;
     use crate::{
         allocator::TableProgress,
-        model::{IdGen, Timestamp, WallTime},
+        model::{IdGen, Timestamp},
         request::{Request, RequestContext, plan},
         store::{Change, ENTRY_VERSION, StoreView},
     };
@@ -135,6 +232,8 @@ mod tests {
             issued_at: WallTime(0),
             expires_at: WallTime(expires_at),
             issued_by: String::new(),
+            kind: CredentialKind::Certificate,
+            parent: None,
         };
         let name = name.to_owned();
         UserChange::AddCredential { name, credential }
@@ -180,6 +279,47 @@ mod tests {
             assert_eq!(write(&mut view, ENTRY_VERSION, change), expected);
         }
         assert_eq!((keys(&view, "ann"), keys(&view, "bob")), (vec![0xa1], vec![]));
+    }
+
+    #[test]
+    fn a_login_code_works_once_and_its_session_ends_with_its_parent() {
+        let mut view = StoreView::default();
+        write(&mut view, ENTRY_VERSION, add("ann", 1, 500)).unwrap();
+        for (key, expires_at) in [(2, 200), (3, 100)] {
+            let mut change = add("ann", key, expires_at);
+            if let UserChange::AddCredential { credential, .. } = &mut change {
+                (credential.kind, credential.parent) = (CredentialKind::LoginCode, Some([1; 32]));
+            }
+            assert_eq!(
+                write(&mut view, 16, change.clone()),
+                Err(RejectionCode::Unsupported)
+            );
+            write(&mut view, ENTRY_VERSION, change).unwrap();
+        }
+        for (code, is_valid) in [(1, false), (3, false), (2, true), (2, false), (9, false)] {
+            let login = UserChange::Login {
+                code: [code; 32],
+                session: [9; 32],
+            };
+            assert_eq!(
+                write(&mut view, ENTRY_VERSION, login).is_ok(),
+                is_valid,
+                "code {code}"
+            );
+        }
+        assert_eq!(
+            view.user("ann").unwrap().credential(&[9; 32]).unwrap().expires_at,
+            WallTime(500)
+        );
+        write(
+            &mut view,
+            ENTRY_VERSION,
+            UserChange::RevokeCertificate {
+                reference: "01".to_owned(),
+            },
+        )
+        .unwrap();
+        assert!(keys(&view, "ann").is_empty());
     }
 
     #[test]

@@ -213,6 +213,10 @@ pub(super) fn check_capacity(view: &StoreView, name: &str) -> PlanResult<()> {
     if let Some(rejection) = Rejection::from_field_errors(check_volume_name(name)) {
         return Err(rejection);
     }
+    check_room(view, name)
+}
+
+pub(super) fn check_room(view: &StoreView, name: &str) -> PlanResult<()> {
     if view.cluster_volume(name).is_none() && view.cluster_volumes().count() >= MAX_VOLUME_RECORDS {
         let message = format!("a cluster keeps records of at most {MAX_VOLUME_RECORDS} volume names");
         return Err(Rejection::new(RejectionCode::TooLarge, message)
@@ -285,7 +289,7 @@ fn forget(tx: &mut Transaction<'_>, name: &str) -> PlanResult<()> {
     edit(tx, name, |volume| {
         volume.replicas.retain(|_, replica| exists(replica));
         if volume.replicas.is_empty() {
-            (volume.policy, volume.hooks) = Default::default();
+            (volume.policy, volume.hooks, volume.owner) = Default::default();
         }
     });
     Ok(())

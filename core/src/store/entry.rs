@@ -33,7 +33,8 @@ use serde::{Deserialize, Serialize};
 /// - 14: backup stores and policies, volume records and operations, a node's volume drivers
 /// - 15: routes, certificates, canaries, HTTP and TCP health checks
 /// - 16: cron schedules, autoscaling, rebalancing, affinity, constraints with `in` and `exists`
-pub const ENTRY_VERSION: u32 = 16;
+/// - 17: roles, tokens, the stacks that volumes belong to, the dashboard's host
+pub const ENTRY_VERSION: u32 = 17;
 
 /// The format assumed for members that report none, as those of version 2 did.
 pub const OLDEST_VERSION: u32 = 2;

@@ -181,7 +181,7 @@ impl StoreView {
         }
     }
 
-    pub(crate) fn put(&mut self, object: Object) {
+    pub fn put(&mut self, object: Object) {
         match object {
             Object::Cluster(cluster) => self.cluster = Some(cluster),
             Object::Node(node) => {
@@ -305,7 +305,7 @@ impl StoreView {
         }
     }
 
-    pub(crate) fn delete(&mut self, key: &ObjectKey) -> Option<Object> {
+    pub fn delete(&mut self, key: &ObjectKey) -> Option<Object> {
         match key {
             ObjectKey::Cluster => self.cluster.take().map(Object::Cluster),
             ObjectKey::Node(id) => {

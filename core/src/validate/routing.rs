@@ -8,7 +8,7 @@ use crate::{
         Addresses, CanarySpec, HttpRoute, Mode, MountSource, NetworkMode, NetworkProbe, RoutingSettings,
         ServiceSpec,
     },
-    routes::MAX_ROUTES,
+    routes::{MAX_ROUTES, dashboard_route},
     syntax::route::{HttpUrl, is_host_name, is_request_target, parse_htpasswd},
     volumes::is_node_local,
 };
@@ -97,6 +97,18 @@ pub(super) fn settings(errors: &mut FieldErrors, settings: &RoutingSettings) {
             "routing.acme_email",
             "an email address",
             format!("{:.64?}", settings.acme_email),
+        );
+    }
+}
+
+pub(super) fn dashboard_host(errors: &mut FieldErrors, host: &str) {
+    let is_valid =
+        is_host_name(host) && host == host.to_ascii_lowercase() && dashboard_route(host).uses_acme();
+    if !is_valid && !host.is_empty() {
+        errors.expected(
+            "dashboard_host",
+            "a lower-case DNS name such as ops.example.com",
+            format!("{host:.64?}"),
         );
     }
 }

@@ -4,9 +4,11 @@ use super::data::{add_node, create};
 use super::world::{self, World};
 use shoal_core::{
     canary,
+    certificates::OrderReport,
     dispatcher::tables_for,
     model::*,
     request::{Request, Response, RoutingChange},
+    routes::ProxyConfigs,
     syntax::route::parse_route,
 };
 use std::{sync::Arc, time::Duration};
@@ -282,4 +284,43 @@ fn a_stack_starts_no_canaries_for_a_new_port_or_a_rollback() {
         changes[0].details[1..],
         ["routes: a.test added", "routes: b.test removed"]
     );
+}
+
+fn set_dashboard_host(world: &mut World, host: &str) -> bool {
+    let cluster = world.view().cluster().unwrap();
+    let (version, mut spec) = (cluster.meta.version, cluster.spec.clone());
+    host.clone_into(&mut spec.dashboard_host);
+    world.request(&Request::UpdateCluster { version, spec }).is_ok()
+}
+
+#[test]
+fn the_dashboards_key_is_new_and_reaches_only_managers() {
+    let mut world = World::new(1);
+    let worker = add_node(&mut world, "n1");
+    let (mut manager, description) = world::node(&mut world.ids, "m1");
+    manager.spec.role = Role::Manager;
+    world.add_node(manager.clone(), description);
+    let keys = |world: &World| {
+        let configs = ProxyConfigs::of(world.view(), &ProxyConfigs::default());
+        [&manager.id, &worker].map(|node| configs.get(node).unwrap().credentials.len())
+    };
+    let issue = Request::ChangeRouting(RoutingChange::Order {
+        host: "ops.test".to_owned(),
+        directory: String::new(),
+        report: OrderReport::Issued(IssuedCertificate::default()),
+    });
+    for invalid in [
+        "*.test",
+        "Ops.test",
+        "192.0.2.1",
+        "a.localhost",
+        "https://ops.test",
+    ] {
+        assert!(!set_dashboard_host(&mut world, invalid), "{invalid}");
+    }
+    run(&mut world, &issue);
+    assert!(set_dashboard_host(&mut world, "ops.test"));
+    assert_eq!(keys(&world), [0, 0]);
+    run(&mut world, &issue);
+    assert_eq!(keys(&world), [1, 0]);
 }

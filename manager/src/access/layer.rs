@@ -1,22 +1,31 @@
-//! The tower layer that applies the access guard to all services. It authenticates, authorizes and logs each
+//! The tower layer that applies the access guard to all services. It authenticates, authorizes and audits each
 //! call, and gives it a request id.
 //!
 //! A rejected call never reaches a handler. Errors carry the request id in their details.
 
-use super::{AccessGuard, Caller, ON_BEHALF_OF, Peer};
-use crate::routing::{Router, RoutingLayer};
-use http::{HeaderValue, Request, Response};
+use super::{AccessGuard, CallScope, Caller, ConnectionInfo, ON_BEHALF_OF, Peer, node_calls, peek_message};
+use crate::{
+    audit::AuditedCall,
+    routing::{Router, RoutingLayer},
+};
+use bytes::Bytes;
+use http::{HeaderValue, Request, Response, header::AUTHORIZATION};
 use rand::Rng;
-use shoal_api::convert::{Details, error_details, status};
+use shoal_api::{
+    access::{Route, route},
+    audit::recorded_fields,
+    convert::{Details, error_details, status},
+};
 use std::{
     convert::Infallible,
     future::Future,
+    net::IpAddr,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
 };
-use tonic::{Status, service::Routes, transport::server::UdsConnectInfo};
-use tower::{Layer, Service};
+use tonic::{Status, body::Body, service::Routes, transport::server::UdsConnectInfo};
+use tower::{BoxError, Layer, Service};
 use tracing::Instrument;
 
 /// The metadata key for the request id, in requests and responses.
@@ -56,14 +65,14 @@ pub struct Guarded<S> {
 
 impl<S, In, Out> Service<Request<In>> for Guarded<S>
 where
-    S: Service<Request<In>, Response = Response<Out>, Error = Infallible> + Clone + Send + 'static,
+    S: Service<Request<Body>, Response = Response<Out>, Error = Infallible> + Clone + Send + 'static,
     S::Future: Send + 'static,
-    In: Send + 'static,
-    Out: Default + Send + 'static,
+    In: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+    Out: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
-    type Response = Response<Out>;
+    type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<Out>, Infallible>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.inner.poll_ready(cx)
@@ -74,53 +83,89 @@ where
         // place.
         let clone = self.inner.clone();
         let inner = std::mem::replace(&mut self.inner, clone);
-        Box::pin(handle_call(inner, Arc::clone(&self.guard), request))
+        Box::pin(handle_call(
+            inner,
+            Arc::clone(&self.guard),
+            request.map(Body::new),
+        ))
     }
 }
 
 /// Authorizes one call and passes it to `inner`, which must be ready.
-pub(crate) async fn handle_call<S, In, Out>(
+pub(crate) async fn handle_call<S, Out>(
     mut inner: S,
     guard: Arc<AccessGuard>,
-    mut request: Request<In>,
-) -> Result<Response<Out>, Infallible>
+    mut request: Request<Body>,
+) -> Result<Response<Body>, Infallible>
 where
-    S: Service<Request<In>, Response = Response<Out>, Error = Infallible>,
-    Out: Default,
+    S: Service<Request<Body>, Response = Response<Out>, Error = Infallible>,
+    Out: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
-    let request_id = request_id(&request);
-    let on_behalf_of = request.headers_mut().remove(ON_BEHALF_OF);
     let path = request.uri().path().to_owned();
     let _in_progress = guard.track_call(&path);
-    let (peer, via) = match guard
-        .effective_caller(peer(&request), on_behalf_of.as_ref())
-        .await
-    {
-        Ok(caller) => caller,
-        Err(details) => {
-            return Ok(status(Details {
-                request_id,
-                ..*details
-            })
-            .into_http());
-        }
+    let (request_id, address) = (request_id(&request), address(&request));
+    let mut caller = Caller {
+        peer: peer(&request),
+        request_id: request_id.clone(),
+        via: None,
+        scope: CallScope::All,
     };
-    if let Some(refusal) = guard.reject_older_epoch(&path, &peer, request.headers()) {
+    if let Some(refusal) = guard.reject_older_epoch(&path, &caller.peer, request.headers()) {
         return Ok(refusal.into_http());
     }
-    if let Err(mut details) = guard.admit(&path, &peer).await {
-        tracing::debug!(%path, ?peer, request_id, refusal = %details.message, "call denied");
-        details.request_id = request_id;
-        return Ok(status(*details).into_http());
+    let mut verdict = authorize(&guard, &path, &mut request, &mut caller)
+        .await
+        .map_err(|details| status(*details));
+    // The manager that received a forwarded call has recorded it.
+    let audit = guard.audit.as_ref().filter(|_| caller.via.is_none());
+    let names_object = audit.is_some() && recorded_fields(&path).is_some_and(|fields| !fields.is_empty());
+    let is_node_call = caller.scope.rights().is_some() && route(&path) == Some(Route::Node);
+    let message = match (names_object || is_node_call) && (verdict.is_ok() || caller.peer.user().is_some()) {
+        true => peek_message(request.body_mut()).await,
+        false => Bytes::new(),
+    };
+    if is_node_call {
+        verdict =
+            verdict.and_then(|()| node_calls::check(&caller.scope, &guard.handle.view(), &path, &message));
     }
+    let mut call = audit.map(|log| log.call(&path, &caller.peer, address, &message));
     let span = tracing::info_span!("call", %path, %request_id);
-    request.extensions_mut().insert(Caller {
-        peer,
-        request_id: request_id.clone(),
-        via,
-    });
-    let response = inner.call(request).instrument(span.clone()).await?;
+    let mut response = match verdict {
+        Ok(()) => {
+            call.iter_mut().for_each(AuditedCall::begin);
+            request.extensions_mut().insert(caller);
+            if let Some(address) = address {
+                request.extensions_mut().insert(address);
+            }
+            inner.call(request).instrument(span.clone()).await?.map(Body::new)
+        }
+        Err(refusal) => refusal.into_http(),
+    };
+    if let Some(call) = call {
+        response = call.finish(response).await;
+    }
     Ok(span.in_scope(|| tag_response(response, &request_id, &path)))
+}
+
+/// Completes `caller` from the call's metadata, and checks that it may make the call.
+async fn authorize(
+    guard: &AccessGuard,
+    path: &str,
+    request: &mut Request<Body>,
+    caller: &mut Caller,
+) -> Result<(), Box<Details>> {
+    let [token, on_behalf_of] =
+        [AUTHORIZATION.as_str(), ON_BEHALF_OF].map(|key| request.headers_mut().remove(key));
+    let connection = request.extensions_mut().remove::<ConnectionInfo>();
+    if let (Some(token), Some(connection), Peer::Anonymous) = (token, connection, &caller.peer) {
+        caller.peer = guard.authenticate_connection(&connection, &token).await?;
+    }
+    (caller.peer, caller.via) = guard
+        .effective_caller(caller.peer.clone(), on_behalf_of.as_ref())
+        .await?;
+    guard.admit(path, &caller.peer).await?;
+    caller.scope = CallScope::of_peer(&guard.handle.view(), &caller.peer)?;
+    Ok(())
 }
 
 /// Adds the request id to a response's metadata and to its error details.
@@ -143,7 +188,8 @@ fn tag_response<Out: Default>(mut response: Response<Out>, request_id: &str, pat
 }
 
 fn peer<In>(request: &Request<In>) -> Peer {
-    if let Some(peer) = request.extensions().get::<Peer>() {
+    let connection = request.extensions().get::<ConnectionInfo>();
+    if let Some(peer) = connection.map(|it| &it.peer).or(request.extensions().get()) {
         return peer.clone();
     }
     match request.extensions().get::<UdsConnectInfo>() {
@@ -152,6 +198,13 @@ fn peer<In>(request: &Request<In>) -> Peer {
         },
         None => Peer::Anonymous,
     }
+}
+
+fn address<In>(request: &Request<In>) -> Option<IpAddr> {
+    let connection = request.extensions().get::<ConnectionInfo>();
+    connection
+        .map(|it| it.address)
+        .or(request.extensions().get().copied())
 }
 
 fn request_id<In>(request: &Request<In>) -> String {

@@ -1,16 +1,20 @@
-//! Revocation of client certificates: checks them against the store and closes their open connections.
+//! Revocation of users' certificates and tokens: checks them against the store and closes their open connections.
 //!
 //! A user's certificate is valid while its key is one of the user's credentials. A legacy certificate, which
 //! belongs to no user, is valid while the cluster's `legacy_admins` setting is on.
 
 use super::{AccessGuard, Peer};
+use crate::driver::wall_now;
 use shoal_api::{
     access::{Route, route},
     convert::{Details, HINT_RETRY},
     identity::{Identity, Principal},
     v1::ErrorCode,
 };
-use shoal_core::store::StoreView;
+use shoal_core::{
+    model::{CredentialKind, UserRights},
+    store::StoreView,
+};
 use std::{future::pending, time::Duration};
 use tokio::time::timeout;
 
@@ -21,50 +25,47 @@ const REVOCATION_GRACE: Duration = Duration::from_millis(300);
 /// How long a connection opened with a revoked certificate stays open, so that its calls receive the reason.
 const REJECTION_GRACE: Duration = Duration::from_secs(10);
 
-/// Checks that an identity of this cluster is an administrator according to `view`.
-pub(crate) fn check_admin(view: &StoreView, identity: &Identity) -> Result<(), Box<Details>> {
+/// How often an idle connection's token is compared with the clock.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Returns the rights of a client of this cluster according to `view`.
+pub(crate) fn user_rights(view: &StoreView, identity: &Identity) -> Result<UserRights, Box<Details>> {
     let message = match &identity.party {
         Principal::Node { id, .. } => format!("expected a client certificate, found that of node {id}"),
         Principal::Admin {
             name,
             credential: Some(key),
-        } => match view.user(name) {
-            Some(user) if user.has_key(key) => return Ok(()),
-            Some(_) | None => format!("this certificate of user {name} was revoked"),
+        } => match view.user(name).and_then(|user| Some((user, user.credential(key)?))) {
+            // TLS checks the lifetime of a certificate.
+            Some((user, it)) if it.kind == CredentialKind::Certificate || it.expires_at > wall_now() => return Ok(user.rights.clone()),
+            Some((_, it)) => format!("this {} of user {name} has expired", it.kind.name()),
+            None => format!("this certificate of user {name} was revoked"),
         },
         Principal::Admin { credential: None, .. } => match view.cluster() {
-            Some(cluster) if cluster.spec.legacy_admins => return Ok(()),
+            Some(cluster) if cluster.spec.legacy_admins => return Ok(UserRights::default()),
             Some(_) | None => {
                 "this certificate belongs to no user, and --legacy-admins=false has revoked all such certificates"
                     .to_owned()
             }
         },
     };
-    let hint = "ask an administrator for a new one: `shoal cluster client-cert --name NAME`";
+    let hint = "ask an administrator for a new one: `shoal cluster client-cert --name NAME` or `shoal token create --user NAME`";
     Err(Box::new(
         Details::new(ErrorCode::Unauthenticated, message).with_hint(hint),
     ))
 }
 
 impl AccessGuard {
-    /// Resolves when a connection of this peer must be closed because its certificate is revoked.
+    /// Resolves when a connection of this peer must be closed because its credential is revoked or has expired, or
+    /// because the user's rights have changed.
     pub(crate) async fn revoked(&self, peer: &Peer) {
         let Some(identity) = self.admin_identity(peer) else {
             return pending().await;
         };
-        let mut grace = match check_admin(&self.handle.view(), identity) {
-            Ok(()) => REVOCATION_GRACE,
-            Err(_) => REJECTION_GRACE,
-        };
-        loop {
-            self.wait_for_validity(identity, false).await;
-            // Keep the connection if the certificate becomes valid during the grace period. A lagging manager
-            // may not have known it yet.
-            let restored = timeout(grace, self.wait_for_validity(identity, true)).await;
-            if restored.is_err() {
-                return;
-            }
-            grace = REVOCATION_GRACE;
+        // A lagging manager may not know the certificate yet.
+        if let Ok(granted) = timeout(REJECTION_GRACE, self.rights_other_than(identity, None)).await {
+            self.rights_other_than(identity, granted).await;
+            tokio::time::sleep(REVOCATION_GRACE).await;
         }
     }
 
@@ -77,6 +78,7 @@ impl AccessGuard {
             }),
             // Try to catch up, but ignore a failure: calls to a single node must work without a quorum.
             Some(Route::Node) => self.catch_up().await.or(Ok(())),
+            Some(Route::Here) if path.starts_with("/shoal.v1.Audit/") => self.catch_up().await.or(Ok(())),
             Some(Route::Leader | Route::Here) | None => Ok(()),
         }
     }
@@ -90,10 +92,15 @@ impl AccessGuard {
             .then_some(identity)
     }
 
-    async fn wait_for_validity(&self, identity: &Identity, is_valid: bool) {
+    /// Waits until a client's rights differ from `known`, and returns them.
+    async fn rights_other_than(&self, identity: &Identity, known: Option<UserRights>) -> Option<UserRights> {
         let mut applied = self.handle.applied();
-        while check_admin(&self.handle.view(), identity).is_ok() != is_valid {
-            if applied.changed().await.is_err() {
+        loop {
+            let rights = user_rights(&self.handle.view(), identity).ok();
+            if rights != known {
+                return rights;
+            }
+            if let Ok(Err(_stopping)) = timeout(EXPIRY_INTERVAL, applied.changed()).await {
                 // The manager is stopping, which closes its connections.
                 return pending().await;
             }

@@ -22,6 +22,7 @@ pub fn route_certificates(view: &StoreView) -> BTreeMap<&str, HostCertificate> {
     hosts
         .into_iter()
         .filter_map(|(host, route)| Some((host, of_route(view, route)?)))
+        .chain(routes::dashboard_host(view).and_then(|host| Some((host, view.certificate(host)?.redacted()))))
         .collect()
 }
 

@@ -4,9 +4,11 @@
 
 use super::Components;
 use crate::{
-    access::{AccessGuard, caller_node},
+    access::{AccessGuard, caller_node, guarded},
+    audit::AuditLog,
     authority::CertificateAuthority,
     backup::ClusterBackups,
+    dashboard::TokenAuthenticator,
     images::ImageFinder,
     resolver::ImageResolver,
     services::{
@@ -22,6 +24,7 @@ use crate::{
         node_changes::NodeChangesService,
         payloads::PayloadsService,
         routing::RoutingService,
+        usage::UsageService,
         users::UsersService,
         volumes::VolumesService,
         watch::WatchService,
@@ -30,19 +33,21 @@ use crate::{
     transport::RaftService,
 };
 use shoal_api::{
-    limits::MAX_MESSAGE_BYTES,
+    limits::{CHUNK_BYTES, MAX_MESSAGE_BYTES},
     v1::{
-        automation_server::AutomationServer, backups_server::BackupsServer, ca_server::CaServer,
-        cluster_backups_server::ClusterBackupsServer, containers_server::ContainersServer,
-        control_server::ControlServer, dispatcher_server::DispatcherServer, exec_server::ExecServer,
+        audit_server::AuditServer, automation_server::AutomationServer, backups_server::BackupsServer,
+        ca_server::CaServer, cluster_backups_server::ClusterBackupsServer,
+        containers_server::ContainersServer, control_server::ControlServer,
+        dashboard_server::DashboardServer, dispatcher_server::DispatcherServer, exec_server::ExecServer,
         host_paths_server::HostPathsServer, images_server::ImagesServer, logs_server::LogsServer,
         members_server::MembersServer, node_changes_server::NodeChangesServer,
         payloads_server::PayloadsServer, raft_server::RaftServer, routing_server::RoutingServer,
-        streams_server::StreamsServer, users_server::UsersServer, volumes_server::VolumesServer,
-        watch_server::WatchServer,
+        streams_server::StreamsServer, usage_server::UsageServer, users_server::UsersServer,
+        volumes_server::VolumesServer, watch_server::WatchServer,
     },
 };
 use shoal_core::model::IdGen;
+use shoal_dashboard::Dashboard;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tonic::service::Routes;
@@ -60,6 +65,7 @@ macro_rules! bounded {
 
 /// Dependencies that only some services need.
 pub(super) struct ServiceDeps {
+    pub(super) audit: AuditLog,
     pub(super) authority: CertificateAuthority,
     pub(super) resolver: Arc<dyn ImageResolver>,
     pub(super) facts: ManagerInfo,
@@ -123,7 +129,14 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
         .add_service(bounded!(ImagesServer::new(images)))
         .add_service(bounded!(HostPathsServer::new(host_paths)))
         .add_service(bounded!(PayloadsServer::new(PayloadsService::new(handle()))))
-        .add_service(bounded!(UsersServer::new(UsersService::new(handle()))))
+        .add_service(bounded!(UsersServer::new(UsersService::new(
+            handle(),
+            deps.audit.clone()
+        ))))
+        .add_service(bounded!(UsageServer::new(UsageService::new(
+            handle(),
+            components.nodes.clone()
+        ))))
         .add_service(bounded!(BackupsServer::new(volumes.clone())))
         .add_service(bounded!(VolumesServer::new(volumes)))
         // Callable without a certificate, hence the lower limit.
@@ -132,6 +145,7 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
                 .max_decoding_message_size(MAX_CA_BYTES)
                 .max_encoding_message_size(MAX_MESSAGE_BYTES),
         )
+        .add_service(bounded!(AuditServer::new(deps.audit)))
         .add_service(bounded!(RaftServer::new(raft)))
         .add_service(bounded!(MembersServer::new(members)))
         .add_service(bounded!(RoutingServer::new(routing)))
@@ -142,4 +156,26 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
             broker,
             caller_node
         ))))
+}
+
+/// Adds the dashboard's tunnel to the services, and puts them behind the guard. The dashboard calls a guarded copy
+/// without the tunnel, so tunnels cannot be nested.
+pub(super) fn guard_with_dashboard(
+    components: &Components,
+    guard: &Arc<AccessGuard>,
+    services: Routes,
+) -> (Routes, Dashboard) {
+    let router = components.router(guard, services.clone());
+    let protect = |routes| guarded(routes, Arc::clone(guard), router.clone());
+    let authenticator = Arc::new(TokenAuthenticator {
+        guard: Arc::clone(guard),
+        handle: components.handle.clone(),
+    });
+    let dashboard = Dashboard::new(
+        protect(services.clone()),
+        authenticator,
+        components.streams_shutdown.clone(),
+    );
+    let tunnel = DashboardServer::new(dashboard.clone()).max_decoding_message_size(2 * CHUNK_BYTES);
+    (protect(services.add_service(tunnel)), dashboard)
 }

@@ -2,6 +2,7 @@
 
 use super::{control::write::parse_request_id, refusal_status, volumes::RpcResult, write_error_status};
 use crate::{
+    access::CallScope,
     autoscaler::AutoscaleRunner,
     driver::{DriverHandle, wall_now},
     routing::NodeRouter,
@@ -12,7 +13,6 @@ use shoal_core::{
     model::Service,
     rebalancer,
     request::{AutomationChange, Request as Write},
-    resolve,
     store::StoreView,
 };
 use tokio_util::sync::CancellationToken;
@@ -27,17 +27,21 @@ pub(crate) struct AutomationService {
 #[tonic::async_trait]
 impl Automation for AutomationService {
     async fn change_job(&self, request: Request<v1::ChangeJobRequest>) -> RpcResult<v1::ChangeJobResponse> {
+        let scope = CallScope::of(&request);
         let request = request.into_inner();
         let change = AutomationChange::Job {
             reference: request.reference.clone(),
             action: request.action().try_into()?,
         };
-        self.propose(change, &request.request_id).await?;
-        let job = self.read(request.reference, |_, job| job.clone().into()).await?;
+        self.propose(&scope, change, &request.request_id).await?;
+        let job = self
+            .read(scope, request.reference, |_, job| job.clone().into())
+            .await?;
         Ok(Response::new(v1::ChangeJobResponse { job: Some(job) }))
     }
 
     async fn rebalance(&self, request: Request<v1::RebalanceRequest>) -> RpcResult<v1::RebalanceResponse> {
+        let scope = CallScope::of(&request);
         let (
             v1::RebalanceRequest {
                 reference,
@@ -47,12 +51,12 @@ impl Automation for AutomationService {
             now,
         ) = (request.into_inner(), self.handle.now());
         if !plan {
-            self.propose(AutomationChange::Rebalance { reference }, &request_id)
+            self.propose(&scope, AutomationChange::Rebalance { reference }, &request_id)
                 .await?;
             return Ok(Response::new(v1::RebalanceResponse::default()));
         }
         let moves = self
-            .read(reference, move |view, service| {
+            .read(scope, reference, move |view, service| {
                 rebalancer::plan(view, service, now)
             })
             .await?;
@@ -65,8 +69,9 @@ impl Automation for AutomationService {
     }
 
     async fn explain(&self, request: Request<v1::ExplainRequest>) -> RpcResult<v1::ExplainResponse> {
+        let scope = CallScope::of(&request);
         let (autoscaler, now) = (self.autoscaler.clone(), self.handle.now());
-        let lines = self.read(request.into_inner().reference, move |view, service| {
+        let lines = self.read(scope, request.into_inner().reference, move |view, service| {
             explain::automation(
                 view,
                 service,
@@ -87,10 +92,13 @@ impl AutomationService {
         Self { handle, autoscaler }
     }
 
-    async fn propose(&self, change: AutomationChange, id: &str) -> Result<(), Status> {
+    async fn propose(&self, scope: &CallScope, change: AutomationChange, id: &str) -> Result<(), Status> {
         let result = self
             .handle
-            .propose(Write::ChangeAutomation(change), parse_request_id(id)?)
+            .propose(
+                scope.write(Write::ChangeAutomation(change)),
+                parse_request_id(id)?,
+            )
             .await;
         result.map(drop).map_err(write_error_status)
     }
@@ -98,13 +106,13 @@ impl AutomationService {
     /// Examines a service on a blocking thread, because planning the moves of a large one takes a while.
     async fn read<T: Send + 'static>(
         &self,
+        scope: CallScope,
         reference: String,
         examine: impl FnOnce(&StoreView, &Service) -> T + Send + 'static,
     ) -> Result<T, Status> {
         let view = self.handle.view();
         let result =
-            tokio::task::spawn_blocking(move || Ok(examine(&view, resolve::service(&view, &reference)?)))
-                .await;
+            tokio::task::spawn_blocking(move || Ok(examine(&view, scope.service(&view, &reference)?))).await;
         result
             .map_err(|error| Status::internal(error.to_string()))?
             .map_err(refusal_status)

@@ -4,6 +4,7 @@ use super::{
     refusal_status,
     volumes::{RpcResult, VolumesService},
 };
+use crate::access::CallScope;
 use shoal_api::{
     convert::{Details, Malformed, error_details, status},
     v1::{self, ErrorCode, backups_server::Backups, data_job::Action},
@@ -11,7 +12,9 @@ use shoal_api::{
 use shoal_core::{
     backup_schedule::CHECK_PERCENT,
     model::{BackupStore, CLUSTER_REPOSITORY, StoreLocation},
+    rejection::{Rejection, RejectionCode},
     request::{BackupReport, OperationRequest, Request as Write, StoreChange},
+    user_scope::volume_filter,
     volumes::backups::{self, BackupSource},
 };
 use std::sync::Arc;
@@ -156,6 +159,14 @@ impl Backups for VolumesService {
     }
 
     async fn list_backups(&self, request: Request<v1::RepositoryRef>) -> RpcResult<v1::ListBackupsResponse> {
+        let (scope, volume) = (CallScope::of(&request), &request.get_ref().volume);
+        if scope
+            .rights()
+            .is_some_and(|rights| volume.is_empty() || !volume_filter(&self.handle.view(), rights)(volume))
+        {
+            let message = "expected a volume of your stacks";
+            return Err(refusal_status(Rejection::new(RejectionCode::Forbidden, message)));
+        }
         let named = self.resolve_repository(request.get_ref())?;
         let backups = self.backups_in(named.store.repository(&named.path())).await?;
         Ok(Response::new(v1::ListBackupsResponse {

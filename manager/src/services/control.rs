@@ -94,7 +94,9 @@ impl Control for ControlService {
         &self,
         request: Request<v1::CreateServiceRequest>,
     ) -> RpcResult<v1::CreateServiceResponse> {
-        self.create(request.into_inner()).await.map(Response::new)
+        self.create(&CallScope::of(&request), request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn update_service(
@@ -102,7 +104,7 @@ impl Control for ControlService {
         request: Request<v1::UpdateServiceRequest>,
     ) -> RpcResult<v1::UpdateServiceResponse> {
         let attempt = Attempt::from_request(&request);
-        self.update(request.into_inner(), attempt)
+        self.update(&CallScope::of(&request), request.into_inner(), attempt)
             .await
             .map(Response::new)
     }
@@ -111,7 +113,7 @@ impl Control for ControlService {
         &self,
         request: Request<v1::GetServiceRequest>,
     ) -> RpcResult<v1::GetServiceResponse> {
-        let view = self.handle.view();
+        let view = CallScope::of(&request).view(self.handle.view());
         let service = resolve::service(&view, &request.into_inner().reference).map_err(refusal_status)?;
         Ok(Response::new(v1::GetServiceResponse {
             service: Some(service_summary(&view, service)),
@@ -125,7 +127,7 @@ impl Control for ControlService {
         &self,
         request: Request<v1::ListServicesRequest>,
     ) -> RpcResult<Self::ListServicesStream> {
-        let view = self.handle.view();
+        let view = CallScope::of(&request).view(self.handle.view());
         let stack = request.into_inner().stack;
         // Omit standalone containers, which have their own list. Those created by `shoal run` appear in both,
         // for scripts that expect them here.
@@ -148,7 +150,9 @@ impl Control for ControlService {
         &self,
         request: Request<v1::RemoveServiceRequest>,
     ) -> RpcResult<v1::RemoveServiceResponse> {
-        self.remove(request.into_inner()).await.map(Response::new)
+        self.remove(&CallScope::of(&request), request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn scale_services(
@@ -156,21 +160,25 @@ impl Control for ControlService {
         request: Request<v1::ScaleServicesRequest>,
     ) -> RpcResult<v1::ScaleServicesResponse> {
         let attempt = Attempt::from_request(&request);
-        self.scale(request.into_inner(), attempt).await.map(Response::new)
+        self.scale(&CallScope::of(&request), request.into_inner(), attempt)
+            .await
+            .map(Response::new)
     }
 
     async fn rollback_service(
         &self,
         request: Request<v1::RollbackServiceRequest>,
     ) -> RpcResult<v1::RollbackServiceResponse> {
-        self.roll_back(request.into_inner()).await.map(Response::new)
+        self.roll_back(&CallScope::of(&request), request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn service_history(
         &self,
         request: Request<v1::ServiceHistoryRequest>,
     ) -> RpcResult<v1::ServiceHistoryResponse> {
-        self.service_revisions(&request.into_inner().reference)
+        self.service_revisions(&CallScope::of(&request), &request.into_inner().reference)
             .map(Response::new)
     }
 
@@ -178,14 +186,16 @@ impl Control for ControlService {
         &self,
         request: Request<v1::PauseUpdateRequest>,
     ) -> RpcResult<v1::PauseUpdateResponse> {
-        self.pause(request.into_inner()).await.map(Response::new)
+        self.pause(&CallScope::of(&request), request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn service_why(
         &self,
         request: Request<v1::ServiceWhyRequest>,
     ) -> RpcResult<v1::ServiceWhyResponse> {
-        self.explain_service(&request.into_inner().reference)
+        self.explain_service(&CallScope::of(&request), &request.into_inner().reference)
             .map(Response::new)
     }
 
@@ -194,7 +204,7 @@ impl Control for ControlService {
         request: Request<v1::DeployStackRequest>,
     ) -> RpcResult<v1::DeployStackResponse> {
         let attempt = Attempt::from_request(&request);
-        self.deploy(request.into_inner(), attempt)
+        self.deploy(&CallScope::of(&request), request.into_inner(), attempt)
             .await
             .map(Response::new)
     }
@@ -203,7 +213,7 @@ impl Control for ControlService {
         &self,
         request: Request<v1::RollbackStackRequest>,
     ) -> RpcResult<v1::DeployStackResponse> {
-        self.roll_back_stack(request.into_inner())
+        self.roll_back_stack(&CallScope::of(&request), request.into_inner())
             .await
             .map(Response::new)
     }
@@ -212,12 +222,12 @@ impl Control for ControlService {
         &self,
         request: Request<v1::StackHistoryRequest>,
     ) -> RpcResult<v1::StackHistoryResponse> {
-        self.stack_revisions(&request.into_inner().reference)
+        self.stack_revisions(&CallScope::of(&request), &request.into_inner().reference)
             .map(Response::new)
     }
 
     async fn get_stack(&self, request: Request<v1::GetStackRequest>) -> RpcResult<v1::GetStackResponse> {
-        let view = self.handle.view();
+        let view = CallScope::of(&request).view(self.handle.view());
         let stack = resolve::stack(&view, &request.into_inner().reference).map_err(refusal_status)?;
         let services = view.services_of_stack(&stack.id);
         Ok(Response::new(v1::GetStackResponse {
@@ -232,9 +242,9 @@ impl Control for ControlService {
 
     async fn list_stacks(
         &self,
-        _request: Request<v1::ListStacksRequest>,
+        request: Request<v1::ListStacksRequest>,
     ) -> RpcResult<Self::ListStacksStream> {
-        let view = self.handle.view();
+        let view = CallScope::of(&request).view(self.handle.view());
         let stacks: Vec<_> = view.stacks().cloned().collect();
         let snapshot = view.clone();
         let items = stacks
@@ -248,7 +258,7 @@ impl Control for ControlService {
         &self,
         request: Request<v1::RemoveStackRequest>,
     ) -> RpcResult<v1::RemoveStackResponse> {
-        self.remove_stack_named(request.into_inner())
+        self.remove_stack_named(&CallScope::of(&request), request.into_inner())
             .await
             .map(Response::new)
     }
@@ -338,7 +348,7 @@ impl Control for ControlService {
     async fn get_node(&self, request: Request<v1::GetNodeRequest>) -> RpcResult<v1::GetNodeResponse> {
         let receiving = self.receiving_node(&request);
         let summaries = self.node_summaries(&receiving).await;
-        let view = self.handle.view();
+        let view = CallScope::of(&request).view(self.handle.view());
         let reference = node_reference(&request.into_inner().reference, &receiving);
         let node = resolve::node(&view, &reference).map_err(refusal_status)?;
         Ok(Response::new(v1::GetNodeResponse {
@@ -351,7 +361,7 @@ impl Control for ControlService {
 
     async fn list_nodes(&self, request: Request<v1::ListNodesRequest>) -> RpcResult<Self::ListNodesStream> {
         let summaries = self.node_summaries(&self.receiving_node(&request)).await;
-        let view = self.handle.view();
+        let view = CallScope::of(&request).view(self.handle.view());
         let nodes: Vec<_> = view.nodes().cloned().collect();
         let snapshot = view.clone();
         let items = nodes
@@ -423,6 +433,10 @@ impl Control for ControlService {
         &self,
         request: Request<v1::ResolveImageRequest>,
     ) -> RpcResult<v1::ResolveImageResponse> {
+        CallScope::of(&request).check_images(
+            &self.handle.view(),
+            [(request.get_ref().reference.as_str(), None)],
+        )?;
         let digest = self.images.digest(&request.into_inner().reference).await?;
         Ok(Response::new(v1::ResolveImageResponse { digest }))
     }

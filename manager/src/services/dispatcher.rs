@@ -132,7 +132,7 @@ fn unavailable(error: WriteError) -> Status {
 }
 
 /// Resolves once there has been no leader for `LEADERLESS_TIMEOUT`.
-async fn wait_until_leaderless(mut leader: watch::Receiver<LeaderState>) {
+pub(crate) async fn wait_until_leaderless(mut leader: watch::Receiver<LeaderState>) {
     let has_leader = |leader: &LeaderState| leader.leader.is_some();
     loop {
         // An error means that the driver has exited, which ends the session by other means.
@@ -325,7 +325,10 @@ impl Session {
         let Some(now) = roster::membership(&self.handle.view(), &self.node) else {
             return;
         };
-        let same = |last: &Membership| (last.role, &last.managers) == (now.role, &now.managers);
+        let same = |last: &Membership| {
+            (last.role, &last.managers, last.serves_dashboard)
+                == (now.role, &now.managers, now.serves_dashboard)
+        };
         if !self.last_membership.as_ref().is_some_and(same) {
             self.last_membership = Some(now.clone());
             self.outgoing.push_back(Down::Membership(now));

@@ -16,7 +16,8 @@ use shoal_api::{
 use shoal_core::{
     dispatcher::Position,
     events::{ClusterEvent, EventFilter},
-    model::WallTime,
+    model::{UserRights, WallTime},
+    user_scope,
 };
 use std::{
     sync::Arc,
@@ -41,6 +42,8 @@ pub(super) struct ClientGone;
 pub(super) struct EventReader {
     handle: DriverHandle,
     filter: EventFilter,
+    /// Set for a viewer or operator.
+    rights: Option<UserRights>,
     resume: Option<Position>,
     since: Option<WallTime>,
     until: Option<WallTime>,
@@ -51,7 +54,11 @@ pub(super) struct EventReader {
 }
 
 impl EventReader {
-    pub(super) fn new(handle: DriverHandle, request: EventsRequest) -> Result<Self, Status> {
+    pub(super) fn new(
+        handle: DriverHandle,
+        rights: Option<UserRights>,
+        request: EventsRequest,
+    ) -> Result<Self, Status> {
         let pairs = request
             .filters
             .into_iter()
@@ -74,6 +81,7 @@ impl EventReader {
         Ok(Self {
             handle,
             filter,
+            rights,
             resume,
             since,
             until,
@@ -146,6 +154,11 @@ impl EventReader {
                 .iter()
                 .filter(|event| self.until.is_none_or(|until| event.wall <= until))
                 .filter(|event| self.filter.matches(event))
+                .filter(|event| {
+                    self.rights
+                        .as_ref()
+                        .is_none_or(|it| user_scope::contains_event(it, event))
+                })
                 .map(to_wire)
                 .collect();
             self.skipped += page.events.len();

@@ -1,4 +1,4 @@
-//! The `Payloads` service: manages secrets and configs for administrators, and serves their contents to the
+//! The `Payloads` service: manages secrets and configs for users, and serves their contents to the
 //! nodes whose tasks use them.
 //!
 //! A secret's content is sent only to nodes. Reads use a read index (see `routing`), so even a lagging
@@ -8,7 +8,10 @@ use super::{
     control::write::{parse_request_id, parse_spec, unexpected_response},
     refusal_status, write_error_status,
 };
-use crate::{access::caller_node, driver::DriverHandle};
+use crate::{
+    access::{CallScope, caller_node},
+    driver::DriverHandle,
+};
 use shoal_api::{
     batch::Batches,
     convert::{Details, Malformed, status},
@@ -74,12 +77,13 @@ impl Payloads for PayloadsService {
         &self,
         request: Request<v1::CreatePayloadRequest>,
     ) -> RpcResult<v1::CreatePayloadResponse> {
+        let scope = CallScope::of(&request);
         let message = request.into_inner();
         let write = Write::CreatePayload {
             spec: parse_spec(message.spec)?,
             content: message.content.into(),
         };
-        match self.propose(write, &message.request_id).await? {
+        match self.propose(scope.write(write), &message.request_id).await? {
             WriteResponse::Payload { id, .. } => Ok(Response::new(v1::CreatePayloadResponse {
                 id: id.to_string(),
                 position: self.position(),
@@ -92,6 +96,7 @@ impl Payloads for PayloadsService {
         &self,
         request: Request<v1::UpdatePayloadRequest>,
     ) -> RpcResult<v1::UpdatePayloadResponse> {
+        let scope = CallScope::of(&request);
         let message = request.into_inner();
         let write = Write::UpdatePayload {
             kind: parse_kind(message.kind)?,
@@ -100,7 +105,7 @@ impl Payloads for PayloadsService {
             labels: message.labels,
             content: message.content.map(Into::into),
         };
-        let services = match self.propose(write, &message.request_id).await? {
+        let services = match self.propose(scope.write(write), &message.request_id).await? {
             WriteResponse::Payload { services, .. } => services,
             // A retried request that had already taken effect.
             WriteResponse::Done => Vec::new(),
@@ -116,9 +121,10 @@ impl Payloads for PayloadsService {
         &self,
         request: Request<v1::GetPayloadRequest>,
     ) -> RpcResult<v1::GetPayloadResponse> {
+        let scope = CallScope::of(&request);
         let message = request.into_inner();
         let kind = parse_kind(message.kind)?;
-        let view = self.handle.view();
+        let view = scope.view(self.handle.view());
         let payload = resolve::payload(&view, kind, &message.reference).map_err(refusal_status)?;
         let newest = PayloadKey {
             payload: payload.id.clone(),
@@ -138,8 +144,8 @@ impl Payloads for PayloadsService {
         &self,
         request: Request<v1::ListPayloadsRequest>,
     ) -> RpcResult<v1::ListPayloadsResponse> {
-        let kind = parse_kind(request.into_inner().kind)?;
-        let view = self.handle.view();
+        let (scope, kind) = (CallScope::of(&request), parse_kind(request.get_ref().kind)?);
+        let view = scope.view(self.handle.view());
         let of_kind = view.payloads().filter(|payload| payload.spec.kind == kind);
         let mut payloads: Vec<_> = of_kind.map(|payload| summary(&view, payload)).collect();
         payloads.sort_by(|one, other| payload_name(one).cmp(payload_name(other)));
@@ -153,12 +159,13 @@ impl Payloads for PayloadsService {
         &self,
         request: Request<v1::RemovePayloadRequest>,
     ) -> RpcResult<v1::RemovePayloadResponse> {
+        let scope = CallScope::of(&request);
         let message = request.into_inner();
         let write = Write::RemovePayload {
             kind: parse_kind(message.kind)?,
             reference: message.reference,
         };
-        let id = match self.propose(write, &message.request_id).await? {
+        let id = match self.propose(scope.write(write), &message.request_id).await? {
             WriteResponse::Payload { id, .. } => id.to_string(),
             // A retried request that had already taken effect.
             WriteResponse::Done => String::new(),

@@ -5,7 +5,11 @@
 mod feed;
 
 use super::{control::write::parse_request_id, volumes::RpcResult, write_error_status};
-use crate::{access::caller_node, acme::route_certificates, driver::DriverHandle};
+use crate::{
+    access::{CallScope, caller_node},
+    acme::route_certificates,
+    driver::DriverHandle,
+};
 use feed::ConfigFeed;
 use shoal_api::{
     limits::STREAM_CHUNKS,
@@ -52,10 +56,15 @@ struct NodeReport {
 
 #[tonic::async_trait]
 impl Routing for RoutingService {
-    async fn list_routes(&self, _: Request<v1::ListRoutesRequest>) -> RpcResult<v1::ListRoutesResponse> {
+    async fn list_routes(
+        &self,
+        request: Request<v1::ListRoutesRequest>,
+    ) -> RpcResult<v1::ListRoutesResponse> {
         let view = self.handle.view();
         let certificates = &route_certificates(&view);
-        let routes = view.routed_services().flat_map(|service| {
+        let scope = CallScope::of(&request);
+        let visible = scope.view(view.clone());
+        let routes = visible.routed_services().flat_map(|service| {
             let (running, desired) = explain::counts(&view, service);
             routes::of_service(service)
                 .iter()
@@ -69,8 +78,17 @@ impl Routing for RoutingService {
         });
         Ok(Response::new(v1::ListRoutesResponse {
             routes: routes.collect(),
+            dashboard: routes::dashboard_host(&view).map(|host| v1::RouteSummary {
+                route: Some(routes::dashboard_route(host).into()),
+                certificate: certificates.get(host).cloned().map(Into::into),
+                ..v1::RouteSummary::default()
+            }),
             settings: view.cluster().map(|cluster| cluster.spec.routing.clone().into()),
-            problems: self.problems(&view),
+            problems: if scope == CallScope::All {
+                self.problems(&view)
+            } else {
+                Vec::new()
+            },
         }))
     }
 
@@ -84,12 +102,16 @@ impl Routing for RoutingService {
     }
 
     async fn promote(&self, request: Request<v1::PromoteRequest>) -> RpcResult<v1::PromoteResponse> {
+        let scope = CallScope::of(&request);
         let v1::PromoteRequest {
             reference,
             request_id,
         } = request.into_inner();
-        self.propose(RoutingChange::Promote { reference }, &request_id)
-            .await?;
+        let write = scope.write(Write::ChangeRouting(RoutingChange::Promote { reference }));
+        self.handle
+            .propose(write, parse_request_id(&request_id)?)
+            .await
+            .map_err(write_error_status)?;
         Ok(Response::new(v1::PromoteResponse {}))
     }
 
@@ -196,10 +218,11 @@ impl RoutingService {
     }
 
     fn problems(&self, view: &StoreView) -> Vec<String> {
-        let (nodes, reports) = (routes::serving_nodes(view), self.reports());
+        let (mut nodes, reports) = (routes::serving_nodes(view), self.reports());
         if nodes.is_empty() {
             return vec!["no node matches the constraints of --route-nodes".to_owned()];
         }
+        nodes.extend(routes::dashboard_nodes(view));
         let problems = nodes.iter().filter_map(|id| {
             let node = view.node(id)?.description.as_ref()?;
             let problem = match node.model_version {

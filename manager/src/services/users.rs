@@ -1,16 +1,22 @@
-//! The `Users` service: lists and removes users, and revokes and checks their certificates.
+//! The `Users` service: manages users and their tokens, and revokes and checks their certificates.
 //!
 //! The CA service issues the certificates, and the access guard enforces revocation.
 
+mod tokens;
+
 use super::{control::write::parse_request_id, write_error_status};
-use crate::{access::check_admin, driver::DriverHandle};
+use crate::{
+    access::{CallScope, Caller, Peer, user_rights},
+    audit::AuditLog,
+    driver::{DriverHandle, wall_now},
+};
 use shoal_api::{
     convert::Malformed,
     identity::Identity,
     v1::{self, users_server::Users},
 };
 use shoal_core::{
-    model::User,
+    model::{CredentialKind, User, UserRole, Version},
     request::{Request as Write, UserChange},
 };
 use tonic::{Request, Response, Status};
@@ -20,11 +26,12 @@ type RpcResult<T> = Result<Response<T>, Status>;
 #[derive(Debug)]
 pub(crate) struct UsersService {
     handle: DriverHandle,
+    audit: AuditLog,
 }
 
 impl UsersService {
-    pub(crate) fn new(handle: DriverHandle) -> Self {
-        Self { handle }
+    pub(crate) fn new(handle: DriverHandle, audit: AuditLog) -> Self {
+        Self { handle, audit }
     }
 
     async fn propose(&self, change: UserChange, id: &str) -> Result<(), Status> {
@@ -43,6 +50,79 @@ impl Users for UsersService {
             users: view.users().map(|user| User::clone(user).into()).collect(),
             legacy_admins: view.cluster().is_some_and(|cluster| cluster.spec.legacy_admins),
         }))
+    }
+
+    async fn set_user(&self, request: Request<v1::SetUserRequest>) -> RpcResult<v1::SetUserResponse> {
+        let v1::SetUserRequest {
+            name,
+            rights,
+            version,
+            request_id,
+        } = request.into_inner();
+        let rights = rights
+            .ok_or_else(|| Malformed::new("rights", "is missing"))?
+            .try_into()?;
+        self.propose(
+            UserChange::Set {
+                name,
+                rights,
+                version: version.map(Version),
+            },
+            &request_id,
+        )
+        .await?;
+        Ok(Response::new(v1::SetUserResponse {}))
+    }
+
+    async fn who_am_i(&self, request: Request<v1::WhoAmIRequest>) -> RpcResult<v1::WhoAmIResponse> {
+        Ok(Response::new(v1::WhoAmIResponse {
+            name: peer(&request).user().unwrap_or_default().0.to_owned(),
+            rights: Some(
+                CallScope::of(&request)
+                    .rights()
+                    .cloned()
+                    .unwrap_or_default()
+                    .into(),
+            ),
+            expires_at: self.credential(peer(&request)).map_or(0, |it| it.expires_at.0),
+        }))
+    }
+
+    async fn create_token(&self, request: Request<v1::CreateTokenRequest>) -> RpcResult<v1::IssuedToken> {
+        self.issue(peer(&request), request.get_ref(), CredentialKind::Token, None)
+            .await
+    }
+
+    async fn invite(&self, request: Request<v1::CreateTokenRequest>) -> RpcResult<v1::IssuedToken> {
+        self.issue(peer(&request), request.get_ref(), CredentialKind::LoginCode, None)
+            .await
+    }
+
+    async fn create_login_code(
+        &self,
+        request: Request<v1::CreateLoginCodeRequest>,
+    ) -> RpcResult<v1::IssuedToken> {
+        self.issue_own_code(peer(&request)).await
+    }
+
+    async fn login(&self, request: Request<v1::LoginRequest>) -> RpcResult<v1::IssuedToken> {
+        self.exchange_code(&request.get_ref().code).await
+    }
+
+    async fn logout(&self, request: Request<v1::LogoutRequest>) -> RpcResult<v1::LogoutResponse> {
+        if let Some(session) = self
+            .credential(peer(&request))
+            .filter(|it| it.kind == CredentialKind::Session)
+        {
+            self.propose(
+                UserChange::RevokeCertificate {
+                    reference: session.id(),
+                },
+                "",
+            )
+            .await?;
+        }
+        Ok(Response::new(v1::LogoutResponse {}))
     }
 
     async fn remove_user(
@@ -73,9 +153,27 @@ impl Users for UsersService {
     ) -> RpcResult<v1::CheckCertificateResponse> {
         let identity = Identity::from_der(&request.get_ref().certificate);
         let identity = identity.map_err(|error| Malformed::new("certificate", error))?;
-        let refusal = check_admin(&self.handle.view(), &identity).err();
-        Ok(Response::new(v1::CheckCertificateResponse {
-            refusal: refusal.map(|details| details.message).unwrap_or_default(),
-        }))
+        let refusal = match user_rights(&self.handle.view(), &identity) {
+            Ok(rights) if rights.role == UserRole::Admin => {
+                return Ok(Response::new(v1::CheckCertificateResponse::default()));
+            }
+            Ok(_) => "only administrators may use the Docker API".to_owned(),
+            Err(details) => details.message,
+        };
+        self.audit.refuse_docker_client(
+            &Peer::Certified {
+                identity,
+                issued: wall_now(),
+            },
+            &refusal,
+        );
+        Ok(Response::new(v1::CheckCertificateResponse { refusal }))
     }
+}
+
+fn peer<T>(request: &Request<T>) -> &Peer {
+    request
+        .extensions()
+        .get::<Caller>()
+        .map_or(&Peer::Anonymous, |caller| &caller.peer)
 }

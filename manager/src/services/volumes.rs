@@ -4,6 +4,7 @@ mod list;
 
 use super::{control::write::parse_request_id, refusal_status, write_error_status};
 use crate::{
+    access::CallScope,
     driver::DriverHandle,
     volumes::{
         VolumeRunner,
@@ -244,7 +245,7 @@ impl Volumes for VolumesService {
         &self,
         request: Request<v1::ListVolumesRequest>,
     ) -> RpcResult<Self::ListVolumesStream> {
-        let mut summaries = list::summaries(&self.handle.view());
+        let mut summaries = list::visible(&CallScope::of(&request), &self.handle.view());
         if request.get_ref().sizes {
             list::add_sizes(&self.runner.jobs(), &mut summaries).await;
         }

@@ -18,6 +18,7 @@ use shoal_api::{
 use shoal_core::{
     dispatcher::Position,
     store::{Event, Object, ObjectKind, StoreView},
+    user_scope::{self, ChangeFilter},
 };
 use std::collections::BTreeSet;
 use tokio::sync::mpsc;
@@ -50,7 +51,8 @@ impl Watch for WatchService {
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let scope = CallScope::of(&request);
         let request = request.into_inner();
-        let watcher = Watcher {
+        let mut watcher = Watcher {
+            changes: None,
             scope,
             filter: WatchFilter::new(&request)?,
             handle: self.handle.clone(),
@@ -70,7 +72,11 @@ impl Watch for WatchService {
     type EventsStream = ReceiverStream<Result<EventsResponse, Status>>;
 
     async fn events(&self, request: Request<EventsRequest>) -> Result<Response<Self::EventsStream>, Status> {
-        let reader = events::EventReader::new(self.handle.clone(), request.into_inner())?;
+        let reader = events::EventReader::new(
+            self.handle.clone(),
+            CallScope::of(&request).rights().cloned(),
+            request.into_inner(),
+        )?;
         let (output, received) = mpsc::channel(QUEUE_LEN);
         let shutdown = self.shutdown.clone();
         tokio::spawn(async move {
@@ -208,6 +214,8 @@ fn stack_of(view: &StoreView, service: &shoal_core::model::ServiceId) -> Option<
 
 struct Watcher {
     scope: CallScope,
+    /// Set for a viewer or operator.
+    changes: Option<ChangeFilter>,
     filter: WatchFilter,
     handle: DriverHandle,
 }
@@ -218,7 +226,7 @@ type WatchSender = mpsc::Sender<Result<WatchResponse, Status>>;
 struct ClientGone;
 
 impl Watcher {
-    async fn run(&self, request: &WatchRequest, output: &WatchSender) -> Result<(), ClientGone> {
+    async fn run(&mut self, request: &WatchRequest, output: &WatchSender) -> Result<(), ClientGone> {
         let mut subscription = self.start(request, output).await?;
         loop {
             match subscription.live.next().await {
@@ -228,7 +236,11 @@ impl Watcher {
         }
     }
 
-    async fn start(&self, request: &WatchRequest, output: &WatchSender) -> Result<Subscription, ClientGone> {
+    async fn start(
+        &mut self,
+        request: &WatchRequest,
+        output: &WatchSender,
+    ) -> Result<Subscription, ClientGone> {
         let Some(resume) = request.resume else {
             let subscription = self.subscribe().await;
             if request.snapshot {
@@ -251,6 +263,14 @@ impl Watcher {
         if resume.epoch != self.handle.view().epoch() {
             return self.resync("the cluster was recovered since then", output).await;
         }
+        if self.scope.rights().is_some() {
+            return self
+                .resync(
+                    "the stacks of the objects that were removed since then are unknown",
+                    output,
+                )
+                .await;
+        }
         match self.handle.subscribe(Some(resume.index)) {
             Ok(subscription) => {
                 self.send_events(&subscription.missed, &subscription.view, output)
@@ -261,7 +281,7 @@ impl Watcher {
         }
     }
 
-    async fn resync(&self, reason: &str, output: &WatchSender) -> Result<Subscription, ClientGone> {
+    async fn resync(&mut self, reason: &str, output: &WatchSender) -> Result<Subscription, ClientGone> {
         send(
             output,
             WatchMessage::Resync(Resync {
@@ -275,9 +295,15 @@ impl Watcher {
     }
 
     /// Subscribes from the current state, which cannot fail.
-    async fn subscribe(&self) -> Subscription {
+    async fn subscribe(&mut self) -> Subscription {
         match self.handle.subscribe(None) {
-            Ok(subscription) => subscription,
+            Ok(subscription) => {
+                self.changes = self
+                    .scope
+                    .rights()
+                    .map(|it| ChangeFilter::new(&subscription.view, it.clone()));
+                subscription
+            }
             Err(_) => std::future::pending().await,
         }
     }
@@ -287,7 +313,7 @@ impl Watcher {
         let selected: Vec<Object> = view
             .objects()
             .filter(|object| self.filter.matches(object, view) && self.scope.contains(view, object))
-            .map(super::redact)
+            .map(|object| redact(&self.scope, object))
             .collect();
         for batch in snapshot_batches(selected.into_iter()) {
             send(output, WatchMessage::Snapshot(batch)).await?;
@@ -302,7 +328,7 @@ impl Watcher {
 
     /// Sends one message for each entry that changed a selected object.
     async fn send_events(
-        &self,
+        &mut self,
         events: &[Event],
         view: &StoreView,
         output: &WatchSender,
@@ -310,9 +336,12 @@ impl Watcher {
         for entry in events.chunk_by(|a, b| a.index == b.index) {
             let selected: Vec<v1::Event> = entry
                 .iter()
+                .filter(|event| match &mut self.changes {
+                    Some(changes) => changes.accept(view, event),
+                    None => self.scope.contains(view, &event.object),
+                })
                 .filter(|event| self.filter.matches(&event.object, view))
-                .filter(|event| self.scope.contains(view, &event.object))
-                .map(|event| redact_event(event.clone()).into())
+                .map(|event| redact_event(&self.scope, event.clone()).into())
                 .collect();
             if let (false, Some(first)) = (selected.is_empty(), entry.first()) {
                 let position = Some(v1::Position {
@@ -334,10 +363,17 @@ impl Watcher {
     }
 }
 
-fn redact_event(event: Event) -> Event {
+fn redact(scope: &CallScope, object: Object) -> Object {
+    super::redact(match scope.rights() {
+        Some(rights) => user_scope::redact(rights, object),
+        None => object,
+    })
+}
+
+fn redact_event(scope: &CallScope, event: Event) -> Event {
     Event {
-        object: super::redact(event.object),
-        old: event.old.map(super::redact),
+        object: redact(scope, event.object),
+        old: event.old.map(|old| redact(scope, old)),
         ..event
     }
 }

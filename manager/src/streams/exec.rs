@@ -48,6 +48,7 @@ impl ExecService {
     ) -> Result<(Arc<Task>, NodeId), Status> {
         let view = scope.view(self.handle.view());
         let task = resolve::task(&view, reference).map_err(|rejection| scope.lookup_error(rejection))?;
+        scope.check_task_access(&self.handle.view(), task)?;
         let state = task.status.state;
         match (&task.node, state) {
             (Some(node), state) if (min_state..=TaskState::Running).contains(&state) => {
@@ -76,6 +77,12 @@ impl Exec for ExecService {
         let scope = CallScope::of(&request);
         let mut input = request.into_inner();
         let ExecStart { task, options } = read_exec_start(&mut input).await?;
+        if scope.rights().is_some() && options.as_ref().is_some_and(|options| options.privileged) {
+            return Err(status(Details::new(
+                ErrorCode::Forbidden,
+                "only administrators may run privileged commands",
+            )));
+        }
         let (task, node) = self.resolve_task(&scope, &task, TaskState::Starting)?;
         let exec = ExecStreamRequest {
             task: task.id.to_string(),

@@ -220,7 +220,8 @@ impl ManagerHost {
         };
         let shutdown = CancellationToken::new();
         let resolver = Arc::new(NodeResolver::new(self.runtime.images().clone()));
-        let manager = Manager::start(config, listener, resolver, shutdown.clone()).await?;
+        let mut manager = Manager::start(config, listener, resolver, shutdown.clone()).await?;
+        manager.serve_dashboard(self.config.run_dir.join(shoal_core::routes::DASHBOARD_SOCKET));
         if timeout(SERVING_TIMEOUT, manager.wait_until_serving()).await == Ok(false) {
             return Err(RolesError::Ended(manager.wait().await));
         }

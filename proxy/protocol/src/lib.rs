@@ -73,6 +73,8 @@ pub struct Status {
     pub waiting: BTreeSet<ServiceId>,
     /// The total time that each service's requests have been in flight, in microseconds.
     pub request_micros: BTreeMap<ServiceId, u64>,
+    /// The number of each service's responses, and of those with a status of 500 or higher.
+    pub responses: BTreeMap<ServiceId, (u64, u64)>,
 }
 
 /// The responses of the canaries on one port of a service during one update.

@@ -37,7 +37,7 @@ const MAX_LOG_BYTES: u64 = 1 << 20;
 #[derive(Clone, Debug)]
 pub struct ProxyPaths {
     pub program: PathBuf,
-    /// The directory of the control sockets.
+    /// The directory of the control sockets. The dashboard's socket is beside it.
     pub sockets: PathBuf,
     /// The directory of `error.log` and `access/`.
     pub logs: PathBuf,

@@ -27,6 +27,7 @@ pub struct WorkerView {
     pub(crate) storage: Storage,
     /// The current problem with the worker's disk, if any.
     pub(crate) disk: watch::Receiver<Option<NodeProblem>>,
+    pub(crate) usage: crate::usage::RecordedUsage,
     pub proxy_metrics: crate::proxy::ProxyMetrics,
 }
 

@@ -1,6 +1,7 @@
-//! Receives the proxy's settings and credentials from a manager, and sends its reports, while there are routes.
+//! Receives the proxy's settings and credentials from a manager, and sends its reports, while a proxy is needed.
 
 use crate::dial::{Backoff, Dial};
+use crate::membership::Membership;
 use crate::network::RoutedServices;
 use crate::session::Contact;
 use shoal_api::v1::{self, proxy_config_change::Change, routing_client::RoutingClient};
@@ -26,16 +27,30 @@ pub(super) struct ManagerLink {
     pub(super) reports: watch::Receiver<v1::ProxyReport>,
 }
 
+impl ProxyRole {
+    pub(super) fn needs_proxy(&self, services: &RoutedServices) -> bool {
+        match self {
+            Self::Unknown => !services.is_empty(),
+            Self::Disabled => false,
+            Self::Serving(config) => config.serves_dashboard || !services.is_empty(),
+        }
+    }
+}
+
 impl ManagerLink {
     pub(super) async fn run(
         self,
         mut services: watch::Receiver<RoutedServices>,
         mut contact: watch::Receiver<Contact>,
+        mut membership: watch::Receiver<Membership>,
     ) {
-        while services.wait_for(|services| !services.is_empty()).await.is_ok() {
+        while wait_for_demand(true, &mut services, &mut membership)
+            .await
+            .is_ok()
+        {
             let has_session = matches!(*contact.borrow_and_update(), Contact::Manager(_));
             tokio::select! {
-                _ = async { services.wait_for(RoutedServices::is_empty).await.is_ok() } => {
+                _ = wait_for_demand(false, &mut services, &mut membership) => {
                     self.role.send_replace(ProxyRole::Unknown);
                 }
                 // The session is the first to notice a manager that has lost power.
@@ -84,12 +99,21 @@ impl ManagerLink {
                     Some(value) => drop(credentials.insert(key, value.into())),
                     None => drop(credentials.remove(&key)),
                 },
-                Some(Change::Settings(v1::ProxySettings { settings, thumbprint })) => {
+                Some(Change::Settings(v1::ProxySettings {
+                    settings,
+                    thumbprint,
+                    dashboard_host,
+                    serves_dashboard,
+                    omits_routes,
+                })) => {
                     let serving = |settings| {
                         ProxyRole::Serving(Arc::new(ProxyConfig {
                             settings,
                             thumbprint,
                             credentials: credentials.clone(),
+                            dashboard_host,
+                            serves_dashboard,
+                            omits_routes,
                         }))
                     };
                     self.role.send_replace(
@@ -114,4 +138,19 @@ impl ManagerLink {
         }
         Ok(())
     }
+}
+
+/// Waits until there are routes or a dashboard to serve, or, if `expected` is false, until there are none.
+async fn wait_for_demand(
+    expected: bool,
+    services: &mut watch::Receiver<RoutedServices>,
+    membership: &mut watch::Receiver<Membership>,
+) -> Result<(), watch::error::RecvError> {
+    while (!services.borrow().is_empty() || membership.borrow().serves_dashboard()) != expected {
+        tokio::select! {
+            changed = services.changed() => changed?,
+            Ok(()) = membership.changed() => {}
+        }
+    }
+    Ok(())
 }

@@ -44,7 +44,7 @@ impl Processes {
 
     /// Starts or replaces the active process if necessary. After an error the previous one keeps serving.
     pub(super) async fn reconcile(&mut self, services: &RoutedServices, role: &ProxyRole) -> io::Result<()> {
-        if services.is_empty() || *role == ProxyRole::Disabled {
+        if !role.needs_proxy(services) {
             self.listeners = None;
             self.retiring.extend(self.active.take());
         } else if let ProxyRole::Serving(config) = role

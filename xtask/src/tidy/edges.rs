@@ -10,18 +10,25 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The workspace crates that each crate may depend on.
-const ALLOWED: [(&str, &[&str]); 28] = [
+const ALLOWED: [(&str, &[&str]); 29] = [
     ("shoal-template", &[]),
     ("shoal-core", &["shoal-template"]),
     ("shoal-compose", &["shoal-core"]),
     ("shoal-dockerfile", &["shoal-core"]),
     ("shoal-docker-json", &["shoal-core"]),
     ("shoal-api", &["shoal-core"]),
+    ("shoal-dashboard", &["shoal-api"]),
     ("shoal-machine", &["shoal-api", "shoal-core"]),
     ("shoal-sim", &["shoal-api", "shoal-core", "shoal-machine"]),
     (
         "shoal-manager",
-        &["shoal-api", "shoal-core", "shoal-data-protocol", "shoal-machine"],
+        &[
+            "shoal-api",
+            "shoal-core",
+            "shoal-dashboard",
+            "shoal-data-protocol",
+            "shoal-machine",
+        ],
     ),
     (
         "shoal-worker",

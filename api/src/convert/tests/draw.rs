@@ -7,6 +7,7 @@ mod backup;
 mod network;
 mod payload;
 mod routing;
+mod user;
 
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use shoal_core::{
@@ -160,6 +161,7 @@ impl ValueGen {
                     certificate: d.text(),
                 }),
                 routing: self.routing_settings(),
+                dashboard_host: self.text(),
             },
             status: ClusterStatus {
                 root_certificate: self.text(),
@@ -762,19 +764,6 @@ impl ValueGen {
                 backups: self.stack_backups(),
             },
             revision: self.number(),
-        }
-    }
-
-    fn user(&mut self) -> shoal_core::model::User {
-        shoal_core::model::User {
-            name: self.text(),
-            meta: self.meta(),
-            credentials: self.list(|d| shoal_core::model::Credential {
-                key_digest: d.random.random(),
-                issued_at: d.meta().created_at,
-                expires_at: d.meta().updated_at,
-                issued_by: d.text(),
-            }),
         }
     }
 

@@ -1,11 +1,11 @@
-//! `shoal cluster client-cert`: issues an administrator certificate for remote access.
+//! `shoal cluster client-cert`: issues a user's certificate for remote access.
 //!
 //! The key is generated locally and only the CSR is sent to the manager. The output is a complete context for
 //! `shoal context import`.
 
 use super::Client;
 use crate::{
-    commands::node::list_nodes,
+    commands::{node::list_nodes, user::names_and_roles},
     context::{Context, Pem, write_private},
     failure::{hinted, usage},
     output::{note, print},
@@ -15,14 +15,14 @@ use crate::{
 use anyhow::{Context as _, Result};
 use jiff::Timestamp;
 use shoal_api::{
-    identity::{Identity, NewKey, Principal},
+    identity::{Identity, NewKey, Principal, client_name},
     v1,
 };
 use std::path::PathBuf;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct ClientCertArgs {
-    /// User that the certificate belongs to; created if it does not exist
+    /// User that the certificate belongs to; created as an administrator if it does not exist
     #[arg(long, default_value = "admin")]
     name: String,
     /// Manager address for the client (default: this manager's advertised address)
@@ -42,10 +42,16 @@ pub(crate) async fn run(client: &Client, args: ClientCertArgs) -> Result<()> {
         Some(address) => address.trim_start_matches("tcp://").to_owned(),
         None => advertised_address(&connection).await?,
     };
+    let users = names_and_roles(&connection).await;
+    let role = users
+        .iter()
+        .flatten()
+        .find(|(name, _)| *name == client_name(&args.name))
+        .map(|(_, role)| role.as_str());
     let key = NewKey::generate()?;
     let request = v1::IssueAdminRequest {
         csr: key.csr_pem.clone(),
-        name: args.name,
+        name: args.name.clone(),
     };
     let issued = connection
         .ca()
@@ -67,6 +73,13 @@ pub(crate) async fn run(client: &Client, args: ClientCertArgs) -> Result<()> {
         key: Some(Pem::Text(credentials.key_pem.to_string())),
         managers,
     };
+    if role.is_none() && users.is_ok() {
+        note(&format!(
+            "Created the administrator {}. For another role, use `shoal user update --role`.",
+            client_name(&args.name)
+        ));
+    }
+    let role = role.filter(|role| *role != "admin").unwrap_or("administrator");
     let text = context.to_toml()?;
     match &args.output {
         Some(path) => write_private(path, &text)?,
@@ -77,7 +90,7 @@ pub(crate) async fn run(client: &Client, args: ClientCertArgs) -> Result<()> {
         .map(|at| at.to_string())
         .unwrap_or_default();
     note(&format!(
-        "This certificate grants administrator access until {until}. To use it, run `shoal context import NAME FILE`, \
+        "This certificate grants {role} access until {until}. To use it, run `shoal context import NAME FILE`, \
          then `shoal --context NAME …`.\n{revocation}"
     ));
     Ok(())

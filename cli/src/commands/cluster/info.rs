@@ -96,6 +96,7 @@ fn cluster_json(response: &v1::GetClusterResponse) -> Result<Value> {
             "KeepOldSnapshots": settings.max_snapshots,
             "AutoLockManagers": settings.autolock,
             "LegacyAdmins": settings.legacy_admins,
+            "DashboardHost": settings.dashboard_host,
             "ExternalCAs": cas,
             "Routing": routing::json(&settings.routing),
         },
@@ -183,6 +184,7 @@ fn cluster_rows(response: &v1::GetClusterResponse) -> Result<Vec<(&'static str, 
         ("Autolock", autolock.to_owned()),
         ("Legacy admins", legacy.to_owned()),
         ("Privileged", privileged.to_owned()),
+        ("Dashboard", settings.dashboard_host.clone()),
     ];
     rows.extend(routing::rows(&settings.routing));
     rows.extend(backup_policy::rows(&settings, &cluster_status(cluster)?));

@@ -10,7 +10,7 @@ use super::{
     unlock_key::{print_instructions, warn_about_new_key},
 };
 use crate::{
-    commands::{conflict::retry_on_conflict, request_id},
+    commands::{conflict::retry_on_conflict, invite::dashboard_url, request_id},
     connect::Connection,
     failure::hinted,
     output::print,
@@ -30,6 +30,9 @@ pub(crate) struct UpdateArgs {
     /// Accept client certificates from older releases, which belong to no user (see `shoal user ls`)
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     legacy_admins: Option<bool>,
+    /// Serve the dashboard over HTTPS at this DNS name, which must point at managers, or `none`
+    #[arg(long, value_name = "NAME", group = "change")]
+    dashboard_host: Option<String>,
     #[command(flatten)]
     settings: SettingArgs,
     #[command(flatten)]
@@ -52,11 +55,16 @@ pub(super) async fn fetch_cluster(connection: &Connection) -> Result<v1::Cluster
 
 async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
     let mut changed_routing = false;
+    let dashboard_host = args
+        .dashboard_host
+        .as_deref()
+        .map(|host| if host == "none" { "" } else { host });
     retry_on_conflict(async || {
         let cluster = fetch_cluster(connection).await?;
         let mut spec = cluster.spec.unwrap_or_default();
         spec.allow_privileged = args.allow_privileged.or(spec.allow_privileged);
         spec.legacy_admins = args.legacy_admins.or(spec.legacy_admins);
+        spec.dashboard_host = dashboard_host.map(str::to_owned);
         args.settings.apply(&mut spec);
         spec.backup = args.backup.apply(spec.backup)?;
         let routing = args.routing.apply(
@@ -85,6 +93,9 @@ async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
         .settings
         .ignored_flag(&stored)
         .or((changed_routing && stored.routing.is_none()).then_some("the settings for routes"))
+        .or(dashboard_host
+            .filter(|host| *host != stored.dashboard_host())
+            .map(|_| "--dashboard-host"))
         .or(legacy.map(|_| "--legacy-admins"))
         .or(args
             .backup
@@ -97,6 +108,9 @@ async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
         ));
     }
     print("Cluster updated.\n")?;
+    if dashboard_host.is_some() {
+        print_dashboard(&stored)?;
+    }
     match args.settings.autolock {
         Some(true) => {
             print("\n")?;
@@ -107,4 +121,21 @@ async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
         }
         None => Ok(()),
     }
+}
+
+fn print_dashboard(spec: &v1::ClusterSpec) -> Result<()> {
+    let Some(url) = dashboard_url(spec) else {
+        return Ok(());
+    };
+    print(&format!(
+        "The managers serve the dashboard at {url}. `shoal user invite` prints a login link.\n"
+    ))?;
+    if spec
+        .routing
+        .as_ref()
+        .is_none_or(|routing| routing.acme.is_empty())
+    {
+        print("Its certificate is self-signed until you set --acme.\n")?;
+    }
+    Ok(())
 }

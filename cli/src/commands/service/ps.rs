@@ -82,6 +82,15 @@ pub(crate) async fn list_tasks(
 }
 
 impl TaskListArgs {
+    pub(crate) fn new(no_trunc: bool, filter: FilterArgs, list: ListArgs) -> Self {
+        Self {
+            no_trunc,
+            no_resolve: false,
+            filter,
+            list,
+        }
+    }
+
     pub(crate) fn check(&self) -> Result<()> {
         self.filter.check(FILTERS)
     }

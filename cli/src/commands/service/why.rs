@@ -5,6 +5,7 @@
 use super::Client;
 use crate::{
     complete::{Names, names},
+    connect::Connection,
     output::{Column, ListArgs, Listing, one_line, print},
     response::rpc_error,
     units::human_duration,
@@ -35,10 +36,18 @@ const COLUMNS: &[Column] = &[
 ];
 
 pub(crate) async fn run(client: &Client, args: WhyArgs) -> Result<()> {
-    let connection = client.connect().await?;
-    let request = v1::ServiceWhyRequest {
-        reference: args.service,
-    };
+    let with_summary = args.list.format.is_none() && !args.list.quiet;
+    print(&explain(&client.connect().await?, args.service, &args.list, with_summary).await?)
+}
+
+/// Returns the command's output for a service.
+pub(crate) async fn explain(
+    connection: &Connection,
+    reference: String,
+    list: &ListArgs,
+    with_summary: bool,
+) -> Result<String> {
+    let request = v1::ServiceWhyRequest { reference };
     let response = connection
         .control()
         .service_why(request)
@@ -53,7 +62,7 @@ pub(crate) async fn run(client: &Client, args: WhyArgs) -> Result<()> {
             None => String::new(),
         };
         listing.push(vec![
-            short_id(reason.task.as_deref().unwrap_or_default(), args.list.quiet).into(),
+            short_id(reason.task.as_deref().unwrap_or_default(), list.quiet).into(),
             slot.into(),
             reason.code.as_str().into(),
             human_duration(Duration::from_nanos(reason.age_ns))
@@ -64,8 +73,8 @@ pub(crate) async fn run(client: &Client, args: WhyArgs) -> Result<()> {
             reason.detail.as_str().into(),
         ]);
     }
-    if args.list.format.is_some() || args.list.quiet {
-        return print(&listing.render(&args.list)?);
+    if !with_summary {
+        return listing.render(list);
     }
     let mut text = format!(
         "{}: {} of {} running. {}\n",
@@ -93,7 +102,7 @@ pub(crate) async fn run(client: &Client, args: WhyArgs) -> Result<()> {
         Err(status) => return Err(rpc_error(status)),
     }
     if !response.reasons.is_empty() {
-        text.push_str(&listing.render(&args.list)?);
+        text.push_str(&listing.render(list)?);
     }
-    print(&text)
+    Ok(text)
 }

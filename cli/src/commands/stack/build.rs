@@ -36,6 +36,14 @@ pub(super) async fn build_images(
     if builds.is_empty() {
         return Ok(());
     }
+    if connection.is_confined().await {
+        anyhow::ensure!(
+            !all,
+            "only administrators may build images on the nodes: push the image to a registry instead"
+        );
+        note_line("Ignoring `build`: only administrators may build images on the nodes");
+        return Ok(());
+    }
     // Check that the daemon is a manager before building anything: a worker would reject the stack.
     let cluster = connection.control().get_cluster(v1::GetClusterRequest {}).await;
     cluster.map_err(rpc_error)?;

@@ -82,14 +82,20 @@ pub(super) async fn prepare(
     } else {
         Policy::OldCluster
     };
-    if !cluster.is_one_machine() && matches!(policy, Policy::Auto | Policy::Ship) {
+    let is_confined = connection.is_confined().await;
+    if !is_confined && !cluster.is_one_machine() && matches!(policy, Policy::Auto | Policy::Ship) {
         find_network_paths(connection, &mut project).await?;
     }
     let plans = binds::decide(stack, &project, &cluster, policy);
-    let images = Shipper::new(connection, &cluster, request.plan)
-        .send(stack, &project, &plans)
-        .await?;
-    if is_supported && !request.plan && cluster.nodes.len() > 1 {
+    let images = Shipper::new(
+        connection,
+        &cluster,
+        request.plan,
+        is_confined.then_some(&stack.name),
+    )
+    .send(stack, &project, &plans)
+    .await?;
+    if is_supported && !is_confined && !request.plan && cluster.nodes.len() > 1 {
         hold_data_dirs(connection, stack, &cluster, &plans).await?;
     }
     let lines = report::project_binds(stack, &project, (&plans, &images), &cluster);

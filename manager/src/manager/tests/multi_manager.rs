@@ -3,6 +3,7 @@
 mod members;
 mod recovery;
 mod relay;
+mod roles;
 mod sessions;
 mod users;
 

@@ -12,7 +12,7 @@ use shoal_api::{
     v1,
 };
 use shoal_core::{
-    model::{ClusterId, Credential},
+    model::{ClusterId, Credential, CredentialKind},
     rejection::RejectionCode,
     request::{Request as Write, UserChange},
 };
@@ -42,6 +42,8 @@ impl CaService {
                 issued_at: validity.issued(),
                 expires_at: validity.not_after,
                 issued_by: issued_by.clone(),
+                kind: CredentialKind::Certificate,
+                parent: None,
             },
         };
         let certificate = match self.handle.propose(Write::ChangeUser(change), None).await {
@@ -49,7 +51,7 @@ impl CaService {
             // While an older manager is in the cluster, users cannot be stored. Issue a legacy certificate,
             // which belongs to no user.
             Err(WriteError::Propose(ProposeError::Refused(refusal)))
-                if refusal.code == RejectionCode::Unsupported =>
+                if refusal.code == RejectionCode::Unsupported && self.handle.view().user(&name).is_none() =>
             {
                 self.issue(&request.csr, &Identity::admin(cluster.clone(), &name))
                     .await?

@@ -3,6 +3,7 @@
 //! A rollback queries no registry, because a revision records the digest that its tasks ran.
 
 use super::{ControlService, refusal_status, write::unexpected_response};
+use crate::access::CallScope;
 use shoal_api::v1;
 use shoal_core::{
     differences,
@@ -17,17 +18,18 @@ use tonic::Status;
 impl ControlService {
     pub(super) async fn roll_back(
         &self,
+        scope: &CallScope,
         message: v1::RollbackServiceRequest,
     ) -> Result<v1::RollbackServiceResponse, Status> {
         let (reference, version, to) = (message.reference, Version(message.version), message.to);
-        let request = match message.previous_spec {
+        let request = scope.write(match message.previous_spec {
             true => Request::RestorePreviousSpec { reference, version },
             false => Request::RollbackService {
                 reference,
                 version,
                 to,
             },
-        };
+        });
         let (id, warnings) = match self.propose(request, &message.request_id).await? {
             Response::Service { id, warnings } => (id.to_string(), warnings),
             // A retried request that had already taken effect.
@@ -41,9 +43,13 @@ impl ControlService {
         })
     }
 
-    pub(super) fn service_revisions(&self, reference: &str) -> Result<v1::ServiceHistoryResponse, Status> {
+    pub(super) fn service_revisions(
+        &self,
+        scope: &CallScope,
+        reference: &str,
+    ) -> Result<v1::ServiceHistoryResponse, Status> {
         let view = self.handle.view();
-        let service = resolve::service(&view, reference).map_err(refusal_status)?;
+        let service = scope.service(&view, reference).map_err(refusal_status)?;
         let revisions: Vec<_> = view.revisions_of_service(&service.id).collect();
         let before = std::iter::once(None).chain(revisions.iter().copied().map(Some));
         let summaries = before
@@ -61,13 +67,14 @@ impl ControlService {
 
     pub(super) async fn roll_back_stack(
         &self,
+        scope: &CallScope,
         message: v1::RollbackStackRequest,
     ) -> Result<v1::DeployStackResponse, Status> {
-        let request = Request::RollbackStack {
+        let request = scope.write(Request::RollbackStack {
             reference: message.reference.clone(),
             to: message.to,
             prune: message.prune,
-        };
+        });
         let response = if message.plan {
             self.plan(&self.handle.view(), &request)
                 .map_err(refusal_status)?
@@ -78,9 +85,18 @@ impl ControlService {
         self.deploy_response(response, &message.reference, message.plan)
     }
 
-    pub(super) fn stack_revisions(&self, reference: &str) -> Result<v1::StackHistoryResponse, Status> {
+    pub(super) fn stack_revisions(
+        &self,
+        scope: &CallScope,
+        reference: &str,
+    ) -> Result<v1::StackHistoryResponse, Status> {
         let view = self.handle.view();
-        let stack = resolve::stack(&view, reference).map_err(refusal_status)?;
+        // The differences name variables without their values, so they come from the unredacted stack.
+        let id = resolve::stack(&scope.view(view.clone()), reference)
+            .map_err(refusal_status)?
+            .id
+            .clone();
+        let stack = resolve::stack(&view, id.as_str()).map_err(refusal_status)?;
         let revisions = stack_history::revisions(&view, stack);
         let before = std::iter::once(None).chain(revisions.iter().map(Some));
         let summaries = before
@@ -99,6 +115,7 @@ impl ControlService {
 
     pub(super) async fn pause(
         &self,
+        scope: &CallScope,
         message: v1::PauseUpdateRequest,
     ) -> Result<v1::PauseUpdateResponse, Status> {
         let target = if message.stack {
@@ -106,12 +123,12 @@ impl ControlService {
         } else {
             UpdateTarget::Service(message.reference)
         };
-        let request = Request::PauseUpdate {
+        let request = scope.write(Request::PauseUpdate {
             target: target.clone(),
             resume: message.resume,
-        };
+        });
         self.propose(request, &message.request_id).await?;
-        let view = self.handle.view();
+        let view = scope.view(self.handle.view());
         let services = target.services(&view).map_err(refusal_status)?;
         Ok(v1::PauseUpdateResponse {
             position: self.position(),

@@ -4,7 +4,7 @@
 
 use super::network::{has_address, stack_networks};
 use super::{ControlService, refusal_status};
-use crate::services::redact_cluster;
+use crate::{access::CallScope, services::redact_cluster};
 use shoal_api::{
     batch::{BatchItem, Batches},
     identity::JoinToken,
@@ -158,9 +158,13 @@ impl ControlService {
         }
     }
 
-    pub(super) fn explain_service(&self, reference: &str) -> Result<v1::ServiceWhyResponse, Status> {
+    pub(super) fn explain_service(
+        &self,
+        scope: &CallScope,
+        reference: &str,
+    ) -> Result<v1::ServiceWhyResponse, Status> {
         let view = self.handle.view();
-        let service = resolve::service(&view, reference).map_err(refusal_status)?;
+        let service = scope.service(&view, reference).map_err(refusal_status)?;
         let explanation = explain::service(&view, service, self.handle.now());
         let reason = |reason: explain::WaitReason| v1::Reason {
             task: reason.task.map(|id| id.to_string()),

@@ -4,7 +4,7 @@
 //! such a response comes from the current state.
 
 use super::{ControlService, images, refusal_status, write_error_status};
-use crate::access::{Caller, Peer};
+use crate::access::{CallScope, Caller, Peer};
 use shoal_api::{access::FIRST_TRY, convert::Malformed, v1};
 use shoal_core::{
     allocator::TableProgress,
@@ -120,14 +120,16 @@ impl ControlService {
 
     pub(super) async fn create(
         &self,
+        scope: &CallScope,
         message: v1::CreateServiceRequest,
     ) -> Result<v1::CreateServiceResponse, Status> {
         let mut spec: ServiceSpec = parse_spec(message.spec)?;
+        scope.check_images(&self.handle.view(), spec.task.container.images())?;
         if !message.no_resolve_image {
             self.images.pin(&mut spec, None).await?;
         }
         match self
-            .propose(Request::CreateService { spec }, &message.request_id)
+            .propose(scope.write(Request::CreateService { spec }), &message.request_id)
             .await?
         {
             Response::Service { id, warnings } => Ok(v1::CreateServiceResponse {
@@ -141,6 +143,7 @@ impl ControlService {
 
     pub(super) async fn update(
         &self,
+        scope: &CallScope,
         message: v1::UpdateServiceRequest,
         attempt: Attempt,
     ) -> Result<v1::UpdateServiceResponse, Status> {
@@ -150,6 +153,7 @@ impl ControlService {
             .is_some_and(|spec| spec.automation.is_some());
         let has_routing = message.spec.as_ref().is_some_and(|spec| spec.routing.is_some());
         let mut spec: ServiceSpec = parse_spec(message.spec)?;
+        scope.check_images(&self.handle.view(), spec.task.container.images())?;
         // Keep the settings that an older client has dropped.
         if !has_automation && let Ok(old) = resolve::service(&self.handle.view(), &message.reference) {
             spec.automation = old.spec.automation.clone();
@@ -171,12 +175,12 @@ impl ControlService {
                 version = rebase_version(version, old, new);
             }
         }
-        let request = Request::UpdateService {
+        let request = scope.write(Request::UpdateService {
             reference: message.reference,
             version,
             spec,
             force: message.force,
-        };
+        });
         let proposed = self.propose_if_changed(request, &message.request_id, attempt);
         let warnings = match proposed.await? {
             Response::Service { warnings, .. } => warnings,
@@ -191,11 +195,12 @@ impl ControlService {
 
     pub(super) async fn remove(
         &self,
+        scope: &CallScope,
         message: v1::RemoveServiceRequest,
     ) -> Result<v1::RemoveServiceResponse, Status> {
-        let request = Request::RemoveService {
+        let request = scope.write(Request::RemoveService {
             reference: message.reference,
-        };
+        });
         let id = match self.propose(request, &message.request_id).await? {
             Response::Service { id, .. } => id.to_string(),
             Response::Done => String::new(),
@@ -209,6 +214,7 @@ impl ControlService {
 
     pub(super) async fn scale(
         &self,
+        scope: &CallScope,
         message: v1::ScaleServicesRequest,
         attempt: Attempt,
     ) -> Result<v1::ScaleServicesResponse, Status> {
@@ -217,15 +223,15 @@ impl ControlService {
             .into_iter()
             .map(|scale| (scale.reference, scale.replicas))
             .collect();
-        let request = Request::ScaleServices {
+        let request = scope.write(Request::ScaleServices {
             scales: scales.clone(),
-        };
+        });
         let proposed = self.propose_if_changed(request, &message.request_id, attempt);
         let ids = match proposed.await? {
             Response::Scaled { ids } => ids,
             Response::Done => {
                 let view = self.handle.view();
-                let id = |reference: &str| resolve::service(&view, reference).map(|found| found.id.clone());
+                let id = |reference: &str| scope.service(&view, reference).map(|found| found.id.clone());
                 scales
                     .iter()
                     .filter_map(|(reference, _)| id(reference).ok())
@@ -241,11 +247,16 @@ impl ControlService {
 
     pub(super) async fn deploy(
         &self,
+        scope: &CallScope,
         message: v1::DeployStackRequest,
         attempt: Attempt,
     ) -> Result<v1::DeployStackResponse, Status> {
         let mut spec: StackSpec = parse_spec(message.spec)?;
         images::check_limits(shoal_core::limits::stack(&spec))?;
+        scope.check_images(
+            &self.handle.view(),
+            spec.services.values().flat_map(|it| it.task.container.images()),
+        )?;
         if message.no_resolve_image || message.resolve_changed_images {
             images::keep_digests(&mut spec, &self.handle.view());
         }
@@ -254,10 +265,10 @@ impl ControlService {
             self.images.pin_stack(&mut spec, all).await?;
         }
         let name = spec.name.clone();
-        let request = Request::DeployStack {
+        let request = scope.write(Request::DeployStack {
             spec,
             prune: message.prune,
-        };
+        });
         let response = if message.plan {
             self.plan(&self.handle.view(), &request)
                 .map_err(refusal_status)?
@@ -329,11 +340,12 @@ impl ControlService {
 
     pub(super) async fn remove_stack_named(
         &self,
+        scope: &CallScope,
         message: v1::RemoveStackRequest,
     ) -> Result<v1::RemoveStackResponse, Status> {
-        let request = Request::RemoveStack {
+        let request = scope.write(Request::RemoveStack {
             reference: message.reference,
-        };
+        });
         match self.propose(request, &message.request_id).await? {
             Response::Stack {
                 id,
@@ -371,6 +383,7 @@ impl ControlService {
             given.legacy_admins = given.legacy_admins.or(current.legacy_admins);
             given.external_cas = given.external_cas.take().or(current.external_cas);
             given.routing = given.routing.take().or(current.routing);
+            given.dashboard_host = given.dashboard_host.take().or(current.dashboard_host);
             given.backup = given.backup.take().or(current.backup);
             given.backup.take_if(|_| message.remove_backup);
         }

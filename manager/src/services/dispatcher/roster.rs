@@ -4,7 +4,12 @@
 
 use crate::{driver::DriverHandle, node_events::NodeEvents, services::members::manager_addresses};
 use shoal_api::v1;
-use shoal_core::{dispatcher::Position, model::NodeId, store::StoreView};
+use shoal_core::{
+    dispatcher::Position,
+    model::{NodeId, Role},
+    routes::dashboard_host,
+    store::StoreView,
+};
 use tokio::sync::watch;
 
 /// Notifies `roster` of every change to a manager, until dropped.
@@ -28,6 +33,7 @@ pub(super) fn membership(view: &StoreView, node: &NodeId) -> Option<v1::Membersh
     Some(v1::Membership {
         role: v1::Role::from(role).into(),
         managers,
+        serves_dashboard: role == Role::Manager && dashboard_host(view).is_some(),
         position: Some(Position::of(view).into()),
     })
 }

@@ -4,9 +4,9 @@ use crate::driver::DriverHandle;
 use shoal_api::v1::{self, proxy_config_change::Change};
 use shoal_core::{
     model::NodeId,
-    routes::{self, ProxyConfig},
+    routes::{ProxyConfig, ProxyConfigs},
 };
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 use tokio::{
     sync::{Notify, mpsc, watch},
     time::{Instant, sleep},
@@ -24,11 +24,10 @@ pub(super) struct ConfigFeed {
     subscribed: Notify,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 struct Snapshot {
     index: u64,
-    config: Arc<ProxyConfig>,
-    nodes: Arc<BTreeSet<NodeId>>,
+    configs: ProxyConfigs,
 }
 
 impl ConfigFeed {
@@ -49,22 +48,16 @@ impl ConfigFeed {
                 Ok(()) = applied.changed(), if self.latest.receiver_count() > 0 => false,
             };
             let (start, view) = (Instant::now(), self.handle.view());
-            let (config, nodes) = (ProxyConfig::of(&view), routes::serving_nodes(&view));
+            let configs = ProxyConfigs::of(&view, &self.latest.borrow().configs);
             self.latest.send_if_modified(|latest| {
-                let has_changed = *latest.config != config;
-                if has_changed {
-                    latest.config = Arc::new(config);
-                }
                 latest.index = view.index();
-                std::mem::replace(&mut latest.nodes, Arc::new(nodes)) != latest.nodes
-                    || has_changed
-                    || has_new_stream
+                std::mem::replace(&mut latest.configs, configs) != latest.configs || has_new_stream
             });
             sleep(MAX_PAUSE.min(start.elapsed() * PAUSE_FACTOR)).await;
         }
     }
 
-    /// Sends a node its configuration and every change. A node that serves no routes, or was removed, gets no secrets.
+    /// Sends a node its configuration and every change. A node that runs no proxy, or was removed, gets no secrets.
     pub(super) async fn send(
         &self,
         node: &NodeId,
@@ -74,12 +67,8 @@ impl ConfigFeed {
         self.subscribed.notify_one();
         let mut sent = None;
         loop {
-            let snapshot = latest
-                .wait_for(|snapshot| snapshot.index >= index)
-                .await
-                .ok()?
-                .clone();
-            let config = snapshot.nodes.contains(node).then_some(snapshot.config);
+            let is_current = |snapshot: &Snapshot| snapshot.index >= index;
+            let config = latest.wait_for(is_current).await.ok()?.configs.get(node).cloned();
             if sent.as_ref() != Some(&config) {
                 let old = sent.replace(config.clone()).flatten().unwrap_or_default();
                 for change in changes(&old, config.as_deref()) {
@@ -113,6 +102,9 @@ fn changes(old: &ProxyConfig, new: Option<&ProxyConfig>) -> Vec<Change> {
     let settings = new.map(|config| v1::ProxySettings {
         settings: Some(config.settings.clone().into()),
         thumbprint: config.thumbprint.clone(),
+        dashboard_host: config.dashboard_host.clone(),
+        serves_dashboard: config.serves_dashboard,
+        omits_routes: config.omits_routes,
     });
     credentials
         .chain([Change::Settings(settings.unwrap_or_default())])

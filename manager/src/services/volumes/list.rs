@@ -1,11 +1,12 @@
 //! Lists the volumes of all nodes, with their users, backups and sizes.
 
-use crate::volumes::jobs::NodeJobs;
+use crate::{access::CallScope, volumes::jobs::NodeJobs};
 use futures::{StreamExt as _, stream};
 use shoal_api::v1::{self, VolumeState, data_job::Action};
 use shoal_core::{
     model::{NodeId, NodeState},
     store::StoreView,
+    user_scope,
     volumes::{backups, usage},
 };
 use std::{collections::BTreeMap, time::Duration};
@@ -16,6 +17,18 @@ const MEASURE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of nodes that are asked at once. Each has to open a connection.
 const CONCURRENCY: usize = 32;
+
+/// Returns the volumes that the caller may see.
+pub(super) fn visible(scope: &CallScope, view: &StoreView) -> Vec<v1::VolumeSummary> {
+    let mut rows = summaries(view);
+    if let Some(rights) = scope.rights() {
+        let (has_volume, own) = (user_scope::volume_filter(view, rights), scope.view(view.clone()));
+        rows.retain(|row| has_volume(&row.name));
+        rows.iter_mut()
+            .for_each(|row| row.users.retain(|name| own.service_by_name(name).is_some()));
+    }
+    rows
+}
 
 /// Returns the volumes that nodes report, and the recorded ones that no longer exist.
 pub(super) fn summaries(view: &StoreView) -> Vec<v1::VolumeSummary> {

@@ -97,6 +97,7 @@ impl ValueGen {
             policy: self.maybe(Self::backup_policy),
             hooks: self.backup_hooks(),
             replicas: self.list(|d| (d.number_u32(), replica(d))).into_iter().collect(),
+            owner: self.maybe(Self::text),
             stale: self.list(|d| StaleCopy {
                 node: d.node_id(),
                 hostname: d.text(),

@@ -24,14 +24,22 @@ pub(super) struct Shipper<'a> {
     connection: &'a Connection,
     cluster: &'a Cluster,
     plan: bool,
+    /// Ends the tags of an operator's files, which must name their stack.
+    suffix: String,
 }
 
 impl<'a> Shipper<'a> {
-    pub(super) fn new(connection: &'a Connection, cluster: &'a Cluster, plan: bool) -> Self {
+    pub(super) fn new(
+        connection: &'a Connection,
+        cluster: &'a Cluster,
+        plan: bool,
+        confined_to: Option<&String>,
+    ) -> Self {
         Self {
             connection,
             cluster,
             plan,
+            suffix: confined_to.map(|stack| format!("-{stack}")).unwrap_or_default(),
         }
     }
 
@@ -103,6 +111,7 @@ impl<'a> Shipper<'a> {
         if let Some(image) = self.available(running.map(|(image, _)| image)).await {
             return Ok(image);
         }
+        let name = name + &self.suffix;
         let request = v1::ImageResolveRequest {
             reference: name.clone(),
         };
@@ -138,7 +147,7 @@ impl<'a> Shipper<'a> {
         let (sender, receiver) = mpsc::channel(STREAM_CHUNKS);
         let options = v1::ImageImportOptions {
             reference: name.to_owned(),
-            message: "project files".to_owned(),
+            message: format!("project files{}", self.suffix),
             ..v1::ImageImportOptions::default()
         };
         sender.send(message(Request::Options(options))).await?;

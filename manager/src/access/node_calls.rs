@@ -1,0 +1,51 @@
+//! Limits an operator's calls to a node. The node trusts the manager that forwards them, so they are checked here.
+
+use super::CallScope;
+use shoal_api::{
+    audit::decode,
+    convert::{Details, status},
+    forward::FORWARD_PORT_PATH,
+    v1::{self, ErrorCode, image_import_request::Request as Import},
+};
+use shoal_core::{
+    model::{is_project_image, project_stack},
+    store::StoreView,
+};
+use tonic::Status;
+
+/// Checks the first message of a call, which names its task or image.
+pub(super) fn check(scope: &CallScope, view: &StoreView, path: &str, message: &[u8]) -> Result<(), Status> {
+    let is_own = |image: &str| {
+        scope
+            .rights()
+            .zip(project_stack(image))
+            .is_some_and(|(rights, stack)| rights.has_stack(stack))
+    };
+    let is_allowed = match path {
+        FORWARD_PORT_PATH => {
+            match decode::<v1::ForwardedData>(message).and_then(|it| view.task(&it.task.parse().ok()?)) {
+                Some(task) => return scope.check_task_access(view, task),
+                None => false,
+            }
+        }
+        "/shoal.v1.Local/ImageImport" => decode::<v1::ImageImportRequest>(message).is_some_and(
+            |it| matches!(it.request, Some(Import::Options(options)) if is_own(&options.reference)),
+        ),
+        "/shoal.v1.Local/ImageResolve" => {
+            decode::<v1::ImageResolveRequest>(message).is_some_and(|it| is_own(&it.reference))
+        }
+        "/shoal.v1.Local/ProjectFilesFetch" => {
+            decode::<v1::ProjectFilesFetchRequest>(message).is_some_and(|it| is_project_image(&it.image))
+        }
+        _ => false,
+    };
+    let stacks = scope
+        .rights()
+        .map(|rights| rights.stacks.join(", "))
+        .unwrap_or_default();
+    let message =
+        format!("on a node, you can use only the tasks and project files of your stacks ({stacks})");
+    is_allowed
+        .then_some(())
+        .ok_or_else(|| status(Details::new(ErrorCode::Forbidden, message)))
+}

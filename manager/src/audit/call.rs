@@ -1,0 +1,134 @@
+//! Follows one call from its arrival to its result.
+
+use super::{AuditLog, DENIED, FAILED, OK, UNKNOWN, describe};
+use crate::{
+    access::{Peer, peek_message},
+    driver::wall_now,
+};
+use http::{HeaderMap, Response};
+use http_body_util::BodyExt as _;
+use shoal_api::{
+    access::{Access, allowed},
+    audit::recorded_fields,
+    convert::error_details,
+    v1::{AuditRecord, ErrorCode},
+};
+use std::net::IpAddr;
+use tonic::{Code, Status, body::Body};
+
+/// A call in progress.
+pub(crate) struct AuditedCall {
+    log: AuditLog,
+    record: AuditRecord,
+    /// False if the call is recorded only when it is refused.
+    is_recorded: bool,
+    /// Whether anyone can make the call, so that its failures must not fill the log.
+    is_public: bool,
+    has_begun: bool,
+}
+
+impl AuditLog {
+    /// Records that a node's Docker API has refused a client.
+    pub(crate) fn refuse_docker_client(&self, peer: &Peer, reason: &str) {
+        let record = self.call("Docker/Connect", peer, None, &[]).record;
+        self.append_refusal(AuditRecord {
+            result: DENIED.to_owned(),
+            details: reason.to_owned(),
+            ..record
+        });
+    }
+
+    /// Describes a call. `message` is its first message, if that names an object.
+    pub(crate) fn call(
+        &self,
+        path: &str,
+        peer: &Peer,
+        address: Option<IpAddr>,
+        message: &[u8],
+    ) -> AuditedCall {
+        let (view, call) = (self.member.handle.view(), path.trim_start_matches("/shoal.v1."));
+        let record = AuditRecord {
+            id: format!("{:016x}", rand::random::<u64>()),
+            wall: wall_now().0,
+            user: describe::caller(&view, peer),
+            credential: peer
+                .user()
+                .and_then(|(_, digest)| Some(hex::encode(&digest?[..6])))
+                .unwrap_or_default(),
+            address: address.map(|it| it.to_string()).unwrap_or_default(),
+            call: describe::sanitize(call),
+            object: describe::objects(&view, path, message),
+            result: UNKNOWN.to_owned(),
+            details: describe::sanitize(&describe::request(&view, call, message).unwrap_or_default()),
+            manager: describe::node_name(&view, &self.member.node),
+        };
+        AuditedCall {
+            log: self.clone(),
+            record,
+            is_recorded: recorded_fields(path).is_some(),
+            is_public: allowed(path).is_some_and(|roles| roles.contains(&Access::Anyone)),
+            has_begun: false,
+        }
+    }
+}
+
+impl AuditedCall {
+    /// Records that the call was admitted, in case it never returns.
+    pub(crate) fn begin(&mut self) {
+        self.has_begun = self.is_recorded && !self.is_public;
+        if self.has_begun {
+            self.log.append(self.record.clone());
+        }
+    }
+
+    /// Records the result. An error at the end of a stream replaces it.
+    pub(crate) async fn finish(mut self, mut response: Response<Body>) -> Response<Body> {
+        if self.record_error(response.headers()) || !self.is_recorded {
+            return response;
+        }
+        if describe::DESCRIBED_RESPONSES.contains(&self.record.call.as_str()) {
+            describe::add_response(&mut self.record, &peek_message(response.body_mut()).await);
+        }
+        OK.clone_into(&mut self.record.result);
+        self.log.append(self.record.clone());
+        response.map(|body| {
+            Body::new(body.map_frame(move |frame| {
+                if let Some(trailers) = frame.trailers_ref() {
+                    self.record_error(trailers);
+                }
+                frame
+            }))
+        })
+    }
+
+    /// Records the error in `headers`, and returns whether there is one.
+    fn record_error(&self, headers: &HeaderMap) -> bool {
+        let Some(error) = Status::from_header_map(headers).filter(|status| status.code() != Code::Ok) else {
+            return false;
+        };
+        let error = error_details(&error);
+        let (result, details) = match error.code() {
+            ErrorCode::Forbidden | ErrorCode::Unauthenticated => (DENIED, error.message),
+            ErrorCode::OutcomeUnknown => return true,
+            // The messages of other errors may quote a value of the request.
+            code => (
+                FAILED,
+                code.as_str_name()
+                    .trim_start_matches("ERROR_CODE_")
+                    .replace('_', " ")
+                    .to_lowercase(),
+            ),
+        };
+        let record = AuditRecord {
+            result: result.to_owned(),
+            details: describe::sanitize(&details),
+            ..self.record.clone()
+        };
+        if self.has_begun {
+            self.log.append(record);
+        } else if result == DENIED {
+            self.log.append_refusal(record);
+        }
+        true
+    }
+}
