@@ -43,7 +43,7 @@ demo-dev: setup
 	PROGRAMS=$(CURDIR)/target/dist/$(KIND) scripts/demo-dev
 
 VM_PACKAGES = qemu-system-$(if $(filter arm64,$(ARCH)),arm,x86) cpio
-TEST_PACKAGES = python3-pip vde-wirefilter vdeplug golang-cfssl strace pebble
+TEST_PACKAGES = python3-pip vde-wirefilter vdeplug golang-cfssl strace pebble chromium
 
 # Lints, unit tests, a short simulation and the host tests. Every change must pass it. Needs root.
 test:
@@ -59,7 +59,7 @@ test-unit:
 
 # `make test`, plus `deny`, the slow host tests, packages, the soak, a long simulation and both emulated machines.
 test-all: deny
-	@scripts/setup $(TEST_PACKAGES) $(VM_PACKAGES) systemd chromium websocketd
+	@scripts/setup $(TEST_PACKAGES) $(VM_PACKAGES) systemd websocketd
 	$(CARGO) xtask ci --all
 	$(MAKE) package test-vm KIND=dev ARCH=$(filter-out $(HOST_ARCH),amd64 arm64)
 	@$(MAKE) --no-print-directory check-clients
@@ -109,7 +109,7 @@ test-upgrade: setup
 
 # Measures Shoal beside runc, etcd, wireguard-go, restic, rsync and three proxies, and rewrites docs/benchmarks.md.
 bench:
-	@scripts/setup python3-pip runc etcd-server wireguard-go wireguard-tools rsync time nghttp2-client
+	@scripts/setup python3-pip runc etcd-server wireguard-go wireguard-tools rsync time nghttp2-client chromium
 	$(CARGO) xtask clients
 	PATH="$$PATH:$(CURDIR)/target/clients/docker/usr/bin" $(CARGO) xtask bench
 

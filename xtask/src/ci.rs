@@ -61,6 +61,7 @@ fn lint() -> Result<()> {
     tidy::run()?;
     run_command(cargo(["fmt", "--all", "--check"]))?;
     clients::scenarios::lint()?;
+    clients::dashboard::lint()?;
     let mut clippy = cargo_for_tests("clippy");
     clippy.args(["--all-targets", "--", "--deny", "warnings"]);
     run_command(clippy)

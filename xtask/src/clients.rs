@@ -4,6 +4,8 @@
 //! and seaweedfs are unpacked once below `target/clients`; nothing is installed. buildx, Traefik and seaweedfs come
 //! only from conda-forge. Without micromamba their directories get a file `unavailable`, and the tests skip them.
 
+pub(crate) mod dashboard;
+mod npm;
 pub(crate) mod scenarios;
 
 use crate::command::{root, run as run_command};
@@ -52,7 +54,7 @@ pub(crate) struct ClientsArgs {
 }
 
 pub(crate) fn run(args: &ClientsArgs) -> Result<()> {
-    let dir = root().join("target/clients");
+    let dir = clients();
     if args.all {
         scenarios::install()?;
         for name in ["etcd-client", "etcd-server"] {
@@ -60,6 +62,7 @@ pub(crate) fn run(args: &ClientsArgs) -> Result<()> {
         }
     }
     storage_tools()?;
+    dashboard::install()?;
     install_once(&dir, "docker-py", &format!("{PACKAGES:?} {TESTS}"), docker_py)?;
     install_once(&dir, "prometheus", "Debian's", |dir| debian(dir, "prometheus"))?;
     if !is_installed("docker") {
@@ -86,7 +89,7 @@ pub(crate) fn run(args: &ClientsArgs) -> Result<()> {
 
 /// Unpacks restic, rclone and seaweedfs, each into `target/clients/NAME/bin`.
 pub(crate) fn storage_tools() -> Result<()> {
-    let dir = root().join("target/clients");
+    let dir = clients();
     if is_installed("micromamba") {
         for (name, package) in [("restic", RESTIC), ("rclone", RCLONE), ("seaweedfs", SEAWEEDFS)] {
             install_once(&dir, name, package, |dir| {
@@ -108,7 +111,7 @@ pub(crate) fn storage_tools() -> Result<()> {
 
 /// Unpacks the proxies that routes are measured against, and returns their parent directory.
 pub(crate) fn proxies() -> Result<PathBuf> {
-    let dir = root().join("target/clients");
+    let dir = clients();
     for (name, package) in [("traefik", TRAEFIK), ("caddy", "caddy>=2.10")] {
         install_once(&dir, name, package, |dir| conda(dir, package))?;
     }
@@ -153,6 +156,10 @@ fn install_once(
     install(&fresh)?;
     fs::write(fresh.join("version"), version)?;
     fs::rename(&fresh, &target).with_context(|| format!("cannot create {}", target.display()))
+}
+
+fn clients() -> PathBuf {
+    root().join("target/clients")
 }
 
 fn pip(subcommand: &str) -> Command {

@@ -34,6 +34,7 @@ mod secrets;
 mod settings;
 mod stack_errors;
 mod stack_history;
+mod team;
 mod updates;
 mod volumes;
 

@@ -175,6 +175,18 @@ fn a_revoked_client_certificate_loses_dockers_api() -> Result<()> {
         Ok(())
     })?;
 
+    host.shoal(&["user", "update", "--role", "operator", "--stack-add", "*", "ann"])?;
+    ensure!(
+        !remote(&host, &client, &["ps"])?.status.success(),
+        "an operator was accepted"
+    );
+    let log = host.shoal(&["audit", "--user", "ann", "--result", "denied"])?;
+    ensure!(
+        log.contains("only administrators may use the Docker API"),
+        "{log}"
+    );
+    host.shoal(&["user", "update", "--role", "admin", "ann"])?;
+
     let mut events = remote_command(&host, &client, &["events", "--since", "1"])
         .stdout(Stdio::piped())
         .spawn()?;

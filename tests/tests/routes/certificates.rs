@@ -8,7 +8,7 @@ use std::{fs, process::Command};
 
 const SWITCH: &str = "198.51.100.1";
 
-struct Pebble {
+pub(super) struct Pebble {
     _process: Background,
     dir: tempfile::TempDir,
     certificate: String,
@@ -16,7 +16,7 @@ struct Pebble {
 
 impl Pebble {
     /// Starts a CA that finds `shop.test` at `target`, and whose certificates are valid for `seconds`.
-    fn start(lan: &Lan, target: &str, seconds: u32) -> Result<Self> {
+    pub(super) fn start(lan: &Lan, target: &str, seconds: u32) -> Result<Self> {
         let (dir, (certificate, key)) = (
             tempfile::tempdir()?,
             self_signed(&lan.net, &format!("IP:{SWITCH}"))?,
@@ -50,7 +50,7 @@ impl Pebble {
         })
     }
 
-    fn enable(&self, manager: &Host) -> Result<()> {
+    pub(super) fn enable(&self, manager: &Host) -> Result<()> {
         manager.write_file("/tmp/pebble.pem", &self.certificate)?;
         shoal(
             manager,
@@ -64,7 +64,7 @@ impl Pebble {
     }
 
     /// Returns the chain that a host presents, once curl accepts it.
-    fn wait_trusted(&self, lan: &Lan, host: usize) -> Result<String> {
+    pub(super) fn wait_trusted(&self, lan: &Lan, host: usize) -> Result<String> {
         let args = format!(
             "--cacert {}/root.pem -w %{{certs}} https://shop.test/",
             self.dir.path().display()

@@ -2,10 +2,12 @@
 
 mod browser_and_grpc;
 mod certificates;
+mod dashboard;
 mod load;
 mod one_node;
 mod scaling;
 mod updates;
+mod usage;
 
 use anyhow::{Result, ensure};
 use shoal_tests::{Host, Netns, WAIT_TIMEOUT, until};
