@@ -73,6 +73,7 @@ enum Benchmark {
     Proxy,
     Routes,
     Automation,
+    Dashboard,
     Placements,
     Sessions,
 }
@@ -161,6 +162,7 @@ impl Benchmark {
             Self::Proxy => "The HTTP proxy",
             Self::Routes => "Routes on three hosts",
             Self::Automation => "Schedules and autoscaling on three hosts",
+            Self::Dashboard => "The dashboard and `shoal top`",
             Self::Placements | Self::Sessions => "Simulation, without network or disk",
         }
     }
@@ -180,6 +182,7 @@ impl Benchmark {
             Self::Proxy => proxy::measure(dist, report).context("the proxy"),
             Self::Routes => hosts::measure_routes(dist, report).context("routes"),
             Self::Automation => hosts::measure_automation(dist, report).context("automation"),
+            Self::Dashboard => hosts::measure_dashboard(dist, report).context("the dashboard"),
             Self::Start => cluster::measure_start(dist, report).context("start"),
             Self::Placements => simulated::measure(report).context("placements"),
             Self::Sessions => simulated::measure_sessions(report).context("sessions"),

@@ -8,6 +8,7 @@
 
 mod automation;
 mod churn;
+mod dashboard;
 mod distribution;
 mod encryption;
 mod fleet;
@@ -32,6 +33,7 @@ use std::{collections::BTreeMap, path::Path};
 use swarm::Swarm;
 
 pub(crate) use automation::measure as measure_automation;
+pub(crate) use dashboard::measure as measure_dashboard;
 pub(crate) use distribution::measure as measure_distribution;
 pub(crate) use encryption::require_wireguard_go;
 pub(crate) use fleet::measure as measure_fleet;

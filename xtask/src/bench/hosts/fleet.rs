@@ -54,6 +54,13 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     fleet.cluster.finish()
 }
 
+/// Adds workers to a cluster. They run until the process is dropped.
+pub(super) fn add_workers(cluster: Cluster, program: PathBuf, workers: u32) -> Result<(Cluster, Process)> {
+    let mut fleet = Fleet::start(cluster, program, workers)?;
+    fleet.wait_for("sessions", workers, Instant::now())?;
+    Ok((fleet.cluster, fleet.process))
+}
+
 struct Fleet {
     process: Process,
     cluster: Cluster,
@@ -263,7 +270,7 @@ impl Fleet {
 }
 
 /// A load generator in the switch's namespace. It is killed on drop.
-struct Process {
+pub(super) struct Process {
     child: Child,
     output: BufReader<ChildStdout>,
 }
@@ -317,7 +324,13 @@ fn count_elections(cluster: &Cluster) -> Vec<usize> {
         .collect()
 }
 
-fn add(report: &mut Report, name: &str, unit: &str, samples: Vec<f64>, remark: String) -> Result<()> {
+pub(super) fn add(
+    report: &mut Report,
+    name: &str,
+    unit: &str,
+    samples: Vec<f64>,
+    remark: String,
+) -> Result<()> {
     report.add(Figure {
         name,
         unit,
@@ -340,14 +353,14 @@ fn add_writes(report: &mut Report, writer: Process) -> Result<()> {
     )
 }
 
-fn size(variable: &str, default: u32) -> Result<u32> {
+pub(super) fn size(variable: &str, default: u32) -> Result<u32> {
     std::env::var(variable).map_or(Ok(default), |text| {
         text.parse()
             .with_context(|| format!("expected a number in {variable}, found {text:?}"))
     })
 }
 
-fn build(is_release: bool) -> Result<PathBuf> {
+pub(super) fn build(is_release: bool) -> Result<PathBuf> {
     if is_release {
         return build_program("examples/fleet");
     }
