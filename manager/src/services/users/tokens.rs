@@ -69,7 +69,7 @@ impl UsersService {
             Some((name, Some(digest))) => (name, Some(digest)),
             Some((_, None)) => {
                 let details = Details::new(
-                    ErrorCode::Forbidden,
+                    ErrorCode::Invalid,
                     "this certificate belongs to no user, so it cannot log in",
                 );
                 return Err(status(
