@@ -1,6 +1,7 @@
 //! Tests of the simulator itself.
 
 use super::*;
+use shoal_core::model::WaitCode;
 
 #[test]
 fn same_seed_is_deterministic() {
@@ -25,6 +26,14 @@ fn one_way_link_causes_no_election() {
         ..Options::from_seed(30)
     });
     assert_eq!(outcome.failure, None);
+}
+
+#[test]
+fn network_waits_reach_the_store() {
+    for code in [WaitCode::NetworkNotReady, WaitCode::PortTaken] {
+        let is_stored = |seed| run(Options::from_seed(seed)).counters.waits.contains_key(&code);
+        assert!((1..=5).any(is_stored), "{code:?}");
+    }
 }
 
 /// Checks one planted bug. `cargo xtask sim` checks all of them.

@@ -20,7 +20,7 @@ pub(crate) struct FakeTask {
     pub(super) hold_until: u64,
     pub(super) next_move: u64,
     healthy_after: u64,
-    /// The network problem that the task is waiting on, as a node would report it.
+    /// The network problem that the task has or will have.
     network_wait: Option<WaitCode>,
 }
 
@@ -57,21 +57,22 @@ impl FakeTask {
             }
             return true;
         }
+        if self.current_network_wait().is_some() {
+            // The simulated network problem lasts for one step. Report that it is resolved.
+            self.network_wait = None;
+            return true;
+        }
         let before = self.state;
         self.state = match self.state {
             TaskState::New | TaskState::Pending | TaskState::Assigned => TaskState::Accepted,
-            TaskState::Accepted => TaskState::Preparing,
-            TaskState::Preparing if fails && rng.chance(10) => TaskState::Rejected,
-            TaskState::Preparing => {
+            TaskState::Accepted => {
                 self.network_wait = [WaitCode::NetworkNotReady, WaitCode::PortTaken]
                     .get(rng.index(20))
                     .copied();
-                TaskState::Ready
+                TaskState::Preparing
             }
-            TaskState::Ready if self.network_wait.take().is_some() => {
-                // The simulated network problem lasts for one step. Report that it is resolved.
-                return true;
-            }
+            TaskState::Preparing if fails && rng.chance(10) => TaskState::Rejected,
+            TaskState::Preparing => TaskState::Ready,
             TaskState::Ready if self.desired == DesiredState::Running && now >= self.hold_until => {
                 self.healthy_after = now + rng.between(0, 400 * MS);
                 TaskState::Starting
@@ -81,6 +82,16 @@ impl FakeTask {
             same => same,
         };
         before != self.state
+    }
+
+    /// Returns the network problem if the task is in the state in which a real worker reports it.
+    fn current_network_wait(&self) -> Option<WaitCode> {
+        match (self.state, self.network_wait?) {
+            (TaskState::Preparing, WaitCode::NetworkNotReady) | (TaskState::Running, WaitCode::PortTaken) => {
+                self.network_wait
+            }
+            _ => None,
+        }
     }
 
     fn fail(&mut self, connected: bool, counters: &mut Counters) -> TaskState {
@@ -99,7 +110,6 @@ impl FakeTask {
             TaskState::Preparing => Some(WaitCode::ImagePull),
             TaskState::Starting if self.healthy_after.is_multiple_of(2) => Some(WaitCode::Hook),
             TaskState::Starting => Some(WaitCode::Unhealthy),
-            TaskState::Ready => self.network_wait,
             _ => None,
         };
         TaskReport {
@@ -117,7 +127,7 @@ impl FakeTask {
                 wall: WallTime(i64::try_from(now).unwrap_or(0)),
                 started: None,
             },
-            wait: wait.map(|code| Wait {
+            wait: self.current_network_wait().or(wait).map(|code| Wait {
                 code,
                 since: Timestamp::ZERO,
                 detail: String::new(),
