@@ -56,6 +56,14 @@ fn cargo_install(prefix: &Path) -> Result<()> {
     // The packages share one build directory, so that their dependencies are compiled once.
     let target_dir =
         std::env::var_os("SHOAL_INSTALL_TARGET_DIR").map_or(prefix.join("target"), PathBuf::from);
+    if target_dir.exists() {
+        // Cargo would reuse the build scripts and libraries of an earlier commit.
+        let status = Command::new(env!("CARGO"))
+            .args(["clean", "--workspace", "--target-dir"])
+            .arg(&target_dir)
+            .status()?;
+        ensure!(status.success(), "cannot clean {}", target_dir.display());
+    }
     let output = Command::new(env!("CARGO"))
         .args(["install", "--debug", "--root"])
         .arg(prefix)
