@@ -51,7 +51,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{service::Routes, transport::Server};
 
 /// How long in-progress calls may continue after shutdown begins. Streams end immediately.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum number of HTTP/2 streams per connection: a node's session plus the log and exec streams that it
 /// opens at the manager's request.

@@ -8,10 +8,10 @@ use super::{call_local, relay::RelaySender};
 use crate::{
     access::{Caller, ON_BEHALF_OF},
     driver::{DriverHandle, LeaderState},
+    manager::DRAIN_TIMEOUT,
     transport::ManagerAddresses,
 };
 use bytes::Bytes;
-use futures::FutureExt as _;
 use http::{HeaderValue, Request, Response, header::HOST, request::Parts};
 use http_body_util::{BodyExt as _, Full, Limited};
 use shoal_api::{
@@ -27,7 +27,10 @@ use std::{
     sync::{Mutex, PoisonError},
     time::Duration,
 };
-use tokio::time::{Instant, timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
 use tonic::{Status, body::Body};
 use tower::{BoxError, Service, ServiceExt as _};
 
@@ -210,10 +213,8 @@ impl LeaderRouter {
     /// a leader that has lost power does not reset its connections, so the call would hang until the
     /// keep-alive timeout.
     async fn superseded(&self, leader: u64, address: &str) -> Status {
-        let mut state = self.handle.leader();
-        let replaced = state.wait_for(|state| state.leader.is_some_and(|now| now != leader));
         tokio::select! {
-            () = replaced.map(drop) => {}
+            () = leader_replaced(self.handle.leader(), leader) => {}
             () = self.addresses.changed_from(leader, Some(address)) => {}
         }
         self.cached_link()
@@ -268,6 +269,15 @@ impl LeaderRouter {
     }
 }
 
+/// Resolves once another member leads. If this member stops first, calls get time to finish: the call that
+/// demoted it may still be waiting for the leader's response.
+async fn leader_replaced(mut state: watch::Receiver<LeaderState>, leader: u64) {
+    let replaced = state.wait_for(|state| state.leader.is_some_and(|now| now != leader));
+    if replaced.await.is_err() {
+        tokio::time::sleep(DRAIN_TIMEOUT).await;
+    }
+}
+
 fn no_leader() -> Status {
     let message = format!(
         "the cluster has had no leader for {} s: a majority of the managers must run and reach each other",
@@ -283,4 +293,19 @@ fn unavailable(address: &str, error: &dyn std::error::Error) -> Status {
     let reason = shoal_core::error_chain(error);
     let message = format!("the leader at {address} cannot be reached: {reason}");
     status(Details::new(ErrorCode::Unavailable, message).with_hint(HINT_RETRY))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt as _;
+
+    #[tokio::test]
+    async fn stopping_is_not_a_change_of_leader() {
+        let (driver, state) = watch::channel(LeaderState::default());
+        driver.send_modify(|state| state.leader = Some(1));
+        drop(driver);
+        assert!(leader_replaced(state.clone(), 1).now_or_never().is_none());
+        assert!(leader_replaced(state, 2).now_or_never().is_some());
+    }
 }
