@@ -5,6 +5,7 @@
 
 mod backend;
 mod backup;
+mod check;
 mod control;
 mod damage;
 mod error;
@@ -76,8 +77,7 @@ fn run(job: Job, control: &Control) -> Result<Outcome> {
         Job::Check {
             repository,
             read_percent,
-        } => maintenance::check(&repository, read_percent)
-            .map_err(|error| damage::record(&repository, error))?,
+        } => check::run(&repository, read_percent).map_err(|error| damage::record(&repository, error))?,
         Job::Send { dirs } => transfer::send(&dirs, control)?,
         Job::Receive { dirs } => transfer::receive(&dirs)?,
     }

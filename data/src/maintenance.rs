@@ -1,7 +1,7 @@
-//! Lists, removes and checks backups.
+//! Lists and removes backups.
 
-use crate::{damage, error::Result, repository::Repository, snapshot};
-use rustic_core::{CheckOptions, FileType, KeepOptions, PruneOptions, ReadSubsetOption, jiff::Zoned};
+use crate::{error::Result, repository::Repository, snapshot};
+use rustic_core::{FileType, KeepOptions, PruneOptions, jiff::Zoned};
 use shoal_core::model::{self, Backup, Retention};
 
 pub(crate) fn list(spec: &model::Repository) -> Result<Vec<Backup>> {
@@ -37,38 +37,6 @@ pub(crate) fn remove(spec: &model::Repository, backup: &str) -> Result<()> {
     let id = repository.snapshot_id(backup)?;
     repository.backend.remove_file(FileType::Snapshot, &id)?;
     prune(&repository)
-}
-
-pub(crate) fn check(spec: &model::Repository, read_percent: u8) -> Result<()> {
-    let repository = Repository::existing(spec)?;
-    // A sample could miss the damage that an earlier job has found.
-    let is_marked = damage::is_marked(spec)?;
-    let read_percent = if is_marked { 100 } else { read_percent };
-    let subset = match read_percent {
-        100.. => ReadSubsetOption::All,
-        percent => ReadSubsetOption::Percentage(percent.into()),
-    };
-    let options = CheckOptions::default()
-        .read_data(read_percent > 0)
-        .read_data_subset(subset);
-    let results = repository.with(|open| open.check(options))?;
-    if results.is_ok().is_ok() {
-        return if is_marked { damage::clear(spec) } else { Ok(()) };
-    }
-    // Warnings are about packs of interrupted backups. rustic does not export the type of the level.
-    let errors = results
-        .0
-        .iter()
-        .filter(|(level, _)| format!("{level:?}") != "Warn");
-    let errors: Vec<_> = errors.map(|(_, error)| error.to_string()).collect();
-    let first = errors.first().map_or("", String::as_str);
-    let detail = format!(
-        "the check found {} error(s), starting with: {first}",
-        errors.len()
-    );
-    Err(repository
-        .backend
-        .unless_vanished(repository.backend.damaged(&detail)))
 }
 
 /// Marks unused packs, and deletes those that were marked 23 hours ago. The delay protects a backup that runs

@@ -15,6 +15,7 @@ use rustic_core::{
 };
 use shoal_core::model::{self, CLUSTER_REPOSITORY, Chunking};
 use std::{
+    collections::HashSet,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -120,6 +121,16 @@ impl Repository {
         let bytes = indexed.cat_blob(BlobType::Data, blob.to_hex().as_str()).ok();
         self.backend.check()?;
         Ok(bytes.filter(|bytes| blob.blob_matches_reader(bytes.len() as u64, &mut &bytes[..])))
+    }
+
+    /// Whether all these blobs match their ids.
+    pub(crate) fn are_intact(&self, indexed: &Indexed, blobs: &HashSet<DataId>) -> Result<bool> {
+        for blob in blobs {
+            if self.read_blob(indexed, blob)?.is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Visits a snapshot's entries in the order of a listing, with paths relative to its top directory.

@@ -24,6 +24,14 @@ pub(crate) struct Window {
     bytes: Bytes,
 }
 
+impl Window {
+    /// Whether this is the whole pack as it was written. A pack's id is the hash of its content.
+    pub(crate) fn is_intact_pack(&self) -> bool {
+        self.pack
+            .blob_matches_reader(self.bytes.len() as u64, &mut &self.bytes[..])
+    }
+}
+
 impl ReadAhead {
     /// Adds a window that serves reads until it is dropped.
     pub(super) fn add(&self, pack: Id, offset: u32, bytes: Bytes) -> Arc<Window> {

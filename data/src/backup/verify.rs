@@ -54,11 +54,9 @@ pub(super) fn snapshot(
     })?;
     to_read.into_par_iter().try_for_each(|(pack, blobs)| {
         let _window = backend.prefetch(pack, 0..packs[&pack])?;
-        for blob in &blobs {
-            if repository.read_blob(&indexed, blob)?.is_none() {
-                let name = file_name(FileType::Pack, &pack);
-                return Err(damaged(format!("the new backup needs the corrupt file {name}")));
-            }
+        if !repository.are_intact(&indexed, &blobs)? {
+            let name = file_name(FileType::Pack, &pack);
+            return Err(damaged(format!("the new backup needs the corrupt file {name}")));
         }
         progress::advance(0);
         Ok(())

@@ -6,6 +6,7 @@
 
 mod backups;
 mod bad_input;
+mod checks;
 mod files;
 mod s3;
 mod store;

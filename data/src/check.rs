@@ -1,0 +1,124 @@
+//! Checks a repository: its structure, and then the content of some or all packs.
+//!
+//! rustic checks only the structure. Its `read_data` option panics if one of its threads that load directories takes
+//! more than 100 ms to exit, which happens on a busy node or with a slow store.
+
+use crate::{
+    backend::file_name,
+    damage,
+    error::Result,
+    progress,
+    repository::{Indexed, Repository},
+};
+use rayon::prelude::{IntoParallelIterator as _, ParallelIterator as _};
+use rustic_core::{CheckOptions, DataId, FileType, Id, TreeId};
+use shoal_core::model;
+use std::collections::{HashMap, HashSet};
+
+/// The packs that snapshots need, each with the blobs of file content that they need from it.
+type UsedPacks = HashMap<Id, HashSet<DataId>>;
+
+pub(crate) fn run(spec: &model::Repository, read_percent: u8) -> Result<()> {
+    let repository = Repository::existing(spec)?;
+    // A sample could miss the damage that an earlier job has found.
+    let is_marked = damage::is_marked(spec)?;
+    let read_percent = if is_marked { 100 } else { read_percent };
+    let snapshots = repository.with(|open| open.get_all_snapshots())?;
+    let roots: Vec<TreeId> = snapshots.iter().map(|snapshot| snapshot.tree).collect();
+    check_structure(&repository, roots.clone())?;
+    if read_percent > 0 {
+        check_content(&repository, roots, read_percent)?;
+    }
+    if is_marked { damage::clear(spec) } else { Ok(()) }
+}
+
+fn check_structure(repository: &Repository, roots: Vec<TreeId>) -> Result<()> {
+    let results = repository.with(|open| open.check_with_trees(CheckOptions::default(), roots))?;
+    // Warnings are about packs of interrupted backups. rustic does not export the type of the level.
+    let errors = results
+        .0
+        .iter()
+        .filter(|(level, _)| format!("{level:?}") != "Warn");
+    report(repository, errors.map(|(_, error)| error.to_string()))
+}
+
+fn check_content(repository: &Repository, roots: Vec<TreeId>, percent: u8) -> Result<()> {
+    let indexed = repository.indexed()?;
+    let used = used_packs(repository, &indexed, roots)?;
+    let sizes: HashMap<Id, u32> = repository.backend.files(FileType::Pack)?.into_iter().collect();
+    let packs = used
+        .keys()
+        .map(|pack| (*pack, sizes.get(pack).copied().unwrap_or(0)));
+    let corrupt: Vec<Option<Id>> = sample(packs.collect(), percent)
+        .into_par_iter()
+        .map(|(pack, size)| {
+            let window = repository.backend.prefetch(pack, 0..size)?;
+            let is_intact = window.is_intact_pack() && repository.are_intact(&indexed, &used[&pack])?;
+            progress::advance(0);
+            Ok((!is_intact).then_some(pack))
+        })
+        .collect::<Result<_>>()
+        .map_err(|error| repository.backend.unless_vanished(error))?;
+    let describe = |pack| format!("the file {} is corrupt", file_name(FileType::Pack, pack));
+    report(repository, corrupt.iter().flatten().map(describe))
+}
+
+/// Reads each directory once, however many snapshots share it.
+fn used_packs(repository: &Repository, indexed: &Indexed, mut pending: Vec<TreeId>) -> Result<UsedPacks> {
+    let mut used = UsedPacks::new();
+    let mut visited: HashSet<TreeId> = HashSet::new();
+    while let Some(tree) = pending.pop() {
+        if !visited.insert(tree) {
+            continue;
+        }
+        let entry = repository.explain(indexed.get_index_entry(&tree))?;
+        used.entry(*entry.pack).or_default();
+        for node in repository.explain(indexed.get_tree(&tree))?.nodes {
+            pending.extend(node.subtree);
+            for blob in node.content.into_iter().flatten() {
+                let entry = repository.explain(indexed.get_index_entry(&blob))?;
+                used.entry(*entry.pack).or_default().insert(blob);
+            }
+        }
+    }
+    Ok(used)
+}
+
+/// Chooses random packs until their sizes exceed `percent` of the total.
+fn sample(mut packs: Vec<(Id, u32)>, percent: u8) -> Vec<(Id, u32)> {
+    let total: u64 = packs.iter().map(|(_, size)| u64::from(*size)).sum();
+    let wanted = total * u64::from(percent) / 100;
+    let mut chosen: u64 = 0;
+    packs.sort_by_cached_key(|_| Id::random());
+    packs.retain(|(_, size)| {
+        let is_needed = chosen <= wanted;
+        chosen += u64::from(*size);
+        is_needed
+    });
+    packs
+}
+
+/// Fails if there is any error.
+fn report(repository: &Repository, mut errors: impl Iterator<Item = String>) -> Result<()> {
+    let Some(first) = errors.next() else {
+        return Ok(());
+    };
+    let count = 1 + errors.count();
+    let backend = &repository.backend;
+    let detail = format!("the check found {count} error(s), starting with: {first}");
+    Err(backend.unless_vanished(backend.damaged(&detail)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sample_is_random_and_covers_its_share() {
+        let packs: Vec<(Id, u32)> = (0..205).map(|_| (Id::random(), 1000)).collect();
+        assert_eq!(sample(packs.clone(), 100).len(), 205);
+        assert_eq!(sample(packs.clone(), 10).len(), 21);
+        assert_eq!(sample(packs[..2].to_vec(), 10).len(), 1);
+        assert_ne!(sample(packs.clone(), 10), sample(packs, 10));
+    }
+}
