@@ -2,7 +2,8 @@
 //!
 //! rustic skips what it cannot read and then saves a snapshot anyway. The backend therefore keeps a new snapshot in
 //! memory as a draft, until the job has verified it and publishes it. It also remembers the first failure, which
-//! rustic would ignore or obscure, and refuses all later requests.
+//! rustic would ignore or obscure, and refuses all later requests. A file that rustic removes is only hidden, until
+//! the job commits the removal.
 
 mod read_ahead;
 
@@ -12,14 +13,16 @@ use crate::{
     storage::{self, Storage},
 };
 use bytes::Bytes;
+use rayon::prelude::{IntoParallelIterator as _, ParallelIterator as _};
 use read_ahead::{ReadAhead, Window};
 use rustic_core::{
     ALL_FILE_TYPES, BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend,
 };
 use shoal_core::model::{self, CLUSTER_REPOSITORY};
 use std::{
+    collections::HashMap,
     ops::Range,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
 pub(crate) struct Backend {
@@ -28,7 +31,9 @@ pub(crate) struct Backend {
     path: String,
     store_name: String,
     pub(crate) name: String,
-    draft: Mutex<Option<(Id, Bytes)>>,
+    drafts: Mutex<Vec<(Id, Bytes)>>,
+    /// The files whose removal is scheduled. Listings omit them.
+    removals: Mutex<HashMap<Id, FileType>>,
     failure: OnceLock<Error>,
     /// The last file that was missing or corrupt. This is no failure by itself, because the job may not need it.
     damage: Mutex<Option<Error>>,
@@ -51,7 +56,8 @@ impl Backend {
             path: path.clone(),
             store_name: repository.location.to_string(),
             name: repository.to_string(),
-            draft: Mutex::default(),
+            drafts: Mutex::default(),
+            removals: Mutex::default(),
             failure: OnceLock::new(),
             damage: Mutex::default(),
             read_ahead: ReadAhead::default(),
@@ -85,10 +91,37 @@ impl Backend {
             .storage
             .list(&format!("{}/{}", self.path, file_type.dirname()))?;
         let parse = |(name, size): (String, u64)| Some((name.parse().ok()?, size.try_into().ok()?));
-        Ok(files.into_iter().filter_map(parse).collect())
+        let mut files: Vec<(Id, u32)> = files.into_iter().filter_map(parse).collect();
+        let removals = lock(&self.removals);
+        files.retain(|(id, _)| !removals.contains_key(id));
+        Ok(files)
+    }
+
+    pub(crate) fn write_file(&self, file_type: FileType, id: &Id, content: Vec<Bytes>) -> Result<()> {
+        self.storage.write(&self.file_path(file_type, id), content)
+    }
+
+    pub(crate) fn schedule_removal(&self, file_type: FileType, id: &Id) {
+        lock(&self.removals).insert(*id, file_type);
+    }
+
+    /// Carries out the scheduled removals. Packs go first, so that the index marks them as unused until they are gone.
+    pub(crate) fn commit_removals(&self) -> Result<()> {
+        self.check()?;
+        let removals = lock(&self.removals).clone().into_iter();
+        let (packs, others): (Vec<_>, Vec<_>) =
+            removals.partition(|(_, file_type)| *file_type == FileType::Pack);
+        for files in [packs, others] {
+            files
+                .into_par_iter()
+                .try_for_each(|(id, file_type)| self.remove_file(file_type, &id))?;
+        }
+        lock(&self.removals).clear();
+        Ok(())
     }
 
     pub(crate) fn remove_file(&self, file_type: FileType, id: &Id) -> Result<()> {
+        progress::advance(0);
         self.storage.remove(&self.file_path(file_type, id))
     }
 
@@ -99,7 +132,7 @@ impl Backend {
     /// Stores the snapshot that rustic saved last, and returns its id.
     pub(crate) fn publish_draft(&self) -> Result<Id> {
         self.check()?;
-        let draft = self.draft.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let draft = lock(&self.drafts).pop();
         let (id, bytes) = draft.expect("a snapshot is saved before it is published");
         self.storage
             .write(&self.file_path(FileType::Snapshot, &id), vec![bytes])?;
@@ -115,7 +148,7 @@ impl Backend {
     /// Records a failure that ends the job, and returns an error for rustic.
     pub(crate) fn fail(&self, error: Error) -> Box<RusticError> {
         if matches!(error, Error::Damaged { .. }) {
-            *self.damage.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
+            *lock(&self.damage) = Some(error);
         } else {
             self.failure.get_or_init(|| error);
         }
@@ -135,7 +168,7 @@ impl Backend {
         if error.is_incorrect_password() {
             return Error::WrongPassword(self.name.clone());
         }
-        let damage = self.damage.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let damage = lock(&self.damage).take();
         let damage = damage.unwrap_or_else(|| self.damaged(&error.display_log()));
         self.unless_vanished(damage)
     }
@@ -196,10 +229,10 @@ impl ReadBackend for Backend {
     }
 
     fn read_full(&self, file_type: FileType, id: &Id) -> RusticResult<Bytes> {
-        let draft = self.draft.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let draft = lock(&self.drafts).iter().find(|(draft, _)| draft == id).cloned();
         match draft {
-            Some((draft_id, bytes)) if draft_id == *id => Ok(bytes),
-            _ => self.serve(|| self.read(file_type, id, None)),
+            Some((_, bytes)) => Ok(bytes),
+            None => self.serve(|| self.read(file_type, id, None)),
         }
     }
 
@@ -235,18 +268,17 @@ impl WriteBackend for Backend {
     fn write_bytes(&self, file_type: FileType, id: &Id, _: bool, content: BytesList) -> RusticResult<()> {
         self.serve(|| {
             if file_type != FileType::Snapshot {
-                return self
-                    .storage
-                    .write(&self.file_path(file_type, id), content.into_vec());
+                return self.write_file(file_type, id, content.into_vec());
             }
             let draft = (*id, content.slice().concat().into());
-            *self.draft.lock().unwrap_or_else(PoisonError::into_inner) = Some(draft);
+            lock(&self.drafts).push(draft);
             Ok(())
         })
     }
 
     fn remove(&self, file_type: FileType, id: &Id, _: bool) -> RusticResult<()> {
-        self.serve(|| self.remove_file(file_type, id))
+        self.schedule_removal(file_type, id);
+        Ok(())
     }
 }
 
@@ -258,4 +290,9 @@ pub(crate) fn file_name(file_type: FileType, id: &Id) -> String {
         (FileType::Pack, hex) => format!("data/{}/{hex}", &hex[..2]),
         (_, hex) => format!("{}/{hex}", file_type.dirname()),
     }
+}
+
+/// Locks a value. Ignoring a poisoned lock is safe, because a panic fails the job.
+fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
+    value.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -18,6 +18,7 @@ use crate::{
     progress,
     repository::Repository,
     snapshot::{self, TOP_PATH},
+    survey::Survey,
     tree::{self, Entry, Pass, Phase, Root},
 };
 use copies::Copies;
@@ -175,6 +176,16 @@ impl<'a> Volume<'a> {
     /// Uploads a source and returns its snapshot, as a draft. Files are not read if they match `parent`, which is the
     /// latest backup from this host by default.
     fn archive(&self, source: &Source, parent: Option<&SnapshotFile>) -> Result<SnapshotFile> {
+        let snapshot = self.upload(source, parent)?;
+        // Within one upload, rustic skips a blob if a finished pack has the same bytes as the other type: a file's
+        // content instead of a directory, or the reverse. A second upload adds only the skipped blobs.
+        match Survey::of(&self.repository, std::slice::from_ref(&snapshot), false)?.problem() {
+            Some(_) => self.upload(source, parent),
+            None => Ok(snapshot),
+        }
+    }
+
+    fn upload(&self, source: &Source, parent: Option<&SnapshotFile>) -> Result<SnapshotFile> {
         let mut options = BackupOptions::default();
         options.no_scan = true;
         options

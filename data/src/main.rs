@@ -6,15 +6,19 @@
 mod backend;
 mod backup;
 mod check;
+mod cipher;
 mod control;
 mod damage;
 mod error;
+mod index;
 mod maintenance;
 mod progress;
+mod prune;
 mod repository;
 mod restore;
 mod snapshot;
 mod storage;
+mod survey;
 mod transfer;
 mod tree;
 

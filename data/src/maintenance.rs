@@ -1,7 +1,7 @@
 //! Lists and removes backups.
 
-use crate::{error::Result, repository::Repository, snapshot};
-use rustic_core::{FileType, KeepOptions, PruneOptions, jiff::Zoned};
+use crate::{error::Result, prune, repository::Repository, snapshot, survey::Survey};
+use rustic_core::{FileType, KeepOptions, jiff::Zoned};
 use shoal_core::model::{self, Backup, Retention};
 
 pub(crate) fn list(spec: &model::Repository) -> Result<Vec<Backup>> {
@@ -24,7 +24,7 @@ pub(crate) fn retain(spec: &model::Repository, keep: Retention, description: Opt
             if !decision.keep && Some(decision.snapshot.id) != last {
                 repository
                     .backend
-                    .remove_file(FileType::Snapshot, &decision.snapshot.id)?;
+                    .schedule_removal(FileType::Snapshot, &decision.snapshot.id);
             }
         }
     }
@@ -39,12 +39,12 @@ pub(crate) fn remove(spec: &model::Repository, backup: &str) -> Result<()> {
     prune(&repository)
 }
 
-/// Marks unused packs, and deletes those that were marked 23 hours ago. The delay protects a backup that runs
-/// meanwhile, since there are no locks.
+/// Verifies the retained snapshots, and only then removes the others and their data.
 fn prune(repository: &Repository) -> Result<()> {
-    let options = PruneOptions::default().fast_repack(true);
-    repository.with(|open| open.prune(&options, open.prune_plan(&options)?))?;
-    repository.backend.remove_abandoned()
+    let retained = repository.with(|open| open.get_all_snapshots())?;
+    let survey = Survey::of(repository, &retained, false)?.require_intact(repository)?;
+    repository.backend.commit_removals()?;
+    prune::run(repository, &retained, &survey)
 }
 
 fn keep_options(keep: Retention) -> KeepOptions {

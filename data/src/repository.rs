@@ -2,6 +2,7 @@
 
 use crate::{
     backend::Backend,
+    cipher::Cipher,
     error::{Error, Result},
     snapshot::{self, TOP_DIR},
     tree::BLOCK_BYTES,
@@ -11,7 +12,7 @@ use bytesize::ByteSize;
 use rustic_core::{
     ConfigOptions, Credentials, DataId, FileType, Id, IndexedFullStatus, KeyOptions, OpenStatus,
     RepositoryBackends, RepositoryOptions, RusticResult,
-    repofile::{BlobType, Chunker, Node, SnapshotFile},
+    repofile::{BlobType, Chunker, MasterKey, Node, SnapshotFile},
 };
 use shoal_core::model::{self, CLUSTER_REPOSITORY, Chunking};
 use std::{
@@ -36,7 +37,7 @@ pub(crate) type Indexed = rustic_core::Repository<IndexedFullStatus>;
 pub(crate) struct Repository {
     pub(crate) backend: Arc<Backend>,
     /// The master key. Deriving it from the password again would take 128 MB and a third of a second.
-    key: Credentials,
+    key: MasterKey,
 }
 
 impl Repository {
@@ -81,13 +82,18 @@ impl Repository {
         &self,
         operation: impl FnOnce(rustic_core::Repository<OpenStatus>) -> RusticResult<T>,
     ) -> Result<T> {
-        let result = handle(&self.backend).and_then(|handle| handle.open(&self.key));
+        let result =
+            handle(&self.backend).and_then(|handle| handle.open(&Credentials::Masterkey(self.key.clone())));
         self.explain(result.and_then(operation))
     }
 
     pub(crate) fn explain<T>(&self, result: RusticResult<T>) -> Result<T> {
         let value = result.map_err(|error| self.backend.explain(&error))?;
         self.backend.check().map(|()| value)
+    }
+
+    pub(crate) fn cipher(&self) -> Cipher {
+        Cipher::new(&self.key)
     }
 
     pub(crate) fn indexed(&self) -> Result<Indexed> {
@@ -170,7 +176,7 @@ impl Repository {
             return Err(backend.damaged("its key file is missing"));
         }
         let open = handle(&backend).and_then(|handle| handle.open(&Credentials::password(&spec.password.0)));
-        let key = Credentials::Masterkey(open.map_err(|error| backend.explain(&error))?.key());
+        let key = open.map_err(|error| backend.explain(&error))?.key();
         Ok(Self { backend, key })
     }
 
@@ -188,7 +194,7 @@ impl Repository {
         let password = Credentials::password(&spec.password.0);
         let open =
             handle(&backend).and_then(|new| new.init(&password, &KeyOptions::default(), &config(chunking)));
-        let key = Credentials::Masterkey(open.map_err(|error| backend.explain(&error))?.key());
+        let key = open.map_err(|error| backend.explain(&error))?.key();
         Ok(Self { backend, key })
     }
 

@@ -236,3 +236,25 @@ fn retention_keeps_the_last_backup_of_the_highest_generation() -> Result<()> {
     );
     Ok(())
 }
+
+#[test]
+fn a_file_with_the_bytes_of_a_directory_survives_uploads_and_pruning() -> Result<()> {
+    let store = Store::folder()?;
+    let volume = store.path("volume");
+    // The pack with the file is finished before the empty directory is reached.
+    fs::write(volume.join("a"), "{\"nodes\":[]}\n")?;
+    fs::write(volume.join("b"), noise(1, 30 * MIB))?;
+    fs::create_dir(volume.join("c"))?;
+    let mut previous = store.backup_live()?;
+    for round in ["first", "second"] {
+        fs::write(volume.join("b"), round)?;
+        let backup = store.backup_live()?;
+        store.run(&Job::Remove {
+            repository: store.repository(REPOSITORY),
+            backup: previous.id,
+        })?;
+        expect_tree(&store.restore(&backup, round)?, &describe(&volume)?)?;
+        previous = backup;
+    }
+    store.restic().check().map(drop)
+}

@@ -1,0 +1,28 @@
+//! restic's encryption and file names, for the files that rustic has no function to write.
+
+use aes256ctr_poly1305aes::{Aes256CtrPoly1305Aes, aead::Aead as _};
+use rustic_core::{Id, repofile::MasterKey};
+use sha2::{Digest as _, Sha256};
+
+const NONCE_BYTES: usize = 16;
+
+pub(crate) struct Cipher(Aes256CtrPoly1305Aes);
+
+impl Cipher {
+    pub(crate) fn new(key: &MasterKey) -> Self {
+        let bytes = [&key.encrypt[..], &key.mac.k, &key.mac.r].concat();
+        Self(Aes256CtrPoly1305Aes::new(bytes[..].into()))
+    }
+
+    /// Returns a random nonce, the ciphertext and its MAC.
+    pub(crate) fn encrypt(&self, plain: &[u8]) -> Vec<u8> {
+        let nonce: [u8; NONCE_BYTES] = rand::random();
+        let sealed = self.0.encrypt(nonce[..].into(), plain);
+        [&nonce[..], &sealed.expect("a vector has room for the MAC")].concat()
+    }
+}
+
+/// Returns the id of a file with this content.
+pub(crate) fn file_id(content: &[u8]) -> Id {
+    Id::new(Sha256::digest(content).into())
+}
