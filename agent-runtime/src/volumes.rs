@@ -294,7 +294,9 @@ impl Volumes {
     /// Fails if `path` is not a directory, or on a disk error. The volume then stays empty.
     pub async fn populate(&self, name: &str, lowers: &[PathBuf], path: &Path) -> Result<(), PopulateError> {
         let volume = self.inspect(name).await?;
-        if volume.is_plugin() || !volume.options.is_empty() {
+        // Entries cannot be renamed into another file system, such as a disk that is mounted at `_data`.
+        if volume.is_plugin() || !volume.options.is_empty() || is_mounted(&volume.mountpoint).unwrap_or(false)
+        {
             return self.populate_subpath((name, Path::new(".")), lowers, path).await;
         }
         let (shared, name) = (Arc::clone(&self.shared), name.to_owned());

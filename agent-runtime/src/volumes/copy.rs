@@ -1,7 +1,8 @@
 //! Copies a directory of an image into an empty volume, preserving metadata.
 //!
 //! The image is read through a merged view of its layers that symlinks cannot escape. For a local volume, the
-//! copy is made in a sibling directory and renamed into place atomically.
+//! copy is made in a sibling directory, and its entries are then moved into the volume. The volume's own directory is
+//! never replaced, because running containers may have mounted it.
 
 use std::collections::HashMap;
 use std::ffi::{CStr, OsStr};
@@ -12,7 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustix::fs::{
-    AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps, Uid, XattrFlags,
+    AtFlags, FileType, Gid, Mode, OFlags, RenameFlags, ResolveFlags, Stat, Timespec, Timestamps, Uid,
+    XattrFlags,
 };
 use rustix::io::Errno;
 use shoal_images::content::disk::{DiskError, DiskResult};
@@ -137,6 +139,10 @@ impl Shared {
             source,
         };
         let data = &volume.mountpoint;
+        let complete = self.dir.join(name).join("_data.complete");
+        if complete.exists() {
+            return move_entries(&complete, data).map_err(disk);
+        }
         let mut entries = std::fs::read_dir(data).on("list", data).map_err(disk)?;
         if entries.next().is_some() {
             return Ok(());
@@ -148,10 +154,11 @@ impl Shared {
             Ok(true) => {
                 step("populate.1-copied");
                 sync(&temp_dir)
-                    .and_then(|()| std::fs::rename(&temp_dir, data).on("fill", data))
+                    .and_then(|()| std::fs::rename(&temp_dir, &complete).on("create", &complete))
                     .and_then(|()| sync_directory(&self.dir.join(name)))
+                    .and_then(|()| move_entries(&complete, data))
                     .map_err(disk)?;
-                step("populate.2-visible");
+                step("populate.3-visible");
                 Ok(())
             }
             Ok(false) => Ok(()),
@@ -161,6 +168,27 @@ impl Shared {
             }
         }
     }
+}
+
+/// Moves the entries and the metadata of `copy` into `data`, and removes `copy`. An entry that a container has
+/// created meanwhile stays. Calling again after a crash completes the work.
+fn move_entries(copy: &Path, data: &Path) -> Result<(), DiskError> {
+    let from = open_directory(rustix::fs::CWD, copy).on("open", copy)?;
+    let to = open_directory(rustix::fs::CWD, data).on("open", data)?;
+    let stat = rustix::fs::fstat(&from).on("inspect", copy)?;
+    for name in list_names(&from).on("list", copy)? {
+        let moved = match rustix::fs::renameat_with(&from, &name, &to, &name, RenameFlags::NOREPLACE) {
+            // Some file systems, such as ZFS before 2.2, do not support the flag.
+            Err(Errno::INVAL) => rustix::fs::renameat(&from, &name, &to, &name),
+            Err(Errno::EXIST) => Ok(()),
+            other => other,
+        };
+        moved.on("fill", data)?;
+        step("populate.2-entry-moved");
+    }
+    copy_metadata(&from, &to, &stat).on("fill", data)?;
+    rustix::fs::fsync(&to).on("sync", data)?;
+    remove_tree(copy)
 }
 
 fn sync(path: &Path) -> Result<(), DiskError> {

@@ -12,7 +12,8 @@ pub(super) const STEPS: &[&str] = &[
     "volume.1-made",
     "volume.2-visible",
     "populate.1-copied",
-    "populate.2-visible",
+    "populate.2-entry-moved",
+    "populate.3-visible",
     "volume-remove.1-hidden",
 ];
 

@@ -74,6 +74,29 @@ async fn rejects_invalid_names() {
 }
 
 #[tokio::test]
+async fn populating_keeps_the_directory_that_containers_have_mounted() {
+    let scratch = tempfile::tempdir().expect("temporary directory");
+    let image = TarBuilder::new()
+        .dir("empty/", 0o750)
+        .dir("full/", 0o770)
+        .file("full/file", b"x");
+    let lowers = [layer(&scratch, "layer", image.end())];
+    let volumes = open(&scratch).await;
+    let created = volumes.ensure("v", VolumeSpec::default()).await.expect("ensure");
+    let mounted = std::fs::File::open(&created.mountpoint).expect("open");
+    for (path, mode) in [("/empty", 0o750), ("/full", 0o770)] {
+        volumes
+            .populate("v", &lowers, Path::new(path))
+            .await
+            .expect("populate");
+        let seen = mounted.metadata().expect("metadata");
+        assert_eq!(seen.ino(), created.mountpoint.metadata().expect("metadata").ino());
+        assert_eq!(seen.mode() & 0o777, mode);
+    }
+    assert!(created.mountpoint.join("file").exists());
+}
+
+#[tokio::test]
 async fn populates_new_volume_from_image_once() {
     let scratch = tempfile::tempdir().expect("temporary directory");
     let mut special = TarBuilder::header(b"srv/data/tool", tar::EntryType::Regular, 4);
