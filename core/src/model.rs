@@ -11,6 +11,7 @@ pub mod certificate;
 pub mod cluster;
 pub mod container;
 pub mod container_id;
+pub mod data;
 pub mod devices;
 pub mod id;
 pub mod key;
@@ -39,7 +40,8 @@ pub use automation::{
 };
 pub use backup::{
     Backup, BackupHooks, BackupPolicy, BackupStatus, BackupStore, CLUSTER_REPOSITORY, Chunking, Consistency,
-    Repository, Retention, S3Bucket, SecretText, StackBackups, StoreLocation,
+    Incarnation, Lineage, Repository, RestorePoint, Retention, S3Bucket, SecretText, StackBackups,
+    StoreLocation,
 };
 pub use bytes::Bytes;
 pub use certificate::{AcmeAccount, AcmeOrder, HostCertificate, IssuedCertificate};
@@ -52,10 +54,11 @@ pub use container_id::{
     ContainerIdFormat, container_id, service_of_container, short_container_id, task_container_id,
     task_of_container,
 };
+pub use data::{DataRecord, MAX_DATA_WRITERS, MAX_RELEASED_DATA};
 pub use devices::{CdiDevices, GenericAmount, GenericResources, GpuChoice, GpuRequest};
 pub use id::{
-    ClusterId, IdGen, NetworkId, NodeId, OperationId, ParseIdError, PayloadId, RequestId, ServiceId, StackId,
-    TaskId,
+    ClusterId, DataId, IdGen, NetworkId, NodeId, OperationId, ParseIdError, PayloadId, RequestId, ServiceId,
+    StackId, TaskId,
 };
 pub use key::{PublicKey, PublicKeyError};
 pub use meta::{Labels, Meta, Version};

@@ -4,8 +4,9 @@ use super::{Malformed, Wire, codecs::OrDefault, decode};
 use crate::v1;
 use shoal_core::model::{
     Backup, BackupHooks, BackupPolicy, BackupStatus, BackupStore, Chunking, ClusterVolume, Consistency,
-    OperationKind, OperationStep, OperationVolume, Repository, Retention, S3Bucket, SecretText, StackBackups,
-    StaleCopy, StaleReason, StoreLocation, VolumeOperation, VolumeReplica,
+    Incarnation, Lineage, OperationKind, OperationStep, OperationVolume, Repository, RestorePoint, Retention,
+    S3Bucket, SecretText, StackBackups, StaleCopy, StaleReason, StoreLocation, VolumeOperation,
+    VolumeReplica,
 };
 
 same_variants!(Consistency, v1::Consistency, Pause, Stop, Live);
@@ -87,6 +88,7 @@ wire_struct!(S3Bucket <=> v1::S3Bucket {
     access_key,
     secret_key with OrDefault,
     ca_certificates,
+    virtual_host,
 });
 
 wire_struct!(Repository <=> v1::Repository {
@@ -104,6 +106,7 @@ wire_struct!(BackupPolicy <=> v1::BackupPolicy {
     max_pause <=> max_pause_ns,
     chunking,
     cron,
+    exclude,
 });
 
 wire_struct!(infallible Retention <=> v1::Retention {
@@ -133,6 +136,45 @@ wire_struct!(infallible Backup <=> v1::Backup {
     added,
     host,
     generation,
+    lineage with UnlessMalformed,
+    pinned,
+    damage,
+});
+
+/// Reads a malformed lineage as absent, so that its backup can still be listed and restored.
+struct UnlessMalformed;
+
+impl UnlessMalformed {
+    fn encode(self, lineage: Option<Box<Lineage>>) -> Option<v1::Lineage> {
+        lineage.map(|lineage| (*lineage).into())
+    }
+
+    fn decode(self, wire: Option<v1::Lineage>) -> Result<Option<Box<Lineage>>, std::convert::Infallible> {
+        Ok(wire.and_then(|wire| Lineage::try_from(wire).ok()).map(Box::new))
+    }
+}
+
+wire_struct!(Lineage <=> v1::Lineage {
+    writer,
+    ancestors,
+    name,
+    data,
+    predecessor,
+    inherited,
+    adopted,
+    requested_at,
+});
+
+wire_struct!(Incarnation <=> v1::Incarnation {
+    cluster,
+    epoch,
+});
+
+wire_struct!(infallible RestorePoint <=> v1::RestorePoint {
+    store,
+    backup,
+    epoch,
+    supersedes,
 });
 
 wire_struct!(BackupStatus <=> v1::BackupStatus {
@@ -144,6 +186,10 @@ wire_struct!(BackupStatus <=> v1::BackupStatus {
     late,
     checked_at,
     check_error,
+    retention_error,
+    stalled,
+    restored,
+    adopted,
 });
 
 wire_struct!(ClusterVolume <=> v1::ClusterVolume {
@@ -154,12 +200,14 @@ wire_struct!(ClusterVolume <=> v1::ClusterVolume {
     replicas,
     stale,
     owner,
+    ended_policy,
 });
 
 wire_struct!(VolumeReplica <=> v1::VolumeReplica {
     node,
     hostname,
     backup with OrDefault,
+    data,
 });
 
 wire_struct!(StaleCopy <=> v1::StaleCopy {
@@ -187,4 +235,7 @@ wire_struct!(OperationVolume <=> v1::OperationVolume {
     policy,
     repository,
     backup,
+    data,
+    path,
+    supersedes,
 });

@@ -60,6 +60,7 @@ wire_struct!(ClusterStatus <=> v1::ClusterStatus {
     backup_warnings,
     hold,
     acme_account,
+    incarnations,
 } flatten join_tokens: JoinTokens {
     worker <=> worker_join_secret,
     manager <=> manager_join_secret,

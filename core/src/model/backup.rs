@@ -3,7 +3,7 @@
 //! A store is a folder or an S3 bucket. It holds one restic repository for the cluster and one for each
 //! replica of a volume.
 
-use super::{CronSchedule, Hook, Meta, WallTime};
+use super::{ClusterId, CronSchedule, DataId, Hook, Meta, WallTime};
 use hmac::{Hmac, Mac as _};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
@@ -44,6 +44,9 @@ pub struct S3Bucket {
     pub secret_key: SecretText,
     /// Additional root certificates for the endpoint, in PEM.
     pub ca_certificates: String,
+    /// Whether the bucket is addressed as `BUCKET.HOST` instead of `HOST/BUCKET`.
+    #[serde(default)]
+    pub virtual_host: bool,
 }
 
 /// Everything that is needed to open one repository.
@@ -78,6 +81,9 @@ pub struct BackupPolicy {
     /// The times of backups, as an alternative to `every`.
     #[serde(default)]
     pub cron: Option<CronSchedule>,
+    /// Patterns of the paths that backups leave out.
+    #[serde(default)]
+    pub exclude: Vec<String>,
 }
 
 /// The backups to keep, with restic's meaning: the newest `last` ones, and the newest one of each of the last
@@ -146,9 +152,59 @@ pub struct Backup {
     pub added: u64,
     /// The host name of the node that made it.
     pub host: String,
-    /// Orders a volume's backups by when the leader started them, so that one which a lost node completes late is
-    /// not taken for the newest. 0 for the cluster.
+    /// A logical clock: it exceeds that of every backup that the repository had when the leader started this one.
+    /// Older releases wrote 0 for the cluster.
     pub generation: u64,
+    /// Absent if an older release made the backup.
+    #[serde(default)]
+    pub lineage: Option<Box<Lineage>>,
+    /// Whether a user has exempted the backup from retention.
+    #[serde(default)]
+    pub pinned: bool,
+    /// Why the snapshot cannot be read. If this is not empty, only `id` and `pinned` are known.
+    #[serde(default)]
+    pub damage: String,
+}
+
+/// The origin of a backup, which is saved in its snapshot. `volumes::history` interprets it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lineage {
+    pub writer: Incarnation,
+    /// The clusters that the writer was restored from, oldest first.
+    pub ancestors: Vec<Incarnation>,
+    /// The volume's name or the folder's path; empty for the cluster's own state.
+    pub name: String,
+    /// Absent for the cluster's own state, and for data without an identity.
+    pub data: Option<DataId>,
+    /// The id of the backup that was last made or restored before this one; empty for the first.
+    pub predecessor: String,
+    /// The highest generation that existed when the writer took the history over.
+    pub inherited: u64,
+    /// Whether the backups that name no data belong to this one's history.
+    pub adopted: bool,
+    /// When a user requested the backup, by the leader's clock. Absent if a schedule did.
+    pub requested_at: Option<WallTime>,
+}
+
+/// A cluster from its creation or its restore onwards. A restored cluster keeps its id, but the original may still run.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Incarnation {
+    pub cluster: ClusterId,
+    /// The epoch that the restore began; 0 for a cluster that was never restored.
+    pub epoch: u64,
+}
+
+/// A restore's place in a history.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestorePoint {
+    /// The store that has the backup; empty for the cluster's own state.
+    pub store: String,
+    /// The id of the restored backup; empty if only one path was restored.
+    pub backup: String,
+    /// The epoch of the [`Incarnation`] that restored it.
+    pub epoch: u64,
+    /// The highest generation that existed at the time.
+    pub supersedes: u64,
 }
 
 /// The results of the backups of one repository.
@@ -170,6 +226,18 @@ pub struct BackupStatus {
     pub checked_at: WallTime,
     /// What the last check found; empty if the repository is intact.
     pub check_error: String,
+    /// Why expired backups were not removed after the newest backup; empty if they were.
+    #[serde(default)]
+    pub retention_error: String,
+    /// Whether a running job has stopped making progress.
+    #[serde(default)]
+    pub stalled: bool,
+    /// Set from a restore until the next backup.
+    #[serde(default)]
+    pub restored: Option<RestorePoint>,
+    /// Whether the data was backed up before it had an identity.
+    #[serde(default)]
+    pub adopted: bool,
 }
 
 impl BackupStore {
@@ -236,11 +304,32 @@ impl BackupPolicy {
             store,
             every: None,
             cron: None,
+            exclude: Vec::new(),
             keep: Retention::default(),
             consistency: Consistency::default(),
             max_pause: Self::DEFAULT_MAX_PAUSE,
             chunking: Chunking::default(),
         }
+    }
+}
+
+impl Lineage {
+    /// Returns the lineage of a snapshot without one, if it is a cluster backup. Older releases saved only the
+    /// cluster's id, as the description. A user may have requested any such backup.
+    pub fn from_description(description: &str, time: WallTime) -> Option<Self> {
+        Some(Self {
+            writer: Incarnation {
+                cluster: description.parse().ok()?,
+                epoch: 0,
+            },
+            name: String::new(),
+            ancestors: Vec::new(),
+            data: None,
+            predecessor: String::new(),
+            inherited: 0,
+            adopted: false,
+            requested_at: Some(time),
+        })
     }
 }
 

@@ -3,8 +3,8 @@
 //! There is exactly one. The I/O layer encrypts the root's private key; this crate treats it as opaque bytes.
 
 use super::{
-    AcmeAccount, AddressPools, BackupPolicy, BackupStatus, ClusterId, Labels, Meta, NodeId, RoutingSettings,
-    WallTime,
+    AcmeAccount, AddressPools, BackupPolicy, BackupStatus, ClusterId, Incarnation, Labels, Meta, NodeId,
+    RoutingSettings, WallTime,
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
@@ -133,6 +133,9 @@ pub struct ClusterStatus {
     pub hold: Option<Hold>,
     #[serde(default)]
     pub acme_account: Option<AcmeAccount>,
+    /// The clusters that this one was restored from, oldest first, and then itself. Empty if it was never restored.
+    #[serde(default)]
+    pub incarnations: Vec<Incarnation>,
 }
 
 /// The state of a restored cluster in which no task starts or ends and nothing is backed up.

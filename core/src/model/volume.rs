@@ -3,7 +3,7 @@
 //! A volume has a record only once it has a backup policy or was part of an operation. A directory that holds
 //! a stack's data is treated as a volume whose name is its path.
 
-use super::{Backup, BackupHooks, BackupPolicy, BackupStatus, Meta, NodeId, OperationId};
+use super::{Backup, BackupHooks, BackupPolicy, BackupStatus, DataId, Meta, NodeId, OperationId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +23,9 @@ pub struct ClusterVolume {
     /// The name of the stack that owns the volume; empty if only administrators may use it. See `volumes::owners`.
     #[serde(default)]
     pub owner: Option<String>,
+    /// The stack's policy that last applied to the volume, if none does now. An operator may deploy it again.
+    #[serde(default)]
+    pub ended_policy: Option<BackupPolicy>,
 }
 
 /// The volume on one node. It keeps its number and its repository when it moves.
@@ -32,6 +35,9 @@ pub struct VolumeReplica {
     /// The node's host name, which remains known after the node is removed.
     pub hostname: String,
     pub backup: BackupStatus,
+    /// The identity of the data that `backup` describes.
+    #[serde(default)]
+    pub data: Option<DataId>,
 }
 
 /// A copy of a replica that a move or a restore has superseded.
@@ -108,6 +114,15 @@ pub struct OperationVolume {
     pub repository: String,
     /// The backup that was made, or that is restored or removed.
     pub backup: Option<Backup>,
+    /// The identity that the source must have, and that the installed copy gets.
+    #[serde(default)]
+    pub data: Option<DataId>,
+    /// The only path that a restore replaces, relative to the volume; empty for the whole volume.
+    #[serde(default)]
+    pub path: String,
+    /// For a restore, the highest generation in the repository when the backup was selected.
+    #[serde(default)]
+    pub supersedes: u64,
 }
 
 impl ClusterVolume {
@@ -116,6 +131,16 @@ impl ClusterVolume {
         let mut replicas = self.replicas.iter();
         let (number, replica) = replicas.find(|(_, replica)| replica.node == *node)?;
         Some((*number, replica))
+    }
+}
+
+impl VolumeReplica {
+    /// Returns false if data with this identity is known not to be the replica's.
+    pub fn may_be(&self, data: Option<&DataId>) -> bool {
+        self.data
+            .as_ref()
+            .zip(data)
+            .is_none_or(|(own, other)| own == other)
     }
 }
 

@@ -14,17 +14,17 @@ use shoal_core::{
     dispatcher::{TaskAssignment, TaskReport},
     model::{
         AddressPools, Availability, BlockIo, Bytes, CdiDevices, CgroupSettings, Cluster, ClusterId,
-        ClusterSpec, ClusterStatus, ConsoleSize, ContainerSpec, CpuNanos, Dependency, DesiredState, Device,
-        DeviceIo, DnsSpec, EndpointMode, FailureAction, GenericAmount, GpuChoice, GpuRequest, HealthCheck,
-        HealthTest, Hook, HostPath, IdGen, IpcMode, JoinTokens, Limits, LogSpec, ManagerStatus, Meta, Mode,
-        Mount, MountSource, NetworkMode, NetworkUse, Node, NodeDescription, NodeEncryption, NodeId,
-        NodeProblem, NodeSpec, NodeState, NodeStatus, PathFault, Placement, Platform, PortMode, Preference,
-        PreviousSpec, Propagation, Protocol, PublishedPort, Removal, RequestId, Resources, RestartCondition,
-        RestartHistory, RestartPolicy, Revision, RevisionKey, Role, Sandbox, Service, ServiceEndpoint,
-        ServiceId, ServiceSpec, Slot, Stack, StackId, StackNetwork, StackSpec, StandaloneSpec,
-        StartCondition, StopOptions, Task, TaskId, TaskSpec, TaskState, TaskStatus, Timestamp, Ulimit,
-        UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, Version, VolumeDriver, VolumeNode, Wait,
-        WaitCode, WallTime,
+        ClusterSpec, ClusterStatus, ConsoleSize, ContainerSpec, CpuNanos, DataId, DataRecord, Dependency,
+        DesiredState, Device, DeviceIo, DnsSpec, EndpointMode, FailureAction, GenericAmount, GpuChoice,
+        GpuRequest, HealthCheck, HealthTest, Hook, HostPath, IdGen, IpcMode, JoinTokens, Limits, LogSpec,
+        ManagerStatus, Meta, Mode, Mount, MountSource, NetworkMode, NetworkUse, Node, NodeDescription,
+        NodeEncryption, NodeId, NodeProblem, NodeSpec, NodeState, NodeStatus, PathFault, Placement, Platform,
+        PortMode, Preference, PreviousSpec, Propagation, Protocol, PublishedPort, Removal, RequestId,
+        Resources, RestartCondition, RestartHistory, RestartPolicy, Revision, RevisionKey, Role, Sandbox,
+        Service, ServiceEndpoint, ServiceId, ServiceSpec, Slot, Stack, StackId, StackNetwork, StackSpec,
+        StandaloneSpec, StartCondition, StopOptions, Task, TaskId, TaskSpec, TaskState, TaskStatus,
+        Timestamp, Ulimit, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, Version, VolumeDriver,
+        VolumeNode, Wait, WaitCode, WallTime,
     },
     store::{Change, DigestCheck, ENTRY_VERSION, Entry, Object, RequestOutcome, StoreExport},
 };
@@ -175,6 +175,7 @@ impl ValueGen {
                 removed_nodes: self.maybe(|d| (d.node_id(), d.wall())).into_iter().collect(),
                 backup: self.backup_status(),
                 backup_warnings: self.list(Self::text),
+                incarnations: self.list(Self::incarnation),
                 hold: self.maybe(|d| shoal_core::model::Hold {
                     backup_time: d.wall(),
                     restored_at: d.wall(),
@@ -222,6 +223,13 @@ impl ValueGen {
                 devices: d.list(Self::text),
                 engine_version: d.text(),
                 model_version: d.number_u32(),
+                data: d.map(|d| DataRecord {
+                    id: DataId::mint(&mut d.ids),
+                    missing: d.flag(),
+                    filled: d.flag(),
+                    writers: d.map(Self::number_u32),
+                }),
+                released_data: d.list(|d| DataId::mint(&mut d.ids)).into_iter().collect(),
                 volume_drivers: d.list(Self::text).into_iter().collect(),
                 host_paths: d.map(|d| {
                     d.pick(&[
@@ -799,6 +807,7 @@ impl ValueGen {
             service_labels: self.labels(),
             hold: self.duration(),
             standalone: self.flag(),
+            data: self.map(|d| DataId::mint(&mut d.ids)),
         }
     }
 

@@ -2,9 +2,10 @@
 
 use super::ValueGen;
 use shoal_core::model::{
-    Backup, BackupHooks, BackupPolicy, BackupStatus, BackupStore, Chunking, ClusterVolume, Consistency,
-    OperationId, OperationKind, OperationStep, OperationVolume, Retention, S3Bucket, SecretText,
-    StackBackups, StaleCopy, StaleReason, StoreLocation, VolumeOperation, VolumeReplica,
+    Backup, BackupHooks, BackupPolicy, BackupStatus, BackupStore, Chunking, ClusterId, ClusterVolume,
+    Consistency, DataId, Incarnation, Lineage, OperationId, OperationKind, OperationStep, OperationVolume,
+    RestorePoint, Retention, S3Bucket, SecretText, StackBackups, StaleCopy, StaleReason, StoreLocation,
+    VolumeOperation, VolumeReplica,
 };
 
 impl ValueGen {
@@ -17,6 +18,7 @@ impl ValueGen {
             access_key: d.text(),
             secret_key: SecretText(d.text()),
             ca_certificates: d.text(),
+            virtual_host: d.flag(),
         });
         BackupStore {
             name: self.text(),
@@ -32,6 +34,7 @@ impl ValueGen {
             store: self.text(),
             every: self.maybe(Self::duration),
             cron: self.maybe(Self::cron),
+            exclude: self.list(Self::text),
             keep: Retention {
                 last: self.number_u32(),
                 hourly: self.number_u32(),
@@ -61,6 +64,13 @@ impl ValueGen {
         }
     }
 
+    pub(super) fn incarnation(&mut self) -> Incarnation {
+        Incarnation {
+            cluster: ClusterId::mint(&mut self.ids),
+            epoch: self.number(),
+        }
+    }
+
     fn backup(&mut self) -> Backup {
         Backup {
             id: self.text(),
@@ -69,6 +79,20 @@ impl ValueGen {
             added: self.number(),
             host: self.text(),
             generation: self.number(),
+            lineage: self.maybe(|d| {
+                Box::new(Lineage {
+                    writer: d.incarnation(),
+                    ancestors: d.list(Self::incarnation),
+                    name: d.text(),
+                    data: d.maybe(|d| DataId::mint(&mut d.ids)),
+                    predecessor: d.text(),
+                    inherited: d.number(),
+                    adopted: d.flag(),
+                    requested_at: d.maybe(Self::wall),
+                })
+            }),
+            pinned: self.flag(),
+            damage: self.text(),
         }
     }
 
@@ -82,6 +106,15 @@ impl ValueGen {
             late: self.flag(),
             checked_at: self.wall(),
             check_error: self.text(),
+            retention_error: self.text(),
+            stalled: self.flag(),
+            restored: self.maybe(|d| RestorePoint {
+                store: d.text(),
+                backup: d.text(),
+                epoch: d.number(),
+                supersedes: d.number(),
+            }),
+            adopted: self.flag(),
         }
     }
 
@@ -90,6 +123,7 @@ impl ValueGen {
             node: d.node_id(),
             hostname: d.text(),
             backup: d.backup_status(),
+            data: d.maybe(|d| DataId::mint(&mut d.ids)),
         };
         ClusterVolume {
             name: self.text(),
@@ -98,6 +132,7 @@ impl ValueGen {
             hooks: self.backup_hooks(),
             replicas: self.list(|d| (d.number_u32(), replica(d))).into_iter().collect(),
             owner: self.maybe(Self::text),
+            ended_policy: self.maybe(Self::backup_policy),
             stale: self.list(|d| StaleCopy {
                 node: d.node_id(),
                 hostname: d.text(),
@@ -127,6 +162,9 @@ impl ValueGen {
                 policy: d.maybe(Self::backup_policy),
                 repository: d.text(),
                 backup: d.maybe(Self::backup),
+                data: d.maybe(|d| DataId::mint(&mut d.ids)),
+                path: d.text(),
+                supersedes: d.number(),
             }),
             step: self.pick(&[S::Copying, S::Stopping, S::Installing, S::Completed, S::Failed]),
             attempts: self.number_u32(),
