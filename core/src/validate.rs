@@ -145,6 +145,13 @@ pub fn description(description: &NodeDescription) -> Vec<FieldError> {
     }
     named_devices(&mut errors, description);
     host_paths(&mut errors, description);
+    if !crate::volumes::identity::is_within_limits(description) {
+        errors.expected(
+            "data",
+            "at most 1000 records with short names",
+            description.data.len(),
+        );
+    }
     errors.list
 }
 

@@ -130,6 +130,7 @@ fn write_description(description: &NodeDescription, dialect: Dialect) -> Value {
                 "Volumes": description.volumes,
                 "VolumeDrivers": description.volume_drivers,
                 "HostPaths": description.host_paths,
+                "Data": list(&description.data, |(name, data)| json!({"Name": name, "ID": data.id, "Missing": data.missing})),
                 "Encryption": description.encryption.map(|encryption| json!({
                     "PublicKey": encryption.key,
                     "WireGuard": wireguard_name(encryption),

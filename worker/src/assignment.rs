@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use shoal_agent_runtime::ContainerId;
 use shoal_core::dispatcher::TablesDiff;
 use shoal_core::model::{
-    Attachment, ContainerIdFormat, DesiredState, Labels, LiveLimits, MacAddress, NetworkId, NetworkMode,
-    NetworkUse, PublishedPort, ServiceId, Slot, TaskId, TaskSpec, TaskState, container_id,
+    Attachment, ContainerIdFormat, DataId, DesiredState, Labels, LiveLimits, MacAddress, NetworkId,
+    NetworkMode, NetworkUse, PublishedPort, ServiceId, Slot, TaskId, TaskSpec, TaskState, container_id,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -42,6 +42,9 @@ pub struct AssignedTask {
     /// Names of the services that the task's service depends on, directly or indirectly.
     #[serde(default)]
     pub depends_on: BTreeSet<String>,
+    /// The data that the task must mount, by volume name or path.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub data: BTreeMap<String, DataId>,
     /// Whether the task's container IDs use the legacy format. True if an earlier release received the task.
     /// Those releases did not store this field, so it defaults to true.
     #[serde(default = "stored_by_earlier_release")]

@@ -56,6 +56,7 @@ fn assigned(assignment: TaskAssignment) -> AssignedTask {
         network_container: task.network_container,
         own: assignment.standalone,
         depends_on: assignment.depends_on,
+        data: assignment.data,
         hold: assignment.hold,
         known: TaskProgress {
             attempt: task.status.attempt,

@@ -28,6 +28,7 @@ pub(crate) fn assigned(number: u32) -> AssignedTask {
         attachments: vec![],
         network_container: None,
         own: false,
+        data: Default::default(),
         depends_on: Default::default(),
         legacy_container_id: false,
         hold: Duration::ZERO,

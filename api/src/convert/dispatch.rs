@@ -24,6 +24,7 @@ wire_struct!(TaskAssignment <=> v1::TaskAssignment {
     hold <=> hold_ns,
     standalone <=> own,
     depends_on,
+    data,
 });
 
 wire_struct!(TaskReport <=> v1::TaskReport {

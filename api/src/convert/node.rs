@@ -3,8 +3,8 @@
 use super::codecs::{EmptyIsNone, OrDefault};
 use crate::v1;
 use shoal_core::model::{
-    Availability, HostPath, ManagerStatus, Node, NodeDescription, NodeEncryption, NodeProblem, NodeSpec,
-    NodeState, NodeStatus, PathFault, Platform, Resources, Role,
+    Availability, DataRecord, HostPath, ManagerStatus, Node, NodeDescription, NodeEncryption, NodeProblem,
+    NodeSpec, NodeState, NodeStatus, PathFault, Platform, Resources, Role,
 };
 use std::net::IpAddr;
 
@@ -46,9 +46,18 @@ wire_struct!(NodeDescription <=> v1::NodeDescription {
     model_version,
     host_paths,
     volume_drivers,
+    data,
+    released_data,
 } flatten platform: Platform {
     os <=> os,
     arch <=> arch,
+});
+
+wire_struct!(DataRecord <=> v1::DataRecord {
+    id,
+    missing,
+    filled,
+    writers,
 });
 
 wire_tuple!(v1::NodePath { address, fault } <=> (IpAddr, PathFault));

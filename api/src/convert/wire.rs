@@ -3,8 +3,8 @@
 use super::Malformed;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use shoal_core::model::{
-    Bytes, ClusterId, CpuNanos, MacAddress, NetworkId, NodeId, OperationId, PayloadContent, PayloadId,
-    PublicKey, RouteTls, ServiceId, StackId, TaskId, Timestamp, Version, WallTime,
+    Bytes, ClusterId, CpuNanos, DataId, MacAddress, NetworkId, NodeId, OperationId, PayloadContent,
+    PayloadId, PublicKey, RouteTls, ServiceId, StackId, TaskId, Timestamp, Version, WallTime,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -134,6 +134,7 @@ macro_rules! text {
 
 text!(
     ClusterId,
+    DataId,
     NetworkId,
     NodeId,
     OperationId,

@@ -9,15 +9,20 @@ use crate::{
     dependencies,
     devices::is_device_name,
     model::{
-        AWAITS_CLIENT, ContainerSpec, DesiredState, GenericAmount, GenericResources, Labels, LiveLimits,
-        NodeId, PayloadContent, PayloadKey, PublishedPort, ResolvedNetworkUse, Task, TaskId, TaskSpec,
-        TaskState, Timestamp,
+        AWAITS_CLIENT, ContainerSpec, DataId, DesiredState, GenericAmount, GenericResources, Labels,
+        LiveLimits, NodeId, PayloadContent, PayloadKey, PublishedPort, ResolvedNetworkUse, Task, TaskId,
+        TaskSpec, TaskState, Timestamp,
     },
     rejection::{Rejection, RejectionCode},
     store::StoreView,
     templates::{self, TemplateContext},
+    volumes::identity,
 };
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 /// A position in the store's history, (epoch, Raft index). Orders all messages to workers and watchers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -73,6 +78,8 @@ pub struct TaskAssignment {
     /// Names of the service's transitive dependencies. Lets the worker order starts and stops without a
     /// manager.
     pub depends_on: BTreeSet<String>,
+    /// The data that the task must mount, by volume name or path. The node may create the task's other data.
+    pub data: BTreeMap<String, DataId>,
 }
 
 /// Returns whether the task is assigned and must therefore be sent to its node.
@@ -109,6 +116,7 @@ pub(super) fn build(view: &StoreView, task: &Task, now: Timestamp) -> Option<Tas
     container.stop_grace = task.stop.grace.or(container.stop_grace);
     container.stop_signal = task.stop.signal.clone().or(container.stop_signal.take());
     Some(TaskAssignment {
+        data: identity::to_mount(view, task, &spec.container),
         task: task.clone(),
         service_name: service.map_or_else(String::new, |service| service.spec.name.clone()),
         stack_name: stack.map_or_else(String::new, |stack| stack.spec.name.clone()),

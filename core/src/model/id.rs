@@ -121,6 +121,8 @@ id_type!(/// The id of a secret or config.
     PayloadId);
 id_type!(/// The id of a volume operation.
     OperationId);
+id_type!(/// The identity of a volume replica or a data folder. It survives moves and restores.
+    DataId);
 id_type!(/// A client-generated idempotency key that makes retrying a write safe.
     RequestId);
 

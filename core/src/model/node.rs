@@ -3,7 +3,9 @@
 //! The operator writes the spec, the node reports the description, and the managers set the status.
 //! Heartbeats are not replicated; only the resulting `NodeState` is.
 
-use super::{GenericResources, Labels, Meta, NodeId, PublicKey, Resources, Timestamp, WallTime};
+use super::{
+    DataId, DataRecord, GenericResources, Labels, Meta, NodeId, PublicKey, Resources, Timestamp, WallTime,
+};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -77,7 +79,8 @@ pub const MAX_HOST_PATH_BYTES: usize = 512;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum HostPath {
     Missing,
-    /// Exists, but ties no task to this node: Shoal did not create it, or it is on a network file system.
+    /// Exists, and Shoal did not create it or it is on a network file system. It ties a task to this node only if it
+    /// has a `DataRecord`.
     Present,
     /// A directory with a replica's data. It pins that replica to the node, like a named volume.
     Held,
@@ -118,6 +121,12 @@ pub struct NodeDescription {
     /// The names of the volume plugins that the node can use.
     #[serde(default)]
     pub volume_drivers: BTreeSet<String>,
+    /// The identities of the node's volumes and data folders, by name or path.
+    #[serde(default)]
+    pub data: BTreeMap<String, DataRecord>,
+    /// The identities that the node has given up on request. The leader acts on them and does not store them.
+    #[serde(default)]
+    pub released_data: BTreeSet<DataId>,
 }
 
 /// A fault on the data path from one node to another.

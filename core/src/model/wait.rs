@@ -29,7 +29,7 @@ pub enum WaitCode {
     HostPortTaken,
     /// Every eligible node already runs the maximum number of replicas.
     MaxReplicasReached,
-    /// The node that holds the task's volume cannot accept it now.
+    /// The node that holds the task's volume cannot accept it now, or cannot find the data.
     VolumeNode,
     /// Assigned, but not yet accepted by the node.
     NodeNotTaken,

@@ -10,6 +10,7 @@ use crate::{
     model::{Node, NodeDescription, NodeId, NodeState, Timestamp},
     node_identity,
     store::StoreView,
+    volumes::identity,
 };
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -123,7 +124,9 @@ impl SessionInputs {
         self.described.retain(|node, _| view.node(node).is_some());
         for (id, description) in &self.described {
             let stored = view.node(id).and_then(|node| node.description.as_ref());
-            if stored != Some(description) {
+            let mut merged = description.clone();
+            identity::merge(view.version(), stored, &mut merged);
+            if stored != Some(&merged) {
                 self.nodes
                     .entry(id.clone())
                     .or_insert_with(|| NodeTransition::Opened(Box::new(description.clone())));
@@ -343,6 +346,11 @@ fn apply_transition(draft: &mut Draft<'_>, id: &NodeId, transition: NodeTransiti
     let Some(node) = draft.view().node(id) else {
         return moved;
     };
+    identity::merge(
+        draft.view().version(),
+        node.description.as_ref(),
+        &mut description,
+    );
     if node.description.as_ref() == Some(&*description) {
         return moved;
     }

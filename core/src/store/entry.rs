@@ -34,7 +34,8 @@ use serde::{Deserialize, Serialize};
 /// - 15: routes, certificates, canaries, HTTP and TCP health checks
 /// - 16: cron schedules, autoscaling, rebalancing, affinity, constraints with `in` and `exists`
 /// - 17: roles, tokens, the stacks that volumes belong to, the dashboard's host
-pub const ENTRY_VERSION: u32 = 17;
+/// - 18: data identities, backup histories, pins and excludes
+pub const ENTRY_VERSION: u32 = 18;
 
 /// The format assumed for members that report none, as those of version 2 did.
 pub const OLDEST_VERSION: u32 = 2;

@@ -39,6 +39,7 @@ pub fn redact(rights: &UserRights, mut object: Object) -> Object {
 fn reduce_node(node: &mut NodeDescription) {
     node.volumes.clear();
     node.host_paths.clear();
+    node.data.clear();
     node.routes.clear();
     node.problems.clear();
     node.paths.clear();

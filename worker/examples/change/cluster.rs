@@ -100,6 +100,7 @@ fn ended(number: u32) -> TaskAssignment {
     };
     TaskAssignment {
         depends_on: Default::default(),
+        data: Default::default(),
         task: Task {
             id: TaskId::mint(&mut IdGen::from_number(u64::from(number) << 32)),
             meta: Meta::default(),
