@@ -31,6 +31,17 @@ impl BackupPolicy {
         }
     }
 
+    /// Returns the mean time between the next scheduled backups.
+    pub(crate) fn period(&self, now: WallTime) -> Option<Duration> {
+        /// Enough to even out a schedule such as "on working days".
+        const SAMPLES: u32 = 10;
+        Some(
+            self.time_until(now, SAMPLES + 1)?
+                .saturating_sub(self.time_until(now, 1)?)
+                / SAMPLES,
+        )
+    }
+
     /// Returns the time from `start` until the `count`th scheduled backup after it.
     fn time_until(&self, start: WallTime, count: u32) -> Option<Duration> {
         let Some(cron) = &self.cron else {
@@ -67,7 +78,25 @@ impl BackupStatus {
         let last = self.last.as_ref().filter(|_| self.store == policy.store);
         // Measure from the end of the attempt: a backup that takes longer than the interval must not run
         // continuously, and the node's clock may differ from the leader's.
-        last.is_none() || has_passed(self.attempted_at, every, now)
+        last.is_none() || self.has_unsaved_restore() || has_passed(self.attempted_at, every, now)
+    }
+
+    /// Returns whether a restore has installed other data than the newest backup's. Only a backup makes that known
+    /// to a cluster that is rebuilt from the store.
+    pub(crate) fn has_unsaved_restore(&self) -> bool {
+        self.restored
+            .as_ref()
+            .zip(self.last.as_ref())
+            .is_some_and(|(point, last)| point.backup != last.id)
+    }
+
+    /// Returns whether the backups need a user's attention.
+    pub fn has_problem(&self) -> bool {
+        self.late
+            || self.stalled
+            || self.failures > 0
+            || !self.check_error.is_empty()
+            || !self.retention_error.is_empty()
     }
 
     /// Returns whether the newest backup is overdue by more than one interval.
@@ -94,11 +123,14 @@ impl BackupStatus {
         self.error.clear();
         self.failures = 0;
         self.late = false;
+        self.stalled = false;
+        self.restored = None;
     }
 
     pub fn record_failure(&mut self, error: &str, now: WallTime) {
         self.attempted_at = now;
         error.clone_into(&mut self.error);
+        self.stalled = false;
         self.failures = self.failures.saturating_add(1);
     }
 
@@ -106,6 +138,7 @@ impl BackupStatus {
     pub fn record_check(&mut self, error: &str, now: WallTime) {
         self.checked_at = now;
         error.clone_into(&mut self.check_error);
+        self.stalled = false;
     }
 }
 

@@ -119,6 +119,10 @@ pub enum EventAction {
     BackupFailed,
     /// A scheduled backup is overdue.
     BackupLate,
+    /// A job on a backup store has stopped making progress.
+    BackupStalled,
+    /// Expired backups could not be removed.
+    RetentionFailed,
     /// A check found a repository damaged or could not read it.
     CheckFailed,
     Restore,
@@ -138,7 +142,7 @@ pub enum EventAction {
 }
 
 impl EventAction {
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 28] = [
         Self::Create,
         Self::Update,
         Self::Remove,
@@ -151,6 +155,8 @@ impl EventAction {
         Self::Backup,
         Self::BackupFailed,
         Self::BackupLate,
+        Self::BackupStalled,
+        Self::RetentionFailed,
         Self::CheckFailed,
         Self::Restore,
         Self::RestoreFailed,
@@ -182,6 +188,8 @@ impl EventAction {
             Self::Backup => "backup",
             Self::BackupFailed => "backup_failed",
             Self::BackupLate => "backup_late",
+            Self::BackupStalled => "backup_stalled",
+            Self::RetentionFailed => "retention_failed",
             Self::CheckFailed => "check_failed",
             Self::Restore => "restore",
             Self::RestoreFailed => "restore_failed",

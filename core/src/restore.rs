@@ -3,19 +3,27 @@
 //! The nodes of the backup are marked down until they rejoin, so new machines can use their host names and
 //! addresses. The I/O layer supplies the manager's node, and the root CA of a new cluster.
 
+mod source;
+
+pub use source::SourceStore;
+
 use crate::{
     model::{
-        BackupStore, Cluster, ClusterId, ClusterVolume, ExternalCa, Hold, IdGen, JoinTokens, Node, NodeState,
-        NodeStatus, OperationStep, RequestId, Role, StaleReason, VolumeOperation, WallTime,
+        BackupStore, Cluster, ClusterId, ClusterVolume, ExternalCa, Hold, IdGen, Incarnation, JoinTokens,
+        Node, NodeState, NodeStatus, OperationStep, RequestId, Role, StaleReason, VolumeOperation, WallTime,
     },
     rejection::{Rejection, RejectionCode},
     request::new_unlock_key,
     store::{Change, ENTRY_VERSION, Entry, ObjectKey, StoreView},
     validate,
+    volumes::history,
 };
 
 /// The Raft term of the entry that begins a restored cluster's log.
 pub const FIRST_TERM: u64 = 1;
+
+/// Maximum number of incarnations that a cluster remembers. Every backup lists them.
+const MAX_INCARNATIONS: usize = 32;
 
 /// Returns the cluster of a rehearsal, without its root CA. No certificate, token or key of the original is
 /// valid in it.
@@ -58,7 +66,7 @@ pub fn with_external_cas(original: &Cluster, cas: Vec<ExternalCa>) -> Result<Clu
 pub fn first_entry(view: &StoreView, mut cluster: Cluster, manager: Node, hold: Hold) -> Entry {
     let is_rehearsal = view.cluster().is_some_and(|original| original.id != cluster.id);
     let epoch = next_epoch(view.epoch(), hold.restored_at);
-    cluster.status.epoch = epoch;
+    begin_incarnation(view, &mut cluster, epoch);
     cluster.status.hold = Some(hold);
     let mut changes: Vec<Change> = vec![cluster.into(), manager.into()];
     changes.extend(view.nodes().map(|node| {
@@ -117,6 +125,24 @@ pub fn first_entry(view: &StoreView, mut cluster: Cluster, manager: Node, hold: 
         wall: hold.restored_at,
         changes,
         ..Entry::default()
+    }
+}
+
+/// Distinguishes the cluster's future backups from those of the original.
+fn begin_incarnation(view: &StoreView, cluster: &mut Cluster, epoch: u64) {
+    let mut all = view
+        .cluster()
+        .map(|original| history::incarnations(original))
+        .unwrap_or_default();
+    all.push(Incarnation {
+        cluster: cluster.id.clone(),
+        epoch,
+    });
+    let status = &mut cluster.status;
+    status.incarnations = all.split_off(all.len().saturating_sub(MAX_INCARNATIONS));
+    status.epoch = epoch;
+    if let Some(point) = &mut status.backup.restored {
+        point.epoch = epoch;
     }
 }
 

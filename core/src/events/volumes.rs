@@ -40,6 +40,12 @@ pub(super) fn backup_actions(old: &BackupStatus, new: &BackupStatus) -> Vec<(Eve
     if new.late && !old.late {
         events.push((EventAction::BackupLate, Attributes::new()));
     }
+    if new.stalled && !old.stalled {
+        events.push((EventAction::BackupStalled, Attributes::new()));
+    }
+    if old.retention_error != new.retention_error && !new.retention_error.is_empty() {
+        events.push((EventAction::RetentionFailed, error(&new.retention_error)));
+    }
     if old.checked_at != new.checked_at && !new.check_error.is_empty() {
         events.push((EventAction::CheckFailed, error(&new.check_error)));
     }

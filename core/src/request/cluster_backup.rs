@@ -8,6 +8,7 @@ use crate::{
     model::{Backup, BackupPolicy, BackupStatus, Cluster, WallTime},
     rejection::{Rejection, RejectionCode},
     store::StoreView,
+    volumes::history,
 };
 
 /// Maximum number of stored warnings, and maximum length of a stored message in characters. They are part of
@@ -26,6 +27,10 @@ pub enum BackupReport {
     /// The repository was checked. The error is empty if it is intact.
     Checked(String),
     Late,
+    /// The running job has stopped making progress, or has resumed.
+    Stalled(bool),
+    /// The result of removing expired backups. The error is empty after a success.
+    Retention(String),
     /// A backup was removed, and this is the newest remaining one.
     Removed(Option<Backup>),
 }
@@ -48,8 +53,13 @@ pub(super) fn record(tx: &mut Transaction<'_>, store: &str, report: &BackupRepor
         BackupReport::Checked(error) => status.record_check(&shorten(error), tx.wall),
         BackupReport::Removed(newest) if status.store == store => status.last.clone_from(newest),
         BackupReport::Removed(_) => {}
+        BackupReport::Stalled(stalled) => status.stalled = *stalled,
+        BackupReport::Retention(error) => status.retention_error = shorten(error),
         // A backup may have completed since the caller found it overdue.
         BackupReport::Late => status.late = policy.is_some_and(|policy| status.is_late(policy, tx.wall)),
+    }
+    if tx.version < history::FORMAT {
+        super::formats::remove_history(status);
     }
     tx.put(cluster);
     Ok(Response::Done)
@@ -62,7 +72,10 @@ pub(super) fn apply_policy(cluster: &mut Cluster, old: Option<&BackupPolicy>, no
         None => cluster.status.backup.late = false,
         Some(store) if old.and_then(scheduled_store).as_ref() == Some(&store) => {}
         Some(_) => {
-            cluster.status.backup = BackupStatus::starting(now);
+            cluster.status.backup = BackupStatus {
+                restored: cluster.status.backup.restored.take(),
+                ..BackupStatus::starting(now)
+            };
             cluster.status.backup_warnings.clear();
         }
     }

@@ -8,10 +8,10 @@
 use crate::{
     constraint, container_fields,
     model::{
-        Addresses, AutomationSpec, AutomationStatus, BackupPolicy, ClusterSpec, ContainerIdFormat,
-        CredentialKind, Dependency, NetworkSpec, NetworkUse, NodeId, Protocol, PublishedPort, RoutingSpec,
-        Service, ServiceSpec, StackBackups, StackNetwork, StackSpec, StopOptions, TaskSpec, UpdateConfig,
-        UpdateState, UserRole,
+        Addresses, AutomationSpec, AutomationStatus, Backup, BackupPolicy, BackupStatus, ClusterSpec,
+        ContainerIdFormat, CredentialKind, Dependency, NetworkSpec, NetworkUse, NodeId, Protocol,
+        PublishedPort, RoutingSpec, Service, ServiceSpec, StackBackups, StackNetwork, StackSpec, StopOptions,
+        StoreLocation, TaskSpec, UpdateConfig, UpdateState, UserRole,
     },
     rejection::{Rejection, RejectionCode},
     store::{Change, ENTRY_VERSION, OLDEST_VERSION, Object, StoreView},
@@ -49,6 +49,18 @@ pub(super) fn without_console_size_if_older(spec: &ServiceSpec, version: u32) ->
     let mut spec = spec.clone();
     spec.task.container.console_size.take_if(|_| version < 13);
     spec
+}
+
+/// Removes the parts of a status that format 18 added.
+pub(super) fn remove_history(status: &mut BackupStatus) {
+    (status.stalled, status.restored, status.adopted) = Default::default();
+    status.retention_error.clear();
+    status.last.iter_mut().for_each(remove_lineage);
+}
+
+/// Removes the parts of a backup that format 18 added. Its repository still has them.
+pub(super) fn remove_lineage(backup: &mut Backup) {
+    (backup.lineage, backup.pinned, backup.damage) = Default::default();
 }
 
 /// Rejects changes that need a newer entry format than `version`.
@@ -89,9 +101,19 @@ fn required_format(object: &Object) -> u32 {
                 .any(|it| it.kind != CredentialKind::Certificate);
             since(17, has_token || user.rights.role != UserRole::Admin).max(12)
         }
-        Object::ClusterVolume(volume) if volume.owner.is_some() => 17,
-        Object::ClusterVolume(volume) => volume.policy.as_ref().map_or(14, policy_format),
-        Object::BackupStore(_) | Object::VolumeOperation(_) => 14,
+        Object::ClusterVolume(volume) => newest([
+            volume.policy.as_ref().map_or(14, policy_format),
+            since(17, volume.owner.is_some()),
+            since(18, volume.ended_policy.is_some()),
+        ]),
+        Object::BackupStore(store) => since(
+            18,
+            matches!(&store.location, StoreLocation::S3(it) if it.virtual_host),
+        )
+        .max(14),
+        Object::VolumeOperation(operation) => {
+            since(18, operation.volumes.iter().any(|it| !it.path.is_empty())).max(14)
+        }
         Object::HostCertificate(_) => 15,
     }
 }
@@ -205,7 +227,11 @@ fn service_format(spec: &ServiceSpec) -> u32 {
 }
 
 fn policy_format(policy: &BackupPolicy) -> u32 {
-    newest([14, since(16, policy.cron.is_some())])
+    newest([
+        14,
+        since(16, policy.cron.is_some()),
+        since(18, !policy.exclude.is_empty()),
+    ])
 }
 
 fn constraints_format(texts: &[String]) -> u32 {

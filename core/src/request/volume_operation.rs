@@ -1,5 +1,6 @@
 //! Starts backups, restores, moves and checks of volumes, after rejecting those that cannot succeed.
 
+mod data;
 mod progress;
 mod transfer;
 
@@ -119,7 +120,7 @@ pub(super) fn start(
             )?
         }
     };
-    let operation = VolumeOperation {
+    let mut operation = VolumeOperation {
         id: id.clone(),
         meta: Meta::default(),
         kind,
@@ -130,8 +131,10 @@ pub(super) fn start(
         error: String::new(),
         staged: kind.installs(),
     };
+    data::prepare(tx, &mut operation)?;
+    progress::preempt(tx, &operation);
     check_conflicts(&tx.view, &operation)?;
-    tx.put(operation);
+    progress::save(tx, operation);
     Ok(())
 }
 
@@ -229,7 +232,7 @@ fn backup(
             source: Some(node.id.clone()),
             policy: Some(policy),
             repository: backups::repository_path(name, replica),
-            backup: None,
+            ..OperationVolume::default()
         });
     }
     Ok((OperationKind::Backup, node.id.clone(), volumes))
@@ -251,6 +254,7 @@ fn maintenance(
         policy: Some(BackupPolicy::new(store.to_owned())),
         repository: backups::repository_path(name, replica),
         backup,
+        ..OperationVolume::default()
     };
     let record = view
         .cluster_volume(name)

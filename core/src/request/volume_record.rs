@@ -1,21 +1,21 @@
 //! Changes the cluster's records of volumes: backup settings, replicas and stale copies.
 
 use super::{
-    Response,
+    Response, formats,
     transaction::{PlanResult, Transaction},
     volume_operation::{self, OperationProgress, OperationRequest},
 };
 use crate::{
     limits::MAX_VOLUME_RECORDS,
     model::{
-        BackupHooks, BackupPolicy, BackupStatus, ClusterVolume, Node, NodeId, NodeState, OperationId,
-        StaleCopy, VolumeReplica,
+        BackupHooks, BackupPolicy, BackupStatus, ClusterVolume, DataId, Node, NodeId, NodeState, OperationId,
+        StaleCopy, VolumeReplica, WallTime,
     },
     rejection::{Rejection, RejectionCode},
     resolve,
     store::{ObjectKey, StoreView},
     validate::backup::{check_hooks, check_policy, check_volume_name},
-    volumes::{self, backups::check_store_exists, holds, usage},
+    volumes::{self, backups::check_store_exists, holds, identity, usage},
 };
 
 /// Maximum number of stale copies on removed nodes that a record remembers, in case their machines return.
@@ -110,6 +110,14 @@ pub(super) fn edit<T>(
         .map_or_else(|| empty.clone(), |old| ClusterVolume::clone(old));
     let mut new = old.clone();
     let result = change(&mut new);
+    for replica in new
+        .replicas
+        .values_mut()
+        .filter(|_| tx.version < identity::FORMAT)
+    {
+        replica.data = None;
+        formats::remove_history(&mut replica.backup);
+    }
     if new
         == (ClusterVolume {
             meta: new.meta,
@@ -142,8 +150,10 @@ pub(super) fn edit_status(
 pub(super) fn track(tx: &mut Transaction<'_>, name: &str, node: &Node) -> PlanResult<u32> {
     check_capacity(&tx.view, name)?;
     let (view, now) = (tx.base(), tx.wall);
+    let data = identity::of(node, name);
     Ok(edit(tx, name, |volume| {
         if let Some((number, _)) = volume.replica_on(&node.id) {
+            identify(volume, number, data, now);
             return number;
         }
         let find = |is_free: &dyn Fn(&VolumeReplica) -> bool| {
@@ -153,7 +163,8 @@ pub(super) fn track(tx: &mut Transaction<'_>, name: &str, node: &Node) -> PlanRe
                 .find(|(_, it)| is_free(it))
                 .map(|(number, _)| *number)
         };
-        let rejoined = find(&|it| it.hostname == node.name() && holds::is_lost(view, &it.node));
+        let rejoined =
+            find(&|it| it.hostname == node.name() && it.may_be(data) && holds::is_lost(view, &it.node));
         let has_vanished =
             |it: &VolumeReplica| is_removed_from_node(view, name, it) && !is_busy(view, name, &it.node);
         let slot = || {
@@ -165,8 +176,28 @@ pub(super) fn track(tx: &mut Transaction<'_>, name: &str, node: &Node) -> PlanRe
             .or_else(|| find(&has_vanished))
             .unwrap_or_else(|| unused_number(volume));
         place(volume, number, node, BackupStatus::starting(now));
+        identify(volume, number, data, now);
         number
     }))
+}
+
+/// Records the identity of a replica's data. Its first identity adopts the existing backups, and any later one
+/// begins a new history.
+pub(super) fn identify(volume: &mut ClusterVolume, number: u32, data: Option<&DataId>, now: WallTime) {
+    let Some((replica, data)) = volume.replicas.get_mut(&number).zip(data) else {
+        return;
+    };
+    let status = &mut replica.backup;
+    match replica.data.replace(data.clone()) {
+        None => status.adopted = status.last.is_some(),
+        Some(old) if old == *data => {}
+        Some(_) => {
+            *status = BackupStatus {
+                store: status.store.clone(),
+                ..BackupStatus::starting(now)
+            }
+        }
+    }
 }
 
 pub(super) fn unused_number(volume: &ClusterVolume) -> u32 {
@@ -177,7 +208,10 @@ pub(super) fn unused_number(volume: &ClusterVolume) -> u32 {
 
 /// Records that the replica is on the node. `status` applies if the replica is new.
 pub(super) fn place(volume: &mut ClusterVolume, number: u32, node: &Node, status: BackupStatus) {
-    let backup = volume.replicas.remove(&number).map_or(status, |old| old.backup);
+    let (backup, data) = volume
+        .replicas
+        .remove(&number)
+        .map_or((status, None), |old| (old.backup, old.data));
     let (node, hostname) = (node.id.clone(), node.name().to_owned());
     volume.replicas.insert(
         number,
@@ -185,6 +219,7 @@ pub(super) fn place(volume: &mut ClusterVolume, number: u32, node: &Node, status
             node,
             hostname,
             backup,
+            data,
         },
     );
 }
@@ -253,6 +288,7 @@ fn configure(
     edit(tx, name, |volume| {
         volume.policy = policy.cloned();
         volume.hooks = hooks.clone();
+        volume.ended_policy = None;
     });
     Ok(())
 }
@@ -260,6 +296,9 @@ fn configure(
 fn forget(tx: &mut Transaction<'_>, name: &str) -> PlanResult<()> {
     let view = tx.base();
     let Some(old) = view.cluster_volume(name) else {
+        if let Some(node) = view.nodes().find(|node| volumes::reports(node, name)) {
+            return Err(still_exists(name, node.name()));
+        }
         let message = format!("the cluster has no record of volume {name:?}");
         return Err(
             Rejection::new(RejectionCode::NotFound, message).with_hint("see `shoal volume ls --cluster`")
@@ -277,22 +316,25 @@ fn forget(tx: &mut Transaction<'_>, name: &str) -> PlanResult<()> {
         .next()
         .filter(|_| old.replicas.values().all(exists))
     {
-        let host = &replica.hostname;
-        return Err(Rejection::new(
-            RejectionCode::InUse,
-            format!("volume {name} is still on node {host}"),
-        )
-        .with_hint(format!(
-            "remove it there (`shoal volume --node {host} rm {name}`), or remove the node if it is lost"
-        )));
+        return Err(still_exists(name, &replica.hostname));
     }
     edit(tx, name, |volume| {
         volume.replicas.retain(|_, replica| exists(replica));
         if volume.replicas.is_empty() {
-            (volume.policy, volume.hooks, volume.owner) = Default::default();
+            (volume.policy, volume.ended_policy, volume.hooks, volume.owner) = Default::default();
         }
     });
     Ok(())
+}
+
+fn still_exists(name: &str, host: &str) -> Rejection {
+    let step = match volumes::is_path(name) {
+        true => "rename or remove it there first".to_owned(),
+        false => format!("remove it there (`shoal volume --node {host} rm {name}`)"),
+    };
+    let message = format!("{} {name} is still on node {host}", volumes::noun(name));
+    Rejection::new(RejectionCode::InUse, message)
+        .with_hint(format!("{step}, or remove the node if it is lost"))
 }
 
 fn clear_stale(tx: &mut Transaction<'_>, name: &str, node: &Node) {

@@ -1,10 +1,10 @@
-//! Finds the backup policy, the hooks and the repository of a volume, and selects the backups to restore.
+//! Finds the backup policy, the hooks and the repository of a volume, and the volumes of lost nodes.
 
 use super::{has, holds::is_lost, is_path, raw_names, usage};
 use crate::{
     model::{
-        Backup, BackupHooks, BackupPolicy, BackupStore, NodeId, NodeState, OperationVolume, Service,
-        StackSpec, VolumeOperation, WallTime,
+        Backup, BackupHooks, BackupPolicy, BackupStore, Node, NodeId, NodeState, Service, StackSpec,
+        StoreLocation, VolumeOperation,
     },
     rejection::{Rejection, RejectionCode},
     resolve,
@@ -51,6 +51,28 @@ pub fn repository_path(name: &str, replica: u32) -> String {
         .map(|byte| format!("{byte:02x}"))
         .collect();
     format!("folders/{base}-{hash}/{replica}")
+}
+
+/// Returns the name and number of the replica whose repository is at `path`. A folder's name is known only if its
+/// backups or the cluster have recorded it.
+pub fn replica_at(view: &StoreView, path: &str, backups: &[Backup]) -> (Option<String>, u32) {
+    let (parent, number) = path.rsplit_once('/').unwrap_or_default();
+    let number = number.parse().unwrap_or(0);
+    let saved = backups
+        .iter()
+        .filter_map(|backup| Some(backup.lineage.as_ref()?.name.as_str()));
+    let recorded = view.cluster_volumes().map(|volume| volume.name.as_str());
+    let mut names = parent
+        .strip_prefix("volumes/")
+        .into_iter()
+        .chain(saved)
+        .chain(recorded);
+    (
+        names
+            .find(|name| repository_path(name, number) == path)
+            .map(str::to_owned),
+        number,
+    )
 }
 
 pub fn check_store_exists<'a>(view: &'a StoreView, name: &str) -> Result<&'a Arc<BackupStore>, Rejection> {
@@ -152,18 +174,6 @@ pub fn hooks(view: &StoreView, operation: &VolumeOperation) -> Vec<(String, Back
         .collect()
 }
 
-/// For the first scheduled backup of a replica, returns when the cluster began to record it. Older backups in its
-/// repository belong to other data, which a new and possibly empty volume must not supersede by itself.
-pub fn first_backup_since(view: &StoreView, volume: &OperationVolume) -> Option<WallTime> {
-    volume.policy.as_ref().filter(|policy| policy.is_scheduled())?;
-    let status = &view
-        .cluster_volume(&volume.name)?
-        .replicas
-        .get(&volume.replica)?
-        .backup;
-    status.last.is_none().then_some(status.checked_at)
-}
-
 /// Returns the repository of a volume. `replica` and `store` are needed only if there is a choice.
 pub fn source(
     view: &StoreView,
@@ -205,27 +215,56 @@ pub fn source(
     })
 }
 
-/// Selects the backup whose id starts with `id`, or else the newest one that is not later than `at`. `backups`
-/// are sorted from oldest to newest.
-pub fn select<'a>(
-    source: &str,
-    backups: &'a [Backup],
-    id: &str,
-    at: Option<WallTime>,
-) -> Result<&'a Backup, Rejection> {
-    let is_match = |backup: &&Backup| backup.id.starts_with(id) && at.is_none_or(|at| backup.time <= at);
-    let mut matches = backups.iter().rev().filter(is_match);
-    let message = match (matches.next(), matches.next()) {
-        (Some(_), Some(_)) if !id.is_empty() => {
-            format!("{source} has several backups whose id starts with {id:?}")
+/// Returns whether the node supports histories, excludes, partial restores and virtual-host addressing.
+pub fn supports_histories(node: &Node) -> bool {
+    node.description
+        .as_ref()
+        .is_some_and(|it| it.model_version >= super::history::FORMAT)
+}
+
+/// Describes an option of the operation that its node is too old for, and would ignore.
+pub fn unsupported_option(view: &StoreView, operation: &VolumeOperation) -> Option<String> {
+    let node = view
+        .node(&operation.node)
+        .filter(|node| !supports_histories(node))?;
+    let option = operation.volumes.iter().find_map(|volume| {
+        let policy = volume.policy.as_ref()?;
+        match &view.backup_store(&policy.store)?.location {
+            _ if !volume.path.is_empty() => Some("restoring one path"),
+            _ if !policy.exclude.is_empty() => Some("excludes"),
+            StoreLocation::S3(bucket) if bucket.virtual_host => Some("virtual-host addressing"),
+            StoreLocation::S3(_) | StoreLocation::Folder(_) => None,
         }
-        (Some(backup), _) => return Ok(backup),
-        (None, _) if backups.is_empty() => format!("{source} has no backup"),
-        (None, _) if id.is_empty() => format!("{source} has no backup from that time or earlier"),
-        (None, _) => format!("{source} has no backup {id:?}"),
-    };
-    Err(Rejection::new(RejectionCode::NotFound, message)
-        .with_hint("`shoal backup ls` lists the backups, and --from selects another store"))
+    })?;
+    Some(format!(
+        "node {} runs an older version of Shoal, which does not support {option}; upgrade it",
+        node.name()
+    ))
+}
+
+/// Normalises the path of a partial restore. A leading slash stands for the volume's top directory.
+pub fn parse_restored_path(text: &str) -> Result<String, Rejection> {
+    /// Linux's `PATH_MAX`.
+    const MAX_BYTES: usize = 4096;
+    let parts: Vec<_> = text
+        .split('/')
+        .filter(|part| !matches!(*part, "" | "."))
+        .collect();
+    if parts.is_empty() || parts.contains(&"..") || text.contains('\0') || text.len() > MAX_BYTES {
+        let found: String = text.chars().take(200).collect();
+        let message = format!(
+            "expected a path inside the volume, without \"..\" and of at most {MAX_BYTES} bytes, found {found:?}"
+        );
+        return Err(Rejection::new(RejectionCode::Invalid, message));
+    }
+    Ok(parts.join("/"))
+}
+
+/// Returns the node that lists and expires the backups of `own`. An older node would not report their lineage.
+pub fn repository_node(view: &StoreView, own: &NodeId) -> NodeId {
+    let mut nodes = view.node(own).into_iter().chain(view.managers());
+    let capable = nodes.find(|node| node.status.state == NodeState::Ready && supports_histories(node));
+    capable.map_or(own, |node| &node.id).clone()
 }
 
 /// Volumes of a lost node that must be restored together.

@@ -2,7 +2,7 @@
 //!
 //! The leader carries the chores out. They follow from the store alone, so a new leader continues the work.
 
-use super::{backups, has, holds, reports, usage};
+use super::{backups, has, holds, identity, reports, usage};
 use crate::{
     limits::MAX_OPERATION_VOLUMES,
     model::{
@@ -52,6 +52,7 @@ pub fn urgent(view: &StoreView) -> Vec<Chore> {
     }
     for volume in view.cluster_volumes().filter(|_| !view.is_on_hold()) {
         chores.extend(stale_copies(view, volume));
+        chores.extend(changed_identities(view, volume));
     }
     chores
 }
@@ -114,6 +115,23 @@ fn stale_copies(view: &StoreView, volume: &ClusterVolume) -> Vec<Chore> {
     copies.collect()
 }
 
+/// Returns the chores that record the identity of adopted data, and of new data under a replica's name.
+fn changed_identities(view: &StoreView, volume: &ClusterVolume) -> Vec<Chore> {
+    let name = &volume.name;
+    let changed = volume.replicas.values().filter(|replica| {
+        let reported = view.node(&replica.node).and_then(|node| identity::of(node, name));
+        reported.is_some_and(|id| replica.data.as_ref() != Some(id))
+            && view
+                .volume_operations()
+                .all(|it| it.is_finished() || !it.involves(name, &replica.node))
+    });
+    let changes = changed.map(|replica| VolumeChange::Track {
+        name: name.clone(),
+        node: replica.node.clone(),
+    });
+    changes.map(Chore::Propose).collect()
+}
+
 /// Returns the chores that follow a replica's machine after it has joined again as a new node.
 fn rejoined(view: &StoreView, volume: &ClusterVolume) -> Vec<Chore> {
     let lost = volume
@@ -123,6 +141,7 @@ fn rejoined(view: &StoreView, volume: &ClusterVolume) -> Vec<Chore> {
     let chores = lost.filter_map(|replica| {
         let is_successor = |node: &&Arc<Node>| {
             node.name() == replica.hostname
+                && replica.may_be(identity::of(node, &volume.name))
                 && node.status.state == NodeState::Ready
                 && has(view, node, &volume.name)
                 && volume.replica_on(&node.id).is_none()
@@ -163,9 +182,13 @@ fn most_overdue(
     policies: &BTreeMap<String, &BackupPolicy>,
     now: WallTime,
 ) -> Option<(WallTime, OperationRequest)> {
+    let is_present = |name: &str| {
+        view.node(node)
+            .is_some_and(|node| !identity::is_missing(node, name))
+    };
     let due = policies
         .iter()
-        .filter(|(_, policy)| policy.is_scheduled())
+        .filter(|(name, policy)| policy.is_scheduled() && is_present(name))
         .filter_map(|(name, policy)| {
             match view
                 .cluster_volume(name)
@@ -196,12 +219,13 @@ fn most_overdue(
             },
         ));
     }
-    // Volumes that a task uses together need the same instant, such as a database and its log.
+    // Volumes that a task uses together need the same instant, such as a database and its log. Those with
+    // a slower schedule stay out, since more backups would shorten the time that their retention covers.
     let mut names = usage::group(&usage::users_on(view, node), [name.clone()].into());
-    names.retain(|name| {
-        policies
-            .get(name)
-            .is_some_and(|other| other.every == policy.every && other.cron == policy.cron)
+    let period = policy.period(now).unwrap_or(Duration::MAX);
+    let is_as_frequent = |other: &&BackupPolicy| other.period(now).is_some_and(|other| other <= period);
+    names.retain(|other| {
+        other == name || (is_present(other) && policies.get(other).is_some_and(is_as_frequent))
     });
     if names.len() > MAX_OPERATION_VOLUMES {
         names = [name.clone()].into();

@@ -1,5 +1,8 @@
 //! Tests of backups, restores and moves in the planner: which tasks stop, and where they start again.
 
+#[path = "volume_operations/histories.rs"]
+mod histories;
+
 use super::data::{add_node, create, give_volume, nodes_of, service, volume, why};
 use super::world::World;
 use shoal_core::{
@@ -68,7 +71,10 @@ fn move_db(to: Option<&str>) -> OperationRequest {
 
 /// Returns a cluster with a store, in which `db` runs on the first node with the volumes `data` and `log`.
 fn cluster() -> (World, NodeId, NodeId) {
-    let mut world = World::new(1);
+    cluster_in(World::new(1))
+}
+
+fn cluster_in(mut world: World) -> (World, NodeId, NodeId) {
     let one = add_node(&mut world, "n1");
     let mut spec = service("db", 1, volume("data"));
     spec.task.container.mounts.push(Mount {
@@ -139,6 +145,8 @@ fn restore(volumes: &[&str]) -> OperationRequest {
     let volumes = volumes.iter().map(|name| RestoredVolume {
         name: (*name).to_owned(),
         replica: Some(1),
+        path: String::new(),
+        supersedes: 0,
         source: None,
         backup: Some((
             "far".to_owned(),

@@ -3,19 +3,26 @@
 //! A move or restore takes effect in one entry, which also releases the tasks. If it fails before that entry,
 //! the tasks start again where they were.
 
+use super::data::is_copy;
 use crate::{
     model::{
-        Backup, BackupStatus, Node, NodeId, OperationId, OperationKind, OperationStep, OperationVolume,
-        Service, StaleCopy, StaleReason, VolumeNode, VolumeOperation,
+        Backup, BackupPolicy, BackupStatus, Node, NodeId, OperationId, OperationKind, OperationStep,
+        OperationVolume, RestorePoint, Service, StaleCopy, StaleReason, VolumeNode, VolumeOperation,
     },
     rejection::{Rejection, RejectionCode},
     request::{
+        formats,
         transaction::{PlanResult, Transaction},
-        volume_record::{add_stale, edit, edit_status, place},
+        volume_record::{add_stale, edit, edit_status, identify, place},
     },
     resolve,
-    volumes::{self, holds},
+    volumes::{
+        self,
+        history::{self, History},
+        holds,
+    },
 };
+use std::path::Path;
 
 /// An operation fails if this many leaders have begun it. It may be what brings them down.
 const MAX_ATTEMPTS: u32 = 5;
@@ -28,6 +35,14 @@ pub enum OperationProgress {
     /// A leader begins or resumes the operation. Unless the data is already being installed, it starts over.
     Begin,
     Step(OperationStep),
+    /// The job has stopped making progress, or has resumed.
+    Stalled(bool),
+    /// The result of removing a volume's expired backups. The error is empty after a success.
+    Retention {
+        name: String,
+        replica: u32,
+        error: String,
+    },
     /// The operation has succeeded.
     Complete {
         /// For a backup, one for each volume. After a removal, the newest remaining one.
@@ -69,17 +84,73 @@ pub(in crate::request) fn advance(
         }
         OperationProgress::Begin => {
             (operation.attempts, operation.step) = (attempt + 1, OperationStep::Copying);
+            set_stalled(tx, &operation, false);
         }
         OperationProgress::Step(step) => operation.step = *step,
+        OperationProgress::Stalled(stalled) => set_stalled(tx, &operation, *stalled),
+        OperationProgress::Retention { name, replica, error } => {
+            edit_status(tx, name, *replica, |status| {
+                status.retention_error = one_line(error)
+            });
+        }
         OperationProgress::Complete { backups, warning } => {
+            set_stalled(tx, &operation, false);
             complete(tx, &mut operation, backups)?;
             (operation.step, operation.error) = (OperationStep::Completed, one_line(warning));
         }
         OperationProgress::Fail { error } => fail(tx, &mut operation, error),
         OperationProgress::Discarded => operation.staged = false,
     }
-    tx.put(operation);
+    save(tx, operation);
     Ok(())
+}
+
+/// Stores an operation without the details that the cluster's format lacks.
+pub(super) fn save(tx: &mut Transaction<'_>, mut operation: VolumeOperation) {
+    for volume in operation
+        .volumes
+        .iter_mut()
+        .filter(|_| tx.version < history::FORMAT)
+    {
+        (volume.data, volume.supersedes) = (None, 0);
+        volume.backup.iter_mut().for_each(formats::remove_lineage);
+    }
+    tx.put(operation);
+}
+
+/// Ends the backup that follows a restore, so that it does not block the user's next attempt. It stays due.
+pub(super) fn preempt(tx: &mut Transaction<'_>, new: &VolumeOperation) {
+    let view = tx.base();
+    let is_scheduled = |it: &OperationVolume| it.policy.as_ref().is_some_and(BackupPolicy::is_scheduled);
+    if new.volumes.iter().any(is_scheduled) {
+        return;
+    }
+    let follows_restore = |volume: &OperationVolume| {
+        let record = view
+            .cluster_volume(&volume.name)
+            .and_then(|it| it.replicas.get(&volume.replica));
+        is_scheduled(volume) && record.is_some_and(|it| it.backup.has_unsaved_restore())
+    };
+    let is_needed =
+        |volume: &OperationVolume| new.volumes.iter().any(|it| it.repository == volume.repository);
+    for old in view.volume_operations().filter(|it| !it.is_finished()) {
+        if old.volumes.iter().any(follows_restore) && old.volumes.iter().any(is_needed) {
+            set_stalled(tx, old, false);
+            tx.put(VolumeOperation {
+                step: OperationStep::Failed,
+                error: format!("it was postponed for a {}", new.kind.name()),
+                ..VolumeOperation::clone(old)
+            });
+        }
+    }
+}
+
+fn set_stalled(tx: &mut Transaction<'_>, operation: &VolumeOperation, stalled: bool) {
+    for volume in &operation.volumes {
+        edit_status(tx, &volume.name, volume.replica, |status| {
+            status.stalled = stalled
+        });
+    }
 }
 
 pub(in crate::request) fn cancel(tx: &mut Transaction<'_>, name: &str) -> PlanResult<()> {
@@ -129,6 +200,7 @@ fn one_line(text: &str) -> String {
 
 fn fail(tx: &mut Transaction<'_>, operation: &mut VolumeOperation, error: &str) {
     let (error, now, view) = (one_line(error), tx.wall, tx.base());
+    set_stalled(tx, operation, false);
     for volume in &operation.volumes {
         match operation.kind {
             OperationKind::Backup => edit_status(tx, &volume.name, volume.replica, |status| {
@@ -172,6 +244,8 @@ fn complete(tx: &mut Transaction<'_>, operation: &mut VolumeOperation, backups: 
     let mut backups = backups.iter().map(|backup| Backup {
         id: one_line(&backup.id),
         host: one_line(&backup.host),
+        lineage: backup.lineage.clone(),
+        damage: String::new(),
         ..*backup
     });
     for volume in &mut operation.volumes {
@@ -230,37 +304,22 @@ fn install(
         let message = format!("node {} has not reported volume {name}", target.name());
         return Err(Rejection::new(RejectionCode::NotFound, message));
     }
-    let mut status = BackupStatus::starting(tx.wall);
-    if let Some(policy) = volume
-        .policy
-        .as_ref()
-        .filter(|_| volume.repository == volumes::backups::repository_path(name, volume.replica))
-    {
-        (status.last, status.store) = (volume.backup.clone(), policy.store.clone());
-    }
+    let now = tx.wall;
     let recorded_name = view
         .cluster_volume(name)
         .and_then(|it| Some(it.replicas.get(&volume.replica)?.hostname.as_str()));
     edit(tx, name, |record| {
         record.stale.retain(|copy| copy.node != target.id);
-        if let Some(replica) = record
-            .replicas
-            .get_mut(&volume.replica)
-            .filter(|it| it.backup.last.is_none() && status.last.is_some())
-        {
-            // The restored backup is the first that the cluster knows of.
-            replica.backup = BackupStatus {
-                attempted_at: replica.backup.attempted_at,
-                ..status.clone()
-            };
-        }
-        match has_data {
-            true => place(record, volume.replica, target, status),
-            false => record
+        if has_data {
+            place(record, volume.replica, target, BackupStatus::starting(now));
+            identify(record, volume.replica, volume.data.as_ref(), now);
+        } else {
+            record
                 .replicas
-                .retain(|_, replica| Some(&replica.node) != volume.source.as_ref()),
+                .retain(|_, replica| Some(&replica.node) != volume.source.as_ref());
         }
     });
+    record_restore(tx, volume);
     let Some(source) = volume.source.as_ref().filter(|source| **source != target.id) else {
         return Ok(());
     };
@@ -283,9 +342,48 @@ fn install(
     Ok(())
 }
 
+/// Records which backup the replica's data now stems from.
+fn record_restore(tx: &mut Transaction<'_>, volume: &OperationVolume) {
+    let Some((policy, backup)) = volume
+        .policy
+        .as_ref()
+        .zip(volume.backup.as_ref())
+        .filter(|_| !is_copy(volume))
+    else {
+        return;
+    };
+    let mut point = RestorePoint {
+        store: policy.store.clone(),
+        backup: backup.id.clone(),
+        epoch: History::of_cluster(tx.base()).epoch(),
+        supersedes: volume.supersedes,
+    };
+    edit_status(tx, &volume.name, volume.replica, |status| {
+        match &status.last {
+            Some(last) => {
+                point.supersedes = point.supersedes.max(last.generation);
+            }
+            None => {
+                (status.last, status.store) = (Some(backup.clone()), policy.store.clone());
+                (status.error, status.failures, status.late) = Default::default();
+            }
+        }
+        if volume.path.is_empty() {
+            status.restored = Some(point);
+        } else if !status.has_unsaved_restore() {
+            status.restored = Some(RestorePoint {
+                backup: String::new(),
+                ..point
+            });
+        }
+    });
+}
+
 /// Changes the recorded location of the replicas that use the volume on `source`.
 fn redirect_tasks(tx: &mut Transaction<'_>, name: &str, source: &NodeId, target: &NodeId) {
-    let follows = |node: &VolumeNode| node.node == *source && node.volumes.contains(name);
+    let follows = |node: &VolumeNode| {
+        node.node == *source && node.volumes.iter().any(|it| Path::new(it).starts_with(name))
+    };
     let services: Vec<_> = tx
         .view
         .services()
