@@ -242,7 +242,7 @@ fn slot_reason(
             with_failure(in_progress_reason(task, now), before, task)
         });
     };
-    let mut detail = if is_scheduler_wait(wait.code) {
+    let mut detail = if is_scheduler_wait(wait.code) && task.status.state < TaskState::Assigned {
         cache.scheduling_failure(view, task, now)
     } else if wait.code == WaitCode::NoAddress && !has_static_address(view, task) {
         // If no network appears full, a lagging node is prolonging a quarantine. Only the leader knows which

@@ -96,7 +96,9 @@ pub(crate) fn is_data(view: &StoreView, path: &str) -> bool {
     let mut states = view.nodes().filter_map(|node| state(node, path)).peekable();
     let is_reported = states.peek().is_some();
     (is_reported && states.all(|state| state != HostPath::Present))
-        || view.nodes().any(|node| in_project_dir(node, path))
+        || view
+            .nodes()
+            .any(|node| in_project_dir(node, path) || volumes::identity::of(node, path).is_some())
 }
 
 /// Returns the state that the node reported for the path.

@@ -380,6 +380,14 @@ impl Scheduler {
         node: &NodeId,
         requirements: &Requirements,
     ) {
+        let view = draft.view();
+        if let Some(detail) = view
+            .node(node)
+            .and_then(|node| crate::volumes::creation::obstacle(view, task, node))
+        {
+            mark_pending(draft, &task.id, WaitCode::VolumeNode, detail);
+            return self.by_volume.add(task);
+        }
         let mut rejections = Rejections::default();
         match self
             .table

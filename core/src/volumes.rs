@@ -7,10 +7,16 @@
 
 pub mod backups;
 pub mod chores;
+pub(crate) mod coverage;
+pub(crate) mod creation;
+pub mod history;
 pub mod holds;
+pub mod identity;
 pub(crate) mod owners;
 mod sharing;
+pub(crate) mod unclaimed;
 pub mod usage;
+pub mod warnings;
 
 pub(crate) use sharing::sharers;
 
@@ -22,7 +28,7 @@ use crate::{
         ContainerSpec, HostPath, MAX_NODE_VOLUMES, MountSource, Node, NodeId, NodeState,
         PROJECT_FOLDER_LABEL, Service, ServiceId, Slot, Task, TaskSpec, VolumeDriver, VolumeNode,
     },
-    orchestrator::tasks::{is_live, slot_tasks},
+    orchestrator::tasks::slot_tasks,
     store::StoreView,
     templates,
 };
@@ -63,6 +69,11 @@ impl DataLocation {
 /// Returns whether a data name is a directory path. Volume names contain no slash.
 pub fn is_path(name: &str) -> bool {
     name.starts_with('/')
+}
+
+/// Returns the word for the data in messages.
+pub fn noun(name: &str) -> &'static str {
+    if is_path(name) { "folder" } else { "volume" }
 }
 
 /// Returns whether the spec mounts a local volume or a bind directory that can tie its tasks to a node.
@@ -166,7 +177,10 @@ pub(crate) fn locations(view: &StoreView, task: &Task) -> Vec<DataLocation> {
     let (slot, spec) = (&task.slot, &revision.task);
     let location =
         existing_location(view, service, slot, spec).or_else(|| sharing::location(view, service, slot, spec));
-    location.map_or_else(|| unclaimed(view, service, slot, spec), |location| vec![location])
+    location.map_or_else(
+        || unclaimed::locations(view, service, slot, spec),
+        |location| vec![location],
+    )
 }
 
 /// Returns the location of the replica's own data or of one of its project directories.
@@ -202,7 +216,9 @@ fn recorded_location(
 /// a node that meets the placement constraints.
 fn project_dir_location(view: &StoreView, spec: &TaskSpec) -> Option<DataLocation> {
     let at = |name: &String, exists: &dyn Fn(&Node) -> bool| {
-        let node = view.nodes().find(|node| exists(node))?;
+        let node = view
+            .nodes()
+            .find(|node| exists(node) && !holds::is_stale(view, node, name))?;
         Some(DataLocation::at(
             successor(view, node, name).unwrap_or(node),
             name.clone(),
@@ -219,57 +235,18 @@ fn project_dir_location(view: &StoreView, spec: &TaskSpec) -> Option<DataLocatio
     })
 }
 
-/// Returns the nodes that have data with a matching name which no other replica of the service uses.
-///
-/// Nodes that fail the constraints are excluded, because services pinned to different nodes often use the
-/// same name.
-fn unclaimed(view: &StoreView, service: &Service, slot: &Slot, spec: &TaskSpec) -> Vec<DataLocation> {
-    let raw: BTreeSet<&String> = raw_names(&spec.container).collect();
-    let has_template = raw.iter().any(|name| name.contains("{{"));
-    let names_on = |node: Option<&NodeId>| names(view, (&service.id, slot), node, spec);
-    let everywhere = names_on(None);
-    let is_free = |node: &Node, name: &String| {
-        // An expanded template is specific to this replica, so only literal names can be taken by another.
-        let is_taken = || raw.contains(name) && is_claimed(view, (service, slot), node, name);
-        has(view, node, name)
-            && !is_taken()
-            && successor(view, node, name).is_none()
-            && (!is_path(name) || host_paths::is_data(view, name))
-    };
-    let location = |node: &Arc<Node>| {
-        let here = has_template.then(|| names_on(Some(&node.id)));
-        let mut names = here.as_ref().unwrap_or(&everywhere).iter();
-        let name = names.find(|name| is_free(node, name))?;
-        is_allowed(node, spec).then(|| DataLocation::at(node, name.clone()))
-    };
-    view.nodes().filter_map(location).collect()
-}
-
-/// Returns whether another replica of the service uses the data on this node.
-fn is_claimed(view: &StoreView, (service, slot): (&Service, &Slot), node: &Node, name: &String) -> bool {
-    let runs_there = |task: &Arc<Task>| task.service == service.id && task.slot != *slot && is_live(task);
-    let remembers = |(number, found): (&u32, &VolumeNode)| {
-        let now = || successor(view, view.node(&found.node)?, name);
-        Slot::Replica(*number) != *slot
-            && found.volumes.contains(name)
-            && (found.node == node.id || now().is_some_and(|now| now.id == node.id))
-    };
-    view.tasks_on_node(&node.id).any(runs_there) || service.volume_nodes.iter().any(remembers)
-}
-
-/// Returns the node that replaced the down `node` when its machine rejoined the cluster: one with the same
-/// host name that reports the data `name`.
+/// Returns the node that replaced the down `node` when its machine or its disk rejoined the cluster: one that has
+/// data `name` with the same identity or, for data without one, the same host name.
 fn successor<'a>(view: &'a StoreView, node: &Node, name: &str) -> Option<&'a Arc<Node>> {
     if node.status.state != NodeState::Down {
         return None;
     }
-    let hostname = &node.description.as_ref()?.hostname;
-    view.nodes().find(|other| {
-        let described = other.description.as_ref();
-        other.status.state != NodeState::Down
-            && described.is_some_and(|described| described.hostname == *hostname)
-            && has(view, other, name)
-    })
+    let is_same = |other: &Node| match identity::of(node, name) {
+        Some(id) => identity::of(other, name) == Some(id),
+        None => other.name() == node.name(),
+    };
+    view.nodes()
+        .find(|other| other.status.state != NodeState::Down && is_same(other) && has(view, other, name))
 }
 
 fn is_allowed(node: &Node, spec: &TaskSpec) -> bool {
@@ -282,10 +259,10 @@ pub fn has(view: &StoreView, node: &Node, name: &str) -> bool {
     reports(node, name) && !holds::is_stale(view, node, name)
 }
 
-/// Returns whether the node reports the volume or directory `name`, even a stale copy.
+/// Returns whether the node reports the volume or directory `name`, even a stale or missing copy.
 pub fn reports(node: &Node, name: &str) -> bool {
     if is_path(name) {
-        return host_paths::state(node, name) >= Some(HostPath::Held);
+        return host_paths::state(node, name) >= Some(HostPath::Held) || identity::of(node, name).is_some();
     }
     let described = node.description.as_ref();
     described.is_some_and(|described| described.volumes.contains(name))

@@ -14,6 +14,12 @@ mod containers;
 #[path = "planning/data.rs"]
 mod data;
 #[cfg(test)]
+#[path = "planning/data_identity.rs"]
+mod data_identity;
+#[cfg(test)]
+#[path = "planning/deploys.rs"]
+mod deploys;
+#[cfg(test)]
 #[path = "planning/growth.rs"]
 mod growth;
 #[cfg(test)]
@@ -22,6 +28,9 @@ mod identity;
 #[cfg(test)]
 #[path = "planning/large.rs"]
 mod large;
+#[cfg(test)]
+#[path = "planning/needs.rs"]
+mod needs;
 #[cfg(test)]
 #[path = "planning/node_containers.rs"]
 mod node_containers;

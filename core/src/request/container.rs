@@ -56,6 +56,10 @@ pub struct ContainerUpdate {
 
 pub(super) fn create(tx: &mut Transaction<'_>, spec: &ServiceSpec, any_node: bool) -> PlanResult<Response> {
     let id = insert(tx, spec, any_node)?;
+    let own = tx.view.service(&id).and_then(|created| created.spec.own.as_ref());
+    if let Some(node) = own.and_then(|own| tx.view.node(&own.node)) {
+        crate::volumes::creation::check_container(tx.base(), &spec.task.container, node)?;
+    }
     Ok(Response::Container { id, changed: true })
 }
 

@@ -13,7 +13,7 @@ use crate::{
     draft::Draft,
     model::{Availability, Node, NodeId, NodeState, RevisionKey, Task, TaskId, Timestamp, WaitCode},
     store::StoreView,
-    volumes::{self, DataLocation, holds, usage::DataUser},
+    volumes::{self, DataLocation, creation, holds, unclaimed, usage::DataUser},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -92,9 +92,10 @@ impl Scheduler {
 
 /// Describes why the task's volumes keep it from being scheduled, if they do.
 pub(crate) fn diagnose(table: &NodeTable, view: &StoreView, task: &Task, now: Timestamp) -> Option<String> {
-    let revision = view
-        .revision(&task.revision_key())
-        .filter(|_| task.node.is_none())?;
+    if let Some(node) = &task.node {
+        return creation::obstacle(view, task, view.node(node)?);
+    }
+    let revision = view.revision(&task.revision_key())?;
     if !volumes::has_data(view, &revision.task.container) {
         return None;
     }
@@ -142,7 +143,9 @@ fn choose(
     (requirements, now): (&Requirements, Timestamp),
 ) -> VolumePlacement {
     let locations = volumes::locations(view, task);
-    if let Some(reason) = holds::wait_reason(view, task, &locations) {
+    if let Some(reason) =
+        holds::wait_reason(view, task, &locations).or_else(|| unclaimed::ambiguity(view, task, &locations))
+    {
         return VolumePlacement::Wait(reason);
     }
     let mut locations: Vec<(&DataLocation, &NodeInfo)> = locations
@@ -156,7 +159,12 @@ fn choose(
     for (location, entry) in locations {
         match filter::check(entry, requirements) {
             // Use the node that has the data, even if it lacks another of the task's bind sources.
-            Ok(()) | Err(Filter::HostPath) => return VolumePlacement::Node(location.node.clone()),
+            Ok(()) | Err(Filter::HostPath) => {
+                return creation::obstacle(view, task, &entry.node).map_or_else(
+                    || VolumePlacement::Node(location.node.clone()),
+                    VolumePlacement::Wait,
+                );
+            }
             Err(filter) => rejected = rejected.or(Some((location, entry, filter))),
         }
     }
@@ -218,7 +226,10 @@ fn describe_wait(
     let host = node.name();
     let volume = &location.volume;
     let (kind, remove) = match volumes::is_path(volume) {
-        true => ("folder", "move the folder away there".to_owned()),
+        true => (
+            "folder",
+            format!("rename the folder there and forget it (shoal volume --node {host} forget {volume})"),
+        ),
         false => (
             "volume",
             format!("remove the volume there (shoal volume --node {host} rm {volume})"),
@@ -256,9 +267,8 @@ fn describe_wait(
         Filter::Ready => "activate the node",
         _ => "change that",
     };
-    let second = match volumes::is_path(volume) {
-        true => String::new(),
-        false => format!(" move the volume (shoal volume move {volume}),"),
-    };
-    format!("{subject}, {reason}; {first},{second} or {remove} to start with an empty one elsewhere")
+    format!(
+        "{subject}, {reason}; {first}, move the {kind} (shoal volume move {volume}), or {remove} to start with an \
+         empty one elsewhere"
+    )
 }

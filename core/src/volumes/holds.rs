@@ -3,7 +3,7 @@
 //! An operation stops the tasks that use its volumes by evicting them. Their replacements stay unscheduled
 //! until it ends.
 
-use super::{DataLocation, is_path, names, reports};
+use super::{DataLocation, identity, is_path, names, reports};
 use crate::{
     model::{
         ClusterVolume, Node, NodeId, NodeState, ServiceId, Slot, StaleCopy, Task, TaskSpec, VolumeOperation,
@@ -64,28 +64,48 @@ pub(crate) fn wait_reason(view: &StoreView, task: &Task, locations: &[DataLocati
             ));
         }
     }
-    names(view, owner, None, spec).iter().find_map(|name| {
-        let volume = view.cluster_volume(name)?;
-        let mut copies = volume
-            .stale
-            .iter()
-            .filter_map(|copy| stale_node(view, volume, copy));
-        if let Some(node) = copies.find(|node| may_run_on(&node.id)) {
-            let host = node.name();
-            return Some(format!(
-                "an outdated copy of volume {name} on node {host} is being set aside"
-            ));
-        }
-        locations.is_empty().then(|| describe_loss(view, volume))?
-    })
+    let mounted = names(view, owner, None, spec);
+    mounted
+        .iter()
+        .flat_map(|name| identity::enclosing(name))
+        .find_map(|name| {
+            let volume = view.cluster_volume(name)?;
+            let mut copies = volume
+                .stale
+                .iter()
+                .filter_map(|copy| stale_node(view, volume, copy));
+            if let Some(node) = copies.find(|node| may_run_on(&node.id)) {
+                let host = node.name();
+                return Some(format!(
+                    "an outdated copy of volume {name} on node {host} is being set aside"
+                ));
+            }
+            let is_stray = |at: &DataLocation| {
+                view.node(&at.node)
+                    .is_some_and(|node| is_stray(view, node, &at.volume))
+            };
+            locations
+                .iter()
+                .all(is_stray)
+                .then(|| describe_loss(view, volume))?
+        })
 }
 
 /// Returns whether the node's copy of the volume has been superseded.
 pub(super) fn is_stale(view: &StoreView, node: &Node, name: &str) -> bool {
-    view.cluster_volume(name).is_some_and(|volume| {
+    let mut volumes = identity::enclosing(name).filter_map(|name| view.cluster_volume(name));
+    volumes.any(|volume| {
         let mut copies = volume.stale.iter();
         copies.any(|copy| copy.node == node.id || is_same_machine(view, volume, copy, node))
     })
+}
+
+/// Returns whether the node's data merely has this name: no service has written to it, and it is no recorded replica.
+pub(super) fn is_stray(view: &StoreView, node: &Node, name: &str) -> bool {
+    identity::record(node, name).is_some_and(|record| record.writers.is_empty())
+        && view
+            .cluster_volume(name)
+            .is_none_or(|volume| volume.replica_on(&node.id).is_none())
 }
 
 /// Returns the ready node that may have the stale copy.
@@ -115,7 +135,7 @@ pub fn is_lost(view: &StoreView, node: &NodeId) -> bool {
 }
 
 /// Describes a replica that has a backup and whose node is lost. A task must not start empty in its place.
-fn describe_loss(view: &StoreView, volume: &ClusterVolume) -> Option<String> {
+pub(super) fn describe_loss(view: &StoreView, volume: &ClusterVolume) -> Option<String> {
     let name = &volume.name;
     let is_gone = |node: &NodeId| {
         view.node(node)

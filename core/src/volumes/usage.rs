@@ -48,7 +48,7 @@ pub(super) fn users_of_service<'a>(view: &'a StoreView, service: &'a Arc<Service
         if let Some(node) = task
             .node
             .as_ref()
-            .filter(|_| is_active || service.spec.own.is_some())
+            .filter(|_| is_active || !host_paths::is_movable(service))
         {
             *slots.entry((task.slot.clone(), node)).or_default() |= is_active;
         }
@@ -74,12 +74,12 @@ pub(super) fn users_of_service<'a>(view: &'a StoreView, service: &'a Arc<Service
     slots.into_iter().filter_map(user).collect()
 }
 
-/// Returns the volume on the node that a mount's source belongs to. For a path inside a project directory, that is
-/// the directory.
+/// Returns the volume on the node that a mount's source belongs to. For a path inside a project directory, or inside
+/// one that Shoal created, that is the outermost such directory.
 fn volume_of(view: &StoreView, node: &Node, name: String) -> Option<String> {
     let dirs = Path::new(&name).ancestors().filter_map(Path::to_str);
-    let project = dirs.filter(|dir| is_path(dir) && host_paths::state(node, dir) == Some(HostPath::Project));
-    let volume = project.last().map(str::to_owned).unwrap_or(name);
+    let held = dirs.filter(|dir| is_path(dir) && host_paths::state(node, dir) >= Some(HostPath::Held));
+    let volume = held.last().map(str::to_owned).unwrap_or(name);
     has(view, node, &volume).then_some(volume)
 }
 
@@ -140,7 +140,12 @@ pub fn pinning_groups(view: &StoreView, node: &NodeId) -> Vec<BTreeSet<String>> 
 /// Returns the node's volumes and data directories.
 pub fn on_node(view: &StoreView, node: &Node) -> BTreeSet<String> {
     let described = node.description.iter();
-    let reported = described.flat_map(|it| it.volumes.iter().chain(it.host_paths.keys()));
+    let reported = described.flat_map(|it| {
+        it.volumes
+            .iter()
+            .chain(it.host_paths.keys())
+            .chain(it.data.keys())
+    });
     reported
         .filter_map(|name| volume_of(view, node, name.clone()))
         .collect()

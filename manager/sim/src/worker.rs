@@ -5,9 +5,11 @@
 //! unacknowledged reports, and keeps its tasks and assignments across a restart.
 
 mod fake_task;
+mod fake_volume;
 
 use super::{counters::Counters, network::MS, rng::Rng};
 use fake_task::FakeTask;
+use fake_volume::FakeVolume;
 use ipnet::{IpNet, Ipv4Net};
 use shoal_core::{
     dispatcher::{Assignments, NetworkTables, Position, TablesDiff, TaskReport},
@@ -43,6 +45,7 @@ pub(super) struct Worker {
     /// Tasks that were unassigned. A correct manager never assigns them again.
     unassigned: BTreeSet<TaskId>,
     dirty: BTreeSet<TaskId>,
+    volume: FakeVolume,
     sequence: u64,
     next_heartbeat: u64,
     /// A planted bug: stale assignments are accepted.
@@ -128,6 +131,7 @@ impl Worker {
             tasks: BTreeMap::new(),
             unassigned: BTreeSet::new(),
             dirty: BTreeSet::new(),
+            volume: FakeVolume::new(number),
             sequence: 0,
             next_heartbeat: 0,
             accepts_stale: false,
@@ -139,6 +143,7 @@ impl Worker {
     /// Opens a new session on `member`.
     pub(super) fn connect(&mut self, member: usize) -> Vec<WorkerMessage> {
         self.sessions += 1;
+        self.description.data = self.volume.report(self.sessions);
         self.session = Some(Session {
             id: self.sessions,
             member,
@@ -206,6 +211,7 @@ impl Worker {
                 }
             }
         }
+        self.volume.check(&assignments)?;
         // Apply the tables first, so that a task gets no new connections once it is asked to stop.
         self.apply_tables(assignments.prev, &assignments.tables);
         for assignment in &assignments.tasks {

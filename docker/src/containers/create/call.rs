@@ -20,7 +20,7 @@ use crate::{
     shoald::request_id,
 };
 use http::StatusCode;
-use serde_json::{Value, json};
+use serde_json::json;
 use shoal_api::v1;
 use shoal_core::model::{ContainerSpec, Mount, MountSource, is_anonymous_volume_of};
 use std::path::Path;
@@ -58,7 +58,11 @@ pub(in crate::containers) async fn create(app: App, request: Request) -> Result<
     implicit_cluster::ensure(&app).await?;
     crate::networks::members::merge_primary(&app, &mut parsed.spec.task.networks).await;
     links::join(&app, &mut parsed.spec, &parsed.links).await?;
-    for rpc in volumes {
+    // Plain volumes follow the container, which is rejected if a service has such a volume on another node.
+    let (plain, others): (Vec<_>, Vec<_>) = volumes
+        .into_iter()
+        .partition(|rpc| rpc.options.is_empty() && matches!(rpc.driver.as_str(), "" | "local"));
+    for rpc in others {
         app.shoald.local().volume_create(rpc).await?;
     }
     let container = parsed.spec.task.container.clone();
@@ -76,7 +80,9 @@ pub(in crate::containers) async fn create(app: App, request: Request) -> Result<
     let response = response
         .map_err(|status| not_the_image(status.into()))?
         .into_inner();
-    create_anonymous_volumes(&app, &response.id, &container, &config).await?;
+    let mut anonymous = volume_requests(&mounts::all(&response.id, &container, &config));
+    anonymous.retain(|rpc| is_anonymous_volume_of(&response.id, &rpc.name));
+    create_volumes(&app, &response.id, [plain, anonymous].concat()).await?;
     Ok(created(&json!({"Id": response.id, "Warnings": warnings})))
 }
 
@@ -106,15 +112,8 @@ fn check_bind_sources(container: &ContainerSpec) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Creates the volumes that are named after a new container's id. If that fails, removes the container.
-async fn create_anonymous_volumes(
-    app: &App,
-    id: &str,
-    spec: &ContainerSpec,
-    image: &Value,
-) -> Result<(), ApiError> {
-    let mut requests = volume_requests(&mounts::all(id, spec, image));
-    requests.retain(|rpc| is_anonymous_volume_of(id, &rpc.name));
+/// Creates volumes of a new container. If that fails, removes the container.
+async fn create_volumes(app: &App, id: &str, requests: Vec<v1::VolumeCreateRequest>) -> Result<(), ApiError> {
     for rpc in requests {
         if let Err(status) = app.shoald.local().volume_create(rpc).await {
             let removal = v1::RemoveContainerRequest {
