@@ -21,27 +21,24 @@ pub(crate) use images::ImageCollector;
 use shoal_api::storage::encode_snapshot;
 use shoal_core::{
     error_chain,
-    model::{Backup, BackupStore, CLUSTER_REPOSITORY, Chunking, NodeId, Repository, SecretText},
+    model::{Backup, BackupStore, CLUSTER_REPOSITORY, Chunking, NodeId, SecretText},
     rejection::{Rejection, RejectionCode},
     request::{BackupReport, Request, on_hold},
     store::StoreView,
-    volumes::backups::check_store_exists,
+    volumes::{backups::check_store_exists, history::History},
 };
-use shoal_data_protocol::{BackupJob, BackupSource, DataProgram, Event, Job, JobError, Outcome};
+use shoal_data_protocol::{
+    BackupJob, BackupSource, DataProgram, Event, Job, JobError, Outcome, STALL_TIMEOUT, STALL_WARNING,
+};
 use std::{
     fs,
     io::{self, Write},
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 use tempfile::TempDir;
 use tokio::{sync::Mutex, time::timeout};
 use zeroize::Zeroizing;
-
-/// A job that reports no progress for this long is killed, so that a hanging store does not block all later
-/// backups.
-const STALL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// The reason why a backup failed.
 #[derive(Debug, thiserror::Error)]
@@ -53,8 +50,8 @@ pub(crate) enum BackupError {
     #[error(transparent)]
     Job(#[from] JobError),
     #[error(
-        "the store's newest backup is older than this cluster; restore it on a machine that is in no cluster (shoal \
-         cluster restore), or supersede it with the present state (shoal cluster backup)"
+        "the store has the backups of another cluster; restore one on a machine that is in no cluster (shoal \
+         cluster restore), or begin a new history beside them (shoal cluster backup)"
     )]
     EarlierCluster,
     #[error("the backup is complete, but its result could not be recorded")]
@@ -147,8 +144,13 @@ impl ClusterBackups {
         trigger: Trigger,
     ) -> Result<StoredBackup, BackupError> {
         let repository = store.repository(CLUSTER_REPOSITORY);
-        if trigger == Trigger::Schedule {
-            self.check_history(&repository).await?;
+        let list = Job::List {
+            repository: repository.clone(),
+        };
+        let mut listed = backups_in(self.run_in(store, &list).await?.0);
+        let (history, now) = (History::of_cluster(&self.handle.view()), wall_now());
+        if trigger == Trigger::Schedule && history.would_supersede(&listed) {
+            return Err(BackupError::EarlierCluster);
         }
         let cluster_id = self.handle.view().cluster().map(|cluster| cluster.id.to_string());
         let (staged, password) = (self.stage().await?, repository.password.clone());
@@ -157,34 +159,26 @@ impl ClusterBackups {
         let job = Job::Backup(BackupJob {
             sources: vec![BackupSource {
                 dir: staged.dir.path().to_owned(),
-                repository: repository.clone(),
+                repository,
                 chunking: Chunking::Content,
-                generation: 0,
-                description: cluster_id.clone().unwrap_or_default(),
+                generation: history.next_generation(&listed, now),
+                lineage: history.next_lineage("", &listed, (trigger == Trigger::User).then_some(now)),
+                exclude: Vec::new(),
+                description: cluster_id.unwrap_or_default(),
             }],
             scratch: scratch.path().to_owned(),
             consistent: false,
             host: self.hostname(),
         });
-        let backup = backups_in(run_job(&self.program, &job).await?).pop();
+        let (outcome, mut warnings) = self.run_in(store, &job).await?;
+        let backup = backups_in(outcome).pop();
         let backup = backup.ok_or_else(|| JobError::Failed("shoal-data returned no backup".to_owned()))?;
-        let (images, mut warnings) = (staged.manifest.images.len(), staged.manifest.warnings.clone());
+        let images = staged.manifest.images.len();
+        warnings.extend(history.rival_warning("the cluster", &listed));
+        warnings.extend_from_slice(&staged.manifest.warnings);
         drop(staged);
-        let policy = self.handle.view().cluster().and_then(|it| it.spec.backup.clone());
-        let policy = policy.filter(|policy| policy.store == store.name && !policy.keep.keeps_all());
-        let retention = policy.map(|policy| Job::Retain {
-            repository,
-            keep: policy.keep,
-            description: cluster_id,
-        });
-        if let Some(job) = retention
-            && let Err(error) = run_job(&self.program, &job).await
-        {
-            warnings.insert(
-                0,
-                format!("old backups were not removed: {}", error_chain(&error)),
-            );
-        }
+        listed.push(backup.clone());
+        let warnings = [self.expire(store, &history, &listed).await, warnings].concat();
         Ok(StoredBackup {
             store: store.name.clone(),
             backup,
@@ -193,17 +187,38 @@ impl ClusterBackups {
         })
     }
 
-    /// Fails if a schedule's first backup would supersede those of an earlier cluster. A restore would otherwise
-    /// select the new and possibly empty cluster by default.
-    async fn check_history(&self, repository: &Repository) -> Result<(), BackupError> {
-        let cluster = self.handle.view().cluster().cloned();
-        let Some(cluster) = cluster.filter(|cluster| cluster.status.backup.last.is_none()) else {
-            return Ok(());
-        };
-        let repository = repository.clone();
-        match backups_in(run_job(&self.program, &Job::List { repository }).await?).pop() {
-            Some(newest) if newest.time < cluster.meta.created_at => Err(BackupError::EarlierCluster),
-            _ => Ok(()),
+    /// Applies the policy's retention and records the result. Returns warnings, which include a failure.
+    async fn expire(&self, store: &BackupStore, history: &History, listed: &[Backup]) -> Vec<String> {
+        let policy = self.handle.view().cluster().and_then(|it| it.spec.backup.clone());
+        let (mut warnings, mut error) = (Vec::new(), String::new());
+        if let Some(policy) = policy.filter(|policy| policy.store == store.name && !policy.keep.keeps_all()) {
+            let job = Job::Expire {
+                repository: store.repository(CLUSTER_REPOSITORY),
+                backups: history.expired(listed, policy.keep, wall_now()),
+            };
+            match self.run_in(store, &job).await {
+                Ok((_, of_job)) => warnings = of_job,
+                Err(failure) => {
+                    error = error_chain(&failure);
+                    warnings.push(format!("old backups were not removed: {error}"));
+                }
+            }
+        }
+        self.record_or_log(store, BackupReport::Retention(error)).await;
+        warnings
+    }
+
+    /// Runs a job on a store, and shows in the cluster's status while it stalls.
+    async fn run_in(&self, store: &BackupStore, job: &Job) -> Result<(Outcome, Vec<String>), JobError> {
+        run_job(&self.program, job, |stalled| {
+            self.record_or_log(store, BackupReport::Stalled(stalled))
+        })
+        .await
+    }
+
+    async fn record_or_log(&self, store: &BackupStore, report: BackupReport) {
+        if let Err(error) = self.record(&store.name, report).await {
+            tracing::warn!(%error, "cannot record the status of the cluster's backups");
         }
     }
 
@@ -270,16 +285,27 @@ fn writable_store(view: &StoreView, name: &str) -> Result<Arc<BackupStore>, Reje
     Ok(Arc::clone(store))
 }
 
-/// Runs a job that needs no command, and kills it if it stalls.
-pub(crate) async fn run_job(program: &DataProgram, job: &Job) -> Result<Outcome, JobError> {
+/// Runs a job that needs no command, and returns its outcome and warnings. Calls `on_stall` when the job stalls or
+/// resumes, and kills it if it does not resume.
+pub(crate) async fn run_job<F: Future<Output = ()>>(
+    program: &DataProgram,
+    job: &Job,
+    on_stall: impl Fn(bool) -> F,
+) -> Result<(Outcome, Vec<String>), JobError> {
     let mut process = program.start(job).await?;
     loop {
-        let event = timeout(STALL_TIMEOUT, process.next()).await.map_err(|_elapsed| {
+        let mut event = timeout(STALL_WARNING, process.next()).await;
+        if event.is_err() {
+            on_stall(true).await;
+            event = timeout(STALL_TIMEOUT, process.next()).await;
+            on_stall(false).await;
+        }
+        let event = event.map_err(|_elapsed| {
             let minutes = STALL_TIMEOUT.as_secs() / 60;
             JobError::Failed(format!("the backup store made no progress for {minutes} minutes"))
         });
         if let Event::Done(outcome) = event?? {
-            return Ok(outcome);
+            return Ok((outcome, process.warnings().to_vec()));
         }
     }
 }
@@ -288,7 +314,7 @@ pub(crate) async fn run_job(program: &DataProgram, job: &Job) -> Result<Outcome,
 pub(crate) fn backups_in(outcome: Outcome) -> Vec<Backup> {
     match outcome {
         Outcome::Backups(backups) => backups,
-        Outcome::Empty | Outcome::Restored { .. } => Vec::new(),
+        Outcome::Empty | Outcome::Repositories(_) | Outcome::Restored { .. } => Vec::new(),
     }
 }
 

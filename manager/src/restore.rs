@@ -23,13 +23,13 @@ use shoal_api::{
 };
 use shoal_core::{
     model::{
-        Availability, CLUSTER_REPOSITORY, Cluster, ClusterId, ExternalCa, Hold, IdGen, NodeId, Repository,
-        Role, SecretText, StoreLocation, WallTime,
+        Availability, BackupStore, CLUSTER_REPOSITORY, Cluster, ClusterId, ExternalCa, Hold, IdGen, NodeId,
+        Repository, RestorePoint, Role, SecretText, StoreLocation, WallTime,
     },
     rejection::Rejection,
     restore,
     store::{ImportError, Store},
-    volumes::backups::select,
+    volumes::history::{self, BackupQuery, Candidates, History},
 };
 use shoal_data_protocol::{DataProgram, Job, JobError};
 use shoal_machine::SavedSnapshot;
@@ -45,6 +45,10 @@ pub struct OpenedBackup {
     dir: PathBuf,
     manifest: Manifest,
     store: Store,
+    /// The backup's place in its history; absent for a file.
+    point: Option<RestorePoint>,
+    /// The store that the backup was read from, if its location or keys differ from those in the backup.
+    source: Option<BackupStore>,
 }
 
 /// Selects one of a store's backups: the newest that meets both conditions.
@@ -126,7 +130,7 @@ impl OpenedBackup {
         dir: &Path,
     ) -> Result<Self, RestoreError> {
         let repository = Repository {
-            location,
+            location: location.clone(),
             path: CLUSTER_REPOSITORY.to_owned(),
             password: password.clone(),
             read_only: true,
@@ -134,25 +138,48 @@ impl OpenedBackup {
         let list = Job::List {
             repository: repository.clone(),
         };
-        let backups = backups_in(run_job(program, &list).await?);
-        let backup = select(
-            &repository.to_string(),
-            &backups,
-            &choice.id_prefix,
-            choice.not_after,
-        )
-        .map_err(RestoreError::Rejected)?;
+        let backups = backups_in(run_job(program, &list, |_| async {}).await?.0);
+        let supersedes = history::highest_generation(&backups);
+        let candidates = Candidates {
+            subject: repository.to_string(),
+            history: History::default(),
+            backups,
+        };
+        let query = BackupQuery {
+            id: &choice.id_prefix,
+            at: choice.not_after,
+            ..BackupQuery::default()
+        };
+        let mut selection = history::select(&[candidates], query).map_err(RestoreError::Rejected)?;
+        let backup = selection.backups.pop().ok_or(ArchiveError::Damaged)?.id;
         let dir = dir.join("backup");
         let download = Job::Restore {
             repository,
-            backup: backup.id.clone(),
+            backup: backup.clone(),
+            path: String::new(),
             target: dir.clone(),
         };
-        run_job(program, &download).await?;
+        let (_, warnings) = run_job(program, &download, |_| async {}).await?;
         blocking(move || {
             let file = fs::File::open(dir.join(STATE_FILE)).map_err(ArchiveError::Io)?;
             let (manifest, state) = archive::read(file, &password, None)?;
-            Self::new(dir, manifest, &state)
+            let mut opened = Self::new(dir, manifest, &state)?;
+            let stores = opened.store.view().backup_stores().map(|it| &**it);
+            let found = restore::SourceStore::find(stores, &location, &password);
+            opened.manifest.warnings.extend(
+                selection
+                    .warnings
+                    .into_iter()
+                    .chain(warnings)
+                    .chain(found.warning),
+            );
+            opened.point = Some(RestorePoint {
+                backup,
+                supersedes,
+                ..RestorePoint::default()
+            });
+            opened.source = found.updated;
+            Ok(opened)
         })
         .await
     }
@@ -163,7 +190,13 @@ impl OpenedBackup {
             source,
         })?;
         let store = Store::import(export)?;
-        Ok(Self { dir, manifest, store })
+        Ok(Self {
+            dir,
+            manifest,
+            store,
+            point: None,
+            source: None,
+        })
     }
 
     /// Returns when the backup was made.
@@ -177,7 +210,7 @@ impl OpenedBackup {
         images.map(|image| (image, image.path(&self.dir)))
     }
 
-    /// Returns the warnings from when the backup was made.
+    /// Returns the warnings from making, selecting and reading the backup.
     pub fn warnings(&self) -> &[String] {
         &self.manifest.warnings
     }
@@ -191,7 +224,7 @@ impl OpenedBackup {
         let original = self.store.view().cluster().ok_or(ArchiveError::Damaged)?;
         let mut ids = IdGen::new(rand::random());
         let node = NodeId::mint(&mut ids);
-        let (cluster, key) = if config.as_new_cluster {
+        let (mut cluster, key) = if config.as_new_cluster {
             new_cluster(original, &mut ids)?
         } else {
             let secret = hex::decode(&self.manifest.cluster_key.0).unwrap_or_default();
@@ -203,6 +236,7 @@ impl OpenedBackup {
             };
             (cluster, key.ok_or(ArchiveError::Damaged)?)
         };
+        cluster.status.backup.restored.clone_from(&self.point);
         let credentials = issue_credentials(&cluster, &key, &node).await?;
         let member = MemberInfo {
             version: MEMBER_VERSION,
@@ -217,7 +251,13 @@ impl OpenedBackup {
             restored_at: wall_now(),
         };
         let mut store = self.store.clone();
-        let entry = restore::first_entry(store.view(), cluster, manager, hold);
+        let mut entry = restore::first_entry(store.view(), cluster, manager, hold);
+        let read_only = config.as_new_cluster;
+        entry.changes.extend(
+            self.source
+                .clone()
+                .map(|store| BackupStore { read_only, ..store }.into()),
+        );
         let restored = RestoredCluster {
             cluster: member.cluster.clone(),
             node,

@@ -3,6 +3,7 @@
 //! `shoal_core::volumes::chores` decides what is due. All work ends with the leader's term, and the next leader
 //! resumes it from the store.
 
+mod backup;
 pub(crate) mod jobs;
 mod operation;
 mod transfer;

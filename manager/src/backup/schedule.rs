@@ -3,7 +3,7 @@
 //! The store has the schedule's state, so a new leader continues it. A job ends when its manager loses the
 //! leadership.
 
-use super::{ClusterBackups, Trigger, run_job, writable_store};
+use super::{ClusterBackups, Trigger, writable_store};
 use crate::driver::wall_now;
 use shoal_core::{
     backup_schedule::CHECK_PERCENT,
@@ -85,11 +85,9 @@ impl ClusterBackups {
             repository: store.repository(CLUSTER_REPOSITORY),
             read_percent: CHECK_PERCENT,
         };
-        let error = run_job(&self.program, &job).await.err();
+        let error = self.run_in(store, &job).await.err();
         let report = BackupReport::Checked(error.map(|error| error_chain(&error)).unwrap_or_default());
-        if let Err(error) = self.record(&store.name, report).await {
-            tracing::warn!(%error, "cannot record the check of the cluster's backups");
-        }
+        self.record_or_log(store, report).await;
     }
 
     /// Runs beside the jobs, so that a hanging backup is reported as late too.

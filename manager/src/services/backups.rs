@@ -1,24 +1,31 @@
-//! The `Backups` service: manages backup stores, and lists, checks and removes backups.
+//! The `Backups` service: manages backup stores, and lists, checks, pins and removes backups.
 
 use super::{
     refusal_status,
     volumes::{RpcResult, VolumesService},
 };
 use crate::access::CallScope;
+use futures::{StreamExt as _, stream};
 use shoal_api::{
     convert::{Details, Malformed, error_details, status},
     v1::{self, ErrorCode, backups_server::Backups, data_job::Action},
 };
 use shoal_core::{
     backup_schedule::CHECK_PERCENT,
-    model::{BackupStore, CLUSTER_REPOSITORY, StoreLocation},
+    model::{Backup, BackupStore, CLUSTER_REPOSITORY, StoreLocation},
     rejection::{Rejection, RejectionCode},
     request::{BackupReport, OperationRequest, Request as Write, StoreChange},
     user_scope::volume_filter,
-    volumes::backups::{self, BackupSource},
+    volumes::{
+        backups::{self, BackupSource},
+        history::{self, History, Relation},
+    },
 };
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
+
+/// Maximum number of repositories that are listed at once. Each takes a process.
+const LIST_CONCURRENCY: usize = 4;
 
 /// A repository that a client has named.
 struct NamedRepository {
@@ -48,6 +55,57 @@ impl VolumesService {
             store: Arc::clone(&source.store),
             volume: Some(source),
         })
+    }
+
+    /// Returns the backup whose id starts with `id`, provided that the cluster may change its store.
+    async fn changeable_backup(&self, named: &NamedRepository, id: &str) -> Result<Backup, Status> {
+        if id.is_empty() {
+            return Err(Malformed::new("backup", "is missing").into());
+        }
+        if named.store.read_only {
+            let message = format!("backup store {:?} is read-only in this cluster", named.store.name);
+            return Err(status(Details::new(ErrorCode::InUse, message)));
+        }
+        let repository = named.store.repository(&named.path());
+        let listed = self.backups_in(repository.clone()).await?;
+        history::find(&repository.to_string(), &listed, id)
+            .cloned()
+            .map_err(refusal_status)
+    }
+
+    async fn set_pinned(&self, request: v1::PinBackupRequest, pinned: bool) -> RpcResult<v1::Backup> {
+        if self.handle.view().version() < history::FORMAT {
+            let message = "a manager of the cluster runs an older version of Shoal, which ignores pins";
+            return Err(refusal_status(
+                Rejection::new(RejectionCode::Unsupported, message).with_hint("upgrade all managers first"),
+            ));
+        }
+        let named = self.resolve_repository(&request.repository.unwrap_or_default())?;
+        let backup = self.changeable_backup(&named, &request.backup).await?;
+        self.on_repository(
+            (named.store.repository(&named.path()), &backup.id),
+            Action::Pin(pinned),
+        )
+        .await?;
+        Ok(Response::new(Backup { pinned, ..backup }.into()))
+    }
+
+    /// Summarises one repository of a store. An unreadable one does not fail the list.
+    async fn stored_volume(&self, store: &BackupStore, path: String) -> v1::StoredVolume {
+        let (mut listed, error) = match self.backups_in(store.repository(&path)).await {
+            Ok(listed) => (listed, String::new()),
+            Err(error) => (Vec::new(), error_details(&error).message),
+        };
+        listed.retain(|backup| backup.damage.is_empty());
+        let (name, replica) = backups::replica_at(&self.handle.view(), &path, &listed);
+        v1::StoredVolume {
+            name: name.unwrap_or_default(),
+            replica,
+            repository: path,
+            backups: u32::try_from(listed.len()).unwrap_or(u32::MAX),
+            newest: listed.pop().map(Into::into),
+            error,
+        }
     }
 
     async fn record_for_cluster(&self, store: &str, report: BackupReport) -> Result<(), Status> {
@@ -169,9 +227,49 @@ impl Backups for VolumesService {
         }
         let named = self.resolve_repository(request.get_ref())?;
         let backups = self.backups_in(named.store.repository(&named.path())).await?;
+        let view = self.handle.view();
+        let history = match &named.volume {
+            Some(source) => History::of_volume(&view, (&source.name, source.replica), None, &backups),
+            None => History::of_cluster(&view),
+        };
+        let ids = |relation| {
+            backups
+                .iter()
+                .filter(|it| history.relation(it) == relation)
+                .map(|it| it.id.clone())
+                .collect()
+        };
         Ok(Response::new(v1::ListBackupsResponse {
+            foreign: ids(Relation::Foreign),
+            inherited: ids(Relation::Inherited),
             backups: backups.into_iter().map(Into::into).collect(),
         }))
+    }
+
+    async fn list_stored_volumes(
+        &self,
+        request: Request<v1::ListStoredVolumesRequest>,
+    ) -> RpcResult<v1::ListStoredVolumesResponse> {
+        let name = request.into_inner().store;
+        let store =
+            Arc::clone(backups::store_or_only(&self.handle.view(), name.as_deref()).map_err(refusal_status)?);
+        let action = Action::ListRepositories(v1::NoParameters {});
+        let mut paths = self
+            .on_repository((store.repository(CLUSTER_REPOSITORY), ""), action)
+            .await?
+            .repositories;
+        paths.sort();
+        let volumes = stream::iter(paths).map(|path| self.stored_volume(&store, path));
+        let volumes = volumes.buffered(LIST_CONCURRENCY).collect().await;
+        Ok(Response::new(v1::ListStoredVolumesResponse { volumes }))
+    }
+
+    async fn pin_backup(&self, request: Request<v1::PinBackupRequest>) -> RpcResult<v1::Backup> {
+        self.set_pinned(request.into_inner(), true).await
+    }
+
+    async fn unpin_backup(&self, request: Request<v1::PinBackupRequest>) -> RpcResult<v1::Backup> {
+        self.set_pinned(request.into_inner(), false).await
     }
 
     async fn check_backups(
@@ -217,32 +315,29 @@ impl Backups for VolumesService {
             backup,
             request_id,
         } = request.into_inner();
-        if backup.is_empty() {
-            return Err(Malformed::new("backup", "is missing").into());
-        }
         let named = self.resolve_repository(&repository.unwrap_or_default())?;
         let (store, repository) = (named.store.name.clone(), named.store.repository(&named.path()));
-        if named.store.read_only {
-            return Err(status(Details::new(
-                ErrorCode::InUse,
-                format!("backup store {store:?} is read-only in this cluster"),
-            )));
+        let backup = self.changeable_backup(&named, &backup).await?;
+        if backup.pinned {
+            let details = Details::new(ErrorCode::InUse, format!("backup {:.8} is pinned", backup.id));
+            return Err(status(details.with_hint("run `shoal backup unpin` first")));
         }
-        let listed = self.backups_in(repository.clone()).await?;
-        let backup = backups::select(&repository.to_string(), &listed, &backup, None)
-            .map_err(refusal_status)?
-            .clone();
         let Some(BackupSource { name, replica, .. }) = named.volume else {
             let _guard = self.cluster_lock.lock().await;
-            self.on_repository(
-                (repository.clone(), &backup.id),
-                Action::Remove(v1::NoParameters {}),
-            )
-            .await?;
-            let newest = self.backups_in(repository).await?.pop();
+            let removed = self
+                .on_repository(
+                    (repository.clone(), &backup.id),
+                    Action::Remove(v1::NoParameters {}),
+                )
+                .await?;
+            let listed = self.backups_in(repository).await?;
+            let newest = History::of_cluster(&self.handle.view()).newest(&listed).cloned();
             self.record_for_cluster(&store, BackupReport::Removed(newest))
                 .await?;
-            return Ok(Response::new(v1::StartedOperations::default()));
+            return Ok(Response::new(v1::StartedOperations {
+                warnings: removed.warnings,
+                ..v1::StartedOperations::default()
+            }));
         };
         self.start(
             OperationRequest::RemoveBackup {

@@ -1,6 +1,7 @@
 //! The `Volumes` service: lists the cluster's volumes, and starts and follows operations on them.
 
 mod list;
+mod restore;
 
 use super::{control::write::parse_request_id, refusal_status, write_error_status};
 use crate::{
@@ -8,7 +9,7 @@ use crate::{
     driver::DriverHandle,
     volumes::{
         VolumeRunner,
-        jobs::{JobError, host_name},
+        jobs::{JobError, host_name, repository_job},
     },
 };
 use futures::{
@@ -22,14 +23,10 @@ use shoal_api::{
     v1::{self, ErrorCode, data_job::Action, volumes_server::Volumes},
 };
 use shoal_core::{
-    model::{Backup, IdGen, NodeId, OperationId, Repository, WallTime},
-    request::{OperationRequest, Request as Write, RestoredVolume, VolumeChange},
+    model::{Backup, IdGen, NodeId, OperationId, Repository},
+    request::{OperationRequest, Request as Write, VolumeChange},
     resolve,
-    volumes::{
-        self,
-        backups::{self, BackupSource, LostGroup},
-        usage,
-    },
+    volumes::{self, backups, usage},
 };
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::Mutex, time::timeout};
@@ -109,7 +106,7 @@ impl VolumesService {
         let ids = vec![self.start_part(request, request_id, "").await?];
         Ok(Response::new(v1::StartedOperations {
             ids,
-            failures: Vec::new(),
+            ..v1::StartedOperations::default()
         }))
     }
 
@@ -118,10 +115,10 @@ impl VolumesService {
         &self,
         target: (Repository, &str),
         action: Action,
-    ) -> Result<Vec<Backup>, Status> {
+    ) -> Result<v1::DataJobResult, Status> {
         self.runner
             .jobs()
-            .on_repository(&self.node, target, action)
+            .run(&self.node, repository_job(target, action))
             .await
             .map_err(|error| {
                 let code = match error {
@@ -133,78 +130,10 @@ impl VolumesService {
     }
 
     pub(super) async fn backups_in(&self, repository: Repository) -> Result<Vec<Backup>, Status> {
-        self.on_repository((repository, ""), Action::List(v1::NoParameters {}))
-            .await
-    }
-
-    /// Returns the store, the repository's path and the backup to restore.
-    async fn select(
-        &self,
-        source: &BackupSource,
-        id: &str,
-        at: Option<WallTime>,
-    ) -> Result<(String, String, Backup), Status> {
-        let listed = self.backups_in(source.store.repository(&source.path())).await?;
-        let subject = format!("volume {} in store {}", source.name, source.store.name);
-        let backup = backups::select(&subject, &listed, id, at).map_err(refusal_status)?;
-        Ok((source.store.name.clone(), source.path(), backup.clone()))
-    }
-
-    async fn recover(
-        &self,
-        group: &LostGroup,
-        request: &v1::RecoverVolumesRequest,
-    ) -> Result<String, Status> {
-        let (mut volumes, mut empty) = (Vec::new(), Vec::new());
-        for (name, replica) in &group.volumes {
-            let backup = match replica {
-                Some(_) => {
-                    let source =
-                        backups::source(&self.handle.view(), name, *replica, None).map_err(refusal_status)?;
-                    let newest = self
-                        .backups_in(source.store.repository(&source.path()))
-                        .await?
-                        .pop();
-                    newest.map(|backup| (source.store.name.clone(), source.path(), backup))
-                }
-                None => None,
-            };
-            empty.extend(backup.is_none().then_some(name.as_str()));
-            volumes.push(RestoredVolume {
-                name: name.clone(),
-                replica: *replica,
-                source: Some(group.node.clone()),
-                backup,
-            });
-        }
-        if empty.len() == volumes.len() {
-            let hint = format!(
-                "bring the node back, or remove it (shoal node rm {}) to start with an empty volume",
-                group.hostname
-            );
-            return Err(status(
-                Details::new(ErrorCode::NotFound, "there is no backup").with_hint(hint),
-            ));
-        }
-        if !(empty.is_empty() || request.allow_empty) {
-            let details = Details::new(
-                ErrorCode::NotFound,
-                format!("there is no backup of {}", empty.join(", ")),
-            );
-            return Err(status(
-                details.with_hint("--allow-empty restores the others anyway"),
-            ));
-        }
-        let part = format!("{}{:?}", group.node, group.volumes.keys().next());
-        self.start_part(
-            OperationRequest::Restore {
-                volumes,
-                to: request.to.clone(),
-            },
-            &request.request_id,
-            &part,
-        )
-        .await
+        let listed = self
+            .on_repository((repository, ""), Action::List(v1::NoParameters {}))
+            .await?;
+        Ok(listed.backups.into_iter().map(Into::into).collect())
     }
 }
 
@@ -287,17 +216,18 @@ impl Volumes for VolumesService {
             request_id,
         } = request.into_inner();
         let view = self.handle.view();
-        let is_unknown = policy.is_some() && !view.nodes().any(|node| volumes::has(&view, node, &name));
-        let warning = is_unknown
-            .then(|| format!("no node has a volume named {name} yet; the settings apply once one does"));
+        let policy = policy.map(TryInto::try_into).transpose()?;
+        let warnings = policy
+            .as_ref()
+            .map(|policy| volumes::warnings::of_volume_policy(&view, &name, policy));
         let change = VolumeChange::Configure {
             name,
-            policy: policy.map(TryInto::try_into).transpose()?,
+            policy,
             hooks: hooks.unwrap_or_default().try_into()?,
         };
         self.write(Write::ChangeVolumes(change), &request_id).await?;
         Ok(Response::new(v1::SetVolumeSettingsResponse {
-            warnings: warning.into_iter().collect(),
+            warnings: warnings.unwrap_or_default(),
         }))
     }
 
@@ -334,41 +264,21 @@ impl Volumes for VolumesService {
         &self,
         request: Request<v1::RestoreVolumesRequest>,
     ) -> RpcResult<v1::StartedOperations> {
-        let request = request.into_inner();
-        if request.names.len() != 1 && (request.new_name.is_some() || !request.backup.is_empty()) {
-            return Err(Malformed::new(
-                "names",
-                "expected one volume, since a new name or a backup's id is given",
-            )
-            .into());
-        }
-        let mut volumes = Vec::new();
-        for name in &request.names {
-            let source = backups::source(
-                &self.handle.view(),
-                name,
-                request.replica,
-                request.store.as_deref(),
-            )
-            .map_err(refusal_status)?;
-            volumes.push(RestoredVolume {
-                name: request.new_name.clone().unwrap_or_else(|| name.clone()),
-                replica: request.new_name.is_none().then_some(source.replica),
-                source: None,
-                backup: Some(
-                    self.select(&source, &request.backup, request.at.map(WallTime))
-                        .await?,
-                ),
-            });
-        }
-        self.start(
-            OperationRequest::Restore {
-                volumes,
-                to: request.node,
-            },
-            &request.request_id,
-        )
-        .await
+        self.restore(request.into_inner()).await
+    }
+
+    async fn restore_volume_path(
+        &self,
+        request: Request<v1::RestoreVolumesRequest>,
+    ) -> RpcResult<v1::StartedOperations> {
+        self.restore_volumes(request).await
+    }
+
+    async fn recover_volumes_at(
+        &self,
+        request: Request<v1::RecoverVolumesRequest>,
+    ) -> RpcResult<v1::StartedOperations> {
+        self.recover_volumes(request).await
     }
 
     async fn recover_volumes(
@@ -379,11 +289,8 @@ impl Volumes for VolumesService {
         for group in
             backups::lost_groups(&self.handle.view(), request.node.as_deref()).map_err(refusal_status)?
         {
-            record(
-                &mut response,
-                group.volumes.keys(),
-                self.recover(&group, &request).await,
-            )?;
+            let result = self.recover(&group, &request, &mut response.warnings).await;
+            record(&mut response, group.volumes.keys(), result)?;
         }
         Ok(Response::new(response))
     }

@@ -12,7 +12,7 @@ use shoal_api::{
 };
 use shoal_core::{
     dispatcher::Position,
-    model::{Backup, NodeId, NodeState, Repository},
+    model::{NodeId, NodeState, Repository},
     store::StoreView,
 };
 use tokio::sync::mpsc;
@@ -63,32 +63,6 @@ impl NodeJobs {
             result = async { self.start(node, job).await?.finish(|_| ()).await } => result,
             error = self.node_lost(node) => Err(error),
         }
-    }
-
-    /// Runs a job that needs only a repository and possibly the id of a backup. Returns the backups that it lists.
-    pub(crate) async fn on_repository(
-        &self,
-        node: &NodeId,
-        (repository, backup): (Repository, &str),
-        action: Action,
-    ) -> Result<Vec<Backup>, JobError> {
-        let volume = v1::DataJobVolume {
-            repository: Some(repository.into()),
-            backup: backup.to_owned(),
-            ..v1::DataJobVolume::default()
-        };
-        let job = v1::DataJob {
-            volumes: vec![volume],
-            action: Some(action),
-            ..v1::DataJob::default()
-        };
-        Ok(self
-            .run(node, job)
-            .await?
-            .backups
-            .into_iter()
-            .map(Into::into)
-            .collect())
     }
 
     pub(super) async fn start(&self, node: &NodeId, mut job: v1::DataJob) -> Result<JobCall, JobError> {
@@ -183,6 +157,20 @@ impl JobInput {
                 })
                 .await,
         );
+    }
+}
+
+/// Returns a job that needs only a repository and possibly the id of a backup.
+pub(crate) fn repository_job((repository, backup): (Repository, &str), action: Action) -> v1::DataJob {
+    let volume = v1::DataJobVolume {
+        repository: Some(repository.into()),
+        backup: backup.to_owned(),
+        ..v1::DataJobVolume::default()
+    };
+    v1::DataJob {
+        volumes: vec![volume],
+        action: Some(action),
+        ..v1::DataJob::default()
     }
 }
 

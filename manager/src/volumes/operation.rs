@@ -2,21 +2,25 @@
 
 use super::{
     VolumeRunner,
-    jobs::{JobCall, JobError, JobInput, NodeJobs},
+    jobs::{JobError, JobInput, NodeJobs},
 };
-use shoal_api::v1::{self, data_job::Action, data_job_event::Event, data_job_request::Request};
+use shoal_api::v1::{self, data_job::Action, data_job_request::Request};
 use shoal_core::{
     backup_schedule::CHECK_PERCENT,
     model::{
-        Backup, Consistency, OperationId, OperationKind, OperationStep, OperationVolume, Repository,
+        Backup, NodeId, OperationId, OperationKind, OperationStep, OperationVolume, Repository,
         VolumeOperation,
     },
     request::{OperationProgress, VolumeChange},
     store::StoreView,
     volumes::{backups, holds},
 };
-use std::{sync::Arc, time::Duration};
-use tokio::time::timeout;
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::{sync::watch, time::timeout};
 
 /// How long an operation waits for tasks to stop. Their grace period is usually ten seconds.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15 * 60);
@@ -26,6 +30,9 @@ pub(super) struct Attempt<'a> {
     pub(super) runner: &'a VolumeRunner,
     pub(super) jobs: &'a NodeJobs,
     pub(super) operation: Arc<VolumeOperation>,
+    /// Whether the current job has stopped making progress.
+    stalled: watch::Sender<bool>,
+    warnings: Mutex<BTreeSet<String>>,
 }
 
 /// Why an attempt did not complete.
@@ -36,9 +43,6 @@ pub(super) enum AttemptError {
     /// The operation is to be tried again.
     Interrupted(String),
 }
-
-/// The backups that an operation reports, and a warning.
-type Completion = (Vec<Backup>, String);
 
 pub(super) async fn run(runner: &VolumeRunner, jobs: &NodeJobs, id: &OperationId) -> Result<(), String> {
     let current = || {
@@ -63,13 +67,19 @@ pub(super) async fn run(runner: &VolumeRunner, jobs: &NodeJobs, id: &OperationId
         runner,
         jobs,
         operation,
+        stalled: watch::Sender::new(false),
+        warnings: Mutex::default(),
     };
     let result = tokio::select! {
         result = attempt.perform() => result,
+        error = attempt.record_stalls() => return Err(error),
         () = jobs.until(|view| view.volume_operation(id).is_none_or(|it| it.is_finished())) => return Ok(()),
     };
     let progress = match result {
-        Ok((backups, warning)) => OperationProgress::Complete { backups, warning },
+        Ok(backups) => {
+            let warning = Vec::from_iter(attempt.warnings().iter().cloned()).join("; ");
+            OperationProgress::Complete { backups, warning }
+        }
         Err(AttemptError::Failed(error)) => {
             let (kind, volume) = (
                 before.kind.name(),
@@ -102,6 +112,14 @@ pub(super) fn job(view: &StoreView, operation: &VolumeOperation, action: Action)
             .as_ref()
             .map_or(0, |policy| v1::Chunking::from(policy.chunking).into()),
         description: String::new(),
+        data: volume.data.as_ref().map(ToString::to_string).unwrap_or_default(),
+        path: volume.path.clone(),
+        exclude: volume
+            .policy
+            .iter()
+            .flat_map(|policy| policy.exclude.clone())
+            .collect(),
+        lineage: None,
     });
     v1::DataJob {
         leader: None,
@@ -111,7 +129,7 @@ pub(super) fn job(view: &StoreView, operation: &VolumeOperation, action: Action)
     }
 }
 
-fn repository(view: &StoreView, volume: &OperationVolume) -> Option<Repository> {
+pub(super) fn repository(view: &StoreView, volume: &OperationVolume) -> Option<Repository> {
     Some(
         view.backup_store(&volume.policy.as_ref()?.store)?
             .repository(&volume.repository),
@@ -119,24 +137,20 @@ fn repository(view: &StoreView, volume: &OperationVolume) -> Option<Repository> 
 }
 
 impl Attempt<'_> {
-    async fn perform(&self) -> Result<Completion, AttemptError> {
+    /// Returns the backups that the operation reports.
+    async fn perform(&self) -> Result<Vec<Backup>, AttemptError> {
+        if let Some(error) = backups::unsupported_option(&self.runner.handle.view(), &self.operation) {
+            return Err(AttemptError::Failed(error));
+        }
         let check = |percent| self.simple(Action::Check(percent));
         match self.operation.kind {
             OperationKind::Backup => return self.back_up().await,
-            OperationKind::RemoveBackup => {
-                self.simple(Action::Remove(v1::NoParameters {})).await?;
-                let newest = self
-                    .simple(Action::List(v1::NoParameters {}))
-                    .await?
-                    .backups
-                    .pop();
-                return Ok((newest.into_iter().map(Into::into).collect(), String::new()));
-            }
+            OperationKind::RemoveBackup => return self.remove_backup().await,
             OperationKind::Check => drop(check(CHECK_PERCENT.into()).await?),
             OperationKind::FullCheck => drop(check(100).await?),
             OperationKind::Restore | OperationKind::Move => self.replace().await?,
         }
-        Ok(Completion::default())
+        Ok(Vec::new())
     }
 
     pub(super) fn job(&self, action: Action) -> v1::DataJob {
@@ -145,28 +159,58 @@ impl Attempt<'_> {
 
     /// Runs a job on the operation's node that needs no further message.
     pub(super) async fn simple(&self, action: Action) -> Result<v1::DataJobResult, JobError> {
-        let node = &self.operation.node;
+        self.run_on(&self.operation.node, self.job(action)).await
+    }
+
+    pub(super) async fn run_on(
+        &self,
+        node: &NodeId,
+        job: v1::DataJob,
+    ) -> Result<v1::DataJobResult, JobError> {
         let work = async {
             self.jobs
-                .start(node, self.job(action))
+                .start(node, job)
                 .await?
                 .finish(|progress| self.report(progress))
                 .await
         };
         tokio::select! {
-            result = work => result,
+            result = work => result.inspect(|result| self.warn(result.warnings.clone())),
             error = self.jobs.node_lost(node) => Err(error),
         }
     }
 
+    pub(super) fn warn(&self, warnings: impl IntoIterator<Item = String>) {
+        self.warnings().extend(warnings);
+    }
+
+    fn warnings(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        // Ignoring poisoning is safe: the warnings are independent.
+        self.warnings.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records when the jobs stall and resume. Returns only if that fails.
+    async fn record_stalls(&self) -> String {
+        let (mut changes, mut stalled) = (self.stalled.subscribe(), false);
+        loop {
+            // The sender lives as long as `self`, so this cannot fail.
+            drop(changes.wait_for(|now| *now != stalled).await);
+            stalled = !stalled;
+            if let Err(error) = self.advance(OperationProgress::Stalled(stalled)).await {
+                return error;
+            }
+        }
+    }
+
     pub(super) fn report(&self, progress: v1::DataJobProgress) {
+        self.stalled.send_replace(progress.stalled);
         self.runner.with_transfers(|transfers| {
             let entry = transfers.entry(self.operation.id.clone()).or_default();
             (entry.done, entry.total) = (progress.done, progress.total);
         });
     }
 
-    async fn advance(&self, progress: OperationProgress) -> Result<(), String> {
+    pub(super) async fn advance(&self, progress: OperationProgress) -> Result<(), String> {
         let (id, attempt) = (self.operation.id.clone(), self.operation.attempts);
         self.runner
             .propose(VolumeChange::Advance {
@@ -204,103 +248,6 @@ impl Attempt<'_> {
         self.stop_tasks().await?;
         input.send(Request::Quiesced(v1::NoParameters {})).await;
         Ok(())
-    }
-
-    async fn back_up(&self) -> Result<Completion, AttemptError> {
-        let node = &self.operation.node;
-        for volume in &self.operation.volumes {
-            self.check_history(volume).await?;
-        }
-        let job = self.job(Action::Backup(self.backup_settings()));
-        let backups = tokio::select! {
-            result = async { self.follow_backup(self.jobs.start(node, job).await?).await } => result?,
-            error = self.jobs.node_lost(node) => return Err(error.into()),
-        };
-        let mut warning = String::new();
-        for volume in &self.operation.volumes {
-            let keep = volume
-                .policy
-                .as_ref()
-                .map(|policy| policy.keep)
-                .filter(|keep| !keep.keeps_all());
-            if let Some((keep, repository)) = keep.zip(repository(&self.runner.handle.view(), volume))
-                && let Err(error) = self
-                    .jobs
-                    .on_repository(node, (repository, ""), Action::Retain(keep.into()))
-                    .await
-            {
-                tracing::warn!(volume = volume.name, %error, "cannot remove old backups");
-                warning = format!("old backups of {} were not removed: {error}", volume.name);
-            }
-        }
-        Ok((backups, warning))
-    }
-
-    /// Fails if a schedule would continue the backups of another cluster, or of a volume that was lost.
-    async fn check_history(&self, volume: &OperationVolume) -> Result<(), AttemptError> {
-        let first = {
-            let view = self.runner.handle.view();
-            backups::first_backup_since(&view, volume).zip(repository(&view, volume))
-        };
-        let Some((since, repository)) = first else {
-            return Ok(());
-        };
-        let list = Action::List(v1::NoParameters {});
-        let listed = self
-            .jobs
-            .on_repository(&self.operation.node, (repository, ""), list)
-            .await?;
-        if listed
-            .iter()
-            .all(|backup| i128::from(backup.generation) >= i128::from(since.0))
-        {
-            return Ok(());
-        }
-        let name = &volume.name;
-        Err(AttemptError::Failed(format!(
-            "the store has earlier backups of {name} that this cluster has no record of; restore one (shoal volume \
-             restore {name}), or continue them with the present data (shoal volume backup {name})"
-        )))
-    }
-
-    async fn follow_backup(&self, mut call: JobCall) -> Result<Vec<Backup>, AttemptError> {
-        loop {
-            match call.next().await? {
-                Event::Progress(progress) => self.report(progress),
-                Event::Ready(remaining) => self.quiesce(&call.input, remaining).await?,
-                Event::Captured(_) => self.enter(OperationStep::Copying).await?,
-                Event::Done(result) => return Ok(result.backups.into_iter().map(Into::into).collect()),
-                Event::Data(_) | Event::Descriptions(_) | Event::Failed(_) => {}
-            }
-        }
-    }
-
-    /// Combines the volumes' policies: the strictest consistency applies to all.
-    fn backup_settings(&self) -> v1::BackupJob {
-        let policies = || {
-            self.operation
-                .volumes
-                .iter()
-                .filter_map(|volume| volume.policy.as_ref())
-        };
-        let mut strictest = [Consistency::Stop, Consistency::Pause].into_iter();
-        let consistency = strictest.find(|it| policies().any(|policy| policy.consistency == *it));
-        let max_pause = policies()
-            .map(|policy| policy.max_pause)
-            .max()
-            .unwrap_or_default();
-        let hooks = backups::hooks(&self.runner.handle.view(), &self.operation).into_iter();
-        v1::BackupJob {
-            consistency: v1::Consistency::from(consistency.unwrap_or(Consistency::Live)).into(),
-            max_pause_ns: u64::try_from(max_pause.as_nanos()).unwrap_or(u64::MAX),
-            generation: u64::try_from(self.operation.meta.created_at.0).unwrap_or(0),
-            hooks: hooks
-                .map(|(service, hooks)| v1::ServiceHooks {
-                    service,
-                    hooks: Some(hooks.into()),
-                })
-                .collect(),
-        }
     }
 }
 

@@ -77,6 +77,14 @@ fn add_backups(page: &mut Page, cluster: &Cluster) {
     page.gauge("shoal_cluster_backup_failures", help, f64::from(status.failures));
     let help = "Whether the cluster's scheduled backup is overdue";
     page.gauge("shoal_cluster_backup_late", help, flag(status.late));
+    let help = "Whether a job on the cluster's backups has stopped making progress";
+    page.gauge("shoal_cluster_backup_stalled", help, flag(status.stalled));
+    let help = "Whether expired backups of the cluster could not be removed";
+    page.gauge(
+        "shoal_cluster_backup_retention_failed",
+        help,
+        flag(!status.retention_error.is_empty()),
+    );
     let help = "Whether the last check of the cluster's backups failed";
     page.gauge(
         "shoal_cluster_backup_check_failed",

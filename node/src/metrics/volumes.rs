@@ -43,6 +43,16 @@ pub(super) fn add(page: &mut Page, view: &StoreView) {
         |status| Some(u8::from(status.late).into()),
     );
     gauge(
+        "shoal_volume_backup_stalled",
+        "Whether a job on the repository has stopped making progress",
+        |status| Some(u8::from(status.stalled).into()),
+    );
+    gauge(
+        "shoal_volume_backup_retention_failed",
+        "Whether expired backups could not be removed",
+        |status| Some(u8::from(!status.retention_error.is_empty()).into()),
+    );
+    gauge(
         "shoal_volume_backup_check_failed",
         "Whether the last check of the repository failed",
         |status| Some(u8::from(!status.check_error.is_empty()).into()),

@@ -3,11 +3,14 @@
 //! `shoal-data` does the copying. A job ends when its call does, or when a newer leader sends one. It runs in
 //! its own task, so that it still thaws containers and runs hooks afterwards.
 
+mod archive;
 mod backup;
 mod registry;
 mod sources;
+mod staging;
 mod transfer;
 
+pub(super) use archive::ExportStream;
 pub(crate) use registry::DataJobs;
 
 use super::{LocalService, WorkerView};
@@ -19,14 +22,19 @@ use shoal_api::v1::{
     self, ErrorCode, data_job::Action, data_job_event::Event as Reply, data_job_request::Request,
 };
 use shoal_core::error_chain;
-use shoal_core::model::{Backup, Repository};
-use shoal_data_protocol::{DataProcess, Event, Job, Outcome};
-use tokio::sync::mpsc;
+use shoal_core::model::{Backup, Repository, Retention};
+use shoal_core::volumes::history::History;
+use shoal_data_protocol::{DataProcess, Event, Job, Outcome, STALL_TIMEOUT, STALL_WARNING};
+use tokio::sync::{Mutex, mpsc};
+use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
 pub(super) type DataJobEvents = BoxStream<'static, Result<v1::DataJobEvent, Status>>;
+
+/// Maximum number of warnings that are passed on from one process. They end up in one line.
+const MAX_WARNINGS: usize = 8;
 
 /// Why a job failed, as a message for a user.
 #[derive(Debug)]
@@ -43,6 +51,7 @@ struct DataJob {
     replies: mpsc::Sender<Result<v1::DataJobEvent, Status>>,
     /// Cancelled when a newer leader takes over.
     superseded: CancellationToken,
+    warnings: Mutex<Vec<String>>,
 }
 
 impl LocalService {
@@ -81,6 +90,7 @@ impl LocalService {
             volumes,
             replies,
             superseded,
+            warnings: Mutex::default(),
         };
         tokio::spawn(async move {
             let last = match Box::pin(job.run(action, requests)).await {
@@ -122,13 +132,23 @@ impl DataJob {
             Action::Measure(_) => result.sizes = self.unless_cancelled(self.measure()).await?,
             Action::Init(_) => drop(self.maintain(|repository, _| Job::Init { repository }).await?),
             Action::List(_) => {
-                result.backups = to_wire(self.maintain(|repository, _| Job::List { repository }).await?);
+                result.backups = to_wire(self.list().await?);
             }
-            Action::Retain(keep) => drop(
-                self.maintain(|repository, _| Job::Retain {
+            Action::ListRepositories(_) => {
+                if let Outcome::Repositories(paths) = self
+                    .maintain(|repository, _| Job::Repositories { repository })
+                    .await?
+                {
+                    result.repositories = paths;
+                }
+            }
+            Action::Retain(keep) => self.retain(keep.into()).await?,
+            Action::Expire(ids) => self.expire(ids.values).await?,
+            Action::Pin(pinned) => drop(
+                self.maintain(|repository, backup| Job::Pin {
                     repository,
-                    keep: keep.into(),
-                    description: None,
+                    backup,
+                    pinned,
                 })
                 .await?,
             ),
@@ -145,19 +165,40 @@ impl DataJob {
                 .await?;
             }
         }
+        result.warnings = std::mem::take(&mut *self.warnings.lock().await);
         Ok(result)
     }
 
+    async fn list(&self) -> JobResult<Vec<Backup>> {
+        self.maintain(|repository, _| Job::List { repository })
+            .await
+            .map(backups_of)
+    }
+
+    async fn expire(&self, backups: Vec<String>) -> JobResult<()> {
+        self.maintain(|repository, _| Job::Expire { repository, backups })
+            .await
+            .map(drop)
+    }
+
+    /// Applies the retention for a leader of an older release, which asks for it right after a backup.
+    async fn retain(&self, keep: Retention) -> JobResult<()> {
+        let (history, backups) = (History::without_lineage(), self.list().await?);
+        let now = history
+            .newest(&backups)
+            .map(|newest| newest.time)
+            .unwrap_or_default();
+        self.expire(history.expired(&backups, keep, now)).await
+    }
+
     /// Runs a job on the first volume's repository and backup.
-    async fn maintain(&self, job: impl FnOnce(Repository, String) -> Job) -> JobResult<Vec<Backup>> {
+    async fn maintain(&self, job: impl FnOnce(Repository, String) -> Job) -> JobResult<Outcome> {
         let volume = self
             .volumes
             .first()
             .ok_or_else(|| JobFailure("the job names no repository".to_owned()))?;
-        Ok(backups_of(
-            self.execute(&job(repository_of(volume)?, volume.backup.clone()))
-                .await?,
-        ))
+        self.execute(&job(repository_of(volume)?, volume.backup.clone()))
+            .await
     }
 
     /// Runs `shoal-data` to its end.
@@ -170,22 +211,50 @@ impl DataJob {
 
     async fn outcome(&self, process: &mut DataProcess) -> JobResult<Outcome> {
         match self.next_event(process).await? {
-            Event::Done(outcome) => Ok(outcome),
+            Event::Done(outcome) => {
+                self.warnings
+                    .lock()
+                    .await
+                    .extend(process.warnings().iter().take(MAX_WARNINGS).cloned());
+                Ok(outcome)
+            }
             other => Err(unexpected(&other)),
         }
     }
 
-    /// Returns the next event of `shoal-data` other than its progress, which is passed on if there is room.
+    /// Returns the next event of `shoal-data` other than progress.
     async fn next_event(&self, process: &mut DataProcess) -> JobResult<Event> {
         loop {
-            match process.next().await? {
-                Event::Progress { done, total } => {
-                    let event = Some(Reply::Progress(v1::DataJobProgress { done, total }));
-                    drop(self.replies.try_send(Ok(v1::DataJobEvent { event })));
-                }
+            match self.next_unless_stalled(process).await? {
+                Event::Progress { done, total } => self.report_progress(done, total, false),
                 event => return Ok(event),
             }
         }
+    }
+
+    /// Returns the next event. Reports a job on a repository that stays silent, and eventually fails it.
+    async fn next_unless_stalled(&self, process: &mut DataProcess) -> JobResult<Event> {
+        if self.volumes.iter().all(|volume| volume.repository.is_none()) {
+            return Ok(process.next().await?);
+        }
+        if let Ok(event) = timeout(STALL_WARNING, process.next()).await {
+            return Ok(event?);
+        }
+        self.report_progress(0, 0, true);
+        let event = timeout(STALL_TIMEOUT, process.next()).await.map_err(|_elapsed| {
+            JobFailure(format!(
+                "the backup store made no progress for {} minutes",
+                STALL_TIMEOUT.as_secs() / 60
+            ))
+        })?;
+        self.report_progress(0, 0, false);
+        Ok(event?)
+    }
+
+    /// Sends the progress to the leader if there is room.
+    fn report_progress(&self, done: u64, total: u64, stalled: bool) {
+        let event = Some(Reply::Progress(v1::DataJobProgress { done, total, stalled }));
+        drop(self.replies.try_send(Ok(v1::DataJobEvent { event })));
     }
 
     async fn reply(&self, reply: Reply) -> JobResult<()> {
@@ -231,7 +300,7 @@ fn repository_of(volume: &v1::DataJobVolume) -> JobResult<Repository> {
 fn backups_of(outcome: Outcome) -> Vec<Backup> {
     match outcome {
         Outcome::Backups(backups) => backups,
-        Outcome::Empty | Outcome::Restored { .. } => Vec::new(),
+        Outcome::Empty | Outcome::Repositories(_) | Outcome::Restored { .. } => Vec::new(),
     }
 }
 

@@ -7,7 +7,7 @@ use shoal_core::{
     model::{NodeId, NodeState},
     store::StoreView,
     user_scope,
-    volumes::{backups, usage},
+    volumes::{backups, identity, usage},
 };
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::sleep;
@@ -41,16 +41,17 @@ pub(super) fn summaries(view: &StoreView) -> Vec<v1::VolumeSummary> {
         ..v1::VolumeSummary::default()
     };
     for node in view.nodes() {
-        let state = if node.status.state == NodeState::Ready {
-            VolumeState::Available
-        } else {
-            VolumeState::Unreachable
-        };
         for name in usage::on_node(view, node) {
-            rows.insert(
-                (name.clone(), node.id.clone()),
-                summary(&name, &node.id, node.name(), state),
-            );
+            let state = match node.status.state {
+                NodeState::Ready if identity::is_missing(node, &name) => VolumeState::Missing,
+                NodeState::Ready => VolumeState::Available,
+                NodeState::Unknown | NodeState::Down => VolumeState::Unreachable,
+            };
+            let mut row = summary(&name, &node.id, node.name(), state);
+            row.data = identity::of(node, &name)
+                .map(ToString::to_string)
+                .unwrap_or_default();
+            rows.insert((name, node.id.clone()), row);
         }
     }
     for volume in view.cluster_volumes() {
@@ -67,6 +68,9 @@ pub(super) fn summaries(view: &StoreView) -> Vec<v1::VolumeSummary> {
                 .entry((volume.name.clone(), replica.node.clone()))
                 .or_insert_with(removed);
             (row.replica, row.backup) = (*number, Some(replica.backup.clone().into()));
+            if let Some(data) = replica.data.as_ref().filter(|_| row.data.is_empty()) {
+                row.data = data.to_string();
+            }
         }
     }
     let mut edit = |name: &str, node: &NodeId, change: &dyn Fn(&mut v1::VolumeSummary)| {

@@ -30,6 +30,7 @@ impl DataJob {
         settings: v1::BackupJob,
         requests: Streaming<v1::DataJobRequest>,
     ) -> JobResult<Vec<Backup>> {
+        self.verify().await?;
         let sources = self.sources().await?;
         let consistency = Consistency::try_from(settings.consistency())?;
         let mut hooks: Vec<ServiceHooks> = Vec::new();
@@ -77,6 +78,8 @@ impl DataJob {
     ) -> JobResult<Vec<Backup>> {
         let scratch = self.runtime.volumes().scratch(&self.operation).await?;
         let work = async {
+            // The hooks may have taken long.
+            self.verify().await?;
             let job = self.backup_job(sources, scratch.clone(), (consistency, settings.generation))?;
             let mut process = self.worker.facts.data_program.start(&job).await?;
             let captured = match consistency {
@@ -109,6 +112,7 @@ impl DataJob {
 
     async fn commit(&self, process: &mut DataProcess, consistency: Consistency) -> JobResult<Vec<Backup>> {
         if consistency != Consistency::Live {
+            self.verify().await?;
             process.send(Command::Commit).await?;
         }
         self.outcome(process).await.map(backups_of)
@@ -126,6 +130,8 @@ impl DataJob {
                 repository: repository_of(volume)?,
                 chunking: Chunking::try_from(volume.chunking())?,
                 generation,
+                lineage: volume.lineage.clone().map(TryInto::try_into).transpose()?,
+                exclude: volume.exclude.clone(),
                 description: serde_json::to_string(&source.description)?,
             })
         });
