@@ -45,7 +45,7 @@ pub(crate) use mounting::{is_mounted, unmount};
 pub use observer::VolumeChange;
 pub use options::OptionsError;
 pub(crate) use plugin::{PluginMount, VolumeHold};
-pub use replace::DataPlace;
+pub use replace::{DataPlace, Destination, Staging};
 pub use spec::{Seed, VolumeSpec};
 
 /// Maximum length of a volume name. It must fit in one path component, even with `TEMP_PREFIX`.
@@ -188,6 +188,8 @@ struct Shared {
     /// volume.
     mount_locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
     plugin: plugin::PluginState,
+    /// Held exclusively while staged data is installed, so that no container mounts it meanwhile.
+    install_gate: tokio::sync::RwLock<()>,
 }
 
 impl Volumes {
@@ -209,16 +211,17 @@ impl Volumes {
                     remove_tree(&entry.path())?;
                 }
             }
-            Ok(Self {
-                shared: Arc::new(Shared {
-                    dir,
-                    change_lock: Mutex::new(()),
-                    changed: watch::Sender::new(()),
-                    observer: observer::Observer::default(),
-                    mount_locks: Mutex::default(),
-                    plugin: plugin::PluginState::new(plugins),
-                }),
-            })
+            let shared = Arc::new(Shared {
+                dir,
+                change_lock: Mutex::new(()),
+                changed: watch::Sender::new(()),
+                observer: observer::Observer::default(),
+                mount_locks: Mutex::default(),
+                plugin: plugin::PluginState::new(plugins),
+                install_gate: tokio::sync::RwLock::default(),
+            });
+            shared.resume_installs();
+            Ok(Self { shared })
         });
         opened
             .await
@@ -245,6 +248,11 @@ impl Volumes {
     /// Returns a receiver that is notified when a volume is created, changed or removed.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.shared.changed.subscribe()
+    }
+
+    /// Notifies the receivers of [`Self::changes`] of a change that the caller has made.
+    pub fn notify_change(&self) {
+        self.shared.changed.send_replace(());
     }
 
     /// Returns all volumes, sorted by name. A volume with a corrupt record is listed without its metadata.

@@ -10,9 +10,10 @@ mod records;
 use crate::assignment::AssignedTask;
 use crate::dial::Dial;
 use crate::docker_socket::DockerSocket;
+use crate::ledger::DataLedger;
 use crate::runtime::TaskRuntime;
 use crate::task::Input;
-use probe::PathProbe;
+pub(crate) use probe::PathProbe;
 use records::Records;
 use shoal_api::convert::error_details;
 use shoal_api::v1::{self, ErrorCode, host_paths_client::HostPathsClient};
@@ -67,6 +68,7 @@ struct Shared {
     records: Mutex<Records>,
     description: watch::Sender<NodeDescription>,
     docker: DockerSocket,
+    ledger: DataLedger,
     dial: Arc<dyn Dial>,
 }
 
@@ -76,7 +78,15 @@ impl std::fmt::Debug for HostPaths {
     }
 }
 
-/// Waits until the task's bind sources exist or may be created, and reports the reason while waiting.
+/// The reason why a task cannot have its mounts yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MountWait {
+    MissingData(String),
+    /// The leader decides whether the task moves to a node that has its bind source.
+    Placement(String),
+}
+
+/// Waits until the task's data and bind sources exist or may be created, and reports the reason while waiting.
 pub(crate) async fn await_paths<R: TaskRuntime>(
     runtime: &R,
     updates: &mpsc::Sender<Input>,
@@ -85,11 +95,18 @@ pub(crate) async fn await_paths<R: TaskRuntime>(
     let mut reported = None;
     while let Err(reason) = runtime.prepare_paths(task).await {
         if reported.as_ref() != Some(&reason) {
+            let input = match reason.clone() {
+                MountWait::MissingData(message) => Input::AwaitingData(Some(message)),
+                MountWait::Placement(message) => Input::Pulling(message),
+            };
             // If the task runner is gone, this step is being cancelled.
-            drop(updates.send(Input::Pulling(reason.clone())).await);
+            drop(updates.send(input).await);
             reported = Some(reason);
         }
         sleep(RETRY_DELAY).await;
+    }
+    if matches!(reported, Some(MountWait::MissingData(_))) {
+        drop(updates.send(Input::AwaitingData(None)).await);
     }
 }
 
@@ -100,6 +117,7 @@ impl HostPaths {
         file: PathBuf,
         description: watch::Sender<NodeDescription>,
         docker: DockerSocket,
+        ledger: DataLedger,
         dial: Arc<dyn Dial>,
     ) -> io::Result<Self> {
         let records = spawn_blocking(move || Records::open(file)).await??;
@@ -108,6 +126,7 @@ impl HostPaths {
             records: Mutex::new(records),
             description,
             docker,
+            ledger,
             dial,
         })))
     }
@@ -118,9 +137,22 @@ impl HostPaths {
         spawn_blocking(move || shared.inspect(&paths, action)).await?
     }
 
+    /// Stops tracking a path whose data has moved to another node.
+    pub(crate) async fn forget(&self, path: &str) -> io::Result<()> {
+        self.0.records().remove(path);
+        self.inspect(Vec::new(), Action::Check).await.map(drop)
+    }
+
     /// Starts reporting `in_use`, the bind sources of existing tasks, then rechecks all tracked paths
     /// periodically. Runs until it is dropped.
     pub(crate) async fn refresh(self, in_use: Vec<String>) {
+        // An earlier release may have created data folders without an identity.
+        let states = self.0.records().states();
+        for (path, state) in states {
+            if state >= HostPath::Held {
+                self.0.ledger.record(&path, None).await;
+            }
+        }
         let (mut paths, mut action) = (in_use, Action::Report);
         loop {
             if !paths.is_empty()
@@ -228,6 +260,8 @@ impl Shared {
     fn probe(&self, path: &str) -> PathProbe {
         let mut probe = PathProbe::new(Path::new(path));
         probe.exists |= self.docker.substitutes_for(Path::new(path));
+        // A missing data folder keeps its state, so that it is not created and its tasks do not move.
+        probe.exists = probe.exists || self.ledger.is_in_missing_folder(path);
         probe
     }
 

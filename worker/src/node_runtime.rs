@@ -8,7 +8,9 @@ use crate::clock;
 use crate::docker_socket::DockerSocket;
 use crate::health::{HealthPlan, OUTPUT_LIMIT, ProbeResult};
 use crate::hooks::HookResult;
+use crate::host_paths::MountWait;
 use crate::image_fetch::ImageFetcher;
+use crate::ledger::DataLedger;
 use crate::payloads::{self, PayloadCache, PayloadError};
 use crate::ports;
 use crate::runtime::TaskRuntime;
@@ -244,8 +246,17 @@ impl TaskRuntime for NodeRuntime {
         Ok(self.image_facts(&task).await.unwrap_or_default())
     }
 
-    async fn prepare_paths(&self, task: &AssignedTask) -> Result<(), String> {
-        self.storage.host_paths.prepare(task).await
+    async fn prepare_paths(&self, task: &AssignedTask) -> Result<(), MountWait> {
+        // A standalone container fails in `create` instead, since its user may be waiting for the result.
+        if !task.own {
+            let admitted = DataLedger::new(&self.runtime).admit(task).await;
+            admitted.map_err(|error| MountWait::MissingData(error_chain(&error)))?;
+        }
+        self.storage
+            .host_paths
+            .prepare(task)
+            .await
+            .map_err(MountWait::Placement)
     }
 
     async fn prepare_payloads(&self, id: &ContainerId, task: &AssignedTask) -> Result<(), PayloadError> {
@@ -261,6 +272,8 @@ impl TaskRuntime for NodeRuntime {
     }
 
     async fn create(&self, id: &ContainerId, task: &AssignedTask, attempt: u32) -> Result<(), Failure> {
+        let ledger = DataLedger::new(&self.runtime);
+        ledger.admit(task).await.map_err(|error| to_failure(&error))?;
         let missing = translate::bind_sources_to_create(task).into_iter();
         for path in missing.filter(|path| !self.docker.substitutes_for(path)) {
             create_dir_if_missing(&path).await.map_err(|error| {
@@ -290,6 +303,9 @@ impl TaskRuntime for NodeRuntime {
         let payloads = self.payloads.get(id, task);
         let creating = Box::pin(self.runtime.create_with(spec, payloads.as_deref()));
         let created = self.creations.run(creating).await;
+        if created.is_ok() {
+            ledger.record_mounts(task).await;
+        }
         created.map_err(|error| Failure {
             message: error_chain(&error),
             exit_code: match &error {

@@ -6,6 +6,7 @@
 use crate::assignment::AssignedTask;
 use crate::health::{HealthPlan, ProbeResult};
 use crate::hooks::HookResult;
+use crate::host_paths::MountWait;
 use crate::payloads::PayloadError;
 use crate::task::{ExistingContainer, Failure, ImageFacts, StartedProcess};
 use shoal_agent_runtime::{ContainerId, Exit, Signal};
@@ -27,7 +28,7 @@ pub trait TaskRuntime: Send + Sync + 'static {
     ) -> impl Future<Output = Result<ImageFacts, Failure>> + Send;
     /// Creates the task's missing bind source directories, unless another node has them. An error means that
     /// the task must wait, and contains the reason.
-    fn prepare_paths(&self, task: &AssignedTask) -> impl Future<Output = Result<(), String>> + Send;
+    fn prepare_paths(&self, task: &AssignedTask) -> impl Future<Output = Result<(), MountWait>> + Send;
     /// Prepares the task's secrets and configs for one of its containers.
     fn prepare_payloads(
         &self,

@@ -11,7 +11,9 @@ use crate::host_paths::{self, HostPaths};
 use crate::image_fetch::ImageFetcher;
 use crate::image_gc::{ImageLimits, run_image_gc};
 use crate::image_server::ImageServer;
+use crate::ledger::DataLedger;
 use crate::local::DataJobs;
+use crate::needs::ClusterNeeds;
 use crate::project_files::ProjectFiles;
 use crate::worker::{WorkerConfig, WorkerError};
 use futures::future::BoxFuture;
@@ -30,6 +32,7 @@ pub(crate) struct Storage {
     pub(crate) project_files: ProjectFiles,
     pub(crate) image_fetcher: ImageFetcher,
     pub(crate) image_server: ImageServer,
+    pub(crate) needs: ClusterNeeds,
     pub(crate) data_jobs: DataJobs,
 }
 
@@ -43,11 +46,19 @@ impl Storage {
         // Stored next to the volumes, which are also kept when the node leaves its cluster.
         let file = runtime.config().state_dir.join("host-paths.json");
         let docker = DockerSocket::new(&config.facts.run_dir);
-        let host_paths = HostPaths::open(file, description.clone(), docker, Arc::clone(dial)).await;
+        let host_paths = HostPaths::open(
+            file,
+            description.clone(),
+            docker,
+            DataLedger::new(runtime),
+            Arc::clone(dial),
+        )
+        .await;
         let fetcher = ImageFetcher::new(Arc::clone(dial), config.peers.clone());
         Ok(Self {
             host_paths: host_paths.map_err(WorkerError::HostPaths)?,
             image_fetcher: fetcher.clone(),
+            needs: ClusterNeeds::new(Arc::clone(dial), runtime.images().clone()),
             data_jobs: DataJobs::default(),
             image_server: ImageServer::new(runtime.images().clone(), config.peers.clone()),
             project_files: ProjectFiles::new(runtime.images().clone(), fetcher, config.facts.role.clone()),
@@ -69,12 +80,16 @@ impl Storage {
             .flat_map(host_paths::bind_sources)
             .collect();
         let paths = self.host_paths.clone().refresh(in_use);
-        let files = self.project_files.clone().maintain(Arc::clone(board));
-        let needs = (Arc::clone(board), self.project_files.clone());
+        let files = self
+            .project_files
+            .clone()
+            .maintain(Arc::clone(board), self.needs.clone());
+        let needs = (Arc::clone(board), self.needs.clone());
         let space = run_image_gc(runtime.clone(), needs, limits, report);
+        let adoption = crate::volumes::record_running(runtime, stored);
         let expiry = crate::volumes::remove_expired(runtime.clone());
         let all = async move {
-            tokio::join!(paths, files, space, expiry);
+            tokio::join!(adoption, paths, files, space, expiry);
         };
         (problem, Box::pin(all))
     }

@@ -237,6 +237,7 @@ impl TaskMachine {
         match input {
             Input::SetDesired { desired, hold } => self.set_desired(desired, hold, now),
             Input::ImageChecked(is_present) => self.image_checked(is_present),
+            Input::AwaitingData(reason) => self.awaiting_data(reason.as_deref()),
             Input::Pulling(message) => self.pulling(&message),
             Input::Fetched(result) => self.fetched(result, now),
             Input::Inspected(image) => self.inspected(image, now),

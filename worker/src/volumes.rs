@@ -1,16 +1,22 @@
 //! Reports the named volumes on this node's disk in its description, so that the managers schedule tasks next
 //! to their data.
 //!
-//! The list is read at startup and whenever a volume is created or removed. The node's volume plugins are
+//! The list is read after each change, and periodically, because a disk can come and go. The node's volume plugins are
 //! reported too.
 
+use crate::disk::StoredState;
 use crate::host_paths::is_local_dir;
+use crate::ledger::DataLedger;
 use crate::local::is_anonymous;
 use shoal_agent_runtime::Runtime;
 use shoal_agent_runtime::volumes::{Volume, VolumeError};
 use shoal_core::error_chain;
-use shoal_core::model::{MAX_NODE_VOLUMES, NodeDescription, VolumeDriver};
-use std::collections::BTreeSet;
+use shoal_core::model::{
+    DataId, DataRecord, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS, MAX_NODE_VOLUMES, NodeDescription, TaskState,
+    VolumeDriver,
+};
+use shoal_core::volumes::is_path;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
@@ -18,11 +24,60 @@ use tokio::sync::watch;
 /// The interval at which expired volumes are removed.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Returns the names of local named volumes: the first `MAX_NODE_VOLUMES` by name.
-pub(crate) async fn on_disk(runtime: &Runtime) -> Result<BTreeSet<String>, VolumeError> {
-    let volumes = runtime.volumes().list().await?;
-    let names = tokio::task::spawn_blocking(move || local_named(volumes)).await;
-    Ok(names.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic())))
+/// The interval at which recorded data is looked for.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(3);
+
+/// The parts of the node's description that concern its data.
+#[derive(Debug)]
+pub(crate) struct DiskReport {
+    pub(crate) volumes: BTreeSet<String>,
+    pub(crate) data: BTreeMap<String, DataRecord>,
+    pub(crate) released: BTreeSet<DataId>,
+}
+
+/// Returns the first `MAX_NODE_VOLUMES` local named volumes by name, including missing ones, and the data folders.
+pub(crate) async fn on_disk(runtime: &Runtime) -> Result<DiskReport, VolumeError> {
+    let listed = runtime.volumes().list().await?;
+    let survey = DataLedger::new(runtime).survey(&listed).await;
+    let (records, released) = survey.unwrap_or_else(|error| {
+        // The managers keep their records, as missing.
+        tracing::warn!(error = error_chain(&error), "cannot read the identities of data");
+        Default::default()
+    });
+    let names = tokio::task::spawn_blocking(move || local_named(listed)).await;
+    let mut names = names.or(Err(VolumeError::Stopped))?;
+    let (mut folders, mut recorded): (Vec<_>, Vec<_>) =
+        records.into_iter().partition(|(name, _)| is_path(name));
+    names.extend(recorded.iter().map(|(name, _)| name.clone()));
+    let volumes: BTreeSet<_> = names.into_iter().take(MAX_NODE_VOLUMES).collect();
+    recorded.retain(|(name, _)| volumes.contains(name));
+    folders.retain(|(path, _)| path.len() <= MAX_HOST_PATH_BYTES);
+    folders.sort_by_key(|(_, record)| record.missing);
+    let data = folders.into_iter().take(MAX_HOST_PATHS).chain(recorded).collect();
+    Ok(DiskReport {
+        volumes,
+        data,
+        released,
+    })
+}
+
+/// Records the data of the running tasks, which an earlier release may have started.
+pub(crate) fn record_running(runtime: &Runtime, stored: &StoredState) -> impl Future<Output = ()> + use<> {
+    let running = stored
+        .reports
+        .iter()
+        .filter(|(_, report)| report.state == TaskState::Running);
+    let tasks = running.filter_map(|(id, _)| stored.set.tasks.get(id));
+    let tasks: Vec<_> = tasks
+        .filter(|task| !task.spec.container.mounts.is_empty())
+        .cloned()
+        .collect();
+    let ledger = DataLedger::new(runtime);
+    async move {
+        for task in &tasks {
+            ledger.record_mounts(task).await;
+        }
+    }
 }
 
 /// Selects the volumes that pin tasks to this node. Anonymous volumes do not, because they are removed with
@@ -48,10 +103,11 @@ pub(crate) async fn watch_volumes(runtime: Runtime, description: watch::Sender<N
     loop {
         changes.mark_unchanged();
         match on_disk(&runtime).await {
-            Ok(names) => {
-                description.send_if_modified(|description| {
-                    let differs = description.volumes != names;
-                    description.volumes = names;
+            Ok(found) => {
+                description.send_if_modified(|it| {
+                    let differs = (&it.volumes, &it.data, &it.released_data)
+                        != (&found.volumes, &found.data, &found.released);
+                    (it.volumes, it.data, it.released_data) = (found.volumes, found.data, found.released);
                     differs
                 });
             }
@@ -60,7 +116,7 @@ pub(crate) async fn watch_volumes(runtime: Runtime, description: watch::Sender<N
                 "cannot list volumes for the node's description"
             ),
         }
-        if changes.changed().await.is_err() {
+        if let Ok(Err(_closed)) = tokio::time::timeout(SURVEY_INTERVAL, changes.changed()).await {
             return;
         }
     }
@@ -78,7 +134,7 @@ pub(crate) async fn remove_expired(runtime: Runtime) {
         {
             let users = runtime.data_users(&[name.clone()].into(), &[]).await;
             if users.is_ok_and(|users| users.is_empty())
-                && let Err(error) = runtime.volumes().remove(&name, &[]).await
+                && let Err(error) = DataLedger::new(&runtime).remove_volume(&name, &[], false).await
             {
                 tracing::warn!(
                     volume = name,

@@ -402,6 +402,7 @@ fn describe_changes(
 
 async fn describe(runtime: &Runtime, config: &WorkerConfig) -> Result<NodeDescription, WorkerError> {
     let facts = runtime.facts();
+    let on_disk = volumes::on_disk(runtime).await?;
     Ok(NodeDescription {
         hostname: config.hostname.clone(),
         platform: Platform {
@@ -419,7 +420,9 @@ async fn describe(runtime: &Runtime, config: &WorkerConfig) -> Result<NodeDescri
         address: config.address.clone(),
         routes: Vec::new(),
         problems: Vec::new(),
-        volumes: volumes::on_disk(runtime).await?,
+        volumes: on_disk.volumes,
+        data: on_disk.data,
+        released_data: on_disk.released,
         encryption: None,
         paths: BTreeMap::new(),
         host_paths: BTreeMap::new(),

@@ -50,6 +50,7 @@ pub(super) async fn ensure(
     spec: &ContainerSpec,
     rootfs: &Rootfs,
 ) -> Result<BTreeMap<String, PathBuf>, CreateError> {
+    inner.volumes.await_installs().await;
     let (mut directories, mut from_plugins) = (BTreeMap::new(), Vec::new());
     for (index, mount) in spec
         .mounts

@@ -78,7 +78,7 @@ pub(super) fn explain_wait(wait: &Wait) -> String {
         WaitCode::ConstraintUnmet => "no node meets its requirements",
         WaitCode::HostPortTaken => "its host port is in use on every eligible node",
         WaitCode::MaxReplicasReached => "every eligible node runs the maximum number of replicas",
-        WaitCode::VolumeNode => "waiting for the node that has its data",
+        WaitCode::VolumeNode => "waiting for its data",
         WaitCode::NodeNotTaken => "waiting for its node to accept it",
         WaitCode::RestartDelay => "waiting to restart",
         WaitCode::Dependency => "waiting for a dependency",

@@ -22,16 +22,20 @@ const NETWORK_FILE_SYSTEMS: [u32; 14] = [
     0x6b41_4653, // the kernel's AFS
 ];
 
+/// `f_type` of tmpfs and ramfs.
+const MEMORY_FILE_SYSTEMS: [u32; 2] = [0x0102_1994, 0x8584_58f6];
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct PathProbe {
-    pub(super) exists: bool,
-    pub(super) is_dir: bool,
+pub(crate) struct PathProbe {
+    pub(crate) exists: bool,
+    pub(crate) is_dir: bool,
     /// For a missing path, this describes its nearest existing parent.
-    pub(super) on_network: bool,
+    pub(crate) on_network: bool,
+    pub(crate) in_memory: bool,
 }
 
 impl PathProbe {
-    pub(super) fn new(path: &Path) -> Self {
+    pub(crate) fn new(path: &Path) -> Self {
         let found = std::fs::metadata(path);
         let file_system = path.ancestors().find_map(|path| rustix::fs::statfs(path).ok());
         let kind = file_system.and_then(|found| u32::try_from(found.f_type).ok());
@@ -42,6 +46,7 @@ impl PathProbe {
                 .as_ref()
                 .map_or_else(|error| error.kind() != std::io::ErrorKind::NotFound, |_| true),
             is_dir: found.is_ok_and(|found| found.is_dir()),
+            in_memory: kind.is_some_and(|kind| MEMORY_FILE_SYSTEMS.contains(&kind)),
             on_network: kind.is_some_and(|kind| NETWORK_FILE_SYSTEMS.contains(&kind)),
         }
     }

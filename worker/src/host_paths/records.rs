@@ -84,6 +84,10 @@ impl Records {
         new.state()
     }
 
+    pub(super) fn remove(&mut self, path: &str) {
+        self.is_saved &= self.paths.remove(path).is_none();
+    }
+
     /// If the table is full, evicts the least recently used path that is not marked as holding data. Returns
     /// false if no path can be evicted.
     fn make_room(&mut self) -> bool {
@@ -125,6 +129,7 @@ mod tests {
         exists: true,
         is_dir: true,
         on_network: false,
+        in_memory: false,
     };
 
     fn open(dir: &tempfile::TempDir) -> Records {

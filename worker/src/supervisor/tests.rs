@@ -81,7 +81,7 @@ impl TaskRuntime for FakeRuntime {
             _ => Ok(ImageFacts::default()),
         }
     }
-    async fn prepare_paths(&self, _: &AssignedTask) -> Result<(), String> {
+    async fn prepare_paths(&self, _: &AssignedTask) -> Result<(), crate::host_paths::MountWait> {
         Ok(())
     }
 

@@ -23,6 +23,8 @@ pub enum Input {
     ImageChecked(bool),
     /// A progress message of the fetch.
     Pulling(String),
+    /// The task's data is missing, with the ways out, or it is back.
+    AwaitingData(Option<String>),
     Fetched(Result<ImageFacts, Failure>),
     Inspected(ImageFacts),
     PortsChecked(Result<(), Failure>),

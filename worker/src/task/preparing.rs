@@ -39,6 +39,13 @@ impl TaskMachine {
         }
     }
 
+    pub(super) fn awaiting_data(&mut self, reason: Option<&str>) {
+        if self.phase == Phase::Fetching {
+            let wait = reason.map(|_| WaitCode::VolumeNode);
+            self.set_status(TaskState::Preparing, reason.unwrap_or("preparing"), wait);
+        }
+    }
+
     pub(super) fn fetched(&mut self, result: Result<ImageFacts, Failure>, now: Instant) {
         if self.phase != Phase::Fetching {
             return;
