@@ -1,4 +1,4 @@
-//! `shoal backup …`: lists, checks and removes backups, and manages the stores that hold them.
+//! `shoal backup …`: lists, checks, pins and removes backups, and manages the stores that hold them.
 //!
 //! `shoal volume backup` and `shoal cluster backup` create them.
 
@@ -7,13 +7,13 @@ mod store;
 
 use super::{Client, multi::for_each_name, now, request_id, volume::follow::follow};
 use crate::{
+    connect::Connection,
     output::{ListArgs, print},
     response::rpc_error,
-    view::backup::backup_listing,
+    view::backup::{backup_listing, stored_volume_listing},
 };
 use anyhow::Result;
 use shoal_api::v1;
-use shoal_core::model::Backup;
 
 #[derive(Clone, Debug, clap::Subcommand)]
 #[command(defer = true)]
@@ -28,7 +28,13 @@ pub(crate) enum BackupCommand {
     Check(CheckArgs),
     /// Remove backups of a volume or of the cluster
     #[command(visible_alias = "remove")]
-    Rm(RmArgs),
+    Rm(BackupsArgs),
+    /// Keep backups until they are unpinned, whatever the retention
+    Pin(BackupsArgs),
+    /// Let pinned backups expire again
+    Unpin(BackupsArgs),
+    /// List the volumes and folders that have backups in a store
+    Volumes(VolumesArgs),
 }
 
 // The flags that select the store and the replica.
@@ -75,12 +81,21 @@ pub(crate) struct CheckArgs {
 }
 
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct RmArgs {
+pub(crate) struct BackupsArgs {
     #[command(flatten)]
     repository: RepositoryArgs,
     /// ID from `shoal backup ls`, or a unique prefix; may be repeated
     #[arg(long = "backup", required = true, value_name = "ID")]
     backups: Vec<String>,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct VolumesArgs {
+    /// Backup store (default: the only one)
+    #[arg(long, value_name = "STORE")]
+    from: Option<String>,
+    #[command(flatten)]
+    list: ListArgs,
 }
 
 pub(crate) async fn run(client: &Client, command: BackupCommand) -> Result<()> {
@@ -92,10 +107,17 @@ pub(crate) async fn run(client: &Client, command: BackupCommand) -> Result<()> {
                 .backups()
                 .list_backups(args.repository.to_proto())
                 .await;
-            let listed = listed.map_err(rpc_error)?.into_inner().backups;
-            let backups: Vec<Backup> = listed.into_iter().map(Into::into).collect();
-            print(&backup_listing(&backups, now(), args.no_trunc).render(&args.list)?)
+            let listed = listed.map_err(rpc_error)?.into_inner();
+            print(&backup_listing(listed, now(), args.no_trunc).render(&args.list)?)
         }
+        BackupCommand::Volumes(args) => {
+            let request = v1::ListStoredVolumesRequest { store: args.from };
+            let listed = connection.backups().list_stored_volumes(request).await;
+            let volumes = listed.map_err(rpc_error)?.into_inner().volumes;
+            print(&stored_volume_listing(volumes).render(&args.list)?)
+        }
+        BackupCommand::Pin(args) => set_pinned(&connection, &args, true).await,
+        BackupCommand::Unpin(args) => set_pinned(&connection, &args, false).await,
         BackupCommand::Check(args) => {
             let request = v1::CheckBackupsRequest {
                 repository: Some(args.repository.to_proto()),
@@ -119,6 +141,21 @@ pub(crate) async fn run(client: &Client, command: BackupCommand) -> Result<()> {
             .await
         }
     }
+}
+
+async fn set_pinned(connection: &Connection, args: &BackupsArgs, pinned: bool) -> Result<()> {
+    for_each_name(&args.backups, async |backup| {
+        let request = v1::PinBackupRequest {
+            repository: Some(args.repository.to_proto()),
+            backup: backup.to_owned(),
+        };
+        let result = match pinned {
+            true => connection.backups().pin_backup(request).await,
+            false => connection.backups().unpin_backup(request).await,
+        };
+        result.map(drop).map_err(rpc_error)
+    })
+    .await
 }
 
 impl RepositoryArgs {

@@ -28,6 +28,21 @@ const BACKUP_COLUMNS: &[Column] = &[
     Column::new("Node", "NODE"),
     Column::new("Size", "SIZE"),
     Column::new("Added", "ADDED"),
+    Column::new("Notes", "NOTES"),
+    Column::hidden("Cluster", "CLUSTER"),
+    Column::hidden("DataID", "DATA ID"),
+    Column::hidden("Predecessor", "PREDECESSOR"),
+];
+
+const STORED_VOLUME_COLUMNS: &[Column] = &[
+    Column::new("Name", "NAME"),
+    Column::new("Replica", "REPLICA"),
+    Column::new("Backups", "BACKUPS"),
+    Column::new("LastBackup", "LAST BACKUP"),
+    Column::new("Node", "NODE"),
+    Column::new("Size", "SIZE"),
+    Column::new("Error", "ERROR"),
+    Column::hidden("Repository", "REPOSITORY"),
 ];
 
 const VOLUME_COLUMNS: &[Column] = &[
@@ -40,6 +55,7 @@ const VOLUME_COLUMNS: &[Column] = &[
     Column::new("Backup", "BACKUP"),
     Column::hidden("LastBackup", "LAST BACKUP"),
     Column::hidden("Policy", "POLICY"),
+    Column::hidden("DataID", "DATA ID"),
 ];
 
 pub(crate) fn store_listing(stores: &[BackupStore]) -> Listing {
@@ -76,21 +92,68 @@ pub(crate) fn restic_address(repository: &Repository) -> String {
     }
 }
 
-pub(crate) fn backup_listing(backups: &[Backup], now: WallTime, no_trunc: bool) -> Listing {
+pub(crate) fn backup_listing(listed: v1::ListBackupsResponse, now: WallTime, no_trunc: bool) -> Listing {
     let mut listing = Listing::new(BACKUP_COLUMNS);
-    for backup in backups {
-        listing.push(vec![
-            if no_trunc {
+    for backup in listed.backups.into_iter().map(Backup::from) {
+        let (lineage, is_intact) = (backup.lineage.as_deref(), backup.damage.is_empty());
+        let notes = [
+            (!is_intact).then_some("damaged"),
+            backup.pinned.then_some("pinned"),
+            // The cluster backups of older releases, with generation 0, only count as requested.
+            lineage
+                .and_then(|it| it.requested_at)
+                .filter(|_| backup.generation > 0)
+                .map(|_| "manual"),
+            listed.inherited.contains(&backup.id).then_some("inherited"),
+            listed.foreign.contains(&backup.id).then_some("other history"),
+        ];
+        let cells = [
+            Some(if no_trunc {
                 backup.id.clone()
             } else {
-                short_id(backup)
-            }
-            .into(),
-            rfc3339(backup.time).into(),
-            ago(backup.time, now).into(),
-            backup.host.as_str().into(),
-            human_size(backup.size).into(),
-            human_size(backup.added).into(),
+                short_id(&backup)
+            }),
+            is_intact.then(|| rfc3339(backup.time)),
+            is_intact.then(|| ago(backup.time, now)),
+            Some(backup.host.clone()),
+            is_intact.then(|| human_size(backup.size)),
+            is_intact.then(|| human_size(backup.added)),
+            Some(Vec::from_iter(notes.into_iter().flatten()).join(", ")),
+            lineage.map(|it| it.writer.cluster.to_string()),
+            lineage.and_then(|it| it.data.as_ref()).map(ToString::to_string),
+            lineage.map(|it| it.predecessor.clone()),
+        ];
+        listing.push(
+            cells
+                .into_iter()
+                .map(|cell| cell.unwrap_or_default().into())
+                .collect(),
+        );
+    }
+    listing
+}
+
+pub(crate) fn stored_volume_listing(volumes: Vec<v1::StoredVolume>) -> Listing {
+    let mut listing = Listing::new(STORED_VOLUME_COLUMNS);
+    for volume in volumes {
+        let newest = volume.newest.map(Backup::from);
+        let (time, host, size) = newest
+            .map(|it| (rfc3339(it.time), it.host, human_size(it.size)))
+            .unwrap_or_default();
+        let name = if volume.name.is_empty() {
+            volume.repository.clone()
+        } else {
+            volume.name
+        };
+        listing.push(vec![
+            name.into(),
+            volume.replica.to_string().into(),
+            volume.backups.to_string().into(),
+            time.into(),
+            host.into(),
+            size.into(),
+            volume.error.into(),
+            volume.repository.into(),
         ]);
     }
     listing
@@ -102,6 +165,7 @@ pub(crate) fn volume_listing(volumes: Vec<v1::VolumeSummary>, now: WallTime) -> 
         let state = match (OperationKind::try_from(volume.operation()), volume.state()) {
             (Ok(kind), _) => format!("{} in progress", kind.name()),
             (_, VolumeState::Unreachable) => "node down".to_owned(),
+            (_, VolumeState::Missing) => "missing".to_owned(),
             (_, VolumeState::Removed) => "removed".to_owned(),
             (_, VolumeState::Available | VolumeState::Unspecified) => "available".to_owned(),
         };
@@ -125,6 +189,7 @@ pub(crate) fn volume_listing(volumes: Vec<v1::VolumeSummary>, now: WallTime) -> 
                 .unwrap_or_default()
                 .into(),
             policy.as_ref().map(describe_policy).unwrap_or_default().into(),
+            volume.data.into(),
         ]);
     }
     Ok(listing)
@@ -137,6 +202,11 @@ pub(crate) fn backup_status(status: &BackupStatus, has_policy: bool, now: WallTi
     let parts = [
         age.or_else(|| has_attempt.then(|| "none yet".to_owned())),
         status.late.then(|| "late".to_owned()),
+        status
+            .stalled
+            .then(|| "stalled: the store is not responding".to_owned()),
+        (!status.retention_error.is_empty())
+            .then(|| format!("old backups were not removed: {}", status.retention_error)),
         (status.failures > 0).then(|| format!("failed {}: {}", ago(status.attempted_at, now), status.error)),
         (!status.check_error.is_empty()).then(|| format!("check failed: {}", status.check_error)),
     ];
@@ -151,8 +221,12 @@ fn describe_policy(policy: &BackupPolicy) -> String {
     let every = policy
         .every
         .map_or(cron, |every| format!("every {}s", every.as_secs()));
+    let excluded = match policy.exclude.as_slice() {
+        [] => String::new(),
+        patterns => format!(", exclude {}", patterns.join(" ")),
+    };
     format!(
-        "to {} {every}, keep {}, {}",
+        "to {} {every}, keep {}, {}{excluded}",
         policy.store,
         policy.keep.to_rules(),
         policy.consistency.name()
@@ -198,8 +272,13 @@ pub(crate) fn operation_result(operation: &VolumeOperation, host: &str, now: Wal
                 )
             }
             (OperationKind::Restore, Some(backup)) => {
+                let path = if volume.path.is_empty() {
+                    String::new()
+                } else {
+                    format!(" {}", volume.path)
+                };
                 format!(
-                    "restored on {host} from backup {}, made {} ({})",
+                    "restored{path} on {host} from backup {}, made {} ({})",
                     short_id(backup),
                     ago(backup.time, now),
                     rfc3339(backup.time)

@@ -96,8 +96,15 @@ fn a_stack_is_backed_up_on_schedule_with_its_hooks_and_project_folders() -> Resu
     host.run_script("app_db.1", "rm /broken; printf photo > /uploads/file")?;
     host.shoal(&["volume", "backup", &uploads])?;
     host.run_script("app_db.1", "rm /uploads/file")?;
+    let stored = host.shoal(&["backup", "volumes", "-q"])?;
+    ensure!(stored.lines().eq([uploads.as_str(), "app_data"]), "{stored}");
+    let id = host.backups(&uploads)?.concat();
+    host.shoal(&["backup", "pin", "--backup", &id, &uploads])?;
+    fails(host, &["backup", "rm", "--backup", &id, &uploads], "is pinned")?;
     host.shoal(&["volume", "restore", &uploads])?;
     host.wait_content("app_db.1", "/uploads/file", "photo")?;
+    host.shoal(&["backup", "unpin", "--backup", &id, &uploads])?;
+    host.shoal(&["backup", "rm", "--backup", &id, &uploads])?;
     finish(hosts)
 }
 

@@ -113,6 +113,7 @@ pub(super) fn rows(spec: &ClusterSpec, status: &ClusterStatus) -> Vec<(&'static 
     );
     let problems = [
         (backup.late, "the scheduled backup is late".to_owned()),
+        (backup.stalled, "stalled: the store is not responding".to_owned()),
         (backup.failures > 0, failure),
         (!backup.check_error.is_empty(), check),
     ];
@@ -143,5 +144,6 @@ pub(super) fn add_json(cluster: &mut Value, spec: &ClusterSpec, status: &Cluster
         })),
         "Failures": backup.failures, "Error": backup.error, "Late": backup.late,
         "CheckError": backup.check_error, "Warnings": status.backup_warnings,
+        "Stalled": backup.stalled, "RetentionError": backup.retention_error,
     });
 }

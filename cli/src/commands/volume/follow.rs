@@ -24,6 +24,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Prints the result of each operation. Fails if one of them does, or could not be started.
 pub(crate) async fn follow(client: &Client, started: v1::StartedOperations) -> Result<()> {
+    for warning in &started.warnings {
+        note_line(&format!("Warning: {warning}"));
+    }
     let mut failures = Failures::default();
     // Ask for all at once, since the results of finished operations expire.
     let results = futures::future::join_all(started.ids.iter().map(|id| follow_one(client, id))).await;

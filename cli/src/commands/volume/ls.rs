@@ -66,13 +66,12 @@ pub(crate) async fn run(client: &Client, args: LsArgs) -> Result<()> {
     Ok(())
 }
 
-/// Prints a warning for the cluster's first few volumes whose backups have failed or are late.
+/// Prints a warning for the cluster's first few volumes whose backups have a problem.
 async fn warn_of_backups(connection: &Connection) -> Result<()> {
     let volumes = cluster_volumes(connection, false).await?.into_iter();
     let problems = volumes.filter_map(|volume| {
         let status = BackupStatus::try_from(volume.backup?).ok()?;
-        let has_problem = status.late || status.failures > 0 || !status.check_error.is_empty();
-        has_problem.then(|| {
+        status.has_problem().then(|| {
             format!(
                 "{} on {}: {}",
                 volume.name,

@@ -1,4 +1,4 @@
-//! `shoal volume backup`, `restore`, `recover`, `move`, `cancel` and `forget`.
+//! `shoal volume backup`, `restore`, `recover`, `move` and `cancel`.
 //!
 //! The leader carries the operations out, so they continue if the command is interrupted.
 
@@ -43,12 +43,18 @@ pub(crate) struct RestoreArgs {
     /// Restore the newest backup up to this time: a timestamp, a date, or a duration before now such as 2h
     #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, now()))]
     at: Option<WallTime>,
-    /// Restore the backup with this ID from `shoal backup ls`
+    /// Restore the backup with this ID from `shoal backup ls`, and the other volumes from the same instant
     #[arg(long, value_name = "ID", conflicts_with = "at")]
     backup: Option<String>,
     /// Create a copy with this name, and leave the volume and its tasks alone
     #[arg(long = "as", value_name = "NAME")]
     new_name: Option<String>,
+    /// Restore only this file or directory, given relative to the top of the volume
+    #[arg(long)]
+    path: Option<String>,
+    /// Give each volume its own newest backup, even if they are from different instants
+    #[arg(long, conflicts_with = "backup")]
+    mix_instants: bool,
     #[command(flatten)]
     source: SourceArgs,
     #[command(flatten)]
@@ -66,6 +72,12 @@ pub(crate) struct RecoverArgs {
     /// If only some of a task's volumes have a backup, restore those and start the others empty
     #[arg(long)]
     allow_empty: bool,
+    /// Restore the newest backups up to this time: a timestamp, a date, or a duration before now such as 2h
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, now()))]
+    at: Option<WallTime>,
+    /// Give each volume its own newest backup, even if they are from different instants
+    #[arg(long)]
+    mix_instants: bool,
     #[command(flatten)]
     detach: DetachArg,
     /// Recover the volumes of all nodes that are down or were removed
@@ -92,7 +104,7 @@ pub(crate) struct MoveArgs {
 pub(crate) struct NamesArgs {
     /// Volume names, or paths of project folders
     #[arg(required = true, value_name = "VOLUME")]
-    names: Vec<String>,
+    pub(super) names: Vec<String>,
 }
 
 pub(super) async fn backup(client: &Client, node: Option<String>, args: BackupArgs) -> Result<()> {
@@ -120,14 +132,16 @@ pub(super) async fn restore(client: &Client, node: Option<String>, args: Restore
         at: args.at.map(|time| time.0),
         node,
         new_name: args.new_name,
+        path: args.path,
+        mix_instants: args.mix_instants,
         request_id: request_id(),
     };
-    args.detach
-        .finish(
-            client,
-            client.connect().await?.volumes().restore_volumes(request).await,
-        )
-        .await
+    let connection = client.connect().await?;
+    let started = match request.path {
+        Some(_) => connection.volumes().restore_volume_path(request).await,
+        None => connection.volumes().restore_volumes(request).await,
+    };
+    args.detach.finish(client, started).await
 }
 
 pub(super) async fn recover(client: &Client, node: Option<String>, args: RecoverArgs) -> Result<()> {
@@ -135,9 +149,15 @@ pub(super) async fn recover(client: &Client, node: Option<String>, args: Recover
         node: args.lost,
         to: args.to.or(node),
         allow_empty: args.allow_empty,
+        at: args.at.map(|time| time.0),
+        mix_instants: args.mix_instants,
         request_id: request_id(),
     };
-    let started = client.connect().await?.volumes().recover_volumes(request).await;
+    let connection = client.connect().await?;
+    let started = match request.at {
+        Some(_) => connection.volumes().recover_volumes_at(request).await,
+        None => connection.volumes().recover_volumes(request).await,
+    };
     if started
         .as_ref()
         .is_ok_and(|started| *started.get_ref() == v1::StartedOperations::default())
@@ -152,6 +172,8 @@ pub(crate) async fn recover_all(client: &Client) -> Result<()> {
     let args = RecoverArgs {
         to: None,
         allow_empty: false,
+        at: None,
+        mix_instants: false,
         detach: DetachArg { detach: false },
         all: true,
         lost: None,
@@ -198,23 +220,6 @@ pub(super) async fn cancel(client: &Client, args: NamesArgs) -> Result<()> {
         connection
             .volumes()
             .cancel_operations(request)
-            .await
-            .map(drop)
-            .map_err(rpc_error)
-    })
-    .await
-}
-
-pub(super) async fn forget(client: &Client, args: NamesArgs) -> Result<()> {
-    let connection = client.connect().await?;
-    for_each_name(&args.names, async |name| {
-        let request = v1::ForgetVolumeRequest {
-            name: name.to_owned(),
-            request_id: request_id(),
-        };
-        connection
-            .volumes()
-            .forget_volume(request)
             .await
             .map(drop)
             .map_err(rpc_error)

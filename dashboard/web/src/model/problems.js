@@ -84,7 +84,8 @@ export function networkProblems({ description: { problems = [], paths = [] } = {
  */
 function backupProblem(name, backup, link) {
   const age = backup?.last && `The last backup was made ${relativeTime(backup.last.time)}.`;
-  return { ...backupStatus(backup), name, link, detail: backup?.checkError ?? backup?.error ?? age };
+  const detail = backup?.checkError ?? backup?.error ?? backup?.retentionError ?? age;
+  return { ...backupStatus(backup), name, link, detail };
 }
 
 /** @param {api.ListRoutesResponse} response @returns {Generator<Problem>} */

@@ -85,6 +85,8 @@ export function nodeRole(node, list) {
 export function backupStatus(backup = {}) {
   if (backup.checkError) return status("bad", "Check failed");
   if (backup.error) return status("bad", "Backup failed");
+  if (backup.stalled) return status("bad", "Store not responding");
+  if (backup.retentionError) return status("warn", "Retention failed");
   if (backup.late) return status("warn", "Backup late");
   return backup.last ? status("good", "Backed up") : status("idle", "No backup");
 }

@@ -81,7 +81,7 @@ export function Volume({ name, tab: node }) {
     });
     return [
       pageHeader(name, { parent: "volumes", status: volumeStatus(volume), actions }),
-      [backup?.error, backup?.checkError].map((text) => text && notice("bad", text)),
+      [backup?.error, backup?.checkError, backup?.retentionError].map((text) => text && notice("bad", text)),
       card("Details", details),
       backup?.last
         ? h(Backups, { volume })
@@ -130,6 +130,7 @@ const users = (volume) => volume.users?.map((name, index) => [index > 0 && ", ",
 /** @param {api.VolumeSummary} volume */
 function volumeStatus({ state, operation }) {
   if (operation) return status("busy", `${enumLabel(operation)} in progress`);
+  if (state === "VOLUME_STATE_MISSING") return status("bad", "Missing");
   if (state === "VOLUME_STATE_UNREACHABLE") return status("bad", "Unreachable");
   return status(state === "VOLUME_STATE_AVAILABLE" ? "good" : "idle", enumLabel(state));
 }

@@ -23,20 +23,22 @@ fn a_new_cluster_neither_supersedes_nor_expires_the_backups_of_an_earlier_one() 
         "cluster update --backup-to far --backup-every 1h --backup-keep last=1",
     )?;
     until("the schedule to fail", WAIT_TIMEOUT, || {
-        expect_lines(&shoal(&new, "cluster info")?, &["older than this cluster"])
+        expect_lines(&shoal(&new, "cluster info")?, &["backups of another cluster"])
     })?;
     shoal(&new, "cluster backup")?;
     shoal(&new, "cluster backup")?;
     let listed = shoal(&new, "backup ls --cluster --quiet")?;
     ensure!(
-        listed.lines().count() == 2 && listed.contains(earlier.trim()),
+        listed.lines().count() == 3 && listed.contains(earlier.trim()),
         "{listed}"
     );
+    let notes = shoal(&new, "backup ls --cluster --format {{.Notes}}")?;
+    ensure!(notes.matches("other history").count() == 1, "{notes}");
     new.finish()
 }
 
 #[test]
-fn a_backup_that_would_reuse_a_damaged_image_fails() -> Result<()> {
+fn a_backup_uploads_a_damaged_image_again() -> Result<()> {
     let (lan, shared) = (Lan::new()?, Shared::new()?);
     let host = shared.host(&lan, "one")?;
     host.load_busybox()?;
@@ -65,7 +67,7 @@ fn a_backup_that_would_reuse_a_damaged_image_fails() -> Result<()> {
     expect_error(shoal(&host, "backup check --cluster --read-all"), "damaged")?;
     // A new schedule resets the status in the cluster.
     shoal(&host, "cluster update --backup-to far --backup-every 1h")?;
-    expect_error(shoal(&host, "cluster backup"), "needs the corrupt file")?;
-    ensure!(shoal(&host, "backup ls --cluster --quiet")?.lines().count() == 1);
+    shoal(&host, "cluster backup")?;
+    shoal(&host, "backup check --cluster --read-all")?;
     host.finish()
 }
