@@ -37,6 +37,7 @@ pub(crate) fn policy(reader: &mut Reader<'_>, extension: &Field<'_>) -> Option<B
                 policy.cron.get_or_insert_default().expression = reader.text(&value).unwrap_or_default();
             }
             "timezone" => policy.cron.get_or_insert_default().timezone = reader.text(&value),
+            "exclude" => policy.exclude = reader.texts(&value),
             "keep" => policy.keep = retention(reader, &value),
             "consistency" => {
                 policy.consistency = reader.keyword(&value, &Consistency::NAMES).unwrap_or_default();

@@ -79,6 +79,7 @@ pub(crate) const BACKUP: Keys = &[
     ("consistency", Supported),
     ("cron", Supported),
     ("every", Supported),
+    ("exclude", Supported),
     ("keep", Supported),
     ("max_pause", Supported),
     ("timezone", Supported),

@@ -1,4 +1,8 @@
-//! Parses the address of a backup store and retention rules.
+//! Parses the address of a backup store, retention rules and excludes.
+
+mod exclude;
+
+pub use exclude::Excludes;
 
 use crate::model::{Retention, S3Bucket, StoreLocation};
 

@@ -6,8 +6,9 @@ use crate::{
         BackupHooks, BackupPolicy, BackupStore, MAX_HOST_PATH_BYTES, S3Bucket, StackSpec, StoreLocation,
     },
     rejection::FieldError,
+    syntax::backup::Excludes,
 };
-use std::time::Duration;
+use std::{net::Ipv4Addr, time::Duration};
 
 /// The shortest interval between scheduled backups. The leader examines the schedules once a second.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
@@ -57,6 +58,9 @@ pub fn check_policy(field: &str, policy: &BackupPolicy) -> Vec<FieldError> {
         if policy.every.is_some() {
             errors.expected(format!("{field}.cron"), "either `every` or `cron`", "both");
         }
+    }
+    if let Err(message) = Excludes::parse(&policy.exclude) {
+        errors.invalid(format!("{field}.exclude"), message);
     }
     if policy.max_pause.is_zero() || policy.max_pause > MAX_PAUSE {
         let found = format!("{:?}", policy.max_pause);
@@ -117,6 +121,16 @@ fn bucket(errors: &mut FieldErrors, s3: &S3Bucket) {
         errors.invalid(
             "endpoint",
             "expected a URL such as https://s3.example.com, without credentials or a query",
+        );
+    }
+    let name = host
+        .and_then(|host| host.split([':', '/']).next())
+        .unwrap_or_default();
+    if s3.virtual_host && (name.starts_with('[') || name.parse::<Ipv4Addr>().is_ok()) {
+        errors.expected(
+            "endpoint",
+            "a host name for virtual-host addressing",
+            "an IP address",
         );
     }
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');

@@ -30,6 +30,9 @@ pub(crate) struct LocationArgs {
     /// Region of the bucket [default: us-east-1]
     #[arg(long)]
     region: Option<String>,
+    /// Address the bucket as BUCKET.HOST instead of HOST/BUCKET
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    virtual_host: Option<bool>,
     /// File with the lines AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…, or - for standard input
     #[arg(long, value_name = "FILE")]
     keys_file: Option<PathBuf>,
@@ -50,7 +53,7 @@ impl LocationArgs {
             return match *self == Self::default() {
                 true => Ok(location),
                 false => Err(usage(
-                    "--endpoint, --region, --keys-file and --ca-file apply only to s3:// stores",
+                    "--endpoint, --region, --virtual-host, --keys-file and --ca-file apply only to s3:// stores",
                 )),
             };
         };
@@ -62,6 +65,7 @@ impl LocationArgs {
             .clone()
             .or(Some(bucket.region).filter(|it| !it.is_empty()))
             .unwrap_or(DEFAULT_REGION.to_owned());
+        bucket.virtual_host = self.virtual_host.unwrap_or(bucket.virtual_host);
         if let Some(path) = &self.keys_file {
             let keys = parse_keys(&read_small(path)?).with_context(|| path.display().to_string())?;
             (bucket.access_key, bucket.secret_key) = keys;

@@ -47,6 +47,9 @@ pub(crate) struct BackupFlags {
     /// Chunks of a new repository: fixed (the default) for databases, content for large collections of files
     #[arg(long, value_name = "CHUNKS", value_parser = one_of(Chunking::NAMES))]
     backup_chunks: Option<Chunking>,
+    /// Leave out matching paths, such as /cache or *.tmp; repeat it for each pattern, or give "" for none
+    #[arg(long, value_name = "PATTERN")]
+    backup_exclude: Vec<String>,
     /// Shell command to run in a container of the volume before each backup; empty for none
     #[arg(long, value_name = "COMMAND")]
     pre_backup: Option<String>,
@@ -162,6 +165,10 @@ impl BackupFlags {
             self.backup_cron.clone(),
             self.backup_timezone.clone(),
         );
+        if !self.backup_exclude.is_empty() {
+            base.exclude.clone_from(&self.backup_exclude);
+            base.exclude.retain(|pattern| !pattern.is_empty());
+        }
         Ok(BackupPolicy {
             store: self.backup_to.clone().unwrap_or(base.store),
             keep: self.backup_keep.unwrap_or(base.keep),
