@@ -23,6 +23,15 @@ pub(crate) enum Error {
     )]
     ScratchFull { path: PathBuf, needed: u64, free: u64 },
     #[error(
+        "the disk has no room for the copy: expected {needed} MB free in {path:?}, found {free} MB: free some \
+         space, or use another node"
+    )]
+    NoRoom { path: PathBuf, needed: u64, free: u64 },
+    #[error(
+        "the backup {id:.8} has no {path:?}: give a path from the top of the volume, or use another backup"
+    )]
+    NoPath { id: String, path: PathBuf },
+    #[error(
         "{0:?} changed although the containers were paused or stopped: end the process that writes to it"
     )]
     NotQuiesced(PathBuf),
@@ -40,8 +49,8 @@ pub(crate) enum Error {
     #[error("there is no backup {id:?} in {repository}")]
     NoBackup { repository: String, id: String },
     #[error(
-        "the backup repository {repository} is damaged: {detail}: use another backup or store, or repair it with \
-         `restic repair`"
+        "the backup repository {repository} is damaged: {detail}: use another backup; a new one repairs what it \
+         can, and `shoal backup rm` removes a damaged one"
     )]
     Damaged { repository: String, detail: String },
     #[error(
@@ -50,6 +59,14 @@ pub(crate) enum Error {
     KeyRefused { bucket: String, detail: String },
     #[error("the bucket {bucket} does not exist at {endpoint}: create it, or correct its name")]
     NoBucket { bucket: String, endpoint: String },
+    #[error("the bucket {bucket} is in {region} ({detail}): give that region's --endpoint and --region")]
+    WrongRegion {
+        bucket: String,
+        region: String,
+        detail: String,
+    },
+    #[error("the server expects the bucket {bucket} in the host name ({detail}): use --virtual-host")]
+    NeedsVirtualHost { bucket: String, detail: String },
     #[error("the bucket {bucket} is full ({detail}): free some space or raise its quota")]
     BucketFull { bucket: String, detail: String },
     #[error(

@@ -6,12 +6,18 @@ mod s3;
 use crate::error::Result;
 use bytes::Bytes;
 use shoal_core::model::StoreLocation;
-use std::ops::Range;
+use std::{collections::BTreeSet, ops::Range, time::Duration};
+
+/// A transfer that is slower than this counts as hanging.
+const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
 
 /// Paths are relative to the store, with `/` between their components.
 pub(crate) trait Storage: Send + Sync {
     /// Returns the name and size of each file in a directory and its subdirectories.
     fn list(&self, dir: &str) -> Result<Vec<(String, u64)>>;
+
+    /// Returns the names of a directory's subdirectories.
+    fn directories(&self, dir: &str) -> Result<BTreeSet<String>>;
 
     /// Returns a file or a part of it, or `None` if it is missing or too short.
     fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>>;
@@ -43,4 +49,9 @@ pub(crate) fn connect(location: &StoreLocation) -> Result<Box<dyn Storage>> {
         StoreLocation::Folder(path) => Box::new(folder::Folder::new(path)?),
         StoreLocation::S3(bucket) => Box::new(s3::Bucket::new(bucket)?),
     })
+}
+
+/// Returns the longest time that a transfer may take.
+fn transfer_time(bytes: u64) -> Duration {
+    Duration::from_secs(bytes / MIN_BYTES_PER_SECOND)
 }

@@ -1,15 +1,21 @@
 //! A backup store in a folder. A file is written under a temporary name, synced, and then renamed.
 
-use super::Storage;
-use crate::error::{Error, FileContext as _, Result};
+use super::{Storage, transfer_time};
+use crate::{
+    error::{Error, FileContext as _, Result},
+    progress,
+};
 use bytes::Bytes;
 use rustic_core::Id;
 use std::{
+    collections::BTreeSet,
     fs::{self, DirBuilder, File, Metadata},
     io::{self, BufWriter, ErrorKind, Write as _},
     ops::Range,
     os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
+    sync::mpsc::channel,
+    thread,
     time::Duration,
 };
 
@@ -18,6 +24,9 @@ const TEMPORARY: &str = "-tmp-";
 
 /// No running job has a temporary file of this age.
 const ABANDONED_AFTER: Duration = Duration::from_secs(23 * 3600);
+
+/// How long an operation may take, apart from its content. It outlasts the grace period of a restarted NFS server.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 const WRITE_BUFFER_BYTES: usize = 256 << 10;
 
@@ -37,16 +46,10 @@ impl Folder {
     fn files(&self, dir: &str) -> Result<Vec<(PathBuf, Metadata)>> {
         let (mut files, mut pending) = (Vec::new(), vec![self.root.join(dir)]);
         while let Some(dir) = pending.pop() {
-            for entry in optional(fs::read_dir(&dir))
-                .context("list", &dir)?
-                .into_iter()
-                .flatten()
-            {
-                let entry = entry.context("list", &dir)?;
-                match optional(entry.metadata()).context("list", &dir)? {
-                    Some(metadata) if metadata.is_dir() => pending.push(entry.path()),
-                    Some(metadata) => files.push((entry.path(), metadata)),
-                    None => {}
+            for (path, metadata) in children(&dir)? {
+                match metadata.is_dir() {
+                    true => pending.push(path),
+                    false => files.push((path, metadata)),
                 }
             }
         }
@@ -62,12 +65,20 @@ impl Storage for Folder {
             .collect())
     }
 
+    fn directories(&self, dir: &str) -> Result<BTreeSet<String>> {
+        let children = children(&self.root.join(dir))?.into_iter();
+        Ok(children
+            .filter(|(_, metadata)| !metadata.is_file())
+            .map(|(path, _)| name(&path))
+            .collect())
+    }
+
     fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>> {
         let path = self.root.join(path);
-        let content = match range {
-            Some(range) => read_range(&path, range),
-            None => fs::read(&path),
-        };
+        let content = within(TIMEOUT, &path, |path| match range {
+            Some(range) => read_range(path, range),
+            None => fs::read(path),
+        });
         Ok(optional(content).context("read", &path)?.map(Bytes::from))
     }
 
@@ -76,24 +87,27 @@ impl Storage for Folder {
             .root
             .join(format!("{path}{TEMPORARY}{:x}", Id::random().as_u32()));
         let path = self.root.join(path);
-        let written = make_dir(parent(&path))
-            .and_then(|()| write_new(&temporary, &content))
-            .and_then(|()| fs::rename(&temporary, &path))
-            .and_then(|()| sync_parent(&path));
-        if written.is_err() {
-            drop(fs::remove_file(&temporary));
-        }
+        let limit = TIMEOUT + transfer_time(content.iter().map(|bytes| bytes.len() as u64).sum());
+        let written = within(limit, &path, move |path| {
+            make_dir(parent(path))
+                .and_then(|()| write_new(&temporary, &content))
+                .and_then(|()| fs::rename(&temporary, path))
+                .and_then(|()| sync_parent(path))
+                .inspect_err(|_| drop(fs::remove_file(&temporary)))
+        });
         written.context("write", &path)
     }
 
     fn remove(&self, path: &str) -> Result<()> {
         let path = self.root.join(path);
-        let removed = fs::remove_file(&path).and_then(|()| sync_parent(&path));
+        let removed = within(TIMEOUT, &path, |path| {
+            fs::remove_file(path).and_then(|()| sync_parent(path))
+        });
         optional(removed).map(drop).context("remove", &path)
     }
 
     fn create_store(&self) -> Result<()> {
-        match make_dir(&self.root) {
+        match within(TIMEOUT, &self.root, make_dir) {
             Err(error) if error.kind() == ErrorKind::NotFound => Err(Error::Invalid(format!(
                 "cannot create the backup store {:?}: the folder {:?} does not exist: create or mount it first",
                 self.root,
@@ -107,7 +121,7 @@ impl Storage for Folder {
         let mut dir = self.root.clone();
         for component in path.split('/') {
             dir.push(component);
-            make_dir(&dir).context("create the directory", &dir)?;
+            within(TIMEOUT, &dir, make_dir).context("create the directory", &dir)?;
         }
         Ok(())
     }
@@ -116,11 +130,42 @@ impl Storage for Folder {
         for (path, metadata) in self.files(dir)? {
             let age = metadata.modified().ok().and_then(|time| time.elapsed().ok());
             if name(&path).contains(TEMPORARY) && age.is_some_and(|age| age > ABANDONED_AFTER) {
-                optional(fs::remove_file(&path)).context("remove", &path)?;
+                optional(within(TIMEOUT, &path, |path| fs::remove_file(path))).context("remove", &path)?;
             }
         }
         Ok(())
     }
+}
+
+/// Runs an operation on its own thread, because a system call on a lost network share may never return.
+fn within<T: Send + 'static>(
+    limit: Duration,
+    path: &Path,
+    operation: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let ((sender, receiver), path) = (channel(), path.to_owned());
+    thread::Builder::new().spawn(move || drop(sender.send(operation(&path))))?;
+    let result = receiver.recv_timeout(limit).map_err(|_elapsed| {
+        io::Error::other(format!(
+            "no response in {} s: check the store's disk or file server",
+            limit.as_secs()
+        ))
+    })?;
+    progress::advance(0);
+    result
+}
+
+/// Returns the entries of a directory, or none if it does not exist.
+fn children(dir: &Path) -> Result<Vec<(PathBuf, Metadata)>> {
+    let children = within(TIMEOUT, dir, |dir| {
+        let mut children = Vec::new();
+        for entry in optional(fs::read_dir(dir))?.into_iter().flatten() {
+            let entry = entry?;
+            children.extend(optional(entry.metadata())?.map(|metadata| (entry.path(), metadata)));
+        }
+        Ok(children)
+    });
+    children.context("list", dir)
 }
 
 fn read_range(path: &Path, range: Range<u64>) -> io::Result<Vec<u8>> {
@@ -174,4 +219,20 @@ fn name(path: &Path) -> String {
         .unwrap_or_default()
         .to_string_lossy()
         .into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_operation_that_hangs_fails() {
+        let (_sender, never) = channel::<()>();
+        let result = within(
+            Duration::from_millis(1),
+            Path::new("/"),
+            move |_| Ok(never.recv()),
+        );
+        assert!(result.unwrap_err().to_string().starts_with("no response"));
+    }
 }

@@ -2,58 +2,85 @@
 //!
 //! The endpoint and the keys come from the job alone. No metadata service, proxy or redirect is used.
 
-use super::Storage;
-use crate::error::{Error, Result};
+mod http;
+
+use super::{Storage, transfer_time};
+use crate::{
+    error::{Error, Result},
+    progress,
+};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use futures::StreamExt as _;
+use http::{Http, Refusal};
+use md5::{Digest as _, Md5};
 use object_store::{
-    BackoffConfig, ClientOptions, ObjectStore as _, ObjectStoreExt as _, RetryConfig,
+    ClientOptions, GetOptions, ListResult, ObjectStore as _, ObjectStoreExt as _, PutPayload, RetryConfig,
     aws::{AmazonS3, AmazonS3Builder},
-    client::{HttpClient, HttpConnector, HttpError},
+    client::HttpError,
+    list::{PaginatedListOptions, PaginatedListStore as _},
     path::Path,
 };
+use reqwest::header::HeaderMap;
 use shoal_core::model::S3Bucket;
 use std::{
+    collections::BTreeSet,
     error::Error as StdError,
     iter::successors,
     ops::Range,
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
-    time::Duration,
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
 };
 use tokio::runtime::Runtime;
 
-/// How long a server may leave a connection attempt or a TCP segment unacknowledged.
-const NETWORK_TIMEOUT: Duration = Duration::from_secs(12);
-
-/// A failed request is retried for this long, which lets a server restart during a job.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-const MAX_RETRIES: usize = 20;
+/// A request is repeated for this long after its first failure, which lets a server restart during a job.
+const RETRY_PERIOD: Duration = Duration::from_secs(30);
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(3);
 
-/// The retries of a job's first request. They are few, so that a wrong endpoint is reported quickly.
-const FIRST_RETRIES: usize = 2;
+/// The same for a job's first request. It is short, so that a wrong endpoint is reported quickly.
+const FIRST_RETRY_PERIOD: Duration = Duration::from_secs(1);
 
-/// The limit for a request with its retries. The time to transfer its content at `MIN_BYTES_PER_SECOND` is added.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(50);
-const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
+/// How long the server may be silent in the first attempt, and in later ones. An upload also gets time for its content.
+const FIRST_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Limits the text that a message quotes from a server.
 const MAX_DETAIL_CHARS: usize = 300;
 
 pub(super) struct Bucket {
     config: S3Bucket,
+    /// With virtual-host addressing, its host name starts with the bucket.
+    endpoint: String,
     runtime: Runtime,
-    first_client: AmazonS3,
-    client: AmazonS3,
+    http: Http,
+    /// The region that the server has named instead of the configured one.
+    region: OnceLock<String>,
     has_responded: AtomicBool,
 }
 
-#[derive(Debug)]
-struct Connector(reqwest::Client);
+/// The reason why one attempt at a request failed.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error("no response in {} s", .0.as_secs())]
+    Timeout(Duration),
+    #[error("the request failed")]
+    Request(#[from] object_store::Error),
+}
 
-impl HttpConnector for Connector {
-    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(self.0.clone()))
+impl Failure {
+    fn refusal(&self) -> Option<&Refusal> {
+        causes(self).find_map(|cause| cause.downcast_ref())
+    }
+
+    fn is_transient(&self) -> bool {
+        match self.refusal() {
+            Some(refusal) => refusal.is_transient(),
+            None => matches!(self, Self::Timeout(_)) || causes(self).any(|cause| cause.is::<HttpError>()),
+        }
     }
 }
 
@@ -69,26 +96,48 @@ impl Bucket {
             return Err(invalid("expected an access key and a secret key, found none"));
         }
         let http =
-            http_client(config, url.scheme() == "https").map_err(|error| invalid(&root_cause(&*error)))?;
-        let client =
-            |retries| s3_client(config, &http, retries).map_err(|error| invalid(&root_cause(&error)));
+            Http::new(config, url.scheme() == "https").map_err(|error| invalid(&root_cause(&*error)))?;
+        let endpoint = match config.virtual_host {
+            true => virtual_host_endpoint(config),
+            false => config.endpoint.clone(),
+        };
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).enable_all().build();
         Ok(Self {
             config: config.clone(),
             runtime: runtime.map_err(|error| invalid(&error.to_string()))?,
-            first_client: client(FIRST_RETRIES)?,
-            client: client(MAX_RETRIES)?,
+            endpoint,
+            http,
+            region: OnceLock::new(),
             has_responded: AtomicBool::new(false),
         })
     }
 
-    fn client(&self) -> &AmazonS3 {
-        if self.has_responded.load(Relaxed) {
-            &self.client
-        } else {
-            &self.first_client
+    fn region(&self) -> &str {
+        match self.region.get().unwrap_or(&self.config.region).as_str() {
+            "" => "us-east-1",
+            region => region,
         }
+    }
+
+    /// Returns a client for one attempt, which signs and sends these headers. All clients share their connections.
+    fn client(&self, region: &str, headers: &HeaderMap) -> Result<AmazonS3> {
+        let builder = AmazonS3Builder::new()
+            .with_client_options(ClientOptions::new().with_default_headers(headers.clone()))
+            .with_endpoint(&self.endpoint)
+            .with_virtual_hosted_style_request(self.config.virtual_host)
+            .with_region(region)
+            .with_bucket_name(&self.config.bucket)
+            .with_access_key_id(&self.config.access_key)
+            .with_secret_access_key(&self.config.secret_key.0)
+            // Not every S3 service implements the request that deletes many objects.
+            .with_disable_bulk_delete(true)
+            .with_http_connector(self.http.clone())
+            .with_retry(RetryConfig {
+                max_retries: 0,
+                ..RetryConfig::default()
+            });
+        builder.build().map_err(|error| self.explain(&error.into()))
     }
 
     fn key(&self, path: &str) -> Result<Path> {
@@ -96,53 +145,123 @@ impl Bucket {
         Path::parse(&key).map_err(|error| Error::Invalid(format!("invalid path in the bucket: {error}")))
     }
 
-    /// Waits for a request that transfers `bytes`. Returns `None` if the object or the range does not exist.
-    fn wait<T>(
+    /// Repeats a request while its failure may be temporary; every request of a job is idempotent. `attempt` receives a
+    /// client and its timeout. Returns `None` if the object or the range does not exist.
+    fn request<T>(
         &self,
-        bytes: u64,
-        request: impl Future<Output = object_store::Result<T>>,
+        headers: &HeaderMap,
+        attempt: impl AsyncFn(AmazonS3, Duration) -> Result<T, Failure>,
     ) -> Result<Option<T>> {
-        let limit = REQUEST_TIMEOUT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND);
-        let result = self
-            .runtime
-            .block_on(async { tokio::time::timeout(limit, request).await });
-        let result =
-            result.map_err(|_elapsed| self.unreachable(format!("no response in {} s", limit.as_secs())))?;
+        let period = if self.has_responded.load(Relaxed) {
+            RETRY_PERIOD
+        } else {
+            FIRST_RETRY_PERIOD
+        };
+        let (mut failed_at, mut backoff, mut timeout) = (None, MIN_BACKOFF, FIRST_TIMEOUT);
+        let value = loop {
+            let region = self.region();
+            let failure = match self
+                .runtime
+                .block_on(attempt(self.client(region, headers)?, timeout))
+            {
+                Ok(value) => break Some(value),
+                Err(failure) => failure,
+            };
+            match failure.refusal() {
+                Some(Refusal {
+                    status: 404 | 416,
+                    code,
+                    ..
+                }) if code != "NoSuchBucket" => break None,
+                Some(Refusal {
+                    status: 301 | 307 | 400 | 403,
+                    region: Some(named),
+                    ..
+                }) if named != region && self.region.get_or_init(|| named.clone()) != region => continue,
+                _ => {}
+            }
+            if !failure.is_transient() || failed_at.get_or_insert_with(Instant::now).elapsed() >= period {
+                return Err(self.explain(&failure));
+            }
+            self.runtime.block_on(async { tokio::time::sleep(backoff).await });
+            (backoff, timeout) = (MAX_BACKOFF.min(backoff * 2), RETRY_TIMEOUT);
+        };
         self.has_responded.store(true, Relaxed);
-        match result {
-            Ok(value) => Ok(Some(value)),
-            Err(error) => self.classify(&error).map_or(Ok(None), Err),
+        progress::advance(0);
+        Ok(value)
+    }
+
+    /// Passes each page of a directory's listing to `visit`. With a delimiter, subdirectories are only named.
+    fn list_pages(
+        &self,
+        dir: &str,
+        delimiter: Option<&'static str>,
+        mut visit: impl FnMut(ListResult),
+    ) -> Result<()> {
+        let prefix = format!("{}/", self.key(dir)?);
+        let mut options = PaginatedListOptions {
+            delimiter: delimiter.map(Into::into),
+            ..PaginatedListOptions::default()
+        };
+        loop {
+            let page = self.request(&HeaderMap::new(), async |client, timeout| {
+                within(timeout, client.list_paginated(Some(&prefix), options.clone())).await
+            })?;
+            let page = page.ok_or_else(|| self.no_bucket())?;
+            visit(page.result);
+            match page.page_token.filter(|token| !token.is_empty()) {
+                None => return Ok(()),
+                token if token == options.page_token => {
+                    let (bucket, detail) =
+                        (self.config.bucket.clone(), "its listing does not end".to_owned());
+                    return Err(Error::Request { bucket, detail });
+                }
+                token => options.page_token = token,
+            }
         }
     }
 
-    /// Returns the error for a failed request, or `None` if only the object is missing.
-    fn classify(&self, error: &object_store::Error) -> Option<Error> {
-        let bucket = self.config.bucket.clone();
-        // object_store exposes the status and the body of most responses only as text.
-        let text = root_cause(error);
-        let code = text
-            .split_once("<Code>")
-            .and_then(|(_, rest)| rest.split_once("</Code>"));
-        let code = code.map(|(code, _)| code);
-        let has_status = |status: &str| text.contains(&format!("status code: {status}"));
-        // The body of a refusal may repeat the access key and the signature.
-        let detail = code.or(text.split('<').next()).unwrap_or_default();
-        let detail = detail.replace(&self.config.access_key, "***");
-        let detail: String = detail.trim().chars().take(MAX_DETAIL_CHARS).collect();
-        Some(match code {
-            _ if causes(error).any(|cause| cause.is::<HttpError>()) => self.unreachable(detail),
-            Some("NoSuchBucket") => self.no_bucket(),
-            Some("QuotaExceeded" | "XMinioStorageFull") => Error::BucketFull { bucket, detail },
-            _ if has_status("507") => Error::BucketFull { bucket, detail },
-            _ if has_status("401") || has_status("403") => Error::KeyRefused { bucket, detail },
-            _ if has_status("404") || has_status("416") => return None,
+    fn explain(&self, failure: &Failure) -> Error {
+        let (bucket, endpoint) = (self.config.bucket.clone(), self.endpoint.clone());
+        let text = match failure.refusal().filter(|refusal| !refusal.code.is_empty()) {
+            Some(refusal) => format!("{}: {}", refusal.code, refusal.message),
+            None => root_cause(failure),
+        };
+        let text = text
+            .replace(&self.config.access_key, "***")
+            .replace(char::is_control, " ");
+        let detail: String = text
+            .trim_matches([' ', ':', '.'])
+            .chars()
+            .take(MAX_DETAIL_CHARS)
+            .collect();
+        let Some(refusal) = failure.refusal() else {
+            return match failure.is_transient() {
+                true => Error::Unreachable { endpoint, detail },
+                false => Error::Request { bucket, detail },
+            };
+        };
+        let lowercase = text.to_lowercase();
+        let needs_host = ["pathstyle", "path-style", "secondleveldomain", "virtual"]
+            .iter()
+            .any(|word| lowercase.contains(word));
+        match (refusal.status, refusal.code.as_str()) {
+            (_, "NoSuchBucket") => self.no_bucket(),
+            (507, _) | (_, "QuotaExceeded" | "XMinioStorageFull") => Error::BucketFull { bucket, detail },
+            _ if needs_host && !self.config.virtual_host => Error::NeedsVirtualHost { bucket, detail },
+            (301 | 307, _)
+            | (_, "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException" | "InvalidRegion") => {
+                let region = refusal.region.as_ref();
+                let region = region.map_or("another region".to_owned(), |name| format!("the region {name}"));
+                Error::WrongRegion {
+                    bucket,
+                    region,
+                    detail,
+                }
+            }
+            (401 | 403, _) => Error::KeyRefused { bucket, detail },
             _ => Error::Request { bucket, detail },
-        })
-    }
-
-    fn unreachable(&self, detail: String) -> Error {
-        let endpoint = self.config.endpoint.clone();
-        Error::Unreachable { endpoint, detail }
+        }
     }
 
     fn no_bucket(&self) -> Error {
@@ -155,95 +274,100 @@ impl Bucket {
 
 impl Storage for Bucket {
     fn list(&self, dir: &str) -> Result<Vec<(String, u64)>> {
-        let mut objects = self.client().list(Some(&self.key(dir)?));
         let mut files = Vec::new();
-        loop {
-            let next = self.wait(0, async { objects.next().await.transpose() })?;
-            let Some(object) = next.ok_or_else(|| self.no_bucket())? else {
-                return Ok(files);
-            };
-            files.push((
-                object.location.filename().unwrap_or_default().to_owned(),
-                object.size,
-            ));
-        }
+        self.list_pages(dir, None, |page| {
+            let objects = page.objects.iter();
+            files.extend(
+                objects.filter_map(|object| Some((object.location.filename()?.to_owned(), object.size))),
+            );
+        })?;
+        Ok(files)
+    }
+
+    fn directories(&self, dir: &str) -> Result<BTreeSet<String>> {
+        let (prefix, mut names) = (format!("{}/", self.key(dir)?), BTreeSet::new());
+        self.list_pages(dir, Some("/"), |page| {
+            // A server that ignores the delimiter lists the files instead.
+            let files = page.objects.iter().map(|object| object.location.to_string());
+            let keys = page
+                .common_prefixes
+                .iter()
+                .map(|dir| format!("{dir}/"))
+                .chain(files);
+            names.extend(
+                keys.filter_map(|key| Some(key.strip_prefix(&prefix)?.split_once('/')?.0.to_owned())),
+            );
+        })?;
+        Ok(names)
     }
 
     fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>> {
         let key = self.key(path)?;
-        if let Some(range) = range {
-            let length = range.end - range.start;
-            let bytes = self.wait(length, self.client().get_range(&key, range))?;
-            return Ok(bytes.filter(|bytes| bytes.len() as u64 == length));
-        }
-        match self.wait(0, self.client().get(&key))? {
-            Some(response) => self.wait(response.meta.size, response.bytes()),
-            None => Ok(None),
-        }
+        let bytes = self.request(&HeaderMap::new(), async |client, timeout| {
+            let options = GetOptions {
+                range: range.clone().map(Into::into),
+                ..GetOptions::default()
+            };
+            let response = within(timeout, client.get_opts(&key, options)).await?;
+            let limit = timeout + transfer_time(response.range.end - response.range.start);
+            let (mut stream, mut chunks, start) = (response.into_stream(), Vec::new(), Instant::now());
+            while let Some(chunk) = within(timeout, async { stream.next().await.transpose() }).await? {
+                if start.elapsed() > limit {
+                    return Err(Failure::Timeout(limit));
+                }
+                progress::advance(0);
+                chunks.push(chunk);
+            }
+            Ok(Bytes::from(chunks.concat()))
+        })?;
+        Ok(bytes.filter(|bytes| range.is_none_or(|range| bytes.len() as u64 == range.end - range.start)))
     }
 
     fn write(&self, path: &str, content: Vec<Bytes>) -> Result<()> {
-        let (key, size) = (
-            self.key(path)?,
-            content.iter().map(|bytes| bytes.len() as u64).sum(),
+        // A bucket with Object Lock requires a checksum. Unlike `x-amz-checksum-*`, this one is as old as S3.
+        let digest = content
+            .iter()
+            .fold(Md5::new(), |hash, bytes| hash.chain_update(bytes))
+            .finalize();
+        let mut headers = HeaderMap::new();
+        headers.insert(
+            "content-md5",
+            STANDARD
+                .encode(digest)
+                .parse()
+                .expect("Base64 is valid in a header"),
         );
-        let stored = self.wait(size, self.client().put(&key, content.into_iter().collect()))?;
+        let (key, payload) = (self.key(path)?, PutPayload::from_iter(content));
+        let stored = self.request(&headers, async |client, timeout| {
+            let limit = timeout + transfer_time(payload.content_length() as u64);
+            within(limit, client.put(&key, payload.clone())).await
+        })?;
         stored.map(drop).ok_or_else(|| self.no_bucket())
     }
 
     fn remove(&self, path: &str) -> Result<()> {
-        self.wait(0, self.client().delete(&self.key(path)?)).map(drop)
-    }
-}
-
-fn http_client(config: &S3Bucket, is_tls: bool) -> Result<reqwest::Client, Box<dyn StdError>> {
-    // This fails only if the provider is already installed.
-    drop(rustls::crypto::ring::default_provider().install_default());
-    let roots = reqwest::Certificate::from_pem_bundle(config.ca_certificates.as_bytes())?;
-    if roots.is_empty() && !config.ca_certificates.trim().is_empty() {
-        return Err("expected CA certificates in PEM, found none".into());
-    }
-    let builder = reqwest::Client::builder()
-        .no_proxy()
-        .redirect(reqwest::redirect::Policy::none())
-        .http1_only()
-        .connect_timeout(NETWORK_TIMEOUT)
-        .tcp_user_timeout(NETWORK_TIMEOUT)
-        .tcp_keepalive(NETWORK_TIMEOUT / 2)
-        .tcp_keepalive_interval(NETWORK_TIMEOUT / 4);
-    // Plain HTTP must work on a machine that has no root certificates.
-    let builder = if is_tls {
-        builder.tls_certs_merge(roots)
-    } else {
-        builder.tls_certs_only([])
-    };
-    Ok(builder.build()?)
-}
-
-fn s3_client(
-    config: &S3Bucket,
-    http: &reqwest::Client,
-    max_retries: usize,
-) -> object_store::Result<AmazonS3> {
-    let region = Some(config.region.as_str()).filter(|region| !region.is_empty());
-    AmazonS3Builder::new()
-        .with_endpoint(&config.endpoint)
-        .with_region(region.unwrap_or("us-east-1"))
-        .with_bucket_name(&config.bucket)
-        .with_access_key_id(&config.access_key)
-        .with_secret_access_key(&config.secret_key.0)
-        // Not every S3 service implements the request that deletes many objects.
-        .with_disable_bulk_delete(true)
-        .with_http_connector(Connector(http.clone()))
-        .with_retry(RetryConfig {
-            backoff: BackoffConfig {
-                max_backoff: MAX_BACKOFF,
-                ..BackoffConfig::default()
-            },
-            max_retries,
-            retry_timeout: RETRY_TIMEOUT,
+        let key = self.key(path)?;
+        self.request(&HeaderMap::new(), async |client, timeout| {
+            within(timeout, client.delete(&key)).await
         })
-        .build()
+        .map(drop)
+    }
+}
+
+async fn within<T>(
+    limit: Duration,
+    request: impl Future<Output = object_store::Result<T>>,
+) -> Result<T, Failure> {
+    Ok(tokio::time::timeout(limit, request)
+        .await
+        .map_err(|_elapsed| Failure::Timeout(limit))??)
+}
+
+fn virtual_host_endpoint(config: &S3Bucket) -> String {
+    config
+        .endpoint
+        .trim_end_matches('/')
+        .replacen("://", &format!("://{}.", config.bucket), 1)
 }
 
 fn causes<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
