@@ -31,9 +31,8 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Request {
-    Start {
-        dirs: usize,
-    },
+    /// Its frame continues with the disk space of each directory, which older releases neither send nor read.
+    Start { dirs: usize },
     /// Changes an entry of the directory with this index.
     Apply {
         dir: usize,
@@ -41,9 +40,7 @@ enum Request {
         operation: Operation,
     },
     /// Asks for [`Reply::Synced`]. After the last one, the copies are complete.
-    Sync {
-        is_last: bool,
-    },
+    Sync { is_last: bool },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +74,10 @@ fn write_frame(stream: &mut impl Write, message: &impl Serialize) -> io::Result<
 }
 
 fn read_frame<T: DeserializeOwned>(stream: &mut impl Read) -> Result<T> {
+    postcard::from_bytes(&read_frame_bytes(stream)?).map_err(|error| Error::InvalidStream(error.to_string()))
+}
+
+fn read_frame_bytes(stream: &mut impl Read) -> Result<Vec<u8>> {
     let mut length = [0; 4];
     stream.read_exact(&mut length).map_err(cut)?;
     let length = u32::from_be_bytes(length) as usize;
@@ -86,7 +87,7 @@ fn read_frame<T: DeserializeOwned>(stream: &mut impl Read) -> Result<T> {
     }
     let mut bytes = vec![0; length];
     stream.read_exact(&mut bytes).map_err(cut)?;
-    postcard::from_bytes(&bytes).map_err(|error| Error::InvalidStream(error.to_string()))
+    Ok(bytes)
 }
 
 fn cut(error: io::Error) -> Error {

@@ -18,6 +18,7 @@ use rustix::{
     io::Errno,
 };
 use serde::{Deserialize, Serialize};
+use shoal_core::syntax::backup::Excludes;
 use std::{
     collections::BTreeMap,
     ffi::OsString,
@@ -35,6 +36,8 @@ const MAX_SINGLE_SYNCS: usize = 256;
 pub(crate) struct Root {
     fd: OwnedFd,
     path: PathBuf,
+    /// The entries that a listing leaves out.
+    excludes: Excludes,
 }
 
 /// One name in a tree. Sockets are left out, because they are useless without their process.
@@ -98,7 +101,12 @@ impl Root {
         Ok(Self {
             fd: fs::open(path, flags, Mode::empty()).context("open the directory", path)?,
             path: path.to_owned(),
+            excludes: Excludes::default(),
         })
+    }
+
+    pub(crate) fn excluding(self, excludes: Excludes) -> Self {
+        Self { excludes, ..self }
     }
 
     /// Returns the full path of an entry, for messages.
@@ -200,7 +208,8 @@ fn has_vanished(errno: Errno) -> bool {
     .contains(&errno)
 }
 
-/// Returns the names in a list from `listxattr`. SELinux labels are left out, because they belong to the host.
+/// Returns the names in a list from `listxattr`. SELinux labels and Shoal's own marks are left out, because they belong
+/// to the host.
 fn xattr_names(list: impl Fn(&mut [u8]) -> Result<usize, Errno>) -> Result<Vec<OsString>, Errno> {
     let names = match read_xattr_bytes(list) {
         Err(Errno::NOTSUP) => return Ok(Vec::new()),
@@ -208,7 +217,9 @@ fn xattr_names(list: impl Fn(&mut [u8]) -> Result<usize, Errno>) -> Result<Vec<O
     };
     let names = names.split(|byte| *byte == 0);
     Ok(names
-        .filter(|name| !name.is_empty() && name != b"security.selinux")
+        .filter(|name| {
+            !name.is_empty() && name != b"security.selinux" && !name.starts_with(b"trusted.shoal.")
+        })
         .map(|name| std::os::unix::ffi::OsStringExt::from_vec(name.to_vec()))
         .collect())
 }

@@ -3,7 +3,7 @@
 use super::source::Content;
 use crate::{
     error::{Error, FileContext as _, Result},
-    progress,
+    progress, space,
     tree::{Blocks, Entry, Inode, Pass},
 };
 use rayon::prelude::{IntoParallelIterator as _, ParallelIterator as _};
@@ -13,9 +13,6 @@ use std::{
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
 };
-
-/// The copies usually share a disk with the volumes. They leave this much free, or a twentieth of a small disk.
-const RESERVE_BYTES: u64 = 256 << 20;
 
 pub(super) struct Copies {
     dir: PathBuf,
@@ -108,15 +105,8 @@ fn require_space(dir: &Path, bytes: u64) -> Result<()> {
     if bytes == 0 {
         return Ok(());
     }
-    let disk = rustix::fs::statvfs(dir).context("use the scratch directory", dir)?;
-    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-    let needed = bytes + RESERVE_BYTES.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 20);
-    if free >= needed {
-        return Ok(());
-    }
-    Err(Error::ScratchFull {
-        path: dir.to_owned(),
-        needed: needed.div_ceil(1_000_000),
-        free: free / 1_000_000,
+    space::require(dir, bytes).map_err(|error| match error {
+        Error::NoRoom { path, needed, free } => Error::ScratchFull { path, needed, free },
+        error => error,
     })
 }

@@ -1,12 +1,16 @@
 //! The receiving side of a transfer. The stream is untrusted: it can change nothing outside the new directories.
 
-use super::{BUFFER_BYTES, MAGIC, Operation, Reply, Request, cut, data_socket, read_frame, write_frame};
+use super::{
+    BUFFER_BYTES, MAGIC, Operation, Reply, Request, cut, data_socket, read_frame, read_frame_bytes,
+    write_frame,
+};
 use crate::{
-    error::{Error, Result},
-    progress,
+    error::{Error, FileContext as _, Result},
+    progress, space,
     tree::{BLOCK_BYTES, Change, Writer},
 };
 use std::{
+    collections::HashMap,
     io::{BufReader, Read, Write},
     path::{Path, PathBuf},
 };
@@ -44,8 +48,11 @@ fn serve(writers: &[Writer], input: &mut impl Read, output: &mut impl Write) -> 
             "unknown format: run the same release of Shoal on both nodes",
         ));
     }
-    if read_frame::<Request>(input)? != (Request::Start { dirs: writers.len() }) {
-        return Err(invalid(&format!("expected {} directories", writers.len())));
+    match postcard::take_from_bytes(&read_frame_bytes(input)?) {
+        Ok((Request::Start { dirs }, rest)) if dirs == writers.len() => {
+            require_room(writers, postcard::from_bytes(rest).unwrap_or_default())?;
+        }
+        _ => return Err(invalid(&format!("expected {} directories", writers.len()))),
     }
     let mut buffer = vec![0; BLOCK_BYTES];
     loop {
@@ -64,6 +71,20 @@ fn serve(writers: &[Writer], input: &mut impl Read, output: &mut impl Write) -> 
             }
         }
     }
+}
+
+/// Fails unless each disk has room for all the directories that go to it.
+fn require_room(writers: &[Writer], sizes: Vec<u64>) -> Result<()> {
+    let mut totals: HashMap<u64, u64> = HashMap::new();
+    for (writer, size) in writers.iter().zip(sizes) {
+        let dir = writer.root.join(Path::new(""));
+        let total = totals
+            .entry(rustix::fs::stat(&dir).context("read", &dir)?.st_dev)
+            .or_default();
+        *total = total.saturating_add(size);
+        space::require_for_copy(&dir, *total)?;
+    }
+    Ok(())
 }
 
 fn apply(
@@ -89,6 +110,7 @@ fn apply(
         Operation::Write { offset, length } => {
             let bytes = &mut buffer[..length];
             input.read_exact(bytes).map_err(cut)?;
+            writer.claim_space(length as u64)?;
             progress::advance(length as u64);
             Change::Data { offset, bytes }
         }

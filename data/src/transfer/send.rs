@@ -31,6 +31,10 @@ const EXPLANATION_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) fn send(dirs: &[PathBuf], control: &Control) -> Result<()> {
     let mirrors = dirs.iter().map(|dir| Mirror::open(dir));
     let mut mirrors = mirrors.collect::<Result<Vec<_>>>()?;
+    let sizes = mirrors
+        .iter()
+        .map(Mirror::disk_space)
+        .collect::<Result<Vec<_>>>()?;
     let socket = data_socket()?;
     let replies = watch_replies(socket.try_clone().map_err(cut)?, control);
     let stream = Stream(Mutex::new(BufWriter::with_capacity(BUFFER_BYTES, socket)));
@@ -44,7 +48,7 @@ pub(crate) fn send(dirs: &[PathBuf], control: &Control) -> Result<()> {
         stream.sync(phase == Phase::Quiesced, &replies).map(|()| bytes)
     };
     let result = stream
-        .start(dirs.len())
+        .start(&sizes)
         .and_then(|()| tree::converge(|| round(Phase::Live)))
         .and_then(|remaining| control.quiesce(remaining))
         .and_then(|()| round(Phase::Quiesced));
@@ -78,10 +82,10 @@ fn watch_replies(mut socket: UnixStream, control: &Control) -> Receiver<bool> {
 struct Stream(Mutex<BufWriter<UnixStream>>);
 
 impl Stream {
-    fn start(&self, dirs: usize) -> Result<()> {
+    fn start(&self, sizes: &[u64]) -> Result<()> {
         self.write(|stream| {
             stream.write_all(MAGIC)?;
-            write_frame(stream, &Request::Start { dirs })
+            write_frame(stream, &(Request::Start { dirs: sizes.len() }, sizes))
         })
     }
 

@@ -28,6 +28,9 @@ const SETTLE_NANOS: i128 = 2 * NANOS_PER_SECOND;
 /// update the ctime.
 const MEMORY_FILE_SYSTEMS: [i128; 3] = [0x0102_1994, 0x8584_58f6, 0x9584_58f6];
 
+/// In a folder that is a mount point, this top-level directory holds a restore's staged and previous files.
+const RESTORE_DIR: &str = ".shoal-restore";
+
 /// Returns all entries, sorted by path. A directory therefore comes directly before its content.
 ///
 /// `previous` is an earlier listing, from which the extended attributes of unchanged entries are taken.
@@ -83,6 +86,9 @@ impl Scanner<'_> {
         let mut children = Vec::with_capacity(names.len());
         for name in names {
             let path = path.join(&name);
+            if self.is_excluded(&dir, &name, &path) {
+                continue;
+            }
             let entry = self.entry(&dir, &name, path.clone());
             if let Some(mut entry) = self.unless_vanished(&path, entry)?.flatten() {
                 entry.is_settled &= !is_in_memory;
@@ -90,6 +96,17 @@ impl Scanner<'_> {
             }
         }
         Ok(children)
+    }
+
+    /// Decides by the name alone where possible, so that an excluded entry may be unreadable or vanish.
+    fn is_excluded(&self, dir: &OwnedFd, name: &OsStr, path: &Path) -> bool {
+        let (excludes, text) = (&self.root.excludes, path.to_string_lossy());
+        let is_directory = || {
+            let stat = fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW);
+            stat.is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Directory)
+        };
+        text == RESTORE_DIR
+            || (excludes.matches(&text, true) && (excludes.matches(&text, false) || is_directory()))
     }
 
     /// Returns a directory, its sorted names, and whether its file system is in memory.

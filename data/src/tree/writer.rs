@@ -4,7 +4,10 @@ use super::{
     Attributes, BLOCK_BYTES, Kind, MAX_SINGLE_SYNCS, NANOS_PER_SECOND, Root, blocks::is_zero, proc_path,
     xattr_names,
 };
-use crate::error::{Error, FileContext as _, Result};
+use crate::{
+    error::{Error, FileContext as _, Result},
+    space,
+};
 use rustix::{
     fs::{self, AtFlags, CWD, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid},
     io::Errno,
@@ -16,17 +19,24 @@ use std::{
     io,
     os::{fd::OwnedFd, unix::fs::FileExt as _},
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
 };
 
 /// Until its attributes are set, only the owner may use a new entry.
 const PRIVATE: Mode = Mode::RWXU;
+
+/// The free space is checked again after this many bytes.
+const SPACE_CHECK_BYTES: u64 = 1 << 20;
 
 #[derive(Debug)]
 pub(crate) struct Writer {
     pub(crate) root: Root,
     /// The entries that have changed since the last sync, up to one more than `MAX_SINGLE_SYNCS`.
     unsynced: Mutex<BTreeSet<PathBuf>>,
+    written: AtomicU64,
 }
 
 impl Writer {
@@ -43,7 +53,17 @@ impl Writer {
         Ok(Self {
             root,
             unsynced: Mutex::default(),
+            written: AtomicU64::new(0),
         })
+    }
+
+    /// Counts bytes that are about to be written, and fails before the disk is full. Tasks use up space meanwhile.
+    pub(crate) fn claim_space(&self, bytes: u64) -> Result<()> {
+        let before = self.written.fetch_add(bytes, Relaxed);
+        if before / SPACE_CHECK_BYTES == (before + bytes) / SPACE_CHECK_BYTES {
+            return Ok(());
+        }
+        space::require(&self.root.path, bytes)
     }
 
     /// Removes an incomplete tree, as far as possible.

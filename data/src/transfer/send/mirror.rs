@@ -48,6 +48,13 @@ impl Mirror {
         })
     }
 
+    /// Returns the disk space that a copy needs.
+    pub(super) fn disk_space(&self) -> Result<u64> {
+        let entries = tree::scan(&self.root, &[], Phase::Live)?.into_iter();
+        let files = entries.map(|entry| (entry.stamp.inode, entry.allocated.min(entry.size())));
+        Ok(files.collect::<HashMap<_, _>>().values().sum())
+    }
+
     /// Runs one round, and returns the bytes that it has read.
     pub(super) fn update(&mut self, phase: Phase, emit: &Emit<'_>) -> Result<u64> {
         let mut old = std::mem::take(&mut self.sent);
