@@ -5,6 +5,7 @@
 //! rustic would ignore or obscure, and refuses all later requests. A file that rustic removes is only hidden, until
 //! the job commits the removal.
 
+mod cache;
 mod read_ahead;
 
 use crate::{
@@ -13,6 +14,7 @@ use crate::{
     storage::{self, Storage},
 };
 use bytes::Bytes;
+use cache::FileCache;
 use rayon::prelude::{IntoParallelIterator as _, ParallelIterator as _};
 use read_ahead::{ReadAhead, Window};
 use rustic_core::{
@@ -24,6 +26,9 @@ use std::{
     ops::Range,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
+
+/// After this many failures, the cause is the store and not a single file.
+const MAX_FAILED_REMOVALS: usize = 8;
 
 pub(crate) struct Backend {
     storage: Box<dyn Storage>,
@@ -38,6 +43,9 @@ pub(crate) struct Backend {
     /// The last file that was missing or corrupt. This is no failure by itself, because the job may not need it.
     damage: Mutex<Option<Error>>,
     read_ahead: ReadAhead,
+    pub(crate) cache: FileCache,
+    /// If set, new files go here and no removal is committed.
+    overlay: Mutex<Option<HashMap<Id, (FileType, Bytes)>>>,
 }
 
 impl Backend {
@@ -61,14 +69,35 @@ impl Backend {
             failure: OnceLock::new(),
             damage: Mutex::default(),
             read_ahead: ReadAhead::default(),
+            cache: FileCache::default(),
+            overlay: Mutex::default(),
         })
     }
 
+    /// Keeps all later changes to the index and the packs in memory.
+    pub(crate) fn use_overlay(&self) {
+        lock(&self.overlay).get_or_insert_default();
+    }
+
+    /// Reads a file by its path in the repository, without verifying it.
+    pub(crate) fn read_path(&self, path: &str) -> Result<Option<Bytes>> {
+        self.storage.read(&format!("{}/{path}", self.path), None)
+    }
+
+    pub(crate) fn write_path(&self, path: &str, content: Vec<Bytes>) -> Result<()> {
+        self.storage.write(&format!("{}/{path}", self.path), content)
+    }
+
+    pub(crate) fn remove_path(&self, path: &str) -> Result<()> {
+        self.storage.remove(&format!("{}/{path}", self.path))
+    }
+
+    pub(crate) fn list_path(&self, dir: &str) -> Result<Vec<(String, u64)>> {
+        self.storage.list(&format!("{}/{dir}", self.path))
+    }
+
     pub(crate) fn exists(&self) -> Result<bool> {
-        Ok(self
-            .storage
-            .read(&format!("{}/config", self.path), None)?
-            .is_some())
+        Ok(self.read_path("config")?.is_some())
     }
 
     /// Fails unless the store has the cluster's repository.
@@ -87,17 +116,39 @@ impl Backend {
         if file_type == FileType::Config {
             return Ok(self.exists()?.then_some((Id::default(), 0)).into_iter().collect());
         }
-        let files = self
-            .storage
-            .list(&format!("{}/{}", self.path, file_type.dirname()))?;
+        let files = self.list_path(file_type.dirname())?;
         let parse = |(name, size): (String, u64)| Some((name.parse().ok()?, size.try_into().ok()?));
         let mut files: Vec<(Id, u32)> = files.into_iter().filter_map(parse).collect();
+        for (id, (kind, bytes)) in lock(&self.overlay).iter().flatten() {
+            files.extend(
+                u32::try_from(bytes.len())
+                    .ok()
+                    .filter(|_| *kind == file_type)
+                    .map(|size| (*id, size)),
+            );
+        }
         let removals = lock(&self.removals);
         files.retain(|(id, _)| !removals.contains_key(id));
         Ok(files)
     }
 
+    /// Reads as many files as the cache holds, in parallel. An error is reported when its file is read again.
+    pub(crate) fn preload(&self, file_type: FileType, files: &[(Id, u32)]) {
+        let mut total = 0;
+        let files = files.iter().take_while(|(_, size)| {
+            total += *size as usize;
+            total <= cache::MAX_BYTES
+        });
+        Vec::from_iter(files)
+            .into_par_iter()
+            .for_each(|(id, _)| drop(self.read_full(file_type, id)));
+    }
+
     pub(crate) fn write_file(&self, file_type: FileType, id: &Id, content: Vec<Bytes>) -> Result<()> {
+        if let Some(overlay) = &mut *lock(&self.overlay) {
+            overlay.insert(*id, (file_type, content.concat().into()));
+            return Ok(());
+        }
         self.storage.write(&self.file_path(file_type, id), content)
     }
 
@@ -108,20 +159,28 @@ impl Backend {
     /// Carries out the scheduled removals. Packs go first, so that the index marks them as unused until they are gone.
     pub(crate) fn commit_removals(&self) -> Result<()> {
         self.check()?;
+        if lock(&self.overlay).is_some() {
+            return Ok(());
+        }
         let removals = lock(&self.removals).clone().into_iter();
         let (packs, others): (Vec<_>, Vec<_>) =
             removals.partition(|(_, file_type)| *file_type == FileType::Pack);
-        for files in [packs, others] {
-            files
-                .into_par_iter()
-                .try_for_each(|(id, file_type)| self.remove_file(file_type, &id))?;
-        }
+        self.remove_files(packs)?;
+        self.remove_files(others)?;
         lock(&self.removals).clear();
         Ok(())
     }
 
+    /// Removes files. If the store refuses one, the others are still removed before that error is returned.
+    pub(crate) fn remove_files(&self, files: Vec<(Id, FileType)>) -> Result<()> {
+        let errors = files
+            .into_par_iter()
+            .filter_map(|(id, file_type)| self.remove_file(file_type, &id).err());
+        let errors: Vec<Error> = errors.take_any(MAX_FAILED_REMOVALS).collect();
+        errors.into_iter().next().map_or(Ok(()), Err)
+    }
+
     pub(crate) fn remove_file(&self, file_type: FileType, id: &Id) -> Result<()> {
-        progress::advance(0);
         self.storage.remove(&self.file_path(file_type, id))
     }
 
@@ -201,12 +260,22 @@ impl Backend {
 
     fn read(&self, file_type: FileType, id: &Id, range: Option<Range<u64>>) -> Result<Bytes> {
         let damaged = |state| self.damaged(&format!("the file {} is {state}", file_name(file_type, id)));
-        let bytes = self.storage.read(&self.file_path(file_type, id), range)?;
+        let unsaved = lock(&self.overlay)
+            .as_ref()
+            .and_then(|files| Some(files.get(id)?.1.clone()));
+        let bytes = match (unsaved.or_else(|| self.cache.get(id)), range) {
+            (Some(bytes), None) => return Ok(bytes),
+            (Some(bytes), Some(range)) => slice(&bytes, range),
+            (None, range) => self.storage.read(&self.file_path(file_type, id), range)?,
+        };
         let bytes = bytes.ok_or_else(|| damaged("missing or truncated"))?;
         // The blobs of a pack are verified one by one, so that one bad byte does not lose them all.
         let is_named_by_hash = !matches!(file_type, FileType::Config | FileType::Pack);
         if is_named_by_hash && !id.blob_matches_reader(bytes.len() as u64, &mut &bytes[..]) {
             return Err(damaged("corrupt"));
+        }
+        if is_named_by_hash {
+            self.cache.insert(*id, bytes.clone());
         }
         Ok(bytes)
     }
@@ -290,6 +359,11 @@ pub(crate) fn file_name(file_type: FileType, id: &Id) -> String {
         (FileType::Pack, hex) => format!("data/{}/{hex}", &hex[..2]),
         (_, hex) => format!("{}/{hex}", file_type.dirname()),
     }
+}
+
+fn slice(bytes: &Bytes, range: Range<u64>) -> Option<Bytes> {
+    let range = usize::try_from(range.start).ok()?..usize::try_from(range.end).ok()?;
+    bytes.get(range).map(|part| bytes.slice_ref(part))
 }
 
 /// Locks a value. Ignoring a poisoned lock is safe, because a panic fails the job.

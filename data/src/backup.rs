@@ -12,21 +12,25 @@ mod source;
 mod verify;
 
 use crate::{
+    catalog::Catalog,
     control::Control,
     damage,
-    error::Result,
-    progress,
+    error::{Error, Result},
+    index, progress, repair,
     repository::Repository,
     snapshot::{self, TOP_PATH},
     survey::Survey,
     tree::{self, Entry, Pass, Phase, Root},
 };
 use copies::Copies;
-use rustic_core::{BackupOptions, jiff::Timestamp, repofile::SnapshotFile};
-use shoal_core::model::Backup;
+use rustic_core::{BackupOptions, Id, jiff::Timestamp, repofile::SnapshotFile};
+use shoal_core::{model::Backup, syntax::backup::Excludes};
 use shoal_data_protocol::{BackupJob, BackupSource, Command, Event};
 use source::{Content, Source};
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc};
+
+/// How often a source is uploaded. A repair can reveal further damage, below a directory that was unreadable.
+const MAX_UPLOADS: usize = 4;
 
 pub(crate) fn run(job: &BackupJob, control: &Control) -> Result<Vec<Backup>> {
     let sources = job.sources.iter().enumerate();
@@ -51,7 +55,7 @@ pub(crate) fn run(job: &BackupJob, control: &Control) -> Result<Vec<Backup>> {
         round(Phase::Live)?;
     }
     let snapshots = volumes
-        .iter()
+        .iter_mut()
         .zip(drafts)
         .map(|(volume, draft)| volume.complete(draft, time));
     let snapshots = snapshots.collect::<Result<Vec<_>>>()?;
@@ -71,6 +75,8 @@ struct Volume<'a> {
     /// The latest listing.
     entries: Arc<Vec<Entry>>,
     copies: Copies,
+    /// Set if the repository is marked as damaged: the packs that this job has read back.
+    verified: Option<HashSet<Id>>,
 }
 
 /// The result of the first upload.
@@ -81,17 +87,37 @@ struct Draft {
 
 impl<'a> Volume<'a> {
     fn open(job: &'a BackupJob, spec: &'a BackupSource, index: usize) -> Result<Self> {
+        let excludes = Excludes::parse(&spec.exclude).map_err(Error::Invalid)?;
+        let root = Arc::new(Root::open(&spec.dir)?.excluding(excludes));
+        let repository = Repository::find_or_create(&spec.repository, spec.chunking)?;
+        repair::run(&repository, None)?;
+        index::merge(&repository)?;
         Ok(Self {
             job,
             spec,
-            root: Arc::new(Root::open(&spec.dir)?),
-            repository: Repository::find_or_create(&spec.repository, spec.chunking)?,
+            root,
+            verified: damage::is_marked(&repository.backend)?.then(HashSet::new),
+            repository,
             entries: Arc::default(),
             copies: Copies::new(&job.scratch, index),
         })
     }
 
+    /// Returns the latest readable backup from this host.
+    fn previous(&self) -> Result<Option<SnapshotFile>> {
+        let backend = &self.repository.backend;
+        let catalog = Catalog::load(backend)?;
+        let snapshots = self.repository.snapshots()?;
+        catalog.update(backend);
+        for (_, detail) in &snapshots.damaged {
+            damage::warn(backend, detail);
+        }
+        let mut snapshots = snapshots.readable.into_iter();
+        Ok(snapshots.rfind(|found| snapshot::is_backup(found) && found.hostname == self.job.host))
+    }
+
     fn upload_draft(&mut self) -> Result<Draft> {
+        let previous = self.previous()?;
         self.entries = Arc::new(tree::scan(&self.root, &[], Phase::Live)?);
         let contents = self.entries.iter().map(|entry| {
             // A file that has just changed will be copied anyway.
@@ -101,7 +127,8 @@ impl<'a> Volume<'a> {
             }
         });
         let source = self.source(contents.collect(), tree::clock());
-        let snapshot = self.archive(&source, None)?;
+        // rustic never stores a directory again that equals its parent's, even if the repository has lost it.
+        let snapshot = self.archive(&source, previous.as_ref(), None)?;
         Ok(Draft { snapshot, source })
     }
 
@@ -119,7 +146,7 @@ impl<'a> Volume<'a> {
     }
 
     /// Uploads the copies, and returns the verified snapshot of the latest listing.
-    fn complete(&self, draft: Draft, time: Timestamp) -> Result<SnapshotFile> {
+    fn complete(&mut self, draft: Draft, time: Timestamp) -> Result<SnapshotFile> {
         let contents = self
             .entries
             .iter()
@@ -133,7 +160,7 @@ impl<'a> Volume<'a> {
         let source = self.source(contents, draft.source.unproven_ctime);
         let mut snapshot = draft.snapshot.clone();
         if !is_draft_final {
-            let last = self.archive(&source, Some(&draft.snapshot))?;
+            let last = self.archive(&source, Some(&draft.snapshot), Some(&draft.snapshot))?;
             snapshot.tree = last.tree;
             snapshot.summary = last.summary.zip(draft.snapshot.summary).map(|(mut last, first)| {
                 last.backup_start = first.backup_start;
@@ -143,8 +170,7 @@ impl<'a> Volume<'a> {
             });
         }
         snapshot.time = time.to_zoned(snapshot.time.time_zone().clone());
-        let read_data = damage::is_marked(&self.spec.repository)?;
-        verify::snapshot(&self.repository, &snapshot, &source, read_data)?;
+        verify::snapshot(&self.repository, &snapshot, &source)?;
         Ok(snapshot)
     }
 
@@ -173,21 +199,38 @@ impl<'a> Volume<'a> {
         )
     }
 
-    /// Uploads a source and returns its snapshot, as a draft. Files are not read if they match `parent`, which is the
-    /// latest backup from this host by default.
-    fn archive(&self, source: &Source, parent: Option<&SnapshotFile>) -> Result<SnapshotFile> {
-        let snapshot = self.upload(source, parent)?;
-        // Within one upload, rustic skips a blob if a finished pack has the same bytes as the other type: a file's
-        // content instead of a directory, or the reverse. A second upload adds only the skipped blobs.
-        match Survey::of(&self.repository, std::slice::from_ref(&snapshot), false)?.problem() {
-            Some(_) => self.upload(source, parent),
-            None => Ok(snapshot),
+    /// Uploads a source until the repository has all of it, and returns its snapshot as a draft. Files are not read if
+    /// they match `parent`, or `retry_parent` in a further upload.
+    ///
+    /// A further upload replaces damaged data. It also adds the blobs that rustic has skipped because the same upload
+    /// had stored the same bytes as the other type: a file's content instead of a directory, or the reverse.
+    fn archive(
+        &mut self,
+        source: &Source,
+        parent: Option<&SnapshotFile>,
+        retry_parent: Option<&SnapshotFile>,
+    ) -> Result<SnapshotFile> {
+        let mut problem = String::new();
+        for attempt in 0..MAX_UPLOADS {
+            let snapshot = self.upload(source, if attempt == 0 { parent } else { retry_parent })?;
+            let must_read = |pack: &Id| self.verified.as_ref().is_some_and(|packs| !packs.contains(pack));
+            let survey = Survey::of(&self.repository, std::slice::from_ref(&snapshot), must_read)?;
+            let Some(found) = survey.problem() else {
+                if let Some(verified) = &mut self.verified {
+                    verified.extend(survey.packs);
+                }
+                return Ok(snapshot);
+            };
+            found.clone_into(&mut problem);
+            repair::run(&self.repository, Some(&survey))?;
         }
+        Err(self.repository.backend.damaged(&problem))
     }
 
     fn upload(&self, source: &Source, parent: Option<&SnapshotFile>) -> Result<SnapshotFile> {
         let mut options = BackupOptions::default();
         options.no_scan = true;
+        options.parent_opts.force = parent.is_none();
         options
             .parent_opts
             .parents

@@ -9,9 +9,10 @@ use crate::{
     error::Result,
     progress,
     repository::{Indexed, Repository},
+    survey::Survey,
 };
 use rayon::prelude::{IntoParallelIterator as _, ParallelIterator as _};
-use rustic_core::{CheckOptions, DataId, FileType, Id, TreeId};
+use rustic_core::{CheckOptions, DataId, FileType, Id, TreeId, repofile::SnapshotFile};
 use shoal_core::model;
 use std::collections::{HashMap, HashSet};
 
@@ -21,15 +22,23 @@ type UsedPacks = HashMap<Id, HashSet<DataId>>;
 pub(crate) fn run(spec: &model::Repository, read_percent: u8) -> Result<()> {
     let repository = Repository::existing(spec)?;
     // A sample could miss the damage that an earlier job has found.
-    let is_marked = damage::is_marked(spec)?;
+    let is_marked = damage::is_marked(&repository.backend)?;
     let read_percent = if is_marked { 100 } else { read_percent };
-    let snapshots = repository.with(|open| open.get_all_snapshots())?;
-    let roots: Vec<TreeId> = snapshots.iter().map(|snapshot| snapshot.tree).collect();
-    check_structure(&repository, roots.clone())?;
+    let snapshots = repository.snapshots()?;
+    Survey::of(&repository, &snapshots.readable, |_| false)?.require_intact(&repository)?;
+    check_structure(&repository, roots(&snapshots.readable))?;
     if read_percent > 0 {
-        check_content(&repository, roots, read_percent)?;
+        check_content(&repository, &snapshots.readable, read_percent)?;
     }
+    report(
+        &repository,
+        snapshots.damaged.into_iter().map(|(_, detail)| detail),
+    )?;
     if is_marked { damage::clear(spec) } else { Ok(()) }
+}
+
+fn roots(snapshots: &[SnapshotFile]) -> Vec<TreeId> {
+    snapshots.iter().map(|snapshot| snapshot.tree).collect()
 }
 
 fn check_structure(repository: &Repository, roots: Vec<TreeId>) -> Result<()> {
@@ -38,13 +47,15 @@ fn check_structure(repository: &Repository, roots: Vec<TreeId>) -> Result<()> {
     let errors = results
         .0
         .iter()
-        .filter(|(level, _)| format!("{level:?}") != "Warn");
+        .filter(|(level, _)| format!("{level:?}") != "Warn")
+        // An interrupted removal leaves the entries of unused packs behind.
+        .filter(|(_, error)| !format!("{error:?}").contains("to_delete: true"));
     report(repository, errors.map(|(_, error)| error.to_string()))
 }
 
-fn check_content(repository: &Repository, roots: Vec<TreeId>, percent: u8) -> Result<()> {
+fn check_content(repository: &Repository, snapshots: &[SnapshotFile], percent: u8) -> Result<()> {
     let indexed = repository.indexed()?;
-    let used = used_packs(repository, &indexed, roots)?;
+    let used = used_packs(repository, &indexed, roots(snapshots))?;
     let sizes: HashMap<Id, u32> = repository.backend.files(FileType::Pack)?.into_iter().collect();
     let packs = used
         .keys()
@@ -59,8 +70,13 @@ fn check_content(repository: &Repository, roots: Vec<TreeId>, percent: u8) -> Re
         })
         .collect::<Result<_>>()
         .map_err(|error| repository.backend.unless_vanished(error))?;
+    let corrupt: HashSet<Id> = corrupt.into_iter().flatten().collect();
+    if !corrupt.is_empty() {
+        // The survey names the backups that need these packs.
+        Survey::of(repository, snapshots, |pack| corrupt.contains(pack))?.require_intact(repository)?;
+    }
     let describe = |pack| format!("the file {} is corrupt", file_name(FileType::Pack, pack));
-    report(repository, corrupt.iter().flatten().map(describe))
+    report(repository, corrupt.iter().map(describe))
 }
 
 /// Reads each directory once, however many snapshots share it.

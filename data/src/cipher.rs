@@ -20,6 +20,12 @@ impl Cipher {
         let sealed = self.0.encrypt(nonce[..].into(), plain);
         [&nonce[..], &sealed.expect("a vector has room for the MAC")].concat()
     }
+
+    /// Returns the plaintext, or `None` if the MAC is wrong.
+    pub(crate) fn decrypt(&self, stored: &[u8]) -> Option<Vec<u8>> {
+        let (nonce, sealed) = stored.split_at_checked(NONCE_BYTES)?;
+        self.0.decrypt(nonce.into(), sealed).ok()
+    }
 }
 
 /// Returns the id of a file with this content.

@@ -4,6 +4,7 @@
 //! result or the socket is closed, whatever the job is waiting for.
 
 use crate::{
+    damage,
     error::{Error, Result},
     progress,
 };
@@ -53,7 +54,12 @@ pub(crate) fn serve(run: fn(Job, &Control) -> Result<Outcome>) -> io::Result<Exi
     thread::spawn(move || {
         let result = catch_unwind(AssertUnwindSafe(|| run(job, &control)));
         control.emit(match result.unwrap_or(Err(Error::Panic)) {
-            Ok(outcome) => Event::Done(outcome),
+            Ok(outcome) => {
+                damage::warnings()
+                    .into_iter()
+                    .for_each(|warning| control.emit(Event::Warning(warning)));
+                Event::Done(outcome)
+            }
             Err(error) => Event::Failed(error.to_string()),
         });
     });

@@ -9,9 +9,51 @@ use rustic_core::{
     FileType, Id,
     repofile::{IndexFile, IndexId},
 };
+use std::collections::HashSet;
 
 /// The first byte of a compressed file.
 const COMPRESSED: u8 = 2;
+
+/// Each backup adds an index file or two. Those below this size are merged once there are `MAX_SMALL_FILES`.
+const SMALL_FILE_BYTES: u32 = 1 << 20;
+const MAX_SMALL_FILES: usize = 8;
+
+/// Merges the small index files, so that the requests of a job do not grow with the number of backups.
+pub(crate) fn merge(repository: &Repository) -> Result<()> {
+    let backend = &repository.backend;
+    let mut files = backend.files(FileType::Index)?;
+    files.retain(|(_, size)| *size < SMALL_FILE_BYTES);
+    // With a key that may not delete, merging would only add files. No file has the id that tests this.
+    if files.len() < MAX_SMALL_FILES || backend.remove_file(FileType::Index, &Id::default()).is_err() {
+        return Ok(());
+    }
+    let open = repository.with(Ok)?;
+    let mut seen = HashSet::new();
+    while !files.is_empty() {
+        let (mut merged, mut ids, mut total) = (IndexFile::default(), Vec::new(), 0);
+        while total < 2 * SMALL_FILE_BYTES
+            && let Some((id, size)) = files.pop()
+        {
+            let file: IndexFile = repository.explain(open.get_file(&IndexId::from(id)))?;
+            merged.packs.extend(
+                file.packs
+                    .into_iter()
+                    .filter(|pack| seen.insert((pack.id, false))),
+            );
+            merged.packs_to_delete.extend(
+                file.packs_to_delete
+                    .into_iter()
+                    .filter(|pack| seen.insert((pack.id, true))),
+            );
+            ids.push(id);
+            total += size;
+        }
+        replace(repository, &ids, &merged)?;
+    }
+    // A file that stays only repeats entries, and is merged again later.
+    drop(backend.commit_removals());
+    Ok(())
+}
 
 /// Passes each index file to `visit`. Only one is in memory at a time.
 pub(crate) fn for_each(

@@ -5,6 +5,7 @@
 
 mod backend;
 mod backup;
+mod catalog;
 mod check;
 mod cipher;
 mod control;
@@ -12,11 +13,14 @@ mod damage;
 mod error;
 mod index;
 mod maintenance;
+mod pack;
 mod progress;
 mod prune;
+mod repair;
 mod repository;
 mod restore;
 mod snapshot;
+mod space;
 mod storage;
 mod survey;
 mod transfer;
@@ -66,17 +70,29 @@ fn run(job: Job, control: &Control) -> Result<Outcome> {
             repository,
             backup,
             target,
+            path,
         } => {
-            let description = restore::run(&repository, &backup, &target)
+            let description = restore::run(&repository, &backup, path.as_ref(), &target)
                 .map_err(|error| damage::record(&repository, error))?;
             return Ok(Outcome::Restored { description });
         }
         Job::List { repository } => return maintenance::list(&repository).map(Outcome::Backups),
-        Job::Retain {
+        Job::Describe { repository, backup } => {
+            let description = Repository::existing(&repository)?
+                .snapshot(&backup)?
+                .description
+                .unwrap_or_default();
+            return Ok(Outcome::Restored { description });
+        }
+        Job::Repositories { repository } => {
+            return maintenance::repositories(&repository).map(Outcome::Repositories);
+        }
+        Job::Expire { repository, backups } => maintenance::expire(&repository, &backups)?,
+        Job::Pin {
             repository,
-            keep,
-            description,
-        } => maintenance::retain(&repository, keep, description.as_deref())?,
+            backup,
+            pinned,
+        } => maintenance::pin(&repository, &backup, pinned)?,
         Job::Remove { repository, backup } => maintenance::remove(&repository, &backup)?,
         Job::Check {
             repository,

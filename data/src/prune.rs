@@ -6,7 +6,7 @@
 use crate::{error::Result, index, repository::Repository, survey::Survey};
 use rustic_core::{
     BlobId, PruneOptions,
-    jiff::Timestamp,
+    jiff::{Timestamp, Zoned},
     repofile::{BlobType, SnapshotFile},
 };
 use std::collections::HashSet;
@@ -14,12 +14,25 @@ use std::collections::HashSet;
 /// The start of the year 3000. rustic leaves a pack alone while its time in the index is in the future.
 const PROTECTED: Timestamp = Timestamp::constant(32_503_680_000, 0);
 
+/// Returns whether a marked pack may be deleted by now.
+pub(crate) fn is_due(repository: &Repository) -> Result<bool> {
+    let limit = Zoned::now()
+        .saturating_sub(PruneOptions::default().keep_delete)
+        .timestamp();
+    let mut is_due = false;
+    index::for_each(repository, |_, file| {
+        is_due |= file.packs_to_delete.iter().any(|pack| pack.time <= Some(limit));
+        Ok(())
+    })?;
+    Ok(is_due)
+}
+
 /// Prunes a repository with these snapshots, which `survey` has found intact.
 pub(crate) fn run(repository: &Repository, snapshots: &[SnapshotFile], survey: &Survey) -> Result<()> {
     protect_ambiguous_blobs(repository, survey)?;
     let options = PruneOptions::default().fast_repack(true);
     repository.with(|open| open.prune(&options, open.prune_plan(&options)?))?;
-    Survey::of(repository, snapshots, false)?.require_intact(repository)?;
+    Survey::of(repository, snapshots, |_| false)?.require_intact(repository)?;
     repository.backend.commit_removals()?;
     repository.backend.remove_abandoned()
 }

@@ -1,9 +1,10 @@
 //! Opens and creates restic repositories, and reads their snapshots.
 
 use crate::{
-    backend::Backend,
+    backend::{Backend, file_name},
     cipher::Cipher,
     error::{Error, Result},
+    pack,
     snapshot::{self, TOP_DIR},
     tree::BLOCK_BYTES,
 };
@@ -12,7 +13,7 @@ use bytesize::ByteSize;
 use rustic_core::{
     ConfigOptions, Credentials, DataId, FileType, Id, IndexedFullStatus, KeyOptions, OpenStatus,
     RepositoryBackends, RepositoryOptions, RusticResult,
-    repofile::{BlobType, Chunker, MasterKey, Node, SnapshotFile},
+    repofile::{BlobType, Chunker, IndexPack, MasterKey, Node, SnapshotFile, SnapshotId},
 };
 use shoal_core::model::{self, CLUSTER_REPOSITORY, Chunking};
 use std::{
@@ -38,6 +39,24 @@ pub(crate) struct Repository {
     pub(crate) backend: Arc<Backend>,
     /// The master key. Deriving it from the password again would take 128 MB and a third of a second.
     key: MasterKey,
+}
+
+/// The snapshots of a repository, including those of other programs.
+#[derive(Default)]
+pub(crate) struct Snapshots {
+    /// Sorted by generation and then by time.
+    pub(crate) readable: Vec<SnapshotFile>,
+    /// The others, each with its problem.
+    pub(crate) damaged: Vec<(Id, String)>,
+}
+
+impl Snapshots {
+    pub(crate) fn require_readable(self, repository: &Repository) -> Result<Vec<SnapshotFile>> {
+        match self.damaged.first() {
+            Some((_, detail)) => Err(repository.backend.damaged(detail)),
+            None => Ok(self.readable),
+        }
+    }
 }
 
 impl Repository {
@@ -100,12 +119,43 @@ impl Repository {
         self.retry_on_removal(FileType::Index, || self.with(|open| open.to_indexed()))
     }
 
-    /// Returns Shoal's snapshots, sorted by generation and then by time.
-    pub(crate) fn snapshots(&self) -> Result<Vec<SnapshotFile>> {
-        let read = || self.with(|open| open.get_matching_snapshots(snapshot::is_backup));
-        let mut snapshots = self.retry_on_removal(FileType::Snapshot, read)?;
-        snapshots.sort_by_key(|found| (snapshot::generation(found), found.time.timestamp(), found.id));
+    pub(crate) fn snapshots(&self) -> Result<Snapshots> {
+        let (open, files) = (self.with(Ok)?, self.backend.files(FileType::Snapshot)?);
+        self.backend.preload(FileType::Snapshot, &files);
+        let mut snapshots = Snapshots::default();
+        for id in files.into_iter().map(|(id, _)| SnapshotId::from(id)) {
+            match self.explain(open.get_file::<SnapshotFile>(&id)) {
+                Err(Error::Damaged { detail, .. }) => snapshots.damaged.push((*id, detail)),
+                found => snapshots.readable.push(SnapshotFile { id, ..found? }),
+            }
+        }
+        if !snapshots.damaged.is_empty() {
+            // A snapshot that another job has removed meanwhile is not damaged.
+            let files = self.backend.files(FileType::Snapshot)?;
+            snapshots
+                .damaged
+                .retain(|(id, _)| files.iter().any(|(listed, _)| listed == id));
+            snapshots.damaged.sort();
+        }
+        snapshots
+            .readable
+            .sort_by_key(|found| (snapshot::generation(found), found.time.timestamp(), found.id));
         Ok(snapshots)
+    }
+
+    /// Reads the snapshot with this full id.
+    pub(crate) fn snapshot(&self, id: &str) -> Result<SnapshotFile> {
+        let id = SnapshotId::from(self.snapshot_id(id)?);
+        Ok(SnapshotFile {
+            id,
+            ..self.with(|open| open.get_file::<SnapshotFile>(&id))?
+        })
+    }
+
+    /// Downloads a pack and returns its index entry, or `None` if it is missing or corrupt.
+    pub(crate) fn read_pack(&self, id: Id) -> Result<Option<IndexPack>> {
+        let bytes = self.backend.read_path(&file_name(FileType::Pack, &id))?;
+        Ok(bytes.and_then(|bytes| pack::parse(&self.cipher(), id, &bytes)))
     }
 
     /// Returns the id of an existing snapshot.
@@ -140,10 +190,12 @@ impl Repository {
     }
 
     /// Visits a snapshot's entries in the order of a listing, with paths relative to its top directory.
+    /// Skips all but the path `only`, its parents and its content.
     pub(crate) fn walk(
         &self,
         indexed: &Indexed,
         snapshot: &SnapshotFile,
+        only: &Path,
         mut visit: impl FnMut(&Path, &Node) -> Result<()>,
     ) -> Result<()> {
         let nodes = self.explain(indexed.get_tree(&snapshot.tree))?.nodes;
@@ -165,7 +217,10 @@ impl Repository {
                 if Path::new(&name).file_name() != Some(&name) {
                     return Err(self.backend.damaged(&format!("{name:?} is not a file name")));
                 }
-                pending.push((path.join(name), child));
+                let path = path.join(name);
+                if path.starts_with(only) || only.starts_with(&path) {
+                    pending.push((path, child));
+                }
             }
         }
         Ok(())

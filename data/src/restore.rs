@@ -4,20 +4,22 @@
 //! that few requests are needed and memory does not grow with the size of the backup.
 
 use crate::{
-    error::Result,
-    progress,
+    cipher, damage,
+    error::{Error, Result},
+    progress, repair,
     repository::{Indexed, Repository},
-    snapshot,
-    tree::{Attributes, Kind, Writer},
+    snapshot, space,
+    survey::Survey,
+    tree::{Attributes, BLOCK_BYTES, Kind, Writer},
 };
 use rayon::prelude::{IntoParallelIterator as _, ParallelIterator as _};
 use rustic_core::{
     DataId, Id,
-    repofile::{Node, SnapshotFile, SnapshotId},
+    repofile::{Node, SnapshotFile},
 };
 use shoal_core::model;
 use std::{
-    collections::{HashMap, hash_map::Entry},
+    collections::{HashMap, HashSet, hash_map::Entry},
     ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
@@ -31,13 +33,29 @@ const MAX_REQUEST_BYTES: u32 = 4 << 20;
 const MAX_GAP_BYTES: u32 = 256 << 10;
 const MAX_REQUEST_BLOBS: usize = 512;
 
-/// Returns the backup's description. After a failure, `target` does not exist.
-pub(crate) fn run(spec: &model::Repository, backup: &str, target: &Path) -> Result<String> {
+/// The sizes of the blobs into which the fixed and the content-defined chunker split a run of zeros.
+const ZERO_BLOB_BYTES: [usize; 2] = [BLOCK_BYTES, 512 << 10];
+
+/// The unit in which most file systems allocate space.
+const DISK_BLOCK_BYTES: u64 = 4096;
+
+/// Restores the path `only`, which is empty for everything, and returns the backup's description. After a failure,
+/// `target` does not exist.
+pub(crate) fn run(spec: &model::Repository, backup: &str, only: &Path, target: &Path) -> Result<String> {
     let repository = Repository::existing(spec)?;
-    let id = SnapshotId::from(repository.snapshot_id(backup)?);
-    let snapshot: SnapshotFile = repository.with(|open| open.get_file(&id))?;
-    progress::expect(snapshot::to_backup(&snapshot).size);
-    let indexed = repository.indexed()?;
+    let snapshot = repository.snapshot(backup)?;
+    let mut measured = measure(&repository, &snapshot, only);
+    if let Err(Error::Damaged { detail, .. }) = &measured {
+        // The packs may have what the index has lost. The store stays as it is, since it may be another cluster's.
+        damage::warn(
+            &repository.backend,
+            &format!("{detail}; the packs were read instead"),
+        );
+        repository.backend.use_overlay();
+        repair::run(&repository, Some(&Survey::default()))?;
+        measured = measure(&repository, &snapshot, only);
+    }
+    let (indexed, room) = measured?;
     let writer = Writer::new(target)?;
     let restore = Restore {
         repository: &repository,
@@ -48,8 +66,47 @@ pub(crate) fn run(spec: &model::Repository, backup: &str, target: &Path) -> Resu
         directories: Vec::new(),
         links: HashMap::new(),
     };
-    restore.run(&snapshot).inspect_err(|_| writer.discard())?;
+    space::require_for_copy(target, room)
+        .and_then(|()| restore.run(&snapshot, only))
+        .inspect_err(|_| writer.discard())?;
     Ok(snapshot.description.unwrap_or_default())
+}
+
+/// Returns an index that has all data to restore, and the disk space for that data. Holes and hard links take none.
+fn measure(repository: &Repository, snapshot: &SnapshotFile, only: &Path) -> Result<(Indexed, u64)> {
+    let indexed = repository.indexed()?;
+    let zeros = ZERO_BLOB_BYTES.map(|size| DataId::from(cipher::file_id(&vec![0; size])));
+    let (mut size, mut room, mut is_found, mut linked) = (0, 0, false, HashSet::new());
+    repository.walk(&indexed, snapshot, only, |path, node| {
+        is_found |= path == only;
+        if node.is_file() && node.meta.links > 1 && !linked.insert((node.meta.device_id, node.meta.inode)) {
+            return Ok(());
+        }
+        let mut stored = 0_u64;
+        for blob in node.content.iter().flatten() {
+            let entry = indexed.get_index_entry(blob);
+            let entry = entry.map_err(|_unknown| {
+                repository
+                    .backend
+                    .damaged(&format!("data of {path:?} is missing"))
+            })?;
+            let length = u64::from(entry.data_length());
+            size += length;
+            stored += if zeros.contains(blob) { 0 } else { length };
+        }
+        room += stored
+            .max(node.is_dir().into())
+            .next_multiple_of(DISK_BLOCK_BYTES);
+        Ok(())
+    })?;
+    if !is_found {
+        return Err(Error::NoPath {
+            id: snapshot.id.to_string(),
+            path: only.to_owned(),
+        });
+    }
+    progress::expect(size);
+    Ok((indexed, room))
 }
 
 struct Restore<'a> {
@@ -76,9 +133,9 @@ struct Piece {
 }
 
 impl Restore<'_> {
-    fn run(mut self, snapshot: &SnapshotFile) -> Result<()> {
+    fn run(mut self, snapshot: &SnapshotFile, only: &Path) -> Result<()> {
         self.repository
-            .walk(self.indexed, snapshot, |path, node| self.add(path, node))?;
+            .walk(self.indexed, snapshot, only, |path, node| self.add(path, node))?;
         self.write_batch()?;
         for (path, attributes) in self.directories.iter().rev() {
             self.writer.set_attributes(path, attributes)?;
@@ -172,6 +229,7 @@ impl Restore<'_> {
             let bytes = bytes.filter(|bytes| bytes.len() == *length as usize);
             let bytes = bytes.ok_or_else(|| backend.damaged(&format!("data of {path:?} is corrupt")))?;
             for piece in copies {
+                self.writer.claim_space(bytes.len() as u64)?;
                 self.writer
                     .write(&piece.path, |file| Writer::fill(file, piece.offset, &bytes))?;
                 progress::advance(bytes.len() as u64);

@@ -1,12 +1,13 @@
 //! Converts between Shoal's backups and entries, and restic's snapshots and nodes.
 
 use crate::tree::{Attributes, Entry, Kind};
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use rustic_core::{
     jiff::{Timestamp, tz::TimeZone},
     repofile::{Metadata, Node, NodeType, SnapshotFile},
 };
 use serde_json::json;
-use shoal_core::model::{Backup, WallTime};
+use shoal_core::model::{Backup, Lineage, WallTime};
 use shoal_data_protocol::BackupSource;
 use std::{ffi::OsStr, io, path::Path};
 
@@ -16,10 +17,13 @@ pub(crate) const TOP_PATH: &str = "/_data";
 
 const GENERATION_TAG: &str = "generation=";
 
+/// Followed by JSON in Base64, because commas separate tags. Unlike rustic's own fields, tags survive `restic copy`.
+const LINEAGE_TAG: &str = "lineage=";
+
 /// The setuid, setgid and sticky bits in Unix and in Go's `fs.FileMode`, which restic stores.
 const SPECIAL_BITS: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
 
-/// Returns a snapshot without content. Its time is in UTC, so retention counts days in UTC on every node.
+/// Returns a snapshot without content.
 pub(crate) fn new(source: &BackupSource, host: &str, time: Timestamp) -> SnapshotFile {
     let mut snapshot = SnapshotFile {
         time: time.to_zoned(TimeZone::UTC),
@@ -31,6 +35,12 @@ pub(crate) fn new(source: &BackupSource, host: &str, time: Timestamp) -> Snapsho
     snapshot
         .tags
         .add(format!("{GENERATION_TAG}{}", source.generation));
+    if let Some(lineage) = &source.lineage {
+        let json = json!(lineage).to_string();
+        snapshot
+            .tags
+            .add(format!("{LINEAGE_TAG}{}", URL_SAFE_NO_PAD.encode(json)));
+    }
     snapshot
 }
 
@@ -47,20 +57,30 @@ pub(crate) fn generation(snapshot: &SnapshotFile) -> u64 {
 
 pub(crate) fn to_backup(snapshot: &SnapshotFile) -> Backup {
     let summary = snapshot.summary.as_ref();
+    let time = WallTime(
+        snapshot
+            .time
+            .timestamp()
+            .as_nanosecond()
+            .try_into()
+            .unwrap_or_default(),
+    );
     Backup {
         id: snapshot.id.to_hex().as_str().to_owned(),
-        time: WallTime(
-            snapshot
-                .time
-                .timestamp()
-                .as_nanosecond()
-                .try_into()
-                .unwrap_or_default(),
-        ),
+        time,
         size: summary.map_or(0, |summary| summary.total_bytes_processed),
         added: summary.map_or(0, |summary| summary.data_added_packed),
         host: snapshot.hostname.clone(),
         generation: generation(snapshot),
+        lineage: lineage(snapshot, time).map(Box::new),
+        ..Backup::default()
+    }
+}
+
+fn lineage(snapshot: &SnapshotFile, time: WallTime) -> Option<Lineage> {
+    match snapshot.tags.iter().find_map(|tag| tag.strip_prefix(LINEAGE_TAG)) {
+        Some(text) => serde_json::from_slice(&URL_SAFE_NO_PAD.decode(text).ok()?).ok(),
+        None => Lineage::from_description(snapshot.description.as_deref()?, time),
     }
 }
 

@@ -2,8 +2,7 @@
 
 use crate::{
     backend::file_name,
-    error::{Error, Result},
-    progress,
+    error::Result,
     repository::{Indexed, Repository},
 };
 use rayon::prelude::{IntoParallelIterator as _, ParallelIterator as _};
@@ -24,8 +23,12 @@ pub(crate) struct Survey {
 }
 
 impl Survey {
-    /// Reads the directories of the snapshots, each once. With `read_data`, also reads every pack that they need.
-    pub(crate) fn of(repository: &Repository, snapshots: &[SnapshotFile], read_data: bool) -> Result<Self> {
+    /// Reads the directories of the snapshots, each once. Also reads the needed packs that `must_read` selects.
+    pub(crate) fn of(
+        repository: &Repository,
+        snapshots: &[SnapshotFile],
+        must_read: impl Fn(&Id) -> bool,
+    ) -> Result<Self> {
         let mut walker = Walker {
             repository,
             indexed: repository.indexed()?,
@@ -36,7 +39,7 @@ impl Survey {
         };
         for snapshot in snapshots {
             if walker.survey.damaged.len() < MAX_DAMAGED {
-                walker.add(snapshot, read_data)?;
+                walker.add(snapshot, &must_read)?;
             }
         }
         Ok(walker.survey)
@@ -83,18 +86,16 @@ struct Walk {
 }
 
 impl Walker<'_> {
-    fn add(&mut self, snapshot: &SnapshotFile, read_data: bool) -> Result<()> {
+    fn add(&mut self, snapshot: &SnapshotFile, must_read: impl Fn(&Id) -> bool) -> Result<()> {
         let (mut walk, mut pending) = (Walk::default(), vec![snapshot.tree]);
         while let Some(tree) = pending.pop() {
             if !self.intact_trees.contains(&tree) && walk.trees.insert(tree) {
                 self.visit(tree, &mut walk, &mut pending)?;
             }
         }
-        if read_data {
-            self.read(walk.packs.iter().copied())?;
-            let pack = walk.packs.intersection(&self.survey.corrupt).next();
-            walk.problem = walk.problem.or(pack.map(|pack| describe(pack, "corrupt")));
-        }
+        self.read(walk.packs.iter().copied().filter(must_read))?;
+        let pack = walk.packs.intersection(&self.survey.corrupt).next();
+        walk.problem = walk.problem.or(pack.map(|pack| describe(pack, "corrupt")));
         match walk.problem {
             Some(problem) => self.survey.damaged.push((*snapshot.id, problem)),
             None => {
@@ -146,12 +147,10 @@ impl Walker<'_> {
     /// Downloads the packs that have not been read yet, and records the corrupt ones.
     fn read(&mut self, packs: impl Iterator<Item = Id>) -> Result<()> {
         let unread: Vec<Id> = packs.filter(|pack| self.read_packs.insert(*pack)).collect();
-        let (backend, sizes) = (&self.repository.backend, &self.sizes);
-        let corrupt = unread.into_par_iter().map(|pack| {
-            progress::advance(0);
-            let window = backend.prefetch(pack, 0..sizes[&pack])?;
-            Ok::<_, Error>((!window.is_intact_pack()).then_some(pack))
-        });
+        let repository = self.repository;
+        let corrupt = unread
+            .into_par_iter()
+            .map(|pack| Ok(repository.read_pack(pack)?.is_none().then_some(pack)));
         let corrupt = corrupt.collect::<Result<Vec<_>>>()?;
         self.survey.corrupt.extend(corrupt.into_iter().flatten());
         Ok(())

@@ -20,6 +20,8 @@ const EVENT_TIMEOUT: Duration = Duration::from_secs(180);
 pub struct DataJob {
     pub process: Child,
     pub control: BufReader<UnixStream>,
+    /// The warnings that have arrived so far.
+    pub warnings: Vec<String>,
 }
 
 impl DataJob {
@@ -31,6 +33,7 @@ impl DataJob {
         let mut started = Self {
             process: process.with_context(|| format!("cannot start {command:?}"))?,
             control: BufReader::new(control),
+            warnings: Vec::new(),
         };
         started.send(job)?;
         Ok(started)
@@ -51,7 +54,9 @@ impl DataJob {
             if let Some(message) = event["Failed"].as_str() {
                 bail!("{message}");
             }
-            if event.get("Progress").is_none() {
+            if let Some(warning) = event["Warning"].as_str() {
+                self.warnings.push(warning.to_owned());
+            } else if event.get("Progress").is_none() {
                 ensure!(
                     event == name || event.get(name).is_some(),
                     "expected {name}, found {event}"

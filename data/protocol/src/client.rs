@@ -25,6 +25,7 @@ pub struct DataProcess {
     control: BufReader<UnixStream>,
     /// The part of the next line that has been read.
     line: Vec<u8>,
+    warnings: Vec<String>,
 }
 
 /// The reason why a job has no result.
@@ -75,6 +76,7 @@ impl DataProgram {
             child,
             control: BufReader::new(control),
             line: Vec::new(),
+            warnings: Vec::new(),
         };
         process.write(job).await?;
         Ok(process)
@@ -82,8 +84,22 @@ impl DataProgram {
 }
 
 impl DataProcess {
-    /// Returns the next event, or [`JobError::Failed`] instead of [`Event::Failed`]. It is cancel safe.
+    /// Returns the next event except warnings, or [`JobError::Failed`] instead of [`Event::Failed`]. It is cancel safe.
     pub async fn next(&mut self) -> Result<Event, JobError> {
+        loop {
+            match self.read().await? {
+                Event::Warning(warning) => self.warnings.push(warning),
+                event => return Ok(event),
+            }
+        }
+    }
+
+    /// Returns the damage that did not fail the job. The list is complete after [`Event::Done`].
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    async fn read(&mut self) -> Result<Event, JobError> {
         let allowed = MAX_LINE_BYTES.saturating_sub(self.line.len() as u64);
         let mut control = (&mut self.control).take(allowed);
         let has_ended = match control.read_until(b'\n', &mut self.line).await {

@@ -9,11 +9,18 @@ mod client;
 pub use client::{DataProcess, DataProgram, JobError};
 
 use serde::{Deserialize, Serialize};
-use shoal_core::model::{Backup, Chunking, Repository, Retention};
-use std::path::PathBuf;
+use shoal_core::model::{Backup, Chunking, Lineage, Repository};
+use std::{path::PathBuf, time::Duration};
 
-/// Maximum length of one line. The longest is a list of backups, at about 200 bytes each.
-pub const MAX_LINE_BYTES: u64 = 32 << 20;
+/// Maximum length of one line. The longest is a list of backups, at about 500 bytes each.
+pub const MAX_LINE_BYTES: u64 = 64 << 20;
+
+/// A job on a repository that sends no event for this long is reported as stalled.
+pub const STALL_WARNING: Duration = Duration::from_secs(30);
+
+/// A job on a repository that sends no event for this long is killed, so that a hanging store does not block all
+/// later backups.
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Job {
@@ -29,17 +36,27 @@ pub enum Job {
         /// A full snapshot id.
         backup: String,
         target: PathBuf,
+        /// Unless it is empty, `target` gets only this relative path and its parent directories.
+        #[serde(default)]
+        path: String,
     },
+    /// Results in the [`Outcome::Restored`] of a backup, without restoring it.
+    Describe { repository: Repository, backup: String },
     /// Results in [`Outcome::Backups`], sorted by generation and then by time. A repository that does not exist
-    /// has no backups, unless its whole store is missing.
+    /// has no backups, unless its whole store is missing. Damaged snapshots come first.
     List { repository: Repository },
-    /// Removes the backups that `keep` does not select, and the data that no backup needs. The last backup in
-    /// the order of `List` always stays.
-    Retain {
+    /// Results in [`Outcome::Repositories`] for the store of this cluster repository.
+    Repositories { repository: Repository },
+    /// Removes the backups with these full ids unless they are pinned, and the data that no backup needs.
+    Expire {
         repository: Repository,
-        keep: Retention,
-        /// If set, backups with another description neither count nor are removed.
-        description: Option<String>,
+        backups: Vec<String>,
+    },
+    /// Exempts a backup from `Expire`, or ends that.
+    Pin {
+        repository: Repository,
+        backup: String,
+        pinned: bool,
     },
     /// Removes one backup, and the data that no other backup needs.
     Remove { repository: Repository, backup: String },
@@ -77,6 +94,11 @@ pub struct BackupSource {
     pub generation: u64,
     /// Saved with the snapshot, and returned by a restore.
     pub description: String,
+    /// Saved with the snapshot, and returned with the backup.
+    pub lineage: Option<Lineage>,
+    /// Patterns of the paths to leave out.
+    #[serde(default)]
+    pub exclude: Vec<String>,
 }
 
 /// A message to a running job.
@@ -103,6 +125,8 @@ pub enum Event {
     },
     /// A backup no longer reads the directories, so writes may continue.
     Captured,
+    /// A problem that does not fail the job, as a complete message for a user.
+    Warning(String),
     Done(Outcome),
     /// A complete error message for a user.
     Failed(String),
@@ -112,5 +136,9 @@ pub enum Event {
 pub enum Outcome {
     Empty,
     Backups(Vec<Backup>),
-    Restored { description: String },
+    Restored {
+        description: String,
+    },
+    /// The paths of the repositories of volumes and folders.
+    Repositories(Vec<String>),
 }

@@ -7,20 +7,12 @@ use super::source::Source;
 use crate::{
     backend::file_name,
     error::{Error, Result},
-    progress,
     repository::Repository,
 };
-use rayon::prelude::{IntoParallelIterator as _, ParallelIterator as _};
-use rustic_core::{DataId, FileType, Id, repofile::SnapshotFile};
-use std::collections::{HashMap, HashSet};
+use rustic_core::{FileType, Id, repofile::SnapshotFile};
+use std::{collections::HashMap, path::Path};
 
-/// With `read_data`, also downloads and verifies the content of every file.
-pub(super) fn snapshot(
-    repository: &Repository,
-    snapshot: &SnapshotFile,
-    source: &Source,
-    read_data: bool,
-) -> Result<()> {
+pub(super) fn snapshot(repository: &Repository, snapshot: &SnapshotFile, source: &Source) -> Result<()> {
     let backend = &repository.backend;
     let damaged = |detail: String| backend.unless_vanished(backend.damaged(&detail));
     let incomplete = |path| {
@@ -31,8 +23,7 @@ pub(super) fn snapshot(
     let indexed = repository.indexed()?;
     let packs: HashMap<Id, u32> = backend.files(FileType::Pack)?.into_iter().collect();
     let mut expected = source.expected();
-    let mut to_read: HashMap<Id, HashSet<DataId>> = HashMap::new();
-    repository.walk(&indexed, snapshot, |path, node| {
+    repository.walk(&indexed, snapshot, Path::new(""), |path, node| {
         let mut size = 0;
         for blob in node.content.iter().flatten() {
             let entry = indexed.get_index_entry(blob);
@@ -43,23 +34,11 @@ pub(super) fn snapshot(
                 return Err(damaged(format!("the file {name} is missing or truncated")));
             }
             size += u64::from(entry.data_length());
-            if read_data {
-                to_read.entry(*entry.pack).or_default().insert(*blob);
-            }
         }
         match expected.next() {
             Some(entry) if entry == (path, size) => Ok(()),
             other => Err(incomplete(other.map_or(path, |(path, _)| path).to_owned())),
         }
-    })?;
-    to_read.into_par_iter().try_for_each(|(pack, blobs)| {
-        let _window = backend.prefetch(pack, 0..packs[&pack])?;
-        if !repository.are_intact(&indexed, &blobs)? {
-            let name = file_name(FileType::Pack, &pack);
-            return Err(damaged(format!("the new backup needs the corrupt file {name}")));
-        }
-        progress::advance(0);
-        Ok(())
     })?;
     expected
         .next()

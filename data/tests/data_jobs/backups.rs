@@ -2,10 +2,10 @@
 
 use crate::{
     files::{MIB, SmallDisk, describe, expect_tree, noise, overwrite, populate, settle},
-    store::{REPOSITORY, Store, backups, capture},
+    store::{REPOSITORY, Store, backups, capture, fails},
 };
 use anyhow::{Context, Result, ensure};
-use shoal_core::model::{Chunking, Retention};
+use shoal_core::model::{Backup, Chunking, ClusterId, IdGen, Lineage, WallTime};
 use shoal_data_protocol::Job;
 use std::{
     fs,
@@ -206,28 +206,38 @@ fn files_may_change_and_vanish_while_they_are_read() -> Result<()> {
 }
 
 #[test]
-fn retention_keeps_the_last_backup_of_the_highest_generation() -> Result<()> {
+fn backups_keep_their_order_and_lineage_and_a_pinned_one_does_not_expire() -> Result<()> {
     let store = Store::folder()?;
     assert_eq!(store.list()?, []);
+    let cluster = ClusterId::mint(&mut IdGen::new(Default::default()));
+    let lineage = Lineage::from_description(cluster.as_str(), WallTime(1)).context("no lineage")?;
     let mut made = Vec::new();
     for (seed, generation) in [(0, 10), (1, 9), (2, 9)] {
         fs::write(store.path("volume/file"), noise(seed, 100_000))?;
         let mut spec = store.job(false)?;
         spec.sources[0].generation = generation;
+        spec.sources[0].lineage = Some(lineage.clone());
         made.extend(backups(&mut store.start(&Job::Backup(spec))?)?);
     }
     let repository = store.repository(REPOSITORY);
-    store.run(&Job::Retain {
-        repository: repository.clone(),
-        keep: Retention {
-            last: 1,
-            ..Retention::default()
-        },
-        description: None,
-    })?;
-    assert_eq!(store.list()?, [made[2].clone(), made[0].clone()]);
-    let backup = made[2].id.clone();
-    store.run(&Job::Remove { repository, backup })?;
+    let pin = |index: usize, pinned| {
+        store.run(&Job::Pin {
+            repository: repository.clone(),
+            backup: made[index].id.clone(),
+            pinned,
+        })
+    };
+    pin(2, true)?;
+    store.expire(&[&made[1], &made[2]])?;
+    fails(pin(1, true), "there is no backup")?;
+    let pinned = Backup {
+        pinned: true,
+        lineage: Some(Box::new(lineage)),
+        ..made[2].clone()
+    };
+    assert_eq!(store.list()?, [pinned, made[0].clone()]);
+    pin(2, false)?;
+    store.expire(&[&made[1], &made[2]])?;
     assert_eq!(store.snapshot_files()?, 1);
     store.restic().check()?;
     assert_eq!(

@@ -62,18 +62,12 @@ fn damage_is_reported_by_every_job_that_needs_the_data() -> Result<()> {
         "is damaged: data of \"file\" is corrupt",
     )?;
     assert!(!store.path("restored").exists());
-    // The next backup would refer to the missing data.
-    fs::remove_file(&pack)?;
-    fails(store.backup_live(), "is missing or truncated")?;
-    assert_eq!(store.snapshot_files()?, 1);
-    overwrite(&repository.join("snapshots").join(&backup.id), 20, b"rot")?;
-    fails(store.list(), &format!("snapshots/{} is corrupt", backup.id))?;
     fs::remove_file(repository.join("config"))?;
     fails(store.backup_live(), "the file config is missing")
 }
 
 #[test]
-fn after_damage_is_found_a_backup_succeeds_only_if_its_own_data_is_intact() -> Result<()> {
+fn damage_is_marked_until_a_check_passes() -> Result<()> {
     let store = Store::folder()?;
     fs::write(store.path("volume/file"), noise(1, 300_000))?;
     let first = store.backup_live()?;
@@ -93,8 +87,6 @@ fn after_damage_is_found_a_backup_succeeds_only_if_its_own_data_is_intact() -> R
     assert!(!marker.exists());
 
     fails(store.restore(&first, "restored"), "is damaged")?;
-    fails(store.backup_live(), "the new backup needs the corrupt file")?;
-    assert_eq!(store.snapshot_files()?, 1);
     fs::write(store.path("volume/file"), noise(2, 300_000))?;
     let restored = store.restore(&store.backup_live()?, "restored")?;
     assert_eq!(fs::read(restored.join("file"))?, noise(2, 300_000));
@@ -153,7 +145,7 @@ fn a_full_disk_leaves_no_partial_file() -> Result<()> {
     store.init()?;
     fs::write(store.path("volume/file"), noise(1, MIB))?;
     let backup = store.backup_live()?;
-    fails(store.restore(&backup, "small/restored"), "the disk is full")?;
+    fails(store.restore(&backup, "small/restored"), "no room for the copy")?;
     fs::write(store.path("volume/file"), noise(2, 3 * MIB))?;
     let mut spec = store.job(true)?;
     spec.scratch = store.path("small");

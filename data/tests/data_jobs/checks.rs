@@ -66,7 +66,10 @@ fn the_check_passes_after_the_damaged_backup_is_removed() -> Result<()> {
     let old = save(&store, 1)?;
     save(&store, 2)?;
     overwrite(&old.content, 20, b"rotten data")?;
-    fails(store.check(), "1 error(s), starting with: the file data/")?;
+    fails(
+        store.check(),
+        &format!("is corrupt; the affected backups are {:.8}:", old.id),
+    )?;
     store.run(&Job::Remove {
         repository: store.repository(REPOSITORY),
         backup: old.id,

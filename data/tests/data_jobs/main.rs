@@ -7,7 +7,10 @@
 mod backups;
 mod bad_input;
 mod checks;
+mod damage;
+mod faults;
 mod files;
 mod s3;
+mod selection;
 mod store;
 mod transfers;

@@ -6,7 +6,7 @@ use crate::{
 };
 use anyhow::Result;
 use shoal_core::model::{S3Bucket, SecretText, StoreLocation};
-use shoal_data_protocol::Job;
+use shoal_data_protocol::{Job, Outcome};
 use shoal_tests::{Restic, S3Server};
 use std::fs;
 
@@ -18,7 +18,7 @@ fn bucket(server: &S3Server) -> S3Bucket {
         prefix: "prod/eu".to_owned(),
         access_key: S3Server::ACCESS_KEY.to_owned(),
         secret_key: SecretText(S3Server::SECRET_KEY.to_owned()),
-        ca_certificates: String::new(),
+        ..S3Bucket::default()
     }
 }
 
@@ -75,6 +75,10 @@ fn a_bucket_stores_backups_and_its_failures_are_distinguished() -> Result<()> {
         backup: first.id,
     })?;
     assert_eq!(store.list()?, std::slice::from_ref(&second));
+    let repositories = store.run(&Job::Repositories {
+        repository: store.repository("cluster"),
+    })?;
+    assert_eq!(repositories, Outcome::Repositories(vec![REPOSITORY.to_owned()]));
     store.check()?;
     let expected = describe(&store.path("volume"))?;
     expect_tree(&store.restore(&second, "restored")?, &expected)?;

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_shoal-data");
 pub(crate) const PASSWORD: &str = "open-sesame";
-pub(crate) const REPOSITORY: &str = "volumes/db";
+pub(crate) const REPOSITORY: &str = "volumes/db/1";
 
 pub(crate) struct Store {
     dir: TempDir,
@@ -84,6 +84,8 @@ impl Store {
                 repository: self.repository(REPOSITORY),
                 chunking: Chunking::Fixed,
                 generation: 1,
+                lineage: None,
+                exclude: Vec::new(),
                 description: "a \"volume\"".to_owned(),
             }],
             scratch: tempfile::tempdir_in(self.dir.path())?.keep(),
@@ -108,6 +110,13 @@ impl Store {
         backups(&mut self.start(&Job::List { repository })?)
     }
 
+    pub(crate) fn expire(&self, backups: &[&Backup]) -> Result<Outcome> {
+        self.run(&Job::Expire {
+            repository: self.repository(REPOSITORY),
+            backups: backups.iter().map(|backup| backup.id.clone()).collect(),
+        })
+    }
+
     pub(crate) fn check(&self) -> Result<Outcome> {
         self.run(&Job::Check {
             repository: self.repository(REPOSITORY),
@@ -121,6 +130,7 @@ impl Store {
             repository: self.repository(REPOSITORY),
             backup: backup.id.clone(),
             target: self.path(target),
+            path: String::new(),
         })?;
         let description = "a \"volume\"".to_owned();
         ensure!(outcome == Outcome::Restored { description }, "{outcome:?}");

@@ -152,7 +152,10 @@ fn a_cut_stream_or_a_full_disk_fails_both_sides() -> Result<()> {
     fails(transfer.receiver.expect("Done"), "was cut")?;
 
     fs::write(from.join("file"), noise(1, 8 * MIB))?;
-    for (targets, message) in [(&[&*to][..], "the disk is full"), (&[], "expected 0 directories")] {
+    for (targets, message) in [
+        (&[&*to][..], "no room for the copy: expected 9 MB"),
+        (&[], "expected 0 directories"),
+    ] {
         let mut transfer = Transfer::start(&[&from], targets)?;
         fails(transfer.sender.expect("Ready"), message)?;
         fails(transfer.receiver.expect("Done"), message)?;

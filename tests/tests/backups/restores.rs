@@ -46,7 +46,7 @@ fn a_volume_is_restored_to_a_point_in_time_and_restic_reads_its_backups() -> Res
     host.shoal(&["backup", "check", "--read-all", "data"])?;
     host.shoal(&["backup", "rm", "--backup", &text(&rows[1], "ID"), "data"])?;
     host.wait_volume("data", "LastBackup", &text(&rows[0], "Time"))?;
-    // After a failed check, a backup counts only if its data can be read.
+    // After a failed check, a backup reads its data back, and replaces what is corrupt.
     let packs = store.join("volumes/data/1/data");
     damage(&packs)?;
     fails(host, &["backup", "check", "--read-all", "data"], "damaged")?;
@@ -58,7 +58,7 @@ fn a_volume_is_restored_to_a_point_in_time_and_restic_reads_its_backups() -> Res
     fails(host, &["backup", "check", "--read-all", "data"], "damaged")?;
     host.wait_volume("data", "Backup", "check failed")?;
     write(host, "fourth")?;
-    fails(host, &["volume", "backup", "data"], "damaged")?;
+    host.shoal(&["volume", "backup", "data"])?;
     fails(
         host,
         &["volume", "restore", "--at", &text(&rows[0], "Time"), "data"],
