@@ -31,6 +31,7 @@ pub mod liveness;
 pub mod log_attributes;
 mod log_pattern;
 pub mod model;
+pub mod needs;
 pub mod node_identity;
 pub mod node_scope;
 mod orchestrator;
