@@ -5,7 +5,7 @@
 //! them.
 
 use crate::{
-    model::{Mode, ServiceSpec, StackSpec},
+    model::{Labels, Mode, MountSource, ServiceSpec, StackSpec},
     rejection::FieldError,
 };
 
@@ -51,6 +51,9 @@ pub const MAX_VOLUME_RECORDS: usize = 10_000;
 /// Maximum number of operations on volumes that run at once, and of volumes in one operation.
 pub const MAX_VOLUME_OPERATIONS: usize = 128;
 pub const MAX_OPERATION_VOLUMES: usize = 64;
+
+/// Maximum size of a volume's labels, and of its options. Even when escaped as JSON, both fit into its record.
+pub const MAX_VOLUME_TEXT_BYTES: usize = 64 << 10;
 
 /// Maximum standalone containers of a worker, beyond which it cannot create more itself.
 pub const MAX_NODE_CONTAINERS: usize = 1024;
@@ -102,7 +105,27 @@ pub fn service(spec: &ServiceSpec) -> Vec<FieldError> {
     let lists = counts
         .into_iter()
         .filter_map(|(field, count, max)| exceeded(field, count, max, ""));
-    mode(spec.mode).into_iter().chain(lists).collect()
+    let mut errors: Vec<_> = mode(spec.mode).into_iter().chain(lists).collect();
+    for (index, mount) in container.mounts.iter().enumerate() {
+        if let MountSource::Volume { labels, driver, .. } = &mount.source {
+            errors.extend(volume(labels, &driver.options).map(|error| FieldError {
+                field: format!("task.container.mounts[{index}].{}", error.field),
+                ..error
+            }));
+        }
+    }
+    errors
+}
+
+/// Returns the first limit that a new volume's labels or options exceed.
+pub fn volume(labels: &Labels, options: &Labels) -> Option<FieldError> {
+    [("labels", labels), ("options", options)]
+        .into_iter()
+        .find_map(|(field, pairs)| {
+            let bytes = pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
+            exceeded(field, pairs.len(), MAX_ITEMS, "")
+                .or_else(|| exceeded(field, bytes, MAX_VOLUME_TEXT_BYTES, " bytes"))
+        })
 }
 
 /// Returns the limits that a stack or one of its services exceeds.

@@ -123,10 +123,13 @@ async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     };
     fields.finish()?;
     let is_local = matches!(rpc.driver.as_str(), "" | "local");
+    let reaches_plugin = !is_local && shoal_core::limits::volume(&rpc.labels, &rpc.options).is_none();
     let response = app.shoald.local().volume_create(rpc).await;
     let response = response.map_err(|status| match ApiError::from(status) {
         // To Docker clients a driver is a plugin, so an unknown one is 404.
-        error if !is_local && error.status == StatusCode::BAD_REQUEST => ApiError::not_found(error.message),
+        error if reaches_plugin && error.status == StatusCode::BAD_REQUEST => {
+            ApiError::not_found(error.message)
+        }
         error => error,
     })?;
     let response = response.into_inner();
