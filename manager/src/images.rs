@@ -7,6 +7,8 @@ mod distributor;
 mod finder;
 mod platforms;
 mod project_files;
+pub(crate) mod registries;
+mod replicator;
 mod sources;
 #[cfg(test)]
 mod tests;
@@ -15,6 +17,7 @@ pub(crate) use distributor::{ImageDistributor, SourceAssignment};
 pub(crate) use finder::{ImageFinder, ImageLocation, NamedImage};
 pub(crate) use platforms::{is_mixed, keep_platforms};
 pub(crate) use project_files::retain_project_files;
+pub(crate) use replicator::{CopyTargets, ImageReplicator};
 
 use shoal_core::{
     model::{DesiredState, NodeId, NodeState, Revision, Task, TaskId, TaskState},
@@ -22,7 +25,7 @@ use shoal_core::{
     store::StoreView,
     volumes::holds::incoming_tasks,
 };
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// Maximum number of source nodes returned for an image. Enough to continue if some fail.
 const MAX_HOLDERS: usize = 8;
@@ -47,27 +50,37 @@ fn pulling_node<'a>(view: &'a StoreView, task: &TaskId) -> Option<&'a NodeId> {
 
 /// Returns the nodes whose tasks run the image. The order is rotated per requester to spread the load.
 fn holders(view: &StoreView, requester: &NodeId, image: &str) -> Vec<NodeId> {
-    let has_image = |task: &Arc<Task>| matches!(task.status.state, TaskState::Starting | TaskState::Running);
-    let mut nodes: Vec<NodeId> = view
-        .revisions()
-        .filter(|revision| revision_uses_image(revision, image))
-        .flat_map(|revision| {
-            let of_revision = |task: &&Arc<Task>| task.revision == revision.key.number;
-            view.tasks_of_service(&revision.key.service).filter(of_revision)
-        })
-        .filter(|task| has_image(task) && !is_node_scoped(view, task))
-        .filter_map(|task| task.node.clone())
-        .filter(|node| node != requester && is_ready(view, node))
+    let mut nodes: Vec<NodeId> = running_nodes(view, image)
+        .into_iter()
+        .filter(|node| node != requester)
         .filter(platforms::has_same_variant(view, requester, image))
         .collect();
-    nodes.sort();
-    nodes.dedup();
     let number: usize = requester.as_str().bytes().map(usize::from).sum();
     if let Some(first) = number.checked_rem(nodes.len()) {
         nodes.rotate_left(first);
     }
     nodes.truncate(MAX_HOLDERS);
     nodes
+}
+
+/// Returns the ready nodes whose tasks run the image.
+pub(crate) fn running_nodes(view: &StoreView, image: &str) -> BTreeSet<NodeId> {
+    tasks_using(view, image)
+        .filter(|task| matches!(task.status.state, TaskState::Starting | TaskState::Running))
+        .filter_map(|task| task.node.clone())
+        .filter(|node| is_ready(view, node))
+        .collect()
+}
+
+/// Returns the tasks that run or mount the image, except those that a node requested itself.
+fn tasks_using<'a>(view: &'a StoreView, image: &'a str) -> impl Iterator<Item = &'a Arc<Task>> {
+    view.revisions()
+        .filter(|revision| revision_uses_image(revision, image))
+        .flat_map(|revision| {
+            let of_revision = |task: &&Arc<Task>| task.revision == revision.key.number;
+            view.tasks_of_service(&revision.key.service).filter(of_revision)
+        })
+        .filter(|task| !is_node_scoped(view, task))
 }
 
 fn is_current(task: &Task) -> bool {

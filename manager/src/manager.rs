@@ -19,7 +19,7 @@ use crate::{
     bootstrap::{self, BootstrapConfig, BootstrapError, BootstrappedCluster},
     dedicated::DedicatedThread,
     driver::{self, DriverConfig, DriverExit, DriverHandle},
-    images::{ImageFinder, retain_project_files},
+    images::{CopyTargets, ImageFinder, ImageReplicator, retain_project_files},
     membership::{Announcer, Discovery, MembershipReconciler},
     resolver::ImageResolver,
     routing::{LeaderRouter, NodeRouter, RelayReceiver, Router},
@@ -139,6 +139,7 @@ struct Components {
     membership: MembershipReconciler,
     broker: StreamBroker,
     nodes: NodeRouter,
+    copy_targets: CopyTargets,
     volumes: VolumeRunner,
     /// Cancelled at shutdown to end sessions and watches.
     streams_shutdown: CancellationToken,
@@ -185,7 +186,7 @@ impl Manager {
         let deps = ServiceDeps {
             authority: backups.authority.clone(),
             backups,
-            resolver,
+            resolver: Arc::clone(&resolver),
             facts: ManagerInfo {
                 node: node.clone(),
                 version: config.version,
@@ -202,7 +203,7 @@ impl Manager {
         let (routes, dashboard) = guard_with_dashboard(&components, &guard, routes);
         let incoming = server::accept(listener, tls, Arc::clone(&guard), shutdown.child_token());
         let server = tokio::spawn(serve(routes.clone(), incoming.others.map(Ok), shutdown.clone()));
-        let mut tasks = components.spawn_tasks(roster, announcer);
+        let mut tasks = components.spawn_tasks(roster, announcer, resolver);
         let raft = exchange_raft(
             components.transport(),
             outbox,
@@ -377,6 +378,7 @@ impl Components {
             discovery: Discovery::new(raft_id, addresses.clone(), Vec::new()),
             membership: MembershipReconciler::new(handle.clone()),
             nodes: NodeRouter::new(node.clone(), handle.clone(), broker.clone()),
+            copy_targets: CopyTargets::default(),
             volumes: VolumeRunner::new(handle.clone(), broker.clone()),
             broker,
             handle,
@@ -400,7 +402,12 @@ impl Components {
         AuditLog::start(dir, member).map_err(driver::StartError::Thread)
     }
 
-    fn spawn_tasks(&self, roster: watch::Sender<()>, announcer: Announcer) -> JoinSet<()> {
+    fn spawn_tasks(
+        &self,
+        roster: watch::Sender<()>,
+        announcer: Announcer,
+        resolver: Arc<dyn ImageResolver>,
+    ) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
         tasks.spawn(self.membership.clone().run());
         tasks.spawn(
@@ -411,6 +418,14 @@ impl Components {
         tasks.spawn(sync_roster(self.handle.clone(), roster));
         tasks.spawn(announcer.run());
         tasks.spawn(self.volumes.clone().run());
+        let replicator = ImageReplicator {
+            handle: self.handle.clone(),
+            nodes: self.nodes.clone(),
+            finder: ImageFinder::new(self.handle.clone(), self.nodes.clone()),
+            resolver,
+            targets: self.copy_targets.clone(),
+        };
+        tasks.spawn(replicator.run());
         tasks.spawn(retain_project_files(self.handle.clone(), self.nodes.clone()));
         tasks
     }

@@ -14,6 +14,7 @@ mod events;
 pub(crate) mod host_paths;
 pub(crate) mod images;
 pub mod members;
+pub(crate) mod needs;
 pub(crate) mod node_changes;
 pub(crate) mod payloads;
 pub(crate) mod routing;

@@ -4,11 +4,16 @@
 //! it has pulled, so every other image is copied too unless its registry confirms that it has it.
 
 use super::SavedImage;
-use crate::{images::ImageFinder, resolver::ImageResolver, routing::NodeRouter, storage::free_bytes};
+use crate::{
+    images::{ImageFinder, registries, running_nodes},
+    resolver::ImageResolver,
+    routing::NodeRouter,
+    storage::free_bytes,
+};
 use shoal_api::{convert::error_details, v1};
 use shoal_core::{
-    model::{NodeId, NodeState, PayloadContent, TaskState, is_project_image},
-    registry::login_for,
+    model::{NodeId, is_project_image},
+    needs::{self, NeededImage},
     store::StoreView,
 };
 use std::{
@@ -128,9 +133,7 @@ impl ImageCollector {
                 return false;
             }
         }
-        let login = login_for(view, name).map(PayloadContent::bytes);
-        let platforms = self.resolver.registry_platforms(name, digest, login).await;
-        !platforms.is_empty()
+        registries::has_image(self.resolver.as_ref(), view, name, digest).await
     }
 
     /// Copies the image from the first node that provides it, and returns the archive's size.
@@ -223,45 +226,18 @@ fn warning(image: &UsedImage, digest: &str, reason: &str) -> String {
 /// Returns the images that services and stacks use or can roll back to, by digest. Standalone containers are left
 /// out: they can run only on their own node.
 fn used_images(view: &StoreView) -> BTreeMap<String, UsedImage> {
-    let services = || view.services().filter(|service| service.spec.own.is_none());
-    let current = services().map(|service| (&service.spec.task, true));
-    let revisions = services().flat_map(|service| view.revisions_of_service(&service.id));
-    let stacks = view.stacks();
-    let stack_specs = stacks.flat_map(|stack| stack.history.iter().map(|old| &old.spec).chain([&stack.spec]));
-    let stack_tasks = stack_specs
-        .flat_map(|spec| spec.services.values())
-        .map(|it| &it.task);
-    let earlier = revisions.map(|revision| &revision.task).chain(stack_tasks);
-    let mut used = BTreeMap::new();
-    for (task, is_current) in current.chain(earlier.map(|task| (task, false))) {
-        for (name, digest) in task.container.images() {
-            let Some(digest) = digest else { continue };
-            let image = used.entry(digest.to_owned()).or_insert_with(|| UsedImage {
-                name: name.to_owned(),
-                tags: BTreeSet::new(),
-                nodes: BTreeSet::new(),
-            });
-            if is_project_image(name) || (is_current && !name.contains('@')) {
-                image.tags.insert(without_digest(name).to_owned());
-            }
-        }
-    }
-    for task in view
-        .tasks()
-        .filter(|task| task.status.state == TaskState::Running)
-    {
-        let node = task.node.as_ref().and_then(|node| view.node(node));
-        let node = node.filter(|node| node.status.state == NodeState::Ready);
-        let Some((node, revision)) = node.zip(view.revision(&task.revision_key())) else {
-            continue;
+    let used = |(digest, image): (&str, NeededImage<'_>)| {
+        let names = image.names.into_iter();
+        let tags =
+            names.filter(|(name, is_current)| is_project_image(name) || (*is_current && !name.contains('@')));
+        let image = UsedImage {
+            name: image.name.to_owned(),
+            tags: tags.map(|(name, _)| without_digest(name).to_owned()).collect(),
+            nodes: running_nodes(view, digest),
         };
-        for digest in revision.task.container.images().filter_map(|(_, digest)| digest) {
-            if let Some(image) = used.get_mut(digest) {
-                image.nodes.insert(node.id.clone());
-            }
-        }
-    }
-    used
+        (digest.to_owned(), image)
+    };
+    needs::of(view).shared_images().into_iter().map(used).collect()
 }
 
 fn without_digest(reference: &str) -> &str {

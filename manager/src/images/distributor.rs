@@ -119,6 +119,16 @@ impl ImageDistributor {
         (0..FAN_OUT).for_each(|_| state.source_available.notify_one());
     }
 
+    /// Returns the address at which `receiver` can read the image directly from `source`, if there is one.
+    pub(crate) async fn direct_address(
+        &self,
+        source: &NodeId,
+        receiver: &NodeId,
+        image: &str,
+    ) -> Option<String> {
+        self.grant(source, receiver, image).await.ok().flatten()
+    }
+
     fn start_transfer(
         &self,
         state: &ImageState,

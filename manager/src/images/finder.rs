@@ -135,11 +135,12 @@ impl ImageFinder {
         self.acquire_pull_lease(requester, task, image)
     }
 
-    /// Returns the nodes that have an image, excluding the `failed` ones. Used for a manager that stores a
+    /// Returns the nodes that have an image, excluding the `failed` ones. Used for a node that stores a
     /// copy of the image but has no task that runs it.
     pub(crate) async fn sources(&self, requester: &NodeId, image: &str, failed: &[NodeId]) -> Vec<NodeId> {
         let found = self.query_nodes(image, Some(requester), super::MAX_HOLDERS).await;
         let nodes = found.into_iter().map(|(node, _)| node);
+        let nodes = nodes.chain(holders(&self.view(), requester, image));
         nodes.filter(|node| !failed.contains(node)).collect()
     }
 

@@ -5,7 +5,7 @@
 
 use crate::{driver::DriverHandle, routing::NodeRouter};
 use shoal_api::v1::ProjectFilesRetainRequest;
-use shoal_core::{model::is_project_image, store::StoreView};
+use shoal_core::{model::is_project_image, needs, store::StoreView};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{sleep, timeout};
 
@@ -42,18 +42,12 @@ pub(crate) async fn retain_project_files(handle: DriverHandle, nodes: NodeRouter
     }
 }
 
-/// Returns the project images of all revisions of services and stacks.
-pub(super) fn referenced_images(view: &StoreView) -> BTreeSet<String> {
-    let service_tasks = view.revisions().map(|revision| &revision.task);
-    let stack_tasks = view
-        .stacks()
-        .flat_map(|stack| stack.history.iter().map(|old| &old.spec).chain([&stack.spec]))
-        .flat_map(|spec| spec.services.values())
-        .map(|service| &service.task);
-    service_tasks
-        .chain(stack_tasks)
-        .flat_map(|task| task.container.images())
-        .filter(|(image, _)| is_project_image(image))
-        .map(|(image, _)| image.to_owned())
+/// Returns the project images that the cluster needs.
+fn referenced_images(view: &StoreView) -> BTreeSet<String> {
+    let images = needs::of(view).shared_images().into_values();
+    let names = images.flat_map(|image| image.names.into_keys());
+    names
+        .filter(|name| is_project_image(name))
+        .map(str::to_owned)
         .collect()
 }

@@ -8,7 +8,7 @@ use super::{control::write::parse_request_id, write_error_status};
 use crate::{
     access::caller_node,
     driver::DriverHandle,
-    images::{ImageDistributor, ImageFinder, ImageLocation, SourceAssignment, task_needing},
+    images::{CopyTargets, ImageDistributor, ImageFinder, ImageLocation, SourceAssignment, task_needing},
     routing::NodeRouter,
 };
 use shoal_api::{
@@ -28,20 +28,28 @@ pub(crate) struct ImagesService {
     nodes: NodeRouter,
     finder: ImageFinder,
     distributor: ImageDistributor,
+    copy_targets: CopyTargets,
 }
 
 impl ImagesService {
-    pub(crate) fn new(handle: DriverHandle, nodes: NodeRouter, finder: ImageFinder) -> Self {
+    pub(crate) fn new(
+        handle: DriverHandle,
+        nodes: NodeRouter,
+        finder: ImageFinder,
+        copy_targets: CopyTargets,
+    ) -> Self {
         Self {
             distributor: ImageDistributor::new(finder.clone(), nodes.clone()),
             handle,
             nodes,
             finder,
+            copy_targets,
         }
     }
 
     /// Authorizes the calling node and returns it with its task that needs the image. A manager needs no
-    /// task, since it stores a copy of all uploaded compose project files.
+    /// task, since it stores a copy of all uploaded compose project files. Neither does a node that the leader
+    /// has asked for a second copy.
     fn authorize<T>(&self, request: &Request<T>, image: &str) -> Result<(NodeId, Option<TaskId>), Status> {
         let refusal = |code, message: String, hint: &str| status(Details::new(code, message).with_hint(hint));
         let Some(node) = caller_node(request.extensions()) else {
@@ -57,7 +65,7 @@ impl ImagesService {
         let is_manager = view
             .node(&node)
             .is_some_and(|node| node.spec.role == Role::Manager);
-        if task.is_none() && !is_manager {
+        if task.is_none() && !is_manager && self.copy_targets.borrow().get(image) != Some(&node) {
             let message = format!("no task on node {node} runs image {image}, so the node is not given it");
             return Err(refusal(
                 ErrorCode::NotFound,
@@ -83,7 +91,16 @@ impl Images for ImagesService {
         let failed = failed.map_err(|error| Malformed::new("failed", error))?;
         let Some(task) = task else {
             let nodes = self.finder.sources(&node, &message.image, &failed).await;
+            let address = match nodes.first() {
+                Some(source) => {
+                    self.distributor
+                        .direct_address(source, &node, &message.image)
+                        .await
+                }
+                None => None,
+            };
             return Ok(Response::new(v1::ImageFindResponse {
+                source_address: address.unwrap_or_default(),
                 nodes: nodes.iter().map(ToString::to_string).collect(),
                 ..v1::ImageFindResponse::default()
             }));

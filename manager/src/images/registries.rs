@@ -1,0 +1,113 @@
+//! Checks whether images can be obtained again: from their registries, or for a rollback from anywhere.
+
+use super::{ImageFinder, running_nodes};
+use crate::resolver::ImageResolver;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use shoal_api::{
+    convert::{Details, status},
+    v1::ErrorCode,
+};
+use shoal_core::{
+    model::{PayloadContent, is_project_image},
+    needs,
+    registry::login_for,
+    store::{Change, Object, StoreView},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+use tokio::time::sleep;
+use tonic::Status;
+
+/// Maximum number of concurrent lookups for one request.
+const LOOKUP_CONCURRENCY: usize = 8;
+
+/// The time for all lookups of one node's request. It is below that node's timeout.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns whether the registry in the image's name responds and has the digest.
+pub(crate) async fn has_image(
+    resolver: &dyn ImageResolver,
+    view: &StoreView,
+    name: &str,
+    digest: &str,
+) -> bool {
+    let login = login_for(view, name).map(PayloadContent::bytes);
+    !is_project_image(name) && !resolver.registry_platforms(name, digest, login).await.is_empty()
+}
+
+/// Returns the digests that services need and that their registries confirm in time.
+pub(crate) async fn confirmed(
+    resolver: &dyn ImageResolver,
+    view: &StoreView,
+    digests: BTreeSet<String>,
+) -> BTreeSet<String> {
+    let needed = &needs::of(view).shared_images();
+    // A random order keeps slow lookups from displacing the same other ones in every request.
+    let mut digests = Vec::from_iter(digests);
+    digests.sort_by_cached_key(|_| rand::random::<u32>());
+    stream::iter(digests)
+        .map(|digest| async move {
+            let name = needed.get(digest.as_str())?.name;
+            has_image(resolver, view, name, &digest).await.then_some(digest)
+        })
+        .buffer_unordered(LOOKUP_CONCURRENCY)
+        .filter_map(std::future::ready)
+        .take_until(sleep(CONFIRM_TIMEOUT))
+        .collect()
+        .await
+}
+
+/// Fails if the `changes` of a rollback give a service an image that no node and no registry provides.
+pub(crate) async fn check_rollback(
+    resolver: &dyn ImageResolver,
+    finder: &ImageFinder,
+    changes: &[Change],
+) -> Result<(), Status> {
+    let view = &finder.view();
+    let check = |(digest, (name, service)): (String, (String, String))| async move {
+        if !running_nodes(view, &digest).is_empty() || !finder.resolve_everywhere(&digest).await.is_empty() {
+            return Ok(());
+        }
+        let missing = if is_project_image(&name) {
+            format!("the project files {digest}")
+        } else {
+            let pinned = with_digest(&name, &digest);
+            match resolver
+                .resolve(&pinned, login_for(view, &name).map(PayloadContent::bytes))
+                .await
+            {
+                Ok(_) => return Ok(()),
+                Err(error) => format!("image {name} of that revision: {}", error.message),
+            }
+        };
+        let message = format!("cannot roll back service {service}: no reachable node has {missing}");
+        let hint = "nothing was changed; start a node that has it, choose another revision, or deploy that version again";
+        Err(status(Details::new(ErrorCode::Image, message).with_hint(hint)))
+    };
+    let checks = stream::iter(changed_images(view, changes)).map(check);
+    checks.buffered(LOOKUP_CONCURRENCY).try_collect().await
+}
+
+/// Returns the reference to the image with this name and digest.
+pub(super) fn with_digest(name: &str, digest: &str) -> String {
+    format!("{}@{digest}", name.split_once('@').map_or(name, |(name, _)| name))
+}
+
+/// Returns the images of the services that get another revision: by digest, the names of the image and of a service.
+fn changed_images(view: &StoreView, changes: &[Change]) -> BTreeMap<String, (String, String)> {
+    let mut images = BTreeMap::new();
+    for change in changes {
+        if let Change::Put(Object::Service(service)) = change
+            && view
+                .service(&service.id)
+                .is_none_or(|old| old.revision != service.revision)
+        {
+            for (name, digest) in service.spec.task.container.images() {
+                images.extend(digest.map(|it| (it.to_owned(), (name.to_owned(), service.spec.name.clone()))));
+            }
+        }
+    }
+    images
+}
