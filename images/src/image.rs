@@ -54,7 +54,7 @@ pub use variants::ImagePlatform;
 
 use std::io::BufReader;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use tokio::io::AsyncRead;
 use tokio_util::io::SyncIoBridge;
@@ -290,7 +290,8 @@ impl Images {
         self.pull_from(reference, Origin::Nodes(nodes), progress).await
     }
 
-    /// Pushes a local image to the registry in `reference` and returns its manifest digest.
+    /// Pushes a local image to the registry in `reference` and returns its manifest digest. The tags of an
+    /// uncompressed image move to a compressed one, and the original stays for the caller to remove.
     ///
     /// # Errors
     /// Fails on a registry error. The image keeps its names.
@@ -308,13 +309,9 @@ impl Images {
         let stored = found.ok_or_else(|| LookupError::NotFound {
             name: reference.familiar(),
         })?;
-        let (store, uncompressed) = (Arc::clone(&self.store), stored.clone());
-        let image = blocking(move || crate::building::compress_image(&store, &uncompressed)).await;
+        let store = Arc::clone(&self.store);
+        let image = blocking(move || crate::building::compress_image(&store, &stored)).await;
         let image = image.ok_or(PushError::Interrupted)??;
-        if image != stored {
-            // Remove the uncompressed image unless a container uses it.
-            drop(self.remove_unused(vec![(stored, SystemTime::now())]).await);
-        }
         let push = crate::registry::Push {
             store: &self.store,
             registry: self.remote.registry_for(credential),

@@ -400,6 +400,8 @@ impl Roles {
         stop: CancellationToken,
     ) -> impl Future<Output = Result<(), tonic::transport::Error>> + Send + 'static {
         let local = LocalService::new(self.runtime.clone(), self.worker.subscribe(), self.events.clone());
+        let identity = self.config.state("node");
+        let local = local.with_member_check(move || !matches!(Membership::load(&identity), Ok(None)));
         let local = LocalServer::new(local)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);

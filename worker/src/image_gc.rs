@@ -2,15 +2,16 @@
 //!
 //! Above the high threshold, least recently used images are removed until usage falls to the low one. Only
 //! pulled or copied images and cached build steps are removed, because an image that was loaded or imported
-//! here may exist nowhere else. If that is not enough, a node problem is reported.
+//! here may exist nowhere else. An image that the cluster needs is removed only if its registry has it.
+//! If that is not enough, a node problem is reported.
 
 use crate::board::Board;
-use crate::project_files::ProjectFiles;
-use crate::required_images::required_images;
+use crate::needs::ClusterNeeds;
 use shoal_agent_runtime::{DiskSpace, Runtime};
 use shoal_core::error_chain;
 use shoal_core::model::NodeProblem;
 use shoal_images::image::{Digest, ImageUsage};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::watch;
@@ -83,7 +84,7 @@ pub(crate) type DiskProblemSender = watch::Sender<Option<NodeProblem>>;
 /// Monitors disk usage and collects images. Runs until it is dropped.
 pub(crate) async fn run_image_gc(
     runtime: Runtime,
-    (board, files): (Arc<Board>, ProjectFiles),
+    (board, needs): (Arc<Board>, ClusterNeeds),
     limits: ImageLimits,
     reported: DiskProblemSender,
 ) {
@@ -106,7 +107,7 @@ pub(crate) async fn run_image_gc(
                 continue;
             }
         }
-        let collected = collect(&runtime, &board, &files, limits).await;
+        let collected = collect(&runtime, &board, &needs, limits).await;
         let is_too_full = collected.unwrap_or_else(|error| {
             tracing::warn!(error, "the disk is too full, and unused images cannot be removed");
             true
@@ -133,19 +134,26 @@ fn disk_too_full(runtime: &Runtime, limits: ImageLimits) -> Result<bool, String>
 async fn collect(
     runtime: &Runtime,
     board: &Board,
-    files: &ProjectFiles,
+    needs: &ClusterNeeds,
     limits: ImageLimits,
 ) -> Result<bool, String> {
     let images = runtime.images();
-    let required = required_images(images, board, files)
-        .await
-        .map_err(|error| error_chain(&error))?;
     let usage = images
-        .usage(required)
+        .usage(BTreeSet::new())
         .await
         .map_err(|error| error_chain(&error))?;
     let before = SystemTime::now().checked_sub(limits.min_age);
-    for (image, used) in removable(&usage.images, before.unwrap_or(SystemTime::UNIX_EPOCH)) {
+    let mut unused = removable(&usage.images, before.unwrap_or(SystemTime::UNIX_EPOCH));
+    if !unused.is_empty() {
+        let mut pulled: BTreeSet<Digest> = unused.iter().map(|(image, _)| image.clone()).collect();
+        for step in usage.images.iter().filter(|image| image.summary.is_step) {
+            pulled.remove(&step.summary.digest);
+        }
+        let required = needs.required_images(board, &pulled).await;
+        let required = required.map_err(|error| error_chain(&error))?;
+        unused.retain(|(image, _)| !required.contains(image));
+    }
+    for (image, used) in unused {
         let pruned = images.remove_unused(vec![(image, used)]).await;
         let pruned = pruned.map_err(|error| error_chain(&error))?;
         board.events().images_removed(&pruned.removed, None);

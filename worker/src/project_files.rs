@@ -1,14 +1,13 @@
 //! Fetches, retains and garbage-collects the images that hold the files uploaded with a compose project.
 //!
-//! A manager's node keeps every such image that the cluster refers to. Any other copy is a cache and is
-//! removed once no task needs it.
+//! A manager's node fetches every such image that the cluster needs. All nodes remove the others.
 
 use crate::board::Board;
 use crate::image_fetch::ImageFetcher;
-use crate::required_images::required_images;
+use crate::needs::ClusterNeeds;
 use shoal_core::error_chain;
 use shoal_core::model::{Role, is_project_image, project_digest};
-use shoal_images::image::{Digest, ImageSummary, Images, LookupError, Progress, Reference};
+use shoal_images::image::{Digest, ImageSummary, Images, Progress, Reference};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,28 +76,12 @@ impl ProjectFiles {
         self.retained.send_replace(Some(images));
     }
 
-    /// Returns the digests of the images that must not be removed.
-    pub(crate) async fn protected(&self) -> Result<BTreeSet<Digest>, LookupError> {
-        if *self.role.borrow() != Role::Manager {
-            return Ok(BTreeSet::new());
-        }
-        let retained = self.retained.borrow().clone();
-        let Some(retained) = retained else {
-            let all = self.images.list().await?.into_iter().filter(is_project_files);
-            return Ok(all.map(|image| image.digest).collect());
-        };
-        let digests = retained
-            .iter()
-            .filter_map(|image| project_digest(image)?.parse().ok());
-        Ok(digests.collect())
-    }
-
     /// Fetches retained images and removes unused ones. Runs until it is dropped.
-    pub(crate) async fn maintain(self, board: Arc<Board>) {
+    pub(crate) async fn maintain(self, board: Arc<Board>, needs: ClusterNeeds) {
         let collecting = async {
             loop {
                 sleep(GC_INTERVAL).await;
-                if let Err(error) = self.collect(&board).await {
+                if let Err(error) = self.collect(&board, &needs).await {
                     tracing::warn!(error, "cannot remove unused project files");
                 }
             }
@@ -126,13 +109,17 @@ impl ProjectFiles {
         }
     }
 
-    async fn collect(&self, board: &Board) -> Result<(), String> {
-        let required = required_images(&self.images, board, self).await;
+    async fn collect(&self, board: &Board, needs: &ClusterNeeds) -> Result<(), String> {
+        let mut expired = self.images.list().await.map_err(|error| error_chain(&error))?;
+        expired.retain(is_expired);
+        if expired.is_empty() {
+            return Ok(());
+        }
+        let required = needs.required_images(board, &BTreeSet::new()).await;
         let required = required.map_err(|error| error_chain(&error))?;
-        let listed = self.images.list().await.map_err(|error| error_chain(&error))?;
-        let unused = listed
+        let unused = expired
             .into_iter()
-            .filter(|image| is_expired(image) && !required.contains(&image.digest));
+            .filter(|image| !required.contains(&image.digest));
         let unused = unused.map(|image| (image.digest, image.last_use)).collect();
         let removed = self.images.remove_unused(unused).await;
         removed.map(drop).map_err(|error| error_chain(&error))

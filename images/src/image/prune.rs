@@ -3,6 +3,7 @@
 //! The caller selects the images to prune from a listing. An image is kept if a container uses it or it has
 //! been used since that listing, so that a starting task does not lose its image.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -88,6 +89,21 @@ impl Images {
                     && store.records.lookup_name(&pinned)?.is_some())
             };
         blocking(lacks).await.unwrap_or(Err(TagError::Stopped))
+    }
+
+    /// Maps every manifest and index digest by which an image is known to its manifest digest.
+    ///
+    /// # Errors
+    /// Fails if the metadata cannot be read.
+    pub async fn manifests_by_digest(&self) -> Result<BTreeMap<Digest, Digest>, LookupError> {
+        let store = Arc::clone(&self.store);
+        let records = blocking(move || store.records.images()).await;
+        let mut manifests = BTreeMap::new();
+        for record in records.ok_or(LookupError::Stopped)?? {
+            let digests = record.indexes.iter().chain([&record.manifest]);
+            manifests.extend(digests.map(|digest| (digest.clone(), record.manifest.clone())));
+        }
+        Ok(manifests)
     }
 
     /// Removes the given images, except those that a container uses. Each item is a manifest digest and the

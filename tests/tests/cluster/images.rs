@@ -2,7 +2,7 @@
 
 use super::{finish, join, spread, wait_nodes};
 use anyhow::{Result, ensure};
-use shoal_tests::{Host, HostOptions, Lan, Registry, SLEEP};
+use shoal_tests::{Host, HostOptions, Lan, Registry, SLEEP, WAIT_TIMEOUT, until};
 
 /// Creates a manager and two workers without any image.
 pub(super) fn empty_cluster(lan: &Lan, options: &HostOptions) -> Result<Vec<Host>> {
@@ -42,6 +42,58 @@ fn image_on_one_worker_runs_everywhere() -> Result<()> {
     let spread = spread(&hosts[0], "web", 6)?;
     ensure!(spread.len() == 3, "{spread:?}");
     check_local_build(&hosts[0])?;
+    finish(hosts)
+}
+
+#[test]
+fn needed_images_and_volumes_survive_prunes_and_the_loss_of_a_node() -> Result<()> {
+    // Nothing listens on this registry's port.
+    const APP: &str = "127.0.0.1:9/app";
+    let lan = Lan::new()?;
+    let mut hosts = empty_cluster(&lan, &HostOptions::default())?;
+    let run = |host: &Host, line: &str| host.shoal(&line.split(' ').collect::<Vec<_>>());
+    let wait_for_both = |host: &Host| {
+        until("copies of both images", WAIT_TIMEOUT, || {
+            let ids = run(host, "image ls -q")?;
+            ensure!(ids.lines().count() == 2, "{ids}");
+            Ok(())
+        })
+    };
+    hosts[2].import_random(APP, 1)?;
+    let old = run(&hosts[2], "image ls -q")?;
+    run(
+        &hosts[0],
+        &format!("service create -d --name web --replicas 0 --mount source=data,target=/data {APP} true"),
+    )?;
+    hosts[2].import_random(APP, 2)?;
+    run(&hosts[0], &format!("service update -d --image {APP} web"))?;
+    run(&hosts[2], "image prune -af")?;
+    wait_for_both(&hosts[0])?;
+    // The only manager is left with the only copies, so the other worker gets them.
+    run(&hosts[2], "cluster leave")?;
+    wait_for_both(&hosts[1])?;
+
+    for line in [
+        "volume create data",
+        "volume create spare",
+        "volume prune -af",
+        "system prune -af",
+    ] {
+        run(&hosts[1], line)?;
+    }
+    ensure!(run(&hosts[1], "volume ls -q")? == "data\n");
+    for host in &hosts[..2] {
+        let error = host.shoal_fails(1, &["image", "rm", old.trim()])?;
+        ensure!(error.contains("revision 1 of service web"), "{error}");
+        host.shoal(&["image", "rm", "--force", old.trim()])?;
+    }
+    let error = hosts[0].shoal_fails(1, &["service", "rollback", "web"])?;
+    ensure!(error.contains("no reachable node has image"), "{error}");
+
+    hosts[0].kill_daemon()?;
+    let error = hosts[1].shoal_fails(1, &["image", "prune", "-af"])?;
+    ensure!(error.contains("nothing was removed"), "{error}");
+    hosts[0].start_daemon()?;
     finish(hosts)
 }
 

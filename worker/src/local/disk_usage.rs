@@ -1,19 +1,23 @@
 //! `image tag`, `prune` and `save`, `system df` and `system prune`: measuring and reclaiming disk space on
 //! this node.
 //!
-//! Called on the local socket and by managers. Nothing that a container or an unfinished task uses is
+//! Called on the local socket and by managers. Nothing that a container uses or the cluster needs is
 //! removed.
 
 use super::{Blob, LocalService, error_status, images::lookup_code, images::parse_reference};
 use crate::clock;
 use crate::name::task_of;
-use crate::required_images::required_images;
 use futures::StreamExt;
 use shoal_agent_runtime::ContainerId;
 use shoal_api::v1::{self, ErrorCode, image_removal::Removal};
-use shoal_images::image::{Digest, ImageSummary, LookupError, RemovalEvent, SaveError, TagError};
+use shoal_images::image::{ImageSummary, LookupError, RemovalEvent, SaveError, TagError};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::timeout;
 use tonic::Status;
+
+/// How long `system df` waits for the cluster's needs. Without them, only the images of containers count as active.
+const NEEDS_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl LocalService {
     pub(super) async fn tag_image(
@@ -85,19 +89,6 @@ impl LocalService {
         })
     }
 
-    async fn required_images(&self) -> Result<BTreeSet<Digest>, Status> {
-        let Some(worker) = self.worker.borrow().clone() else {
-            return Ok(BTreeSet::new());
-        };
-        let required = required_images(
-            self.runtime.images(),
-            &worker.board,
-            &worker.storage.project_files,
-        )
-        .await;
-        required.map_err(|error| error_status(ErrorCode::Internal, &error))
-    }
-
     /// Removes the logs of removed containers. Their files were already deleted when they exited.
     pub(super) async fn prune_containers(
         &self,
@@ -125,7 +116,9 @@ impl LocalService {
     }
 
     pub(super) async fn measure_disk(&self) -> Result<v1::DiskUsageResponse, Status> {
-        let images = self.runtime.images().usage(self.required_images().await?).await;
+        let required = timeout(NEEDS_TIMEOUT, self.required_images()).await;
+        let required = required.ok().and_then(Result::ok).unwrap_or_default();
+        let images = self.runtime.images().usage(required).await;
         let images = images.map_err(|error| error_status(ErrorCode::Internal, &error))?;
         let volumes = self.list_volumes().await?.volumes;
         let mut response = v1::DiskUsageResponse {
@@ -226,6 +219,7 @@ fn should_prune(request: &v1::ImagePruneRequest, image: &ImageSummary) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use shoal_images::image::Digest;
 
     #[test]
     fn prunes_only_selected_images() {

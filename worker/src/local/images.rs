@@ -108,8 +108,16 @@ impl LocalService {
         let images = self.runtime.images().clone();
         let login = request.login.as_ref();
         let login = login.map(|login| Credential::from_json(&login.credential));
+        let service = self.clone();
         Ok(progress::stream(move |progress| async move {
+            let original = images.resolve_local(&reference).await;
             let pushed = images.push(&reference, login.as_ref(), &progress).await;
+            // An uncompressed image has lost its tags to the compressed one, but services may be pinned to it.
+            if let (Ok(Some(original)), None) = (original, reference.digest())
+                && let Err(error) = service.release_image(&original.to_string()).await
+            {
+                tracing::info!(%original, %error, "cannot remove the uncompressed form of a pushed image");
+            }
             let digest = pushed.map_err(|error| error_status(ErrorCode::Image, &error))?;
             Ok(vec![v1::ImageDone {
                 reference: reference.familiar(),
@@ -203,7 +211,11 @@ impl LocalService {
     ) -> Result<v1::ImageRemoveResponse, Status> {
         let image = self.events.inspect_image(&request.reference).await;
         let images = self.runtime.images();
-        let removed = match request.names_only {
+        let names_only = request.names_only
+            || self
+                .check_image_removal(&request.reference, request.force)
+                .await?;
+        let removed = match names_only {
             true => images.remove_names(&request.reference).await,
             false => self.remove_once_released(&request.reference, request.force).await,
         };
@@ -259,7 +271,8 @@ impl LocalService {
         let found = match request.reference.parse::<Digest>() {
             Ok(digest) => {
                 let is_here = images.config(&digest).await.is_ok();
-                is_here.then_some((digest, false))
+                let details = images.inspect(&request.reference).await;
+                is_here.then_some((digest, details.is_ok_and(|it| !it.repo_digests.is_empty())))
             }
             Err(_not_a_digest) => {
                 let known = images.resolve_shared(&parse_reference(&request.reference)?).await;

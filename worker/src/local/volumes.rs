@@ -1,13 +1,15 @@
 //! `volume create`, `inspect`, `ls`, `rm` and `prune` for the volumes of this node.
 //!
-//! Called on the local socket. A volume that a container uses is never removed.
+//! Called on the local socket. A volume that a container uses is never removed, and one that the cluster needs is
+//! never pruned.
 
 use super::{LocalService, error_status};
 use crate::assignment::AssignedTask;
 use crate::clock;
-use crate::translate::is_anonymous_of;
+use crate::ledger::DataLedger;
 use shoal_agent_runtime::plugins::{PluginError, plugin_name};
 use shoal_agent_runtime::volumes::{Volume, VolumeError, VolumeSpec};
+use shoal_api::convert::{Details, status};
 use shoal_api::v1::{self, ErrorCode};
 use shoal_core::error_chain;
 use shoal_core::model::{MountSource, service_of_container};
@@ -28,11 +30,17 @@ impl LocalService {
             labels: request.labels.into_iter().collect(),
             seed: None,
         };
+        if let Some(error) = shoal_core::limits::volume(&spec.labels, &spec.options) {
+            return Err(status(
+                Details::new(ErrorCode::Invalid, error.message).with_field(error.field),
+            ));
+        }
         let mut name = request.name;
         if name.is_empty() {
             name = hex::encode(rand::random::<[u8; 32]>());
             spec.labels.insert(ANONYMOUS_LABEL.to_owned(), String::new());
         }
+        self.check_not_vanished(&name).await?;
         let volume = self.runtime.volumes().ensure(&name, spec.clone()).await;
         let volume = volume.map_err(|error| to_status(&error))?;
         Ok(v1::VolumeCreateResponse {
@@ -68,19 +76,17 @@ impl LocalService {
         request: &v1::VolumePruneRequest,
     ) -> Result<v1::VolumePruneResponse, Status> {
         let mut pruned = v1::VolumePruneResponse::default();
-        let posted = self.board().map(|board| board.all()).unwrap_or_default();
-        // A stopped standalone container needs its volumes when it restarts.
-        let is_reserved = |volume: &str| {
-            posted.iter().any(|posted| {
-                posted.task.layer().is_some_and(|layer| {
-                    is_anonymous_of(&layer, volume) || named_volumes(&posted.task).any(|name| name == volume)
-                })
-            })
-        };
-        for volume in self.list_volumes().await?.volumes {
-            if !volume.users.is_empty() || is_reserved(&volume.name) || !should_prune(request, &volume) {
-                continue;
-            }
+        let mut unused = self.list_volumes().await?.volumes;
+        unused.retain(|volume| volume.users.is_empty() && should_prune(request, volume));
+        let names = unused.iter().map(|volume| volume.name.clone()).collect();
+        let needed: BTreeSet<_> = self
+            .needed_volumes(names)
+            .await?
+            .into_iter()
+            .map(|need| need.name)
+            .collect();
+        unused.retain(|volume| !needed.contains(&volume.name));
+        for volume in unused {
             let volumes = self.runtime.volumes();
             let bytes = volumes.disk_usage(&volume.name).await.unwrap_or_default();
             let users = self.users().await?.remove(&volume.name).unwrap_or_default();
@@ -103,7 +109,18 @@ impl LocalService {
         &self,
         request: &v1::VolumeRemoveRequest,
     ) -> Result<v1::VolumeRemoveResponse, Status> {
-        let users = self.users().await?.remove(&request.name).unwrap_or_default();
+        self.check_not_vanished(&request.name).await?;
+        let found = self.runtime.volumes().inspect(&request.name).await;
+        let is_absent = matches!(
+            found,
+            Err(VolumeError::NotFound { .. } | VolumeError::Name { .. })
+        );
+        let mut users = self.users().await?.remove(&request.name).unwrap_or_default();
+        if users.is_empty() && !is_absent {
+            self.check_volume_removal(&request.name).await?;
+            // A task may have arrived during the call to the manager.
+            users = self.users().await?.remove(&request.name).unwrap_or_default();
+        }
         match self
             .remove_even_if_kept(&request.name, &users, request.force)
             .await
@@ -142,7 +159,9 @@ impl LocalService {
         if users.is_empty() {
             self.runtime.volumes().set_kept(name, false).await?;
         }
-        self.runtime.volumes().destroy(name, users, force).await
+        DataLedger::new(&self.runtime)
+            .remove_volume(name, users, force)
+            .await
     }
 
     /// Returns the users of each volume: unfinished tasks that mount it by name, with or without a container,

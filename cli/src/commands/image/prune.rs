@@ -1,6 +1,6 @@
 //! `shoal image prune`.
 //!
-//! As in Docker, tagged images are only removed with `--all`. Images used by a container or task are kept.
+//! As in Docker, tagged images are only removed with `--all`. Images that the cluster needs are kept.
 
 use super::Client;
 use crate::{
@@ -34,7 +34,7 @@ pub(super) async fn run(client: &Client, args: PruneArgs) -> Result<()> {
     let dangling = filter.values("dangling");
     let all = args.all || dangling.iter().any(|value| value == "false" || value == "0");
     let scope = match all {
-        true => "all images that no container and no task uses",
+        true => "all images that no container, service or retained revision uses",
         false => "all dangling images",
     };
     if !args.force && !confirm(&format!("WARNING! This will remove {scope}."))? {

@@ -14,7 +14,7 @@ use shoal_api::v1;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct RmArgs {
-    /// Remove the image even if it has other references
+    /// Remove the image even if it has other references, a rollback needs it, or no manager responds
     #[arg(short, long)]
     force: bool,
     /// Image references or IDs

@@ -76,7 +76,7 @@ fn warning(args: &PruneArgs) -> String {
         text.push_str("  - all anonymous volumes not used by at least one container\n");
     }
     text.push_str(match args.all {
-        true => "  - all images that no container and no task uses\n",
+        true => "  - all images that no container, service or retained revision uses\n",
         false => "  - all dangling images\n",
     });
     if !args.filter.is_empty() {

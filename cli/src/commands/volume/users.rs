@@ -1,6 +1,6 @@
 //! Finds the standalone containers that are not running but need a volume.
 //!
-//! A node learns of a container at its first start, so the list comes from the managers.
+//! A node checks this itself, unless it or its manager runs an older release.
 
 use crate::{commands::container, connect::Connection, response::rpc_error};
 use anyhow::Result;
