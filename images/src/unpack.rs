@@ -15,6 +15,7 @@ mod space;
 mod sparse;
 mod stream;
 mod tree;
+mod volume;
 
 #[cfg(test)]
 mod tests;
@@ -28,11 +29,13 @@ use crate::content::tree::open_directory;
 pub use entry::EntryProblem;
 pub(crate) use existing::unpack_confined;
 pub use existing::{UnpackTarget, unpack_over};
-pub(crate) use implied::{copy_attributes, inherit_implied_attributes};
+pub use implied::copy_attributes;
+pub(crate) use implied::inherit_implied_attributes;
 pub(crate) use layer::{Layer, decompressed, unpack_layer};
 pub use stream::TarError;
 pub(crate) use stream::TarStream;
 pub use tree::open_in_root;
+pub use volume::{is_volume_xattr, unpack_volume};
 
 use apply::EntryWriter;
 use entry::Item;

@@ -4,6 +4,8 @@
 //! that disappear are skipped, and each file is archived with the size that it had when it was opened. Only
 //! names are buffered in memory.
 
+mod volume;
+
 use std::collections::HashMap;
 use std::ffi::{CStr, CString, OsStr};
 use std::fs::File;
@@ -19,10 +21,13 @@ use rustix::fs::{
 use rustix::io::Errno;
 use shoal_images::content::disk::DiskResult;
 use shoal_images::content::tree::{list_names, open_subdir};
+use shoal_images::unpack::is_volume_xattr;
 use tar::{Builder, EntryType, Header};
 
 use super::FilesError;
 use super::path::ResolvedPath;
+
+pub(crate) use volume::pack_volume;
 
 /// The kernel's limit on the size of an xattr value.
 const MAX_XATTR_BYTES: usize = 65536;
@@ -78,6 +83,7 @@ struct Packer<'a, W: Write> {
     prefix: Option<&'a str>,
     /// First entry name of each hard-linked file, by device and inode.
     links: HashMap<(u64, u64), Vec<u8>>,
+    volume: Option<volume::VolumePass<'a>>,
 }
 
 impl<'a, W: Write> Packer<'a, W> {
@@ -86,12 +92,20 @@ impl<'a, W: Write> Packer<'a, W> {
             builder: Builder::new(writer),
             prefix: prefix.map(|prefix| prefix.trim_end_matches('/')),
             links: HashMap::new(),
+            volume: None,
         }
     }
 
     fn finish(self) -> Result<(), FilesError> {
         let finished = self.builder.into_inner().and_then(|mut writer| writer.flush());
         Ok(finished.on("write the archive of", Path::new(self.prefix.unwrap_or("/")))?)
+    }
+
+    /// Checks whether a volume's file has changed, given a function that returns its present state.
+    fn observe(&mut self, stat: impl FnOnce() -> Option<Stat>) {
+        if let Some(pass) = &mut self.volume {
+            pass.observe(stat());
+        }
     }
 
     /// Returns the entry name for `path`.
@@ -107,6 +121,7 @@ impl<'a, W: Write> Packer<'a, W> {
         let mut pending = vec![PathBuf::new()];
         while let Some(path) = pending.pop() {
             let Some(directory) = open_subdir(top, &path)? else {
+                self.observe(|| None);
                 continue;
             };
             if is_virtual_fs(&directory)? {
@@ -117,14 +132,20 @@ impl<'a, W: Write> Packer<'a, W> {
             let mut directories = Vec::new();
             for name in entries {
                 let path = path.join(OsStr::from_bytes(name.to_bytes()));
-                let stat = match statat(&directory, &name, AtFlags::SYMLINK_NOFOLLOW) {
+                if self.volume.as_ref().is_some_and(|pass| pass.skipped == path) {
+                    continue;
+                }
+                let read_stat = || statat(&directory, &name, AtFlags::SYMLINK_NOFOLLOW);
+                let stat = match read_stat() {
                     Err(Errno::NOENT) => continue,
                     stat => stat.on("read", &path)?,
                 };
                 if self.pack_entry(&directory, OsStr::from_bytes(name.to_bytes()), &path, &stat)? {
                     directories.push(path);
                 }
+                self.observe(|| read_stat().ok());
             }
+            self.observe(|| fstat(&directory).ok());
             pending.extend(directories.into_iter().rev());
         }
         Ok(())
@@ -143,7 +164,7 @@ impl<'a, W: Write> Packer<'a, W> {
         match FileType::from_raw_mode(stat.st_mode) {
             FileType::Directory => {
                 header.set_entry_type(EntryType::Directory);
-                self.pack_xattrs(directory, name, path)?;
+                self.pack_extensions((directory, name), path, stat, Vec::new())?;
                 self.append(&mut header, &[&entry_name, &b"/"[..]].concat(), b"", io::empty())?;
                 return Ok(true);
             }
@@ -154,6 +175,7 @@ impl<'a, W: Write> Packer<'a, W> {
                     target => target.on("read", path)?,
                 };
                 header.set_entry_type(EntryType::Symlink);
+                self.pack_extensions((directory, name), path, stat, Vec::new())?;
                 self.append(&mut header, &entry_name, target.as_bytes(), io::empty())?;
             }
             FileType::RegularFile => self.pack_file((directory, name), path, stat)?,
@@ -167,6 +189,7 @@ impl<'a, W: Write> Packer<'a, W> {
                     .set_device_major(major(stat.st_rdev))
                     .and_then(|()| header.set_device_minor(minor(stat.st_rdev)));
                 numbers.on("pack", path)?;
+                self.pack_extensions((directory, name), path, stat, Vec::new())?;
                 self.append(&mut header, &entry_name, b"", io::empty())?;
             }
             // Skip sockets: a copy would have no listener.
@@ -189,7 +212,6 @@ impl<'a, W: Write> Packer<'a, W> {
                 header.set_entry_type(EntryType::Link);
                 return self.append(&mut header, &entry_name, &first, io::empty());
             }
-            self.links.insert(inode, entry_name.clone());
         }
         // `NONBLOCK` avoids hanging if a FIFO has replaced the file.
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -205,39 +227,75 @@ impl<'a, W: Write> Packer<'a, W> {
         header.set_entry_type(EntryType::Regular);
         let size = u64::try_from(stat.st_size).unwrap_or(0);
         header.set_size(size);
-        self.pack_xattrs(directory, name, path)?;
+        if stat.st_nlink > 1 {
+            self.links.insert((stat.st_dev, stat.st_ino), entry_name.clone());
+        }
+        if self.volume.is_some() && volume::has_large_holes(&stat) {
+            let (stored, data) = volume::sparse_data(file, size).on("read", path)?;
+            header.set_size(stored);
+            // GNU tar reads this format only after a POSIX header.
+            if let Some(gnu) = header.as_gnu_mut() {
+                (gnu.magic, gnu.version) = (*b"ustar\0", *b"00");
+            }
+            self.pack_extensions(
+                (directory, name),
+                path,
+                &stat,
+                volume::sparse_records(&entry_name, size),
+            )?;
+            // A tar that does not know the format must not unpack the data under the file's name.
+            return self.append(
+                &mut header,
+                &[b"./GNUSparseFile.0/", &entry_name[..]].concat(),
+                b"",
+                data,
+            );
+        }
+        self.pack_extensions((directory, name), path, &stat, Vec::new())?;
         // Pad a file that has shrunk with zeros, as GNU tar does.
         let data = file.chain(io::repeat(0)).take(size);
         self.append(&mut header, &entry_name, b"", data)
     }
 
-    /// Appends the file's capability, ACL and user xattrs as PAX extensions.
-    fn pack_xattrs(&mut self, directory: &OwnedFd, name: &OsStr, path: &Path) -> Result<(), FilesError> {
+    /// Appends `records`, the file's xattrs, and in a volume its exact time, as PAX extensions.
+    fn pack_extensions(
+        &mut self,
+        (directory, name): (&OwnedFd, &OsStr),
+        path: &Path,
+        stat: &Stat,
+        mut records: Vec<(String, Vec<u8>)>,
+    ) -> Result<(), FilesError> {
         let proc_path = Path::new("/proc/self/fd")
             .join(directory.as_fd().as_raw_fd().to_string())
             .join(name);
         let mut list = vec![0; MAX_XATTR_BYTES];
         let length = match llistxattr(&proc_path, &mut list[..]) {
-            Err(Errno::OPNOTSUPP | Errno::NOENT) => return Ok(()),
+            Err(Errno::OPNOTSUPP | Errno::NOENT) => 0,
             length => length.on("read the attributes of", path)?,
         };
-        let mut xattrs = Vec::new();
+        let is_volume = self.volume.is_some();
+        let is_archived = if is_volume {
+            is_volume_xattr
+        } else {
+            is_archived_xattr
+        };
+        records.extend(volume::exact_time(stat).filter(|_| is_volume));
         for name in list[..length].split_inclusive(|byte| *byte == 0) {
             let Ok(name) = CStr::from_bytes_with_nul(name).map(CStr::to_owned) else {
                 continue;
             };
-            if let (true, Ok(text)) = (is_archived_xattr(&name), name.to_str())
+            if let (true, Ok(text)) = (is_archived(name.to_bytes()), name.to_str())
                 && let Some(value) = read_xattr(&proc_path, &name).on("read the attributes of", path)?
             {
-                xattrs.push((format!("SCHILY.xattr.{text}"), value));
+                records.push((format!("SCHILY.xattr.{text}"), value));
             }
         }
-        xattrs.sort();
-        if !xattrs.is_empty() {
-            let xattrs = xattrs
+        records.sort();
+        if !records.is_empty() {
+            let records = records
                 .iter()
                 .map(|(name, value)| (name.as_str(), value.as_slice()));
-            let appended = self.builder.append_pax_extensions(xattrs);
+            let appended = self.builder.append_pax_extensions(records);
             appended.on("pack", path)?;
         }
         Ok(())
@@ -286,8 +344,7 @@ impl<'a, W: Write> Packer<'a, W> {
     }
 }
 
-fn is_archived_xattr(name: &CString) -> bool {
-    let name = name.to_bytes();
+fn is_archived_xattr(name: &[u8]) -> bool {
     name.starts_with(b"user.")
         || [
             &b"security.capability"[..],

@@ -239,7 +239,7 @@ fn parse_meta(entry: &TarEntry) -> Result<Meta, EntryProblem> {
         uid,
         gid,
         mtime,
-        xattrs: parse_xattrs(&entry.pax)?,
+        xattrs: parse_xattrs(&entry.pax, is_layer_xattr)?,
     })
 }
 
@@ -302,17 +302,23 @@ fn pax_time(text: &[u8]) -> Option<Timespec> {
     })
 }
 
-/// Returns the xattrs that are safe to restore. Those that the kernel or overlayfs interpret (`trusted.*`,
+/// Returns whether an xattr is safe to restore. Those that the kernel or overlayfs interpret (`trusted.*`,
 /// `user.overlay.*`, security labels) are dropped, since an archive could abuse them.
-fn parse_xattrs(pax: &PaxRecords) -> Result<Vec<(CString, Vec<u8>)>, EntryProblem> {
+fn is_layer_xattr(name: &[u8]) -> bool {
+    (name.starts_with(b"user.") && !name.starts_with(b"user.overlay."))
+        || matches!(
+            name,
+            b"security.capability" | b"system.posix_acl_access" | b"system.posix_acl_default"
+        )
+}
+
+pub(super) fn parse_xattrs(
+    pax: &PaxRecords,
+    is_allowed: fn(&[u8]) -> bool,
+) -> Result<Vec<(CString, Vec<u8>)>, EntryProblem> {
     let mut allowed = Vec::new();
     for (name, value) in pax.with_prefix(b"SCHILY.xattr.") {
-        let is_allowed = name.starts_with(b"user.")
-            || matches!(
-                name,
-                b"security.capability" | b"system.posix_acl_access" | b"system.posix_acl_default"
-            );
-        if !is_allowed || name.starts_with(b"user.overlay.") {
+        if !is_allowed(name) {
             continue;
         }
         let bad = || EntryProblem::BadXattr {

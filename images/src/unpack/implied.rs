@@ -46,7 +46,7 @@ pub(crate) fn inherit_implied_attributes(
 }
 
 /// Copies owner, mode and times from one directory to another.
-pub(crate) fn copy_attributes(from: &OwnedFd, to: &OwnedFd) -> Result<(), Errno> {
+pub fn copy_attributes(from: &OwnedFd, to: &OwnedFd) -> Result<(), Errno> {
     let stat = rustix::fs::fstat(from)?;
     rustix::fs::fchown(
         to,

@@ -78,6 +78,10 @@ impl<R: Read> TarStream<R> {
         self.has_end_marker
     }
 
+    pub(super) fn offset(&self) -> u64 {
+        self.offset
+    }
+
     pub(crate) fn into_reader(self) -> R {
         self.reader
     }
