@@ -62,14 +62,19 @@ impl Runtime {
                 .any(|dir| PathBuf::from(&mount.source).starts_with(dir)),
             MountKind::Tmpfs | MountKind::Image => false,
         };
-        let users = self.list().await?.into_iter().filter_map(|status| {
-            let spec = bundle::read_json::<ContainerSpec>(&self.inner.run_dir(&status.id).join(layout::SPEC));
+        let ids = self.inner.container_ids()?;
+        let statuses = self.list().await?;
+        let users = ids.into_iter().filter_map(|id| {
+            let spec = bundle::read_json::<ContainerSpec>(&self.inner.run_dir(&id).join(layout::SPEC));
             let mounts = spec.iter().flat_map(|spec| &spec.mounts);
+            let writes = mounts.filter(is_use).map(|mount| !mount.read_only).max()?;
+            // A container that is still being created has no status, but may have mounted the data.
+            let status = statuses.iter().find(|status| status.id == id);
             Some(DataUser {
-                writes: mounts.filter(is_use).map(|mount| !mount.read_only).max()?,
-                id: status.id,
-                state: status.state,
-                is_paused: status.is_paused,
+                writes,
+                id,
+                state: status.map_or(ContainerState::Created, |status| status.state.clone()),
+                is_paused: status.is_some_and(|status| status.is_paused),
             })
         });
         Ok(users.collect())
