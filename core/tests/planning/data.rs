@@ -2,7 +2,12 @@
 //! report.
 
 use super::world::{self, World};
-use shoal_core::{explain, model::*, planner::PlannerInput, request::Request};
+use shoal_core::{
+    explain,
+    model::*,
+    planner::PlannerInput,
+    request::{OperationProgress, OperationRequest, Request, VolumeChange},
+};
 
 pub(super) fn add_node(world: &mut World, name: &str) -> NodeId {
     let (node, description) = world::node(&mut world.ids, name);
@@ -156,6 +161,61 @@ fn held_dir_pins_one_replica_and_project_dir_pins_all() {
             .flatten()
             .filter(|node| *node == nodes[1]);
         assert_eq!(there.count(), expected, "{state:?}");
+    }
+}
+
+#[test]
+fn a_folder_moves_with_the_users_of_its_subfolders() {
+    let mut world = World::new(1);
+    let [one, two, three] = ["n1", "n2", "n3"].map(|name| add_node(&mut world, name));
+    for (name, path) in [("web", "/app/data"), ("thumbs", "/app/data/small")] {
+        report_path(&mut world, &one, path, HostPath::Project);
+        create(&mut world, service(name, 1, MountSource::bind(path, true)));
+    }
+    world.run_workers();
+    report_path(&mut world, &three, "/app", HostPath::Held);
+    let id = OperationId::mint(&mut world.ids);
+    let move_to = |node: &str| {
+        let request = OperationRequest::Move {
+            names: ["/app/data".to_owned()].into(),
+            from: None,
+            to: Some(node.to_owned()),
+        };
+        Request::ChangeVolumes(VolumeChange::Start {
+            id: id.clone(),
+            request,
+        })
+    };
+    assert_eq!(
+        world.request(&move_to("n3")).unwrap_err().message,
+        "node n3 has other data in the folder /app"
+    );
+    world.request(&move_to("n2")).unwrap();
+    let advance = |world: &mut World, progress| {
+        let (id, attempt) = (id.clone(), world.view().volume_operation(&id).unwrap().attempts);
+        world
+            .request(&Request::ChangeVolumes(VolumeChange::Advance {
+                id,
+                attempt,
+                progress,
+            }))
+            .unwrap();
+        world.settle();
+        world.run_workers();
+    };
+    advance(&mut world, OperationProgress::Begin);
+    advance(&mut world, OperationProgress::Step(OperationStep::Installing));
+    report_path(&mut world, &two, "/app/data", HostPath::Project);
+    assert_eq!(nodes_of(&world, "thumbs"), [None]);
+    advance(
+        &mut world,
+        OperationProgress::Complete {
+            backups: Vec::new(),
+            warning: String::new(),
+        },
+    );
+    for name in ["web", "thumbs"] {
+        assert_eq!(nodes_of(&world, name), [Some(two.clone())], "{name}");
     }
 }
 

@@ -12,11 +12,11 @@ use crate::{
     resolve, scheduler,
     store::StoreView,
     volumes::{
-        self, backups, holds,
+        self, backups, holds, identity,
         usage::{self, DataUser},
     },
 };
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 /// The entry format of the first workers that can receive volumes.
 const FORMAT_VOLUME_OPERATIONS: u32 = 14;
@@ -32,6 +32,10 @@ pub struct RestoredVolume {
     pub source: Option<NodeId>,
     /// The store, the repository's path and the backup. Without them, the volume's tasks get an empty one.
     pub backup: Option<(String, String, Backup)>,
+    /// The only path to restore; empty for the whole volume.
+    pub path: String,
+    /// See `OperationVolume::supersedes`.
+    pub supersedes: u64,
 }
 
 pub(super) fn move_volumes(
@@ -42,19 +46,14 @@ pub(super) fn move_volumes(
 ) -> PlanResult<OperationPlan> {
     let view = tx.base();
     let users = usage::users_on(view, &from.id);
-    let names = usage::group(&users, names.clone());
-    if let Some(path) = names.iter().find(|name| volumes::is_path(name)) {
-        let message = format!(
-            "{path} is a folder of node {}, and only volumes can be moved",
-            from.name()
-        );
-        return Err(Rejection::new(RejectionCode::Unsupported, message)
-            .with_hint("back it up, and restore it with --node"));
-    }
+    let names = moving_group(&users, names.clone())?;
     let target = choose_target(tx, (&names, &users), Some(&from.id), to)?;
     if target.id == from.id {
         let message = format!("node {} already has {}", from.name(), describe(&names));
         return Err(Rejection::new(RejectionCode::Conflict, message));
+    }
+    for path in names.iter().filter(|name| volumes::is_path(name)) {
+        check_folder_move(view, path, from, target)?;
     }
     if let Some(name) = names.iter().find(|name| volumes::reports(target, name)) {
         let host = target.name();
@@ -67,7 +66,12 @@ pub(super) fn move_volumes(
         )));
     }
     let mut moved = Vec::new();
-    for name in names {
+    // A folder inside another is copied as a part of it.
+    for name in names
+        .iter()
+        .filter(|name| !names.iter().any(|outer| is_below(name, outer)))
+        .cloned()
+    {
         let replica = track(tx, &name, from)?;
         moved.push(OperationVolume {
             repository: backups::repository_path(&name, replica),
@@ -78,6 +82,65 @@ pub(super) fn move_volumes(
         });
     }
     Ok((OperationKind::Move, target.id.clone(), moved))
+}
+
+/// Returns the data that moves with `names`: the other data of their tasks, and the folders inside moving ones.
+fn moving_group(users: &[DataUser<'_>], mut names: BTreeSet<String>) -> PlanResult<BTreeSet<String>> {
+    loop {
+        names = usage::group(users, names);
+        let mut others = users
+            .iter()
+            .flat_map(|user| &user.volumes)
+            .filter(|other| !names.contains(*other));
+        if let Some(inner) = others
+            .clone()
+            .find(|other| names.iter().any(|name| is_below(other, name)))
+        {
+            names.insert(inner.clone());
+            continue;
+        }
+        return match others.find(|other| names.iter().any(|name| is_below(name, other))) {
+            Some(outer) => Err(Rejection::new(
+                RejectionCode::InUse,
+                format!(
+                    "moving {} would take files out of the folder {outer}, which another service uses",
+                    describe(&names)
+                ),
+            )
+            .with_hint(format!("move them together with `shoal volume move {outer}`"))),
+            None => Ok(names),
+        };
+    }
+}
+
+/// Rejects moving a folder with a node that cannot, or into or over a data folder of the target.
+fn check_folder_move(view: &StoreView, path: &str, from: &Node, target: &Node) -> PlanResult<()> {
+    let is_old = |node: &&Node| {
+        node.description
+            .as_ref()
+            .is_none_or(|it| it.model_version < identity::FORMAT)
+    };
+    if let Some(node) = [from, target].into_iter().find(is_old) {
+        let message = format!(
+            "node {} runs an older version of Shoal, which cannot move the folder {path}",
+            node.name()
+        );
+        return Err(Rejection::new(RejectionCode::Unsupported, message).with_hint("upgrade it first"));
+    }
+    let overlaps = |other: &String| other == path || is_below(other, path) || is_below(path, other);
+    match usage::on_node(view, target).into_iter().find(overlaps) {
+        Some(other) => {
+            let message = format!("node {} has other data in the folder {other}", target.name());
+            Err(Rejection::new(RejectionCode::Conflict, message).with_hint("choose another node"))
+        }
+        None => Ok(()),
+    }
+}
+
+fn is_below(inner: &str, outer: &str) -> bool {
+    Path::new(inner)
+        .parent()
+        .is_some_and(|parent| parent.starts_with(outer))
 }
 
 pub(super) fn restore(
@@ -181,6 +244,9 @@ fn restored_volume(view: &StoreView, volume: &RestoredVolume) -> PlanResult<Oper
         policy,
         repository,
         backup,
+        path: volume.path.clone(),
+        supersedes: volume.supersedes,
+        ..OperationVolume::default()
     })
 }
 

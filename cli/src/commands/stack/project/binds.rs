@@ -278,7 +278,9 @@ impl Decider<'_> {
     fn new_data(&self, path: &str) -> BindPlan {
         let cluster = self.cluster;
         let is_local = |node: &&Node| !cluster.is_remote && cluster.local_node.as_ref() == Some(&node.id);
-        let has_path = |node: &&Node| host_paths::state(node, path) > Some(HostPath::Missing);
+        let has_path = |node: &&Node| {
+            host_paths::state(node, path) > Some(HostPath::Missing) || host_paths::in_project_dir(node, path)
+        };
         let local_node = cluster
             .nodes
             .iter()
