@@ -1,25 +1,22 @@
 //! Stages restored or moved volumes, installs them, and sets outdated copies aside.
 
-use super::sources::{DataSource, Description};
+use super::sources::{DataSource, Description, folder};
 use super::{DataJob, JobFailure, JobResult, Reply, Request, end, repository_of, unexpected};
-use crate::host_paths::Action;
+use crate::host_paths::PathProbe;
 use bytes::BytesMut;
-use shoal_agent_runtime::volumes::{DataPlace, VolumeSpec};
+use shoal_agent_runtime::volumes::{DataPlace, Destination};
 use shoal_api::limits::CHUNK_BYTES;
 use shoal_api::v1::{self, StaleReason};
-use shoal_core::volumes::is_path;
+use shoal_core::volumes::{is_path, noun};
 use shoal_core::{error_chain, model::is_project_image};
 use shoal_data_protocol::{Command, DataProcess, Event, Job, Outcome};
 use shoal_images::image::{Digest, Progress, Reference};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::Notify;
 use tonic::Streaming;
-
-/// The file beside a staged folder that marks it as a compose project's.
-const PROJECT_MARKER: &str = "project";
 
 impl DataJob {
     /// Fetches images, given their references by digest.
@@ -48,181 +45,170 @@ impl DataJob {
     }
 
     pub(super) async fn restore(&self) -> JobResult<()> {
-        let sources = self.sources().await?;
-        let copies = self
-            .runtime
-            .volumes()
-            .stage(&self.operation, &places(&sources))
-            .await?;
-        for ((volume, source), target) in self.volumes.iter().zip(&sources).zip(copies) {
-            let job = Job::Restore {
+        let mut destinations = Vec::new();
+        for volume in &self.volumes {
+            let job = Job::Describe {
                 repository: repository_of(volume)?,
                 backup: volume.backup.clone(),
-                target: target.clone(),
             };
             let Outcome::Restored { description } = self.execute(&job).await? else {
                 return Err(JobFailure("shoal-data did not describe the backup".to_owned()));
             };
-            self.seal(source, target, &description).await?;
+            destinations.push(self.destination(volume, &description, true).await?);
         }
-        Ok(())
+        let staging = self
+            .runtime
+            .volumes()
+            .stage(&self.operation, destinations)
+            .await?;
+        for (volume, target) in self.volumes.iter().zip(&staging.paths) {
+            let job = Job::Restore {
+                repository: repository_of(volume)?,
+                backup: volume.backup.clone(),
+                path: volume.path.clone(),
+                target: target.clone(),
+            };
+            self.execute(&job).await?;
+        }
+        Ok(self.runtime.volumes().seal(&self.operation).await?)
     }
 
     pub(super) async fn send(&self, requests: Streaming<v1::DataJobRequest>) -> JobResult<()> {
-        let sources = self.sources().await?;
-        if let Some((name, dir)) = sources
-            .iter()
-            .find_map(|it| Some((&it.description.name, it.description.bound_dir.as_ref()?)))
-        {
-            return Err(JobFailure(format!(
-                "volume {name} is bound to the folder {dir}, and only plain volumes can be moved"
-            )));
+        self.verify().await?;
+        let (data, mut sources, mut values) = (self.data(), self.sources().await?, Vec::new());
+        for source in &mut sources {
+            let name = &source.description.name;
+            let nested = data.nested(source, None).await?;
+            if let Some(inner) = nested.iter().find(|inner| !is_path(inner) || !is_path(name)) {
+                return Err(JobFailure(format!(
+                    "{name} has the files of {} {inner} too, so it cannot be moved",
+                    noun(inner)
+                )));
+            }
+            for inner in &nested {
+                data.ledger.verify(inner, None).await?;
+            }
+            // Only a project's folder takes precedence over a copy that stays here, and pins the users of its subfolders.
+            let has_inner_mounts = data
+                .host_paths()
+                .keys()
+                .any(|path| path != name && Path::new(path).starts_with(name));
+            source.description.is_project |=
+                has_inner_mounts || self.runtime.volumes().is_protected(source.place.clone()).await?;
+            values.push(serde_json::to_string(&source.description)?);
         }
-        let values: Result<_, _> = sources
-            .iter()
-            .map(|source| serde_json::to_string(&source.description))
-            .collect();
-        self.reply(Reply::Descriptions(v1::StringList { values: values? }))
-            .await?;
+        self.reply(Reply::Descriptions(v1::StringList { values })).await?;
         let dirs = sources
             .iter()
             .map(DataSource::existing_dir)
             .collect::<JobResult<_>>()?;
-        self.transfer(&Job::Send { dirs }, &sources, requests).await
+        self.transfer(&Job::Send { dirs }, &sources, requests).await?;
+        self.verify().await
     }
 
     pub(super) async fn receive(&self, requests: Streaming<v1::DataJobRequest>) -> JobResult<()> {
-        let sources = self.sources().await?;
-        if let Some(source) = sources.iter().find(|source| source.dir.is_some()) {
-            return Err(JobFailure(format!(
-                "another volume named {} exists",
-                source.description.name
-            )));
+        let mut destinations = Vec::new();
+        for volume in &self.volumes {
+            destinations.push(self.destination(volume, &volume.description, false).await?);
         }
-        let dirs = self
+        let staging = self
             .runtime
             .volumes()
-            .stage(&self.operation, &places(&sources))
+            .stage(&self.operation, destinations)
             .await?;
-        self.transfer(&Job::Receive { dirs: dirs.clone() }, &sources, requests)
-            .await?;
-        for ((volume, source), copy) in self.volumes.iter().zip(&sources).zip(dirs) {
-            self.seal(source, copy, &volume.description).await?;
-        }
-        Ok(())
+        self.transfer(
+            &Job::Receive {
+                dirs: staging.paths.clone(),
+            },
+            &[],
+            requests,
+        )
+        .await?;
+        Ok(self.runtime.volumes().seal(&self.operation).await?)
     }
 
     pub(super) async fn install(&self, time: i64) -> JobResult<()> {
-        let sources = self.sources().await?;
-        self.stopped_users(&sources).await?;
-        let volumes = self.runtime.volumes();
-        for source in sources
-            .iter()
-            .filter(|source| source.description.bound_dir.is_some())
-        {
-            volumes.unmount(&source.description.name).await?;
-        }
-        let places = places(&sources);
-        let copies = volumes.staged_paths(&self.operation, &places)?;
-        volumes
-            .install(
-                &self.operation,
-                &places,
-                suffix("before", jiff::Timestamp::from_nanosecond(time.into())?),
-            )
+        let time = jiff::Timestamp::from_nanosecond(time.into())?;
+        self.data()
+            .install(&self.operation, time, &self.identities()?)
             .await?;
-        for (volume, copy) in self
-            .volumes
-            .iter()
-            .zip(copies)
-            .filter(|(volume, _)| is_path(&volume.name))
-        {
-            let is_project = tokio::fs::try_exists(copy.with_file_name(PROJECT_MARKER)).await?;
-            let action = if is_project { Action::Claim } else { Action::Hold };
-            self.worker
-                .storage
-                .host_paths
-                .inspect(vec![volume.name.clone()], action)
-                .await?;
-        }
         Ok(())
     }
 
     pub(super) async fn discard(&self) -> JobResult<()> {
-        let mut places = Vec::new();
-        for volume in &self.volumes {
-            // A volume that cannot be replaced was never staged.
-            places.extend(self.source(&volume.name).await.map(|source| source.place));
-        }
-        Ok(self.runtime.volumes().discard(&self.operation, &places).await?)
+        Ok(self.runtime.volumes().discard(&self.operation).await?)
     }
 
     pub(super) async fn set_aside(&self, reason: StaleReason) -> JobResult<()> {
         let sources = self.sources().await?;
         self.stopped_users(&sources).await?;
-        let is_moved = reason == StaleReason::Moved;
-        for source in sources {
-            let name = source.description.name;
-            // Of a volume that binds a folder, only the volume is renamed.
-            let place = if is_path(&name) {
-                source.place
-            } else {
-                DataPlace::Volume(name.clone())
-            };
-            let suffix = suffix(
-                if is_moved { "moved" } else { "diverged" },
-                jiff::Timestamp::now(),
-            );
-            tracing::info!(
-                volume = name,
-                suffix,
-                "setting an outdated copy of a volume aside"
-            );
-            self.runtime.volumes().set_aside(place, suffix, is_moved).await?;
-            if is_path(&name) {
-                self.worker
-                    .storage
-                    .host_paths
-                    .inspect(vec![name], Action::Check)
-                    .await?;
-            }
+        for source in &sources {
+            self.data()
+                .set_aside(source, reason == StaleReason::Moved)
+                .await?;
         }
         Ok(())
     }
 
-    /// Gives a complete copy the settings in `description`.
-    async fn seal(&self, source: &DataSource, copy: PathBuf, description: &str) -> JobResult<()> {
-        // A backup that restic made has no description.
-        let description: Description = serde_json::from_str(description).unwrap_or_default();
-        let is_same = description.name == source.description.name;
-        if let Some(dir) = description
-            .bound_dir
-            .filter(|_| is_same && matches!(source.place, DataPlace::Volume(_)))
+    /// Decides where a copy goes, given the description of its original. Only a restore `replaces` files, and only
+    /// those of the volume or folder that it names.
+    async fn destination(
+        &self,
+        volume: &v1::DataJobVolume,
+        description: &str,
+        mut replaces: bool,
+    ) -> JobResult<Destination> {
+        let (data, name) = (self.data(), &volume.name);
+        let mut source = data.source(name).await?;
+        let exists = source.dir.is_some();
+        if !replaces && !is_path(name) && (exists || source.description.bound_dir.is_some()) {
+            return Err(JobFailure(format!("another volume named {name} exists")));
+        }
+        // A backup that restic made has no description. A copy under another name is a plain volume.
+        let original = serde_json::from_str(description)
+            .ok()
+            .filter(|it: &Description| it.name == *name);
+        if let Some(original) = original {
+            if !exists && !volume.path.is_empty() {
+                return Err(JobFailure(format!("{name} does not exist; restore all of it")));
+            }
+            match (original.bound_dir.clone(), &source.place) {
+                (Some(dir), DataPlace::Volume(_)) if !exists => {
+                    (source, replaces) = (folder(&dir, original).await, false);
+                }
+                _ => {
+                    source.description.labels = original.labels;
+                    source.description.is_project |= original.is_project;
+                }
+            }
+        }
+        if let (DataPlace::Folder(dir), false) = (&source.place, replaces) {
+            self.check_vacant(&source, dir).await?;
+        }
+        Ok(Destination {
+            part: (exists && !volume.path.is_empty()).then(|| PathBuf::from(&volume.path)),
+            ..source.destination(replaces)
+        })
+    }
+
+    /// Fails unless a folder that the node does not have yet can be created at `dir`.
+    async fn check_vacant(&self, source: &DataSource, dir: &Path) -> JobResult<()> {
+        let (name, path) = (&source.description.name, dir.to_owned());
+        let problem = if tokio::task::spawn_blocking(move || PathProbe::new(&path))
+            .await?
+            .on_network
         {
-            return Err(JobFailure(format!(
-                "volume {} was bound to the folder {dir}; create it with the same options on this node first, or restore it under another name",
-                description.name
-            )));
-        }
-        if is_same && description.is_project {
-            tokio::fs::write(copy.with_file_name(PROJECT_MARKER), "").await?;
-        }
-        let labels = if is_same {
-            description.labels
+            "is on a network file system; choose another node".to_owned()
+        } else if !self.data().has_files(source).await? {
+            return self.stopped_users(std::slice::from_ref(source)).await.map(drop);
+        } else if is_path(name) {
+            "already has files; rename it there, or choose another node".to_owned()
         } else {
-            Default::default()
-        };
-        Ok(self
-            .runtime
-            .volumes()
-            .seal(
-                copy,
-                VolumeSpec {
-                    labels,
-                    ..VolumeSpec::default()
-                },
+            format!(
+                "of volume {name} already has files; rename it there, or create the volume there to restore over them"
             )
-            .await?)
+        };
+        Err(JobFailure(format!("the folder {} {problem}", dir.display())))
     }
 
     /// Runs one side of a move, and relays its data through the call.
@@ -296,12 +282,4 @@ async fn relay_input(
             Some(Request::Job(_)) | None => return,
         }
     }
-}
-
-fn places(sources: &[DataSource]) -> Vec<DataPlace> {
-    sources.iter().map(|source| source.place.clone()).collect()
-}
-
-fn suffix(kind: &str, time: jiff::Timestamp) -> String {
-    format!(".{kind}-{}", time.strftime("%Y%m%d-%H%M%S"))
 }
