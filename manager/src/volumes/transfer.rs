@@ -6,13 +6,21 @@ use super::{
     jobs::{JobCall, JobError, JobInput},
     operation::{Attempt, AttemptError},
 };
-use shoal_api::v1::{self, data_job::Action, data_job_event::Event, data_job_request::Request};
+use crate::routing::connect_to_node;
+use shoal_api::v1::{
+    self, data_job::Action, data_job_event::Event, data_job_request::Request, local_client::LocalClient,
+};
 use shoal_core::{
-    model::{NodeId, NodeState, OperationKind, OperationStep},
+    host_paths,
+    model::{HostPath, NodeId, NodeState, OperationKind, OperationStep, VolumeOperation},
     store::StoreView,
     volumes,
 };
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    time::Duration,
+};
 use tokio::time::timeout;
 
 /// How long a node may take to report a volume that it has installed.
@@ -99,7 +107,35 @@ impl Attempt<'_> {
         )))
     }
 
+    /// Fails if the target lacks a host path that the tasks mount and that does not move with them.
+    async fn check_host_paths(&self, source: &NodeId) -> Result<(), AttemptError> {
+        let paths = Vec::from_iter(staying_paths(&self.runner.handle.view(), &self.operation, source));
+        if paths.is_empty() {
+            return Ok(());
+        }
+        let inspect = async {
+            let channel = connect_to_node(&self.runner.broker, &self.operation.node).await?;
+            let request = v1::HostPathsInspectRequest {
+                paths: paths.clone(),
+                ..Default::default()
+            };
+            LocalClient::new(channel).host_paths_inspect(request).await
+        };
+        let found = inspect.await.map_err(|error| {
+            AttemptError::Failed(format!("cannot check the host paths: {}", error.message()))
+        })?;
+        let mut found = paths.iter().zip(found.into_inner().paths);
+        match found.find(|(_, status)| status.state() == v1::HostPath::Missing) {
+            Some((path, _)) => Err(AttemptError::Failed(format!(
+                "the tasks also mount {path}, which is not data and which that node lacks; put it there, or deploy a \
+                 project's files with --ship-files"
+            ))),
+            None => Ok(()),
+        }
+    }
+
     async fn transfer(&self, source: &NodeId) -> Result<(), AttemptError> {
+        self.check_host_paths(source).await?;
         let mut sender = self
             .jobs
             .start(source, self.job(Action::Send(v1::NoParameters {})))
@@ -143,4 +179,23 @@ impl Attempt<'_> {
             }
         }
     }
+}
+
+/// Returns the host paths that exist on `source`, that the users of the operation's data mount, and that it does not copy.
+fn staying_paths(view: &StoreView, operation: &VolumeOperation, source: &NodeId) -> BTreeSet<String> {
+    let moves = |name: &String| {
+        operation
+            .volumes
+            .iter()
+            .any(|it| Path::new(name).starts_with(&it.name))
+    };
+    let exists = |path: &String| {
+        view.node(source).and_then(|node| host_paths::state(node, path)) > Some(HostPath::Missing)
+    };
+    volumes::usage::users(view)
+        .filter(|user| user.node == *source && user.volumes.iter().any(moves))
+        .flat_map(|user| host_paths::binds(&user.service.spec.task.container))
+        .map(|(path, _)| path.clone())
+        .filter(|path| exists(path) && !moves(path))
+        .collect()
 }
