@@ -30,7 +30,7 @@ const REDACTED: [&str; 14] = [
     ".shoal.v1.UpdatePayloadRequest",
 ];
 
-const FILES: [&str; 27] = [
+const FILES: [&str; 29] = [
     "access",
     "audit",
     "automation",
@@ -47,6 +47,7 @@ const FILES: [&str; 27] = [
     "host_paths",
     "images",
     "local",
+    "needs",
     "nouns",
     "operations",
     "payloads",
@@ -56,6 +57,7 @@ const FILES: [&str; 27] = [
     "streams",
     "usage",
     "users",
+    "volume_archives",
     "volumes",
     "watch",
 ];

@@ -1,7 +1,7 @@
 //! The `Local` service on the node's socket: images, volumes, containers and host information.
 //!
 //! There is one submodule per object type. Responses come from the runtime and from the tasks' latest status
-//! reports (`Board`); nothing here contacts a manager.
+//! reports (`Board`); only removals contact a manager.
 
 mod build_cache;
 mod build_spec;
@@ -16,10 +16,12 @@ mod forward;
 mod images;
 mod info;
 mod load;
+mod missing_data;
 mod network;
 mod operations;
 mod progress;
 mod project;
+mod removal;
 mod stats;
 mod stopping;
 mod target;
@@ -66,6 +68,7 @@ pub struct LocalService {
     runtime: Runtime,
     /// `None` until the node is a cluster member. Images can be loaded before that.
     worker: watch::Receiver<Option<WorkerView>>,
+    is_member: removal::MemberCheck,
     contexts: Arc<ContextKeyCache>,
     events: NodeEvents,
 }
@@ -81,6 +84,7 @@ impl LocalService {
         Self {
             runtime,
             worker,
+            is_member: Arc::new(|| true),
             contexts: Arc::default(),
             events,
         }
@@ -119,6 +123,8 @@ fn error_status(code: ErrorCode, error: &dyn std::error::Error) -> Status {
     status(Details::new(code, error_chain(error)))
 }
 
+type RpcResult<T> = Result<Response<T>, Status>;
+
 /// A stream of chunks of an image blob.
 type Blob = BoxStream<'static, Result<v1::ImageBytes, Status>>;
 
@@ -144,25 +150,23 @@ impl Local for LocalService {
     type ContainerLogsStream = direct::LogOutput;
     type EventsStream = EventStream;
     type RunDataJobStream = data::DataJobEvents;
+    type VolumeExportStream = data::ExportStream;
     type ForwardPortStream = forward::ForwardedStream;
 
     async fn forward_port(
         &self,
         request: Request<Streaming<v1::ForwardedData>>,
-    ) -> Result<Response<forward::ForwardedStream>, Status> {
+    ) -> RpcResult<forward::ForwardedStream> {
         self.forward(request.into_inner()).await.map(Response::new)
     }
 
-    async fn sample_load(&self, request: Request<v1::LoadQuery>) -> Result<Response<v1::LoadSample>, Status> {
+    async fn sample_load(&self, request: Request<v1::LoadQuery>) -> RpcResult<v1::LoadSample> {
         Ok(Response::new(
             self.read_load(request.into_inner().try_into()?).await.into(),
         ))
     }
 
-    async fn node_usage(
-        &self,
-        _: Request<v1::NodeUsageRequest>,
-    ) -> Result<Response<v1::NodeUsageResponse>, Status> {
+    async fn node_usage(&self, _: Request<v1::NodeUsageRequest>) -> RpcResult<v1::NodeUsageResponse> {
         let latest = self.worker.borrow().as_ref().map(|worker| worker.usage.latest());
         Ok(Response::new(latest.unwrap_or_default()))
     }
@@ -170,7 +174,7 @@ impl Local for LocalService {
     async fn node_usage_history(
         &self,
         request: Request<v1::NodeUsageHistoryRequest>,
-    ) -> Result<Response<v1::NodeUsageHistoryResponse>, Status> {
+    ) -> RpcResult<v1::NodeUsageHistoryResponse> {
         let worker = self.worker.borrow();
         let history = worker.as_ref().map(|it| it.usage.history(request.get_ref()));
         Ok(Response::new(history.unwrap_or_default()))
@@ -179,22 +183,35 @@ impl Local for LocalService {
     async fn run_data_job(
         &self,
         request: Request<Streaming<v1::DataJobRequest>>,
-    ) -> Result<Response<data::DataJobEvents>, Status> {
+    ) -> RpcResult<data::DataJobEvents> {
         self.start_data_job(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn volume_export(
+        &self,
+        request: Request<v1::VolumeExportRequest>,
+    ) -> RpcResult<data::ExportStream> {
+        self.export_volume(&request.get_ref().name)
+            .await
+            .map(Response::new)
+    }
+
+    async fn volume_import(
+        &self,
+        request: Request<Streaming<v1::VolumeImportRequest>>,
+    ) -> RpcResult<v1::VolumeImportResponse> {
+        self.import_volume(request.into_inner()).await.map(Response::new)
     }
 
     async fn container_exec(
         &self,
         request: Request<Streaming<v1::ExecRequest>>,
-    ) -> Result<Response<direct::ExecOutput>, Status> {
+    ) -> RpcResult<direct::ExecOutput> {
         let output = self.task_streams().exec_directly(request.into_inner());
         output.await.map(Response::new)
     }
 
-    async fn container_logs(
-        &self,
-        request: Request<v1::LogsRequest>,
-    ) -> Result<Response<direct::LogOutput>, Status> {
+    async fn container_logs(&self, request: Request<v1::LogsRequest>) -> RpcResult<direct::LogOutput> {
         let output = self.task_streams().logs_directly(request.into_inner());
         output.map(Response::new)
     }
@@ -202,7 +219,7 @@ impl Local for LocalService {
     async fn project_files_fetch(
         &self,
         request: Request<v1::ProjectFilesFetchRequest>,
-    ) -> Result<Response<v1::ProjectFilesFetchResponse>, Status> {
+    ) -> RpcResult<v1::ProjectFilesFetchResponse> {
         self.fetch_project_files(&request.get_ref().image)
             .await
             .map(Response::new)
@@ -211,15 +228,24 @@ impl Local for LocalService {
     async fn project_files_retain(
         &self,
         request: Request<v1::ProjectFilesRetainRequest>,
-    ) -> Result<Response<v1::ProjectFilesRetainResponse>, Status> {
+    ) -> RpcResult<v1::ProjectFilesRetainResponse> {
         self.retain_project_files(request.into_inner().images)
+            .map(Response::new)
+    }
+
+    async fn missing_data_resolve(
+        &self,
+        request: Request<v1::MissingDataResolveRequest>,
+    ) -> RpcResult<v1::MissingDataResolveResponse> {
+        self.resolve_missing_data(request.into_inner())
+            .await
             .map(Response::new)
     }
 
     async fn host_paths_inspect(
         &self,
         request: Request<v1::HostPathsInspectRequest>,
-    ) -> Result<Response<v1::HostPathsInspectResponse>, Status> {
+    ) -> RpcResult<v1::HostPathsInspectResponse> {
         self.inspect_host_paths(request.into_inner())
             .await
             .map(Response::new)
@@ -228,7 +254,7 @@ impl Local for LocalService {
     async fn image_load(
         &self,
         request: Request<Streaming<v1::ImageLoadRequest>>,
-    ) -> Result<Response<RecordedProgress>, Status> {
+    ) -> RpcResult<RecordedProgress> {
         let progress = self.load(request.into_inner());
         Ok(Response::new(self.events.with_image_events("load", progress)))
     }
@@ -236,7 +262,7 @@ impl Local for LocalService {
     async fn image_import(
         &self,
         request: Request<Streaming<v1::ImageImportRequest>>,
-    ) -> Result<Response<RecordedProgress>, Status> {
+    ) -> RpcResult<RecordedProgress> {
         let progress = self.import(request.into_inner()).await?;
         Ok(Response::new(self.events.with_image_events("import", progress)))
     }
@@ -244,73 +270,55 @@ impl Local for LocalService {
     async fn image_build(
         &self,
         request: Request<Streaming<v1::ImageBuildRequest>>,
-    ) -> Result<Response<building::BuildProgress>, Status> {
+    ) -> RpcResult<building::BuildProgress> {
         self.build(request.into_inner()).await.map(Response::new)
     }
 
-    async fn image_pull(
-        &self,
-        request: Request<v1::ImagePullRequest>,
-    ) -> Result<Response<RecordedProgress>, Status> {
+    async fn image_pull(&self, request: Request<v1::ImagePullRequest>) -> RpcResult<RecordedProgress> {
         let progress = self.pull(&request.into_inner())?;
         Ok(Response::new(self.events.with_image_events("pull", progress)))
     }
 
-    async fn image_push(
-        &self,
-        request: Request<v1::ImagePushRequest>,
-    ) -> Result<Response<RecordedProgress>, Status> {
+    async fn image_push(&self, request: Request<v1::ImagePushRequest>) -> RpcResult<RecordedProgress> {
         let progress = self.push(&request.into_inner())?;
         Ok(Response::new(self.events.with_image_events("push", progress)))
     }
 
-    async fn check_login(
-        &self,
-        request: Request<v1::RegistryLogin>,
-    ) -> Result<Response<v1::CheckLoginResponse>, Status> {
+    async fn check_login(&self, request: Request<v1::RegistryLogin>) -> RpcResult<v1::CheckLoginResponse> {
         self.verify_login(request.get_ref()).await?;
         Ok(Response::new(v1::CheckLoginResponse {}))
     }
 
-    async fn image_tags(
-        &self,
-        request: Request<v1::ImageTagsRequest>,
-    ) -> Result<Response<v1::ImageTagsResponse>, Status> {
+    async fn image_tags(&self, request: Request<v1::ImageTagsRequest>) -> RpcResult<v1::ImageTagsResponse> {
         self.tags(request.into_inner()).await.map(Response::new)
     }
 
     async fn image_search(
         &self,
         request: Request<v1::ImageSearchRequest>,
-    ) -> Result<Response<v1::ImageSearchResponse>, Status> {
+    ) -> RpcResult<v1::ImageSearchResponse> {
         self.search(request.into_inner()).await.map(Response::new)
     }
 
-    async fn image_list(
-        &self,
-        request: Request<v1::ImageListRequest>,
-    ) -> Result<Response<v1::ImageListResponse>, Status> {
+    async fn image_list(&self, request: Request<v1::ImageListRequest>) -> RpcResult<v1::ImageListResponse> {
         self.list_images(&request.into_inner()).await.map(Response::new)
     }
 
     async fn image_inspect(
         &self,
         request: Request<v1::ImageInspectRequest>,
-    ) -> Result<Response<v1::ImageInspectResponse>, Status> {
+    ) -> RpcResult<v1::ImageInspectResponse> {
         self.inspect_image(&request.into_inner()).await.map(Response::new)
     }
 
     async fn image_remove(
         &self,
         request: Request<v1::ImageRemoveRequest>,
-    ) -> Result<Response<v1::ImageRemoveResponse>, Status> {
+    ) -> RpcResult<v1::ImageRemoveResponse> {
         self.remove_image(&request.into_inner()).await.map(Response::new)
     }
 
-    async fn image_tag(
-        &self,
-        request: Request<v1::ImageTagRequest>,
-    ) -> Result<Response<v1::ImageTagResponse>, Status> {
+    async fn image_tag(&self, request: Request<v1::ImageTagRequest>) -> RpcResult<v1::ImageTagResponse> {
         let tagged = self.tag_image(request.get_ref()).await?;
         self.events.image_tagged(&request.get_ref().target).await;
         Ok(Response::new(tagged))
@@ -319,7 +327,7 @@ impl Local for LocalService {
     async fn image_prune(
         &self,
         request: Request<v1::ImagePruneRequest>,
-    ) -> Result<Response<v1::ImagePruneResponse>, Status> {
+    ) -> RpcResult<v1::ImagePruneResponse> {
         let pruned = self.prune_images(request.get_ref()).await?;
         let kind = if request.get_ref().steps_only {
             "builder"
@@ -330,7 +338,7 @@ impl Local for LocalService {
         Ok(Response::new(pruned))
     }
 
-    async fn image_save(&self, request: Request<v1::ImageSaveRequest>) -> Result<Response<Blob>, Status> {
+    async fn image_save(&self, request: Request<v1::ImageSaveRequest>) -> RpcResult<Blob> {
         let archive = self.save_images(request.get_ref().clone()).await?;
         for reference in &request.get_ref().references {
             self.events.image_event("save", reference).await;
@@ -341,11 +349,11 @@ impl Local for LocalService {
     async fn image_resolve(
         &self,
         request: Request<v1::ImageResolveRequest>,
-    ) -> Result<Response<v1::ImageResolveResponse>, Status> {
+    ) -> RpcResult<v1::ImageResolveResponse> {
         self.resolve_image(&request.into_inner()).await.map(Response::new)
     }
 
-    async fn image_blob(&self, request: Request<v1::ImageBlobRequest>) -> Result<Response<Blob>, Status> {
+    async fn image_blob(&self, request: Request<v1::ImageBlobRequest>) -> RpcResult<Blob> {
         let blob = read_blob(self.runtime.images(), request.get_ref()).await;
         blob.map(Response::new)
     }
@@ -353,21 +361,33 @@ impl Local for LocalService {
     async fn image_grant(
         &self,
         request: Request<v1::ImageGrantRequest>,
-    ) -> Result<Response<v1::ImageGrantResponse>, Status> {
+    ) -> RpcResult<v1::ImageGrantResponse> {
         self.grant_image(request.get_ref()).await.map(Response::new)
+    }
+
+    async fn image_copy(&self, request: Request<v1::ImageCopyRequest>) -> RpcResult<v1::ImageCopyResponse> {
+        self.copy_image(&request.get_ref().image).await.map(Response::new)
+    }
+
+    async fn image_release(
+        &self,
+        request: Request<v1::ImageReleaseRequest>,
+    ) -> RpcResult<v1::ImageReleaseResponse> {
+        let released = self.release_image(&request.get_ref().image).await;
+        released.map(Response::new)
     }
 
     async fn volume_create(
         &self,
         request: Request<v1::VolumeCreateRequest>,
-    ) -> Result<Response<v1::VolumeCreateResponse>, Status> {
+    ) -> RpcResult<v1::VolumeCreateResponse> {
         self.create_volume(request.into_inner()).await.map(Response::new)
     }
 
     async fn volume_inspect(
         &self,
         request: Request<v1::VolumeInspectRequest>,
-    ) -> Result<Response<v1::VolumeInspectResponse>, Status> {
+    ) -> RpcResult<v1::VolumeInspectResponse> {
         self.inspect_volume(&request.into_inner())
             .await
             .map(Response::new)
@@ -376,37 +396,34 @@ impl Local for LocalService {
     async fn volume_prune(
         &self,
         request: Request<v1::VolumePruneRequest>,
-    ) -> Result<Response<v1::VolumePruneResponse>, Status> {
+    ) -> RpcResult<v1::VolumePruneResponse> {
         let pruned = self.prune_volumes(request.get_ref()).await?;
         self.events.pruned("volume", pruned.reclaimed_bytes);
         Ok(Response::new(pruned))
     }
 
-    async fn volume_list(
-        &self,
-        _: Request<v1::VolumeListRequest>,
-    ) -> Result<Response<v1::VolumeListResponse>, Status> {
+    async fn volume_list(&self, _: Request<v1::VolumeListRequest>) -> RpcResult<v1::VolumeListResponse> {
         self.list_volumes().await.map(Response::new)
     }
 
     async fn volume_remove(
         &self,
         request: Request<v1::VolumeRemoveRequest>,
-    ) -> Result<Response<v1::VolumeRemoveResponse>, Status> {
+    ) -> RpcResult<v1::VolumeRemoveResponse> {
         self.remove_volume(&request.into_inner()).await.map(Response::new)
     }
 
     async fn volume_keep(
         &self,
         request: Request<v1::VolumeKeepRequest>,
-    ) -> Result<Response<v1::VolumeKeepResponse>, Status> {
+    ) -> RpcResult<v1::VolumeKeepResponse> {
         self.keep_volume(request.get_ref()).await.map(Response::new)
     }
 
     async fn container_list(
         &self,
         request: Request<v1::ContainerListRequest>,
-    ) -> Result<Response<v1::ContainerListResponse>, Status> {
+    ) -> RpcResult<v1::ContainerListResponse> {
         self.list_containers(&request.into_inner())
             .await
             .map(Response::new)
@@ -415,7 +432,7 @@ impl Local for LocalService {
     async fn container_prune(
         &self,
         request: Request<v1::ContainerPruneRequest>,
-    ) -> Result<Response<v1::ContainerPruneResponse>, Status> {
+    ) -> RpcResult<v1::ContainerPruneResponse> {
         let pruned = self.prune_containers(request.get_ref()).await?;
         self.events.pruned("container", pruned.reclaimed_bytes);
         Ok(Response::new(pruned))
@@ -424,21 +441,21 @@ impl Local for LocalService {
     async fn container_kill(
         &self,
         request: Request<v1::ContainerKillRequest>,
-    ) -> Result<Response<v1::ContainerKillResponse>, Status> {
+    ) -> RpcResult<v1::ContainerKillResponse> {
         self.kill_container(request.get_ref()).await.map(Response::new)
     }
 
     async fn container_stop(
         &self,
         request: Request<v1::ContainerStopRequest>,
-    ) -> Result<Response<v1::ContainerExit>, Status> {
+    ) -> RpcResult<v1::ContainerExit> {
         self.stop_container(request.into_inner()).await.map(Response::new)
     }
 
     async fn container_wait(
         &self,
         request: Request<v1::ContainerWaitRequest>,
-    ) -> Result<Response<v1::ContainerExit>, Status> {
+    ) -> RpcResult<v1::ContainerExit> {
         self.wait_container(&request.get_ref().container)
             .await
             .map(Response::new)
@@ -447,7 +464,7 @@ impl Local for LocalService {
     async fn container_limit(
         &self,
         request: Request<v1::ContainerLimitRequest>,
-    ) -> Result<Response<v1::ContainerLimitResponse>, Status> {
+    ) -> RpcResult<v1::ContainerLimitResponse> {
         self.limit_container(request.into_inner()).await?;
         Ok(Response::new(v1::ContainerLimitResponse {}))
     }
@@ -455,7 +472,7 @@ impl Local for LocalService {
     async fn container_details(
         &self,
         request: Request<v1::ContainerDetailsRequest>,
-    ) -> Result<Response<v1::ContainerDetailsResponse>, Status> {
+    ) -> RpcResult<v1::ContainerDetailsResponse> {
         let details = self.describe_container(&request.get_ref().task);
         Ok(Response::new(details.unwrap_or_default()))
     }
@@ -463,7 +480,7 @@ impl Local for LocalService {
     async fn container_pause(
         &self,
         request: Request<v1::ContainerPauseRequest>,
-    ) -> Result<Response<v1::ContainerPauseResponse>, Status> {
+    ) -> RpcResult<v1::ContainerPauseResponse> {
         self.pause_container(&request.get_ref().container).await?;
         Ok(Response::new(v1::ContainerPauseResponse {}))
     }
@@ -471,7 +488,7 @@ impl Local for LocalService {
     async fn container_unpause(
         &self,
         request: Request<v1::ContainerUnpauseRequest>,
-    ) -> Result<Response<v1::ContainerUnpauseResponse>, Status> {
+    ) -> RpcResult<v1::ContainerUnpauseResponse> {
         self.unpause_container(&request.get_ref().container).await?;
         Ok(Response::new(v1::ContainerUnpauseResponse {}))
     }
@@ -479,95 +496,89 @@ impl Local for LocalService {
     async fn container_top(
         &self,
         request: Request<v1::ContainerTopRequest>,
-    ) -> Result<Response<v1::ContainerTopResponse>, Status> {
+    ) -> RpcResult<v1::ContainerTopResponse> {
         self.list_processes(request.get_ref()).await.map(Response::new)
     }
 
     async fn container_stats(
         &self,
         request: Request<v1::ContainerStatsRequest>,
-    ) -> Result<Response<stats::StatsStream>, Status> {
+    ) -> RpcResult<stats::StatsStream> {
         self.read_stats(request.into_inner()).await.map(Response::new)
     }
 
     async fn container_path_stat(
         &self,
         request: Request<v1::ContainerPathStatRequest>,
-    ) -> Result<Response<v1::ContainerPathStatResponse>, Status> {
+    ) -> RpcResult<v1::ContainerPathStatResponse> {
         self.stat_path(request.get_ref()).await.map(Response::new)
     }
 
     async fn container_path_read(
         &self,
         request: Request<v1::ContainerPathReadRequest>,
-    ) -> Result<Response<files::PathRead>, Status> {
+    ) -> RpcResult<files::PathRead> {
         self.read_path(request.into_inner()).await.map(Response::new)
     }
 
     async fn container_path_write(
         &self,
         request: Request<Streaming<v1::ContainerPathWriteRequest>>,
-    ) -> Result<Response<v1::ContainerPathWriteResponse>, Status> {
+    ) -> RpcResult<v1::ContainerPathWriteResponse> {
         self.write_path(request.into_inner()).await.map(Response::new)
     }
 
     async fn container_changes(
         &self,
         request: Request<v1::ContainerChangesRequest>,
-    ) -> Result<Response<files::Changes>, Status> {
+    ) -> RpcResult<files::Changes> {
         self.list_changes(request.get_ref()).await.map(Response::new)
     }
 
-    async fn container_export(
-        &self,
-        request: Request<v1::ContainerExportRequest>,
-    ) -> Result<Response<Blob>, Status> {
+    async fn container_export(&self, request: Request<v1::ContainerExportRequest>) -> RpcResult<Blob> {
         self.export_container(request.get_ref()).await.map(Response::new)
     }
 
     async fn container_commit(
         &self,
         request: Request<v1::ContainerCommitRequest>,
-    ) -> Result<Response<v1::ContainerCommitResponse>, Status> {
+    ) -> RpcResult<v1::ContainerCommitResponse> {
         self.commit_container(request.into_inner())
             .await
             .map(Response::new)
     }
 
-    async fn disk_usage(
-        &self,
-        _: Request<v1::DiskUsageRequest>,
-    ) -> Result<Response<v1::DiskUsageResponse>, Status> {
+    async fn disk_usage(&self, _: Request<v1::DiskUsageRequest>) -> RpcResult<v1::DiskUsageResponse> {
         self.measure_disk().await.map(Response::new)
     }
 
     async fn network_verify(
         &self,
         _: Request<v1::NetworkVerifyRequest>,
-    ) -> Result<Response<v1::NetworkVerifyResponse>, Status> {
+    ) -> RpcResult<v1::NetworkVerifyResponse> {
         self.verify_network().await.map(Response::new)
     }
 
     async fn network_key_change(
         &self,
         _: Request<v1::NetworkKeyChangeRequest>,
-    ) -> Result<Response<v1::NetworkKeyChangeResponse>, Status> {
+    ) -> RpcResult<v1::NetworkKeyChangeResponse> {
         self.change_network_key().await.map(Response::new)
     }
 
-    async fn events(&self, request: Request<v1::NodeEventsRequest>) -> Result<Response<EventStream>, Status> {
+    async fn events(&self, request: Request<v1::NodeEventsRequest>) -> RpcResult<EventStream> {
         Ok(Response::new(self.events.read(request.into_inner())))
     }
 
     async fn event_record(
         &self,
         request: Request<v1::EventRecordRequest>,
-    ) -> Result<Response<v1::EventRecordResponse>, Status> {
+    ) -> RpcResult<v1::EventRecordResponse> {
         self.events.handle_record(request.into_inner()).await;
         Ok(Response::new(v1::EventRecordResponse {}))
     }
 
-    async fn info(&self, _: Request<v1::InfoRequest>) -> Result<Response<v1::InfoResponse>, Status> {
+    async fn info(&self, _: Request<v1::InfoRequest>) -> RpcResult<v1::InfoResponse> {
         self.node_info().await.map(Response::new)
     }
 }
