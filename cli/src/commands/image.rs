@@ -14,7 +14,7 @@ pub(crate) mod push;
 pub(crate) mod rm;
 pub(super) mod save;
 pub(crate) mod tag;
-mod upload;
+pub(super) mod upload;
 
 use super::{Client, NodeArg};
 use anyhow::Result;

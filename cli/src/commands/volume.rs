@@ -3,9 +3,13 @@
 //! Docker's commands act on the connected node, or on the one given with `--node`. The others go to the leader.
 
 mod create;
+mod export;
 pub(crate) mod follow;
+mod import;
 mod inspect;
+mod locate;
 mod ls;
+mod missing;
 pub(crate) mod operations;
 mod prune;
 mod rm;
@@ -38,6 +42,10 @@ pub(crate) enum VolumeCommand {
     Rm(rm::RmArgs),
     /// Remove unused volumes
     Prune(prune::PruneArgs),
+    /// Write a volume or data folder as a tar archive; --node chooses among the nodes that have it
+    Export(export::ExportArgs),
+    /// Create or replace a volume or data folder from a tar archive, on the node that has it or on --node
+    Import(import::ImportArgs),
     /// Change how a volume is backed up
     Update(update::UpdateArgs),
     /// Back up volumes now; --node chooses among the nodes that have them
@@ -46,12 +54,14 @@ pub(crate) enum VolumeCommand {
     Restore(operations::RestoreArgs),
     /// Restore the volumes of a lost node on other nodes, and resume their services
     Recover(operations::RecoverArgs),
-    /// Move volumes and their tasks to another node; --node chooses among the nodes that have them
+    /// Move volumes, data folders and their tasks to another node; --node chooses among the nodes that have them
     Move(operations::MoveArgs),
     /// Cancel the backup, restore or move of volumes
     Cancel(operations::NamesArgs),
-    /// Forget volumes that no longer exist, so that their tasks start with empty ones; backups are not deleted
+    /// Forget volumes or folders that are missing or lost, so that their tasks start with empty ones; backups are not deleted
     Forget(operations::NamesArgs),
+    /// Use the files that are in the place of missing volumes or folders, such as a copy on a new disk
+    Adopt(operations::NamesArgs),
 }
 
 pub(crate) async fn run(client: &Client, volumes: VolumeArgs) -> Result<()> {
@@ -63,12 +73,15 @@ pub(crate) async fn run(client: &Client, volumes: VolumeArgs) -> Result<()> {
         VolumeCommand::Inspect(args) => inspect::run(client, args).await,
         VolumeCommand::Rm(args) => rm::run(client, args).await,
         VolumeCommand::Prune(args) => prune::run(client, args).await,
+        VolumeCommand::Export(args) => export::run(cluster, node, args).await,
+        VolumeCommand::Import(args) => import::run(cluster, node, args).await,
         VolumeCommand::Update(args) => update::run(cluster, args).await,
         VolumeCommand::Backup(args) => operations::backup(cluster, node, args).await,
         VolumeCommand::Restore(args) => operations::restore(cluster, node, args).await,
         VolumeCommand::Recover(args) => operations::recover(cluster, node, args).await,
         VolumeCommand::Move(args) => operations::move_volumes(cluster, node, args).await,
         VolumeCommand::Cancel(args) => operations::cancel(cluster, args).await,
-        VolumeCommand::Forget(args) => operations::forget(cluster, args).await,
+        VolumeCommand::Forget(args) => missing::forget(cluster, node, args).await,
+        VolumeCommand::Adopt(args) => missing::adopt(cluster, node, args).await,
     }
 }

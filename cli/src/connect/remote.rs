@@ -36,7 +36,7 @@ const PROBE_PERIOD: Duration = Duration::from_millis(300);
 /// Size of the gRPC message prefix: the compression flag and the length.
 const FRAME_BYTES: usize = 5;
 /// RPCs with streaming requests, which cannot be replayed.
-const STREAMING_RPCS: [&str; 8] = [
+const STREAMING_RPCS: [&str; 9] = [
     "/shoal.v1.Dashboard/Tunnel",
     "/shoal.v1.Exec/Attach",
     "/shoal.v1.Exec/Run",
@@ -45,6 +45,7 @@ const STREAMING_RPCS: [&str; 8] = [
     "/shoal.v1.Local/ImageBuild",
     "/shoal.v1.Local/ImageImport",
     "/shoal.v1.Local/ImageLoad",
+    "/shoal.v1.Local/VolumeImport",
 ];
 /// The header that lists the managers as comma-separated `host:port`.
 const MANAGERS_HEADER: &str = "shoal-managers";

@@ -14,13 +14,13 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 
 #[derive(Debug)]
-pub(super) struct Upload {
+pub(in crate::commands) struct Upload {
     reader: JoinHandle<Result<()>>,
 }
 
 impl Upload {
     /// Starts uploading `path`, or standard input for `-`. `first` is sent before the data.
-    pub(super) async fn start<T: Send + 'static>(
+    pub(in crate::commands) async fn start<T: Send + 'static>(
         path: &str,
         first: Option<T>,
         message: impl Fn(Vec<u8>) -> T + Send + 'static,
@@ -63,7 +63,7 @@ impl Upload {
     }
 
     /// Returns the read error, if there was one. Aborts a reader that is still running.
-    pub(super) async fn finish(self) -> Result<()> {
+    pub(in crate::commands) async fn finish(self) -> Result<()> {
         if !self.reader.is_finished() {
             self.reader.abort();
             return Ok(());
