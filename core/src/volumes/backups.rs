@@ -1,10 +1,10 @@
 //! Finds the backup policy, the hooks and the repository of a volume, and the volumes of lost nodes.
 
-use super::{has, holds::is_lost, is_path, raw_names, usage};
+use super::{has, holds::is_lost, identity, is_path, raw_names, reports, usage};
 use crate::{
     model::{
-        Backup, BackupHooks, BackupPolicy, BackupStore, Node, NodeId, NodeState, Service, StackSpec,
-        StoreLocation, VolumeOperation,
+        Backup, BackupHooks, BackupPolicy, BackupStore, Node, NodeId, NodeState, OperationKind, Service,
+        StackSpec, StoreLocation, VolumeOperation,
     },
     rejection::{Rejection, RejectionCode},
     resolve,
@@ -240,6 +240,21 @@ pub fn unsupported_option(view: &StoreView, operation: &VolumeOperation) -> Opti
         "node {} runs an older version of Shoal, which does not support {option}; upgrade it",
         node.name()
     ))
+}
+
+/// Returns whether the target of a restore or move has reported its copies. It may first report one with a
+/// provisional identity, which would begin a new history if the operation had already ended.
+pub fn is_installed(view: &StoreView, operation: &VolumeOperation) -> bool {
+    let volumes = operation.volumes.iter();
+    let mut copies = volumes.filter(|it| operation.kind == OperationKind::Move || it.backup.is_some());
+    view.node(&operation.node).is_some_and(|node| {
+        copies.all(|copy| {
+            let ids = identity::of(node, &copy.name).zip(copy.data.as_ref());
+            reports(node, &copy.name)
+                && !identity::is_missing(node, &copy.name)
+                && ids.is_none_or(|(reported, expected)| reported == expected)
+        })
+    })
 }
 
 /// Normalises the path of a partial restore. A leading slash stands for the volume's top directory.

@@ -212,12 +212,11 @@ impl Candidates {
             .rev()
             .filter(|it| seen.insert(it.lineage.as_ref().map(|it| (&it.writer, &it.data))));
         let message = format!(
-            "{} has backups of several histories, which end with {}",
+            "{} has backups of several histories, which end with {}; restore one with --backup",
             self.subject,
             Vec::from_iter(ends.take(MAX_LISTED).map(describe)).join(", ")
         );
         Rejection::new(RejectionCode::Conflict, message)
-            .with_hint("choose one with --backup of the restore command")
     }
 
     fn absence(&self, at: Option<WallTime>) -> Rejection {

@@ -79,6 +79,20 @@ fn missing_data_is_not_backed_up_and_is_restored_only_as_a_whole() {
 }
 
 #[test]
+fn a_move_waits_until_its_target_reports_the_replicas_identity() {
+    let (mut world, one, two) = cluster();
+    report_identity(&mut world, &one, false);
+    let id = start(&mut world, move_db(None)).unwrap();
+    give_volume(&mut world, &two, "data");
+    give_volume(&mut world, &two, "log");
+    let reported = report_identity(&mut world, &two, false);
+    let mut operation = VolumeOperation::clone(world.view().volume_operation(&id).unwrap());
+    assert!(!backups::is_installed(world.view(), &operation));
+    operation.volumes[0].data = Some(reported);
+    assert!(backups::is_installed(world.view(), &operation));
+}
+
+#[test]
 fn a_backup_follows_a_restore_but_yields_to_the_next_one() {
     let (mut world, one, _) = cluster();
     back_up(&mut world);
