@@ -83,12 +83,6 @@ impl Attempt<'_> {
         let action = Action::Install(v1::InstallJob {
             time: self.operation.meta.created_at.0,
         });
-        let names: Vec<String> = self
-            .job(action.clone())
-            .volumes
-            .into_iter()
-            .map(|volume| volume.name)
-            .collect();
         match self.simple(action).await {
             Err(error @ JobError::Lost { .. })
                 if is_in_place && self.runner.handle.view().node(node).is_some() =>
@@ -97,10 +91,7 @@ impl Attempt<'_> {
             }
             result => drop(result?),
         }
-        let is_reported = |view: &StoreView| {
-            view.node(node)
-                .is_some_and(|node| names.iter().all(|name| volumes::reports(node, name)))
-        };
+        let is_reported = |view: &StoreView| volumes::backups::is_installed(view, &self.operation);
         let reported = timeout(REPORT_TIMEOUT, self.jobs.until(is_reported)).await;
         reported.or(Err(AttemptError::Failed(
             "the node did not report the volume; it reports only the first 500 on its own disks".to_owned(),
