@@ -292,10 +292,16 @@ impl<'a, W: Write> Packer<'a, W> {
         }
         records.sort();
         if !records.is_empty() {
-            let records = records
+            // The `tar` crate would leave this header's name empty, which BusyBox takes for the end of the archive.
+            let data: Vec<u8> = records
                 .iter()
-                .map(|(name, value)| (name.as_str(), value.as_slice()));
-            let appended = self.builder.append_pax_extensions(records);
+                .flat_map(|(key, value)| pax_record(key, value))
+                .collect();
+            let appended = self.append_extension(
+                Header::new_ustar(),
+                (EntryType::XHeader, b"././@PaxHeader"),
+                &data,
+            );
             appended.on("pack", path)?;
         }
         Ok(())
@@ -330,18 +336,38 @@ impl<'a, W: Write> Packer<'a, W> {
         if text.len() <= NAME_BYTES {
             return Ok(());
         }
-        let mut header = Header::new_gnu();
-        let name = b"././@LongLink";
+        self.append_extension(
+            Header::new_gnu(),
+            (kind, b"././@LongLink"),
+            &[text, b"\0"].concat(),
+        )
+    }
+
+    fn append_extension(
+        &mut self,
+        mut header: Header,
+        (kind, name): (EntryType, &[u8]),
+        data: &[u8],
+    ) -> io::Result<()> {
         header.as_old_mut().name[..name.len()].copy_from_slice(name);
         header.set_entry_type(kind);
         header.set_mode(0o644);
         header.set_uid(0);
         header.set_gid(0);
         header.set_mtime(0);
-        header.set_size(text.len() as u64 + 1);
+        header.set_size(data.len() as u64);
         header.set_cksum();
-        self.builder.append(&header, text.chain(&b"\0"[..]))
+        self.builder.append(&header, data)
     }
+}
+
+/// Encodes a PAX record. It starts with its own length, which includes the digits of that length.
+fn pax_record(key: &str, value: &[u8]) -> Vec<u8> {
+    let (rest, digits) = (key.len() + value.len() + " =\n".len(), |number: usize| {
+        number.to_string().len()
+    });
+    let length = rest + digits(rest + digits(rest));
+    [format!("{length} {key}=").as_bytes(), value, b"\n"].concat()
 }
 
 fn is_archived_xattr(name: &[u8]) -> bool {

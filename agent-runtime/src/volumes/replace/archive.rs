@@ -96,6 +96,7 @@ mod tests {
         assert!(unmarked.unwrap_err().to_string().contains("cut off"));
 
         assert!(archive.len() < 4 << 20);
+        assert!(archive.starts_with(b"././@PaxHeader"));
         archive.extend([0; 1024]);
         DataPlace::unpack(&archive[..], &to, None).unwrap();
         let describe = |path: &Path| {
