@@ -5,6 +5,9 @@
 
 mod options;
 mod references;
+mod retention;
+
+pub(crate) use retention::check_retention;
 
 use crate::{
     model::{

@@ -5,7 +5,7 @@ use super::{
     transaction::{PlanResult, Transaction},
 };
 use crate::{
-    confinement::{Confinement, check_stack, forbidden},
+    confinement::{Confinement, check_retention, check_stack, forbidden},
     model::{Labels, STACK_LABEL, UserRights, UserRole},
     resolve,
     store::StoreView,
@@ -25,6 +25,7 @@ pub(super) fn write(tx: &mut Transaction<'_>, name: &str, request: &Request) -> 
     let confinement = Confinement::new(rights, tx.base(), &tx.view);
     tx.changes()
         .try_for_each(|change| confinement.check_change(change))?;
+    check_retention(tx.base(), &tx.view)?;
     Ok(response)
 }
 

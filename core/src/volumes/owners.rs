@@ -100,7 +100,7 @@ pub(crate) fn overlap(one: &str, other: &str) -> bool {
     }
 }
 
-fn pattern(name: &str, service: &str) -> String {
+pub(super) fn pattern(name: &str, service: &str) -> String {
     let name = name
         .replace(char::is_whitespace, "")
         .replace("{{.Task.Name}}", "{{.Service.Name}}.{{}}");
