@@ -1,10 +1,16 @@
-//! Describes the differences between two specs or revisions of a service, using compose file keys.
+//! Describes the differences between two specs or revisions of a service or stack, using compose file keys.
 //!
 //! Shown by `stack deploy --plan` and `service history`. Values that may be secret are never included.
 
+pub(crate) mod settings;
+
 use crate::{
     container_fields,
-    model::{ContainerSpec, HttpRoute, Mode, PayloadKind, Revision, ServiceSpec, StackRevision, TaskSpec},
+    model::{
+        AutomationSpec, ContainerSpec, HttpRoute, Mode, PayloadKind, Revision, RoutingSpec, ServiceSpec,
+        StackRevision, TaskSpec,
+    },
+    request::StackAction,
     routes,
     store::StoreView,
 };
@@ -35,7 +41,7 @@ pub fn between_revisions(old: &Revision, new: &Revision) -> Vec<String> {
     lines
 }
 
-/// Returns one line for each service that differs between two revisions of a stack.
+/// Returns one line for each service or other part that differs between two revisions of a stack.
 pub fn between_stacks(old: &StackRevision, new: &StackRevision) -> Vec<String> {
     let (was, is) = (&old.spec.services, &new.spec.services);
     let mut lines = Vec::new();
@@ -48,6 +54,14 @@ pub fn between_stacks(old: &StackRevision, new: &StackRevision) -> Vec<String> {
         };
         let change = if change.is_empty() { OTHER } else { &change };
         lines.push(format!("{name} ({change})"));
+    }
+    for change in settings::between_specs(&old.spec, &new.spec) {
+        let details = match change.action {
+            StackAction::Create => "added".to_owned(),
+            StackAction::Remove => "removed".to_owned(),
+            StackAction::Update | StackAction::Keep => change.details.join(", "),
+        };
+        lines.push(format!("{} ({details})", change.subject));
     }
     if old.payloads != new.payloads {
         lines.push(CONTENT.to_owned());
@@ -148,8 +162,14 @@ fn changed_sections(old: &ServiceSpec, new: &ServiceSpec) -> impl Iterator<Item 
         depends_on,
         own: _,
         docker_spec: _,
-        routing,
-        automation,
+        routing: RoutingSpec { routes: _, canary },
+        automation:
+            AutomationSpec {
+                schedule,
+                autoscale,
+                rebalance,
+                affinity,
+            },
     } = old;
     let TaskSpec {
         container: was,
@@ -185,11 +205,11 @@ fn changed_sections(old: &ServiceSpec, new: &ServiceSpec) -> impl Iterator<Item 
         (*update != new.update, "update config"),
         (*rollback != new.rollback, "rollback config"),
         (*depends_on != new.depends_on, "depends_on"),
-        (routing.canary != new.routing.canary, "canary"),
-        (automation.schedule != new.automation.schedule, "schedule"),
-        (automation.autoscale != new.automation.autoscale, "autoscale"),
-        (automation.rebalance != new.automation.rebalance, "rebalance"),
-        (automation.affinity != new.automation.affinity, "placement rules"),
+        (*canary != new.routing.canary, "canary"),
+        (*schedule != new.automation.schedule, "schedule"),
+        (*autoscale != new.automation.autoscale, "autoscale"),
+        (*rebalance != new.automation.rebalance, "rebalance"),
+        (*affinity != new.automation.affinity, "placement rules"),
         (payloads_differ(PayloadKind::Secret), "secrets"),
         (payloads_differ(PayloadKind::Config), "configs"),
     ]

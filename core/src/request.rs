@@ -14,6 +14,7 @@ mod backup_store;
 mod cluster;
 mod cluster_backup;
 mod container;
+mod ended_backups;
 pub(crate) mod endpoint;
 mod formats;
 mod implicit;
@@ -275,6 +276,7 @@ pub enum Response {
         id: StackId,
         networks: Vec<StackNetworkChange>,
         changes: Vec<StackChange>,
+        settings: Vec<StackSettingChange>,
         warnings: Vec<String>,
     },
     Network {
@@ -297,6 +299,15 @@ pub struct StackNetworkChange {
     /// The network's full name, by default `<stack>_<name>`.
     pub network: String,
     pub network_id: NetworkId,
+    pub action: StackAction,
+    pub details: Vec<String>,
+}
+
+/// The effect of a deploy on a part of a stack that is neither a service nor one of its own networks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StackSettingChange {
+    /// For example `backup policy of volume shop_db` or `secret shop_key`.
+    pub subject: String,
     pub action: StackAction,
     pub details: Vec<String>,
 }
@@ -342,6 +353,7 @@ pub fn plan(
     let mut tx = Transaction::new(view, ctx);
     let mut response = write(&mut tx, request)?;
     volume_owners::record(&mut tx)?;
+    ended_backups::record(&mut tx, &mut response);
     let (version, after) = (tx.version, tx.view.clone());
     let changes = tx.finish();
     formats::check(&changes, version)?;

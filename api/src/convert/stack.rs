@@ -10,7 +10,7 @@ use super::{
 use crate::v1;
 use shoal_core::{
     model::{Stack, StackNetwork, StackRevision, StackSpec},
-    request::{StackAction, StackChange, StackNetworkChange},
+    request::{StackAction, StackChange, StackNetworkChange, StackSettingChange},
 };
 
 wire_struct!(Stack <=> v1::Stack {
@@ -80,6 +80,16 @@ impl From<StackChange> for v1::StackChange {
         Self {
             service: change.service,
             service_id: change.service_id.map(|id| id.to_string()),
+            action: v1::StackAction::from(change.action).into(),
+            details: change.details,
+        }
+    }
+}
+
+impl From<StackSettingChange> for v1::StackSettingChange {
+    fn from(change: StackSettingChange) -> Self {
+        Self {
+            subject: change.subject,
             action: v1::StackAction::from(change.action).into(),
             details: change.details,
         }

@@ -108,6 +108,7 @@ fn apply(tx: &mut Transaction<'_>, mut stored: StackSpec, prune: bool) -> PlanRe
         });
     }
     Ok(Response::Stack {
+        settings: differences::settings::of_deploy(tx.base(), &tx.view, &id),
         id,
         networks,
         changes,
@@ -174,6 +175,7 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> PlanResult<Re
         id: stack.id.clone(),
         networks,
         changes,
+        settings: Vec::new(),
         warnings: Vec::new(),
     })
 }
@@ -311,14 +313,16 @@ impl Deploy<'_> {
                 .with_hint("remove the stack first, or give the network another name"));
         }
         let mut action = StackAction::Keep;
+        let mut details = Vec::new();
         if current.spec != spec {
+            details = differences::settings::between_networks(&current.spec, &spec);
             let mut next = Network::clone(current);
             next.spec = spec;
             network::check_has_addresses(&next)?;
             tx.put(next);
             action = StackAction::Update;
         }
-        self.networks.push(network_change(current, action, Vec::new()));
+        self.networks.push(network_change(current, action, details));
         Ok(())
     }
 

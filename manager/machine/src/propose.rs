@@ -324,6 +324,7 @@ fn replayed_response(outcome: &RequestOutcome) -> Response {
             id: id.clone(),
             networks: Vec::new(),
             changes: Vec::new(),
+            settings: Vec::new(),
             warnings: Vec::new(),
         },
         Some(ObjectKey::Network(id)) => Response::Network {

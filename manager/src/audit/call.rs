@@ -48,7 +48,7 @@ impl AuditLog {
     ) -> AuditedCall {
         let (view, call) = (self.member.handle.view(), path.trim_start_matches("/shoal.v1."));
         let record = AuditRecord {
-            id: format!("{:016x}", rand::random::<u64>()),
+            id: record_id(),
             wall: wall_now().0,
             user: describe::caller(&view, peer),
             credential: peer
@@ -86,11 +86,22 @@ impl AuditedCall {
         if self.record_error(response.headers()) || !self.is_recorded {
             return response;
         }
+        let mut continued = Vec::new();
         if describe::DESCRIBED_RESPONSES.contains(&self.record.call.as_str()) {
-            describe::add_response(&mut self.record, &peek_message(response.body_mut()).await);
+            continued = describe::add_response(&mut self.record, &peek_message(response.body_mut()).await);
         }
         OK.clone_into(&mut self.record.result);
         self.log.append(self.record.clone());
+        for (details, offset) in continued.into_iter().zip(1..) {
+            // The log is ordered by time.
+            let (id, wall) = (record_id(), self.record.wall + offset);
+            self.log.append(AuditRecord {
+                id,
+                wall,
+                details,
+                ..self.record.clone()
+            });
+        }
         response.map(|body| {
             Body::new(body.map_frame(move |frame| {
                 if let Some(trailers) = frame.trailers_ref() {
@@ -131,4 +142,8 @@ impl AuditedCall {
         }
         true
     }
+}
+
+fn record_id() -> String {
+    format!("{:016x}", rand::random::<u64>())
 }

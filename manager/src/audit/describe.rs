@@ -27,6 +27,9 @@ pub(super) const DESCRIBED_RESPONSES: [&str; 4] = [
 /// Maximum length of a text, which lets a full page of records fit one message.
 const MAX_TEXT_BYTES: usize = 1000;
 
+/// Maximum number of records for one deploy, so that a few large deploys cannot rotate the log away.
+const MAX_DEPLOY_RECORDS: usize = 32;
+
 pub(super) fn caller(view: &StoreView, peer: &Peer) -> String {
     match peer {
         Peer::Anonymous => "-".to_owned(),
@@ -105,7 +108,8 @@ pub(super) fn request(view: &StoreView, call: &str, message: &[u8]) -> Option<St
     }
 }
 
-pub(super) fn add_response(record: &mut AuditRecord, message: &[u8]) {
+/// Adds the result of a call to its record. Returns the details that need further records.
+pub(super) fn add_response(record: &mut AuditRecord, message: &[u8]) -> Vec<String> {
     if record.call.starts_with("Users/") {
         let issued: v1::IssuedToken = decode(message).unwrap_or_default();
         record.details = format!("issued {:.12}", issued.id);
@@ -113,17 +117,76 @@ pub(super) fn add_response(record: &mut AuditRecord, message: &[u8]) {
             record.user = issued.user;
         }
     } else if record.details.is_empty() {
-        let changes = decode::<v1::DeployStackResponse>(message)
-            .unwrap_or_default()
-            .changes;
-        let lines = changes.iter().filter_map(|change| match change.action() {
-            StackAction::Create => Some(format!("{} (created)", change.service)),
-            StackAction::Remove => Some(format!("{} (removed)", change.service)),
-            StackAction::Update => Some(format!("{} ({})", change.service, change.details.join(", "))),
-            StackAction::Keep | StackAction::Unspecified => None,
-        });
-        record.details = sanitize(&Vec::from_iter(lines).join(", "));
+        let mut texts = paginate(&stack_changes(decode(message).unwrap_or_default())).into_iter();
+        record.details = texts.next().unwrap_or_default();
+        return texts.collect();
     }
+    Vec::new()
+}
+
+/// Returns the phrases that describe a deploy when they are joined with commas.
+fn stack_changes(response: v1::DeployStackResponse) -> Vec<String> {
+    let v1::DeployStackResponse {
+        settings,
+        changes,
+        networks,
+        id: _,
+        position: _,
+        warnings: _,
+    } = response;
+    let settings = settings
+        .into_iter()
+        .map(|it| (it.action(), it.subject, it.details));
+    let services = changes
+        .into_iter()
+        .map(|it| (it.action(), it.service, it.details));
+    let networks = networks.into_iter().map(|it| {
+        // The details of a new network are warnings, which may quote its options.
+        let action = it.action();
+        let details = if action == StackAction::Update {
+            it.details
+        } else {
+            Vec::new()
+        };
+        (action, format!("network {}", it.network), details)
+    });
+    let mut phrases = Vec::new();
+    for (action, subject, mut details) in settings.chain(services).chain(networks) {
+        match action {
+            StackAction::Create => details.insert(0, "created".to_owned()),
+            StackAction::Remove => details.insert(0, "removed".to_owned()),
+            StackAction::Update => {}
+            StackAction::Keep | StackAction::Unspecified => continue,
+        }
+        phrases.extend(
+            format!("{subject} ({})", details.join(", "))
+                .split(", ")
+                .map(sanitize),
+        );
+    }
+    phrases
+}
+
+/// Joins phrases into texts that each fit a record.
+fn paginate(phrases: &[String]) -> Vec<String> {
+    let mut texts: Vec<String> = Vec::new();
+    for (index, phrase) in phrases.iter().enumerate() {
+        if let Some(text) = texts
+            .last_mut()
+            .filter(|it| it.len() + ", ".len() + phrase.len() <= MAX_TEXT_BYTES)
+        {
+            text.extend([", ", phrase]);
+        } else if texts.len() + 1 < MAX_DEPLOY_RECORDS {
+            texts.push(phrase.clone());
+        } else {
+            texts.push(format!(
+                "{} more changes; see `shoal stack history`",
+                phrases.len() - index
+            ));
+            break;
+        }
+    }
+    texts
 }
 
 /// Shortens a text, and cuts it at a token that was passed in place of a name.
@@ -188,4 +251,41 @@ fn name_of_id(view: &StoreView, id: &str) -> Option<String> {
         .or_else(|| Some(view.network(&id.parse().ok()?)?.spec.name.clone()))
         .or_else(|| Some(view.payload(&id.parse().ok()?)?.spec.name.clone()))
         .or_else(|| Some(view.node(&id.parse().ok()?)?.name().to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn deploy(services: usize) -> Vec<String> {
+        let change = |number| v1::StackChange {
+            service: format!("shop_{number}"),
+            action: StackAction::Update.into(),
+            details: vec!["environment: SHOAL-token".to_owned(), "ports".to_owned()],
+            service_id: None,
+        };
+        paginate(&stack_changes(v1::DeployStackResponse {
+            changes: (0..services).map(change).collect(),
+            settings: vec![v1::StackSettingChange {
+                subject: "backup policy of stack shop".to_owned(),
+                action: StackAction::Remove.into(),
+                details: Vec::new(),
+            }],
+            ..Default::default()
+        }))
+    }
+
+    #[test]
+    fn a_large_deploy_continues_in_further_records() {
+        assert_eq!(
+            deploy(1),
+            ["backup policy of stack shop (removed), shop_0 (environment: SHOAL-…, ports)"]
+        );
+        let texts = deploy(100);
+        assert!(texts.iter().all(|text| text.len() <= MAX_TEXT_BYTES));
+        assert_eq!(texts.concat().matches("ports)").count(), 100);
+        let texts = deploy(1000);
+        assert_eq!(texts.len(), MAX_DEPLOY_RECORDS);
+        assert!(texts.last().unwrap().contains("more changes"));
+    }
 }

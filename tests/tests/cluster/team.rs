@@ -75,7 +75,7 @@ fn an_operator_works_in_one_stack_until_removed() -> Result<()> {
     let log = admin("audit --format {{.User}},{{.Call}},{{.Object}},{{.Result}},{{.Details}}")?;
     for line in [
         "ci,Control/DeployStack,shop,denied,service shop_web: only administrators may use bind mounts",
-        "ci,Control/DeployStack,shop,ok,shop_web (created)",
+        "ci,Control/DeployStack,shop,ok,shop_web (created), network shop_default (created)",
         "ci,Exec/Run,shop_web.1,ok,cat",
         "socket:0,Users/RemoveUser,ci,ok,",
     ] {

@@ -98,6 +98,11 @@ pub(crate) async fn run(client: &Client, args: DeployArgs) -> Result<()> {
         request_id: request_id(),
         no_resolve_image: args.resolve_image == "never",
         resolve_changed_images: args.resolve_image == "changed",
+        project_paths: loaded
+            .project_binds
+            .into_iter()
+            .filter(|_| args.plan && !args.host_paths)
+            .collect(),
     };
     let response = connection
         .control()
@@ -133,12 +138,20 @@ pub(super) async fn report(
     }
 }
 
-/// Formats one line per network and service, each followed by its differences.
+/// Formats one line per network, service and changed setting, each followed by its differences.
 fn describe(response: &v1::DeployStackResponse, plan: bool) -> String {
     let mut text = String::new();
     for change in &response.networks {
         let subject = format!("network {}", change.network);
         describe_one(&mut text, change.action(), plan, (&subject, &change.details));
+    }
+    for change in &response.settings {
+        describe_one(
+            &mut text,
+            change.action(),
+            plan,
+            (&change.subject, &change.details),
+        );
     }
     for change in &response.changes {
         let subject = format!("service {}", change.service);
