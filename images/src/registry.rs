@@ -190,6 +190,11 @@ impl Pull {
         Ok((bytes, config.map_err(|source| self.document_error(source))?))
     }
 
+    /// Fetches the configuration of the image for this machine's platform.
+    pub(crate) async fn fetch_host_config(&self) -> Result<ConfigBlob, PullError> {
+        Ok(self.fetch_documents().await?.config)
+    }
+
     async fn fetch_documents(&self) -> Result<ImageDocuments, PullError> {
         let (top, document) = self.fetch_document(&self.reference).await?;
         let (index, bytes, manifest) = match document {

@@ -31,6 +31,13 @@ pub trait ImageResolver: Send + Sync + 'static {
     async fn resolve(&self, reference: &str, login: Option<&[u8]>) -> Result<ResolvedImage, ResolveError>;
     /// Returns the platforms of a resolved image that is only in its registry, or none if the lookup fails.
     async fn registry_platforms(&self, reference: &str, digest: &str, login: Option<&[u8]>) -> Vec<Platform>;
+    /// Returns the `VOLUME` paths of a resolved image that is only in its registry, unless the lookup fails.
+    async fn registry_volumes(
+        &self,
+        reference: &str,
+        digest: &str,
+        login: Option<&[u8]>,
+    ) -> Option<Vec<String>>;
     /// Returns whether this node has an image with this name. If not, other nodes are queried before the
     /// registry.
     async fn is_local(&self, reference: &str) -> bool;

@@ -68,6 +68,10 @@ impl ImageResolver for FakeImages {
         })
     }
 
+    async fn registry_volumes(&self, _: &str, _: &str, _: Option<&[u8]>) -> Option<Vec<String>> {
+        None
+    }
+
     /// Returns the architectures named in the reference: `app:amd64-arm64` has both.
     async fn registry_platforms(
         &self,

@@ -62,6 +62,21 @@ impl ImageResolver for NodeResolver {
         })
     }
 
+    async fn registry_volumes(
+        &self,
+        reference: &str,
+        digest: &str,
+        login: Option<&[u8]>,
+    ) -> Option<Vec<String>> {
+        let pinned = reference
+            .parse::<Reference>()
+            .ok()?
+            .with_digest(digest.parse().ok()?);
+        let login = login.map(Credential::from_json);
+        let found = self.images.registry_volumes(&pinned, login.as_ref()).await;
+        found.inspect_err(|error| tracing::warn!(reference, %error, "cannot read the image's volumes from its registry")).ok().map(Vec::from_iter)
+    }
+
     async fn registry_platforms(&self, reference: &str, digest: &str, login: Option<&[u8]>) -> Vec<Platform> {
         let (Ok(reference), Ok(digest)) = (reference.parse::<Reference>(), digest.parse()) else {
             return Vec::new();

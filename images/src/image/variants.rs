@@ -1,4 +1,4 @@
-//! Lists the platforms for which an image exists, so that the scheduler can avoid other nodes.
+//! Reads the facts about an image that a manager needs before any node has pulled it: its platforms and volumes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,16 +38,33 @@ impl Images {
         reference: &Reference,
         credential: Option<&Credential>,
     ) -> Result<Vec<ImagePlatform>, PullError> {
-        let pull = Pull {
-            store: Arc::clone(&self.store),
-            origin: Origin::Registry(self.remote.registry_for(credential)),
-            reference: reference.clone(),
-            progress: Progress::none(),
-        };
+        let pull = self.registry_lookup(reference, credential);
         Ok(match pull.fetch_document(reference).await?.1 {
             Document::Index(index) => of_index(&index),
             Document::Manifest(manifest) => of_config(pull.fetch_parsed_config(&manifest).await?.1),
         })
+    }
+
+    /// Returns the `VOLUME` paths of an image in a registry. No layer is downloaded.
+    ///
+    /// # Errors
+    /// Fails on a registry error or an invalid image.
+    pub async fn registry_volumes(
+        &self,
+        reference: &Reference,
+        credential: Option<&Credential>,
+    ) -> Result<BTreeSet<String>, PullError> {
+        let pull = self.registry_lookup(reference, credential);
+        Ok(pull.fetch_host_config().await?.config.volumes)
+    }
+
+    fn registry_lookup(&self, reference: &Reference, credential: Option<&Credential>) -> Pull {
+        Pull {
+            store: Arc::clone(&self.store),
+            origin: Origin::Registry(self.remote.registry_for(credential)),
+            reference: reference.clone(),
+            progress: Progress::none(),
+        }
     }
 }
 

@@ -21,6 +21,7 @@ use crate::{
         host_paths::HostPathsService,
         images::ImagesService,
         members::MembersService,
+        needs::NeedsService,
         node_changes::NodeChangesService,
         payloads::PayloadsService,
         routing::RoutingService,
@@ -40,7 +41,7 @@ use shoal_api::{
         containers_server::ContainersServer, control_server::ControlServer,
         dashboard_server::DashboardServer, dispatcher_server::DispatcherServer, exec_server::ExecServer,
         host_paths_server::HostPathsServer, images_server::ImagesServer, logs_server::LogsServer,
-        members_server::MembersServer, node_changes_server::NodeChangesServer,
+        members_server::MembersServer, needs_server::NeedsServer, node_changes_server::NodeChangesServer,
         payloads_server::PayloadsServer, raft_server::RaftServer, routing_server::RoutingServer,
         streams_server::StreamsServer, usage_server::UsageServer, users_server::UsersServer,
         volumes_server::VolumesServer, watch_server::WatchServer,
@@ -79,7 +80,13 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
     let broker = components.broker.clone();
     let facts = deps.facts;
     let finder = ImageFinder::new(handle(), components.nodes.clone());
-    let images = ImagesService::new(handle(), components.nodes.clone(), finder.clone());
+    let images = ImagesService::new(
+        handle(),
+        components.nodes.clone(),
+        finder.clone(),
+        components.copy_targets.clone(),
+    );
+    let needs = NeedsService::new(handle(), Arc::clone(&deps.resolver));
     let host_paths = HostPathsService::new(handle(), components.nodes.clone());
     let resolver = Arc::new(Resolver::new(deps.resolver, finder));
     let containers = ContainersService::new(handle(), Arc::clone(&resolver), facts.node.clone());
@@ -95,7 +102,8 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
         facts.node.clone(),
         IdGen::new(rand::random()),
     );
-    let control = ControlService::new(handle(), resolver, facts, components.membership.clone());
+    let (membership, nodes) = (components.membership.clone(), components.nodes.clone());
+    let control = ControlService::new(handle(), resolver, facts, membership, nodes);
     let watch = WatchService::new(handle(), components.streams_shutdown.clone());
     let streaming = components.streams_shutdown.clone();
     let backups = ClusterBackupsService::new(deps.backups, components.nodes.clone(), streaming.clone());
@@ -126,6 +134,7 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
         .add_service(bounded!(WatchServer::new(watch)))
         .add_service(bounded!(DispatcherServer::new(dispatcher)))
         .add_service(bounded!(NodeChangesServer::new(changes)))
+        .add_service(bounded!(NeedsServer::new(needs)))
         .add_service(bounded!(ImagesServer::new(images)))
         .add_service(bounded!(HostPathsServer::new(host_paths)))
         .add_service(bounded!(PayloadsServer::new(PayloadsService::new(handle()))))

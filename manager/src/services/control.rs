@@ -7,6 +7,7 @@ mod images;
 mod network;
 mod node;
 pub(super) mod read;
+mod survey;
 mod unlock_key;
 pub(super) mod write;
 
@@ -19,6 +20,7 @@ use crate::{
     access::{CallScope, Caller},
     driver::DriverHandle,
     membership::MembershipReconciler,
+    routing::NodeRouter,
 };
 use shoal_api::{
     limits::{API_VERSION, MIN_API_VERSION},
@@ -52,6 +54,7 @@ pub struct ControlService {
     images: Arc<Resolver>,
     info: ManagerInfo,
     membership: MembershipReconciler,
+    nodes: NodeRouter,
 }
 
 impl ControlService {
@@ -60,12 +63,14 @@ impl ControlService {
         images: Arc<Resolver>,
         info: ManagerInfo,
         membership: MembershipReconciler,
+        nodes: NodeRouter,
     ) -> Self {
         Self {
             handle,
             images,
             info,
             membership,
+            nodes,
         }
     }
 

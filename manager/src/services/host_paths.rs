@@ -111,6 +111,7 @@ impl HostPathsService {
         let request = v1::HostPathsInspectRequest {
             paths: paths.to_vec(),
             action: HostPathAction::Report.into(),
+            ..Default::default()
         };
         let mut local = self.nodes.client(&node);
         let response = timeout(TIMEOUT, local.host_paths_inspect(request)).await;

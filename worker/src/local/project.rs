@@ -2,8 +2,10 @@
 //!
 //! Called by managers, and by the CLI during `stack deploy`.
 
+mod docker_volumes;
+
 use super::{LocalService, error_status};
-use crate::host_paths::Action;
+use crate::host_paths::{Action, PathProbe};
 use crate::storage::Storage;
 use shoal_api::convert::{Details, HINT_RETRY, status};
 use shoal_api::v1::{self, ErrorCode, HostPathAction};
@@ -46,15 +48,30 @@ impl LocalService {
             HostPathAction::Hold => Action::Hold,
             HostPathAction::Claim => Action::Claim,
         };
-        let statuses = self.storage()?.host_paths.inspect(request.paths, action).await;
+        let statuses = self
+            .storage()?
+            .host_paths
+            .inspect(request.paths.clone(), action)
+            .await;
         let statuses = statuses.map_err(|error| error_status(ErrorCode::Internal, &error))?;
-        let paths = statuses.into_iter().map(|found| v1::HostPathStatus {
-            state: v1::HostPath::from(found.state).into(),
-            on_network: found.on_network,
-        });
-        Ok(v1::HostPathsInspectResponse {
-            paths: paths.collect(),
-        })
+        let respond = move || {
+            let probes = request.paths.iter().map(|path| PathProbe::new(path.as_ref()));
+            let paths = statuses
+                .into_iter()
+                .zip(probes)
+                .map(|(found, probe)| v1::HostPathStatus {
+                    state: v1::HostPath::from(found.state).into(),
+                    on_network: found.on_network,
+                    is_file: probe.exists && !probe.is_dir,
+                    in_memory: probe.in_memory,
+                });
+            v1::HostPathsInspectResponse {
+                paths: paths.collect(),
+                docker_volumes: docker_volumes::find(&docker_volumes::INSTALLATIONS, &request.docker_volumes),
+            }
+        };
+        let response = tokio::task::spawn_blocking(respond).await;
+        response.map_err(|error| error_status(ErrorCode::Internal, &error))
     }
 
     fn storage(&self) -> Result<Storage, Status> {

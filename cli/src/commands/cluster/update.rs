@@ -10,7 +10,7 @@ use super::{
     unlock_key::{print_instructions, warn_about_new_key},
 };
 use crate::{
-    commands::{conflict::retry_on_conflict, invite::dashboard_url, request_id},
+    commands::{conflict::retry_on_conflict, invite::dashboard_url, request_id, service::print_warnings},
     connect::Connection,
     failure::hinted,
     output::print,
@@ -59,7 +59,7 @@ async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
         .dashboard_host
         .as_deref()
         .map(|host| if host == "none" { "" } else { host });
-    retry_on_conflict(async || {
+    let response = retry_on_conflict(async || {
         let cluster = fetch_cluster(connection).await?;
         let mut spec = cluster.spec.unwrap_or_default();
         spec.allow_privileged = args.allow_privileged.or(spec.allow_privileged);
@@ -84,6 +84,7 @@ async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
         Ok(connection.control().update_cluster(request).await)
     })
     .await?;
+    print_warnings(&response.warnings);
     let stored = fetch_cluster(connection).await?.spec.unwrap_or_default();
     let accepts_legacy = stored.legacy_admins.unwrap_or(true);
     let legacy = args

@@ -4,7 +4,7 @@
 
 use super::Client;
 use crate::{
-    commands::{multi::for_each_name, request_id},
+    commands::{multi::for_each_name, request_id, service::print_warnings},
     complete::{Names, names},
     response::rpc_error,
 };
@@ -30,7 +30,8 @@ pub(crate) async fn run(client: &Client, args: RmArgs) -> Result<()> {
             force: args.force,
         };
         let removed = connection.control().remove_node(request).await;
-        removed.map(drop).map_err(rpc_error)
+        print_warnings(&removed.map_err(rpc_error)?.into_inner().warnings);
+        Ok(())
     })
     .await
 }

@@ -2,7 +2,7 @@
 //!
 //! Scales all services in one transaction, then waits for all of them.
 
-use super::{Client, WaitArgs};
+use super::{Client, WaitArgs, print_warnings};
 use crate::{
     commands::request_id,
     complete::{Names, names},
@@ -43,6 +43,7 @@ pub(crate) async fn run(client: &Client, args: ScaleArgs) -> Result<()> {
         .await
         .map_err(rpc_error)?
         .into_inner();
+    print_warnings(&response.warnings);
     let lines: Vec<_> = args
         .scales
         .iter()

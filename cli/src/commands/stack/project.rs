@@ -180,6 +180,7 @@ async fn inspect_host_paths(
         let request = v1::HostPathsInspectRequest {
             paths: paths.to_vec(),
             action: action.into(),
+            ..Default::default()
         };
         let response = connection.local().host_paths_inspect(request).await;
         statuses.extend(response.map_err(rpc_error)?.into_inner().paths);

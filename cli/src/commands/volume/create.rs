@@ -14,6 +14,7 @@ use crate::{
 };
 use anyhow::{Context, Result};
 use shoal_api::v1;
+use shoal_core::{model::VolumeDriver, volumes::warnings};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -48,12 +49,21 @@ pub(super) async fn run(client: &Client, args: CreateArgs) -> Result<()> {
     if !args.backup.is_empty() {
         // Store the settings first, so that invalid ones leave no volume behind.
         let settings = args.backup.settings(&connection, &request.name).await?;
-        update::save(&connection, &request.name, settings).await?;
+        let mut found = update::save(&connection, &request.name, settings).await?;
+        found.retain(|text| !text.starts_with(warnings::UNKNOWN_VOLUME));
+        print_warnings(&found);
     }
     let response = connection.local().volume_create(request).await;
     let response = response.map_err(rpc_error)?.into_inner();
     print_warnings(&response.warnings);
     let volume = response.volume.context("the daemon sent no volume")?;
+    if !args.backup.is_empty() {
+        let driver = VolumeDriver {
+            name: volume.driver,
+            options: volume.options,
+        };
+        print_warnings(warnings::of_driver(&volume.name, &driver).as_slice());
+    }
     print(&format!("{}\n", volume.name))
 }
 

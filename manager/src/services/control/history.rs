@@ -1,8 +1,12 @@
 //! Revisions of services and stacks: history, rollback, and pausing an update.
 //!
-//! A rollback queries no registry, because a revision records the digest that its tasks ran.
+//! A rollback resolves no tag, because a revision records the digest that its tasks ran.
 
-use super::{ControlService, refusal_status, write::unexpected_response};
+use super::{
+    ControlService, refusal_status,
+    survey::SurveyOptions,
+    write::{Attempt, unexpected_response},
+};
 use crate::access::CallScope;
 use shoal_api::v1;
 use shoal_core::{
@@ -30,8 +34,13 @@ impl ControlService {
                 to,
             },
         });
+        self.check_rollback_images(&request).await?;
+        let before = self.handle.view();
         let (id, warnings) = match self.propose(request, &message.request_id).await? {
-            Response::Service { id, warnings } => (id.to_string(), warnings),
+            Response::Service { id, warnings } => (
+                id.to_string(),
+                [warnings, self.review_services(&before, &[id]).await].concat(),
+            ),
             // A retried request that had already taken effect.
             Response::Done => (String::new(), Vec::new()),
             other => return Err(unexpected_response(&other)),
@@ -41,6 +50,15 @@ impl ControlService {
             id,
             warnings,
         })
+    }
+
+    /// Refuses a rollback whose images are unavailable, before it stops any task.
+    async fn check_rollback_images(&self, request: &Request) -> Result<(), Status> {
+        match self.plan(&self.handle.view(), request) {
+            Ok((changes, _)) => self.images.check_rollback(&changes).await,
+            // The proposal reports the rejection, unless it is the retry of a request that took effect.
+            Err(_) => Ok(()),
+        }
     }
 
     pub(super) fn service_revisions(
@@ -75,13 +93,11 @@ impl ControlService {
             to: message.to,
             prune: message.prune,
         });
-        let response = if message.plan {
-            self.plan(&self.handle.view(), &request)
-                .map_err(refusal_status)?
-                .1
-        } else {
-            self.propose(request, &message.request_id).await?
-        };
+        self.check_rollback_images(&request).await?;
+        let write = (!message.plan).then_some((message.request_id.as_str(), Attempt::Unknown));
+        let response = self
+            .change_stack(request, write, SurveyOptions::default())
+            .await?;
         self.deploy_response(response, &message.reference, message.plan)
     }
 

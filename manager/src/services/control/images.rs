@@ -6,11 +6,12 @@
 use crate::{
     images::{ImageFinder, NamedImage, is_mixed, keep_platforms},
     resolver::{ImageResolver, ResolvedImage},
+    routing::NodeRouter,
 };
 use futures::stream::{self, StreamExt, TryStreamExt};
 use shoal_api::{
     convert::{Details, status},
-    v1::ErrorCode,
+    v1::{ErrorCode, ImageInspectRequest},
 };
 use shoal_core::{
     limits,
@@ -18,7 +19,11 @@ use shoal_core::{
     rejection::{FieldError, Rejection},
     store::StoreView,
 };
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -65,6 +70,11 @@ impl ImagePinner {
 
     pub(super) async fn digest(&self, reference: &str) -> Result<String, Status> {
         Ok(self.find(reference, "reference").await?.digest)
+    }
+
+    /// Fails if the changes of a rollback need an image that no node and no registry provides.
+    pub(super) async fn check_rollback(&self, changes: &[shoal_core::store::Change]) -> Result<(), Status> {
+        crate::images::registries::check_rollback(self.local.as_ref(), &self.others, changes).await
     }
 
     /// Pins the images of one service. `old` is the service's current spec, if it exists.
@@ -167,6 +177,32 @@ impl ImagePinner {
         Ok(())
     }
 
+    /// Returns the `VOLUME` paths of an image, from this node, another node or the registry.
+    pub(super) async fn volumes(
+        &self,
+        nodes: &NodeRouter,
+        reference: &str,
+        digest: Option<&str>,
+        may_query_registry: bool,
+    ) -> Option<BTreeSet<String>> {
+        let image = digest.unwrap_or(reference);
+        if let Some(paths) = volumes_on_node(nodes, nodes.own(), image).await {
+            return Some(paths);
+        }
+        if let Some(node) = self.others.sources(nodes.own(), image, &[]).await.first() {
+            return volumes_on_node(nodes, node, image).await;
+        }
+        let (digest, login) = (
+            digest.filter(|_| may_query_registry)?,
+            self.others.login_for(reference),
+        );
+        let login = login.as_ref().map(PayloadContent::bytes);
+        self.local
+            .registry_volumes(reference, digest, login)
+            .await
+            .map(BTreeSet::from_iter)
+    }
+
     async fn find(&self, reference: &str, field: &str) -> Result<PinnedImage, Status> {
         if let Some(digest) = project_digest(reference) {
             return Ok(PinnedImage {
@@ -248,6 +284,16 @@ pub(super) fn keep_digests(stack: &mut StackSpec, view: &StoreView) {
             }
         }
     }
+}
+
+async fn volumes_on_node(nodes: &NodeRouter, node: &NodeId, image: &str) -> Option<BTreeSet<String>> {
+    let request = ImageInspectRequest {
+        reference: image.to_owned(),
+    };
+    let response = nodes.client(node).image_inspect(request).await.ok()?;
+    let config: serde_json::Value = serde_json::from_slice(&response.get_ref().config_json).ok()?;
+    let volumes = config.pointer("/config/Volumes").and_then(|it| it.as_object());
+    Some(volumes.into_iter().flat_map(|it| it.keys().cloned()).collect())
 }
 
 fn apply_pin(task: &mut TaskSpec, found: &PinnedImage) {

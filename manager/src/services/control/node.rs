@@ -13,6 +13,7 @@ use shoal_core::{
     model::{NodeId, NodeSpec, Role, Version},
     request::{Request, Response},
     resolve,
+    volumes::warnings,
 };
 use shoal_machine::{MemberChange, ProposeError};
 use tonic::Status;
@@ -58,6 +59,11 @@ impl ControlService {
         if let Some(raft_id) = removed.filter(|_| force) {
             self.remove_member(raft_id).await?;
         }
+        let view = self.handle.view();
+        let node = resolve::node(&view, &reference);
+        let warnings = node
+            .map(|node| warnings::of_node_removal(&view, node))
+            .unwrap_or_default();
         let request = Request::RemoveNode { reference, force };
         let id = match self.propose(request, &message.request_id).await? {
             Response::Node { id } => id.to_string(),
@@ -67,6 +73,7 @@ impl ControlService {
         Ok(v1::RemoveNodeResponse {
             position: self.position(),
             id,
+            warnings,
         })
     }
 

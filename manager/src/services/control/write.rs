@@ -3,7 +3,7 @@
 //! A retry of a write that took effect gets the recorded outcome: the created object, or `Done`. The rest of
 //! such a response comes from the current state.
 
-use super::{ControlService, images, refusal_status, write_error_status};
+use super::{ControlService, images, refusal_status, survey::SurveyOptions, write_error_status};
 use crate::access::{CallScope, Caller, Peer};
 use shoal_api::{access::FIRST_TRY, convert::Malformed, v1};
 use shoal_core::{
@@ -14,6 +14,7 @@ use shoal_core::{
     request::{self, Request, RequestContext, Response},
     resolve,
     store::{Change, ENTRY_VERSION, StoreView},
+    volumes::warnings::{self, DataReview},
 };
 use tonic::Status;
 
@@ -128,6 +129,7 @@ impl ControlService {
         if !message.no_resolve_image {
             self.images.pin(&mut spec, None).await?;
         }
+        let before = self.handle.view();
         match self
             .propose(scope.write(Request::CreateService { spec }), &message.request_id)
             .await?
@@ -135,7 +137,7 @@ impl ControlService {
             Response::Service { id, warnings } => Ok(v1::CreateServiceResponse {
                 id: id.to_string(),
                 position: self.position(),
-                warnings,
+                warnings: [warnings, self.review_services(&before, &[id]).await].concat(),
             }),
             other => Err(unexpected_response(&other)),
         }
@@ -181,9 +183,12 @@ impl ControlService {
             spec,
             force: message.force,
         });
+        let before = self.handle.view();
         let proposed = self.propose_if_changed(request, &message.request_id, attempt);
         let warnings = match proposed.await? {
-            Response::Service { warnings, .. } => warnings,
+            Response::Service { id, warnings } => {
+                [warnings, self.review_services(&before, &[id]).await].concat()
+            }
             Response::Done => Vec::new(),
             other => return Err(unexpected_response(&other)),
         };
@@ -226,6 +231,7 @@ impl ControlService {
         let request = scope.write(Request::ScaleServices {
             scales: scales.clone(),
         });
+        let before = self.handle.view();
         let proposed = self.propose_if_changed(request, &message.request_id, attempt);
         let ids = match proposed.await? {
             Response::Scaled { ids } => ids,
@@ -240,6 +246,7 @@ impl ControlService {
             other => return Err(unexpected_response(&other)),
         };
         Ok(v1::ScaleServicesResponse {
+            warnings: self.review_services(&before, &ids).await,
             position: self.position(),
             ids: ids.iter().map(ToString::to_string).collect(),
         })
@@ -269,15 +276,47 @@ impl ControlService {
             spec,
             prune: message.prune,
         });
-        let response = if message.plan {
-            self.plan(&self.handle.view(), &request)
-                .map_err(refusal_status)?
-                .1
-        } else {
-            self.propose_if_changed(request, &message.request_id, attempt)
-                .await?
+        let options = SurveyOptions {
+            project_paths: message.project_paths,
+            may_query_registries: !message.no_resolve_image,
         };
+        let write = (!message.plan).then_some((message.request_id.as_str(), attempt));
+        let response = self.change_stack(request, write, options).await?;
         self.deploy_response(response, &name, message.plan)
+    }
+
+    /// Carries out a deploy or rollback, and adds the warnings about the stack's data. `write` has the request id, and
+    /// is `None` for a dry run.
+    pub(super) async fn change_stack(
+        &self,
+        request: Request,
+        write: Option<(&str, Attempt)>,
+        options: SurveyOptions,
+    ) -> Result<Response, Status> {
+        let before = self.handle.view();
+        let (mut response, after) = if let Some((id, attempt)) = write {
+            (
+                self.propose_if_changed(request, id, attempt).await?,
+                self.handle.view(),
+            )
+        } else {
+            let (changes, response) = self.plan(&before, &request).map_err(refusal_status)?;
+            let mut after = before.clone();
+            for change in changes {
+                match change {
+                    Change::Put(object) => after.put(object),
+                    Change::Delete(key) => drop(after.delete(&key)),
+                }
+            }
+            (response, after)
+        };
+        if let Response::Stack { id, warnings, .. } = &mut response {
+            warnings.extend(
+                self.review(DataReview::of_stack(&before, &after, id), options)
+                    .await,
+            );
+        }
+        Ok(response)
     }
 
     /// Builds the response to a stack deploy or rollback.
@@ -292,6 +331,7 @@ impl ControlService {
                 id,
                 networks,
                 changes,
+                settings,
                 warnings,
             } => Ok(v1::DeployStackResponse {
                 // In a dry run, a new stack has no id yet.
@@ -300,6 +340,7 @@ impl ControlService {
                 changes: changes.into_iter().map(Into::into).collect(),
                 warnings,
                 networks: networks.into_iter().map(Into::into).collect(),
+                settings: settings.into_iter().map(Into::into).collect(),
             }),
             // A retried request that had already taken effect.
             Response::Done
@@ -388,12 +429,17 @@ impl ControlService {
             given.backup.take_if(|_| message.remove_backup);
         }
         let spec: ClusterSpec = parse_spec(given)?;
+        let warning = spec
+            .backup
+            .as_ref()
+            .and_then(|policy| warnings::of_store(&self.handle.view(), policy));
         let request = Request::UpdateCluster {
             version: Version(message.version),
             spec,
         };
         self.propose(request, &message.request_id).await?;
         Ok(v1::UpdateClusterResponse {
+            warnings: Vec::from_iter(warning),
             position: self.position(),
         })
     }
