@@ -136,6 +136,11 @@ impl Attempt<'_> {
                 Event::Ready(remaining) => self.quiesce(&call.input, remaining).await?,
                 Event::Captured(_) => self.enter(OperationStep::Copying).await?,
                 Event::Done(result) => {
+                    if !result.warnings.is_empty() {
+                        self.advance(OperationProgress::FoundDamage)
+                            .await
+                            .map_err(AttemptError::Interrupted)?;
+                    }
                     self.warn(result.warnings);
                     return Ok(result.backups.into_iter().map(Into::into).collect());
                 }

@@ -8,6 +8,7 @@ use crate::{
     model::{
         Backup, BackupPolicy, BackupStatus, Node, NodeId, OperationId, OperationKind, OperationStep,
         OperationVolume, RestorePoint, Service, StaleCopy, StaleReason, VolumeNode, VolumeOperation,
+        WallTime,
     },
     rejection::{Rejection, RejectionCode},
     request::{
@@ -37,6 +38,8 @@ pub enum OperationProgress {
     Step(OperationStep),
     /// The job has stopped making progress, or has resumed.
     Stalled(bool),
+    /// A backup has got past damage in a repository. This makes a check due, whose result the status shows.
+    FoundDamage,
     /// The result of removing a volume's expired backups. The error is empty after a success.
     Retention {
         name: String,
@@ -88,6 +91,15 @@ pub(in crate::request) fn advance(
         }
         OperationProgress::Step(step) => operation.step = *step,
         OperationProgress::Stalled(stalled) => set_stalled(tx, &operation, *stalled),
+        OperationProgress::FoundDamage => {
+            for volume in &operation.volumes {
+                edit_status(tx, &volume.name, volume.replica, |status| {
+                    if status.check_error.is_empty() {
+                        status.checked_at = WallTime::default();
+                    }
+                });
+            }
+        }
         OperationProgress::Retention { name, replica, error } => {
             edit_status(tx, name, *replica, |status| {
                 status.retention_error = one_line(error)

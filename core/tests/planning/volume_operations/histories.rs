@@ -108,6 +108,17 @@ fn a_backup_follows_a_restore_but_yields_to_the_next_one() {
 }
 
 #[test]
+fn a_backup_that_finds_damage_makes_a_check_due() {
+    let (mut world, ..) = cluster();
+    schedule(&mut world);
+    let request = scheduled(&world).pop().unwrap();
+    let id = start(&mut world, request).unwrap();
+    advance(&mut world, &id, OperationProgress::FoundDamage);
+    advance(&mut world, &id, complete(2));
+    assert!(matches!(scheduled(&world)[..], [OperationRequest::Check { .. }]));
+}
+
+#[test]
 fn stalls_and_failed_retention_are_recorded_from_format_18() {
     for (version, is_recorded) in [(17, false), (18, true)] {
         let (mut world, ..) = cluster_in(World::of_version(1, &AddressPools::default(), version));
