@@ -227,6 +227,7 @@ fn a_store_receives_scheduled_backups_and_restores_any_of_them() -> Result<()> {
     copy.finish()?;
 
     expect_vanished_store_is_reported(&one, &shared)?;
+    shoal(&one, &format!("backup rm --cluster --backup {first}"))?;
     expect_restic_reads(&shared)?;
     destroy([one, two])?;
 
@@ -235,7 +236,6 @@ fn a_store_receives_scheduled_backups_and_restores_any_of_them() -> Result<()> {
         shared.shoal(&one, "cluster restore $DIR/store --at 2001-01-01"),
         "from that time",
     )?;
-    // The retention has removed the first backup.
     expect_error(
         shared.shoal(&one, &format!("cluster restore $DIR/store --backup {first}")),
         "no backup",

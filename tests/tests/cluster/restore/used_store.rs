@@ -3,7 +3,7 @@
 use super::{Shared, expect_error, expect_lines, shoal};
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{Lan, WAIT_TIMEOUT, until};
-use std::fs;
+use std::{collections::BTreeSet, fs};
 
 #[test]
 fn a_new_cluster_neither_supersedes_nor_expires_the_backups_of_an_earlier_one() -> Result<()> {
@@ -34,6 +34,16 @@ fn a_new_cluster_neither_supersedes_nor_expires_the_backups_of_an_earlier_one() 
     );
     let notes = shoal(&new, "backup ls --cluster --format {{.Notes}}")?;
     ensure!(notes.matches("other history").count() == 1, "{notes}");
+
+    shoal(&new, "cluster update --backup-every 1s")?;
+    let mut seen = BTreeSet::new();
+    let kept = until("a scheduled backup to expire", WAIT_TIMEOUT * 2, || {
+        let kept = shoal(&new, "backup ls --cluster --quiet")?;
+        seen.extend(kept.lines().map(str::to_owned));
+        ensure!(seen.len() > kept.lines().count(), "{kept}");
+        Ok(kept)
+    })?;
+    ensure!(kept.starts_with(&listed), "{kept}");
     new.finish()
 }
 
