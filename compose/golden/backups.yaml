@@ -12,7 +12,7 @@ volumes:
   cache:
   data:
     x-shoal:
-      backup: {to: near, every: 1h, keep: {last: 3, daily: 7}, consistency: stop, max_pause: 30s, chunks: content}
+      backup: {to: near, every: 1h, keep: {last: 3, daily: 7}, consistency: stop, max_pause: 30s, chunks: content, exclude: [/cache]}
   slots:
     name: "slot-{{.Task.Slot}}"
     x-shoal: {backup: {to: far}}
