@@ -278,10 +278,11 @@ pub(crate) fn operation_result(operation: &VolumeOperation, host: &str, now: Wal
                     format!(" {}", volume.path)
                 };
                 format!(
-                    "restored{path} on {host} from backup {}, made {} ({})",
+                    "restored{path} on {host} from backup {}, made {} ({}) on {}",
                     short_id(backup),
                     ago(backup.time, now),
-                    rfc3339(backup.time)
+                    rfc3339(backup.time),
+                    backup.host
                 )
             }
             (OperationKind::Restore, None) => format!("has no backup, and starts empty on {host}"),

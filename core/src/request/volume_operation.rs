@@ -161,7 +161,11 @@ fn find_node<'a>(
             let message = match (named, names.iter().find(is_missing)) {
                 (Some(node), _) => format!("node {} does not have {subject}", node.name()),
                 (None, Some(name)) => format!("no node has volume {name} on its own disk"),
-                (None, None) => format!("{subject} are not on the same node"),
+                (None, None) => {
+                    let message = format!("{subject} are not on the same node");
+                    return Err(Rejection::new(RejectionCode::NotFound, message)
+                        .with_hint("run one command for each node; `shoal volume ls --cluster` shows them"));
+                }
             };
             Err(Rejection::new(RejectionCode::NotFound, message)
                 .with_hint("use the names and paths in `shoal volume ls --cluster`"))

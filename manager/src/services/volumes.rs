@@ -140,7 +140,7 @@ impl VolumesService {
 /// Adds the result of starting an operation on some volumes to a response. Fails if the request should be repeated.
 fn record<'a>(
     response: &mut v1::StartedOperations,
-    names: impl Iterator<Item = &'a String>,
+    (names, host): (impl Iterator<Item = &'a String>, &str),
     result: Result<String, Status>,
 ) -> Result<(), Status> {
     let error = match result {
@@ -155,14 +155,15 @@ fn record<'a>(
         return Err(error);
     }
     let names = Vec::from_iter(names.map(String::as_str)).join(", ");
-    let hint = if details.hint.is_empty() {
-        String::new()
-    } else {
-        format!("; {}", details.hint)
+    let hint = match (details.hint.as_str(), details.code()) {
+        ("", ErrorCode::Exhausted) => "; add a suitable node and try again, or get a copy with `shoal volume restore --replica NUMBER --as NAME`".to_owned(),
+        ("", _) => String::new(),
+        (hint, _) => format!("; {hint}"),
     };
-    response
-        .failures
-        .push(format!("{names}: {}{hint}", details.message));
+    response.failures.push(format!(
+        "{names}: {} (the data of node {host}){hint}",
+        details.message
+    ));
     Ok(())
 }
 
@@ -290,7 +291,7 @@ impl Volumes for VolumesService {
             backups::lost_groups(&self.handle.view(), request.node.as_deref()).map_err(refusal_status)?
         {
             let result = self.recover(&group, &request, &mut response.warnings).await;
-            record(&mut response, group.volumes.keys(), result)?;
+            record(&mut response, (group.volumes.keys(), &group.hostname), result)?;
         }
         Ok(Response::new(response))
     }
@@ -328,7 +329,7 @@ impl Volumes for VolumesService {
             let result = self
                 .start_part(request, &request_id, names.first().map_or("", String::as_str))
                 .await;
-            record(&mut response, names.iter(), result)?;
+            record(&mut response, (names.iter(), &host_name(&view, node)), result)?;
         }
         Ok(Response::new(response))
     }

@@ -70,9 +70,14 @@ impl Attempt<'_> {
             let name = &volume.name;
             let is_scheduled = volume.policy.as_ref().is_some_and(BackupPolicy::is_scheduled);
             if is_scheduled && history.would_supersede(listed) {
+                let (replica, host) = (
+                    volume.replica,
+                    host_name(&self.runner.handle.view(), &self.operation.node),
+                );
                 return Err(AttemptError::Failed(format!(
                     "the store has earlier backups of {name} that this cluster has no record of; restore one (shoal \
-                     volume restore {name}), or begin a new history with the present data (shoal volume backup {name})"
+                     volume restore {name} --replica {replica}), or begin a new history with the present data (shoal \
+                     volume backup {name} --node {host})"
                 )));
             }
             self.warn(history.rival_warning(name, listed));

@@ -299,6 +299,7 @@ fn describe(backup: &Backup) -> String {
 }
 
 fn not_found(message: String) -> Rejection {
-    Rejection::new(RejectionCode::NotFound, message)
-        .with_hint("`shoal backup ls` lists the backups, and --from selects another store")
+    Rejection::new(RejectionCode::NotFound, message).with_hint(
+        "`shoal backup ls` lists the backups, and `shoal volume restore --from` uses another store",
+    )
 }

@@ -110,6 +110,7 @@ fn a_backup_follows_a_restore_but_yields_to_the_next_one() {
 #[test]
 fn a_backup_that_finds_damage_makes_a_check_due() {
     let (mut world, ..) = cluster();
+    world.wall_offset = 1_700_000_000_000_000_000;
     schedule(&mut world);
     let request = scheduled(&world).pop().unwrap();
     let id = start(&mut world, request).unwrap();
