@@ -35,13 +35,9 @@ impl<'a> Coverage<'a> {
             {
                 covered.extend(raw_names(&service.spec.task.container).filter_map(|raw| {
                     let policy = backups.volumes.get(raw).or(backups.default.as_ref())?;
-                    let name = if raw.contains("{{") {
-                        pattern(raw, &service.spec.name)
-                    } else {
-                        raw.clone()
-                    };
+                    let name = raw.contains("{{").then(|| pattern(raw, &service.spec.name));
                     Some(CoveredData {
-                        name,
+                        name: name.unwrap_or_else(|| raw.clone()),
                         stack: &stack.spec.name,
                         policy,
                     })

@@ -29,6 +29,14 @@ fn deploys_and_rollbacks_list_settings_without_secrets() {
             let content = Some(password.as_bytes().to_vec().into());
             it.secrets
                 .insert("key".into(), StackPayload::Own { spec, content });
+            db(it).task.container.payloads.push(PayloadUse {
+                kind: PayloadKind::Secret,
+                source: "key".into(),
+                target: "/key".into(),
+                uid: 0,
+                gid: 0,
+                mode: 0o444,
+            });
             let hook = Hook {
                 command: vec![password.into()],
                 user: None,
@@ -73,7 +81,7 @@ fn deploys_and_rollbacks_list_settings_without_secrets() {
         report(deploy(spec)),
         [hooks, "Remove backup policy of stack shop []", secret, ended]
     );
-    assert_eq!(report(rollback())[..2], [hooks, created]);
+    assert_eq!(report(rollback()), [hooks, created, secret]);
     let lines = report(deploy(shop(|it| policy(it).keep.last = 6)));
     assert_eq!(
         lines[1],
@@ -164,13 +172,13 @@ fn policies_without_effect_are_reported() {
         ("a file system (nfs)", |it| mount(it).source = with_driver("")),
         ("plugin rclone", |it| mount(it).source = with_driver("rclone")),
         ("network file system", |it| {
-            mount(it).source = MountSource::bind("/nfs", true)
+            mount(it).source = MountSource::bind("/nfs", true);
         }),
         ("anonymous", |it| {
-            mount(it).source = MountSource::volume(None, false)
+            mount(it).source = MountSource::volume(None, false);
         }),
         ("/data/ of service shop_db", |it| {
-            mount(it).target = "/other".into()
+            mount(it).target = "/other".into();
         }),
         ("has no effect", |it| {
             mount(it).source = MountSource::Tmpfs {
@@ -179,7 +187,7 @@ fn policies_without_effect_are_reported() {
             }
         }),
         ("none of its services", |it| {
-            it.backups.volumes = [("shop_x".into(), policy(it).clone())].into()
+            it.backups.volumes = [("shop_x".into(), policy(it).clone())].into();
         }),
     ];
     for (expected, edit) in cases {

@@ -109,7 +109,7 @@ impl Control for ControlService {
         request: Request<v1::UpdateServiceRequest>,
     ) -> RpcResult<v1::UpdateServiceResponse> {
         let attempt = Attempt::from_request(&request);
-        self.update(&CallScope::of(&request), request.into_inner(), attempt)
+        Box::pin(self.update(&CallScope::of(&request), request.into_inner(), attempt))
             .await
             .map(Response::new)
     }

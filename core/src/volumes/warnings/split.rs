@@ -119,7 +119,7 @@ impl<'a> Layout<'a> {
             .iter()
             .filter(|_| affinity.by.is_none())
             .map(String::as_str);
-        let names = near.chain(service.spec.task.container.shares_with().map(|name| &name[..]));
+        let names = near.chain(service.spec.task.container.shares_with());
         let others = names.filter_map(|name| self.review.after.service_by_name(name));
         others.map(|it| &**it).find(|it| max_tasks(it) == 1)
     }
