@@ -42,7 +42,7 @@ fn volumes_of_idle_slots_and_earlier_revisions_are_kept_but_can_be_removed_by_na
     let node = add_node(&mut world, "one");
     create(&mut world, service("db", 0, volume("old")));
     update(&mut world, "db", |spec| {
-        spec.task.container.mounts[0].source = volume("pg16{{.Task.Slot}}")
+        spec.task.container.mounts[0].source = volume("pg16{{.Task.Slot}}");
     });
     for name in ["old", "pg161", "pg162000"] {
         assert_eq!(volume_need(&world, &node, name), Some(false), "{name}");
@@ -90,7 +90,7 @@ fn only_five_earlier_revisions_keep_their_images() {
     create(&mut world, service("web", 1, volume("data")));
     for number in 1..=12 {
         update(&mut world, "web", |spec| {
-            spec.task.container.image_digest = Some(digest(number))
+            spec.task.container.image_digest = Some(digest(number));
         });
     }
     assert!(

@@ -124,14 +124,12 @@ impl ImageCollector {
         if self.in_registry().contains(digest) {
             return true;
         }
-        if !name.contains('@') {
-            let found = self.finder.resolve_everywhere(name).await;
-            if found
-                .iter()
-                .any(|(_, image)| image.digest == digest && !image.pulled)
-            {
-                return false;
-            }
+        let found = self.finder.resolve_everywhere(without_digest(name)).await;
+        if found
+            .iter()
+            .any(|(_, image)| image.digest == digest && !image.pulled)
+        {
+            return false;
         }
         registries::has_image(self.resolver.as_ref(), view, name, digest).await
     }
@@ -226,10 +224,15 @@ fn warning(image: &UsedImage, digest: &str, reason: &str) -> String {
 /// Returns the images that services and stacks use or can roll back to, by digest. Standalone containers are left
 /// out: they can run only on their own node.
 fn used_images(view: &StoreView) -> BTreeMap<String, UsedImage> {
+    let needed = needs::of(view).shared_images();
+    let names = needed.values().flat_map(|image| &image.names);
+    let current: BTreeSet<&str> = names
+        .filter_map(|(name, is_current)| is_current.then_some(*name))
+        .collect();
     let used = |(digest, image): (&str, NeededImage<'_>)| {
         let names = image.names.into_iter();
-        let tags =
-            names.filter(|(name, is_current)| is_project_image(name) || (*is_current && !name.contains('@')));
+        let tags = names
+            .filter(|(name, is_current)| is_project_image(name) || (*is_current && owns_tag(name, &current)));
         let image = UsedImage {
             name: image.name.to_owned(),
             tags: tags.map(|(name, _)| without_digest(name).to_owned()).collect(),
@@ -237,9 +240,29 @@ fn used_images(view: &StoreView) -> BTreeMap<String, UsedImage> {
         };
         (digest.to_owned(), image)
     };
-    needs::of(view).shared_images().into_iter().map(used).collect()
+    needed.into_iter().map(used).collect()
+}
+
+/// Returns whether a restore gives the image the tag in its name. A name with a digest, as `pull_policy: never`
+/// produces, yields to one of the `current` names that is the plain tag.
+fn owns_tag(name: &str, current: &BTreeSet<&str>) -> bool {
+    name.split_once('@').is_none_or(|(tag, _)| !current.contains(tag))
 }
 
 fn without_digest(reference: &str) -> &str {
     reference.split_once('@').map_or(reference, |(name, _)| name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::owns_tag;
+
+    #[test]
+    fn a_pinned_name_keeps_its_tag_unless_a_service_uses_the_plain_tag() {
+        let current = ["app:1", "app:1@sha256:a", "box:1@sha256:b"];
+        assert_eq!(
+            current.map(|name| owns_tag(name, &current.into())),
+            [true, false, true]
+        );
+    }
 }

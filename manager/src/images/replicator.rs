@@ -7,7 +7,7 @@ use crate::{driver::DriverHandle, resolver::ImageResolver, routing::NodeRouter};
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use shoal_api::v1;
 use shoal_core::{
-    model::{NodeId, NodeState},
+    model::{NodeId, NodeState, is_project_image},
     needs::{self, IMAGE_COPIES},
     store::StoreView,
 };
@@ -189,7 +189,7 @@ impl ImageReplicator {
 }
 
 /// Makes `images` the needed ones. Returns the digests that newer revisions of their services have displaced. The image
-/// of a removed service stays for its next deploy, and so does one that a user named by its digest.
+/// of a removed service stays for its next deploy, and nodes collect project files themselves.
 fn track(images: &mut BTreeMap<String, TrackedImage>, view: &StoreView) -> Vec<String> {
     let mut before = std::mem::take(images);
     for (digest, needed) in needs::of(view).shared_images() {
@@ -205,7 +205,7 @@ fn track(images: &mut BTreeMap<String, TrackedImage>, view: &StoreView) -> Vec<S
         images.insert(digest.to_owned(), image);
     }
     before.retain(|_, image| {
-        !image.name.contains('@')
+        !is_project_image(&image.name)
             && image
                 .services
                 .iter()
