@@ -91,7 +91,12 @@ fn a_stack_is_backed_up_on_schedule_with_its_hooks_and_project_folders() -> Resu
     host.wait_volume("app_data", "Status", "available")?;
     host.shoal(&["volume", "restore", "--as", "copy", "app_data"])?;
     ensure!(host.wait_volume_dir("copy")?.join("dump").exists());
+    back_up_project_folder(host)?;
+    finish(hosts)
+}
 
+/// Backs up the folder by hand, and then lists, pins, restores and removes that backup.
+fn back_up_project_folder(host: &Host) -> Result<()> {
     let uploads = host.dir().join("uploads").display().to_string();
     host.run_script("app_db.1", "rm /broken; printf photo > /uploads/file")?;
     host.shoal(&["volume", "backup", &uploads])?;
@@ -105,7 +110,7 @@ fn a_stack_is_backed_up_on_schedule_with_its_hooks_and_project_folders() -> Resu
     host.wait_content("app_db.1", "/uploads/file", "photo")?;
     host.shoal(&["backup", "unpin", "--backup", &id, &uploads])?;
     host.shoal(&["backup", "rm", "--backup", &id, &uploads])?;
-    finish(hosts)
+    Ok(())
 }
 
 #[test]

@@ -102,7 +102,7 @@ pub(in crate::request) fn advance(
         }
         OperationProgress::Retention { name, replica, error } => {
             edit_status(tx, name, *replica, |status| {
-                status.retention_error = one_line(error)
+                status.retention_error = one_line(error);
             });
         }
         OperationProgress::Complete { backups, warning } => {
@@ -160,7 +160,7 @@ pub(super) fn preempt(tx: &mut Transaction<'_>, new: &VolumeOperation) {
 fn set_stalled(tx: &mut Transaction<'_>, operation: &VolumeOperation, stalled: bool) {
     for volume in &operation.volumes {
         edit_status(tx, &volume.name, volume.replica, |status| {
-            status.stalled = stalled
+            status.stalled = stalled;
         });
     }
 }

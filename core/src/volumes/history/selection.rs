@@ -126,7 +126,7 @@ impl Candidates {
             .any(|it| !it.damage.is_empty() && recorded.is_some_and(|last| last.id == it.id));
         match members.last() {
             None if !query.is_recovery && !is_own_damaged => {
-                members = self.only_history(query.at, warnings)?
+                members = self.only_history(query.at, warnings)?;
             }
             Some(newest) if !has_taken_over(newest) && is_contested(newest, members.iter().copied()) => {
                 return Err(self.ambiguity(query.at));

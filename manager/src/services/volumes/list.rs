@@ -33,13 +33,6 @@ pub(super) fn visible(scope: &CallScope, view: &StoreView) -> Vec<v1::VolumeSumm
 /// Returns the volumes that nodes report, and the recorded ones that no longer exist.
 pub(super) fn summaries(view: &StoreView) -> Vec<v1::VolumeSummary> {
     let mut rows: BTreeMap<(String, NodeId), v1::VolumeSummary> = BTreeMap::new();
-    let summary = |name: &str, node: &NodeId, hostname: &str, state: VolumeState| v1::VolumeSummary {
-        name: name.to_owned(),
-        node: node.to_string(),
-        hostname: hostname.to_owned(),
-        state: state.into(),
-        ..v1::VolumeSummary::default()
-    };
     for node in view.nodes() {
         for name in usage::on_node(view, node) {
             let state = match node.status.state {
@@ -106,6 +99,16 @@ pub(super) fn summaries(view: &StoreView) -> Vec<v1::VolumeSummary> {
         row.users.dedup();
     }
     rows
+}
+
+fn summary(name: &str, node: &NodeId, hostname: &str, state: VolumeState) -> v1::VolumeSummary {
+    v1::VolumeSummary {
+        name: name.to_owned(),
+        node: node.to_string(),
+        hostname: hostname.to_owned(),
+        state: state.into(),
+        ..v1::VolumeSummary::default()
+    }
 }
 
 /// Adds the sizes that the nodes report in time.
