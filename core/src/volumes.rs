@@ -216,9 +216,10 @@ fn recorded_location(
 /// a node that meets the placement constraints.
 fn project_dir_location(view: &StoreView, spec: &TaskSpec) -> Option<DataLocation> {
     let at = |name: &String, exists: &dyn Fn(&Node) -> bool| {
-        let node = view
+        let copies = view
             .nodes()
-            .find(|node| exists(node) && !holds::is_stale(view, node, name))?;
+            .filter(|node| exists(node) && !holds::is_stale(view, node, name));
+        let node = copies.min_by_key(|node| holds::is_stray(view, node, name))?;
         Some(DataLocation::at(
             successor(view, node, name).unwrap_or(node),
             name.clone(),

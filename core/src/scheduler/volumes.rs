@@ -97,7 +97,7 @@ pub(crate) fn diagnose(table: &NodeTable, view: &StoreView, task: &Task, now: Ti
     }
     let revision = view.revision(&task.revision_key())?;
     if !volumes::has_data(view, &revision.task.container) {
-        return None;
+        return holds::wait_reason(view, task, &[]);
     }
     match choose(table, view, task, (&Requirements::of(view, revision), now)) {
         VolumePlacement::Wait(detail) => Some(detail),

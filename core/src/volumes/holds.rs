@@ -102,7 +102,9 @@ pub(super) fn is_stale(view: &StoreView, node: &Node, name: &str) -> bool {
 
 /// Returns whether the node's data merely has this name: no service has written to it, and it is no recorded replica.
 pub(super) fn is_stray(view: &StoreView, node: &Node, name: &str) -> bool {
-    identity::record(node, name).is_some_and(|record| record.writers.is_empty())
+    let model = node.description.as_ref().map_or(0, |it| it.model_version);
+    model.min(view.version()) >= identity::FORMAT
+        && identity::record(node, name).is_none_or(|record| record.writers.is_empty())
         && view
             .cluster_volume(name)
             .is_none_or(|volume| volume.replica_on(&node.id).is_none())

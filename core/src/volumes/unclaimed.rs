@@ -2,7 +2,7 @@
 //! name.
 
 use super::{
-    DataLocation, creation::has_written, has, identity, is_allowed, is_path, names, noun, raw_names,
+    DataLocation, creation::has_written, has, holds, identity, is_allowed, is_path, names, noun, raw_names,
     successor,
 };
 use crate::{
@@ -19,6 +19,8 @@ enum Evidence {
     /// Only the name matches.
     Empty,
     Filled,
+    /// A service has written to it, or it was backed up, restored or moved.
+    Used,
     /// The replica has written to it, but its constraints now exclude the node.
     WrittenElsewhere,
     Written,
@@ -52,9 +54,8 @@ pub(super) fn locations(
             // An expanded template is specific to this replica, so only literal names can be taken by another.
             _ if raw.contains(name) && is_claimed(view, (service, slot), node, name) => None,
             _ if is_path(name) && !host_paths::is_data(view, name) => None,
-            _ if identity::record(node, name).is_some_and(|it| !it.filled && it.writers.is_empty()) => {
-                Some(Evidence::Empty)
-            }
+            _ if !holds::is_stray(view, node, name) => Some(Evidence::Used),
+            _ if identity::record(node, name).is_some_and(|it| !it.filled) => Some(Evidence::Empty),
             _ => Some(Evidence::Filled),
         }
     };
