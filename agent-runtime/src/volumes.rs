@@ -497,7 +497,7 @@ impl Shared {
                 Ok(volume) => volumes.push(volume),
                 Err(VolumeError::NotFound { .. }) => {}
                 Err(error) => {
-                    tracing::warn!(
+                    tracing::debug!(
                         volume = name,
                         error = &error as &dyn std::error::Error,
                         "failed to read volume record"

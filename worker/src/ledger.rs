@@ -6,6 +6,7 @@
 
 mod directory;
 mod entries;
+mod mounts;
 mod rules;
 #[cfg(test)]
 mod tests;
@@ -16,7 +17,7 @@ use rules::{Ledger, Location};
 use shoal_agent_runtime::Runtime;
 use shoal_agent_runtime::volumes::{Volume, VolumeError, Volumes};
 use shoal_core::error_chain;
-use shoal_core::model::{DataId, DataRecord, MountSource, VolumeDriver};
+use shoal_core::model::{DataId, DataRecord, MountSource, RestartCondition, VolumeDriver};
 use shoal_core::volumes::{identity, is_path, noun};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -36,6 +37,13 @@ pub(crate) enum LedgerError {
         noun(name)
     )]
     Replaced { name: String },
+    #[error(
+        "{} {name} is missing on its node, because no disk is mounted at {point}: mount it. If the disk is gone, \
+         restore a backup (shoal volume restore {name}), use the files that are there (shoal volume adopt {name}), or \
+         start afresh (shoal volume forget {name})",
+        noun(name)
+    )]
+    Unmounted { name: String, point: String },
     #[error("cannot use the node's record of its data")]
     Io(#[from] io::Error),
 }
@@ -62,13 +70,19 @@ impl DataLedger {
     /// Fails if the data is missing. `expected` is the identity that the cluster has recorded.
     pub(crate) async fn verify(&self, name: &str, expected: Option<&DataId>) -> Result<(), LedgerError> {
         let (location, expected) = (self.locate(name).await, expected.cloned());
-        self.run(move |ledger| ledger.verify(&location, expected.as_ref()))
-            .await
+        self.run(move |ledger| {
+            // A full disk must not prevent a backup.
+            drop(ledger.follow(&location));
+            ledger.verify(&location, expected.as_ref())
+        })
+        .await
     }
 
     /// Returns whether the path is in a data folder that is missing. Blocks.
     pub(crate) fn is_in_missing_folder(&self, path: &str) -> bool {
-        identity::enclosing(path).any(|name| self.ledger.verify(&Location::new(name), None).is_err())
+        identity::enclosing(path)
+            .filter(|name| self.ledger.is_data(name).unwrap_or(true))
+            .any(|name| self.ledger.verify(&Location::new(name), None).is_err())
     }
 
     /// Fails unless the task would get all its recorded data.
@@ -95,6 +109,17 @@ impl DataLedger {
             let writer = is_writer.then(|| (task.service_name.clone(), identity::writer_number(&task.slot)));
             if is_writer || !is_path(name) {
                 self.record(name, writer).await;
+            }
+            let starts_by_itself = !task.own || task.spec.restart.condition != RestartCondition::None;
+            if is_path(name) && starts_by_itself {
+                let location = Location::new(name);
+                if let Err(error) = self.run(move |ledger| Ok(ledger.record_disk(&location)?)).await {
+                    tracing::warn!(
+                        name,
+                        error = error_chain(&error),
+                        "cannot record the disk of a bind source"
+                    );
+                }
             }
         }
     }

@@ -24,8 +24,8 @@ use tokio::sync::watch;
 /// The interval at which expired volumes are removed.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The interval at which recorded data is looked for.
-const SURVEY_INTERVAL: Duration = Duration::from_secs(3);
+/// The interval at which recorded data is looked for. Mounts and backups do not rely on it.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The parts of the node's description that concern its data.
 #[derive(Debug)]

@@ -2,6 +2,7 @@
 
 mod disaster;
 mod freezes;
+mod missing;
 mod moves;
 mod restores;
 mod schedules;

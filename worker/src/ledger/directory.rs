@@ -5,8 +5,7 @@
 
 use super::entries::key;
 use crate::host_paths::PathProbe;
-use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, XattrFlags};
-use serde::{Deserialize, Serialize};
+use rustix::fs::XattrFlags;
 use shoal_core::model::DataId;
 use shoal_core::volumes::warnings::is_system_folder;
 use std::fs::{self, File};
@@ -18,35 +17,12 @@ const LABEL_FILE: &str = "identity";
 /// The number of directory entries that a search for files reads.
 const MAX_SEARCHED: usize = 1000;
 
-/// The mount that contains a directory.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct MountFacts {
-    point: String,
-    /// Some file systems get another id with each mount.
-    file_system: u64,
-    root_inode: u64,
-}
-
-impl MountFacts {
-    pub(super) fn of(dir: &Path) -> Option<Self> {
-        dir.canonicalize().ok()?.ancestors().find_map(|point| {
-            let stat = rustix::fs::statx(CWD, point, AtFlags::empty(), StatxFlags::INO).ok()?;
-            let is_root =
-                stat.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) || point.parent().is_none();
-            is_root.then(|| Self {
-                point: point.display().to_string(),
-                file_system: rustix::fs::statvfs(point).map_or(0, |found| found.f_fsid),
-                root_inode: stat.stx_ino,
-            })
-        })
-    }
-
-    /// Returns whether `dir` is below this mount's point while nothing is mounted there. Any files in it are then
-    /// those that the disk normally hides, such as the originals that were once copied to it.
-    pub(super) fn is_unmounted_at(&self, dir: &Path) -> bool {
-        dir.canonicalize().is_ok_and(|dir| dir.starts_with(&self.point))
-            && Self::of(dir).is_some_and(|now| now.point.len() < self.point.len())
-    }
+/// The content of a directory's attribute.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Mark {
+    pub(super) id: DataId,
+    /// Random for each restored or adopted copy, so that the copy which it supersedes cannot return with a disk.
+    pub(super) copy: u64,
 }
 
 /// Returns whether a folder of the host can hold an application's data.
@@ -54,23 +30,32 @@ pub(super) fn can_hold_data(path: &Path, probe: PathProbe) -> bool {
     !probe.in_memory && !is_system_folder(path)
 }
 
-pub(super) fn read_mark(dir: &Path, name: &str) -> Option<DataId> {
+pub(super) fn read_mark(dir: &Path, name: &str) -> Option<Mark> {
     let mut value = [0_u8; 64];
     let length = rustix::fs::getxattr(dir, attribute(name), &mut value[..]).ok()?;
-    std::str::from_utf8(&value[..length]).ok()?.parse().ok()
+    let (id, copy) = std::str::from_utf8(&value[..length]).ok()?.split_once(' ')?;
+    Some(Mark {
+        id: id.parse().ok()?,
+        copy: copy.parse().ok()?,
+    })
 }
 
-pub(super) fn write_mark(dir: &Path, name: &str, id: &DataId) -> io::Result<()> {
+pub(super) fn write_mark(dir: &Path, name: &str, mark: &Mark) -> io::Result<()> {
     let dir = File::open(dir)?;
-    rustix::fs::fsetxattr(&dir, attribute(name), id.as_str().as_bytes(), XattrFlags::empty())?;
+    rustix::fs::fsetxattr(
+        &dir,
+        attribute(name),
+        format!("{} {}", mark.id, mark.copy).as_bytes(),
+        XattrFlags::empty(),
+    )?;
     dir.sync_all()
 }
 
 /// Writes the identity to a marked file beside a plain volume's `_data`, for [`is_unmarked_copy`].
-pub(super) fn write_label(data: &Path, name: &str, id: &DataId) -> io::Result<()> {
+pub(super) fn write_label(data: &Path, name: &str, mark: &Mark) -> io::Result<()> {
     let label = data.with_file_name(LABEL_FILE);
-    fs::write(&label, id.as_str())?;
-    write_mark(&label, name, id)
+    fs::write(&label, mark.id.as_str())?;
+    write_mark(&label, name, mark)
 }
 
 /// Returns whether a whole plain volume was copied by a program that drops extended attributes, such as `rsync -a`.

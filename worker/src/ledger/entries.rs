@@ -1,9 +1,10 @@
 //! The ledger's files: one entry for each volume or folder, and the list of released identities.
 
-use super::directory::MountFacts;
+use super::mounts::MountFacts;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sha2::{Digest as _, Sha256};
 use shoal_core::model::{DataId, DataRecord, MAX_RELEASED_DATA};
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -17,7 +18,11 @@ pub(super) struct Entry {
     pub(super) record: DataRecord,
     pub(super) bound_dir: Option<PathBuf>,
     pub(super) proof: Proof,
+    /// See `Mark::copy`.
+    pub(super) copy: u64,
     pub(super) mount: Option<MountFacts>,
+    /// The mount points of the disks inside a folder.
+    pub(super) disks_below: BTreeSet<String>,
     /// Whether the user supplied the first files, as for a folder with a site or a configuration.
     pub(super) is_supplied: bool,
 }
@@ -30,6 +35,8 @@ pub(super) enum Proof {
     MountPoint,
     /// The directory must be on a network file system. Such data pins no task and is not reported.
     Network,
+    /// The path is a bind source but no data, so only its disk must be mounted. It is not reported either.
+    Disk,
 }
 
 #[derive(Clone, Debug)]

@@ -1,14 +1,15 @@
 //! The rules by which data gets, keeps and loses its identity. All functions block.
 
 use super::directory::{
-    MountFacts, can_hold_data, has_files, is_unmarked_copy, read_mark, write_label, write_mark,
+    Mark, can_hold_data, has_files, is_unmarked_copy, read_mark, write_label, write_mark,
 };
 use super::entries::{Entries, Entry, Proof};
+use super::mounts::{MountFacts, disks_below, is_mounted};
 use super::{DataSurvey, LedgerError};
 use crate::host_paths::PathProbe;
 use shoal_core::model::{DataId, DataRecord, IdGen, MAX_DATA_WRITERS};
 use shoal_core::volumes::is_path;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -58,10 +59,14 @@ impl Ledger {
     /// Fails unless the directory has the data that the cluster expects, or else the data that the node recorded.
     pub(super) fn verify(&self, at: &Location, expected: Option<&DataId>) -> Result<(), LedgerError> {
         let entry = self.entries.get(&at.name)?;
+        if let Some(point) = entry.as_ref().and_then(|entry| self.unmounted(at, entry)) {
+            let (name, point) = (at.name.clone(), point.clone());
+            return Err(LedgerError::Unmounted { name, point });
+        }
         let other = expected.filter(|id| entry.as_ref().is_none_or(|entry| entry.record.id != **id));
         let is_there = match other {
             Some(id) if !self.entries.released()?.contains(id) => {
-                read_mark(&self.dir(at), &at.name).as_ref() == Some(id)
+                read_mark(&self.dir(at), &at.name).is_some_and(|mark| mark.id == *id)
             }
             _ => entry.is_none_or(|entry| self.holds(at, &entry)),
         };
@@ -107,17 +112,18 @@ impl Ledger {
     /// Gives existing data an identity unless it has one, and notes its writer. Returns whether anything changed.
     pub(super) fn record(&self, at: &Location, writer: Option<(String, u32)>) -> io::Result<bool> {
         let mut is_new = false;
-        if self.entries.get(&at.name)?.is_none()
+        if !self.is_data(&at.name)?
             && let Some(probe) = self.probe(at)
         {
             let _guard = lock();
             let exists = is_path(&at.name) || self.volumes_dir.join(&at.name).exists();
-            is_new = exists && self.entries.get(&at.name)?.is_none();
+            is_new = exists && !self.is_data(&at.name)?;
             if is_new {
                 // A mark without an entry is on a disk from another machine, or from before a reinstallation.
                 let released = self.entries.released()?;
-                let mark = read_mark(&self.dir(at), &at.name).filter(|id| !released.contains(id));
-                self.identify(at, probe, mark)?;
+                let mark = read_mark(&self.dir(at), &at.name).filter(|mark| !released.contains(&mark.id));
+                let is_supplied = is_path(&at.name) && !probe.on_network && has_files(&self.dir(at));
+                self.identify(at, probe, mark.unwrap_or_else(|| new_mark(None)), is_supplied)?;
             }
         }
         let Some((service, number)) = writer else {
@@ -138,7 +144,33 @@ impl Ledger {
             return self.release(&at.name, id.as_ref());
         };
         let _guard = lock();
-        self.identify(at, probe, id)
+        let id = id.or(self.entries.get(&at.name)?.map(|old| old.record.id));
+        self.identify(at, probe, new_mark(id), false)
+    }
+
+    /// Records the disk of a bind source that is no data, unless that is the root file system.
+    pub(super) fn record_disk(&self, at: &Location) -> io::Result<()> {
+        let path = self.dir(at);
+        let mount = MountFacts::of(&path).filter(|mount| !mount.is_root());
+        if mount.is_none() || !can_hold_data(&path, PathProbe::new(&path)) {
+            return Ok(());
+        }
+        let _guard = lock();
+        match self.entries.get(&at.name)? {
+            Some(_) => Ok(()),
+            None => self.entries.put(&Entry {
+                mount,
+                ..new_entry(at, new_mark(None), Proof::Disk)
+            }),
+        }
+    }
+
+    /// Returns whether the volume or path has an identity.
+    pub(super) fn is_data(&self, name: &str) -> io::Result<bool> {
+        Ok(self
+            .entries
+            .get(name)?
+            .is_some_and(|entry| entry.proof != Proof::Disk))
     }
 
     /// Removes the entry, and releases its identity and `other`.
@@ -161,23 +193,32 @@ impl Ledger {
         let dir = self.dir(at);
         match (self.verify(at, expected), adopt) {
             (Ok(()), _) => return Ok(false),
-            (Err(LedgerError::Replaced { .. }), true) => {
+            (Err(error @ LedgerError::Io(_)), _) => return Err(error),
+            (Err(_), true) if expected.is_none() && !self.is_data(&at.name)? => {
+                self.release(&at.name, None)?
+            }
+            (Err(_), true) if !has_files(&dir) => {
+                return Err(LedgerError::Missing {
+                    name: at.name.clone(),
+                });
+            }
+            (Err(_), true) => {
                 // Files with a mark have a history of their own. Others are taken for a copy of the missing data.
-                let id = read_mark(&dir, &at.name).or_else(|| expected.cloned());
+                let id = read_mark(&dir, &at.name)
+                    .map(|mark| mark.id)
+                    .or_else(|| expected.cloned());
                 self.adopt(at, id.clone())?;
                 if let Some(expected) = expected.filter(|expected| id.as_ref() != Some(*expected)) {
                     let _guard = lock();
                     self.entries.set_released(expected, true)?;
                 }
             }
-            (Err(LedgerError::Missing { .. } | LedgerError::Replaced { .. }), false) => {
-                if at.host_folder().is_none() && self.volumes_dir.join(&at.name).join("volume.json").exists()
-                {
+            (Err(_), false) => {
+                if !is_path(&at.name) && self.volumes_dir.join(&at.name).join("volume.json").exists() {
                     std::fs::create_dir_all(dir)?;
                 }
                 self.release(&at.name, expected)?;
             }
-            (Err(error), _) => return Err(error),
         }
         Ok(true)
     }
@@ -193,7 +234,7 @@ impl Ledger {
             .entries
             .all()?
             .into_iter()
-            .filter(|it| it.proof != Proof::Network)
+            .filter(|it| matches!(it.proof, Proof::Mark | Proof::MountPoint))
         {
             let at = Location {
                 bound_dir: entry.bound_dir.clone(),
@@ -222,31 +263,51 @@ impl Ledger {
         // Once a task has waited for the volume, a copy may be unfinished.
         let is_copy =
             || at.host_folder().is_none() && !entry.record.missing && is_unmarked_copy(&dir, name, id);
-        let is_mounted = || {
-            !entry
-                .mount
-                .as_ref()
-                .is_some_and(|mount| mount.is_unmounted_at(&dir))
-        };
-        match entry.proof {
-            Proof::Mark => (read_mark(&dir, name).as_ref() == Some(id) || is_copy()) && is_mounted(),
-            Proof::MountPoint => dir.is_dir() && is_mounted(),
-            Proof::Network => PathProbe::new(&dir).on_network,
-        }
+        self.unmounted(at, entry).is_none()
+            && match entry.proof {
+                Proof::Mark => read_mark(&dir, name) == Some(mark_of(entry)) || is_copy(),
+                Proof::MountPoint => dir.is_dir(),
+                Proof::Network => PathProbe::new(&dir).on_network,
+                Proof::Disk => true,
+            }
     }
 
-    /// Renews the mark and the entry of data that is on another mount now, or was copied without its mark.
-    fn follow(&self, at: &Location) -> io::Result<()> {
+    /// Returns the mount point of a disk that the data needs and that is not mounted.
+    fn unmounted<'a>(&self, at: &Location, entry: &'a Entry) -> Option<&'a String> {
+        let own = entry
+            .mount
+            .as_ref()
+            .and_then(|mount| mount.unmounted_at(&self.dir(at)));
+        own.or_else(|| entry.disks_below.iter().find(|point| !is_mounted(point)))
+    }
+
+    fn disks_below(&self, at: &Location) -> BTreeSet<String> {
+        // Shoal's own mounts come and go.
+        let state_dir = self.volumes_dir.parent().unwrap_or(&self.volumes_dir);
+        at.host_folder()
+            .map(|dir| disks_below(&dir, state_dir))
+            .unwrap_or_default()
+    }
+
+    /// Renews the mark and the entry of data whose disks have changed, or that was copied without its mark.
+    pub(super) fn follow(&self, at: &Location) -> io::Result<()> {
         let dir = self.dir(at);
-        let is_outdated = |entry: Entry| {
+        let is_outdated = |entry: &Entry| {
             entry.proof == Proof::Mark
-                && (MountFacts::of(&dir) != entry.mount || read_mark(&dir, &at.name).is_none())
-                && self.holds(at, &entry)
+                && (MountFacts::of(&dir) != entry.mount
+                    || self.disks_below(at) != entry.disks_below
+                    || read_mark(&dir, &at.name).is_none())
+                && self.holds(at, entry)
         };
-        match self.entries.get(&at.name)?.is_some_and(is_outdated) {
-            true => self.adopt(at, None),
-            false => Ok(()),
+        if let Some(entry) = self.entries.get(&at.name)?.filter(is_outdated)
+            && let Some(probe) = self.probe(at)
+        {
+            let _guard = lock();
+            if self.entries.get(&at.name)?.as_ref() == Some(&entry) {
+                self.identify(at, probe, mark_of(&entry), entry.is_supplied)?;
+            }
         }
+        Ok(())
     }
 
     /// Returns whether a user has put new files in place of a folder that they supplied, on the same disk, as a
@@ -256,6 +317,7 @@ impl Ledger {
         entry.is_supplied
             && !entry.record.missing
             && !self.holds(at, entry)
+            && self.unmounted(at, entry).is_none()
             && MountFacts::of(&dir) == entry.mount
             && has_files(&dir)
     }
@@ -270,40 +332,31 @@ impl Ledger {
     }
 
     /// Marks the directory and writes its entry. The caller holds the lock.
-    fn identify(&self, at: &Location, probe: PathProbe, id: Option<DataId>) -> io::Result<()> {
-        let (dir, old) = (self.dir(at), self.entries.get(&at.name)?);
-        let old_id = old.as_ref().map(|old| old.record.id.clone());
-        let id = id
-            .or_else(|| old_id.clone())
-            .unwrap_or_else(|| DataId::mint(&mut IdGen::new(rand::random())));
+    fn identify(&self, at: &Location, probe: PathProbe, mark: Mark, is_supplied: bool) -> io::Result<()> {
+        let dir = self.dir(at);
         let proof = match probe.on_network {
             true => Proof::Network,
-            false => write_mark(&dir, &at.name, &id).map_or(Proof::MountPoint, |()| Proof::Mark),
+            false => write_mark(&dir, &at.name, &mark).map_or(Proof::MountPoint, |()| Proof::Mark),
         };
         if proof == Proof::Mark && at.host_folder().is_none() {
-            write_label(&dir, &at.name, &id)?;
+            write_label(&dir, &at.name, &mark)?;
         }
-        if let Some(old_id) = old_id.filter(|old_id| *old_id != id) {
-            self.entries.set_released(&old_id, true)?;
+        let mut entry = Entry {
+            mount: MountFacts::of(&dir),
+            disks_below: self.disks_below(at),
+            is_supplied,
+            ..new_entry(at, mark, proof)
+        };
+        if let Some(old) = self.entries.get(&at.name)? {
+            self.entries
+                .set_released(&old.record.id, old.record.id != entry.record.id)?;
+            entry.record.writers = old.record.writers;
         }
         // The cluster must drop its record of data that has moved to a network file system.
-        self.entries.set_released(&id, proof == Proof::Network)?;
-        let filled = proof != Proof::Network && has_files(&dir);
-        self.entries.put(&Entry {
-            name: at.name.clone(),
-            bound_dir: at.bound_dir.clone(),
-            proof,
-            mount: MountFacts::of(&dir),
-            is_supplied: old
-                .as_ref()
-                .map_or(filled && is_path(&at.name), |old| old.is_supplied),
-            record: DataRecord {
-                id,
-                missing: false,
-                filled,
-                writers: old.map(|old| old.record.writers).unwrap_or_default(),
-            },
-        })
+        self.entries
+            .set_released(&entry.record.id, proof == Proof::Network)?;
+        entry.record.filled = proof != Proof::Network && has_files(&dir);
+        self.entries.put(&entry)
     }
 
     /// Changes an existing record, and returns whether it differs now. Waits for the lock only in that case.
@@ -319,6 +372,38 @@ impl Ledger {
         let _guard = lock();
         let entry = self.entries.get(name)?.and_then(changed);
         entry.map_or(Ok(false), |entry| self.entries.put(&entry).map(|()| true))
+    }
+}
+
+fn new_mark(id: Option<DataId>) -> Mark {
+    Mark {
+        id: id.unwrap_or_else(|| DataId::mint(&mut IdGen::new(rand::random()))),
+        copy: rand::random(),
+    }
+}
+
+fn mark_of(entry: &Entry) -> Mark {
+    Mark {
+        id: entry.record.id.clone(),
+        copy: entry.copy,
+    }
+}
+
+fn new_entry(at: &Location, mark: Mark, proof: Proof) -> Entry {
+    Entry {
+        name: at.name.clone(),
+        record: DataRecord {
+            id: mark.id,
+            missing: false,
+            filled: false,
+            writers: BTreeMap::new(),
+        },
+        bound_dir: at.bound_dir.clone(),
+        proof,
+        copy: mark.copy,
+        mount: None,
+        disks_below: BTreeSet::new(),
+        is_supplied: false,
     }
 }
 

@@ -35,7 +35,9 @@ impl LocalService {
 
 fn to_status(error: &LedgerError) -> Status {
     let code = match error {
-        LedgerError::Missing { .. } | LedgerError::Replaced { .. } => ErrorCode::InUse,
+        LedgerError::Missing { .. } | LedgerError::Replaced { .. } | LedgerError::Unmounted { .. } => {
+            ErrorCode::InUse
+        }
         LedgerError::Io(_) => ErrorCode::Internal,
     };
     error_status(code, error)
