@@ -4,6 +4,7 @@
 //! does not stop while its container has `/gate`.
 
 mod disks;
+mod losses;
 
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{
