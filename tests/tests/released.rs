@@ -1,9 +1,8 @@
-//! State directories of both past releases load completely: services, tasks, networks, images, volumes and
-//! containers.
+//! State directories of past releases load completely: services, tasks, networks, images, volumes and containers.
 //!
-//! `tests/data/version-1.tar.gz` is from a single-node cluster at commit 390188e, and `version-11.tar.gz`
-//! from commit 78e668e8. The archives omit the busybox binary from their images' layers and blobs, so the
-//! test copies in this machine's.
+//! `tests/data/version-1.tar.gz` is from a single-node cluster at commit 390188e, `version-11.tar.gz` from commit
+//! 78e668e8, and `version-17.tar.gz`, with its backup store, from commit 1a41b9ff. The archives omit the busybox
+//! binary from their layers, blobs and cluster backups, so the test copies in this machine's.
 
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{Host, HostOptions, WAIT_TIMEOUT, install, until};
@@ -89,5 +88,34 @@ fn second_release_state_loads_with_secrets_history_and_containers() -> Result<()
     ensure!(output == "written\nwritten\n", "{output}");
     host.shoal(&["stack", "rollback", "kept"])?;
     wait_for("/run/secrets/token", "first")?;
+    host.finish()
+}
+
+#[test]
+fn third_release_state_adopts_its_volume_and_continues_its_backups() -> Result<()> {
+    let mut host = Host::new("upgraded", HostOptions::default())?;
+    unpack(&host, "version-17.tar.gz")?;
+    host.run(
+        "mv",
+        &format!("{}/store /var/lib/shoal-kept-store", host.state_dir().display()),
+    )?;
+    host.start_daemon()?;
+    host.wait_content("kept_store.1", "/data/log", "started\nstarted\n")?;
+    until("the volume's identity", WAIT_TIMEOUT, || {
+        let data = &host.inspect("node", "self")?["Description"]["Data"];
+        ensure!(
+            data[0]["Name"] == "kept_data" && data[0]["Missing"] == false,
+            "{data}"
+        );
+        Ok(())
+    })?;
+    let released = host.backups("kept_data")?;
+    host.shoal(&["exec", "kept_store.1", "sh", "-c", "echo ruined > /data/log"])?;
+    host.shoal(&["volume", "restore", "kept_data"])?;
+    host.wait_content("kept_store.1", "/data/log", "started\nstarted\n")?;
+    host.shoal(&["volume", "backup", "kept_data"])?;
+    let all = host.backups("kept_data")?;
+    ensure!(all.len() == 2 && all[..1] == released, "{all:?}");
+    ensure!(host.shoal(&["backup", "ls", "-q", "--cluster"])?.lines().count() == 1);
     host.finish()
 }
