@@ -124,6 +124,15 @@ impl<'a, W: Write> Packer<'a, W> {
                 self.observe(|| None);
                 continue;
             };
+            // GNU tar keeps a directory's time only if its contents follow its entry.
+            if self.volume.is_some() {
+                self.pack_entry(
+                    &directory,
+                    OsStr::new("."),
+                    &path,
+                    &fstat(&directory).on("read", &path)?,
+                )?;
+            }
             if is_virtual_fs(&directory)? {
                 continue;
             }
@@ -140,7 +149,11 @@ impl<'a, W: Write> Packer<'a, W> {
                     Err(Errno::NOENT) => continue,
                     stat => stat.on("read", &path)?,
                 };
-                if self.pack_entry(&directory, OsStr::from_bytes(name.to_bytes()), &path, &stat)? {
+                let is_deferred =
+                    self.volume.is_some() && FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
+                if is_deferred
+                    || self.pack_entry(&directory, OsStr::from_bytes(name.to_bytes()), &path, &stat)?
+                {
                     directories.push(path);
                 }
                 self.observe(|| read_stat().ok());
@@ -287,6 +300,11 @@ impl<'a, W: Write> Packer<'a, W> {
             if let (true, Ok(text)) = (is_archived(name.to_bytes()), name.to_str())
                 && let Some(value) = read_xattr(&proc_path, &name).on("read the attributes of", path)?
             {
+                // GNU tar escapes the separator of a record like this.
+                let text = text
+                    .replace("%25", "%2525")
+                    .replace("%3D", "%253D")
+                    .replace('=', "%3D");
                 records.push((format!("SCHILY.xattr.{text}"), value));
             }
         }

@@ -52,6 +52,8 @@ pub enum EntryProblem {
     BadXattr { name: String },
     #[error("its extended attribute {name:?} cannot be set on this file system")]
     XattrUnsupported { name: String },
+    #[error("it has an ACL only as text; create the archive with --xattrs, or without --acls")]
+    TextAcl,
     #[error("it is a whiteout without a valid name")]
     BadWhiteout,
     #[error("it is a sparse file with a broken map: {0}")]
@@ -216,11 +218,14 @@ fn parse_device(entry: &TarEntry) -> Result<u64, EntryProblem> {
 }
 
 fn parse_meta(entry: &TarEntry) -> Result<Meta, EntryProblem> {
-    let mode = entry
-        .header
-        .mode()
-        .map_err(|_bad| EntryProblem::BadField("mode"))?;
     let old = entry.header.as_old();
+    let mode = match entry.header.entry_type().as_byte() {
+        b'V' => 0,
+        _ => entry
+            .header
+            .mode()
+            .map_err(|_bad| EntryProblem::BadField("mode"))?,
+    };
     let uid = parse_owner(&entry.pax, b"uid", blank_is_zero(&old.uid, entry.header.uid()))?;
     let gid = parse_owner(&entry.pax, b"gid", blank_is_zero(&old.gid, entry.header.gid()))?;
     let mtime = match entry.pax.get(b"mtime") {
@@ -229,7 +234,12 @@ fn parse_meta(entry: &TarEntry) -> Result<Meta, EntryProblem> {
             let seconds = blank_is_zero(&old.mtime, entry.header.mtime())
                 .map_err(|_bad| EntryProblem::BadField("modification time"))?;
             Timespec {
-                tv_sec: i64::try_from(seconds).unwrap_or(0),
+                // GNU tar writes a time before 1970 in two's complement.
+                tv_sec: if old.mtime[0] == 0xff {
+                    seconds.cast_signed()
+                } else {
+                    i64::try_from(seconds).unwrap_or(0)
+                },
                 tv_nsec: 0,
             }
         }
@@ -327,6 +337,9 @@ pub(super) fn parse_xattrs(
         if name.len() > MAX_NAME_BYTES || value.len() > MAX_XATTR_BYTES {
             return Err(bad());
         }
+        // GNU tar escapes these two characters.
+        let decoded = std::str::from_utf8(name).map(|name| name.replace("%3D", "=").replace("%25", "%"));
+        let name = decoded.as_ref().map_or(name, String::as_bytes);
         allowed.push((CString::new(name).map_err(|_nul| bad())?, value.to_vec()));
     }
     Ok(allowed)

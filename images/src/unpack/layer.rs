@@ -78,7 +78,8 @@ pub(crate) fn decompressed<'a>(mut reader: impl Read + 'a) -> Result<Box<dyn Rea
     let whole = Cursor::new(magic).take(filled as u64).chain(reader);
     Ok(match &magic[..filled] {
         [0x1f, 0x8b, ..] => Box::new(flate2::read::MultiGzDecoder::new(whole)),
-        [0x28, 0xb5, 0x2f, 0xfd, ..] => {
+        // pzstd starts with a skippable frame.
+        [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
             let decoder = zstd::stream::read::Decoder::new(whole);
             Box::new(decoder.map_err(|source| TarError::Read { offset: 0, source })?)
         }

@@ -30,7 +30,8 @@ impl PaxRecords {
             .map_while(move |(key, value)| Some((key.strip_prefix(prefix)?, value.as_slice())))
     }
 
-    /// Merges the records of one extended header. As in POSIX, an empty value deletes the key.
+    /// Merges the records of one extended header. As in POSIX, an empty value deletes the key, except that of a
+    /// user's xattr.
     pub(crate) fn merge(&mut self, mut bytes: &[u8]) -> Result<(), &'static str> {
         const BAD: &str = "PAX records with invalid lengths";
         let mut offset = None;
@@ -50,7 +51,7 @@ impl PaxRecords {
                     let start = offset.take().ok_or("a sparse segment without its offset")?;
                     self.sparse_pairs.push((start, parse_number(value)?));
                 }
-                _ if value.is_empty() => {
+                _ if value.is_empty() && !key.starts_with(b"SCHILY.xattr.user.") => {
                     self.records.remove(key);
                 }
                 _ => {

@@ -132,6 +132,8 @@ impl<R: Read> TarStream<R> {
             .map_err(|problem| self.malformed(problem))?
         {
             Some(size) => size,
+            // GNU tar leaves the numbers of a volume label blank.
+            None if header.as_old().size == [0; 12] => 0,
             None => header
                 .entry_size()
                 .map_err(|source| self.malformed(&source.to_string()))?,

@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use super::apply::EntryWriter;
-use super::entry::{Item, ItemKind, parse_xattrs};
+use super::entry::{EntryProblem, Item, ItemKind, parse_xattrs};
 use super::{TarError, TarStream, UnpackError, UnpackLimits, decompressed};
 use crate::content::disk::DiskResult;
 use crate::content::tree::open_directory;
@@ -50,6 +50,10 @@ pub fn unpack_volume(reader: impl Read, dest: &Path) -> Result<(), UnpackError> 
             .and_then(Item::validate)
             .map_err(reject)?;
         item.meta.xattrs = parse_xattrs(&entry.pax, is_volume_xattr).map_err(reject)?;
+        let has = |prefix| entry.pax.with_prefix(prefix).next().is_some();
+        if has(b"SCHILY.acl.") && !has(b"SCHILY.xattr.system.posix_acl_") {
+            return Err(reject(EntryProblem::TextAcl));
+        }
         item.read_sparse_map(&entry, &mut stream).map_err(reject)?;
         // The files in a directory would inherit its default ACL, so that is set last.
         let mut xattrs = item.meta.xattrs.iter();

@@ -8,7 +8,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use rustix::fs::{SeekFrom, Stat, Timespec, fstat, seek};
+use rustix::fs::{SeekFrom, Stat, Timespec, seek};
 use rustix::io::Errno;
 use shoal_images::content::disk::DiskResult;
 
@@ -37,16 +37,13 @@ pub(crate) fn pack_volume(
     output: impl Write,
 ) -> Result<bool, FilesError> {
     let root = Path::new(".");
-    let stat = fstat(top).on("read", root)?;
     let mut packer = Packer::new(Detachable(Some(output)), Some("."));
     packer.volume = Some(VolumePass {
         skipped,
         start,
         has_changed: false,
     });
-    let packed = packer
-        .pack_entry(top, root.as_os_str(), Path::new(""), &stat)
-        .and_then(|_| packer.pack_tree(top));
+    let packed = packer.pack_tree(top);
     let mut output = Detachable(packer.builder.get_mut().0.take());
     packed?;
     output.flush().on("pack", root)?;

@@ -82,7 +82,7 @@ mod tests {
             fs::set_permissions(from.join(name), fs::Permissions::from_mode(0o2750)).unwrap();
         }
         let xattrs = [
-            ("user.a", true),
+            ("user.a=%25", true),
             ("trusted.overlay.opaque", true),
             ("trusted.shoal.data", false),
         ];
