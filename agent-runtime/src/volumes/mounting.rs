@@ -254,7 +254,9 @@ fn explain(stderr: &str, kind: &str, mount_point: &Path) -> String {
     } else if text.contains("does not exist") || text.contains("No such file") {
         match is_share {
             true => "; check that the server exports this path".to_owned(),
-            false => "; the option device must be there on every node that runs the service".to_owned(),
+            false => "; the option device must be there on every node that runs the service: constrain \
+                      the service to the node that has it (node.hostname==NAME)"
+                .to_owned(),
         }
     } else {
         String::new()
@@ -291,6 +293,18 @@ pub(crate) fn is_mounted(mount_point: &Path) -> Result<bool, MountError> {
     Ok(mounts
         .lines()
         .any(|line| line.split(' ').nth(4) == Some(&mount_point)))
+}
+
+/// Returns a mount point below `dir` that is inside `dir/part` or contains it, as the mount table spells it.
+pub(super) fn mount_below(dir: &Path, part: &Path) -> io::Result<Option<String>> {
+    let mounts = std::fs::read("/proc/self/mountinfo")?;
+    let [dir, part] = [dir, &dir.join(part)].map(|path| escape(&path.display().to_string()));
+    let is_inside = |inner: &str, outer: &str| Path::new(inner).starts_with(outer);
+    let mounts = String::from_utf8_lossy(&mounts);
+    let mut points = mounts.lines().filter_map(|line| line.split(' ').nth(4));
+    let found =
+        points.find(|point| !is_inside(&dir, point) && (is_inside(point, &part) || is_inside(&part, point)));
+    Ok(found.map(str::to_owned))
 }
 
 fn table_error(mount_point: &Path) -> impl Fn(io::Error) -> MountError {

@@ -140,6 +140,14 @@ impl Volumes {
         self.run(move |shared| Ok(shared.is_protected(&place))).await
     }
 
+    /// Checks that a directory can be set aside after a move.
+    ///
+    /// # Errors
+    /// Fails if a file system is mounted below it.
+    pub async fn check_movable(&self, dir: PathBuf) -> Result<(), VolumeError> {
+        self.run(move |_| folder::check_one_file_system(&dir, None)).await
+    }
+
     /// Prepares the staging of a copy for each destination, and discards the operation's earlier copies.
     ///
     /// # Errors
@@ -228,7 +236,11 @@ impl Volumes {
             let mut swap = Swap::new(&suffix);
             let name = match &place {
                 DataPlace::Volume(name) => name,
-                DataPlace::Folder(_) if shared.is_protected(&place) => return Ok(()),
+                DataPlace::Folder(_)
+                    if shared.is_protected(&place) || folder::check_one_file_system(&path, None).is_err() =>
+                {
+                    return Ok(());
+                }
                 DataPlace::Folder(_) if folder::is_mount_point(&path) => {
                     return swap.empty_mount_point(&path);
                 }
@@ -240,6 +252,7 @@ impl Volumes {
             };
             shared.observer.notify(VolumeChange::Removed, name);
             shared.changed.send_replace(());
+            swap::disown(&aside);
             let marker = aside.join(EXPIRY_MARKER);
             match expires {
                 true => std::fs::write(&marker, "").on("create", &marker),
@@ -372,6 +385,7 @@ impl Shared {
 
     fn stage(&self, home: &Path, copies: &[StagedCopy]) -> Result<Staging, DiskError> {
         self.discard(home)?;
+        copies.iter().try_for_each(StagedCopy::check_mounts)?;
         recreate(home)?;
         sync_directory(&self.dir)?;
         write_json(&home.join(PLAN_FILE), &copies)?;
@@ -403,6 +417,7 @@ impl Shared {
         let (copies, marker) = (read_plan(home)?, home.join(INSTALLING_FILE));
         let is_resumed = exists(&marker)?;
         if !is_resumed {
+            copies.iter().try_for_each(StagedCopy::check_mounts)?;
             write_json(&marker, &suffix)?;
         }
         let mut swap = Swap::new(suffix);
@@ -475,6 +490,10 @@ impl StagedCopy {
         dir.join(aside.file_name().unwrap_or_default())
             .display()
             .to_string()
+    }
+
+    fn check_mounts(&self) -> Result<(), DiskError> {
+        folder::check_one_file_system(&self.data(), self.destination.part.as_deref())
     }
 
     fn seal(&self) -> Result<(), DiskError> {

@@ -81,6 +81,20 @@ pub(super) fn is_mount_point(path: &Path) -> bool {
         .is_err_and(|errno| errno == Errno::XDEV)
 }
 
+/// Fails if a file system is mounted below `dir`, in or above `part`. A rename would take the mount along, and after
+/// the next boot the disk would hide the new files.
+pub(super) fn check_one_file_system(dir: &Path, part: Option<&Path>) -> Result<(), DiskError> {
+    let found =
+        super::mounting::mount_below(dir, part.unwrap_or(Path::new(""))).on("find the mounts in", dir)?;
+    found.map_or(Ok(()), |point| {
+        let problem = format!(
+            "another file system is mounted at {point}; restore the other paths with --path, or restore a copy with \
+             --as and take the files from there, or export the folder"
+        );
+        Err(io::Error::other(problem)).on("replace or move", dir)
+    })
+}
+
 /// Lists the entries that are data. A missing directory has none, and neither has a new file system.
 pub(super) fn contents(dir: &Path) -> Result<Vec<OsString>, DiskError> {
     let entries = match dir.read_dir() {

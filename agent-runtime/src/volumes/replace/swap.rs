@@ -37,6 +37,8 @@ pub(super) struct Swap {
     mount_points: Vec<(PathBuf, PathBuf)>,
     /// Replaced directories without any data.
     vacated: Vec<PathBuf>,
+    /// The directories of the replaced volumes.
+    kept_volumes: Vec<PathBuf>,
     /// The names of the volumes and folders that now have the replaced data.
     kept: Vec<String>,
 }
@@ -74,6 +76,7 @@ impl Swap {
             remove_tree(&emptied)?;
         }
         self.vacated.iter().try_for_each(|dir| remove_tree(dir))?;
+        self.kept_volumes.iter().for_each(|dir| disown(dir));
         Ok(self.kept)
     }
 
@@ -116,7 +119,10 @@ impl Swap {
         let is_kept = exists(&data)? && (copy.destination.replaces || exists(&data.join(RESERVED_DIR))?);
         folder::copy_identity(&data, &dir.join(DATA))?;
         match self.rename_aside(&copy.path)? {
-            Some(aside) if is_kept => self.kept.push(copy.name_of(&aside)),
+            Some(aside) if is_kept => {
+                self.kept.push(copy.name_of(&aside));
+                self.kept_volumes.extend((staged == dir).then_some(aside));
+            }
             aside => self.vacated.extend(aside),
         }
         self.rename(&staged, &copy.path)
@@ -161,6 +167,10 @@ impl Swap {
             }
             if path == part && exists(&live)? {
                 let previous = self.pin(&dir, &Path::new(PREVIOUS).join(DATA).join(&parent), true)?;
+                for ancestor in parent.ancestors() {
+                    let kept = self.pin(&dir, &Path::new(PREVIOUS).join(DATA).join(ancestor), false)?;
+                    folder::copy_attributes(&self.pin(&data, ancestor, false)?.join("."), &kept.join("."))?;
+                }
                 self.rename(&live, &previous.join(name))?;
             }
             // A missing parent is restored together with the path.
@@ -193,6 +203,8 @@ impl Swap {
     /// Returns an unused path for the replaced files of a mount point.
     fn reserved_name(&mut self, mount_point: &Path) -> Result<PathBuf, DiskError> {
         let reserved = self.pin(mount_point, Path::new(RESERVED_DIR), true)?;
+        // An application that walks its data must be able to enter the directory.
+        folder::copy_attributes(mount_point, &reserved.join("."))?;
         Ok(unused_name(
             &reserved.join(self.suffix.trim_start_matches('.')),
             "",
@@ -219,6 +231,19 @@ impl Swap {
         rename(from, to)?;
         self.renamed.push((from.to_owned(), to.to_owned()));
         sync_parents(from, to)
+    }
+}
+
+/// Removes the labels by which Compose would take a kept copy for its own volume, and delete it.
+pub(super) fn disown(volume: &Path) {
+    let Ok(mut record) = VolumeRecord::read(volume, "") else {
+        return;
+    };
+    record
+        .labels
+        .retain(|key, _| !key.starts_with("com.docker.compose."));
+    if let Err(error) = record.write(volume) {
+        tracing::warn!(%error, "cannot change the labels of a replaced volume");
     }
 }
 

@@ -167,6 +167,17 @@ async fn one_path_is_not_restored_through_a_symlink() {
     }
 }
 
+#[test]
+fn mounts_in_or_above_the_replaced_path_are_found() {
+    let check = |part: Option<&str>| folder::check_one_file_system(Path::new("/"), part.map(Path::new));
+    assert!(
+        [None, Some("proc"), Some("proc/1")]
+            .into_iter()
+            .all(|part| check(part).is_err())
+    );
+    check(Some("process")).unwrap();
+}
+
 #[tokio::test]
 async fn checkouts_are_not_set_aside() {
     for (file, stays) in [

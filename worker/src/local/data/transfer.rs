@@ -78,6 +78,10 @@ impl DataJob {
         let (data, mut sources, mut values) = (self.data(), self.sources().await?, Vec::new());
         for source in &mut sources {
             let name = &source.description.name;
+            self.runtime
+                .volumes()
+                .check_movable(source.existing_dir()?)
+                .await?;
             let nested = data.nested(source, None).await?;
             if let Some(inner) = nested.iter().find(|inner| !is_path(inner) || !is_path(name)) {
                 return Err(JobFailure(format!(
@@ -161,13 +165,20 @@ impl DataJob {
         let (data, name) = (self.data(), &volume.name);
         let mut source = data.source(name).await?;
         let exists = source.dir.is_some();
-        if !replaces && !is_path(name) && (exists || source.description.bound_dir.is_some()) {
-            return Err(JobFailure(format!("another volume named {name} exists")));
-        }
         // A backup that restic made has no description. A copy under another name is a plain volume.
         let original = serde_json::from_str(description)
             .ok()
             .filter(|it: &Description| it.name == *name);
+        // A task that was rejected here for lack of the folder has left a volume that binds it.
+        let is_other = match &source.description.bound_dir {
+            Some(dir) => original.as_ref().and_then(|it| it.bound_dir.as_ref()) != Some(dir),
+            None => exists && !is_path(name),
+        };
+        if is_other && !replaces {
+            return Err(JobFailure(format!(
+                "another volume named {name} exists; remove it there, or choose another node"
+            )));
+        }
         if let Some(original) = original {
             if !exists && !volume.path.is_empty() {
                 return Err(JobFailure(format!("{name} does not exist; restore all of it")));
