@@ -269,7 +269,8 @@ fn check_replaceable(view: &StoreView, target: &Node, names: &BTreeSet<String>) 
     }
 }
 
-/// Returns the named node if the volumes' tasks can run there, or else the least loaded node on which they can.
+/// Returns the named node if the volumes' tasks can run there, or else one on which they can: the lost source's
+/// namesake, or the least loaded.
 fn choose_target<'a>(
     tx: &Transaction<'a>,
     (names, users): (&BTreeSet<String>, &[DataUser<'_>]),
@@ -316,11 +317,13 @@ fn choose_target<'a>(
         .collect();
     others.retain(|node| names.iter().all(|name| !volumes::reports(node, name)));
     others.sort_by_cached_key(|node| {
-        incoming(node)
-            + view
-                .tasks_on_node(&node.id)
-                .filter(|task| !task.status.state.is_terminal())
-                .count()
+        let tasks = view
+            .tasks_on_node(&node.id)
+            .filter(|task| !task.status.state.is_terminal());
+        (
+            succession(view, node, names, source),
+            incoming(node) + tasks.count(),
+        )
     });
     others
         .iter()
@@ -337,6 +340,35 @@ fn choose_target<'a>(
                 format!("no node can take {}: {reason}", describe(names)),
             )
         })
+}
+
+/// Whose lost replica a node stands in for, by its host name. Targets are preferred in this order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Succession {
+    Source,
+    None,
+    OtherReplica,
+}
+
+fn succession(
+    view: &StoreView,
+    node: &Node,
+    names: &BTreeSet<String>,
+    source: Option<&NodeId>,
+) -> Succession {
+    let replicas = names
+        .iter()
+        .filter_map(|name| view.cluster_volume(name))
+        .flat_map(|it| it.replicas.values());
+    let lost = replicas.filter(|it| it.hostname == node.name() && holds::is_lost(view, &it.node));
+    let ranks = lost.map(|it| {
+        if Some(&it.node) == source {
+            Succession::Source
+        } else {
+            Succession::OtherReplica
+        }
+    });
+    ranks.min().unwrap_or(Succession::None)
 }
 
 /// Describes why the node cannot take the volumes and their users, if it cannot.
