@@ -95,16 +95,15 @@ fn a_project_folder_moves_onto_a_mount_point_and_is_exported_and_imported_remote
 
     laptop.write_file("/srv/prod.toml", one.shoal(&["cluster", "client-cert"])?)?;
     laptop.shoal(&["context", "import", "prod", "/srv/prod.toml"])?;
-    laptop.shoal(&["context", "use", "prod"])?;
-    laptop.shoal(&["volume", "export", folder, "-o", "/srv/all.tar"])?;
+    laptop.shoal(&["--context=prod", "volume", "export", folder, "-o", "/srv/all.tar"])?;
     laptop.write_file("/srv/cut.tar", &laptop.read_file("/srv/all.tar")?[..1536])?;
     one.run_script("shop_db.1", "printf second > /data/file")?;
-    let replace = |file| ["volume", "import", "--replace", folder, file];
+    let replace = |file| ["--context=prod", "volume", "import", "--replace", folder, file];
     fails(&laptop, &replace("/srv/all.tar"), "is using")?;
     one.shoal(&["service", "scale", "shop_db=0"])?;
     fails(
         &laptop,
-        &["volume", "import", folder, "/srv/all.tar"],
+        &["--context=prod", "volume", "import", folder, "/srv/all.tar"],
         "not empty",
     )?;
     fails(&laptop, &replace("/srv/cut.tar"), "cut off")?;
