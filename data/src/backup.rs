@@ -119,6 +119,13 @@ impl<'a> Volume<'a> {
     fn upload_draft(&mut self) -> Result<Draft> {
         let previous = self.previous()?;
         self.entries = Arc::new(tree::scan(&self.root, &[], Phase::Live)?);
+        // Retention would replace the backups that have data with empty ones.
+        let had_data = previous
+            .as_ref()
+            .is_some_and(|found| snapshot::to_backup(found).size > 0);
+        if had_data && self.excludes_every_file()? {
+            return Err(Error::AllExcluded(self.spec.dir.clone()));
+        }
         let contents = self.entries.iter().map(|entry| {
             // A file that has just changed will be copied anyway.
             match self.job.consistent && entry.is_file() && !entry.is_settled {
@@ -130,6 +137,14 @@ impl<'a> Volume<'a> {
         // rustic never stores a directory again that equals its parent's, even if the repository has lost it.
         let snapshot = self.archive(&source, previous.as_ref(), None)?;
         Ok(Draft { snapshot, source })
+    }
+
+    fn excludes_every_file(&self) -> Result<bool> {
+        if self.spec.exclude.is_empty() || self.entries.iter().any(Entry::is_file) {
+            return Ok(false);
+        }
+        let all = tree::scan(&Root::open(&self.spec.dir)?, &[], Phase::Live)?;
+        Ok(all.iter().any(Entry::is_file))
     }
 
     /// Updates the copies of the files that the draft lacks or has in an older state. Returns the bytes read.

@@ -35,6 +35,8 @@ pub(crate) enum Error {
         "{0:?} changed although the containers were paused or stopped: end the process that writes to it"
     )]
     NotQuiesced(PathBuf),
+    #[error("the excludes match every file in {0:?}, so the backup would be empty: change the patterns")]
+    AllExcluded(PathBuf),
     #[error("wrong password for {0}: use the password that was printed when the store was created")]
     WrongPassword(String),
     #[error(

@@ -49,5 +49,7 @@ fn excludes_and_a_path_select_the_files_and_the_room_for_them() -> Result<()> {
     );
     restore("cache", "file")?;
     assert!(fs::read(store.path("file/cache"))? == fs::read(dir.join("sub/b"))?);
-    Ok(())
+    let mut job = store.job(false)?;
+    job.sources[0].exclude = vec!["?*".to_owned()];
+    fails(store.run(&Job::Backup(job)), "match every file")
 }
