@@ -25,7 +25,14 @@ impl History {
             .copied()
             .filter(|it| requested_at(it).is_none())
             .collect();
-        let kept = &selected(&own, keep) | &selected(&scheduled, keep);
+        let mut kept = &selected(&own, keep) | &selected(&scheduled, keep);
+        // Backups of a volume that was emptied by mistake must not displace all of its data.
+        kept.extend(
+            own.iter()
+                .copied()
+                .rfind(|it| it.size > 0)
+                .map(|it| it.id.as_str()),
+        );
         own.retain(|backup| !kept.contains(backup.id.as_str()) && !self.protects(backup, now));
         own.into_iter().map(|backup| backup.id.clone()).collect()
     }

@@ -158,6 +158,14 @@ fn each_rule_keeps_the_newest_backup_of_its_periods() {
 }
 
 #[test]
+fn empty_backups_do_not_displace_the_last_one_with_data() {
+    let (history, mut backups) = volume("b", &[1, 2, 3, 4]);
+    backups[0].size = 5;
+    backups[1].size = 5;
+    assert_eq!(history.expired(&backups, last(1), hour(4)), ["b1", "b3"]);
+}
+
+#[test]
 fn a_disaster_recovery_gets_the_newest_backup_of_production_and_not_a_drills() {
     let (mut production, mut backups) = volume("p", &[1]);
     let [mut drill, mut rebuilt] = [5, 9].map(|epoch| restored_cluster(&production, epoch));
