@@ -488,3 +488,13 @@ fn a_replica_of_a_volume_has_the_number_of_its_task() {
         [("data".to_owned(), Some(2)), ("log".to_owned(), Some(2))].into()
     );
 }
+
+#[test]
+fn a_restore_prefers_the_node_with_the_lost_host_name() {
+    let (mut world, one, _) = cluster();
+    back_up(&mut world);
+    lose(&mut world, &one);
+    let [_, namesake, _] = ["n3", "n1", "n4"].map(|name| add_node(&mut world, name));
+    let id = start(&mut world, restore(&["data", "log"])).unwrap();
+    assert_eq!(world.view().volume_operation(&id).unwrap().node, namesake);
+}
