@@ -66,7 +66,7 @@ fn a_record_ends_only_when_its_node_releases_it() {
     report(&mut world, &two, "data", 2, None);
     assert_eq!(state(&world), Some((id(1), true)));
     describe(&mut world, &two, |it| {
-        (it.data, it.released_data) = ([].into(), [id(1)].into())
+        (it.data, it.released_data) = ([].into(), [id(1)].into());
     });
     assert_eq!(state(&world), None);
 }
@@ -107,7 +107,7 @@ fn two_copies_that_could_be_the_data_need_a_choice() {
         create(&mut world, service("db", 1, volume("data")));
         assert!(why(&world, "db").contains("each have a different volume data"));
         describe(&mut world, &one, |it| {
-            (it.data, it.released_data) = ([].into(), [id(1)].into())
+            (it.data, it.released_data) = ([].into(), [id(1)].into());
         });
         assert_eq!(nodes_of(&world, "db"), [Some(two)]);
     }
@@ -154,7 +154,7 @@ fn a_machine_that_joins_again_must_have_the_same_data() {
         world.run_workers();
         assert!(why(&world, "db").contains("volume data is on node n1, which is not reachable"));
         describe(&mut world, &new, |it| {
-            (it.data, it.released_data) = ([].into(), [id(2)].into())
+            (it.data, it.released_data) = ([].into(), [id(2)].into());
         });
         report(&mut world, &new, "data", 1, Some(("db", slot)));
         assert!(
