@@ -195,7 +195,7 @@ impl Ledger {
             (Ok(()), _) => return Ok(false),
             (Err(error @ LedgerError::Io(_)), _) => return Err(error),
             (Err(_), true) if expected.is_none() && !self.is_data(&at.name)? => {
-                self.release(&at.name, None)?
+                self.release(&at.name, None)?;
             }
             (Err(_), true) if !has_files(&dir) => {
                 return Err(LedgerError::Missing {
