@@ -90,6 +90,8 @@ fn a_cluster_with_postgres_is_rebuilt_on_new_machines() -> Result<()> {
             .contains(saved.trim())
     );
     one.shoal(&["backup", "check", "--cluster"])?;
+    let staging = one.external_path(&one.state_dir().join("raft.backup-staging"));
+    ensure!(std::fs::read_dir(staging)?.next().is_none());
     let commits = db.wait_commits(100)?;
     follow_manual(one, &server, "Volumes", "volume backup", "")?;
     db.wait_commits(db.commits()? + 1)?;

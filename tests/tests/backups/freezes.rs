@@ -8,6 +8,7 @@ use std::os::unix::fs::PermissionsExt as _;
 const HANGING_HELPER: &str = r#"#!/bin/sh
 [ -e /run/hang ] || exec PROGRAM
 read -r job
+case $job in '{"List"'*) echo '{"Done":{"Backups":[]}}' >&0; exit ;; esac
 echo '{"Ready":{"remaining":0}}' >&0
 read -r quiesced
 touch /run/frozen

@@ -200,14 +200,13 @@ async fn policy_survives_older_clients_and_a_failed_backup_is_recorded() {
     })
     .await;
     assert!(cluster().status.backup.error.contains("shoal-data was not found"));
-    // The schedule fails when it lists the store. A manual backup gets as far as staging.
+    // A manual backup also fails when it lists the store, before it stages anything.
     let mut backups = ClusterBackupsClient::new(admin(&manager, state.path()).await);
     backups
         .back_up(v1::BackUpClusterRequest::default())
         .await
         .unwrap_err();
-    let staging = std::fs::read_dir(state.path().join("raft.backup-staging")).unwrap();
-    assert_eq!(staging.count(), 0);
+    assert!(!state.path().join("raft.backup-staging").exists());
     update(None, false).await;
     assert_eq!(cluster().spec.backup, Some(policy));
     update(None, true).await;

@@ -406,6 +406,7 @@ async fn a_record_outlives_the_manager_that_received_the_call() {
         .unwrap()
         .into_inner();
     let rows = Vec::from_iter(log.records.iter().map(|it| [&*it.call, &it.object, &it.details]));
-    assert_eq!(rows, [["Control/DeployStack", "shop", "shop_web (created)"]]);
+    let details = "config shop_web (created), shop_web (created), network shop_web (created)";
+    assert_eq!(rows, [["Control/DeployStack", "shop", details]]);
     cluster.stop().await;
 }
