@@ -228,6 +228,7 @@ impl Site {
     }
 
     fn restore_cluster(&mut self) -> Result<()> {
+        let old = text(&nodes(&self.one)?["two"], "ID");
         self.one.shoal(&["cluster", "backup", "--to", "far"])?;
         self.one.power_off()?;
         self.two.power_off()?;
@@ -245,6 +246,7 @@ impl Site {
         join(&self.two, &self.one, "worker")?;
         self.one.shoal(&["cluster", "resume", "--force"])?;
         self.wait_for_all("which is not reachable")?;
-        self.one.shoal(&["volume", "recover", "--all"]).map(drop)
+        self.one.shoal(&["volume", "recover", "--all"])?;
+        self.one.shoal(&["node", "rm", &old]).map(drop)
     }
 }
