@@ -156,7 +156,8 @@ fn unchanged_deploy_writes_no_raft_entry() -> Result<()> {
         Ok(line.context("no such metric")?.to_owned())
     };
     let output = deploy()?;
-    ensure!(output.matches("Creating").count() == 6, "{output}");
+    // Three networks, a config, a secret and three services.
+    ensure!(output.matches("Creating").count() == 8, "{output}");
     let before = last_entry()?;
     for _ in 0..3 {
         let output = deploy()?;
