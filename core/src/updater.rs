@@ -3,6 +3,7 @@
 //! All state is in the store, so a new leader continues where the old one stopped. The planner calls it for
 //! services with an update in progress. Restarting failed tasks remains the orchestrator's job.
 
+mod image_probe;
 mod progress;
 mod stage;
 
@@ -29,6 +30,7 @@ use crate::{
 /// The first case that applies wins, for updates and rollbacks alike:
 /// - Too many new tasks failed while monitored: pause until the user updates again, or roll back.
 /// - Canaries wait for their promotion: replace only their slots.
+/// - An automatic rollback has not prepared a task yet: replace only slots that run nothing, and pause if they fail.
 /// - The slots in progress or in their delay use up the parallelism: wait.
 /// - A slot is still old. With stop-first, stop its task and create the new one, which is held until the old
 ///   one has stopped. With start-first, create the new one; the slot orchestrator stops the old one once it
@@ -84,7 +86,11 @@ pub(crate) fn reconcile(
     let retry_at = progress.delay_ends_after(draft.now).next();
     let delayed = progress.delay_ends_after(draft.now).count();
     let free = parallelism(config).saturating_sub(in_progress + delayed);
-    for slot in progress.old().take(free.min(budget)) {
+    let slots: Vec<&Slot> = match progress.image_probe().allowed() {
+        Some(allowed) => allowed.take(free.min(budget)).collect(),
+        None => progress.old().take(free.min(budget)).collect(),
+    };
+    for slot in slots {
         replace(draft, service, slot, order(service, config));
     }
     retry_at.filter(|_| free == 0)
@@ -163,7 +169,8 @@ fn failure(
     progress: &UpdateProgress,
     config: &UpdateConfig,
 ) -> Option<String> {
-    let Some(id) = progress.too_many_failures(config) else {
+    let failed = progress.too_many_failures(config);
+    let Some(id) = failed.or(progress.image_probe().failure()) else {
         let (_, canary) = service.unpromoted_canary()?;
         return canary
             .failure

@@ -3,7 +3,10 @@
 //!
 //! The totals are adjusted slot by slot, so one report costs the same in a service of any size.
 
-use super::stage::{SlotProgress, Stage, Urgency, is_pinned_to_unschedulable_nodes};
+use super::{
+    image_probe::ImageProbe,
+    stage::{SlotProgress, Stage, Urgency, is_pinned_to_unschedulable_nodes},
+};
 use crate::{
     model::{FailureAction, NodeId, RevisionKey, Service, Slot, Task, TaskId, Timestamp, UpdateConfig},
     orchestrator::{census::set_member, slot::is_updating},
@@ -35,6 +38,7 @@ pub(crate) struct UpdateProgress {
     occupied: usize,
     in_progress: usize,
     idle_before: usize,
+    image_probe: ImageProbe,
 }
 
 impl UpdateProgress {
@@ -66,6 +70,10 @@ impl UpdateProgress {
     /// Returns the unschedulable nodes that still run an old task. The update cannot finish while there are any.
     pub(super) fn blocking_nodes(&self) -> impl ExactSizeIterator<Item = &NodeId> {
         self.blocking_nodes.keys()
+    }
+
+    pub(super) fn image_probe(&self) -> &ImageProbe {
+        &self.image_probe
     }
 
     pub(super) fn has_replaced_any(&self) -> bool {
@@ -144,6 +152,9 @@ impl UpdateProgress {
         }
         if let Some(task) = &progress.failed {
             set_member(&mut self.failed, (slot.clone(), task.clone()), is_added);
+        }
+        if let Some(role) = &progress.probe {
+            self.image_probe.account(slot, role, is_added);
         }
         match &progress.stage {
             Stage::Old {

@@ -2,6 +2,7 @@
 //!
 //! Only the tasks created after the slot's last task of another revision count as new.
 
+use super::image_probe::ProbeRole;
 use crate::{
     model::{
         DesiredState, NodeId, RestartCondition, Service, Slot, Task, TaskId, TaskState, Timestamp,
@@ -29,6 +30,7 @@ pub(super) struct SlotProgress {
     pub(super) failed: Option<TaskId>,
     /// Whether the slot is updated and had no running task when the update began.
     pub(super) was_idle: bool,
+    pub(super) probe: Option<ProbeRole>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -82,6 +84,7 @@ impl SlotProgress {
         };
         let failed = tasks.iter().find(|task| counts_as_failure(service, update, task));
         Self {
+            probe: ProbeRole::of(service, update.0, &stage, tasks),
             stage,
             failed: failed.map(|task| task.id.clone()),
             was_idle,

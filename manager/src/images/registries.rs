@@ -8,7 +8,7 @@ use shoal_api::{
     v1::ErrorCode,
 };
 use shoal_core::{
-    model::{PayloadContent, is_project_image},
+    model::{PayloadContent, Service, UpdateState, is_project_image},
     needs,
     registry::login_for,
     store::{Change, Object, StoreView},
@@ -95,14 +95,15 @@ pub(super) fn with_digest(name: &str, digest: &str) -> String {
     format!("{}@{digest}", name.split_once('@').map_or(name, |(name, _)| name))
 }
 
-/// Returns the images of the services that get another revision: by digest, the names of the image and of a service.
+/// Returns the images of the services that get another revision or resume a rollback: by digest, the names of the image
+/// and of a service.
 fn changed_images(view: &StoreView, changes: &[Change]) -> BTreeMap<String, (String, String)> {
     let mut images = BTreeMap::new();
     for change in changes {
         if let Change::Put(Object::Service(service)) = change
             && view
                 .service(&service.id)
-                .is_none_or(|old| old.revision != service.revision)
+                .is_none_or(|old| old.revision != service.revision || resumes_rollback(old, service))
         {
             for (name, digest) in service.spec.task.container.images() {
                 images.extend(digest.map(|it| (it.to_owned(), (name.to_owned(), service.spec.name.clone()))));
@@ -110,4 +111,9 @@ fn changed_images(view: &StoreView, changes: &[Change]) -> BTreeMap<String, (Str
         }
     }
     images
+}
+
+fn resumes_rollback(old: &Service, new: &Service) -> bool {
+    let state = |service: &Service| service.update.as_ref().map(|update| update.state);
+    (state(old), state(new)) == (Some(UpdateState::RollbackPaused), Some(UpdateState::RollingBack))
 }

@@ -143,6 +143,7 @@ impl ControlService {
             target: target.clone(),
             resume: message.resume,
         });
+        self.check_rollback_images(&request).await?;
         self.propose(request, &message.request_id).await?;
         let view = scope.view(self.handle.view());
         let services = target.services(&view).map_err(refusal_status)?;
