@@ -144,6 +144,7 @@ impl OpenedBackup {
             subject: repository.to_string(),
             history: History::default(),
             backups,
+            is_read_only: true,
         };
         let query = BackupQuery {
             id: &choice.id_prefix,

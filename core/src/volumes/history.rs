@@ -206,6 +206,13 @@ impl History {
         })
     }
 
+    /// Returns whether another cluster made the backup while this one existed.
+    fn is_concurrent(&self, backup: &Backup) -> bool {
+        let is_other =
+            |lineage: &Lineage| !self.writers.is_empty() && !self.writers.contains(&lineage.writer);
+        backup.lineage.as_deref().is_some_and(is_other) && !predates(backup, self.created_at)
+    }
+
     /// Returns the history that ends with a backup.
     fn of_backup(backup: &Backup) -> Self {
         backup

@@ -19,6 +19,8 @@ pub struct Candidates {
     /// Empty on a machine that is in no cluster.
     pub history: History,
     pub backups: Vec<Backup>,
+    /// Whether the user added the store only to restore from it, and so has asked for another cluster's backups.
+    pub is_read_only: bool,
 }
 
 /// The user's conditions for a restore.
@@ -159,7 +161,8 @@ impl Candidates {
         }
     }
 
-    /// Returns the members of the repository's only history, for a caller that has none of its own.
+    /// Returns the members of the repository's only history, for a caller that has none of its own. That history must
+    /// precede the caller's, as after the loss of a cluster or the removal of a volume.
     fn only_history(
         &self,
         at: Option<WallTime>,
@@ -182,6 +185,14 @@ impl Candidates {
             return Err(self.ambiguity(at));
         }
         let (subject, host) = (&self.subject, &latest.host);
+        if !self.is_read_only && self.history.is_concurrent(latest) {
+            let message = format!(
+                "{subject} has no backup from this cluster; another cluster that uses the store has made {}",
+                describe(latest)
+            );
+            let hint = format!("to restore that cluster's data, pass --backup {:.8}", latest.id);
+            return Err(Rejection::new(RejectionCode::Conflict, message).with_hint(hint));
+        }
         if self.history.data.is_some() {
             warnings.push(format!(
                 "{subject} has no backup of the present data; using those of other data, made on {host}"

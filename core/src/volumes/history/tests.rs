@@ -87,6 +87,7 @@ fn pick(volumes: &[(&History, &Vec<Backup>)], query: BackupQuery<'_>) -> Result<
         subject: "db".to_owned(),
         history: history.clone(),
         backups: backups.clone(),
+        is_read_only: false,
     });
     let selection = select(&Vec::from_iter(candidates), query).map_err(|rejection| rejection.code)?;
     let ids = Vec::from_iter(selection.backups.into_iter().map(|backup| backup.id));
@@ -208,6 +209,40 @@ fn other_data_is_restored_only_if_it_is_named_or_the_only_choice() {
     assert_eq!(
         pick(&[(&new, &backups)], BackupQuery { id: "ol", ..RESTORE }).unwrap(),
         "old1"
+    );
+}
+
+#[test]
+fn a_concurrent_clusters_backups_are_restored_only_on_request() {
+    let (original, backups) = volume("old", &[1, 3]);
+    let created_at = |at, history| History {
+        created_at: hour(at),
+        ..history
+    };
+    let (successor, neighbour) = (created_at(4, history(2, 2)), created_at(2, history(2, 2)));
+    assert_eq!(pick(&[(&successor, &backups)], RESTORE).unwrap(), "old3!");
+    assert_eq!(
+        pick(&[(&neighbour, &backups)], RESTORE),
+        Err(RejectionCode::Conflict)
+    );
+    let named = BackupQuery {
+        id: "old3",
+        ..RESTORE
+    };
+    assert_eq!(pick(&[(&neighbour, &backups)], named).unwrap(), "old3");
+    let read_only = Candidates {
+        subject: "db".to_owned(),
+        history: neighbour,
+        backups,
+        is_read_only: true,
+    };
+    assert_eq!(select(&[read_only], RESTORE).unwrap().backups[0].id, "old3");
+
+    let mut of_drill = Vec::new();
+    back_up(&mut restored_cluster(&original, 5), &mut of_drill, "drill", 4);
+    assert_eq!(
+        pick(&[(&original, &of_drill)], RESTORE),
+        Err(RejectionCode::Conflict)
     );
 }
 

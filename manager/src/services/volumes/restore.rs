@@ -135,6 +135,7 @@ impl VolumesService {
             subject: format!("volume {name} in store {}", source.store.name),
             history: History::of_volume(&self.handle.view(), (name, source.replica), node, &backups),
             backups,
+            is_read_only: source.store.read_only,
         };
         Ok((source, candidates))
     }
