@@ -2,6 +2,8 @@
 //!
 //! The build fails for an RPC without an allowed role, so that authorization cannot be forgotten.
 
+mod stubs;
+
 use prost_reflect::{DescriptorPool, DynamicMessage, ExtensionDescriptor, MethodDescriptor, Value};
 use std::{
     env,
@@ -111,7 +113,7 @@ fn config() -> prost_build::Config {
     let mut config = prost_build::Config::new();
     config
         .btree_map(["."])
-        .service_generator(tonic_prost_build::configure().service_generator());
+        .service_generator(Box::new(stubs::StubGenerator));
     config
 }
 

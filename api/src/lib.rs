@@ -16,5 +16,6 @@ pub mod limits;
 pub mod logs;
 mod redact;
 pub mod storage;
+pub mod stubs;
 pub mod usage;
 pub mod v1;
