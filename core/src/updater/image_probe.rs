@@ -48,7 +48,9 @@ impl ProbeRole {
         if update.state != UpdateState::RollingBack || service.previous_revision.is_some() {
             return None;
         }
-        let new = || tasks.iter().filter(|task| task.revision == service.revision);
+        let is_target = |task: &Arc<Task>| task.revision == service.revision;
+        // The tasks that this rollback has created follow those of the failed revision.
+        let new = || tasks.rsplit(|task| !is_target(task)).next().into_iter().flatten();
         let has_reached =
             |task: &Task, state| is_live(task) && (state..=TaskState::Running).contains(&task.status.state);
         let has_started = |task: &Task| task.status.started.is_some_and(|at| at >= update.since);
@@ -58,7 +60,8 @@ impl ProbeRole {
                 && restart::ended_by_itself(task)
                 && !restart::was_lost(task)
         };
-        if new().any(|task| has_reached(task, TaskState::Ready) || has_started(task)) {
+        let is_prepared = |task: &Arc<Task>| is_target(task) && has_reached(task, TaskState::Ready);
+        if tasks.iter().any(is_prepared) || new().any(|task| has_started(task)) {
             Some(Self::Prepared)
         } else if matches!(stage, Stage::Old { .. }) {
             let is_started = tasks.iter().any(|task| has_reached(task, TaskState::Starting));
