@@ -14,7 +14,7 @@ use crate::{
         WallTime,
     },
     request::endpoint::AllocationContext,
-    store::{Change, Object, ObjectKey, StoreView, held_by_task},
+    store::{Change, Object, ObjectKey, StoreView, format, held_by_task},
 };
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -68,12 +68,11 @@ impl<'a> Draft<'a> {
 
     /// Stores a task, unless it is unchanged.
     pub(crate) fn put_task(&mut self, task: Task) {
-        let old = self.view.task(&task.id).cloned();
-        if old.as_deref() == Some(&task) {
+        let (id, old) = (task.id.clone(), self.view.task(&task.id).cloned());
+        let is_changed = self.put(task.into());
+        let Some(new) = self.view.task(&id).filter(|_| is_changed).cloned() else {
             return;
-        }
-        let new = Arc::new(task);
-        self.put(new.clone().into());
+        };
         if let Some(old) = &old
             && held_by_task(&new).is_empty()
         {
@@ -159,9 +158,7 @@ impl<'a> Draft<'a> {
     }
 
     pub(crate) fn put_service(&mut self, service: Service) {
-        if self.view.service(&service.id).map(AsRef::as_ref) != Some(&service) {
-            self.put(service.into());
-        }
+        self.put(service.into());
     }
 
     /// Deletes a service and quarantines its addresses. Its tasks remain until they are stopped and reaped.
@@ -173,10 +170,9 @@ impl<'a> Draft<'a> {
         self.delete(ObjectKey::Service(service.id.clone()));
     }
 
-    pub(crate) fn put_node(&mut self, node: Node) {
-        if self.view.node(&node.id).map(AsRef::as_ref) != Some(&node) {
-            self.put(node.into());
-        }
+    /// Stores a node, and returns whether that changed it.
+    pub(crate) fn put_node(&mut self, node: Node) -> bool {
+        self.put(node.into())
     }
 
     pub(crate) fn delete(&mut self, key: ObjectKey) {
@@ -189,9 +185,15 @@ impl<'a> Draft<'a> {
         }
     }
 
-    fn put(&mut self, object: Object) {
-        self.view.put(object.clone());
-        self.changes.insert(object.key(), Change::Put(object));
+    /// Stores an object as far as the entry format allows, and returns whether that changed it.
+    fn put(&mut self, object: Object) -> bool {
+        let (key, object) = (object.key(), format::reduce(object, self.base.version()));
+        let is_changed = self.view.get(&key).as_ref() != Some(&object);
+        if is_changed {
+            self.view.put(object.clone());
+            self.changes.insert(key, Change::Put(object));
+        }
+        is_changed
     }
 
     /// Returns the tasks changed since the last call.

@@ -54,6 +54,7 @@ pub mod syntax;
 mod templates;
 pub mod transfer;
 mod updater;
+pub mod upgrade;
 pub mod user_scope;
 pub mod validate;
 pub mod volumes;

@@ -16,7 +16,6 @@ mod cluster_backup;
 mod container;
 mod ended_backups;
 pub(crate) mod endpoint;
-mod formats;
 mod implicit;
 mod manager;
 mod network;
@@ -48,7 +47,7 @@ use crate::{
     },
     rejection::{Rejection, RejectionCode},
     resolve::ContainerScope,
-    store::{Change, StoreView},
+    store::{Change, StoreView, format},
     transfer::NodeContainers,
 };
 pub use automation::{AutomationChange, JobAction};
@@ -181,6 +180,8 @@ pub enum Request {
     },
     /// Ends the hold after a restore.
     ResumeCluster,
+    /// Moves an upgraded cluster to the newest entry format. The entry changes no object.
+    FinalizeUpgrade,
     /// The first entry of a cluster, which creates the cluster object and its first node.
     Bootstrap {
         cluster: Box<Cluster>,
@@ -339,8 +340,23 @@ pub struct RequestContext<'a> {
     pub now: Timestamp,
     pub table_progress: TableProgress,
     pub wall: WallTime,
-    /// The newest Raft log entry format that every manager supports.
+    /// The entry format to write.
     pub version: u32,
+}
+
+impl Request {
+    /// Returns whether the request is planned and stored in the newest format. That includes `cluster init` on a node
+    /// that has an implicit cluster from an older release, because new clusters start with the newest format.
+    pub fn finalizes_upgrade(&self) -> bool {
+        matches!(
+            self,
+            Self::FinalizeUpgrade
+                | Self::ConvertCluster {
+                    to: ClusterKind::Ordinary { .. },
+                    ..
+                }
+        )
+    }
 }
 
 /// Validates a request and returns its changes and response. On error there are no changes.
@@ -356,7 +372,7 @@ pub fn plan(
     ended_backups::record(&mut tx, &mut response);
     let (version, after) = (tx.version, tx.view.clone());
     let changes = tx.finish();
-    formats::check(&changes, version)?;
+    format::check(&changes, version)?;
     privileges::check(view, &changes)?;
     replicas::check(view, &changes)?;
     route_conflicts::check(view, &after, &changes)?;
@@ -429,6 +445,9 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Reject
         Request::UpdateCluster { version, spec } => cluster::update(tx, *version, spec),
         Request::RecordClusterBackup { store, report } => cluster_backup::record(tx, store, report),
         Request::ResumeCluster => cluster_backup::resume(tx),
+        Request::FinalizeUpgrade => {
+            crate::upgrade::check_finalize(tx.base(), tx.version).map(|()| Response::Done)
+        }
         Request::Bootstrap { cluster, node } => cluster::bootstrap(tx, cluster, node),
         Request::AddNode {
             node,

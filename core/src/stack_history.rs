@@ -13,9 +13,6 @@ use crate::{
     store::StoreView,
 };
 
-/// The entry format that added `StackRevision::failed`.
-const FORMAT_FAILED_REVISIONS: u32 = 12;
-
 /// Number of earlier revisions kept, the same as for a service.
 const REVISIONS_KEPT: usize = 5;
 
@@ -30,7 +27,7 @@ pub fn revisions(view: &StoreView, stack: &Stack) -> Vec<StackRevision> {
         deployed_at: stack.meta.updated_at,
         spec: stack.spec.clone(),
         payloads: payload_versions(view, &stack.spec),
-        failed: view.version() >= FORMAT_FAILED_REVISIONS && has_failed(view, stack),
+        failed: has_failed(view, stack),
     };
     stack.history.iter().cloned().chain([current]).collect()
 }

@@ -7,6 +7,7 @@
 mod digest;
 mod entry;
 mod export;
+pub mod format;
 mod numbers;
 mod object;
 mod tables;

@@ -29,13 +29,10 @@ use crate::{
         PROJECT_FOLDER_LABEL, Service, ServiceId, Slot, Task, TaskSpec, VolumeDriver, VolumeNode,
     },
     orchestrator::tasks::slot_tasks,
-    store::StoreView,
+    store::{StoreView, format},
     templates,
 };
 use std::{collections::BTreeSet, sync::Arc};
-
-/// The entry format that added `Service::volume_nodes`.
-const FORMAT_VOLUME_NODES: u32 = 5;
 
 /// The highest replica number whose node is recorded. The records are part of the service object, so every
 /// write of the service rewrites all of them.
@@ -134,7 +131,7 @@ pub(crate) fn record_location(draft: &mut Draft<'_>, service: &Service, slot: &S
     };
     let view = draft.view();
     let has_names = raw_names(&service.spec.task.container).next().is_some();
-    if !has_names || number > MAX_TRACKED_REPLICAS || view.version() < FORMAT_VOLUME_NODES {
+    if !has_names || number > MAX_TRACKED_REPLICAS || view.version() < format::VOLUME_NODES {
         return;
     }
     let tasks = slot_tasks(view, service, slot);

@@ -4,6 +4,7 @@
 
 mod draw;
 mod fields;
+mod formats;
 mod golden;
 
 use super::{AssignmentsJoiner, Malformed, error_details, refusal_details, split_assignments, status};

@@ -10,6 +10,7 @@ use crate::{
     model::{Node, NodeDescription, NodeId, NodeState, Timestamp},
     node_identity,
     store::StoreView,
+    upgrade,
     volumes::identity,
 };
 use std::{
@@ -19,19 +20,6 @@ use std::{
 
 /// Maximum number of queued reports: one for every task of the largest tested cluster.
 const MAX_QUEUED_REPORTS: usize = 100_000;
-
-/// The Raft log entry format that added `model_version` to node descriptions.
-const FORMAT_MODEL_VERSION: u32 = 11;
-
-/// The entry format that added volumes to node descriptions.
-const FORMAT_VOLUMES: u32 = 5;
-/// The entry format that added the WireGuard key to node descriptions.
-const FORMAT_KEYS: u32 = 9;
-/// The entry format that added the next WireGuard key and path faults to node descriptions.
-const FORMAT_NEXT_KEYS: u32 = 10;
-
-/// The entry format that added bind sources to node descriptions.
-const FORMAT_HOST_PATHS: u32 = 12;
 
 /// An input from a worker's session.
 #[derive(Clone, Debug)]
@@ -123,10 +111,8 @@ impl SessionInputs {
     fn requeue_descriptions(&mut self, view: &StoreView) {
         self.described.retain(|node, _| view.node(node).is_some());
         for (id, description) in &self.described {
-            let stored = view.node(id).and_then(|node| node.description.as_ref());
-            let mut merged = description.clone();
-            identity::merge(view.version(), stored, &mut merged);
-            if stored != Some(&merged) {
+            let Some(node) = view.node(id) else { continue };
+            if described_node(view, node, description.clone(), view.now()) != **node {
                 self.nodes
                     .entry(id.clone())
                     .or_insert_with(|| NodeTransition::Opened(Box::new(description.clone())));
@@ -144,7 +130,7 @@ impl SessionInputs {
         let period = heartbeat_period(view);
         let known = |node: &NodeId| view.node(node).ok_or(PlannerInputError::UnknownNode);
         if self.version < view.version() {
-            // The last manager was upgraded, so newer description fields can now be stored.
+            // The format has changed, so newer description fields can now be stored.
             self.requeue_descriptions(view);
         }
         self.version = view.version();
@@ -325,41 +311,21 @@ fn apply_transition(draft: &mut Draft<'_>, id: &NodeId, transition: NodeTransiti
     // claim to its old name or address.
     node_identity::resolve(draft.view(), id, &mut description);
     let moved = set_state(draft, id, state, message);
-    if draft.view().version() < FORMAT_MODEL_VERSION {
-        description.model_version = 0;
-    }
-    if draft.view().version() < FORMAT_HOST_PATHS {
-        description.host_paths.clear();
-    }
-    if draft.view().version() < FORMAT_VOLUMES {
-        description.volumes.clear();
-    }
-    if draft.view().version() < FORMAT_KEYS {
-        description.encryption = None;
-    }
-    if draft.view().version() < FORMAT_NEXT_KEYS {
-        description.paths.clear();
-        if let Some(encryption) = &mut description.encryption {
-            encryption.next_key = None;
-        }
-    }
     let Some(node) = draft.view().node(id) else {
         return moved;
     };
-    identity::merge(
-        draft.view().version(),
-        node.description.as_ref(),
-        &mut description,
-    );
-    if node.description.as_ref() == Some(&*description) {
-        return moved;
+    let next = described_node(draft.view(), node, *description, draft.now);
+    draft.put_node(next) || moved
+}
+
+/// Returns the node with the description that results from its report.
+fn described_node(view: &StoreView, node: &Node, mut reported: NodeDescription, now: Timestamp) -> Node {
+    identity::merge(node.description.as_ref(), &mut reported);
+    upgrade::stamp(view, node.description.as_ref(), &mut reported, now);
+    Node {
+        description: Some(reported),
+        ..node.clone()
     }
-    let next = Node {
-        description: Some(*description),
-        ..Node::clone(node)
-    };
-    draft.put_node(next);
-    true
 }
 
 pub(super) fn set_state(draft: &mut Draft<'_>, id: &NodeId, state: NodeState, message: &str) -> bool {

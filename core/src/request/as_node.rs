@@ -10,7 +10,6 @@ mod spec;
 use super::{
     ContainerChange, Request, Response, container,
     endpoint::networks::find_on,
-    formats::NODE_SCOPE,
     network,
     transaction::{PlanResult, Transaction},
 };
@@ -19,7 +18,8 @@ use crate::{
     node_scope,
     rejection::{Rejection, RejectionCode},
     resolve::{self, ContainerScope},
-    store::{ObjectKey, StoreView},
+    store::{ObjectKey, StoreView, format},
+    upgrade,
 };
 
 /// A node, and the objects that it may refer to.
@@ -31,12 +31,11 @@ struct Scope<'a> {
 }
 
 pub(super) fn write(tx: &mut Transaction<'_>, node: &NodeId, request: &Request) -> PlanResult<Response> {
-    if tx.version < NODE_SCOPE {
-        let message = "a manager of the cluster runs an older version of Shoal, which does not let workers \
-             manage containers";
-        return Err(
-            Rejection::new(RejectionCode::Unsupported, message).with_hint("upgrade all managers first")
-        );
+    if tx.version < format::NODE_SCOPE {
+        return Err(upgrade::unsupported(
+            tx.version,
+            "containers that a worker manages",
+        ));
     }
     let scope = Scope {
         node,

@@ -8,7 +8,6 @@ use crate::{
     model::{Backup, BackupPolicy, BackupStatus, Cluster, WallTime},
     rejection::{Rejection, RejectionCode},
     store::StoreView,
-    volumes::history,
 };
 
 /// Maximum number of stored warnings, and maximum length of a stored message in characters. They are part of
@@ -57,9 +56,6 @@ pub(super) fn record(tx: &mut Transaction<'_>, store: &str, report: &BackupRepor
         BackupReport::Retention(error) => status.retention_error = shorten(error),
         // A backup may have completed since the caller found it overdue.
         BackupReport::Late => status.late = policy.is_some_and(|policy| status.is_late(policy, tx.wall)),
-    }
-    if tx.version < history::FORMAT {
-        super::formats::remove_history(status);
     }
     tx.put(cluster);
     Ok(Response::Done)

@@ -22,7 +22,7 @@ use crate::{
     },
     rejection::{Rejection, RejectionCode},
     resolve::{self, ContainerScope},
-    store::{ObjectKey, StoreView},
+    store::{ObjectKey, StoreView, format},
     validate, waiting,
 };
 
@@ -75,7 +75,13 @@ pub(super) fn insert(
     } else {
         spec.clone()
     };
-    let spec = &super::formats::without_console_size_if_older(spec, tx.version);
+    // Clients send a console size with every terminal, and resize the terminal after the start anyway.
+    let mut spec = spec.clone();
+    spec.task
+        .container
+        .console_size
+        .take_if(|_| tx.version < format::DOCKER_SPECS);
+    let spec = &spec;
     Rejection::from_field_errors(validate::service(spec)).map_or(Ok(()), Err)?;
     let Some(standalone) = &spec.own else {
         let message = "a standalone container needs a node, and the spec names none";

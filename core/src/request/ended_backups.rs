@@ -3,7 +3,7 @@
 use super::{Response, transaction::Transaction, volume_record};
 use crate::{
     store::{ObjectKey, StoreView},
-    volumes::{self, coverage::Coverage, identity},
+    volumes::{self, coverage::Coverage},
 };
 use std::collections::BTreeSet;
 
@@ -22,9 +22,6 @@ pub(super) fn record(tx: &mut Transaction<'_>, response: &mut Response) {
     }
     if let Response::Service { warnings, .. } | Response::Stack { warnings, .. } = response {
         warnings.extend(ended_schedules(&after, &old, &new));
-    }
-    if tx.version < identity::FORMAT {
-        return;
     }
     for volume in after
         .cluster_volumes()

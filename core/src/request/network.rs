@@ -12,9 +12,7 @@ pub(super) use options::warnings;
 pub(super) use owner::remove_all_on_node;
 
 use super::{
-    Response, container,
-    formats::ENCRYPTED_NETWORKS,
-    stack,
+    Response, container, stack,
     transaction::{PlanResult, Transaction},
 };
 use crate::{
@@ -26,7 +24,7 @@ use crate::{
     orchestrator::standalone::is_up,
     rejection::{Rejection, RejectionCode},
     resolve,
-    store::{AddressHolder, ObjectKey, StoreView},
+    store::{AddressHolder, ObjectKey, StoreView, format},
     validate,
 };
 use std::{
@@ -174,7 +172,7 @@ fn encrypted_by_default(mut spec: NetworkSpec, version: u32) -> NetworkSpec {
         NetworkDriver::Overlay | NetworkDriver::Bridge => !spec.config_only && spec.node.is_none(),
         NetworkDriver::Macvlan | NetworkDriver::Ipvlan => false,
     };
-    if spans_nodes && version >= ENCRYPTED_NETWORKS {
+    if spans_nodes && version >= format::ENCRYPTED_NETWORKS {
         let choice = spec.options.entry(ENCRYPTED.to_owned());
         choice.or_insert_with(|| "true".to_owned());
     }

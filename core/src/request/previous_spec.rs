@@ -11,10 +11,8 @@ use super::{
 use crate::{
     model::{PreviousSpec, RevisionKey, Service, ServiceSpec, Version},
     resolve, rollback,
+    store::format,
 };
-
-/// The entry format that added `previous_spec` and `docker_spec`.
-const FORMAT_DOCKER_SPECS: u32 = 13;
 
 /// Maximum size of a `docker_spec`. An update stores three of them in one entry.
 const MAX_DOCKER_SPEC_BYTES: usize = 256 << 10;
@@ -23,14 +21,14 @@ const MAX_DOCKER_SPEC_BYTES: usize = 256 << 10;
 pub(super) fn record(tx: &Transaction<'_>, old: &Service, next: &mut Service) {
     let is_changed = next.spec != old.spec || next.revision != old.revision;
     if is_changed && next.spec.own.is_none() {
-        next.previous_spec = (tx.version >= FORMAT_DOCKER_SPECS).then(|| PreviousSpec::of(old));
+        next.previous_spec = (tx.version >= format::DOCKER_SPECS).then(|| PreviousSpec::of(old));
     }
 }
 
 /// Clears a `docker_spec` that is too large, or that an older manager cannot store. The spec means the same
 /// without it, so the request is not rejected.
 pub(super) fn drop_unstorable(tx: &Transaction<'_>, spec: &mut ServiceSpec) {
-    if tx.version < FORMAT_DOCKER_SPECS || spec.docker_spec.len() > MAX_DOCKER_SPEC_BYTES {
+    if tx.version < format::DOCKER_SPECS || spec.docker_spec.len() > MAX_DOCKER_SPEC_BYTES {
         spec.docker_spec.clear();
     }
 }

@@ -10,19 +10,16 @@ use super::{
 use crate::{
     constraint::{self, Constraint},
     model::{
-        Addresses, CanaryStatus, Meta, Mode, NetworkUse, PayloadKey, Preference, Revision, RevisionKey,
-        STACK_LABEL, Service, ServiceId, ServiceSpec, StackId, StackSpec, UpdateOrder, UpdateState,
-        UpdateStatus, Version,
+        Addresses, CanaryStatus, ContainerIdFormat, Meta, Mode, NetworkUse, NodeId, PayloadKey, Preference,
+        Revision, RevisionKey, STACK_LABEL, Service, ServiceId, ServiceSpec, StackId, StackSpec, UpdateOrder,
+        UpdateState, UpdateStatus, Version,
     },
     rejection::{Rejection, RejectionCode},
     resolve, rollback,
-    store::{ObjectKey, StoreView},
+    store::{ObjectKey, StoreView, format},
     validate,
 };
 use std::collections::BTreeSet;
-
-/// The entry format that added `Service::previous_revision`.
-const FORMAT_PREVIOUS_REVISION: u32 = 4;
 
 /// The requested changes to a service.
 #[derive(Clone, Copy, Debug)]
@@ -226,7 +223,7 @@ pub(super) fn insert(
     let awaits_dependencies = !spec.depends_on.is_empty();
     let id = match &spec.own {
         Some(standalone) => {
-            let format = super::formats::container_id_format(&tx.view, &standalone.node, tx.version);
+            let format = container_id_format(&tx.view, &standalone.node, tx.version);
             crate::model::container_id::mint_standalone(tx.ids, format)
         }
         None => ServiceId::mint(tx.ids),
@@ -304,7 +301,7 @@ pub(super) fn apply_update_with(
         next.revision = last.unwrap_or(0).max(service.revision) + 1;
         next.update = (!is_job).then(|| updating_status(next.revision, tx));
         next.awaits_dependencies = !next.spec.depends_on.is_empty();
-        let can_go_back = !is_job && tx.version >= FORMAT_PREVIOUS_REVISION;
+        let can_go_back = !is_job && tx.version >= format::PREVIOUS_REVISION;
         next.previous_revision = can_go_back.then(|| rollback::last_good(tx.base(), service));
         automation::wake_for_update(&mut next, tx.wall);
         next = routing::begin_update(tx, service, next)?;
@@ -484,6 +481,16 @@ pub(super) fn resumed_status(service: &Service, tx: &Transaction<'_>) -> Option<
         | UpdateState::Completed
         | UpdateState::RollingBack
         | UpdateState::RolledBack => None,
+    }
+}
+
+/// Returns the id format of a new standalone container. All managers and the container's node must derive the same id.
+fn container_id_format(view: &StoreView, node: &NodeId, version: u32) -> ContainerIdFormat {
+    let description = view.node(node).and_then(|node| node.description.as_ref());
+    if description.is_some_and(|node| node.model_version.min(version) >= format::RANDOM_CONTAINER_IDS) {
+        ContainerIdFormat::Current
+    } else {
+        ContainerIdFormat::Legacy
     }
 }
 

@@ -6,7 +6,7 @@
 mod names;
 
 use super::{
-    Response, StackAction, StackChange, StackNetworkChange, endpoint, formats, network, payload, service,
+    Response, StackAction, StackChange, StackNetworkChange, endpoint, network, payload, service,
     transaction::{PlanResult, Transaction},
     volumes,
 };
@@ -18,16 +18,13 @@ use crate::{
     },
     rejection::{Rejection, RejectionCode},
     resolve, rollback, stack_history,
-    store::{ObjectKey, StoreView},
+    store::{ObjectKey, StoreView, format},
     validate,
 };
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
 };
-
-/// The entry format that added stopping a removed stack's services in dependency order.
-const FORMAT_ORDERED_REMOVAL: u32 = 5;
 
 pub(super) fn deploy(tx: &mut Transaction<'_>, spec: &StackSpec, prune: bool) -> PlanResult<Response> {
     if let Some(rejection) = Rejection::from_field_errors(validate::stack(spec)) {
@@ -97,7 +94,7 @@ fn apply(tx: &mut Transaction<'_>, mut stored: StackSpec, prune: bool) -> PlanRe
     } = deploy;
     clear_contents(&mut stored);
     if !tx.is_empty() || old.as_ref().is_none_or(|old| old.spec != stored) {
-        let replaced = old.as_ref().filter(|_| tx.version >= formats::STACK_HISTORY);
+        let replaced = old.as_ref().filter(|_| tx.version >= format::STACK_HISTORY);
         let history = replaced.map(|old| stack_history::after_deploy((tx.base(), old), (&tx.view, &stored)));
         tx.put(Stack {
             id: id.clone(),
@@ -121,7 +118,7 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> PlanResult<Re
     tx.delete(ObjectKey::Stack(stack.id.clone()));
     let mut changes = Vec::new();
     let services = stack_services(tx.base(), &stack.id);
-    let mut removals = match tx.version >= FORMAT_ORDERED_REMOVAL {
+    let mut removals = match tx.version >= format::ORDERED_REMOVAL {
         true => dependencies::removals(&services, tx.now),
         false => BTreeMap::new(),
     };

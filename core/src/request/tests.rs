@@ -11,7 +11,7 @@ mod rollbacks;
 mod sharing;
 mod stack_label;
 
-use super::{formats::ENCRYPTED_NETWORKS, *};
+use super::{format::ENCRYPTED_NETWORKS, *};
 use crate::{
     model::*,
     store::{ApplyOutcome, ENTRY_VERSION, Entry, Object, ObjectKey, Store},

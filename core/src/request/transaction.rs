@@ -9,7 +9,7 @@ use crate::{
     allocator::{AddressAllocator, PendingServices, RequestedPorts, UsedSubnets},
     model::{IdGen, NodeId, Timestamp, WallTime},
     rejection::Rejection,
-    store::{Change, Object, ObjectKey, StoreView},
+    store::{Change, ENTRY_VERSION, Object, ObjectKey, StoreView, format},
 };
 use std::collections::BTreeMap;
 
@@ -64,8 +64,16 @@ impl<'a> Transaction<'a> {
         self.base
     }
 
+    /// Stores an object as far as the entry format allows. A change that is entirely left out is not recorded.
     pub(super) fn put(&mut self, object: impl Into<Object>) {
-        let object = object.into();
+        let (whole, version) = (object.into(), self.version.max(self.base.version()));
+        let object = format::reduce(whole.clone(), version);
+        if version < ENTRY_VERSION
+            && object != whole
+            && self.view.get(&object.key()).as_ref() == Some(&object)
+        {
+            return;
+        }
         self.view.put(object.clone());
         self.record(object.key(), Some(Change::Put(object)));
     }

@@ -134,7 +134,7 @@ pub(super) fn start(
     data::prepare(tx, &mut operation)?;
     progress::preempt(tx, &operation);
     check_conflicts(&tx.view, &operation)?;
-    progress::save(tx, operation);
+    tx.put(operation);
     Ok(())
 }
 

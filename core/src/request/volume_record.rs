@@ -1,7 +1,7 @@
 //! Changes the cluster's records of volumes: backup settings, replicas and stale copies.
 
 use super::{
-    Response, formats,
+    Response,
     transaction::{PlanResult, Transaction},
     volume_operation::{self, OperationProgress, OperationRequest},
 };
@@ -110,14 +110,6 @@ pub(super) fn edit<T>(
         .map_or_else(|| empty.clone(), |old| ClusterVolume::clone(old));
     let mut new = old.clone();
     let result = change(&mut new);
-    for replica in new
-        .replicas
-        .values_mut()
-        .filter(|_| tx.version < identity::FORMAT)
-    {
-        replica.data = None;
-        formats::remove_history(&mut replica.backup);
-    }
     if new
         == (ClusterVolume {
             meta: new.meta,

@@ -9,7 +9,8 @@ use crate::model::{RequestId, Timestamp, WallTime};
 use serde::{Deserialize, Serialize};
 
 /// The newest entry format that this build supports. A member stops when it meets a higher one. A leader
-/// writes the newest format that all members support.
+/// writes the newest format that all members support, but no newer one than the last release's until the upgrade is
+/// finalised.
 ///
 /// Each format added:
 /// - 2: networks
@@ -39,9 +40,6 @@ pub const ENTRY_VERSION: u32 = 18;
 
 /// The format assumed for members that report none, as those of version 2 did.
 pub const OLDEST_VERSION: u32 = 2;
-
-/// The first format in which a request's outcome is stored with its time.
-pub(super) const FORMAT_TIMED_REQUESTS: u32 = 3;
 
 /// One transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,10 +4,7 @@
 //! flight, so the two results cannot diverge. Deterministic and infallible.
 
 use super::{
-    entry::{
-        ApplyOutcome, DropReason, ENTRY_VERSION, Entry, Event, EventKind, FORMAT_TIMED_REQUESTS,
-        RequestOutcome,
-    },
+    entry::{ApplyOutcome, DropReason, ENTRY_VERSION, Entry, Event, EventKind, RequestOutcome},
     object::{Change, Object, ObjectKey},
     view::{StoreView, hash_of},
 };
@@ -56,7 +53,7 @@ impl StoreView {
             .filter_map(|change| self.change(index, entry.wall, change))
             .collect();
         if let Some(request) = entry.request {
-            let timed = entry.min_version >= FORMAT_TIMED_REQUESTS;
+            let timed = entry.min_version >= super::format::TIMED_REQUESTS;
             self.record_request(index, request, timed, &events);
             self.expire_requests(expired);
         }

@@ -8,7 +8,7 @@ use crate::{
     },
     rejection::{Rejection, RejectionCode},
     resolve,
-    store::StoreView,
+    store::{StoreView, format},
     templates,
 };
 use sha2::{Digest as _, Sha256};
@@ -219,7 +219,7 @@ pub fn source(
 pub fn supports_histories(node: &Node) -> bool {
     node.description
         .as_ref()
-        .is_some_and(|it| it.model_version >= super::history::FORMAT)
+        .is_some_and(|it| it.model_version >= format::DATA_IDENTITIES)
 }
 
 /// Describes an option of the operation that its node is too old for, and would ignore.

@@ -18,9 +18,6 @@ use crate::{
 };
 use std::collections::BTreeMap;
 
-/// The entry format that added histories.
-pub const FORMAT: u32 = 18;
-
 /// Identifies the backups of one volume replica, or of the cluster's state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {

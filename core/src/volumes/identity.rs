@@ -10,12 +10,9 @@ use crate::{
         ContainerSpec, DataId, DataRecord, MAX_DATA_WRITERS, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS,
         MAX_NODE_VOLUMES, MAX_RELEASED_DATA, Node, NodeDescription, Slot, Task,
     },
-    store::StoreView,
+    store::{StoreView, format},
 };
 use std::{collections::BTreeMap, path::Path};
-
-/// The entry format that added identities.
-pub const FORMAT: u32 = 18;
 
 /// Maximum length of a service's name in a record.
 const MAX_WRITER_BYTES: usize = 255;
@@ -64,9 +61,9 @@ pub(crate) fn to_mount(view: &StoreView, task: &Task, spec: &ContainerSpec) -> B
 
 /// Turns a node's report into the description to store. Recorded data that the node has neither reported nor
 /// released stays, as missing: the node has lost its own records, for example to an older image of its disk.
-pub(crate) fn merge(format: u32, stored: Option<&NodeDescription>, reported: &mut NodeDescription) {
+pub(crate) fn merge(stored: Option<&NodeDescription>, reported: &mut NodeDescription) {
     let released = std::mem::take(&mut reported.released_data);
-    if format < FORMAT || reported.model_version < FORMAT {
+    if reported.model_version < format::DATA_IDENTITIES {
         return reported.data.clear();
     }
     let mut folders = reported.data.keys().filter(|name| is_path(name)).count();

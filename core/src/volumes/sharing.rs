@@ -3,12 +3,12 @@
 //! If services share a volume or directory, directly or through a third service, their replicas with the same
 //! number run on one node. If they share a compose project directory, all their replicas run on one node.
 
-use super::{DataLocation, FORMAT_VOLUME_NODES, existing_location, is_path, names, project_volumes};
+use super::{DataLocation, existing_location, is_path, names, project_volumes};
 use crate::{
     host_paths,
     model::{HostPath, Service, Slot, Task, TaskSpec},
     orchestrator::{global, tasks::is_live},
-    store::StoreView,
+    store::{StoreView, format},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -29,7 +29,7 @@ pub(crate) fn sharers<'a>(
     let Some(stack) = service
         .stack
         .as_ref()
-        .filter(|_| view.version() >= FORMAT_VOLUME_NODES)
+        .filter(|_| view.version() >= format::VOLUME_NODES)
     else {
         return Vec::new();
     };

@@ -73,7 +73,11 @@ fn a_record_ends_only_when_its_node_releases_it() {
 
 #[test]
 fn an_older_format_stores_no_identity() {
-    let mut world = World::of_version(1, &AddressPools::default(), identity::FORMAT - 1);
+    let mut world = World::of_version(
+        1,
+        &AddressPools::default(),
+        shoal_core::store::format::DATA_IDENTITIES - 1,
+    );
     let node = add_node(&mut world, "n1");
     report(&mut world, &node, "data", 1, None);
     assert_eq!(identity::of(world.view().node(&node).unwrap(), "data"), None);

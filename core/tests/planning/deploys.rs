@@ -200,6 +200,28 @@ fn policies_without_effect_are_reported() {
 }
 
 #[test]
+fn a_pending_upgrade_is_named_where_it_disables_a_backup_feature() {
+    let pending = || {
+        with_stores(
+            World::of_version(
+                1,
+                &AddressPools::default(),
+                shoal_core::store::format::PREVIOUS_RELEASE,
+            ),
+            1,
+        )
+    };
+    let with_folder = || shop(|it| mount(it).source = MountSource::bind("/existing", true));
+    assert_eq!(review(&mut cluster(1), with_folder()), "");
+    assert_eq!(review(&mut pending(), shop(|_| {})), "");
+    let warning = review(&mut pending(), with_folder());
+    let rejection = pending().request(&deploy(shop(|it| policy(it).exclude = vec!["*.tmp".into()])));
+    for text in [warning, rejection.unwrap_err().hint.unwrap()] {
+        assert!(text.contains("`shoal cluster finalize`"), "{text}");
+    }
+}
+
+#[test]
 fn only_data_that_can_split_is_reported() {
     let folder = |path| MountSource::bind(path, true);
     let app = |edit: Edit<ServiceSpec>| {
@@ -286,7 +308,10 @@ fn removing_a_node_reports_data_without_a_backup() {
 }
 
 fn cluster(nodes: usize) -> World {
-    let mut world = World::new(1);
+    with_stores(World::new(1), nodes)
+}
+
+fn with_stores(mut world: World, nodes: usize) -> World {
     for number in 1..=nodes {
         add_node(&mut world, &format!("n{number}"));
     }
@@ -337,7 +362,7 @@ fn backed_up() -> World {
 }
 
 /// Deploys a stack and returns the warnings about its data. Every image has a `VOLUME`, `/nfs` is a network file
-/// system, and Docker has the volume `former`.
+/// system, the folder `/existing` exists, and Docker has the volume `former`.
 fn review(world: &mut World, spec: StackSpec) -> String {
     let before = world.view().clone();
     world.request(&deploy(spec)).unwrap();
@@ -345,7 +370,11 @@ fn review(world: &mut World, spec: StackSpec) -> String {
     let review = DataReview::of_stack(&before, after, &after.stack_by_name("shop").unwrap().id).unwrap();
     let queries = review.queries();
     let probe = |path: &str| SurveyedPath {
-        state: HostPath::Missing,
+        state: if path == "/existing" {
+            HostPath::Present
+        } else {
+            HostPath::Missing
+        },
         on_network: path == "/nfs",
         in_memory: false,
         is_file: false,

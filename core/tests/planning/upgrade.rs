@@ -1,7 +1,13 @@
 //! Tests of rolling manager upgrades: a new feature is stored only once every manager supports it.
 
 use super::world::{self, World};
-use shoal_core::{explain, model::*, request::Request, store::ENTRY_VERSION};
+use shoal_core::{
+    explain,
+    model::*,
+    request::Request,
+    store::{ENTRY_VERSION, format::PREVIOUS_RELEASE},
+    upgrade,
+};
 
 #[test]
 fn volume_nodes_are_recorded_after_last_upgrade() {
@@ -261,4 +267,47 @@ fn managers_check_seccomp_profiles_and_submount_choices() {
     for found in [writable, slave] {
         assert!(found.contains("needs a read-only bind"), "{found}");
     }
+}
+
+#[test]
+fn volume_drivers_are_stored_from_format_14() {
+    for (version, expected) in [(13, 0), (14, 1)] {
+        let mut world = World::of_version(1, &AddressPools::default(), version);
+        let (node, mut description) = world::node(&mut world.ids, "n1");
+        description.volume_drivers.insert("rclone".to_owned());
+        let id = node.id.clone();
+        world.add_node(node, description);
+        world.settle();
+        let stored = world.view().node(&id).unwrap().description.as_ref().unwrap();
+        assert_eq!(stored.volume_drivers.len(), expected);
+    }
+}
+
+#[test]
+fn the_week_until_finalization_is_kept_only_while_the_upgrade_is_pending() {
+    let mut world = World::of_version(1, &AddressPools::default(), PREVIOUS_RELEASE);
+    let (node, mut description) = world::node(&mut world.ids, "n1");
+    // A node cannot choose its own start.
+    description
+        .engine_labels
+        .insert("shoal.upgraded-at".to_owned(), "0".to_owned());
+    let (id, start) = (node.id.clone(), world.now);
+    world.add_node(node, description.clone());
+    world.pass(std::time::Duration::from_secs(10));
+    world.open_session(&id, description);
+    world.settle();
+    assert_eq!(
+        upgrade::finalizes_at(world.view()),
+        Some(start.after(upgrade::FINALIZE_AFTER))
+    );
+
+    world.version = ENTRY_VERSION;
+    let spec = world::service("web", Mode::Replicated { replicas: 0 });
+    world.request(&Request::CreateService { spec }).unwrap();
+    world.pass(std::time::Duration::from_secs(2));
+    let stored = world.view().node(&id).unwrap().description.as_ref().unwrap();
+    assert_eq!(
+        (upgrade::finalizes_at(world.view()), stored.engine_labels.len()),
+        (None, 0)
+    );
 }

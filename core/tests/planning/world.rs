@@ -11,7 +11,7 @@ use shoal_core::{
     planner::{Planner, PlannerInput, TurnContext},
     rejection::Rejection,
     request::{self, Request, RequestContext, Response},
-    store::{ApplyOutcome, Change, ENTRY_VERSION, Entry, Event, EventKind, Object, Store, StoreView},
+    store::{ApplyOutcome, Change, ENTRY_VERSION, Entry, Event, EventKind, Object, Store, StoreView, format},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -152,6 +152,20 @@ impl World {
     pub(crate) fn apply(&mut self, changes: Vec<Change>) -> Vec<Event> {
         if changes.is_empty() {
             return Vec::new();
+        }
+        let version = self.version.max(self.view().version());
+        for change in &changes {
+            if let Change::Put(object) = change {
+                assert_eq!(
+                    format::reduce(object.clone(), version),
+                    *object,
+                    "in format {version}"
+                );
+                assert!(
+                    format::required(object) <= version,
+                    "{object:?} in format {version}"
+                );
+            }
         }
         self.index += 1;
         self.changes += changes.len();

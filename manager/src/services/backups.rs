@@ -15,6 +15,8 @@ use shoal_core::{
     model::{Backup, BackupStore, CLUSTER_REPOSITORY, StoreLocation},
     rejection::{Rejection, RejectionCode},
     request::{BackupReport, OperationRequest, Request as Write, StoreChange},
+    store::format,
+    upgrade,
     user_scope::volume_filter,
     volumes::{
         backups::{self, BackupSource},
@@ -74,11 +76,9 @@ impl VolumesService {
     }
 
     async fn set_pinned(&self, request: v1::PinBackupRequest, pinned: bool) -> RpcResult<v1::Backup> {
-        if self.handle.view().version() < history::FORMAT {
-            let message = "a manager of the cluster runs an older version of Shoal, which ignores pins";
-            return Err(refusal_status(
-                Rejection::new(RejectionCode::Unsupported, message).with_hint("upgrade all managers first"),
-            ));
+        let version = self.handle.view().version();
+        if version < format::DATA_IDENTITIES {
+            return Err(refusal_status(upgrade::unsupported(version, "pins")));
         }
         let named = self.resolve_repository(&request.repository.unwrap_or_default())?;
         let backup = self.changeable_backup(&named, &request.backup).await?;

@@ -13,7 +13,7 @@ use shoal_core::{
     host_paths,
     model::{HostPath, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS, NodeId, Task, TaskId},
     node_scope::is_node_scoped,
-    store::StoreView,
+    store::{StoreView, format},
 };
 use std::time::Duration;
 use tokio::time::timeout;
@@ -27,9 +27,6 @@ const CONCURRENCY: usize = 16;
 
 /// The timeout for one node's response, and for the reports to reach the store.
 const TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The first entry format in which node descriptions include bind sources.
-const HOST_PATHS_VERSION: u32 = 12;
 
 #[derive(Debug)]
 pub(crate) struct HostPathsService {
@@ -58,7 +55,7 @@ impl HostPaths for HostPathsService {
             status(Details::new(ErrorCode::NotFound, message))
         })?;
         // A worker must not probe other nodes for paths of its own choice.
-        if view.version() >= HOST_PATHS_VERSION && !is_node_scoped(&view, task) {
+        if view.version() >= format::HOST_PATHS && !is_node_scoped(&view, task) {
             self.refresh_paths(&view, task).await?;
         }
         let view = self.handle.view();

@@ -20,7 +20,7 @@ use shoal_core::{
     model::{NodeId, ServiceId, Timestamp, UpdateState},
     request::{Request as Write, RoutingChange},
     routes,
-    store::StoreView,
+    store::{StoreView, format},
 };
 use std::{
     collections::BTreeMap,
@@ -34,9 +34,6 @@ use tonic::{Request, Response, Status};
 
 /// A report that its node has not repeated for this long is dropped.
 const REPORT_LIFETIME: Duration = Duration::from_secs(10);
-
-/// The first model version whose workers run a proxy.
-const ROUTES_VERSION: u32 = 15;
 
 #[derive(Debug)]
 pub(crate) struct RoutingService {
@@ -226,7 +223,7 @@ impl RoutingService {
         let problems = nodes.iter().filter_map(|id| {
             let node = view.node(id)?.description.as_ref()?;
             let problem = match node.model_version {
-                ..ROUTES_VERSION => "its version of Shoal serves no routes; upgrade it",
+                ..format::ROUTES => "its version of Shoal serves no routes; upgrade it",
                 _ => &reports.get(id)?.problem,
             };
             (!problem.is_empty()).then(|| format!("node {}: {problem}", node.hostname))

@@ -31,16 +31,13 @@ use shoal_api::{
 use shoal_core::{
     host_paths,
     model::{ContainerSpec, HostPath, MAX_HOST_PATHS, NodeId, NodeState, StackSpec},
+    store::format,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 use tokio::time::{sleep, timeout};
-
-/// The Raft log entry version that every manager must support before project files can be shipped and host
-/// paths tracked.
-const PROJECT_FILES_VERSION: u32 = 12;
 
 /// Timeout and poll interval for waiting until the managers have recorded which node has a data directory.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -75,7 +72,7 @@ pub(super) async fn prepare(
     let cluster = fetch_cluster(connection, &stack.name).await?;
     let is_supported = cluster.nodes.iter().all(|node| {
         let manager = node.manager.as_ref();
-        manager.is_none_or(|manager| manager.entry_version >= PROJECT_FILES_VERSION)
+        manager.is_none_or(|manager| manager.entry_version >= format::HOST_PATHS)
     });
     let policy = if is_supported {
         request.policy

@@ -5,7 +5,8 @@
 use super::{PlanResult, Transaction};
 use crate::{
     model::{NetworkSpec, NodeId, Role},
-    request::{formats::NODE_NETWORKS, node},
+    request::node,
+    store::format,
 };
 
 /// Checks that the owner exists, and returns the spec to store. While a manager is too old to store an
@@ -16,7 +17,7 @@ pub(super) fn resolve_spec(tx: &Transaction<'_>, spec: &NetworkSpec) -> PlanResu
     let owner = owner
         .transpose()
         .map_err(|rejection| rejection.with_field("node"))?;
-    if tx.version >= NODE_NETWORKS || owner.is_some_and(|node| node.spec.role == Role::Worker) {
+    if tx.version >= format::NODE_NETWORKS || owner.is_some_and(|node| node.spec.role == Role::Worker) {
         return Ok(spec.clone());
     }
     Ok(NetworkSpec {

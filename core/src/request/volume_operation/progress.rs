@@ -12,16 +12,11 @@ use crate::{
     },
     rejection::{Rejection, RejectionCode},
     request::{
-        formats,
         transaction::{PlanResult, Transaction},
         volume_record::{add_stale, edit, edit_status, identify, place},
     },
     resolve,
-    volumes::{
-        self,
-        history::{self, History},
-        holds,
-    },
+    volumes::{self, history::History, holds},
 };
 use std::path::Path;
 
@@ -113,21 +108,8 @@ pub(in crate::request) fn advance(
         OperationProgress::Fail { error } => fail(tx, &mut operation, error),
         OperationProgress::Discarded => operation.staged = false,
     }
-    save(tx, operation);
-    Ok(())
-}
-
-/// Stores an operation without the details that the cluster's format lacks.
-pub(super) fn save(tx: &mut Transaction<'_>, mut operation: VolumeOperation) {
-    for volume in operation
-        .volumes
-        .iter_mut()
-        .filter(|_| tx.version < history::FORMAT)
-    {
-        (volume.data, volume.supersedes) = (None, 0);
-        volume.backup.iter_mut().for_each(formats::remove_lineage);
-    }
     tx.put(operation);
+    Ok(())
 }
 
 /// Ends the backup that follows a restore, so that it does not block the user's next attempt. It stays due.

@@ -10,16 +10,13 @@ use crate::{
         volume_record::{check_capacity, track, unused_number},
     },
     resolve, scheduler,
-    store::StoreView,
+    store::{StoreView, format},
     volumes::{
-        self, backups, holds, identity,
+        self, backups, holds,
         usage::{self, DataUser},
     },
 };
 use std::{collections::BTreeSet, path::Path, sync::Arc};
-
-/// The entry format of the first workers that can receive volumes.
-const FORMAT_VOLUME_OPERATIONS: u32 = 14;
 
 /// One volume of a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,10 +112,16 @@ fn moving_group(users: &[DataUser<'_>], mut names: BTreeSet<String>) -> PlanResu
 
 /// Rejects moving a folder with a node that cannot, or into or over a data folder of the target.
 fn check_folder_move(view: &StoreView, path: &str, from: &Node, target: &Node) -> PlanResult<()> {
+    if view.version() < format::DATA_IDENTITIES {
+        return Err(crate::upgrade::unsupported(
+            view.version(),
+            &format!("moving the folder {path}"),
+        ));
+    }
     let is_old = |node: &&Node| {
         node.description
             .as_ref()
-            .is_none_or(|it| it.model_version < identity::FORMAT)
+            .is_none_or(|it| it.model_version < format::DATA_IDENTITIES)
     };
     if let Some(node) = [from, target].into_iter().find(is_old) {
         let message = format!(
@@ -381,7 +384,7 @@ fn obstacle(
     if node
         .description
         .as_ref()
-        .is_none_or(|it| it.model_version < FORMAT_VOLUME_OPERATIONS)
+        .is_none_or(|it| it.model_version < format::BACKUPS)
     {
         return Some("it runs an older version of Shoal".to_owned());
     }

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     model::{BackupHooks, BackupPolicy, HostPath, MountSource, Service, Slot, StackSpec, VolumeDriver},
-    store::StoreView,
+    store::{StoreView, format},
     templates,
     volumes::{backups::stack_policies, has, is_path},
 };
@@ -104,10 +104,16 @@ fn of_mount(
             "{subject} is not backed up: its name changes with every task; use {{{{.Task.Slot}}}} instead"
         ));
     }
-    let mut paths = survey.nodes.values().filter_map(|node| node.paths.get(name));
-    paths
-        .any(|it| it.in_memory && it.state == HostPath::Present)
-        .then(|| not_on_disk(name, "it is on a tmpfs"))
+    let paths = survey.nodes.values().filter_map(|node| node.paths.get(name));
+    let existing = Vec::from_iter(paths.filter(|it| it.state == HostPath::Present));
+    if existing.iter().any(|it| it.in_memory) {
+        return Some(not_on_disk(name, "it is on a tmpfs"));
+    }
+    // Only its identity makes a folder data that Shoal has not created.
+    let lacks_identity = view.version() < format::DATA_IDENTITIES && !survey.project_paths.contains(name);
+    (lacks_identity && !existing.is_empty()).then(|| {
+        format!("{subject} is not backed up until the cluster's upgrade is finalised; run `shoal cluster finalize`")
+    })
 }
 
 fn not_on_disk(name: &str, reason: &str) -> String {

@@ -1,86 +1,41 @@
-//! Determines the oldest Raft log entry format that can represent an object. A manager that supports only an
-//! older format would drop part of the object.
+//! Determines the oldest entry format that can store the parts of an object that users write.
 //!
-//! This guards user writes during a rolling upgrade of the managers. `ENTRY_VERSION` lists what each format
-//! added. The struct patterns below have no `..`, so a new field does not compile until it has been given a
-//! format here or, for `ContainerSpec`, in `container_fields`.
+//! `ENTRY_VERSION` lists what each format added. The struct patterns below have no `..`, so a new field does not compile
+//! until it has been given a format here or, for `ContainerSpec`, in `container_fields`.
 
+use super::{
+    AUTOMATION, BACKUPS, DATA_IDENTITIES, ENCRYPTED_NETWORKS, NODE_NETWORKS, NODE_SCOPE, ROLES, ROUTES,
+};
 use crate::{
     constraint, container_fields,
     model::{
-        Addresses, AutomationSpec, AutomationStatus, Backup, BackupPolicy, BackupStatus, ClusterSpec,
-        ContainerIdFormat, CredentialKind, Dependency, NetworkSpec, NetworkUse, NodeId, Protocol,
-        PublishedPort, RoutingSpec, Service, ServiceSpec, StackBackups, StackNetwork, StackSpec, StopOptions,
-        StoreLocation, TaskSpec, UpdateConfig, UpdateState, UserRole,
+        Addresses, AutomationSpec, AutomationStatus, BackupPolicy, BackupStore, ClusterSpec, CredentialKind,
+        Dependency, NetworkSpec, NetworkUse, OperationVolume, Protocol, PublishedPort, RoutingSpec, S3Bucket,
+        Service, ServiceSpec, StackBackups, StackNetwork, StackSpec, StopOptions, StoreLocation, TaskSpec,
+        UpdateConfig, UpdateState, User, UserRole,
     },
-    rejection::{Rejection, RejectionCode},
-    store::{Change, ENTRY_VERSION, OLDEST_VERSION, Object, StoreView},
+    rejection::Rejection,
+    store::{Change, ENTRY_VERSION, OLDEST_VERSION, Object},
+    upgrade,
 };
 
-/// The format that added encrypted networks. Under an older leader their traffic would be plaintext.
-pub(super) const ENCRYPTED_NETWORKS: u32 = 9;
-
-/// The format that added stack history.
-pub(super) const STACK_HISTORY: u32 = 10;
-
-/// The format that added `StandaloneSpec::node_scoped`. An older leader would give such a container's node
-/// the cluster's images and registry logins.
-pub(super) const NODE_SCOPE: u32 = 13;
-
-/// The format that added random-looking container ids.
-const RANDOM_CONTAINER_IDS: u32 = 12;
-
-/// The format that added networks of one node, and the other network settings of the Docker API.
-pub(super) const NODE_NETWORKS: u32 = 13;
-
-/// Returns the id format of a new standalone container. All managers and the container's node must derive the same id.
-pub(super) fn container_id_format(view: &StoreView, node: &NodeId, version: u32) -> ContainerIdFormat {
-    let description = view.node(node).and_then(|node| node.description.as_ref());
-    if description.is_some_and(|node| node.model_version.min(version) >= RANDOM_CONTAINER_IDS) {
-        ContainerIdFormat::Current
-    } else {
-        ContainerIdFormat::Legacy
-    }
-}
-
-/// Returns the spec without its console size if `version` cannot store it. Clients send one with every
-/// terminal, and resize the terminal after the start anyway.
-pub(super) fn without_console_size_if_older(spec: &ServiceSpec, version: u32) -> ServiceSpec {
-    let mut spec = spec.clone();
-    spec.task.container.console_size.take_if(|_| version < 13);
-    spec
-}
-
-/// Removes the parts of a status that format 18 added.
-pub(super) fn remove_history(status: &mut BackupStatus) {
-    (status.stalled, status.restored, status.adopted) = Default::default();
-    status.retention_error.clear();
-    status.last.iter_mut().for_each(remove_lineage);
-}
-
-/// Removes the parts of a backup that format 18 added. Its repository still has them.
-pub(super) fn remove_lineage(backup: &mut Backup) {
-    (backup.lineage, backup.pinned, backup.damage) = Default::default();
-}
-
 /// Rejects changes that need a newer entry format than `version`.
-pub(super) fn check(changes: &[Change], version: u32) -> Result<(), Rejection> {
+pub(crate) fn check(changes: &[Change], version: u32) -> Result<(), Rejection> {
     if version >= ENTRY_VERSION {
         return Ok(());
     }
     let required = changes.iter().map(|change| match change {
-        Change::Put(object) => required_format(object),
+        Change::Put(object) => required(object),
         Change::Delete(_) => OLDEST_VERSION,
     });
     if required.max().is_none_or(|required| required <= version) {
         return Ok(());
     }
-    let message = "a manager of the cluster runs an older version of Shoal, which does not support part of this \
-         request";
-    Err(Rejection::new(RejectionCode::Unsupported, message).with_hint("upgrade all managers first"))
+    Err(upgrade::unsupported(version, "part of this request"))
 }
 
-fn required_format(object: &Object) -> u32 {
+/// Returns the oldest format that can store the parts of the object that users write.
+pub fn required(object: &Object) -> u32 {
     match object {
         Object::Cluster(cluster) => cluster_format(&cluster.spec),
         Object::Node(_) => OLDEST_VERSION,
@@ -91,30 +46,18 @@ fn required_format(object: &Object) -> u32 {
         ]),
         Object::Revision(revision) => task_format(&revision.task),
         Object::Task(task) => since(8, task.stop != StopOptions::default()),
-        Object::Stack(stack) => stack_format(&stack.spec),
+        Object::Stack(stack) => {
+            newest(stack.history.iter().map(|it| stack_format(&it.spec))).max(stack_format(&stack.spec))
+        }
         Object::Network(network) => network_format(&network.spec),
         Object::Payload(_) | Object::PayloadVersion(_) => 4,
-        Object::User(user) => {
-            let has_token = user
-                .credentials
-                .iter()
-                .any(|it| it.kind != CredentialKind::Certificate);
-            since(17, has_token || user.rights.role != UserRole::Admin).max(12)
-        }
-        Object::ClusterVolume(volume) => newest([
-            volume.policy.as_ref().map_or(14, policy_format),
-            since(17, volume.owner.is_some()),
-            since(18, volume.ended_policy.is_some()),
-        ]),
-        Object::BackupStore(store) => since(
-            18,
-            matches!(&store.location, StoreLocation::S3(it) if it.virtual_host),
-        )
-        .max(14),
+        Object::User(user) => user_format(user),
+        Object::ClusterVolume(volume) => volume.policy.as_ref().map_or(BACKUPS, policy_format),
+        Object::BackupStore(store) => store_format(store),
         Object::VolumeOperation(operation) => {
-            since(18, operation.volumes.iter().any(|it| !it.path.is_empty())).max(14)
+            newest(operation.volumes.iter().map(operation_format)).max(BACKUPS)
         }
-        Object::HostCertificate(_) => 15,
+        Object::HostCertificate(_) => ROUTES,
     }
 }
 
@@ -226,11 +169,65 @@ fn service_format(spec: &ServiceSpec) -> u32 {
     ])
 }
 
+fn user_format(user: &User) -> u32 {
+    let User {
+        name: _,
+        meta: _,
+        credentials,
+        rights,
+    } = user;
+    let has_token = credentials
+        .iter()
+        .any(|it| it.kind != CredentialKind::Certificate);
+    since(ROLES, has_token || rights.role != UserRole::Admin).max(12)
+}
+
+fn store_format(store: &BackupStore) -> u32 {
+    let BackupStore {
+        name: _,
+        meta: _,
+        location,
+        password: _,
+        read_only: _,
+    } = store;
+    match location {
+        StoreLocation::Folder(_) => BACKUPS,
+        StoreLocation::S3(bucket) => {
+            let S3Bucket {
+                endpoint: _,
+                region: _,
+                bucket: _,
+                prefix: _,
+                access_key: _,
+                secret_key: _,
+                ca_certificates: _,
+                virtual_host,
+            } = bucket;
+            since(DATA_IDENTITIES, *virtual_host).max(BACKUPS)
+        }
+    }
+}
+
+fn operation_format(volume: &OperationVolume) -> u32 {
+    let policy = volume.policy.as_ref().map_or(BACKUPS, policy_format);
+    since(DATA_IDENTITIES, !volume.path.is_empty()).max(policy)
+}
+
 fn policy_format(policy: &BackupPolicy) -> u32 {
+    let BackupPolicy {
+        store: _,
+        every: _,
+        keep: _,
+        consistency: _,
+        max_pause: _,
+        chunking: _,
+        cron,
+        exclude,
+    } = policy;
     newest([
-        14,
-        since(16, policy.cron.is_some()),
-        since(18, !policy.exclude.is_empty()),
+        BACKUPS,
+        since(AUTOMATION, cron.is_some()),
+        since(DATA_IDENTITIES, !exclude.is_empty()),
     ])
 }
 
