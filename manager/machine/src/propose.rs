@@ -15,6 +15,7 @@ use shoal_core::{
     rejection::{Rejection, RejectionCode},
     request::{Request, RequestContext, Response},
     store::{ApplyOutcome, Change, Entry, ObjectKey, REQUEST_RETENTION, RequestOutcome},
+    upgrade,
 };
 use std::{collections::VecDeque, time::Duration};
 
@@ -35,6 +36,8 @@ struct QueuedRequest {
 pub(crate) struct EntryDraft {
     pub(crate) request: Option<RequestId>,
     pub(crate) changes: Vec<Change>,
+    /// The entry format.
+    pub(crate) version: u32,
     pub(crate) waiting: Vec<Waiter>,
 }
 
@@ -112,7 +115,8 @@ impl StateMachine {
             self.reply_after_in_flight(token, Err(error));
             return;
         }
-        let version = self.entry_version(&leading.overlay);
+        let version = self.entry_version(&leading.overlay, Some(&request));
+        let finalizes = request.finalizes_upgrade() && upgrade::is_pending(&leading.overlay);
         let mut ctx = RequestContext {
             ids: &mut self.config.ids,
             now: leading.cluster_time(now),
@@ -123,7 +127,7 @@ impl StateMachine {
         let planned = self.planning.request(&leading.overlay, &request, &mut ctx);
         match planned.and_then(check_changes) {
             Err(error) => self.reply_after_in_flight(token, Err(error.into())),
-            Ok((changes, response)) if changes.is_empty() && id.is_none() => {
+            Ok((changes, response)) if changes.is_empty() && id.is_none() && !finalizes => {
                 self.reply_after_in_flight(token, Ok(response));
             }
             Ok((changes, response)) => {
@@ -133,6 +137,7 @@ impl StateMachine {
                     EntryDraft {
                         request: id,
                         changes,
+                        version,
                         waiting,
                     },
                     now,
@@ -142,7 +147,7 @@ impl StateMachine {
     }
 
     fn propose_user_draft(&mut self, token: Token, draft: EntryDraft, now: Now) {
-        let Some(encoded) = self.encode(draft.request.clone(), draft.changes, now) else {
+        let Some(encoded) = self.encode(draft.request.clone(), draft.changes, draft.version, now) else {
             return;
         };
         let size = encoded.data.len();
@@ -163,6 +168,7 @@ impl StateMachine {
         &mut self,
         request: Option<RequestId>,
         changes: Vec<Change>,
+        version: u32,
         now: Now,
     ) -> Option<EncodedEntry> {
         let Leadership::Leading(leading) = &self.leadership else {
@@ -170,7 +176,7 @@ impl StateMachine {
         };
         let entry = Entry {
             epoch: leading.overlay.epoch(),
-            min_version: self.entry_version(&leading.overlay),
+            min_version: version,
             term: leading.term,
             planned_after: leading.overlay.last_effective_index(),
             at: leading.cluster_time(now),
@@ -198,10 +204,15 @@ impl StateMachine {
             }
             return;
         };
+        let (was_pending, at) = (upgrade::is_pending(&leading.overlay), entry.at);
         let applied = leading.overlay.apply(index, leading.term, entry);
         // Notify the planner only of users' changes. It already knows its own.
         if let (ApplyOutcome::Applied(events), Origin::User) = (applied, origin) {
             self.planning.observe(&leading.overlay, &events);
+        }
+        if was_pending && !upgrade::is_pending(&leading.overlay) {
+            // Store the parts of the nodes' reports that the old format left out.
+            self.planning.replan(&leading.overlay, at);
         }
         let early = self.config.bugs.has(Bug::AnsweredBeforeCommit);
         let (immediate, waiting) = if early {

@@ -26,6 +26,7 @@ pub(crate) enum Backlog {
 
 impl StateMachine {
     pub(crate) fn run_leader_work(&mut self, now: Now) {
+        self.advance_upgrade(now);
         self.propose_requests(now);
         if !self.backlog_yields(now) {
             self.plan(now);
@@ -102,12 +103,16 @@ impl StateMachine {
 
     /// Proposes the planner's changes, split into as many entries as their size requires.
     fn propose_system(&mut self, changes: Vec<Change>, now: Now) {
+        let Leadership::Leading(leading) = &self.leadership else {
+            return;
+        };
+        let version = self.entry_version(&leading.overlay, None);
         let mut pieces = vec![changes];
         while let Some(mut piece) = pieces.pop() {
             if piece.is_empty() {
                 continue;
             }
-            let Some(mut encoded) = self.encode(None, piece, now) else {
+            let Some(mut encoded) = self.encode(None, piece, version, now) else {
                 return;
             };
             let count = encoded.entry.changes.len();

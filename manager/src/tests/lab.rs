@@ -245,6 +245,12 @@ impl Lab {
         }
     }
 
+    /// Advances the clocks of all members at once, and then ticks.
+    pub(super) fn skip(&mut self, duration: std::time::Duration) {
+        self.mono_ns += u64::try_from(duration.as_nanos()).unwrap();
+        self.tick(2);
+    }
+
     /// Ticks until `done` holds and returns the number of ticks.
     pub(super) fn until(&mut self, description: &str, mut done: impl FnMut(&Self) -> bool) -> u32 {
         for ticks in 0..TIMEOUT_TICKS {

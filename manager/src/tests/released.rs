@@ -7,7 +7,7 @@ use crate::{
 use shoal_core::{
     dispatcher::tables_for,
     model::{ClusterSpec, IdGen, TaskState},
-    store::{ENTRY_VERSION, StoreView},
+    store::{StoreView, format::PREVIOUS_RELEASE},
 };
 use shoal_machine::{CorePlanning, Input, MachineConfig, Now, Output, ProtobufCodec, StateMachine, restore};
 use std::{fs, path::Path};
@@ -89,8 +89,8 @@ fn opens_dir_of_entry_version_2() {
     assert_eq!(view.request_count(), 4);
     assert_eq!(
         view.version(),
-        ENTRY_VERSION,
-        "new entries use the current version"
+        PREVIOUS_RELEASE,
+        "new entries use the last release's format"
     );
     let wrapping = WrappingKey::from_node_key(&fs::read(state.path().join("node-key.pem")).unwrap());
     let key = ClusterKey::load_or_create(state.path(), cluster.id.as_str(), &wrapping).unwrap();
@@ -123,7 +123,7 @@ fn opens_dir_of_entry_version_10_with_default_settings() {
         .tasks()
         .filter(|task| task.status.state == TaskState::Running);
     assert_eq!(running.count(), 2);
-    assert_eq!(view.version(), ENTRY_VERSION);
+    assert_eq!(view.version(), PREVIOUS_RELEASE);
     let wrapping = WrappingKey::from_node_key(&fs::read(state.path().join("node-key.pem")).unwrap());
     let key = ClusterKey::load_or_create(state.path(), cluster.id.as_str(), &wrapping).unwrap();
     let root = key.open(&cluster.status.sealed_root_key).unwrap();
@@ -154,5 +154,5 @@ fn opens_dir_of_entry_version_11() {
         .tasks()
         .filter(|task| task.status.state == TaskState::Running);
     assert_eq!(running.count(), 4);
-    assert_eq!(view.version(), ENTRY_VERSION);
+    assert_eq!(view.version(), PREVIOUS_RELEASE);
 }
