@@ -6,6 +6,7 @@
 mod backup;
 mod backup_policy;
 mod client_cert;
+mod finalize;
 mod info;
 mod init;
 mod join;
@@ -65,6 +66,8 @@ pub(crate) enum ClusterCommand {
     UnlockKey(unlock_key::UnlockKeyArgs),
     /// Update the cluster's settings
     Update(Box<update::UpdateArgs>),
+    /// Finish an upgrade: enable the new features, and give up the way back to the previous release
+    Finalize,
     /// Issue an administrator certificate for remote access
     #[command(after_help = examples::CLUSTER_CLIENT_CERT)]
     ClientCert(client_cert::ClientCertArgs),
@@ -87,6 +90,7 @@ pub(crate) async fn run(client: &Client, command: ClusterCommand) -> Result<()> 
         ClusterCommand::Unlock => unlock::run(client).await,
         ClusterCommand::UnlockKey(args) => unlock_key::run(client, args).await,
         ClusterCommand::Update(args) => update::run(client, *args).await,
+        ClusterCommand::Finalize => finalize::run(client).await,
         ClusterCommand::ClientCert(args) => client_cert::run(client, args).await,
         ClusterCommand::Info(args) => info::run(client, args).await,
     }

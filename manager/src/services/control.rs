@@ -9,6 +9,7 @@ mod node;
 pub(super) mod read;
 mod survey;
 mod unlock_key;
+mod upgrade;
 pub(super) mod write;
 
 use super::{refusal_status, write_error_status};
@@ -427,6 +428,13 @@ impl Control for ControlService {
         self.change_cluster(request.into_inner()).await.map(Response::new)
     }
 
+    async fn finalize_upgrade(
+        &self,
+        request: Request<v1::FinalizeUpgradeRequest>,
+    ) -> RpcResult<v1::FinalizeUpgradeResponse> {
+        self.finalize(request.into_inner()).await.map(Response::new)
+    }
+
     async fn get_cluster(
         &self,
         _request: Request<v1::GetClusterRequest>,
@@ -447,8 +455,10 @@ impl Control for ControlService {
     }
 
     async fn version(&self, _request: Request<v1::VersionRequest>) -> RpcResult<v1::VersionResponse> {
+        let (version, commit) = shoal_core::model::split_version(&self.info.version);
         Ok(Response::new(v1::VersionResponse {
-            version: self.info.version.clone(),
+            version: version.to_owned(),
+            commit: commit.to_owned(),
             api_version: API_VERSION,
             min_api_version: MIN_API_VERSION,
             os: std::env::consts::OS.to_owned(),

@@ -2,7 +2,7 @@
 //!
 //! Join tokens are secret, so only `--format` shows them.
 
-use super::{Client, address_pools, backup_policy, format_pools, routing};
+use super::{Client, address_pools, backup_policy, finalize, format_pools, routing};
 use crate::{
     commands::now,
     output::{Template, fields, print, render_inspect},
@@ -108,6 +108,9 @@ fn cluster_json(response: &v1::GetClusterResponse) -> Result<Value> {
         "JoinTokens": {"Worker": response.worker_join_token, "Manager": response.manager_join_token},
         "Epoch": position.epoch, "Index": position.index, "Digest": response.digest,
     });
+    if let Some(upgrade) = &response.upgrade {
+        value["Upgrade"] = finalize::json(upgrade);
+    }
     backup_policy::add_json(&mut value, &settings, &cluster_status(cluster)?);
     Ok(value)
 }
@@ -186,6 +189,7 @@ fn cluster_rows(response: &v1::GetClusterResponse) -> Result<Vec<(&'static str, 
         ("Privileged", privileged.to_owned()),
         ("Dashboard", settings.dashboard_host.clone()),
     ];
+    rows.extend(response.upgrade.iter().flat_map(finalize::rows));
     rows.extend(routing::rows(&settings.routing));
     rows.extend(backup_policy::rows(&settings, &cluster_status(cluster)?));
     Ok(rows)

@@ -262,6 +262,7 @@ impl ControlService {
             nodes: u32::try_from(view.node_count()).unwrap_or(u32::MAX),
             managers: u32::try_from(managers).unwrap_or(u32::MAX),
             digest: hex::encode(digest),
+            upgrade: Some(self.upgrade_status(&view)),
         })
     }
 }

@@ -13,7 +13,7 @@ use shoal_core::{
     rejection::{Rejection, RejectionCode},
     request::{self, Request, RequestContext, Response},
     resolve,
-    store::{Change, ENTRY_VERSION, StoreView},
+    store::{Change, StoreView, format},
     volumes::warnings::{self, DataReview},
 };
 use tonic::Status;
@@ -374,7 +374,8 @@ impl ControlService {
             // the default.
             table_progress: TableProgress::default(),
             wall: crate::driver::wall_now(),
-            version: ENTRY_VERSION,
+            // An older store moves to the last release's format with its next entry.
+            version: view.version().max(format::PREVIOUS_RELEASE),
         };
         request::plan(view, request, &mut ctx)
     }
