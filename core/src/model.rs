@@ -70,7 +70,7 @@ pub use network::{
 pub use node::{
     Availability, HostPath, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS, MAX_NODE_VOLUMES, ManagerStatus, Node,
     NodeDescription, NodeEncryption, NodeProblem, NodeSpec, NodeState, NodeStatus, PathFault, Platform, Role,
-    host_of,
+    host_of, split_version,
 };
 pub use payload::{
     Payload, PayloadContent, PayloadKey, PayloadKind, PayloadSpec, PayloadUse, PayloadVersion,

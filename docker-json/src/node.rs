@@ -5,6 +5,7 @@ use crate::{
     value::{extend, list, object_header, omit_empty},
 };
 use serde_json::{Value, json};
+use shoal_core::model::split_version;
 use shoal_core::model::{
     Availability, GenericAmount, GenericResources, Node, NodeDescription, NodeEncryption, NodeSpec, Role,
     host_of,
@@ -106,7 +107,7 @@ fn write_description(description: &NodeDescription, dialect: Dialect) -> Value {
         "Hostname": description.hostname,
         "Platform": {"Architecture": description.platform.arch, "OS": description.platform.os},
         "Resources": {"NanoCPUs": description.resources.cpu.0, "MemoryBytes": description.resources.memory.0},
-        "Engine": {"EngineVersion": description.engine_version, "Labels": description.engine_labels},
+        "Engine": {"EngineVersion": split_version(&description.engine_version).0, "Labels": description.engine_labels},
     });
     let generic = write_generic(&description.generic);
     match dialect {

@@ -452,3 +452,9 @@ impl Roles {
         self.events.close();
     }
 }
+
+/// Returns this program's version, followed by `+` and its commit if that is known.
+fn full_version() -> String {
+    let version = concat!(env!("CARGO_PKG_VERSION"), "+", env!("SHOAL_COMMIT"));
+    version.trim_end_matches('+').to_owned()
+}

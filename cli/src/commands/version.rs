@@ -21,12 +21,14 @@ pub(crate) struct VersionArgs {
 
 pub(crate) async fn run(client: &Client, args: VersionArgs) -> Result<()> {
     let client_info = json!({
-        "Version": env!("CARGO_PKG_VERSION"), "ApiVersion": API_VERSION, "Os": OS, "Arch": ARCH,
+        "Version": env!("CARGO_PKG_VERSION"), "GitCommit": env!("SHOAL_COMMIT"),
+        "ApiVersion": API_VERSION, "Os": OS, "Arch": ARCH,
     });
     let result = server_version(client).await;
     let server = result.as_ref().map_or(Value::Null, |response| {
         json!({
-            "Version": response.version, "ApiVersion": response.api_version, "MinAPIVersion": response.min_api_version,
+            "Version": response.version, "GitCommit": response.commit,
+            "ApiVersion": response.api_version, "MinAPIVersion": response.min_api_version,
             "Os": response.os, "Arch": response.arch, "KernelVersion": response.kernel, "NodeID": response.node_id,
         })
     });

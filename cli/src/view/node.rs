@@ -8,6 +8,7 @@ use crate::{
     units::{ago, human_size, rfc3339},
 };
 use serde_json::{Value, json};
+use shoal_core::model::split_version;
 use shoal_core::model::{GenericAmount, GenericResources, Node, NodeState, PathFault, Resources, WallTime};
 use shoal_docker_json::{
     Dialect,
@@ -55,6 +56,7 @@ const COLUMNS: &[Column] = &[
     Column::hidden("Tasks", "TASKS"),
     Column::hidden("Labels", "LABELS"),
     Column::hidden("TLSStatus", "TLS STATUS"),
+    Column::hidden("GitCommit", "GIT COMMIT"),
 ];
 
 /// Renders the nodes that pass `is_shown`. Takes all nodes, because a row may name others that are filtered
@@ -65,6 +67,7 @@ pub(crate) fn listing(nodes: &[Summary], is_shown: impl Fn(&Summary) -> bool) ->
     for summary in nodes.iter().filter(|summary| is_shown(summary)) {
         let node = &summary.node;
         let description = node.description.as_ref();
+        let (version, commit) = split_version(description.map_or("", |it| &it.engine_version));
         let mark = if summary.is_self { " *" } else { "" };
         listing.push(vec![
             node.id.as_str().into(),
@@ -73,15 +76,14 @@ pub(crate) fn listing(nodes: &[Summary], is_shown: impl Fn(&Summary) -> bool) ->
             capitalize(node.status.state.name()).into(),
             capitalize(node.spec.availability.name()).into(),
             manager_status(summary).into(),
-            description
-                .map_or("", |description| &description.engine_version)
-                .into(),
+            version.into(),
             format_path_faults(node, &peers).into(),
             summary.is_self.into(),
             summary.running_tasks.into(),
             format_labels(&node.spec.labels).into(),
             // The root certificate never changes, so a node that has connected trusts the current one.
             description.map_or("Unknown", |_| "Ready").into(),
+            commit.into(),
         ]);
     }
     listing

@@ -98,7 +98,7 @@ pub struct NodeDescription {
     pub generic: GenericResources,
     /// Fully qualified names of the node's CDI devices, sorted.
     pub devices: Vec<String>,
-    /// The version of `shoald`, as `shoal version` shows it.
+    /// The version of `shoald`, followed by `+` and its commit if that is known. See [`split_version`].
     pub engine_version: String,
     pub engine_labels: Labels,
     /// The address by which other nodes reach it, without a port; empty on a node that only listens locally.
@@ -148,6 +148,11 @@ pub struct NodeEncryption {
     pub next_key: Option<PublicKey>,
     /// Whether the node runs Shoal's userspace WireGuard because its kernel has none.
     pub userspace: bool,
+}
+
+/// Splits the version of a program into its release and its commit, which may be empty.
+pub fn split_version(version: &str) -> (&str, &str) {
+    version.split_once('+').unwrap_or((version, ""))
 }
 
 /// Returns the host part of `host[:port]`, in the form in which nodes report their address.

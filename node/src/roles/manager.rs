@@ -214,7 +214,7 @@ impl ManagerHost {
             managers: others
                 .chain([address::local_address(listen).to_string()])
                 .collect(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: super::full_version(),
             kernel: self.runtime.facts().kernel.clone(),
             data_program: self.config.programs.data.clone(),
         };

@@ -155,7 +155,7 @@ impl Roles {
             node_id: membership.node.to_string(),
             cluster_id: membership.cluster.to_string(),
             role,
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: super::full_version(),
             state_dir: self.config.state_dir.clone(),
             run_dir: self.config.run_dir.clone(),
             data_program: self.config.programs.data.clone(),
