@@ -9,7 +9,7 @@ HOST_ARCH := $(if $(filter aarch64,$(shell uname -m)),arm64,amd64)
 # The architecture of `package` and `test-vm`: amd64 or arm64.
 ARCH = $(HOST_ARCH)
 
-.PHONY: setup demo demo-dev test test-unit test-all test-upgrade test-vm check-clients bench install install-files package
+.PHONY: setup demo demo-dev test test-unit test-all test-release test-upgrade test-vm check-clients bench install install-files package
 .PHONY: setup-arch deny advisories fuzz
 
 # Installs missing system packages.
@@ -57,12 +57,20 @@ ROOT_CRATES = agent-runtime data images manager node overlay-net spawn wireguard
 test-unit:
 	$(CARGO) test --workspace $(ROOT_CRATES:%=--exclude shoal-%) --lib --bins --test planning
 
-# `make test`, plus `deny`, the slow host tests, packages, the soak, a long simulation and both emulated machines.
+# `make test`, plus `deny`, the slow host tests, the soak and a long simulation.
 test-all: deny
-	@scripts/setup $(TEST_PACKAGES) $(VM_PACKAGES) systemd websocketd
+	@scripts/setup $(TEST_PACKAGES) websocketd
 	$(CARGO) xtask ci --all
+
+# What a release needs besides `test-all`: packages, `cargo install`, both emulated machines, the clients and the upgrade.
+test-release:
+	@scripts/setup $(TEST_PACKAGES) systemd
+	$(CARGO) xtask build --dev
+	$(CARGO) xtask image
+	$(CARGO) xtask hosts --release
+	$(MAKE) test-vm
 	$(MAKE) package test-vm KIND=dev ARCH=$(filter-out $(HOST_ARCH),amd64 arm64)
-	@$(MAKE) --no-print-directory check-clients
+	$(MAKE) check-clients test-upgrade
 
 # Type-checks the client for macOS and Windows.
 check-clients: setup
@@ -103,7 +111,7 @@ fuzz: setup
 			$$(basename $$file .rs) -- -max_total_time=$(FUZZ_SECONDS) || exit; \
 	done
 
-# Upgrades three-node clusters from the last release under load. Builds that release too, so `make test` leaves it out.
+# Upgrades and downgrades clusters of the last release under load. Builds that release too, so `make test` leaves it out.
 test-upgrade: setup
 	$(CARGO) xtask upgrade
 

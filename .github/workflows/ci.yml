@@ -29,7 +29,7 @@ jobs:
         # Every change runs `make test`. The slow checks run weekly and on request.
         target: >-
           ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request')
-          && '["test"]' || '["test-all", "deny advisories", "fuzz"]') }}
+          && '["test"]' || '["test-all", "test-release", "deny advisories", "fuzz"]') }}
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     container:
@@ -42,6 +42,11 @@ jobs:
           # cargo cannot install from a shallow clone.
           fetch-depth: 0
           persist-credentials: false
+      # Some test tools come only from conda-forge, and a test whose tool is missing fails in CI.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       # The runner's user owns the checkout, and the job runs as root.
       - run: git config --global --add safe.directory '*'
       - run: make --keep-going ${{ matrix.target }}

@@ -2,7 +2,7 @@
 //!
 //! Clients connect only to the host's socket and store their settings in the host's directory.
 
-use crate::{Host, dist, script};
+use crate::{Host, dist, script, skip::is_unavailable};
 use anyhow::Result;
 use std::{
     ffi::OsStr,
@@ -41,11 +41,6 @@ pub fn client(path: &str, name: &str) -> PathBuf {
 /// Returns the directory into which `cargo xtask clients` installs.
 pub fn clients() -> PathBuf {
     dist().join("../clients")
-}
-
-/// Returns whether `cargo xtask clients` found no package of this program for this machine.
-pub fn is_unavailable(name: &str) -> bool {
-    clients().join(name).join("unavailable").exists()
 }
 
 pub fn compose_program() -> PathBuf {

@@ -32,6 +32,7 @@ mod root;
 mod s3;
 mod scheduled_job;
 mod service;
+mod skip;
 mod smooth;
 mod terminal;
 mod transfers;
@@ -43,9 +44,7 @@ pub use data_job::DataJob;
 pub use datagrams::{DatagramCount, Datagrams};
 pub use dice::Dice;
 pub use dns::dns_query;
-pub use docker_clients::{
-    api_command, client, clients, compose_program, install_docker_plugins, is_unavailable,
-};
+pub use docker_clients::{api_command, client, clients, compose_program, install_docker_plugins};
 pub use hammer::{Hammer, Hammers};
 pub use host::{Host, HostOptions, WAIT_TIMEOUT, dist};
 pub use image::{busybox_archive, busybox_root, hello_image, oci_arch};
@@ -62,6 +61,7 @@ pub use restic::Restic;
 pub use s3::S3Server;
 pub use scheduled_job::ScheduledJob;
 pub use service::{SLEEP, is_running, json_lines, text};
+pub use skip::{skips_without, take_skipped};
 pub use smooth::start_smooth;
 pub use terminal::InteractiveShell;
 pub use wait::{until, until_precise};

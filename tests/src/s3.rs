@@ -2,7 +2,7 @@
 //!
 //! It runs in a network namespace of the test, so it can reach nothing outside.
 
-use crate::{Lan, Netns, WAIT_TIMEOUT, client, holder::NamespaceHolder, is_unavailable, until};
+use crate::{Lan, Netns, WAIT_TIMEOUT, client, holder::NamespaceHolder, until};
 use anyhow::{Context, Result};
 use serde_json::json;
 use std::{
@@ -30,11 +30,6 @@ impl S3Server {
     pub const ACCESS_KEY: &str = "test-access-key";
     pub const SECRET_KEY: &str = "test-secret-key";
     pub const REGION: &str = "us-east-1";
-
-    /// Returns whether this machine has no seaweedfs, in which case a test skips its S3 part.
-    pub fn is_unavailable() -> bool {
-        is_unavailable("seaweedfs")
-    }
 
     /// Starts a server on the switch, where every host reaches it and no host's failure affects it.
     pub fn on_lan(lan: &Lan) -> Result<Self> {

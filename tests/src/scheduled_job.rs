@@ -38,6 +38,11 @@ impl<'a> ScheduledJob<'a> {
         Ok(Self(hosts))
     }
 
+    /// Returns the job that [`Self::create`] has created earlier.
+    pub fn existing(hosts: &'a mut [Host]) -> Self {
+        Self(hosts)
+    }
+
     /// Kills the leader's daemon when `before` returns, and starts it again.
     pub fn kill_leader(&mut self, before: impl FnOnce()) -> Result<()> {
         let name = until("a leader", WAIT_TIMEOUT, || leader(&self.0[0]))?;

@@ -5,7 +5,7 @@
 
 use crate::{
     clients,
-    command::{cargo_for_tests, root, run_with_background},
+    command::{cargo_for_tests, root, run as run_command, run_with_background},
     firewalls,
 };
 use anyhow::{Context, Result, bail};
@@ -15,6 +15,7 @@ use std::{
     fs,
     path::Path,
     process::Command,
+    thread::available_parallelism,
     time::{Duration, Instant},
 };
 
@@ -24,26 +25,32 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Shoal creates no cgroup below this depth.
 const CGROUP_DEPTH: usize = 6;
 
-/// Test programs that only `--all` runs.
-const SLOW_PROGRAMS: [&str; 8] = [
-    "backup_faults",
-    "churn",
-    "clients",
-    "crash",
-    "install",
-    "package",
-    "plugin_faults",
-    "soak",
+/// Number of tests that run at a time for each core. They mostly wait for timeouts and for other processes.
+const TESTS_PER_CORE: usize = 2;
+
+/// Tests of the regular program that only `--all` runs, because they share its helpers. These are name filters.
+const SLOW_TESTS: [&str; 2] = ["browser_and_grpc::", "overlay::firewalls::"];
+
+/// Tests of the regular program that flood a host or check a short time limit. They run last, one for each core.
+const TIMED_TESTS: [&str; 5] = [
+    "network::absence::",
+    "network::bad::conntrack_flood",
+    "network::heal::",
+    "network::lifecycle::",
+    "network::names::",
 ];
 
-/// Individual tests, outside `SLOW_PROGRAMS`, that only `--all` runs. Each is passed to `--skip`.
-const SLOW_TESTS: &[&str] = &["browser_and_grpc::", "overlay::firewalls::"];
+/// The module of the slow program that only `--release` runs.
+const RELEASE_TESTS: &str = "release::";
 
-#[derive(Args)]
+#[derive(Args, Default)]
 pub(crate) struct HostsArgs {
-    /// Also run the slow tests, packages and the soak.
+    /// Also run the slow tests and the soak.
     #[arg(long)]
     pub(crate) all: bool,
+    /// Run only the tests of the packages and of `cargo install`.
+    #[arg(long, conflicts_with = "all")]
+    pub(crate) release: bool,
 }
 
 pub(crate) fn run(args: &HostsArgs) -> Result<()> {
@@ -54,16 +61,12 @@ pub(crate) fn run(args: &HostsArgs) -> Result<()> {
 pub(crate) fn run_beside(args: &HostsArgs, background: fn() -> Result<()>) -> Result<()> {
     clients::run(&clients::ClientsArgs { all: args.all })?;
     firewalls::run()?;
-    let mut programs = names()?;
-    programs.retain(|name| args.all || !SLOW_PROGRAMS.contains(&name.as_str()));
-    let mut command = tests(&programs);
-    if !args.all {
-        command
-            .arg("--")
-            .args(SLOW_TESTS.iter().flat_map(|name| ["--skip", name]));
-    }
     let before = Inventory::take()?;
-    run_with_background(command, background)?;
+    let mut passes = passes(args)?.into_iter();
+    // A failed pass does not stop the others, so that one run reports all failures.
+    let mut results = Vec::from_iter(passes.next().map(|first| run_with_background(first, background)));
+    results.extend(passes.map(run_command));
+    results.into_iter().collect::<Result<()>>()?;
     let deadline = Instant::now() + CLEANUP_TIMEOUT;
     loop {
         let left = Inventory::take()?.added_since(&before);
@@ -77,27 +80,39 @@ pub(crate) fn run_beside(args: &HostsArgs, background: fn() -> Result<()>) -> Re
     }
 }
 
-/// Returns the command that runs these test programs of `tests/tests`.
-pub(crate) fn tests(names: &[String]) -> Command {
+/// Returns the command that runs the test program `regular` or `slow`. Further arguments go to that program.
+pub(crate) fn tests(program: &str) -> Command {
     let mut command = cargo_for_tests("test");
-    command.arg("--no-fail-fast");
-    for name in names {
-        command.args(["--test", name]);
-    }
+    command.args(["--test", program, "--"]);
     command.env("SHOAL_DIST", root().join("target/dist"));
     command
 }
 
-/// Returns the names of all test programs.
-fn names() -> Result<Vec<String>> {
-    let dir = root().join("tests/tests");
-    let mut names = Vec::new();
-    for entry in fs::read_dir(&dir).with_context(|| format!("cannot list {}", dir.display()))? {
-        let path = entry?.path();
-        names.extend(path.file_stem().map(|name| name.to_string_lossy().into_owned()));
+/// Returns the commands that together run the selected tests.
+fn passes(args: &HostsArgs) -> Result<Vec<Command>> {
+    let pass = |program, only: &[&str], except: &[&str]| {
+        let mut command = tests(program);
+        command
+            .args(only)
+            .args(except.iter().flat_map(|name| ["--skip", name]));
+        command
+    };
+    if args.release {
+        return Ok(vec![pass("slow", &[RELEASE_TESTS], &[])]);
     }
-    names.sort();
-    Ok(names)
+    let mut crowded = pass("regular", &[], &[&TIMED_TESTS[..], &SLOW_TESTS].concat());
+    crowded.arg(format!(
+        "--test-threads={}",
+        available_parallelism()?.get() * TESTS_PER_CORE
+    ));
+    let mut passes = vec![crowded, pass("regular", &TIMED_TESTS, &[])];
+    if args.all {
+        passes.extend([
+            pass("regular", &SLOW_TESTS, &[]),
+            pass("slow", &[], &[RELEASE_TESTS]),
+        ]);
+    }
+    Ok(passes)
 }
 
 /// The resources of this machine that a test could leak.

@@ -27,8 +27,8 @@ pub(crate) fn run(args: &SoakArgs) -> Result<()> {
         dev: true,
         ..BuildArgs::default()
     })?;
-    let mut test = hosts::tests(&["soak".to_owned()]);
-    test.args(["--", "--nocapture"])
+    let mut test = hosts::tests("slow");
+    test.args(["soak::", "--nocapture"])
         .env("SHOAL_SOAK_SECONDS", args.minutes.saturating_mul(60).to_string())
         .env("SHOAL_SOAK_SEED", args.seed.to_string());
     run_command(test)

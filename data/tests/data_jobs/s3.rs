@@ -24,7 +24,7 @@ fn bucket(server: &S3Server) -> S3Bucket {
 
 #[test]
 fn a_bucket_stores_backups_and_its_failures_are_distinguished() -> Result<()> {
-    if S3Server::is_unavailable() {
+    if shoal_tests::skips_without("seaweedfs")? {
         return Ok(());
     }
     let mut server = S3Server::isolated()?;

@@ -1,6 +1,6 @@
 //! Tests of bind plans, the resulting mounts, and the hash and size limit of shipped files.
 //!
-//! They need no daemon; `tests/tests/cluster/project_files.rs` covers real deploys.
+//! They need no daemon; `tests/tests/regular/cluster/project_files.rs` covers real deploys.
 
 use super::{
     binds::{BindPlan, Cluster, PathKind, Policy, Project, Source, decide},

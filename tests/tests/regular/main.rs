@@ -1,0 +1,32 @@
+//! The host tests that `make test` runs. They are one program, so that tests of all topics run side by side.
+
+mod automation;
+mod backups;
+mod bad_input;
+mod builds;
+mod cli;
+mod cluster;
+mod containers;
+mod dashboard;
+mod docker;
+mod endings;
+mod first_run;
+mod helpers;
+mod hooks;
+mod hostile;
+mod leaving;
+mod login;
+mod machine;
+mod network;
+mod newcomer;
+mod operations;
+mod options;
+mod payloads;
+mod plugins;
+mod readme;
+mod released;
+mod routes;
+mod run;
+mod services;
+mod side_by_side;
+mod updates;

@@ -1,0 +1,9 @@
+//! The host tests that take minutes each. `make test-all` runs them, except for `release`.
+
+mod backup_faults;
+mod churn;
+mod clients;
+mod crash;
+mod plugin_faults;
+mod release;
+mod soak;

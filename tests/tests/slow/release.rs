@@ -1,0 +1,4 @@
+//! Tests of the ways to install Shoal. Only `make test-release` runs them.
+
+mod install;
+mod package;
