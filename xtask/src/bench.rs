@@ -44,6 +44,9 @@ pub(crate) struct BenchArgs {
     /// Use the unoptimized test builds, to try out a benchmark; the figures are meaningless.
     #[arg(long, requires = "only")]
     dev: bool,
+    /// Use the `quick` profile, which rebuilds fast after a change and keeps symbols for a profiler.
+    #[arg(long, requires = "only", conflicts_with_all = ["dev", "save"])]
+    quick: bool,
 }
 
 /// A group of figures that are measured together.
@@ -99,12 +102,13 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
         backups::require_tools()?;
     }
     let dist = if benchmarks == [Benchmark::Backups] && !args.dev {
-        build::one_program("shoal-data")?
+        build::build_packages(&["shoal-data"], build::optimised_profile(args.quick))?
     } else if benchmarks == [Benchmark::Proxy] && !args.dev {
-        build::one_program("shoal-http")?
+        build::build_packages(&["shoal-http"], build::optimised_profile(args.quick))?
     } else {
         build::run(&BuildArgs {
             dev: args.dev,
+            quick: args.quick,
             ..BuildArgs::default()
         })?
     };
@@ -184,8 +188,8 @@ impl Benchmark {
             Self::Automation => hosts::measure_automation(dist, report).context("automation"),
             Self::Dashboard => hosts::measure_dashboard(dist, report).context("the dashboard"),
             Self::Start => cluster::measure_start(dist, report).context("start"),
-            Self::Placements => simulated::measure(report).context("placements"),
-            Self::Sessions => simulated::measure_sessions(report).context("sessions"),
+            Self::Placements => simulated::measure(dist, report).context("placements"),
+            Self::Sessions => simulated::measure_sessions(dist, report).context("sessions"),
             Self::Output => output::measure(dist, report).context("output"),
             Self::Churn => hosts::measure_churn(dist, report).context("churn"),
             Self::Hosts => hosts::measure(dist, report).context("three hosts"),

@@ -22,6 +22,9 @@ pub(crate) struct BuildArgs {
     /// Build unoptimised programs for tests. They have crash points, unless they are portable.
     #[arg(long, alias = "crash-points")]
     pub(crate) dev: bool,
+    /// Build with the `quick` profile: optimised, but incremental and with symbols.
+    #[arg(long, conflicts_with_all = ["dev", "portable"])]
+    pub(crate) quick: bool,
     /// Build for other machines: any distribution with glibc 2.28 or later.
     #[arg(long)]
     pub(crate) portable: bool,
@@ -65,7 +68,7 @@ pub(crate) const TEST_FEATURES: &str = "shoal-node/crash-points,shoal-sim/plante
 pub(crate) fn run(args: &BuildArgs) -> Result<PathBuf> {
     let arch = args.arch;
     let dist = root().join("target/dist").join(match (args.portable, args.dev) {
-        (false, false) => "release".to_owned(),
+        (false, false) => optimised_profile(args.quick).to_owned(),
         (false, true) => "dev".to_owned(),
         (true, false) => format!("portable-{}", arch.name()),
         (true, true) => format!("portable-{}-dev", arch.name()),
@@ -83,7 +86,7 @@ pub(crate) fn run(args: &BuildArgs) -> Result<PathBuf> {
         [dir.clone(), dir]
     } else {
         [
-            build_for_this_machine()?,
+            build_packages(&PRODUCT, optimised_profile(args.quick))?,
             build_static(&HELPERS, arch, "tiny", None)?,
         ]
     };
@@ -98,10 +101,23 @@ pub(crate) fn run(args: &BuildArgs) -> Result<PathBuf> {
     Ok(dist)
 }
 
-/// Builds only one optimised program, and returns its directory.
-pub(crate) fn one_program(package: &str) -> Result<PathBuf> {
-    run_command(cargo(["build", "--release", "--package", package]))?;
-    Ok(root().join("target/release"))
+/// Returns the name of the profile for optimised programs.
+pub(crate) fn optimised_profile(quick: bool) -> &'static str {
+    if quick { "quick" } else { "release" }
+}
+
+/// Builds the programs of these packages with an optimised profile, and returns their directory.
+pub(crate) fn build_packages(packages: &[&str], profile: &str) -> Result<PathBuf> {
+    let mut command = cargo(["build", "--profile", profile]);
+    select(&mut command, packages);
+    run_command(command)?;
+    Ok(root().join("target").join(profile))
+}
+
+/// Returns the kind of build in a directory that this module has returned: `dev`, `quick` or `release`.
+pub(crate) fn kind(dist: &Path) -> &'static str {
+    let mut optimised = [true, false].into_iter().map(optimised_profile);
+    optimised.find(|name| dist.ends_with(name)).unwrap_or("dev")
 }
 
 /// Builds the demo's server statically, so that its image holds one file.
@@ -116,13 +132,6 @@ fn build_for_tests() -> Result<PathBuf> {
     command.args(PROGRAMS.iter().flat_map(|name| ["--bin", name]));
     run_command(command)?;
     Ok(root().join("target/debug"))
-}
-
-fn build_for_this_machine() -> Result<PathBuf> {
-    let mut command = cargo(["build", "--release"]);
-    select(&mut command, &PRODUCT);
-    run_command(command)?;
-    Ok(root().join("target/release"))
 }
 
 /// Builds statically linked packages in a separate target directory, since changing `RUSTFLAGS` would rebuild

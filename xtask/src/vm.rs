@@ -63,6 +63,7 @@ pub(crate) fn run(args: &VmArgs) -> Result<()> {
         dev: args.dev,
         portable: arch != Arch::HOST,
         arch,
+        quick: false,
     })?;
     let hello = image::demo(arch)?;
     let kernel_package = format!("linux-image-cloud-{}", arch.name());

@@ -19,7 +19,7 @@ struct Run {
 }
 
 pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
-    let mut command = Command::new(super::programs::build_program("examples/run_and_remove")?);
+    let mut command = Command::new(super::programs::build_program(dist, "run_and_remove")?);
     command
         .arg("--programs")
         .arg(dist)

@@ -78,7 +78,7 @@ pub(crate) fn measure_churn(dist: &Path, report: &mut Report) -> Result<()> {
 }
 
 pub(crate) fn measure_writes(dist: &Path, report: &mut Report) -> Result<()> {
-    let writer = writes::build()?;
+    let writer = writes::build(dist)?;
     let cluster = Cluster::new(dist)?;
     writes::measure(&cluster, &writer, report)?;
     cluster.finish()
@@ -92,11 +92,7 @@ struct Cluster {
 impl Cluster {
     /// Creates a cluster of three managers that all run tasks and have `busybox:1`.
     fn new(dist: &Path) -> Result<Self> {
-        let programs = if dist.ends_with("release") {
-            "release"
-        } else {
-            "dev"
-        };
+        let programs = crate::build::kind(dist);
         let lan = Lan::new()?;
         let mut hosts: Vec<Host> = Vec::new();
         for name in NAMES {

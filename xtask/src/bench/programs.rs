@@ -1,38 +1,37 @@
-//! Builds and runs the crates' own benchmark programs, and parses their output.
+//! Builds and runs the benchmark programs (`xtask/programs`) and the simulator, and parses their output.
 //!
-//! One cargo invocation builds all of them, with the product's packages selected. Separate builds would
-//! recompile the dependencies with different features.
+//! They are built together with the product's packages. A separate build would recompile the dependencies with
+//! different features.
 
 use crate::{
-    build::PRODUCT,
-    command::{cargo, root, run as run_command},
+    build::{self, PRODUCT},
+    command::{cargo_for_tests, root, run as run_command},
 };
 use anyhow::{Context, Result, ensure};
-use std::{ffi::OsStr, path::PathBuf, process::Command};
+use std::{
+    ffi::OsStr,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
-const PACKAGES: [&str; 4] = ["shoal-agent-runtime", "shoal-api", "shoal-sim", "shoal-worker"];
-const EXAMPLES: [&str; 5] = ["change", "fleet", "run_and_remove", "tables", "writes"];
-
-/// Builds the programs and returns the one at this path below `target/release`.
-pub(super) fn build_program(name: &str) -> Result<PathBuf> {
-    let mut command = cargo(["build", "--release", "--bin", "shoal-sim"]);
-    command.args(
-        PRODUCT
-            .iter()
-            .chain(&PACKAGES)
-            .flat_map(|name| ["--package", name]),
-    );
-    command.args(EXAMPLES.iter().flat_map(|name| ["--example", name]));
-    run_command(command)?;
-    Ok(root().join("target/release").join(name))
+/// Builds a program in the same way as those in `dist`, and returns its path.
+pub(super) fn build_program(dist: &Path, name: &str) -> Result<PathBuf> {
+    if build::kind(dist) == "dev" {
+        let mut command = cargo_for_tests("build");
+        command.args(["--bin", name]);
+        run_command(command)?;
+        return Ok(root().join("target/debug").join(name));
+    }
+    let packages = [&PRODUCT[..], &["shoal-bench", "shoal-sim"]].concat();
+    Ok(build::build_packages(&packages, build::kind(dist))?.join(name))
 }
 
 /// The output of a benchmark program: a label and a number on each line.
 pub(super) struct Lines(String);
 
 impl Lines {
-    pub(super) fn run(name: &str, argument: impl AsRef<OsStr>) -> Result<Self> {
-        let output = Command::new(build_program(name)?).arg(argument).output();
+    pub(super) fn run(dist: &Path, name: &str, argument: impl AsRef<OsStr>) -> Result<Self> {
+        let output = Command::new(build_program(dist, name)?).arg(argument).output();
         let output = output.with_context(|| format!("cannot run the measuring program {name}"))?;
         ensure!(
             output.status.success(),

@@ -5,9 +5,6 @@ use std::{env, fmt::Write as _, fs, path::Path, process::Command};
 
 const METHOD: &str = include_str!("method.md");
 
-/// Overrides the release profile's link-time optimisation, which takes minutes.
-const LTO_VARIABLE: &str = "CARGO_PROFILE_RELEASE_LTO";
-
 const TABLE_HEAD: &str = "| Figure | Median | Worst | Runs | Notes |\n|---|--:|--:|--:|---|";
 
 /// Whether lower or higher values of a figure are better.
@@ -141,14 +138,12 @@ fn machine() -> Result<String> {
         .and_then(|rest| rest.trim().trim_end_matches(" kB").parse().ok())
         .context("MemTotal")?;
     let has_cgroup_v2 = Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
-    let lto = env::var(LTO_VARIABLE).map(|value| format!(" Built with `{LTO_VARIABLE}={value}`."));
     Ok(format!(
-        "Shoal {} on {cores} cores ({model}), {} GiB, {}, cgroup v{}.{}",
+        "Shoal {} on {cores} cores ({model}), {} GiB, {}, cgroup v{}.",
         env!("CARGO_PKG_VERSION"),
         total_kb / 1024 / 1024,
         String::from_utf8_lossy(&kernel.stdout).trim(),
         if has_cgroup_v2 { 2 } else { 1 },
-        lto.unwrap_or_default(),
     ))
 }
 

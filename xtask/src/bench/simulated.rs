@@ -7,9 +7,10 @@ use super::{
     report::{Better, Figure, Report},
 };
 use anyhow::Result;
+use std::path::Path;
 
-pub(crate) fn measure(report: &mut Report) -> Result<()> {
-    let samples = Lines::run("shoal-sim", "--placements")?.samples("");
+pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
+    let samples = Lines::run(dist, "shoal-sim", "--placements")?.samples("");
     report.add(Figure {
         name: "Task placements on 5,000 nodes",
         unit: "/s",
@@ -19,8 +20,8 @@ pub(crate) fn measure(report: &mut Report) -> Result<()> {
     })
 }
 
-pub(crate) fn measure_sessions(report: &mut Report) -> Result<()> {
-    let lines = Lines::run("shoal-sim", "--sessions")?;
+pub(crate) fn measure_sessions(dist: &Path, report: &mut Report) -> Result<()> {
+    let lines = Lines::run(dist, "shoal-sim", "--sessions")?;
     report.add(Figure {
         name: "Delivery of one changed endpoint of 10,000 to 100 nodes",
         unit: "ms",

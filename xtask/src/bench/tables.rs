@@ -9,7 +9,7 @@ use anyhow::Result;
 use std::path::Path;
 
 pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
-    let network = Lines::run("examples/tables", dist.join("shoal-net"))?;
+    let network = Lines::run(dist, "tables", dist.join("shoal-net"))?;
     report.add(Figure {
         name: "Programming 1,000 services of 10 endpoints",
         unit: "ms",
@@ -17,7 +17,7 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
         samples: network.samples("whole "),
         remark: "VIPs, DNS and isolation for IPv4 and IPv6, from empty tables".to_owned(),
     })?;
-    let worker = Lines::run("examples/change", dist)?;
+    let worker = Lines::run(dist, "change", dist)?;
     let round_trip = worker.median("asking ")?;
     report.add(Figure {
         name: "Applying one changed endpoint among 1,000 services",

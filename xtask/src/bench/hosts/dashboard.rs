@@ -30,13 +30,13 @@ const IDLE_TIME: Duration = Duration::from_secs(35);
 const PROBE: &str = "probe";
 
 pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
-    let is_release = dist.ends_with("release");
+    let is_release = crate::build::kind(dist) != "dev";
     let services = fleet::size(
         "SHOAL_BENCH_DASHBOARD_SERVICES",
         if is_release { 1000 } else { 50 },
     )?;
     crate::clients::dashboard::install()?;
-    let program = fleet::build(is_release)?;
+    let program = crate::bench::programs::build_program(dist, "fleet")?;
     let cluster = Cluster::new(dist)?;
     let command = ["sh", "-c", "echo started; exec sleep 1000000"];
     cluster.hosts[0].create(PROBE, &["--constraint", "node.hostname==two"], &command)?;

@@ -5,13 +5,10 @@
 //! concerns one node only.
 
 use super::Cluster;
-use crate::{
-    bench::{
-        memory::pss_mb,
-        programs::build_program,
-        report::{Better, Figure, Report},
-    },
-    command::{cargo, root, run},
+use crate::bench::{
+    memory::pss_mb,
+    programs::build_program,
+    report::{Better, Figure, Report},
 };
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -39,11 +36,11 @@ const WATCHED_PERIODS: u32 = 8;
 const FILES_PER_WORKER: u64 = 3;
 
 pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
-    let is_release = dist.ends_with("release");
+    let is_release = crate::build::kind(dist) != "dev";
     let workers = size("SHOAL_BENCH_FLEET_WORKERS", if is_release { 3000 } else { 30 })?;
     let tasks = size("SHOAL_BENCH_FLEET_TASKS", if is_release { 100_000 } else { 1000 })?;
     raise_file_limit(u64::from(workers) * FILES_PER_WORKER)?;
-    let program = build(is_release)?;
+    let program = build_program(dist, "fleet")?;
     let mut fleet = Fleet::start(Cluster::new(dist)?, program, workers)?;
     fleet.join(report).context("joining")?;
     fleet.schedule(tasks, report).context("scheduling")?;
@@ -358,14 +355,6 @@ pub(super) fn size(variable: &str, default: u32) -> Result<u32> {
         text.parse()
             .with_context(|| format!("expected a number in {variable}, found {text:?}"))
     })
-}
-
-pub(super) fn build(is_release: bool) -> Result<PathBuf> {
-    if is_release {
-        return build_program("examples/fleet");
-    }
-    run(cargo(["build", "--package", "shoal-api", "--example", "fleet"]))?;
-    Ok(root().join("target/debug/examples/fleet"))
 }
 
 /// Raises the soft limit on open files, which the workers' process inherits.

@@ -52,11 +52,7 @@ impl LargeCluster {
             let is_manager = index < MANAGERS;
             let metrics = is_manager.then(|| format!("--metrics-address={METRICS_ADDRESS}"));
             let options = HostOptions {
-                kind: if dist.ends_with("release") {
-                    "release"
-                } else {
-                    "dev"
-                },
+                kind: crate::build::kind(dist),
                 daemon_args: metrics.into_iter().collect(),
                 ..HostOptions::default()
             };

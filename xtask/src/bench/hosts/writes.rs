@@ -31,8 +31,8 @@ pub(crate) fn require_etcd() -> Result<()> {
 }
 
 /// Builds the client program, before anything is measured.
-pub(super) fn build() -> Result<PathBuf> {
-    crate::bench::programs::build_program("examples/writes")
+pub(super) fn build(dist: &Path) -> Result<PathBuf> {
+    crate::bench::programs::build_program(dist, "writes")
 }
 
 pub(super) fn measure(cluster: &Cluster, program: &Path, report: &mut Report) -> Result<()> {
