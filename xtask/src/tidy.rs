@@ -1,14 +1,16 @@
 //! `cargo xtask tidy`: checks the project's conventions that no lint covers.
 //!
-//! These are file sizes, module headers, the direction of dependencies, the programs that the network may
+//! These are file sizes, module headers, the direction and features of dependencies, the programs that the network may
 //! run, and the paths in documents. Each module returns findings with a location and a message.
 
 use crate::command::root;
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
+use cargo_metadata::MetadataCommand;
 use std::{fs, path::Path};
 
 mod documents;
 mod edges;
+mod features;
 mod files;
 mod programs;
 
@@ -24,7 +26,9 @@ pub(crate) fn run() -> Result<()> {
     let sources = sources()?;
     let mut findings = files::check(&sources);
     findings.extend(programs::check(&sources));
-    findings.extend(edges::check()?);
+    let metadata = MetadataCommand::new().exec().context("cargo metadata")?;
+    findings.extend(edges::check(&metadata)?);
+    findings.extend(features::check(&metadata)?);
     findings.extend(documents::check()?);
     for finding in &findings {
         let severity = if finding.fatal { "error" } else { "warning" };

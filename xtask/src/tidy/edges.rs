@@ -6,11 +6,11 @@
 use super::Finding;
 use crate::command::cargo;
 use anyhow::{Context, Result, bail};
-use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
+use cargo_metadata::{DependencyKind, Metadata};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The workspace crates that each crate may depend on.
-const ALLOWED: [(&str, &[&str]); 29] = [
+const ALLOWED: [(&str, &[&str]); 31] = [
     ("shoal-template", &[]),
     ("shoal-core", &["shoal-template"]),
     ("shoal-compose", &["shoal-core"]),
@@ -87,6 +87,19 @@ const ALLOWED: [(&str, &[&str]); 29] = [
         &["shoal-api", "shoal-core", "shoal-docker-json", "shoal-dockerfile"],
     ),
     ("shoal-tests", &[]),
+    ("shoal-test-features", &[]),
+    (
+        "shoal-bench",
+        &[
+            "shoal-agent-runtime",
+            "shoal-api",
+            "shoal-core",
+            "shoal-images",
+            "shoal-overlay-net",
+            "shoal-run-dir",
+            "shoal-worker",
+        ],
+    ),
     ("hello", &[]),
     ("xtask", &["shoal-tests"]),
 ];
@@ -114,13 +127,13 @@ const IMPURE: [&str; 10] = [
 
 /// Only `api` may depend on protobuf crates. The Raft library's messages are accessed through it.
 const PROTOBUF: [&str; 4] = ["prost", "prost-build", "prost-types", "tonic-prost"];
-const PROTOBUF_HOME: &str = "shoal-api";
+/// `shoal-bench` is not shipped, and calls etcd for a comparison.
+const PROTOBUF_USERS: [&str; 2] = ["shoal-api", "shoal-bench"];
 
-pub(super) fn check() -> Result<Vec<Finding>> {
-    let metadata = MetadataCommand::new().exec().context("cargo metadata")?;
-    let mut findings = workspace_edges(&metadata);
+pub(super) fn check(metadata: &Metadata) -> Result<Vec<Finding>> {
+    let mut findings = workspace_edges(metadata);
     findings.extend(pure_crates()?);
-    findings.extend(protobuf(&metadata));
+    findings.extend(protobuf(metadata));
     Ok(findings)
 }
 
@@ -195,7 +208,7 @@ fn protobuf(metadata: &Metadata) -> Vec<Finding> {
     for package in metadata
         .workspace_packages()
         .into_iter()
-        .filter(|package| package.name != PROTOBUF_HOME)
+        .filter(|package| !PROTOBUF_USERS.contains(&package.name.as_str()))
     {
         for edge in package
             .dependencies
