@@ -51,7 +51,7 @@ enum Task {
     Hosts(hosts::HostsArgs),
     /// Read and write on real hosts while members of the cluster fail.
     Soak(soak::SoakArgs),
-    /// Upgrade clusters of the last release node by node, under load.
+    /// Upgrade and downgrade clusters of the last release node by node, under load.
     Upgrade(upgrade::UpgradeArgs),
     /// Run the demo and a smoke test on a second kernel, in an emulated machine.
     Vm(vm::VmArgs),

@@ -1,11 +1,12 @@
-//! `cargo xtask upgrade`: upgrades clusters of the last release node by node, while clients send requests.
+//! `cargo xtask upgrade`: upgrades clusters of the last release node by node and back again, under load.
 //!
-//! It fails if a container restarts or a request is lost. It is not part of `make test`, since it builds a second commit.
+//! It fails if a container restarts, or if a request or a row is lost. It is not part of `make test`, since it builds a
+//! second commit.
 
 mod scenario;
+mod workload;
 
 use crate::{
-    arch::Arch,
     build::{self, BuildArgs},
     command::{cargo, root, run as run_command},
     image,
@@ -13,16 +14,17 @@ use crate::{
 use anyhow::{Context, Result};
 use clap::Args;
 use std::{fs, path::PathBuf, process::Command};
+use workload::Totals;
 
 /// The commit of the last release.
-const RELEASE: &str = "78e668e8";
+const RELEASE: &str = "1a41b9ff";
 
 #[derive(Args)]
 pub(crate) struct UpgradeArgs {
     /// Directory of the old programs [default: builds the last release]
     #[arg(long, value_name = "FOLDER")]
     from: Option<PathBuf>,
-    /// Directory of the new programs [default: builds this tree and the demo image]
+    /// Directory of the new programs [default: builds this tree and the example images]
     #[arg(long, value_name = "FOLDER")]
     to: Option<PathBuf>,
 }
@@ -33,17 +35,22 @@ pub(crate) fn run(args: UpgradeArgs) -> Result<()> {
     // Test with three managers and with one. Nodes are upgraded from last to first, so followers come before
     // the leader, and workers before their manager.
     for managers in [3, 1] {
-        let answered =
-            scenario::run(&old, &new, managers).with_context(|| format!("managers: {managers}"))?;
+        let Totals {
+            requests,
+            rows,
+            backups,
+            runs,
+        } = scenario::run(&old, &new, managers).with_context(|| format!("managers: {managers}"))?;
         println!(
-            "upgrade: 3 nodes, managers: {managers}: no container restarted, all {answered} requests answered"
+            "upgrade: 3 nodes, managers: {managers}: no container restarted, and none of {requests} requests, {rows} rows, \
+             {backups} backups and {runs} scheduled runs was lost"
         );
     }
     Ok(())
 }
 
 fn build_tree() -> Result<PathBuf> {
-    image::demo(Arch::HOST)?;
+    image::run()?;
     build::run(&BuildArgs {
         dev: true,
         ..BuildArgs::default()

@@ -1,69 +1,157 @@
-//! One upgrade of a three-node cluster, under requests to a published port and to a VIP.
+//! Takes a three-node cluster through an upgrade, a deploy, a downgrade, a second upgrade and its finalisation.
 //!
-//! After each node, the mixed cluster must accept writes through every manager and start a task on every
-//! node.
+//! After each node, the mixed cluster must accept writes through every manager and start a task on every node. After each
+//! stage, the backups and the scheduled job must continue.
 
+use super::workload::{Totals, Workload, stored_rows};
 use anyhow::{Context, Result, ensure};
+use serde_json::Value;
 use shoal_tests::{
-    Hammers, Host, HostOptions, Lan, SLEEP, WAIT_TIMEOUT, finish, join, start_smooth, text, until, wait_nodes,
+    Host, HostOptions, Lan, SLEEP, WAIT_TIMEOUT, finish, join, nodes, text, until, wait_nodes,
 };
-use std::{collections::BTreeSet, fs, os::unix::fs::MetadataExt, path::Path};
+use std::{fs, os::unix::fs::MetadataExt, path::Path};
 
-const REPLICAS: usize = 6;
+const FINALIZE: [&str; 2] = ["cluster", "finalize"];
 
-/// A second stack, besides the web server: a task on each node with a volume, a secret and a health check.
-const STACK: &str = "
-services:
-  agent:
-    image: busybox:1
-    command: [sh, -c, 'echo started >> /data/log; exec sleep 100000']
-    stop_signal: KILL
-    volumes: ['data:/data']
-    secrets: [token]
-    networks: [web]
-    healthcheck: { test: [CMD, cat, /run/secrets/token], interval: 1s }
-    deploy: { mode: global }
-networks: { web: { external: true, name: smooth_default } }
-volumes: { data: {} }
-secrets: { token: { file: token } }
-";
+struct Scenario {
+    hosts: Vec<Host>,
+    /// The first hosts are the managers.
+    managers: usize,
+    workload: Workload,
+}
 
-/// Runs the scenario and returns the number of requests, all of which were answered.
-pub(super) fn run(old: &Path, new: &Path, managers: usize) -> Result<usize> {
+/// Runs the scenario with the programs in the directories `old` and `new`.
+pub(super) fn run(old: &Path, new: &Path, managers: usize) -> Result<Totals> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, old, managers)?;
-    let published = start_smooth(&lan, &hosts, REPLICAS)?;
-    hosts[0].write_file("/srv/app/compose.yaml", STACK)?;
-    hosts[0].write_file("/srv/app/token", "secret")?;
-    deploy(&hosts[0])?;
-    let standalone = ["run", "-d", "--restart=always", "--stop-signal=KILL", "busybox:1"];
-    hosts[0].shoal(&[&standalone[..], &SLEEP].concat())?;
-    let mut clients = vec![Hammers::start(&lan.net, &published, 1)?];
-    for host in &hosts {
-        clients.push(start_internal_clients(host)?);
-    }
-    let before = containers(&hosts)?;
+    let workload = Workload::start(&lan, &mut hosts)?;
+    let mut scenario = Scenario {
+        hosts,
+        managers,
+        workload,
+    };
+    let mut backups = vec![scenario.next_backup().context("before the upgrade")?];
 
-    for index in (0..hosts.len()).rev() {
-        let name = hosts[index].name().to_owned();
-        upgrade(&mut hosts[index], new).with_context(|| format!("upgrading {name}"))?;
-        let checked = check_writes(&hosts[..managers]).and_then(|()| expect_containers(&hosts, &before));
-        checked.with_context(|| format!("after upgrading {name}: {}", hosts[index].daemon_log()))?;
+    scenario.install(new, &[2]).context("upgrade")?;
+    if managers > 1 {
+        let refusal = scenario.hosts[2].shoal_fails(1, &FINALIZE)?;
+        ensure!(refusal.contains("older version"), "{refusal}");
     }
-    deploy(&hosts[0])?;
-    expect_containers(&hosts, &before).context("after deploying the same stack again")?;
-    // Check that the new programs can stop and replace tasks that the old ones started.
-    hosts[0].shoal(&["service", "update", "-q", "--force", "smooth_web"])?;
+    scenario.install(new, &[1, 0]).context("upgrade")?;
+    scenario.expect_pending()?;
+    scenario
+        .workload
+        .deploy(&scenario.hosts, "upgraded")
+        .context("deploy")?;
+    backups.push(scenario.next_backup().context("after the upgrade")?);
 
-    let (counts, lost): (Vec<_>, Vec<_>) = clients.into_iter().map(Hammers::finish).unzip();
-    let (answered, lost) = (counts.iter().sum(), lost.concat());
-    ensure!(
-        lost.is_empty(),
-        "{} requests were lost, {answered} answered: {lost:#?}",
-        lost.len()
-    );
-    finish(hosts)?;
-    Ok(answered)
+    scenario.install(old, &[0, 1, 2]).context("downgrade")?;
+    scenario
+        .workload
+        .deploy(&scenario.hosts, "downgraded")
+        .context("deploy after the downgrade")?;
+    backups.push(scenario.next_backup().context("after the downgrade")?);
+
+    scenario.install(new, &[2, 1, 0]).context("second upgrade")?;
+    scenario.expect_pending()?;
+    scenario.finalize().context("finalisation")?;
+    backups.push(scenario.next_backup().context("after the finalisation")?);
+    scenario.finish(&backups)
+}
+
+impl Scenario {
+    /// Installs the programs on these hosts, one after the other.
+    fn install(&mut self, programs: &Path, order: &[usize]) -> Result<()> {
+        for &index in order {
+            eprintln!(
+                "xtask: installing {} on {}",
+                programs.display(),
+                self.hosts[index].name()
+            );
+            let result = install(&mut self.hosts[index], programs)
+                .and_then(|()| check_writes(&self.hosts[..self.managers]))
+                .and_then(|()| self.workload.expect_no_restart(&self.hosts));
+            let host = &self.hosts[index];
+            result.with_context(|| format!("on {}: {}", host.name(), host.daemon_log()))?;
+        }
+        Ok(())
+    }
+
+    /// Waits for a backup that starts after this call. Returns its id, and the number of rows that it must have.
+    fn next_backup(&mut self) -> Result<(String, usize)> {
+        // The first one may have started earlier.
+        Workload::expect_progress(&mut self.hosts)?;
+        let rows = stored_rows(&self.hosts[0])?;
+        Workload::expect_progress(&mut self.hosts)?;
+        Ok((self.hosts[0].backups("app_db")?.pop().context("no backup")?, rows))
+    }
+
+    /// Checks that the upgraded cluster keeps the old format, and names the step that ends this.
+    fn expect_pending(&self) -> Result<()> {
+        let manager = &self.hosts[0];
+        until("all nodes to report the new release", WAIT_TIMEOUT, || {
+            let status = upgrade_status(manager)?;
+            ensure!(
+                status["Pending"] == true && status["FinalizesInSeconds"].is_u64(),
+                "{status}"
+            );
+            Ok(())
+        })?;
+        let info = manager.shoal(&["cluster", "info"])?;
+        let refusal = manager.shoal_fails(
+            1,
+            &[
+                "volume",
+                "update",
+                "--backup-to=far",
+                "--backup-exclude=*.tmp",
+                "app_data",
+            ],
+        )?;
+        for output in [info, refusal] {
+            ensure!(output.contains("shoal cluster finalize"), "{output}");
+        }
+        let commit = manager.shoal(&["version", "--format={{.Server.GitCommit}}"])?;
+        let rows = nodes(manager)?;
+        ensure!(
+            rows.values().all(|row| text(row, "GitCommit") == commit.trim()),
+            "{rows:#?}"
+        );
+        Ok(())
+    }
+
+    /// Finalises the upgrade through the last manager, and uses a feature that needs the new format.
+    fn finalize(&self) -> Result<()> {
+        self.hosts[self.managers - 1].shoal(&FINALIZE)?;
+        for manager in &self.hosts[..self.managers] {
+            let status = upgrade_status(manager)?;
+            ensure!(status["Pending"] == false, "{status}");
+        }
+        let manager = &self.hosts[0];
+        until("the database's identity", WAIT_TIMEOUT, || {
+            let data = manager.inspect("node", "two")?["Description"]["Data"].to_string();
+            ensure!(data.contains("app_db"), "{data}");
+            Ok(())
+        })?;
+        let first = manager.backups("app_db")?.remove(0);
+        manager.shoal(&["backup", "pin", "app_db", "--backup", &first])?;
+        check_writes(&self.hosts[..self.managers])?;
+        self.workload.expect_no_restart(&self.hosts)
+    }
+
+    /// Stops the load, and restores a backup of each stage.
+    fn finish(mut self, backups: &[(String, usize)]) -> Result<Totals> {
+        self.workload.expect_no_restart(&self.hosts)?;
+        // Check that the new programs can stop and replace tasks that the old ones started.
+        self.hosts[0].shoal(&["service", "update", "-q", "--force", "smooth_web"])?;
+        let totals = self.workload.finish(&mut self.hosts)?;
+        for (backup, expected) in backups {
+            let rows = Workload::rows_in_backup(&self.hosts[0], backup)?;
+            ensure!(rows >= *expected, "backup {backup} has {rows} of {expected} rows");
+        }
+        finish(self.hosts)?;
+        Ok(totals)
+    }
 }
 
 fn cluster(lan: &Lan, programs: &Path, managers: usize) -> Result<Vec<Host>> {
@@ -89,29 +177,11 @@ fn cluster(lan: &Lan, programs: &Path, managers: usize) -> Result<Vec<Host>> {
     Ok(hosts)
 }
 
-fn deploy(manager: &Host) -> Result<()> {
-    let args = ["stack", "deploy", "-q", "-c", "/srv/app/compose.yaml", "app"];
-    manager.shoal(&args).map(drop)
-}
-
-/// Starts clients that send requests to the web server's VIP from inside this host's `app_agent` task.
-fn start_internal_clients(host: &Host) -> Result<Hammers> {
-    let rows = host.containers()?;
-    let agent = rows.iter().find(|row| row.to_string().contains("app_agent"));
-    let net = host.task_net(&text(agent.context("no agent")?, "Task"))?;
-    let address = until("the virtual address", WAIT_TIMEOUT, || {
-        let address = format!("{}:80", net.lookup("smooth_web")?.first().context("no address")?);
-        net.get(&address).map(|_| address)
-    })?;
-    Hammers::start(&net, &[address], 1)
-}
-
-/// Replaces the programs and restarts the daemon, as a package upgrade does. Waits until the new `shoal-net`
-/// and `shoal-docker` run too.
-fn upgrade(host: &mut Host, programs: &Path) -> Result<()> {
+/// Replaces the programs and restarts the daemon, as a package does. Waits until the helpers are replaced too.
+fn install(host: &mut Host, programs: &Path) -> Result<()> {
     host.install_programs(programs)?;
     host.restart_daemon()?;
-    for helper in ["shoal-net", "shoal-docker"] {
+    for helper in ["shoal-net", "shoal-docker", "shoal-http"] {
         until(&format!("the new {helper}"), WAIT_TIMEOUT, || {
             let mut programs = host
                 .processes(helper)?
@@ -137,22 +207,10 @@ fn check_writes(managers: &[Host]) -> Result<()> {
     Ok(())
 }
 
-/// Returns the id and process id of every running container.
-fn containers(hosts: &[Host]) -> Result<BTreeSet<(String, String)>> {
-    let rows = hosts.iter().map(Host::containers).collect::<Result<Vec<_>>>()?;
-    let rows = rows.iter().flatten();
-    Ok(rows.map(|row| (text(row, "ID"), text(row, "Pid"))).collect())
-}
-
-fn expect_containers(hosts: &[Host], before: &BTreeSet<(String, String)>) -> Result<()> {
-    until("the probe's containers to be gone", WAIT_TIMEOUT, || {
-        let now = containers(hosts)?;
-        ensure!(now == *before, "the containers {before:#?} became {now:#?}");
-        Ok(())
-    })?;
-    for (service, count) in [("smooth_web", REPLICAS), ("app_agent", hosts.len())] {
-        let tasks = hosts[0].tasks(service)?;
-        ensure!(tasks.len() == count, "{service} has new tasks: {tasks:#?}");
-    }
-    Ok(())
+fn upgrade_status(manager: &Host) -> Result<Value> {
+    Ok(serde_json::from_str(&manager.shoal(&[
+        "cluster",
+        "info",
+        "--format={{json .Upgrade}}",
+    ])?)?)
 }
