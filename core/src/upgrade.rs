@@ -6,9 +6,9 @@
 //! with it the label.
 
 use crate::{
-    model::{Node, NodeDescription, Timestamp},
+    model::{Node, NodeDescription, NodeState, Timestamp},
     rejection::{Rejection, RejectionCode},
-    store::{ENTRY_VERSION, StoreView, format},
+    store::{ENTRY_VERSION, OLDEST_VERSION, StoreView, format},
 };
 use std::time::Duration;
 
@@ -40,10 +40,13 @@ pub fn outdated_nodes(view: &StoreView) -> impl Iterator<Item = &Node> {
     view.nodes().map(AsRef::as_ref).filter(is_outdated)
 }
 
-/// Returns when a pending upgrade is finalised without a request, or `None` while a node runs an older release.
+/// Returns when a pending upgrade is finalised without a request, or `None` while a node runs an older release or
+/// a manager is down.
 pub fn finalizes_at(view: &StoreView) -> Option<Timestamp> {
     let latest = deadlines(view).try_fold(None, |latest, deadline| Some(latest.max(Some(deadline?))));
-    latest.flatten().filter(|_| is_pending(view))
+    latest
+        .flatten()
+        .filter(|_| is_pending(view) && absent_managers(view).next().is_none())
 }
 
 /// Returns whether a pending upgrade must be finalised now.
@@ -73,17 +76,46 @@ pub fn unsupported(version: u32, feature: &str) -> Rejection {
     .with_hint(hint)
 }
 
-/// Checks a request to finalise the upgrade. `supported` is the newest format that all Raft members support.
+/// Checks a request to finalise the upgrade. `supported` is the newest format that all Raft members have reported.
 pub(crate) fn check_finalize(view: &StoreView, supported: u32) -> Result<(), Rejection> {
-    if supported >= ENTRY_VERSION {
+    let outdated = list_names(
+        outdated_nodes(view)
+            .filter(|it| it.manager.is_some())
+            .map(Node::name),
+    );
+    let absent = list_names(absent_managers(view).map(Node::name));
+    let (message, hint) = if supported < ENTRY_VERSION && outdated.is_empty() {
+        (
+            "a joining manager has not reported its version".to_owned(),
+            "try again",
+        )
+    } else if supported < ENTRY_VERSION {
+        (
+            format!("these managers run an older version of Shoal: {outdated}"),
+            "upgrade or demote them first",
+        )
+    } else if is_pending(view) && !absent.is_empty() {
+        (
+            format!("these managers are down, so their version is unknown: {absent}"),
+            "start, unlock or remove them first",
+        )
+    } else {
+        return Ok(());
+    };
+    Err(Rejection::new(RejectionCode::Conflict, message).with_hint(hint))
+}
+
+/// Checks that a node whose release supports formats up to `supported` can be a manager.
+pub(crate) fn check_manager(view: &StoreView, node: &Node, supported: u32) -> Result<(), Rejection> {
+    if supported.max(OLDEST_VERSION) >= view.version() {
         return Ok(());
     }
-    let managers = outdated_nodes(view).filter(|node| node.manager.is_some());
-    let message = match list_names(managers.map(Node::name)) {
-        names if names.is_empty() => "a manager is joining and has not reported its version".to_owned(),
-        names => format!("these managers run an older version of Shoal: {names}"),
-    };
-    Err(Rejection::new(RejectionCode::Unsupported, message).with_hint("upgrade or demote them first"))
+    let message = format!(
+        "node {} runs an older version of Shoal, which cannot be a manager of a cluster in entry format {}",
+        node.name(),
+        view.version()
+    );
+    Err(Rejection::new(RejectionCode::Conflict, message).with_hint("upgrade it first"))
 }
 
 /// Joins the names of nodes, and counts those beyond the first few.
@@ -109,6 +141,12 @@ pub(crate) fn stamp(
             .engine_labels
             .insert(SINCE_LABEL.to_owned(), since.0.to_string());
     }
+}
+
+/// Returns the managers that have stopped reporting. They may have gone back to the last release since.
+fn absent_managers(view: &StoreView) -> impl Iterator<Item = &Node> {
+    let managers = view.managers().map(AsRef::as_ref);
+    managers.filter(|it: &&Node| it.description.is_some() && it.status.state != NodeState::Ready)
 }
 
 /// Returns for each node that has ever connected when its week ends, or `None` if it runs an older release.

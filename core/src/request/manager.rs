@@ -27,6 +27,7 @@ pub(super) fn announce(
         )
         .with_hint("promote it first (`shoal node promote`)"));
     }
+    crate::upgrade::check_manager(&tx.view, &node, manager.entry_version)?;
     check_raft_id_free(&tx.view, id, manager.raft_id)?;
     if !has_taken_over(&tx.view, &node, &manager.address) {
         check_address_free(&tx.view, id, &manager.address)?;

@@ -34,6 +34,15 @@ pub(super) fn update(
     if spec.role == Role::Worker {
         check_not_last_manager(tx.base(), node, reference)?;
     }
+    // Workers that are older than format 11 report no version, and are refused when their manager starts.
+    let reported = node
+        .description
+        .as_ref()
+        .map(|it| it.model_version)
+        .filter(|it| *it > 0);
+    if let (Role::Worker, Role::Manager, Some(supported)) = (node.spec.role, spec.role, reported) {
+        crate::upgrade::check_manager(tx.base(), node, supported)?;
+    }
     let response = Response::Node { id: node.id.clone() };
     if *spec != node.spec {
         tx.put(Node {

@@ -311,3 +311,39 @@ fn the_week_until_finalization_is_kept_only_while_the_upgrade_is_pending() {
         (None, 0)
     );
 }
+
+#[test]
+fn an_old_node_becomes_a_manager_only_until_the_upgrade_is_finalized() {
+    for (version, is_accepted) in [(PREVIOUS_RELEASE, true), (ENTRY_VERSION, false)] {
+        let mut world = World::of_version(1, &AddressPools::default(), version);
+        let [worker, joining] = [("worker", Role::Worker), ("joining", Role::Manager)].map(|(name, role)| {
+            let (mut node, mut description) = world::node(&mut world.ids, name);
+            (node.spec.role, description.model_version) = (role, PREVIOUS_RELEASE);
+            let id = node.id.clone();
+            world.add_node(node, description);
+            world.settle();
+            world.view().node(&id).unwrap().clone()
+        });
+        let promote = Request::UpdateNode {
+            reference: worker.id.to_string(),
+            version: worker.meta.version,
+            spec: NodeSpec {
+                role: Role::Manager,
+                ..worker.spec.clone()
+            },
+        };
+        let announce = Request::Announce {
+            node: joining.id.clone(),
+            manager: ManagerStatus {
+                raft_id: 7,
+                address: "10.0.0.7:2377".to_owned(),
+                entry_version: PREVIOUS_RELEASE,
+            },
+            key_digest: [0; 32],
+        };
+        for request in [promote, announce] {
+            let hint = world.request(&request).err().and_then(|it| it.hint);
+            assert_eq!(hint.as_deref(), (!is_accepted).then_some("upgrade it first"));
+        }
+    }
+}

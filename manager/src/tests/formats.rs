@@ -3,7 +3,7 @@
 
 use super::lab::Lab;
 use shoal_core::{
-    model::{NodeDescription, NodeId},
+    model::{ManagerStatus, NodeDescription, NodeId, NodeState},
     request::Request,
     store::{ENTRY_VERSION, OLDEST_VERSION, format::PREVIOUS_RELEASE},
     upgrade::FINALIZE_AFTER,
@@ -17,15 +17,33 @@ const HOUR: Duration = Duration::from_secs(3600);
 fn upgraded(followers: [u32; 2]) -> (Lab, u64) {
     let mut lab = Lab::bootstrapped_with_three();
     let leader = lab.leader().unwrap();
-    for (offset, version) in (0..).zip([ENTRY_VERSION, followers[0], followers[1]]) {
-        lab.announce(leader, 1 + (leader - 1 + offset) % 3, version);
-    }
+    let mut versions = followers.to_vec();
+    versions.insert(usize::try_from(leader - 1).unwrap(), ENTRY_VERSION);
+    // The bootstrap has created the node of member 1.
+    let first = lab.machine(leader).view().nodes().next().unwrap().clone();
+    let manager = ManagerStatus {
+        entry_version: versions[0],
+        ..first.manager.clone().unwrap()
+    };
+    let (node, key_digest) = (first.id.clone(), [0; 32]);
+    lab.write(
+        leader,
+        Request::Announce {
+            node,
+            manager,
+            key_digest,
+        },
+    )
+    .unwrap();
+    lab.announce(leader, 2, versions[1]);
+    lab.announce(leader, 3, versions[2]);
     lab.fill(leader, 1);
     (lab, leader)
 }
 
 fn report(lab: &mut Lab, leader: u64, node: &NodeId, model_version: u32) {
     let description = Box::new(NodeDescription {
+        hostname: node.to_string(),
         model_version,
         ..NodeDescription::default()
     });
@@ -140,7 +158,37 @@ fn an_upgrade_is_finalized_a_week_after_the_last_node_was_upgraded() {
     });
     assert_eq!(versions(&mut lab), [PREVIOUS_RELEASE; 3]);
     lab.skip(2 * HOUR);
+    let next = lab.leader().unwrap();
+    for node in &nodes {
+        report(&mut lab, next, node, ENTRY_VERSION);
+    }
     lab.until("the upgrade is finalised", |lab| {
         lab.machine(leader).view().version() == ENTRY_VERSION
     });
+}
+
+#[test]
+fn an_upgrade_is_not_finalized_while_a_manager_is_down() {
+    let (mut lab, leader) = upgraded([ENTRY_VERSION; 2]);
+    let node = lab
+        .machine(leader)
+        .view()
+        .managers()
+        .find(|it| it.manager.is_some())
+        .unwrap()
+        .id
+        .clone();
+    report(&mut lab, leader, &node, ENTRY_VERSION);
+    lab.until("the silent manager is down", |lab| {
+        lab.machine(leader).view().node(&node).unwrap().status.state != NodeState::Ready
+    });
+    lab.skip(2 * FINALIZE_AFTER);
+    let refusal = lab.write(leader, Request::FinalizeUpgrade).unwrap_err();
+    assert!(
+        matches!(&refusal, ProposeError::Refused(it) if it.message.contains("are down")),
+        "{refusal}"
+    );
+    assert_eq!(versions(&mut lab), [PREVIOUS_RELEASE; 3]);
+    report(&mut lab, leader, &node, ENTRY_VERSION);
+    assert_eq!(versions(&mut lab), [ENTRY_VERSION; 3]);
 }

@@ -2,7 +2,11 @@
 
 use super::Client;
 use crate::{
-    commands::request_id, failure::hinted, output::print, response::rpc_error, units::human_duration,
+    commands::request_id,
+    failure::hinted,
+    output::print,
+    response::{is_unsupported, rpc_error},
+    units::human_duration,
 };
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
@@ -15,10 +19,10 @@ pub(crate) async fn run(client: &Client) -> Result<()> {
         request_id: request_id(),
     };
     let response = match client.connect().await?.control().finalize_upgrade(request).await {
-        Err(status) if status.code() == tonic::Code::Unimplemented && status.details().is_empty() => {
+        Err(status) if is_unsupported(&status) => {
             return Err(hinted(
-                "a manager runs an older version of Shoal",
-                "Upgrade all managers first.",
+                "this manager or the leader runs an older version of Shoal",
+                "Upgrade all managers first; `shoal node ls` shows their versions.",
             ));
         }
         response => response.map_err(rpc_error)?.into_inner(),
