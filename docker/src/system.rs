@@ -112,7 +112,7 @@ async fn version(app: App, _: Request) -> Result<HttpResponse, ApiError> {
         }, {
             "Name": "Shoal",
             "Version": info.version,
-            "Details": {"GitCommit": ""},
+            "Details": {"GitCommit": info.commit},
         }],
         "Version": ENGINE_VERSION,
         "ApiVersion": API_VERSION,

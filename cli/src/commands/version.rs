@@ -5,7 +5,7 @@
 use super::Client;
 use crate::{
     output::{Template, print, render_inspect},
-    response::rpc_error,
+    response::{is_transient, rpc_error},
 };
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -25,13 +25,7 @@ pub(crate) async fn run(client: &Client, args: VersionArgs) -> Result<()> {
         "ApiVersion": API_VERSION, "Os": OS, "Arch": ARCH,
     });
     let result = server_version(client).await;
-    let server = result.as_ref().map_or(Value::Null, |response| {
-        json!({
-            "Version": response.version, "GitCommit": response.commit,
-            "ApiVersion": response.api_version, "MinAPIVersion": response.min_api_version,
-            "Os": response.os, "Arch": response.arch, "KernelVersion": response.kernel, "NodeID": response.node_id,
-        })
-    });
+    let server = result.as_ref().map_or(Value::Null, Value::clone);
     let both = json!({"Client": client_info, "Server": server});
     let text = match args.format.as_deref() {
         Some("json") => format!("{both}\n"),
@@ -46,10 +40,28 @@ pub(crate) async fn run(client: &Client, args: VersionArgs) -> Result<()> {
     result.map(drop)
 }
 
-async fn server_version(client: &Client) -> Result<v1::VersionResponse> {
+/// Describes the manager, or the daemon itself on a node that has none.
+async fn server_version(client: &Client) -> Result<Value> {
     let connection = client.connect().await?;
-    let response = connection.control().version(v1::VersionRequest {}).await;
-    Ok(response.map_err(rpc_error)?.into_inner())
+    let status = match connection.control().version(v1::VersionRequest {}).await {
+        Ok(response) => {
+            let response = response.into_inner();
+            return Ok(json!({
+                "Version": response.version, "GitCommit": response.commit,
+                "ApiVersion": response.api_version, "MinAPIVersion": response.min_api_version,
+                "Os": response.os, "Arch": response.arch, "KernelVersion": response.kernel, "NodeID": response.node_id,
+            }));
+        }
+        Err(status) if is_transient(&status) => return Err(rpc_error(status)),
+        Err(status) => status,
+    };
+    let Ok(info) = connection.local().info(v1::InfoRequest {}).await else {
+        return Err(rpc_error(status));
+    };
+    let info = info.into_inner();
+    Ok(json!({
+        "Version": info.version, "GitCommit": info.commit, "KernelVersion": info.kernel, "NodeID": info.node_id,
+    }))
 }
 
 fn pretty(client_info: &Value, server: &Value) -> String {

@@ -53,7 +53,8 @@ impl LocalService {
             response.node_id.clone_from(&node.node_id);
             response.host_gateway = worker.steps.host().to_string();
             response.cluster_id.clone_from(&node.cluster_id);
-            response.version.clone_from(&node.version);
+            let (version, commit) = shoal_core::model::split_version(&node.version);
+            (response.version, response.commit) = (version.to_owned(), commit.to_owned());
             response.role = v1::Role::from(*node.role.borrow()).into();
             response.state_directory = node.state_dir.display().to_string();
             response.run_directory = node.run_dir.display().to_string();
