@@ -152,6 +152,11 @@ impl ClusterBackups {
         if trigger == Trigger::Schedule && history.would_supersede(&listed) {
             return Err(BackupError::EarlierCluster);
         }
+        // The last release writes generation 0. If the cluster goes back to it, a higher one would stay the newest for good.
+        let generation = match shoal_core::upgrade::is_pending(&self.handle.view()) {
+            true => 0,
+            false => history.next_generation(&listed, now),
+        };
         let cluster_id = self.handle.view().cluster().map(|cluster| cluster.id.to_string());
         let (staged, password) = (self.stage().await?, repository.password.clone());
         let staged = blocking(move || staged.write_state_file(&password).map(|()| staged)).await?;
@@ -161,7 +166,7 @@ impl ClusterBackups {
                 dir: staged.dir.path().to_owned(),
                 repository,
                 chunking: Chunking::Content,
-                generation: history.next_generation(&listed, now),
+                generation,
                 lineage: history.next_lineage("", &listed, (trigger == Trigger::User).then_some(now)),
                 exclude: Vec::new(),
                 description: cluster_id.unwrap_or_default(),

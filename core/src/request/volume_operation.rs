@@ -167,8 +167,13 @@ fn find_node<'a>(
                         .with_hint("run one command for each node; `shoal volume ls --cluster` shows them"));
                 }
             };
-            Err(Rejection::new(RejectionCode::NotFound, message)
-                .with_hint("use the names and paths in `shoal volume ls --cluster`"))
+            let hint = match crate::upgrade::is_pending(view) && names.iter().any(|it| volumes::is_path(it)) {
+                true => {
+                    "a host folder that existed before its service counts only after `shoal cluster finalize`"
+                }
+                false => "use the names and paths in `shoal volume ls --cluster`",
+            };
+            Err(Rejection::new(RejectionCode::NotFound, message).with_hint(hint))
         }
         (several, _) => {
             let hosts: Vec<_> = several.iter().take(5).map(|node| node.name()).collect();

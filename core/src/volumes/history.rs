@@ -14,7 +14,7 @@ pub use selection::{BackupQuery, Candidates, Selection, find, select};
 use super::{has, holds, identity};
 use crate::{
     model::{Backup, BackupStatus, Cluster, DataId, Incarnation, Lineage, NodeId, RestorePoint, WallTime},
-    store::StoreView,
+    store::{StoreView, format},
 };
 use std::collections::BTreeMap;
 
@@ -95,12 +95,27 @@ impl History {
         };
         if history.data.is_none() && node.is_some_and(|node| holds::is_lost(view, node)) {
             history.learn_identity(backups);
+        } else if view.version() < format::DATA_IDENTITIES {
+            history.follow_last_identity(backups);
         }
         let members = history.members(backups);
         history.adopted |= members
             .iter()
             .any(|it| it.lineage.as_ref().is_some_and(|it| it.adopted));
         history
+    }
+
+    /// Returns the history that a backup of `data` continues, in a cluster whose format cannot store identities. Data other
+    /// than that of the last backup begins a new history, so that it does not expire its predecessor's backups.
+    #[must_use]
+    pub fn of_reported_data(mut self, data: DataId, backups: &[Backup]) -> Self {
+        // The first identity also adopts the backups that the last release makes if the cluster goes back.
+        self.adopted = match &self.data {
+            None => self.adopted || backups.is_empty(),
+            Some(last) => self.adopted && *last == data,
+        };
+        self.data = Some(data);
+        self
     }
 
     /// Returns the history of the backups that have no lineage. A leader of an older release knows no other.
@@ -231,6 +246,20 @@ impl History {
         let ours = lineages.filter(|(_, it)| self.writers.contains(&it.writer));
         let newest = ours.max_by_key(|(position, _)| *position);
         (self.data, self.adopted) = newest.map_or((None, true), |(_, it)| (it.data.clone(), it.adopted));
+    }
+
+    /// Takes the identity from the newest backup that names one, if this cluster made such a backup.
+    fn follow_last_identity(&mut self, backups: &[Backup]) {
+        let is_identified = |it: &Lineage| it.data.is_some() && self.writers.contains(&it.writer);
+        let identified = backups
+            .iter()
+            .filter(|it| it.lineage.as_deref().is_some_and(is_identified));
+        if let Some(lineage) = identified
+            .max_by_key(|it| position(it))
+            .and_then(|it| it.lineage.as_ref())
+        {
+            (self.data, self.adopted) = (lineage.data.clone(), lineage.adopted);
+        }
     }
 
     /// Returns the history's backups, oldest first.

@@ -9,6 +9,7 @@ use shoal_api::v1::{self, data_job::Action, data_job_event::Event};
 use shoal_core::{
     model::{Backup, BackupPolicy, Consistency, OperationStep, OperationVolume},
     request::OperationProgress,
+    upgrade,
     volumes::{backups, history::History},
 };
 
@@ -17,7 +18,13 @@ impl Attempt<'_> {
         let (node, volumes) = (&self.operation.node, &self.operation.volumes);
         let mut histories = Vec::new();
         for volume in volumes {
-            histories.push(self.read_history(volume).await?);
+            let (mut history, listed) = self.read_history(volume).await?;
+            if upgrade::is_pending(&self.runner.handle.view())
+                && let Some(data) = self.jobs.reported_identity(node, &volume.name).await?
+            {
+                history = history.of_reported_data(data, &listed);
+            }
+            histories.push((history, listed));
         }
         let job = self.backup_job(&histories)?;
         let made = tokio::select! {

@@ -12,7 +12,7 @@ use shoal_api::{
 };
 use shoal_core::{
     dispatcher::Position,
-    model::{NodeId, NodeState, Repository},
+    model::{DataId, NodeId, NodeState, Repository},
     store::StoreView,
 };
 use tokio::sync::mpsc;
@@ -84,6 +84,26 @@ impl NodeJobs {
             events: events.into_inner(),
             host,
         })
+    }
+
+    /// Asks a node for the identity of its data. A node of an older release knows none.
+    pub(super) async fn reported_identity(
+        &self,
+        node: &NodeId,
+        name: &str,
+    ) -> Result<Option<DataId>, JobError> {
+        let host = host_name(&self.handle.view(), node);
+        let ask = async {
+            let mut client = LocalClient::new(connect_to_node(&self.broker, node).await?)
+                .max_decoding_message_size(MAX_MESSAGE_BYTES);
+            client.info(v1::InfoRequest {}).await
+        };
+        let info = tokio::select! {
+            result = ask => result.map_err(|error| lost(&host, &error))?.into_inner(),
+            error = self.node_lost(node) => return Err(error),
+        };
+        let record = info.description.and_then(|mut it| it.data.remove(name));
+        Ok(record.and_then(|it| it.id.parse().ok()))
     }
 
     /// Completes once the node is no longer ready. A connection to a node without power does not fail by itself.
