@@ -19,6 +19,8 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Format version of the database. Later versions are rejected rather than misread.
 const VERSION: u32 = 1;
+/// The key of a copy of the position. Older releases change only the original, which shows that one of them has run.
+const POSITION_COPY: &str = "position_copy";
 /// Number of queued writes before senders block.
 const QUEUE_CAPACITY: usize = 1024;
 
@@ -61,6 +63,8 @@ pub struct StoredState {
     pub logs: BTreeMap<ContainerId, WallTime>,
     /// The boot ID at the time of the last assignment update.
     pub boot: Option<String>,
+    /// Whether an older release stored the last assignment update, before an upgrade or after going back.
+    pub follows_older_release: bool,
 }
 
 impl StoredState {
@@ -127,6 +131,8 @@ impl Disk {
             path: path.to_owned(),
             source,
         };
+        // A worker that this process has just stopped, as in a rejoin, closes the database in the background.
+        shoal_images::reopening::wait_until_released(path);
         let open = writer::open(path).map_err(fail)?;
         let stored = read(path, &open.trees)?;
         let writer = Writer::new(path, open);
@@ -148,6 +154,7 @@ impl Disk {
     ) -> Result<(), DiskError> {
         let mut ops = vec![
             put(Tree::Meta, "position", &set.at),
+            put(Tree::Meta, POSITION_COPY, &set.at),
             put(Tree::Meta, "boot", &boot),
         ];
         for id in &touched.put {
@@ -288,6 +295,7 @@ fn read(path: &Path, trees: &[sled::Tree]) -> Result<StoredState, DiskError> {
     let at: Position = read_one(path, meta, "position")?.unwrap_or_default();
     let tasks: BTreeMap<TaskId, AssignedTask> = read_all(path, tasks, "tasks")?;
     Ok(StoredState {
+        follows_older_release: read_one::<Position>(path, meta, POSITION_COPY)?.unwrap_or_default() != at,
         set: AssignmentSet { at, tasks },
         tables: NetworkTables {
             pools: read_one::<Vec<IpNet>>(path, meta, "pools")?.unwrap_or_default(),
@@ -386,23 +394,23 @@ mod tests {
             .await
             .unwrap();
         drop(disk);
-        // The writer closes the database shortly after the last handle is dropped.
-        let (_disk, stored) = reopen(dir.path());
+        let (_disk, stored) = Disk::open(dir.path()).unwrap();
         assert_eq!(stored.set, set);
         assert_eq!(stored.tables, sketch.tables());
         assert_eq!(stored.reports, BTreeMap::from([(assigned(1).id, report)]));
         assert_eq!(stored.logs, BTreeMap::from([(container, WallTime(5))]));
         assert_eq!(stored.boot.as_deref(), Some("boot-1"));
+        assert!(!stored.follows_older_release);
     }
 
-    fn reopen(path: &Path) -> (Disk, StoredState) {
-        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
-        loop {
-            match Disk::open(path) {
-                Ok(opened) => return opened,
-                Err(error) if std::time::Instant::now() > deadline => panic!("{error:?}"),
-                Err(_) => std::thread::yield_now(),
-            }
-        }
+    #[tokio::test]
+    async fn an_update_by_an_older_release_is_noticed() {
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, stored) = Disk::open(dir.path()).unwrap();
+        assert!(!stored.follows_older_release);
+        let position = put(Tree::Meta, "position", &Position { epoch: 0, index: 9 });
+        disk.write(vec![position]).await.unwrap();
+        drop(disk);
+        assert!(Disk::open(dir.path()).unwrap().1.follows_older_release);
     }
 }

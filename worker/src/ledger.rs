@@ -147,6 +147,16 @@ impl DataLedger {
         self.change(move |ledger| Ok(ledger.adopt(&location, id)?)).await
     }
 
+    /// Records the changes that an older release has made to the data. After a failure, that data counts as missing.
+    pub(crate) async fn catch_up(&self) {
+        if let Err(error) = self.change(|ledger| Ok(ledger.catch_up()?)).await {
+            tracing::warn!(
+                error = error_chain(&error),
+                "cannot record the changes of an older release to this node's data"
+            );
+        }
+    }
+
     /// Ends the record of data that was removed or renamed on purpose.
     pub(crate) async fn release(&self, name: &str) -> Result<(), LedgerError> {
         let name = name.to_owned();

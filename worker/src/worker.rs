@@ -147,6 +147,9 @@ impl Worker {
     ) -> Result<Self, WorkerError> {
         let (disk, stored) = open_disk(config.state_dir.clone()).await?;
         crash::reached("worker.open.1-disk-read");
+        if stored.follows_older_release {
+            crate::ledger::DataLedger::new(&runtime).catch_up().await;
+        }
         let description = watch::Sender::new(describe(&runtime, &config).await?);
         let storage = Storage::open(&config, &runtime, &dial, &description).await?;
         let node_runtime = Arc::new(node_runtime(&config, &runtime, &dial, &storage));

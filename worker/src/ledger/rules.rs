@@ -223,6 +223,25 @@ impl Ledger {
         Ok(true)
     }
 
+    /// Accepts the directories as an older release has left them. It restores, moves and removes data without the ledger.
+    /// Data stays missing if its disk is not mounted, or if it was missing before and has no files now.
+    pub(super) fn catch_up(&self) -> io::Result<()> {
+        for entry in self.entries.all()? {
+            let at = Location {
+                bound_dir: entry.bound_dir.clone(),
+                ..Location::new(&entry.name)
+            };
+            let dir = self.dir(&at);
+            let stays_missing =
+                self.unmounted(&at, &entry).is_some() || (entry.record.missing && !has_files(&dir));
+            if !stays_missing && !self.holds(&at, &entry) {
+                // This releases the identity if the directory is gone.
+                self.adopt(&at, None)?;
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn survey(&self, volumes: &[Location]) -> io::Result<DataSurvey> {
         for at in volumes {
             if let Err(error) = self.record(at, None) {

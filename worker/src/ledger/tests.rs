@@ -95,3 +95,27 @@ fn folders_of_the_system_are_not_data() {
         assert!(!it.ledger.record(&Location::new(path), None).unwrap(), "{path}");
     }
 }
+
+#[test]
+fn an_older_release_may_have_restored_or_removed_data() {
+    let it = Fixture::new();
+    let before = it.record();
+    it.rename("volumes/db", "previous");
+    fs::create_dir_all(it.root.path().join("volumes/db/_data")).unwrap();
+    it.ledger.catch_up().unwrap();
+    it.ledger.admit(&it.db, None, false).unwrap();
+    assert_eq!(it.record(), before);
+
+    it.rename("volumes/db", "moved");
+    it.ledger.catch_up().unwrap();
+    assert_eq!(it.ledger.survey(&[]).unwrap(), ([].into(), [before.id].into()));
+}
+
+#[test]
+fn data_that_was_missing_before_an_older_release_ran_stays_missing() {
+    let it = Fixture::new();
+    it.rename("volumes/db", "away");
+    assert!(it.ledger.admit(&it.db, None, false).is_err());
+    it.ledger.catch_up().unwrap();
+    assert!(it.record().missing);
+}
