@@ -12,6 +12,8 @@ use shoal_tests::{
 use std::{fs, os::unix::fs::MetadataExt, path::Path};
 
 const FINALIZE: [&str; 2] = ["cluster", "finalize"];
+const BACK_UP_CLUSTER: [&str; 3] = ["cluster", "backup", "--to=far"];
+const BACK_UP_SPARE: [&str; 4] = ["volume", "backup", "--to=far", "spare"];
 
 struct Scenario {
     hosts: Vec<Host>,
@@ -45,6 +47,8 @@ pub(super) fn run(old: &Path, new: &Path, managers: usize) -> Result<Totals> {
         .context("deploy")?;
     backups.push(scenario.next_backup().context("after the upgrade")?);
 
+    scenario.back_up_spare()?;
+
     scenario.install(old, &[0, 1, 2]).context("downgrade")?;
     scenario
         .workload
@@ -52,8 +56,12 @@ pub(super) fn run(old: &Path, new: &Path, managers: usize) -> Result<Totals> {
         .context("deploy after the downgrade")?;
     backups.push(scenario.next_backup().context("after the downgrade")?);
 
+    scenario.use_spare_after_downgrade()?;
+
     scenario.install(new, &[2, 1, 0]).context("second upgrade")?;
     scenario.expect_pending()?;
+    // The nodes accept the volume that the old release has restored and moved.
+    scenario.hosts[0].shoal(&BACK_UP_SPARE)?;
     scenario.finalize().context("finalisation")?;
     backups.push(scenario.next_backup().context("after the finalisation")?);
     scenario.finish(&backups)
@@ -86,6 +94,41 @@ impl Scenario {
         Ok((self.hosts[0].backups("app_db")?.pop().context("no backup")?, rows))
     }
 
+    /// Backs up the cluster, and a volume that no task uses.
+    fn back_up_spare(&self) -> Result<()> {
+        let manager = &self.hosts[0];
+        manager.shoal(&[
+            "run",
+            "--rm",
+            "-v",
+            "spare:/data",
+            "busybox:1",
+            "sh",
+            "-c",
+            "echo kept >/data/file",
+        ])?;
+        until("the volume to be reported", WAIT_TIMEOUT, || {
+            manager.shoal(&BACK_UP_SPARE)
+        })?;
+        manager.shoal(&BACK_UP_CLUSTER).map(drop)
+    }
+
+    /// Has the old release restore and move the spare volume, and checks that its cluster backup counts as the newest.
+    fn use_spare_after_downgrade(&self) -> Result<()> {
+        let manager = &self.hosts[0];
+        manager.shoal(&["volume", "restore", "spare"])?;
+        manager.shoal(&["volume", "move", "spare", "--to", "three"])?;
+        let list = ["backup", "ls", "-q", "--cluster"];
+        let before = manager.shoal(&list)?;
+        manager.shoal(&BACK_UP_CLUSTER)?;
+        let after = manager.shoal(&list)?;
+        ensure!(
+            after.starts_with(&before) && after != before,
+            "{before} became {after}"
+        );
+        Ok(())
+    }
+
     /// Checks that the upgraded cluster keeps the old format, and names the step that ends this.
     fn expect_pending(&self) -> Result<()> {
         let manager = &self.hosts[0];
@@ -111,7 +154,8 @@ impl Scenario {
         for output in [info, refusal] {
             ensure!(output.contains("shoal cluster finalize"), "{output}");
         }
-        let commit = manager.shoal(&["version", "--format={{.Server.GitCommit}}"])?;
+        // The last host may be a worker.
+        let commit = self.hosts[2].shoal(&["version", "--format={{.Server.GitCommit}}"])?;
         let rows = nodes(manager)?;
         ensure!(
             rows.values().all(|row| text(row, "GitCommit") == commit.trim()),
@@ -167,7 +211,8 @@ fn cluster(lan: &Lan, programs: &Path, managers: usize) -> Result<Vec<Host>> {
         host.start_daemon()?;
         host.load_busybox()?;
         match hosts.first() {
-            None => host.shoal(&["cluster", "init"])?,
+            // The manual asks for this on slow machines. Here, three hosts run unoptimised programs on shared cores.
+            None => host.shoal(&["cluster", "init", "--dispatcher-heartbeat=5s"])?,
             Some(first) if hosts.len() < managers => join(&host, first, "manager")?,
             Some(first) => join(&host, first, "worker")?,
         };

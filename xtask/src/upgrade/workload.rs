@@ -114,7 +114,11 @@ impl Workload {
             format!("--mount=source={service},target=/data"),
             format!("--route={service}.test:80"),
         );
-        hosts[0].create(service, &["--mode=global", &mount, &route], &SLEEP)?;
+        hosts[0].create(
+            service,
+            &["--mode=global", "--network", "smooth_default", &mount, &route],
+            &SLEEP,
+        )?;
         hosts[0].running(service, hosts.len())?;
         self.services.push((service.to_owned(), hosts.len()));
         self.containers = containers(hosts)?;
