@@ -63,20 +63,20 @@ impl Stats {
 impl Hammer {
     /// Starts sending 50 requests per second from a namespace, each on a new connection.
     pub fn start(from: &Netns, to: &str) -> Result<Self> {
-        Self::start_with(from, to, Connections::New)
+        Self::start_with(from, to, Connections::New, PERIOD)
     }
 
     /// Like `start`, but on a keep-alive connection.
     pub fn start_keep_alive(from: &Netns, to: &str) -> Result<Self> {
-        Self::start_with(from, to, Connections::KeepAlive(None))
+        Self::start_with(from, to, Connections::KeepAlive(None), PERIOD)
     }
 
-    fn start_with(from: &Netns, to: &str, connections: Connections) -> Result<Self> {
+    fn start_with(from: &Netns, to: &str, connections: Connections, period: Duration) -> Result<Self> {
         let address: SocketAddr = to.parse().with_context(|| to.to_owned())?;
         let (net, stats) = (from.try_clone()?, Arc::<Stats>::default());
         let shared = stats.clone();
         let thread = thread::spawn(move || {
-            let hammering = net.inside(|| hammer(address, connections, &shared));
+            let hammering = net.inside(|| hammer(address, connections, period, &shared));
             if let Err(error) = hammering {
                 shared.record_failure(format!("{error:#}"));
             }
@@ -139,6 +139,16 @@ impl Hammers {
         Ok(Self(hammers))
     }
 
+    /// Starts one client of each connection strategy for every address, with `period` between its requests.
+    pub fn with_period(from: &Netns, addresses: &[String], period: Duration) -> Result<Self> {
+        let kinds = |address| [Connections::New, Connections::KeepAlive(None)].map(|kind| (address, kind));
+        let clients = addresses.iter().flat_map(kinds);
+        clients
+            .map(|(address, kind): (&String, _)| Hammer::start_with(from, address, kind, period))
+            .collect::<Result<_>>()
+            .map(Self)
+    }
+
     pub fn max_latency(&self) -> Duration {
         self.0.iter().map(Hammer::max_latency).max().unwrap_or_default()
     }
@@ -156,7 +166,7 @@ impl Hammers {
     }
 }
 
-fn hammer(address: SocketAddr, mut connections: Connections, stats: &Stats) {
+fn hammer(address: SocketAddr, mut connections: Connections, period: Duration, stats: &Stats) {
     let mut due = Instant::now();
     loop {
         let started = Instant::now();
@@ -171,7 +181,7 @@ fn hammer(address: SocketAddr, mut connections: Connections, stats: &Stats) {
         if stats.stop.load(Ordering::Relaxed) {
             return;
         }
-        due += PERIOD;
+        due += period;
         thread::park_timeout(due.saturating_duration_since(Instant::now()));
     }
 }

@@ -27,14 +27,15 @@ pub(crate) struct UpgradeArgs {
     /// Directory of the new programs [default: builds this tree and the example images]
     #[arg(long, value_name = "FOLDER")]
     to: Option<PathBuf>,
+    /// The numbers of managers among the three nodes; each is one run
+    #[arg(long, value_delimiter = ',', default_value = "3,1", value_parser = clap::value_parser!(u8).range(1..=3))]
+    managers: Vec<u8>,
 }
 
 pub(crate) fn run(args: UpgradeArgs) -> Result<()> {
     let old = args.from.map_or_else(build_release, Ok)?;
     let new = args.to.map_or_else(build_tree, Ok)?;
-    // Test with three managers and with one. Nodes are upgraded from last to first, so followers come before
-    // the leader, and workers before their manager.
-    for managers in [3, 1] {
+    for managers in args.managers.into_iter().map(usize::from) {
         let Totals {
             requests,
             rows,

@@ -5,7 +5,7 @@
 use super::Client;
 use crate::{
     output::{Template, print, render_inspect},
-    response::{is_transient, rpc_error},
+    response::rpc_error,
 };
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -52,7 +52,6 @@ async fn server_version(client: &Client) -> Result<Value> {
                 "Os": response.os, "Arch": response.arch, "KernelVersion": response.kernel, "NodeID": response.node_id,
             }));
         }
-        Err(status) if is_transient(&status) => return Err(rpc_error(status)),
         Err(status) => status,
     };
     let Ok(info) = connection.local().info(v1::InfoRequest {}).await else {

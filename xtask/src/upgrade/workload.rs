@@ -4,9 +4,12 @@ use anyhow::{Context, Result, ensure};
 use shoal_tests::{
     Hammers, Host, Lan, Postgres, SLEEP, ScheduledJob, WAIT_TIMEOUT, folder_store, start_smooth, text, until,
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 const REPLICAS: usize = 6;
+
+/// The time between the requests of each of the 18 clients. More would keep two cores busy with unoptimised proxies.
+const REQUEST_PERIOD: Duration = Duration::from_millis(100);
 
 /// The seconds between runs of the scheduled job.
 const JOB_PERIOD: u64 = 5;
@@ -88,7 +91,7 @@ impl Workload {
         deploy(&hosts[0])?;
         let standalone = ["run", "-d", "--restart=always", "--stop-signal=KILL", "busybox:1"];
         hosts[0].shoal(&[&standalone[..], &SLEEP].concat())?;
-        let mut clients = vec![Hammers::start(&lan.net, &addresses, 1)?];
+        let mut clients = vec![Hammers::with_period(&lan.net, &addresses, REQUEST_PERIOD)?];
         for host in hosts.iter() {
             clients.push(start_internal_clients(host)?);
         }
@@ -234,7 +237,7 @@ fn start_internal_clients(host: &Host) -> Result<Hammers> {
         let address = format!("{}:80", net.lookup("smooth_web")?.first().context("no address")?);
         net.get(&address).map(|_| address)
     })?;
-    Hammers::start(&net, &[address], 1)
+    Hammers::with_period(&net, &[address], REQUEST_PERIOD)
 }
 
 /// Returns the id and process id of every running container, except for those of the scheduled job.
