@@ -77,7 +77,7 @@ fn announce(node: &NodeId, raft_id: u64, address: &str) -> Request {
     let manager = ManagerStatus {
         raft_id,
         address: address.to_owned(),
-        entry_version: crate::store::ENTRY_VERSION,
+        entry_version: ENTRY_VERSION,
     };
     Request::Announce {
         node: node.clone(),
