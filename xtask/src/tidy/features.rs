@@ -3,7 +3,7 @@
 //! Cargo would compile that dependency, and all that depend on it, a second time.
 
 use super::Finding;
-use crate::command::cargo;
+use crate::{arch::Arch, command::cargo};
 use anyhow::{Context, Result, ensure};
 use cargo_metadata::Metadata;
 use std::collections::BTreeSet;
@@ -53,6 +53,8 @@ fn compare(package: &str, own: &BTreeSet<String>, unified: &BTreeSet<String>) ->
 /// Returns the registry's crates that the tests of the selected packages need, each with its features.
 fn dependencies(selection: &str) -> Result<BTreeSet<String>> {
     let mut tree = cargo(["tree", selection, "--prefix=none", "--format={p} [{f}]"]);
+    // Without a target, cargo shows a crate's dependencies only once if build scripts and programs both use it.
+    tree.args(["--target", &Arch::HOST.rust_target()]);
     let output = tree.output().context("cargo tree")?;
     ensure!(
         output.status.success(),
