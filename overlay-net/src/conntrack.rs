@@ -68,13 +68,16 @@ impl BackendConnections {
 
     fn add(&mut self, list: &Attributes<'_>, family: Family, backends: &BTreeSet<IpAddr>) {
         let backend = tuple_address(list, CTA_TUPLE_REPLY, source_kind(family), family);
-        if backend.is_some_and(|address| backends.contains(&address)) {
+        let requested = tuple_address(list, CTA_TUPLE_ORIG, destination_kind(family), family);
+        let is_gone = |address: Option<IpAddr>| address.is_some_and(|it| backends.contains(&it));
+        // A published port's VIP is a backend of the host. If the router kept a flow to it, a late reply would give the
+        // host a reversed entry, which would hold the client's datagrams on the old path for as long as it sends them.
+        if is_gone(backend) || (is_gone(requested) && is_udp(list)) {
             self.entries.extend(ConntrackEntry::read(list, family));
             if self.clients.len() < MAX_CLIENTS {
                 self.clients.extend(client_connection(list, family));
             }
         } else if self.other_destinations.len() < MAX_DESTINATIONS {
-            let requested = tuple_address(list, CTA_TUPLE_ORIG, destination_kind(family), family);
             self.other_destinations
                 .extend(backend.into_iter().chain(requested));
         }
@@ -101,7 +104,7 @@ impl Conntrack {
         })
     }
 
-    /// Returns the connections whose replies come from one of `backends`.
+    /// Returns the connections whose replies come from one of `backends`, and the UDP flows that were sent to one.
     ///
     /// Dumps the whole table once. The kernel's own filter takes only one address at a time and inverts the
     /// comparison for IPv6.
@@ -200,6 +203,12 @@ fn tuple_address(list: &Attributes<'_>, tuple: u16, kind: u16, family: Family) -
     Word::new(attributes(tuple.get(CTA_TUPLE_IP)?).get(kind)?).address(family)
 }
 
+fn is_udp(list: &Attributes<'_>) -> bool {
+    let tuple = list.clone().get(CTA_TUPLE_ORIG);
+    let protocol = tuple.and_then(|it| attributes(attributes(it).get(CTA_TUPLE_PROTO)?).get(CTA_PROTO_NUM));
+    protocol.is_some_and(|it| it == [Transport::Udp.number()])
+}
+
 fn tcp_state(list: &Attributes<'_>) -> Option<u8> {
     let tcp = attributes(list.clone().get(CTA_PROTOINFO)?).get(CTA_PROTOINFO_TCP)?;
     attributes(tcp).get(CTA_PROTOINFO_TCP_STATE)?.first().copied()
@@ -248,8 +257,12 @@ mod tests {
         let mut batch = Batch::new();
         let header = [Family::V4.number(), 0, 0, 0];
         batch.message(message_type(IPCTNL_MSG_CT_NEW), NLM_F_CREATE, &header, |m| {
-            m.nest(CTA_TUPLE_ORIG, |m| tuple(m, (CLIENT, 40_000), (VIP, 80)));
-            m.nest(CTA_TUPLE_REPLY, |m| tuple(m, (backend, 80), (CLIENT, 40_000)));
+            m.nest(CTA_TUPLE_ORIG, |m| {
+                tuple(m, Transport::Tcp, (CLIENT, 40_000), (VIP, 80))
+            });
+            m.nest(CTA_TUPLE_REPLY, |m| {
+                tuple(m, Transport::Tcp, (backend, 80), (CLIENT, 40_000))
+            });
             m.u32_be(CTA_TIMEOUT, 120).nest(CTA_PROTOINFO, |info| {
                 info.nest(CTA_PROTOINFO_TCP, |tcp| {
                     tcp.u8(CTA_PROTOINFO_TCP_STATE, state);
@@ -259,13 +272,13 @@ mod tests {
         assert_eq!(conntrack.socket.send(&batch).unwrap(), []);
     }
 
-    fn tuple(m: &mut Message<'_>, from: (Ipv4Addr, u16), to: (Ipv4Addr, u16)) {
+    fn tuple(m: &mut Message<'_>, protocol: Transport, from: (Ipv4Addr, u16), to: (Ipv4Addr, u16)) {
         m.nest(CTA_TUPLE_IP, |ip| {
             ip.bytes(CTA_IP_V4_SRC, &from.0.octets());
             ip.bytes(CTA_IP_V4_DST, &to.0.octets());
         });
         m.nest(CTA_TUPLE_PROTO, |ports| {
-            ports.u8(CTA_PROTO_NUM, Transport::Tcp.number());
+            ports.u8(CTA_PROTO_NUM, protocol.number());
             ports.bytes(CTA_PROTO_SRC_PORT, &from.1.to_be_bytes());
             ports.bytes(CTA_PROTO_DST_PORT, &to.1.to_be_bytes());
         });
@@ -305,6 +318,28 @@ mod tests {
         let mut others = |backend| find(&mut conntrack, backend).into_other_destinations().unwrap();
         assert_eq!(others(STOPPED), [VIP, RUNNING].map(IpAddr::from).into());
         assert_eq!(others(RUNNING), BTreeSet::new());
+    }
+
+    #[test]
+    fn finds_udp_flows_to_a_removed_vip() {
+        let namespace = Namespace::unnamed().unwrap();
+        let mut conntrack = namespace.enter(Conntrack::open).unwrap().unwrap();
+        track(&mut conntrack, RUNNING, ESTABLISHED);
+        assert_eq!(find(&mut conntrack, VIP).entries.len(), 0);
+        let mut batch = Batch::new();
+        let header = [Family::V4.number(), 0, 0, 0];
+        batch.message(message_type(IPCTNL_MSG_CT_NEW), NLM_F_CREATE, &header, |m| {
+            m.nest(CTA_TUPLE_ORIG, |m| {
+                tuple(m, Transport::Udp, (CLIENT, 40_000), (VIP, 80))
+            });
+            m.nest(CTA_TUPLE_REPLY, |m| {
+                tuple(m, Transport::Udp, (RUNNING, 80), (CLIENT, 40_000))
+            });
+            m.u32_be(CTA_TIMEOUT, 120);
+        });
+        assert_eq!(conntrack.socket.send(&batch).unwrap(), []);
+        let found = find(&mut conntrack, VIP);
+        assert_eq!((found.entries.len(), found.clients.len()), (1, 0));
     }
 
     #[test]
