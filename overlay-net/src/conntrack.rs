@@ -258,10 +258,10 @@ mod tests {
         let header = [Family::V4.number(), 0, 0, 0];
         batch.message(message_type(IPCTNL_MSG_CT_NEW), NLM_F_CREATE, &header, |m| {
             m.nest(CTA_TUPLE_ORIG, |m| {
-                tuple(m, Transport::Tcp, (CLIENT, 40_000), (VIP, 80))
+                tuple(m, Transport::Tcp, (CLIENT, 40_000), (VIP, 80));
             });
             m.nest(CTA_TUPLE_REPLY, |m| {
-                tuple(m, Transport::Tcp, (backend, 80), (CLIENT, 40_000))
+                tuple(m, Transport::Tcp, (backend, 80), (CLIENT, 40_000));
             });
             m.u32_be(CTA_TIMEOUT, 120).nest(CTA_PROTOINFO, |info| {
                 info.nest(CTA_PROTOINFO_TCP, |tcp| {
@@ -330,10 +330,10 @@ mod tests {
         let header = [Family::V4.number(), 0, 0, 0];
         batch.message(message_type(IPCTNL_MSG_CT_NEW), NLM_F_CREATE, &header, |m| {
             m.nest(CTA_TUPLE_ORIG, |m| {
-                tuple(m, Transport::Udp, (CLIENT, 40_000), (VIP, 80))
+                tuple(m, Transport::Udp, (CLIENT, 40_000), (VIP, 80));
             });
             m.nest(CTA_TUPLE_REPLY, |m| {
-                tuple(m, Transport::Udp, (RUNNING, 80), (CLIENT, 40_000))
+                tuple(m, Transport::Udp, (RUNNING, 80), (CLIENT, 40_000));
             });
             m.u32_be(CTA_TIMEOUT, 120);
         });
