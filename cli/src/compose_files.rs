@@ -32,7 +32,7 @@ pub(crate) struct ComposeArgs {
     project_directory: Option<PathBuf>,
     /// Treat unsupported options as errors instead of warnings
     #[arg(long)]
-    strict: bool,
+    pub(crate) strict: bool,
     /// Translate Traefik's labels into routes, and refuse those that have no equivalent
     #[arg(long)]
     traefik_labels: bool,
@@ -55,6 +55,7 @@ impl ComposeArgs {
         } else {
             self.files.clone()
         };
+        let implicit_override = paths.get(1).filter(|_| self.files.is_empty()).cloned();
         let dir = match &self.project_directory {
             Some(dir) => dir.clone(),
             None => paths
@@ -94,6 +95,7 @@ impl ComposeArgs {
             skip_interpolation,
         };
         let mut loaded = shoal_compose::load(&options, &mut LocalFiles);
+        loaded.implicit_override = implicit_override;
         loaded.stack.iter_mut().for_each(disable_create_for_files);
         let (errors, warnings): (Vec<_>, Vec<_>) = loaded
             .diagnostics

@@ -111,6 +111,14 @@ pub struct Loaded {
     pub project_binds: BTreeSet<String>,
     /// A copy of `Options::project_dir`.
     pub project_dir: String,
+    /// Display names of the Compose files and the files of variables that were read, in order.
+    pub files_read: Vec<String>,
+    /// The override file that the caller added although the user did not name it. [`load`] leaves it unset.
+    pub implicit_override: Option<String>,
+    /// Whether `COMPOSE_REMOVE_ORPHANS` asks to remove the services that the files no longer define.
+    pub remove_orphans: bool,
+    /// Warnings that apply only if the cluster has more than one node.
+    pub multi_node_warnings: Vec<String>,
     pub diagnostics: Vec<Diagnostic>,
     /// The merged and interpolated files, as YAML.
     pub merged: String,
