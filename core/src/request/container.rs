@@ -81,6 +81,11 @@ pub(super) fn insert(
         .container
         .console_size
         .take_if(|_| tx.version < format::DOCKER_SPECS);
+    if tx.version < format::SINGLE_FAMILY_PORTS {
+        for port in &mut spec.ports {
+            port.host_ip.take_if(|address| address.is_unspecified());
+        }
+    }
     let spec = &spec;
     Rejection::from_field_errors(validate::service(spec)).map_or(Ok(()), Err)?;
     let Some(standalone) = &spec.own else {

@@ -51,3 +51,5 @@ pub(crate) const AUTOMATION: u32 = 16;
 pub(crate) const ROLES: u32 = 17;
 /// Data identities, backup histories, pins and excludes.
 pub const DATA_IDENTITIES: u32 = 18;
+/// Ports that are published on `0.0.0.0` or `::` alone. An older node would take that for an address of its own.
+pub(crate) const SINGLE_FAMILY_PORTS: u32 = 18;

@@ -143,6 +143,9 @@ fn sets(rules: &mut Ruleset, family: Family, desired: &Desired) {
             None => {
                 any_address_ports.insert(Key::plain(word), data);
             }
+            Some(at) if Family::of(at) == family && at.is_unspecified() => {
+                any_address_ports.insert(Key::plain(word), data);
+            }
             // Loopback addresses are served only by the proxy in `shoal-net`.
             Some(at) if Family::of(at) == family && !at.is_loopback() => {
                 bound_ports.insert(Key::plain(Word::from(at).then(word.as_bytes())), data);

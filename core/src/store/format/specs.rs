@@ -262,9 +262,13 @@ fn port_format(port: &PublishedPort) -> u32 {
         published_last,
         protocol,
         mode: _,
-        host_ip: _,
+        host_ip,
     } = port;
     newest([
+        since(
+            super::SINGLE_FAMILY_PORTS,
+            host_ip.is_some_and(|address| address.is_unspecified()),
+        ),
         since(9, *published_last != 0),
         since(10, *protocol == Protocol::Sctp),
     ])
