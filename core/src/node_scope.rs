@@ -1,17 +1,28 @@
 //! The part of the store that a node may read with its node certificate: its standalone containers, their
-//! tasks, and the networks that they may join.
+//! tasks, the networks that they may join, and the networks of all tasks that run on the node.
 //!
 //! The managers answer such a node from a filtered view, so an object outside the scope is indistinguishable
 //! from one that does not exist. `request::as_node` decides what the node may write.
 
 use crate::{
-    model::{Network, NodeId, Service, Task},
+    model::{Network, NetworkId, NodeId, STACK_LABEL, Service, Task},
     store::{Object, StoreView},
 };
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// Returns a view with only the objects that `node` may read.
 pub fn view(full: &StoreView, node: &NodeId) -> StoreView {
+    let mut view = usable_view(full, node);
+    let mut ids: BTreeSet<NetworkId> = task_networks(full, node).cloned().collect();
+    ids.extend(view.networks().map(|network| network.id.clone()));
+    for network in ids.iter().filter_map(|id| full.network(id)) {
+        view.put(Object::Network(with_stack_label(full, network)));
+    }
+    view
+}
+
+/// Returns a view with only the objects that the writes of `node` may refer to.
+pub(crate) fn usable_view(full: &StoreView, node: &NodeId) -> StoreView {
     let mut view = full.without_objects();
     if let Some(own) = full.node(node) {
         view.put(Object::Node(Arc::clone(own)));
@@ -46,7 +57,9 @@ pub fn contains(full: &StoreView, node: &NodeId, object: &Object) -> bool {
             Some(service) => is_container_of(service, node),
             None => task.node.as_ref() == Some(node) && !task.is_unassigned(),
         },
-        Object::Network(network) => has_network(full, node, network),
+        Object::Network(network) => {
+            has_network(full, node, network) || task_networks(full, node).any(|id| *id == network.id)
+        }
         Object::Node(other) => other.id == *node,
         Object::Cluster(_)
         | Object::Stack(_)
@@ -78,6 +91,24 @@ pub(crate) fn has_network(full: &StoreView, node: &NodeId, network: &Network) ->
         network.spec.is_local() && network.stack.is_none() && users.any(|user| is_container_of(user, node))
     };
     network.spec.ingress || network.spec.attachable || is_in_use_here()
+}
+
+/// Returns the networks in which the unfinished tasks of `node` have addresses.
+fn task_networks<'a>(full: &'a StoreView, node: &NodeId) -> impl Iterator<Item = &'a NetworkId> {
+    let tasks = full.tasks_on_node(node);
+    let unfinished = tasks.filter(|task| !task.status.state.is_terminal());
+    unfinished.flat_map(|task| task.attachments.iter().map(|attachment| &attachment.network))
+}
+
+/// Returns the network with a label that names its stack, since a node cannot read the stack itself.
+fn with_stack_label(full: &StoreView, network: &Arc<Network>) -> Arc<Network> {
+    let mut network = Arc::clone(network);
+    if let Some(stack) = network.stack.as_ref().and_then(|id| full.stack(id)) {
+        let labels = &mut Arc::make_mut(&mut network).spec.labels;
+        let label = labels.entry(STACK_LABEL.to_owned());
+        label.or_insert_with(|| stack.spec.name.clone());
+    }
+    network
 }
 
 fn is_container_of(service: &Service, node: &NodeId) -> bool {

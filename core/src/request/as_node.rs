@@ -40,7 +40,7 @@ pub(super) fn write(tx: &mut Transaction<'_>, node: &NodeId, request: &Request) 
     let scope = Scope {
         node,
         full: tx.base(),
-        visible: node_scope::view(tx.base(), node),
+        visible: node_scope::usable_view(tx.base(), node),
     };
     match request {
         Request::CreateContainer { spec, any_node: _ } => {

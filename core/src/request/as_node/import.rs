@@ -39,7 +39,7 @@ pub(super) fn import(
         };
         create_network(tx, &scope, &spec).map_err(|rejection| naming(rejection, "network", &spec.name))?;
     }
-    scope.visible = node_scope::view(&tx.view, node);
+    scope.visible = node_scope::usable_view(&tx.view, node);
     // A container that shares namespaces needs the other container to exist.
     let mut containers: Vec<_> = imported.containers.iter().collect();
     containers.sort_by_key(|container| container.spec.task.container.shares_with().is_some());
