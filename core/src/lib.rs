@@ -51,6 +51,7 @@ pub mod seccomp;
 pub mod stack_history;
 pub mod store;
 pub mod syntax;
+pub mod task_labels;
 mod templates;
 pub mod transfer;
 mod updater;

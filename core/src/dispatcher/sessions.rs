@@ -23,6 +23,7 @@ use crate::{
         Task, TaskId, Timestamp,
     },
     store::{Event, StoreView},
+    task_labels::container_name,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,13 +55,20 @@ struct SentTask {
     attachments: Vec<Attachment>,
     /// Name and limits of a standalone container, which can change while it runs.
     standalone: Option<(String, LiveLimits)>,
+    /// The service's `container_name`, which can also change without a new task.
+    container_name: Option<String>,
 }
 
 impl SentTask {
     fn of(view: &StoreView, task: &Task) -> Self {
-        let container = view.service(&task.service).map(|service| &service.spec);
-        let container = container.filter(|spec| spec.own.is_some());
+        Self::of_service(view.service(&task.service).map(AsRef::as_ref), task)
+    }
+
+    fn of_service(service: Option<&Service>, task: &Task) -> Self {
+        let spec = service.map(|service| &service.spec);
+        let container = spec.filter(|spec| spec.own.is_some());
         Self {
+            container_name: spec.and_then(container_name).cloned(),
             desired: task.desired,
             not_before: task.not_before,
             stop: task.stop.clone(),
@@ -122,11 +130,8 @@ impl Sessions {
         let ids = current.chain(batch.tasks().map(|(id, _)| id));
         let earlier = ids.filter_map(|id| batch.task(view, id));
         for task in earlier.filter(|task| task.node.as_ref() == Some(node) && is_assigned(task)) {
-            if session
-                .sent
-                .insert(task.id.clone(), SentTask::of(view, task))
-                .is_none()
-            {
+            let sent = SentTask::of_service(batch.service(view, &task.service), task);
+            if session.sent.insert(task.id.clone(), sent).is_none() {
                 session.tracker.add(view, node, task);
             }
         }
@@ -290,6 +295,13 @@ impl Sessions {
                 let touched = touched.entry(standalone.node.clone()).or_default();
                 let tasks = view.tasks_of_service(id).map(|task| task.id.clone());
                 touched.tasks.extend(tasks);
+            }
+            let [old_name, new_name] = sides.map(|service| container_name(&service?.spec));
+            for task in view.tasks_of_service(id).take_while(|_| old_name != new_name) {
+                if let Some(node) = task.node.as_ref().filter(|node| self.nodes.contains_key(*node)) {
+                    let touched = touched.entry(node.clone()).or_default();
+                    touched.tasks.insert(task.id.clone());
+                }
             }
             if service_affects_names(sides) {
                 for task in view.tasks_of_service(id) {

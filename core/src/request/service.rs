@@ -286,7 +286,9 @@ pub(super) fn apply_update_with(
     // Each revision of a job without a schedule is one run, and any change to its spec starts a new run.
     let is_job = spec.mode.is_job();
     let same = spec.task == service.spec.task
-        && (!is_job || spec.automation.schedule.is_some() || spec == service.spec)
+        && (!is_job
+            || spec.automation.schedule.is_some()
+            || crate::task_labels::is_same_but_for_name(&spec, &service.spec))
         && next.endpoint.networks == service.endpoint.networks
         && next.endpoint.ports == service.endpoint.ports
         && next.payloads == service.payloads;

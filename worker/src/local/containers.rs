@@ -124,6 +124,7 @@ fn task_container(posted: &PostedReport, status: Option<&ContainerStatus>) -> v1
         own: task.layer().map(|id| id.to_string()).unwrap_or_default(),
         mounts: Vec::new(),
         spec: None,
+        origin: None,
     }
 }
 
