@@ -1,7 +1,8 @@
 //! Loads Compose files, with their variables and the related flags.
 //!
-//! Without `-c`, Compose's default file names are searched in the current directory and its parents, and an
-//! override file next to the match is included. Diagnostics go to standard error, errors last.
+//! Without `-c` and `COMPOSE_FILE`, Compose's default file names are searched in the current directory and its
+//! parents, and an override file next to the match is included.
+//! Diagnostics go to standard error, errors last.
 
 use crate::{failure::hinted, output::note_line};
 use anyhow::{Context, Result};
@@ -10,6 +11,7 @@ use shoal_compose::{
 };
 use shoal_core::model::{MountSource, StackSpec};
 use std::{
+    collections::BTreeMap,
     env, fs,
     io::{self, Read},
     path::{Path, PathBuf},
@@ -50,52 +52,27 @@ pub(crate) struct StackName<'a> {
 impl ComposeArgs {
     /// Loads the files and prints all diagnostics.
     pub(crate) fn load(&self, name: StackName<'_>, skip_interpolation: bool) -> Result<Loaded> {
-        let paths = if self.files.is_empty() {
-            default_files()?
-        } else {
-            self.files.clone()
-        };
-        let implicit_override = paths.get(1).filter(|_| self.files.is_empty()).cloned();
-        let dir = match &self.project_directory {
-            Some(dir) => dir.clone(),
-            None => paths
-                .first()
-                .filter(|path| *path != "-")
-                .and_then(|path| Path::new(path).parent())
-                .map_or_else(|| PathBuf::from("."), Path::to_owned),
-        };
-        let dir = if dir.as_os_str().is_empty() {
-            Path::new(".")
-        } else {
-            &dir
-        };
-        let dir =
-            fs::canonicalize(dir).with_context(|| format!("cannot find the directory {}", dir.display()))?;
-        let project_dir = dir
-            .to_str()
-            .context("the project directory's path is not valid UTF-8")?
-            .to_owned();
-        let files = paths
+        let mut options = self.options(name, skip_interpolation);
+        let mut files = LocalFiles::default();
+        let mut paths = self.files.clone();
+        if paths.is_empty() {
+            options.project_dir = self.project_dir(&[])?;
+            options.working_dir = Some(options.project_dir.clone());
+            paths = files_from_variables(&options, &mut files)?;
+        }
+        let mut implicit_override = None;
+        if paths.is_empty() {
+            paths = default_files()?;
+            implicit_override = paths.get(1).cloned();
+        }
+        options.files = paths
             .iter()
             .map(|path| read_source(path))
             .collect::<Result<_>>()?;
-        let options = Options {
-            files,
-            project_dir,
-            name: name.explicit.map(str::to_owned),
-            default_name: name.fallback.map(str::to_owned),
-            // Skip variables that are not valid UTF-8: they cannot be interpolated.
-            environment: env::vars_os()
-                .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-                .collect(),
-            env_files: self.env_files.clone(),
-            profiles: self.profiles.clone(),
-            strict: self.strict,
-            traefik_labels: self.traefik_labels,
-            skip_interpolation,
-        };
-        let mut loaded = shoal_compose::load(&options, &mut LocalFiles);
+        options.project_dir = self.project_dir(&paths)?;
+        let mut loaded = shoal_compose::load(&options, &mut files);
         loaded.implicit_override = implicit_override;
+        loaded.files_read.iter_mut().for_each(shorten);
         loaded.stack.iter_mut().for_each(disable_create_for_files);
         let (errors, warnings): (Vec<_>, Vec<_>) = loaded
             .diagnostics
@@ -114,6 +91,82 @@ impl ComposeArgs {
             format!("{count} {noun} in the compose file"),
             "Nothing was changed.",
         ))
+    }
+
+    /// Returns the loader's options, without files and directories.
+    fn options(&self, name: StackName<'_>, skip_interpolation: bool) -> Options {
+        // Skip variables that are not valid UTF-8: they cannot be interpolated.
+        let mut environment: BTreeMap<_, _> = env::vars_os()
+            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+            .collect();
+        // Only shells set PWD. Compose provides it for other callers too.
+        if environment.get("PWD").is_none_or(String::is_empty) {
+            environment.extend(canonical(Path::new(".")).ok().map(|cwd| ("PWD".to_owned(), cwd)));
+        }
+        Options {
+            name: name.explicit.map(str::to_owned),
+            default_name: name.fallback.map(str::to_owned),
+            resolved_pwd: environment
+                .get("PWD")
+                .and_then(|pwd| canonical(Path::new(pwd)).ok()),
+            environment,
+            env_files: self.env_files.clone(),
+            profiles: self.profiles.clone(),
+            strict: self.strict,
+            traefik_labels: self.traefik_labels,
+            skip_interpolation,
+            ..Options::default()
+        }
+    }
+
+    /// Returns `--project-directory`, or else the directory of the first file, or else the current one.
+    fn project_dir(&self, paths: &[String]) -> Result<String> {
+        let of_file = paths.first().and_then(|path| Path::new(path).parent());
+        let dir = self.project_directory.as_deref().or(of_file);
+        canonical(
+            dir.filter(|dir| !dir.as_os_str().is_empty())
+                .unwrap_or(Path::new(".")),
+        )
+    }
+}
+
+fn canonical(dir: &Path) -> Result<String> {
+    let dir =
+        fs::canonicalize(dir).with_context(|| format!("cannot find the directory {}", dir.display()))?;
+    let text = dir
+        .to_str()
+        .context("the project directory's path is not valid UTF-8")?;
+    Ok(text.to_owned())
+}
+
+/// Makes a path inside the current directory relative, for display.
+fn shorten(path: &mut String) {
+    if let Ok(cwd) = env::current_dir()
+        && let Ok(relative) = Path::new(path).strip_prefix(cwd)
+    {
+        *path = relative.display().to_string();
+    }
+}
+
+/// Returns the files that `COMPOSE_FILE` lists. Their paths are relative to the current directory.
+fn files_from_variables(options: &Options, files: &mut LocalFiles) -> Result<Vec<String>> {
+    let separator = if cfg!(windows) { ";" } else { ":" };
+    let paths = shoal_compose::files_from_variables(options, files, separator).map_err(|diagnostic| {
+        note_line(&diagnostic.to_string());
+        hinted(
+            "cannot load the variables for the compose file",
+            "Nothing was changed.",
+        )
+    })?;
+    match paths
+        .iter()
+        .find(|path| *path != "-" && !Path::new(path).exists())
+    {
+        Some(path) => Err(hinted(
+            format!("the compose file {path}, which COMPOSE_FILE lists, does not exist"),
+            "Correct COMPOSE_FILE in the environment or in .env, or name a compose file with -c.",
+        )),
+        None => Ok(paths),
     }
 }
 
@@ -181,15 +234,30 @@ fn default_files() -> Result<Vec<String>> {
 }
 
 /// Reads the other files that the loader needs: env files, includes, secrets and configs.
-struct LocalFiles;
+#[derive(Default)]
+struct LocalFiles {
+    /// The contents of pipes such as `--env-file <(…)`, which are needed twice but can be read only once.
+    pipes: BTreeMap<String, Vec<u8>>,
+}
 
 impl Files for LocalFiles {
     fn read(&mut self, path: &str) -> Result<Vec<u8>, FileError> {
+        if let Some(bytes) = self.pipes.get(path) {
+            return Ok(bytes.clone());
+        }
+        if Path::new(path).is_dir() {
+            return Err(FileError::Directory);
+        }
         match fs::File::open(path).and_then(read_bounded) {
             Ok(bytes) if bytes.len() > MAX_FILE_BYTES => Err(FileError::Unreadable(format!(
                 "it is larger than {MAX_FILE_BYTES} bytes"
             ))),
-            Ok(bytes) => Ok(bytes),
+            Ok(bytes) => {
+                if !Path::new(path).is_file() {
+                    self.pipes.insert(path.to_owned(), bytes.clone());
+                }
+                Ok(bytes)
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(FileError::NotFound),
             Err(error) => Err(FileError::Unreadable(error.to_string())),
         }
@@ -223,5 +291,47 @@ mod tests {
             other => panic!("{other:?}"),
         });
         assert_eq!(creates.collect::<Vec<_>>(), [false, true, true]);
+    }
+
+    #[test]
+    fn variables_select_the_files_instead_of_the_override() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name).display().to_string();
+        fs::write(path("a.yaml"), "services: {web: {image: a}}").unwrap();
+        fs::write(path("b.yaml"), "services: {web: {image: b}}").unwrap();
+        let variables = format!(
+            "COMPOSE_FILE={}:{}\nCOMPOSE_PROJECT_NAME=shop",
+            path("a.yaml"),
+            path("b.yaml")
+        );
+        fs::write(path(".env"), variables).unwrap();
+        let args = ComposeArgs {
+            project_directory: Some(dir.path().to_owned()),
+            ..ComposeArgs::default()
+        };
+        let loaded = args.load(StackName::default(), false).unwrap();
+        assert_eq!(loaded.files_read, [".env", "a.yaml", "b.yaml"].map(path));
+        assert_eq!(loaded.implicit_override, None);
+        assert_eq!(loaded.stack.unwrap().services["web"].name, "shop_web");
+
+        fs::remove_file(path("b.yaml")).unwrap();
+        let error = args.load(StackName::default(), false).unwrap_err();
+        assert!(error.to_string().contains("which COMPOSE_FILE lists"), "{error}");
+    }
+
+    #[test]
+    fn a_directory_named_env_is_skipped() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("compose.yaml");
+        fs::write(&file, "{name: shop, services: {web: {image: a}}}").unwrap();
+        fs::create_dir(dir.path().join(".env")).unwrap();
+        let args = ComposeArgs {
+            files: vec![file.display().to_string()],
+            ..ComposeArgs::default()
+        };
+        assert_eq!(
+            args.load(StackName::default(), false).unwrap().files_read.len(),
+            1
+        );
     }
 }

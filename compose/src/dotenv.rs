@@ -4,7 +4,7 @@
 //! double quotes allow escapes and variables, and both may span lines. A name without a value is taken from
 //! the caller's environment. Later lines win. The `raw` format takes values verbatim.
 
-use crate::interpolate::{InterpolateError, interpolate};
+use crate::interpolate::{InterpolateError, Interpolated, Lookup, MISPAIRED, interpolate};
 use std::collections::BTreeMap;
 
 /// A syntax error in an env file.
@@ -22,7 +22,7 @@ pub fn parse(
     raw: bool,
     lookup: &dyn Fn(&str) -> Option<String>,
 ) -> Result<BTreeMap<String, String>, EnvFileError> {
-    parse_with_missing(text, raw, lookup).map(|parsed| parsed.values)
+    parse_after(text, raw, lookup, &BTreeMap::new()).map(|parsed| parsed.values)
 }
 
 /// A parsed env file.
@@ -31,13 +31,18 @@ pub(crate) struct ParsedEnvFile {
     pub(crate) values: BTreeMap<String, String>,
     /// Unset variables that its values refer to, with their line numbers.
     pub(crate) missing: Vec<(u32, String)>,
+    /// Other warnings, with their line numbers.
+    pub(crate) warnings: Vec<(u32, &'static str)>,
+    /// Each assignment in order, with the variable whose value starts the assigned one.
+    pub(crate) leading: Vec<(String, Option<String>)>,
 }
 
-/// Like [`parse`], but also returns the unset variables.
-pub(crate) fn parse_with_missing(
+/// Like [`parse`], for a file that follows others. Its values can refer to their variables, `inherited`.
+pub(crate) fn parse_after(
     text: &str,
     raw: bool,
-    lookup: &dyn Fn(&str) -> Option<String>,
+    lookup: &Lookup<'_>,
+    inherited: &BTreeMap<String, String>,
 ) -> Result<ParsedEnvFile, EnvFileError> {
     let text = text
         .strip_prefix('\u{feff}')
@@ -46,30 +51,33 @@ pub(crate) fn parse_with_missing(
     let mut scanner = Scanner {
         rest: &text,
         line: 1,
-        missing: Vec::new(),
+        parsed: ParsedEnvFile::default(),
     };
     let mut values = BTreeMap::new();
     while !scanner.rest.is_empty() {
-        if let Some((name, value)) = scanner.assignment(raw, &values, lookup)? {
-            match value {
-                Some(value) => values.insert(name, value),
-                None => lookup(&name).and_then(|value| values.insert(name, value)),
-            };
+        let earlier = |name: &str| values.get(name).or_else(|| inherited.get(name)).cloned();
+        match scanner.assignment(raw, &|name| lookup(name).or_else(|| earlier(name)))? {
+            Some((name, Some(value))) => {
+                scanner.parsed.leading.push((name.clone(), value.leading));
+                values.insert(name, value.text);
+            }
+            Some((name, None)) => values.extend(lookup(&name).map(|value| (name, value))),
+            None => {}
         }
     }
     Ok(ParsedEnvFile {
         values,
-        missing: scanner.missing,
+        ..scanner.parsed
     })
 }
 
 struct Scanner<'a> {
     rest: &'a str,
     line: u32,
-    missing: Vec<(u32, String)>,
+    parsed: ParsedEnvFile,
 }
 
-type Assignment = Option<(String, Option<String>)>;
+type Assignment = Option<(String, Option<Interpolated>)>;
 
 impl<'a> Scanner<'a> {
     fn fail(&self, message: impl Into<String>) -> EnvFileError {
@@ -86,26 +94,21 @@ impl<'a> Scanner<'a> {
         line.trim_end_matches('\r')
     }
 
-    fn assignment(
-        &mut self,
-        raw: bool,
-        earlier: &BTreeMap<String, String>,
-        lookup: &dyn Fn(&str) -> Option<String>,
-    ) -> Result<Assignment, EnvFileError> {
+    fn assignment(&mut self, raw: bool, lookup: &Lookup<'_>) -> Result<Assignment, EnvFileError> {
         let line = self.rest.split('\n').next().unwrap_or_default();
         let trimmed = line.trim();
         if trimmed.is_empty() || trimmed.starts_with('#') {
             self.take_line();
             return Ok(None);
         }
-        let start = line.len() - line.trim_start().len();
         let body = line.trim_start();
-        let body_start = match body.strip_prefix("export ") {
-            Some(after) if !raw => start + "export ".len() + (after.len() - after.trim_start().len()),
-            _ => start,
+        let body = match body.strip_prefix("export") {
+            Some(after) if !raw && after.starts_with([' ', '\t']) => after.trim_start(),
+            _ => body,
         };
-        let body = &line[body_start..];
-        let name_length = body.find(['=', ':']).unwrap_or(body.len());
+        let body_start = line.len() - body.len();
+        let separator = body.find('=').filter(|_| raw).or_else(|| body.find(['=', ':']));
+        let name_length = separator.unwrap_or(body.len());
         let name = body[..name_length].trim();
         // A bare name may be followed by a comment.
         let bare = name_length == body.len();
@@ -122,36 +125,30 @@ impl<'a> Scanner<'a> {
         let name = name.to_owned();
         self.rest = &self.rest[body_start + name_length + 1..];
         if raw {
-            return Ok(Some((name, Some(self.take_line().to_owned()))));
+            return Ok(Some((name, Some(literal(self.take_line())))));
         }
-        let value = self.value(&|variable| lookup(variable).or_else(|| earlier.get(variable).cloned()))?;
-        Ok(Some((name, Some(value))))
+        Ok(Some((name, Some(self.value(lookup)?))))
     }
 
-    fn value(&mut self, lookup: &dyn Fn(&str) -> Option<String>) -> Result<String, EnvFileError> {
+    fn value(&mut self, lookup: &Lookup<'_>) -> Result<Interpolated, EnvFileError> {
         let line = self.line;
-        let ahead = self.rest.trim_start_matches([' ', '\t']);
+        let ahead = self
+            .rest
+            .trim_start_matches(|c: char| c.is_whitespace() && c != '\n');
         match ahead.chars().next() {
             Some(quote @ ('"' | '\'')) => {
                 self.rest = &ahead[1..];
                 let inner = self.quoted(quote)?;
-                self.expect_line_end()?;
+                self.finish_quoted_line()?;
                 if quote == '\'' {
-                    return Ok(inner.replace("\\'", "'"));
+                    return Ok(literal(&inner.replace("\\'", "'")));
                 }
                 self.expand(&unescape(inner), line, lookup)
             }
             _ => {
                 let text = self.take_line();
-                let text = match text.find('#') {
-                    Some(0) => "",
-                    Some(_) => text
-                        .find(" #")
-                        .or_else(|| text.find("\t#"))
-                        .map_or(text, |end| &text[..end]),
-                    None => text,
-                };
-                self.expand(text.trim(), line, lookup)
+                let comment = [" #", "\t#"].iter().filter_map(|start| text.find(start)).min();
+                self.expand(text[..comment.unwrap_or(text.len())].trim(), line, lookup)
             }
         }
     }
@@ -174,26 +171,30 @@ impl<'a> Scanner<'a> {
         Err(self.fail(format!("the quote {quote} is never closed")))
     }
 
-    fn expect_line_end(&mut self) -> Result<(), EnvFileError> {
+    /// Consumes the rest of the line after a closing quote. As in Compose, a single word there is ignored.
+    fn finish_quoted_line(&mut self) -> Result<(), EnvFileError> {
         let line = self.rest.split('\n').next().unwrap_or_default().trim();
         if !line.is_empty() && !line.starts_with('#') {
-            return Err(self.fail("expected the end of the line after the closing quote"));
+            if !line.chars().all(|c| c.is_alphanumeric() || "_.-".contains(c)) {
+                return Err(self.fail("expected the end of the line after the closing quote"));
+            }
+            let message =
+                "the text after the closing quote is not part of the value; move it inside the quotes";
+            self.parsed.warnings.push((self.line, message));
         }
         self.take_line();
         Ok(())
     }
 
-    fn expand(
-        &mut self,
-        text: &str,
-        line: u32,
-        lookup: &dyn Fn(&str) -> Option<String>,
-    ) -> Result<String, EnvFileError> {
+    fn expand(&mut self, text: &str, line: u32, lookup: &Lookup<'_>) -> Result<Interpolated, EnvFileError> {
         let message = match interpolate(text, lookup) {
-            Ok(result) => {
-                let missing = result.missing.into_iter();
-                self.missing.extend(missing.map(|name| (line, name)));
-                return Ok(result.text);
+            Ok(mut result) => {
+                let missing = result.missing.drain(..);
+                self.parsed.missing.extend(missing.map(|name| (line, name)));
+                self.parsed
+                    .warnings
+                    .extend(result.mispaired.then_some((line, MISPAIRED)));
+                return Ok(result);
             }
             Err(error @ InterpolateError::Malformed { .. }) => {
                 format!("{error}, or put the value in single quotes")
@@ -201,6 +202,13 @@ impl<'a> Scanner<'a> {
             Err(error) => error.to_string(),
         };
         Err(EnvFileError { line, message })
+    }
+}
+
+fn literal(text: &str) -> Interpolated {
+    Interpolated {
+        text: text.to_owned(),
+        ..Interpolated::default()
     }
 }
 
@@ -225,6 +233,17 @@ fn unescape(text: &str) -> String {
             Some('n') => out.push('\n'),
             Some('r') => out.push('\r'),
             Some('t') => out.push('\t'),
+            Some('a') => out.push('\u{7}'),
+            Some('b') => out.push('\u{8}'),
+            Some('f') => out.push('\u{c}'),
+            Some('v') => out.push('\u{b}'),
+            Some('0') => match octal_escape(chars.as_str()) {
+                Some((ch, rest)) => {
+                    out.push(ch);
+                    chars = rest.chars();
+                }
+                None => out.push_str("\\0"),
+            },
             Some('$') => out.push_str("$$"),
             Some(other @ ('"' | '\\')) => out.push(other),
             Some(other) => {
@@ -235,6 +254,12 @@ fn unescape(text: &str) -> String {
         }
     }
     out
+}
+
+/// Splits the three octal digits that follow `\0` from `text`.
+fn octal_escape(text: &str) -> Option<(char, &str)> {
+    let (digits, rest) = text.split_at_checked(3).filter(|_| !text.starts_with('+'))?;
+    Some((char::from(u8::from_str_radix(digits, 8).ok()?), rest))
 }
 
 #[cfg(test)]
@@ -265,7 +290,12 @@ mod tests {
             ("A = x y # note", "A=\"x y\""),
             ("A=x#y", "A=\"x#y\""),
             ("A=", "A=\"\""),
-            ("A=#note", "A=\"\""),
+            ("A=#fff", "A=\"#fff\""),
+            ("A= # note", "A=\"\""),
+            ("A=x\t# one # two", "A=\"x\""),
+            ("export\tA=1", "A=\"1\""),
+            ("A=\"x\"y", "A=\"x\""),
+            (r#"A="\0101\v\08""#, r#"A="A\u{b}\\08""#),
             ("A='x $HOME \\n # y' # note", "A=\"x $HOME \\\\n # y\""),
             ("A='it\\'s'", "A=\"it's\""),
             (
@@ -279,7 +309,7 @@ mod tests {
             ("U=http://a:b@c/?d=e", "U=\"http://a:b@c/?d=e\""),
             ("A=\"x", "line 1: the quote \" is never closed"),
             (
-                "A=\"x\" y",
+                "A=\"x\" y z",
                 "line 1: expected the end of the line after the closing quote",
             ),
             (

@@ -3,18 +3,26 @@
 //!
 //! As in Compose, a dollar sign that does not start a variable is literal: `$(date)`, `$1`. Applies to all
 //! values (not keys) of a Compose file, and to env files. Unset variables without a default are returned, so
-//! that the caller can warn.
+//! that the caller can warn. A default value may contain braces.
+
+mod braces;
+
+use braces::BraceRule;
 
 /// Maximum nesting of `${A:-${B:-…}}`.
 const MAX_NESTING: usize = 16;
 /// Maximum size of an expanded value. The kernel limits an argument or variable to 128 KiB anyway.
 const MAX_RESULT_BYTES: usize = 1 << 20;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Interpolated {
     pub(crate) text: String,
     /// Unset variables, which expanded to the empty string.
     pub(crate) missing: Vec<String>,
+    /// The variable whose value starts `text`.
+    pub(crate) leading: Option<String>,
+    /// Whether `text` would differ if every brace were paired with its partner.
+    pub(crate) mispaired: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,91 +37,119 @@ pub(crate) enum InterpolateError {
     TooLong,
 }
 
+/// The warning for [`Interpolated::mispaired`].
+pub(crate) const MISPAIRED: &str = "as in Docker Compose, `{{` or `{}` in a default value makes the variable end at \
+    the wrong brace; move the default into a variable of its own, or put a space between the braces";
+
 /// Returns a variable's value.
 pub(crate) type Lookup<'a> = dyn Fn(&str) -> Option<String> + 'a;
 
+/// Expands the variables of `text` as Compose does. If Compose cannot pair its braces, other rules apply.
 pub(crate) fn interpolate(text: &str, lookup: &Lookup<'_>) -> Result<Interpolated, InterpolateError> {
-    let mut missing = Vec::new();
-    let text = expand(text, lookup, &mut missing, 0)?;
-    Ok(Interpolated { text, missing })
+    let run = |rule| {
+        let mut expansion = Expansion {
+            lookup,
+            rule,
+            result: Interpolated::default(),
+        };
+        expansion.expand(text, 0).map(|()| expansion.result)
+    };
+    let or_else = |result, rule| match result {
+        Err(InterpolateError::Malformed { .. }) => run(rule),
+        result => result,
+    };
+    match run(BraceRule::Compose) {
+        Ok(mut result) if text.contains("{{") || text.contains("{}") => {
+            result.mispaired = run(BraceRule::Balanced).is_ok_and(|other| other.text != result.text);
+            Ok(result)
+        }
+        result => or_else(or_else(result, BraceRule::Balanced), BraceRule::VariablesOnly),
+    }
 }
 
-fn expand(
-    text: &str,
-    lookup: &Lookup<'_>,
-    missing: &mut Vec<String>,
-    nesting: usize,
-) -> Result<String, InterpolateError> {
-    if nesting > MAX_NESTING {
-        return Err(InterpolateError::TooDeep);
-    }
-    let mut out = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some(dollar) = rest.find('$') {
-        out.push_str(&rest[..dollar]);
-        let after = &rest[dollar + 1..];
-        if let Some(tail) = after.strip_prefix('$') {
-            out.push('$');
-            rest = tail;
-        } else if let Some(inner) = after.strip_prefix('{') {
-            let close = closing_brace(inner).ok_or_else(|| malformed(&rest[dollar..]))?;
-            out.push_str(&expand_braced(&inner[..close], lookup, missing, nesting)?);
-            rest = &inner[close + 1..];
-        } else {
+struct Expansion<'a> {
+    lookup: &'a Lookup<'a>,
+    rule: BraceRule,
+    result: Interpolated,
+}
+
+impl Expansion<'_> {
+    /// Appends the expansion of `text` to the result.
+    fn expand(&mut self, text: &str, nesting: usize) -> Result<(), InterpolateError> {
+        if nesting > MAX_NESTING {
+            return Err(InterpolateError::TooDeep);
+        }
+        let mut rest = text;
+        while let Some((before, after)) = rest.split_once('$') {
+            self.push(before)?;
+            if let Some(inner) = after.strip_prefix('{') {
+                let close = self.rule.closing_brace(inner);
+                let close = close.ok_or_else(|| malformed(&rest[before.len()..]))?;
+                self.expand_braced(&inner[..close], nesting)?;
+                rest = &inner[close + 1..];
+                continue;
+            }
             let name = leading_name(after);
             if name.is_empty() {
-                out.push('$');
+                self.push("$")?;
+                rest = after.strip_prefix('$').unwrap_or(after);
             } else {
-                out.push_str(&lookup(name).unwrap_or_else(|| note_missing(name, missing)));
+                self.push_variable(name, (self.lookup)(name))?;
+                rest = &after[name.len()..];
             }
-            rest = &after[name.len()..];
         }
-        if out.len() > MAX_RESULT_BYTES {
+        self.push(rest)
+    }
+
+    /// Expands the contents of `${…}`: a name, optionally followed by an operator and its operand.
+    fn expand_braced(&mut self, inner: &str, nesting: usize) -> Result<(), InterpolateError> {
+        let name = leading_name(inner);
+        let tail = &inner[name.len()..];
+        if name.is_empty() {
+            return Err(malformed(&format!("${{{inner}}}")));
+        }
+        let value = (self.lookup)(name);
+        if tail.is_empty() {
+            return self.push_variable(name, value);
+        }
+        let empty_counts_as_unset = tail.starts_with(':');
+        let tail = tail.strip_prefix(':').unwrap_or(tail);
+        let operand = tail.get(1..).unwrap_or_default();
+        let value = value.filter(|value| !(empty_counts_as_unset && value.is_empty()));
+        match (tail.chars().next(), value) {
+            (Some('-' | '?'), value @ Some(_)) => self.push_variable(name, value),
+            (Some('-'), None) if is_password_hash(operand) => self.push(operand),
+            (Some('-'), None) | (Some('+'), Some(_)) => self.expand(operand, nesting + 1),
+            (Some('+'), None) => Ok(()),
+            (Some('?'), None) => {
+                self.result.text.clear();
+                self.expand(operand, nesting + 1)?;
+                Err(InterpolateError::Required {
+                    name: name.to_owned(),
+                    message: std::mem::take(&mut self.result.text),
+                })
+            }
+            _ => Err(malformed(&format!("${{{inner}}}"))),
+        }
+    }
+
+    fn push_variable(&mut self, name: &str, value: Option<String>) -> Result<(), InterpolateError> {
+        let Some(value) = value else {
+            self.result.missing.push(name.to_owned());
+            return Ok(());
+        };
+        if self.result.text.is_empty() && !value.is_empty() {
+            self.result.leading = Some(name.to_owned());
+        }
+        self.push(&value)
+    }
+
+    fn push(&mut self, text: &str) -> Result<(), InterpolateError> {
+        if self.result.text.len() + text.len() > MAX_RESULT_BYTES {
             return Err(InterpolateError::TooLong);
         }
-    }
-    out.push_str(rest);
-    if out.len() > MAX_RESULT_BYTES {
-        return Err(InterpolateError::TooLong);
-    }
-    Ok(out)
-}
-
-/// Expands the contents of `${…}`: a name, optionally followed by an operator and its operand.
-fn expand_braced(
-    inner: &str,
-    lookup: &Lookup<'_>,
-    missing: &mut Vec<String>,
-    nesting: usize,
-) -> Result<String, InterpolateError> {
-    let name = leading_name(inner);
-    let tail = &inner[name.len()..];
-    if name.is_empty() {
-        return Err(malformed(&format!("${{{inner}}}")));
-    }
-    let value = lookup(name);
-    if tail.is_empty() {
-        return Ok(value.unwrap_or_else(|| note_missing(name, missing)));
-    }
-    let (operator, operand, empty_counts_as_unset) = match tail.strip_prefix(':') {
-        Some(tail) => (tail.chars().next(), tail.get(1..), true),
-        None => (tail.chars().next(), tail.get(1..), false),
-    };
-    let operand = operand.unwrap_or_default();
-    let value = value.filter(|value| !(empty_counts_as_unset && value.is_empty()));
-    match (operator, value) {
-        (Some('-' | '?'), Some(value)) => Ok(value),
-        (Some('-'), None) if is_password_hash(operand) => Ok(operand.to_owned()),
-        (Some('-'), None) | (Some('+'), Some(_)) => expand(operand, lookup, missing, nesting + 1),
-        (Some('+'), None) => Ok(String::new()),
-        (Some('?'), None) => {
-            let message = expand(operand, lookup, missing, nesting + 1)?;
-            Err(InterpolateError::Required {
-                name: name.to_owned(),
-                message,
-            })
-        }
-        _ => Err(malformed(&format!("${{{inner}}}"))),
+        self.result.text.push_str(text);
+        Ok(())
     }
 }
 
@@ -129,39 +165,10 @@ fn is_password_hash(text: &str) -> bool {
     method.is_some_and(|(method, rest)| HASH_METHODS.contains(&method) && !rest.starts_with('{'))
 }
 
-fn note_missing(name: &str, missing: &mut Vec<String>) -> String {
-    missing.push(name.to_owned());
-    String::new()
-}
-
 fn malformed(found: &str) -> InterpolateError {
     InterpolateError::Malformed {
         found: found.chars().take(40).collect(),
     }
-}
-
-/// Returns the index of the brace that closes the one opened before `text`.
-fn closing_brace(text: &str) -> Option<usize> {
-    let bytes = text.as_bytes();
-    let (mut open, mut index) = (1_usize, 0);
-    while index < bytes.len() {
-        match bytes[index] {
-            b'$' if bytes.get(index + 1) == Some(&b'{') => {
-                open += 1;
-                index += 1;
-            }
-            b'$' if bytes.get(index + 1) == Some(&b'$') => index += 1,
-            b'}' => {
-                open -= 1;
-                if open == 0 {
-                    return Some(index);
-                }
-            }
-            _ => {}
-        }
-        index += 1;
-    }
-    None
 }
 
 fn leading_name(text: &str) -> &str {
@@ -187,6 +194,7 @@ mod tests {
             _ => None,
         };
         let got = match interpolate(text, &lookup) {
+            Ok(result) if result.mispaired => format!("{} mispaired", result.text),
             Ok(result) if result.missing.is_empty() => result.text,
             Ok(result) => format!("{} missing {}", result.text, result.missing.join(",")),
             Err(error) => error.to_string(),
@@ -249,6 +257,29 @@ mod tests {
                 "${V:ä}",
                 "\"${V:ä}\" is not a valid variable; write $$ for a dollar sign",
             ),
+        ] {
+            check(text, expect);
+        }
+    }
+
+    #[test]
+    fn default_values_contain_braces() {
+        for (text, expect) in [
+            ("${V:-http://h/e/{id}}", "v"),
+            ("${NO:-http://h/e/{id}}/$V", "http://h/e/{id}/v"),
+            (r#"${V:-{"a":{"b":[]}}}!"#, "v!"),
+            ("${NO:+{a}}${V:?{a}}", "v"),
+            ("${NO:-${V:-{a}}}", "v"),
+            ("${V:-{}}", "v"),
+            ("{${V:-a}}", "{v}"),
+            ("${NO:-a{b}", "a{b"),
+            ("${NO:-{{.Node.ID}}}", "{{.Node.ID}}"),
+            ("${V:-{{.Node.ID}}}", "v} mispaired"),
+            ("${V:-{}} ${V}", "v mispaired"),
+            // Compose rejects these.
+            ("${NO:-{}} ${V}", "{} v"),
+            ("${V:-{a\n}}", "v"),
+            ("${NO:-a{b}-${V}", "a{b-v"),
         ] {
             check(text, expect);
         }

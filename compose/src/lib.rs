@@ -18,6 +18,7 @@ mod numbers;
 mod parse;
 mod paths;
 mod payloads;
+mod proxies;
 mod reader;
 mod render;
 mod report;
@@ -31,7 +32,9 @@ mod volumes_from;
 mod tests;
 
 pub use dotenv::{EnvFileError, parse as parse_env_file};
-pub use load::{DEFAULT_FILES, FileError, Files, Loaded, OVERRIDE_FILES, Options, SourceFile, load};
+pub use load::{
+    DEFAULT_FILES, FileError, Files, Loaded, OVERRIDE_FILES, Options, SourceFile, files_from_variables, load,
+};
 pub use parse::{MAX_ALIASED_BYTES, MAX_DEPTH, MAX_FILE_BYTES, MAX_NODES};
 pub use payloads::SecretSource;
 pub use report::{Diagnostic, Severity};

@@ -4,10 +4,14 @@
 //! variables override those from env files. Diagnostics are always returned; the stack only if there are no
 //! errors.
 
+mod environment;
 mod extends;
 mod include;
+mod project_paths;
 mod sources;
 pub(crate) mod variables;
+
+pub use environment::files_from_variables;
 
 use crate::{
     backups,
@@ -16,14 +20,16 @@ use crate::{
     keys, links, merge, networks,
     parse::{TreeSize, parse},
     payloads::{self, Payloads},
+    proxies,
     reader::{Field, Reader},
     render::render,
     report::{Diagnostic, Report, Severity},
     service::{self, Build, Scope},
     traefik,
-    tree::{Directive, Location, Node, Value},
+    tree::{Directive, Entry, Location, Node, Value},
     volumes, volumes_from,
 };
+use environment::{Environment, PROJECT_NAME};
 use shoal_core::{
     limits,
     model::{ServiceSpec, StackSpec},
@@ -67,15 +73,19 @@ pub struct Options {
     pub files: Vec<SourceFile>,
     /// Absolute directory against which relative paths are resolved.
     pub project_dir: String,
-    /// The stack's name. Overrides `name` in the files.
+    /// The directory in which the Compose files were looked up. Its `.env` overrides the project directory's.
+    pub working_dir: Option<String>,
+    /// The directory that the variable `PWD` names, without symlinks, if it exists.
+    pub resolved_pwd: Option<String>,
+    /// The stack's name. Overrides `COMPOSE_PROJECT_NAME`, which overrides `name` in the files.
     pub name: Option<String>,
-    /// The stack's name if neither `name` nor the files set one.
+    /// The stack's name if nothing else sets one.
     pub default_name: Option<String>,
     /// The caller's environment, which overrides env files.
     pub environment: BTreeMap<String, String>,
-    /// Env files. Defaults to `.env` in the project directory, if it exists.
+    /// Env files. Defaults to those in `COMPOSE_ENV_FILES`, or else to `.env` if it exists.
     pub env_files: Option<Vec<String>>,
-    /// Active profiles, in addition to those in `COMPOSE_PROFILES`.
+    /// Active profiles. Defaults to those in `COMPOSE_PROFILES`.
     pub profiles: Vec<String>,
     /// Treats warnings as errors.
     pub strict: bool,
@@ -89,6 +99,7 @@ pub struct Options {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FileError {
     NotFound,
+    Directory,
     /// The reason, which is included in the diagnostic.
     Unreadable(String),
 }
@@ -107,8 +118,13 @@ pub struct Loaded {
     pub builds: BTreeMap<String, Build>,
     /// Images of services with `pull_policy: never`.
     pub never_pulled: BTreeSet<String>,
-    /// Absolute sources of the binds that were written as relative paths.
+    /// Absolute sources of the binds that were written as relative paths or built from `PWD`, and of others
+    /// that the caller's environment places in the project directory.
     pub project_binds: BTreeSet<String>,
+    /// The sources of the binds that are explicitly writable: with `:rw` or `read_only: false`.
+    pub writable_binds: BTreeSet<String>,
+    /// The services that have `deploy.update_config`.
+    pub with_update_config: BTreeSet<String>,
     /// A copy of `Options::project_dir`.
     pub project_dir: String,
     /// Display names of the Compose files and the files of variables that were read, in order.
@@ -128,24 +144,52 @@ pub struct Loaded {
 pub fn load(options: &Options, files: &mut dyn Files) -> Loaded {
     let mut report = Report::default();
     let mut reader = Reader { report: &mut report };
-    let env_files = (options.env_files.as_deref(), options.project_dir.as_str());
-    let environment = variables::environment(&mut reader, files, &options.environment, env_files);
-    let merged = load_and_merge(options, &environment, (&mut reader, &mut *files));
+    let mut environment = Environment::of_project(&mut reader, files, options);
+    let trees = parse_files(options, &mut reader);
+    let at = trees
+        .first()
+        .map(|tree| Location {
+            file: tree.at.file,
+            ..Location::default()
+        })
+        .unwrap_or_default();
+    let name = name_override(options, &environment, &trees, reader.report);
+    let project = name.clone().or_else(|| name_in_files(&environment, &trees));
+    if let Some(project) = project.as_ref().or(options.default_name.as_ref()) {
+        environment.set_project_name(reader.report, at, project);
+    }
     let mut loaded = Loaded {
         project_dir: options.project_dir.clone(),
+        remove_orphans: environment.removes_orphans(reader.report, at),
         ..Loaded::default()
     };
-    if let Some(mut tree) = merged {
+    let selection = Selection {
+        profiles: environment.profiles(reader.report, at, &options.profiles),
+        name,
+    };
+    if let Some(mut tree) = merge_files(options, &environment, trees, (&mut reader, &mut *files)) {
         if options.traefik_labels {
             traefik::translate(&mut reader, &mut tree);
+        }
+        if let Some(name) = selection.name.as_ref().filter(|_| !options.skip_interpolation) {
+            set_name(&mut tree, name, options.name.is_none());
         }
         loaded.merged = render(&tree, !options.skip_interpolation);
         // Without interpolation, values still contain `${…}`, so no stack can be built from them.
         if !options.skip_interpolation {
             let outputs = (&mut *files, &mut loaded);
-            loaded.stack = read_stack(options, &environment, &tree, &mut reader, outputs);
+            project_paths::mark(&mut tree, options, &environment);
+            loaded.stack = read_stack(
+                options,
+                (&environment.values, &selection),
+                &tree,
+                &mut reader,
+                outputs,
+            );
         }
     }
+    loaded.multi_node_warnings = loaded.stack.iter().flat_map(proxies::warnings).collect();
+    loaded.files_read = std::mem::take(&mut report.files_read);
     let failed = report.has_errors();
     loaded.diagnostics = report.finish(options.strict);
     let only_notes = loaded
@@ -161,6 +205,7 @@ pub fn load(options: &Options, files: &mut dyn Files) -> Loaded {
 pub(crate) fn file_error_message(kind: &str, path: &str, error: &FileError) -> String {
     match error {
         FileError::NotFound => format!("the {kind} {path} does not exist"),
+        FileError::Directory => format!("the {kind} {path} is a directory"),
         FileError::Unreadable(reason) => format!("the {kind} {path} cannot be read: {reason}"),
     }
 }
@@ -181,11 +226,7 @@ pub(crate) fn read_text(
     decode_with_comments(&files.read(path)?, comments).map_err(FileError::Unreadable)
 }
 
-fn load_and_merge(
-    options: &Options,
-    environment: &BTreeMap<String, String>,
-    (reader, files): (&mut Reader<'_>, &mut dyn Files),
-) -> Option<Node> {
+fn parse_files(options: &Options, reader: &mut Reader<'_>) -> Vec<Node> {
     let mut trees = Vec::new();
     for file in &options.files {
         match decode_with_comments(&file.bytes, CommentStyle::Trailing) {
@@ -196,6 +237,15 @@ fn load_and_merge(
             }
         }
     }
+    trees
+}
+
+fn merge_files(
+    options: &Options,
+    environment: &Environment,
+    trees: Vec<Node>,
+    (reader, files): (&mut Reader<'_>, &mut dyn Files),
+) -> Option<Node> {
     let context = FileContext {
         environment,
         dir: options.project_dir.trim_end_matches('/'),
@@ -203,7 +253,6 @@ fn load_and_merge(
     let mut sources = FileResolver {
         reader,
         files,
-        project: project_name(options, environment, &trees),
         skip_interpolation: options.skip_interpolation,
         extended: BTreeMap::new(),
         opened: 0,
@@ -224,6 +273,7 @@ fn load_and_merge(
 }
 
 fn parse_file(reader: &mut Reader<'_>, name: &str, text: &str) -> Option<Node> {
+    reader.report.record_read(name);
     let number = file_location(reader, name).file;
     match parse(number, text) {
         Ok(tree) => Some(tree),
@@ -234,38 +284,80 @@ fn parse_file(reader: &mut Reader<'_>, name: &str, text: &str) -> Option<Node> {
     }
 }
 
-/// The variable that exposes the stack's name to the files.
-const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
+/// The choices of the command line and the `COMPOSE_…` variables.
+struct Selection {
+    /// The stack's name, if it does not come from the files.
+    name: Option<String>,
+    profiles: BTreeSet<String>,
+}
 
-/// Determines the stack's name before merging; the last file's `name` wins. An invalid name is reported
-/// later, by `stack_name`.
-fn project_name(options: &Options, environment: &BTreeMap<String, String>, trees: &[Node]) -> Option<String> {
-    let lookup = |name: &str| environment.get(name).cloned();
-    let from_files = || {
-        let mut names = trees.iter().rev().filter_map(|tree| tree.get("name"));
-        let name = names.find(|name| !name.is_null() || name.directive == Directive::Reset)?;
-        match &name.value {
-            Value::Scalar(scalar) if name.directive != Directive::Reset => {
-                interpolate(&scalar.text, &lookup).ok()
-            }
-            Value::Scalar(_) | Value::Sequence(_) | Value::Mapping(_) => None,
+/// Returns the stack's name from the command line, or else from `COMPOSE_PROJECT_NAME`.
+fn name_override(
+    options: &Options,
+    environment: &Environment,
+    trees: &[Node],
+    report: &mut Report,
+) -> Option<String> {
+    if options.name.is_some() {
+        return options.name.clone();
+    }
+    let name = environment.setting(PROJECT_NAME)?;
+    if let Some(other) = name_in_files(environment, trees).filter(|other| other != name)
+        && let Some(node) = trees.iter().rev().find_map(|tree| tree.get("name"))
+    {
+        let message = format!(
+            "{PROJECT_NAME} names the stack {name}; to deploy {other}, pass that name as an argument"
+        );
+        report.note(node.at, "name", message);
+    }
+    Some(name.to_owned())
+}
+
+/// Determines the files' `name` before merging; the last file wins. An invalid name is reported later, by
+/// `stack_name`.
+fn name_in_files(environment: &Environment, trees: &[Node]) -> Option<String> {
+    let mut names = trees.iter().rev().filter_map(|tree| tree.get("name"));
+    let name = names.find(|name| !name.is_null() || name.directive == Directive::Reset)?;
+    match &name.value {
+        Value::Scalar(scalar) if name.directive != Directive::Reset => {
+            let name = interpolate(&scalar.text, &|name| environment.values.get(name).cloned());
+            Some(name.ok()?.text).filter(|name| !name.is_empty())
         }
+        Value::Scalar(_) | Value::Sequence(_) | Value::Mapping(_) => None,
+    }
+}
+
+/// Replaces the tree's `name`, so that the rendered file deploys the same stack. With `add`, a tree without
+/// that key gets it.
+fn set_name(tree: &mut Node, name: &str, add: bool) {
+    let Value::Mapping(entries) = &mut tree.value else {
+        return;
     };
-    let name = options.name.clone().or_else(|| Some(from_files()?.text));
-    name.filter(|name| !name.is_empty())
-        .or_else(|| options.default_name.clone())
+    let (at, value) = (tree.at, Node::text(tree.at, name, false));
+    match entries.iter_mut().find(|entry| entry.key == "name") {
+        Some(entry) => entry.value = value,
+        None if add => entries.insert(
+            0,
+            Entry {
+                key: "name".to_owned(),
+                at,
+                value,
+            },
+        ),
+        None => {}
+    }
 }
 
 fn read_stack(
     options: &Options,
-    environment: &BTreeMap<String, String>,
+    (environment, selection): (&BTreeMap<String, String>, &Selection),
     tree: &Node,
     reader: &mut Reader<'_>,
     (files, loaded): (&mut dyn Files, &mut Loaded),
 ) -> Option<StackSpec> {
     let root = Field::new(tree, "");
     let fields: BTreeMap<_, _> = reader.entries(&root, keys::TOP).into_iter().collect();
-    let name = stack_name(options, fields.get("name"), &root, reader)?;
+    let name = stack_name(options, selection, fields.get("name"), &root, reader)?;
     let project_dir = options.project_dir.trim_end_matches('/');
     let volumes = fields
         .get("volumes")
@@ -273,14 +365,10 @@ fn read_stack(
         .unwrap_or_default();
     let payloads = Payloads::read(reader, fields.get("secrets"), fields.get("configs"));
     let networks = networks::read_networks(reader, fields.get("networks"));
-    let mut profiles: BTreeSet<String> = options.profiles.iter().cloned().collect();
-    if let Some(listed) = environment.get("COMPOSE_PROFILES") {
-        profiles.extend(listed.split(',').map(|name| name.trim().to_owned()));
-    }
     let services = fields.get("services").map(|field| reader.named_entries(field));
     let services = services.unwrap_or_default();
     let containers = links::container_names(&services);
-    let project_binds = RefCell::default();
+    let (project_binds, writable_binds) = (RefCell::default(), RefCell::default());
     let mut scope = Scope {
         environment,
         project_dir,
@@ -289,10 +377,11 @@ fn read_stack(
         volumes: &volumes,
         payloads: &payloads,
         containers: &containers,
-        profiles: &profiles,
+        profiles: &selection.profiles,
         files: &mut *files,
         builds: &mut loaded.builds,
         project_binds: &project_binds,
+        writable_binds: &writable_binds,
         backup_hooks: BTreeMap::new(),
     };
     let mut stack = StackSpec {
@@ -302,6 +391,8 @@ fn read_stack(
     };
     stack.backups = backups::of_stack(reader, fields.get(keys::EXTENSION), &volumes, scope.backup_hooks);
     loaded.project_binds = project_binds.take();
+    loaded.writable_binds = writable_binds.take();
+    loaded.with_update_config = service::with_update_config(&services);
     loaded.never_pulled = service::pull_policy::resolve(reader, &services, &stack, &mut loaded.builds);
     links::add_container_aliases(reader, &services, &mut stack);
     links::resolve(reader, &services, &mut stack);
@@ -349,17 +440,18 @@ fn read_services(
 
 fn stack_name(
     options: &Options,
+    selection: &Selection,
     name_field: Option<&Field<'_>>,
     root: &Field<'_>,
     reader: &mut Reader<'_>,
 ) -> Option<String> {
-    let (name, field) = match (&options.name, name_field, &options.default_name) {
+    let (name, field) = match (&selection.name, name_field, &options.default_name) {
         (Some(name), _, _) | (None, None, Some(name)) => (name.clone(), root),
         (None, Some(field), _) => (reader.text(field)?, field),
         (None, None, None) => {
             reader.error(
                 root,
-                "the stack has no name: pass one, or set `name:` in the file",
+                "the stack has no name: pass one, or set `name:` in the file or COMPOSE_PROJECT_NAME",
             );
             return None;
         }

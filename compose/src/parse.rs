@@ -7,7 +7,7 @@
 mod indentation;
 mod input;
 
-use crate::tree::{Directive, Entry, Location, NULL_TEXT, Node, Scalar, Value};
+use crate::tree::{Directive, Entry, Location, NULL_TEXT, Node, Origin, Scalar, Value};
 use saphyr_parser::{Event, Marker, Parser, ScalarStyle, Tag};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -279,7 +279,7 @@ impl Builder {
         let value = Value::Scalar(Scalar {
             text,
             plain,
-            was_relative: false,
+            origin: Origin::Literal,
         });
         self.finish_value(Node { at, directive, value }, anchor)
     }

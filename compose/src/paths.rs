@@ -5,7 +5,7 @@
 
 use crate::{
     service::is_remote_context,
-    tree::{Node, Value},
+    tree::{Node, Origin, Scalar, Value},
 };
 
 /// Returns the normalized absolute form of `path`, resolved against `dir`, or against `home` if it starts
@@ -43,10 +43,48 @@ pub(crate) fn is_path(source: &str) -> bool {
     source.starts_with(['/', '.', '~'])
 }
 
-/// Returns whether the source of a bind, in the short or the long syntax, was written as a relative path.
-pub(crate) fn is_relative_bind(mount: &Node) -> bool {
+/// Returns whether the source of a bind, in the short or the long syntax, is a project path.
+pub(crate) fn is_project_bind(mount: &Node) -> bool {
     let source = mount.get("source").unwrap_or(mount);
-    matches!(&source.value, Value::Scalar(scalar) if scalar.was_relative || !scalar.text.starts_with(['/', '~']))
+    matches!(&source.value, Value::Scalar(scalar) if scalar.origin == Origin::Project || !scalar.text.starts_with(['/', '~']))
+}
+
+/// Returns `path` relative to `dir`, if it is `dir` or lies inside. Both are normalized.
+pub(crate) fn within<'a>(path: &'a str, dir: &str) -> Option<&'a str> {
+    match path.strip_prefix(dir.trim_end_matches('/'))? {
+        "" => Some(""),
+        rest => rest.strip_prefix('/'),
+    }
+}
+
+/// Marks each bind source for which `resolve` returns a path as a project path, and replaces it by that path.
+pub(crate) fn mark_project_binds(root: &mut Node, resolve: &dyn Fn(&str, Origin) -> Option<String>) {
+    let mark = |scalar: &mut Scalar, end: usize| {
+        let source = &scalar.text[..end];
+        if let Some(path) = resolve(source, scalar.origin).filter(|_| source.starts_with(['/', '~'])) {
+            // A colon would end the source in the short syntax.
+            if end == scalar.text.len() || !path.contains(':') {
+                scalar.text.replace_range(..end, &path);
+            }
+            scalar.origin = Origin::Project;
+        }
+    };
+    for (_, service) in children(root, "services") {
+        update_key(service, "volumes", |volumes| {
+            for_each_item(volumes, |mount| match &mut mount.value {
+                Value::Scalar(scalar) => {
+                    if let Some(end) = scalar.text.find(':') {
+                        mark(scalar, end);
+                    }
+                }
+                Value::Mapping(_) | Value::Sequence(_) => update_key(mount, "source", |source| {
+                    if let Value::Scalar(scalar) = &mut source.value {
+                        mark(scalar, scalar.text.len());
+                    }
+                }),
+            });
+        });
+    }
 }
 
 /// Makes all relative paths of a file in `dir` absolute.
@@ -119,7 +157,7 @@ fn rebase_mount(mount: &mut Node, dir: &str) {
             && source.starts_with('.')
         {
             scalar.text = format!("{}:{rest}", absolute(source, dir, ""));
-            scalar.was_relative = true;
+            scalar.origin = Origin::Project;
         }
         return;
     }
@@ -128,8 +166,10 @@ fn rebase_mount(mount: &mut Node, dir: &str) {
         .is_some_and(|kind| matches!(&kind.value, Value::Scalar(kind) if kind.text == "bind"));
     if is_bind {
         update_key(mount, "source", |source| {
-            if let Value::Scalar(scalar) = &mut source.value {
-                scalar.was_relative |= !scalar.text.starts_with(['/', '~']);
+            if let Value::Scalar(scalar) = &mut source.value
+                && !scalar.text.starts_with(['/', '~'])
+            {
+                scalar.origin = Origin::Project;
             }
             rebase_text(source, dir);
         });

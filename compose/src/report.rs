@@ -73,6 +73,8 @@ struct Message {
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     files: Vec<String>,
+    /// The Compose files and files of variables that were read, in order.
+    pub(crate) files_read: Vec<String>,
     messages: Vec<Message>,
     omitted: usize,
     /// Number of errors and warnings so far.
@@ -88,6 +90,12 @@ impl Report {
     pub(crate) fn add_file(&mut self, name: &str) -> u16 {
         self.files.push(name.to_owned());
         u16::try_from(self.files.len() - 1).unwrap_or(u16::MAX)
+    }
+
+    pub(crate) fn record_read(&mut self, name: &str) {
+        if !self.files_read.iter().any(|other| other == name) {
+            self.files_read.push(name.to_owned());
+        }
     }
 
     pub(crate) fn error(&mut self, at: Location, path: &str, message: impl Into<String>) {

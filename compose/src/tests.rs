@@ -4,6 +4,7 @@
 //! `golden/NAME.expect`. Regenerate the expectations with `SHOAL_BLESS=1 cargo test -p shoal-compose`.
 
 mod large;
+mod project;
 mod short_syntax;
 
 use crate::{Diagnostic, FileError, Files, Loaded, Options, SourceFile, load};
@@ -236,7 +237,7 @@ fn examples_load_without_diagnostics() {
     assert!(read >= 9);
 }
 
-fn load_text(text: &str) -> Loaded {
+pub(crate) fn load_text(text: &str) -> Loaded {
     let texts = vec![("compose.yaml".to_owned(), text.to_owned())];
     load(&options("any", texts), &mut files())
 }

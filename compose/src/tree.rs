@@ -47,8 +47,21 @@ pub(crate) struct Scalar {
     pub(crate) text: String,
     /// Whether the scalar is unquoted, so that `null`, `true` and numbers are not strings.
     pub(crate) plain: bool,
-    /// Whether this bind source was relative before `include` or `extends` made it absolute.
-    pub(crate) was_relative: bool,
+    pub(crate) origin: Origin,
+}
+
+/// Where the start of a value comes from. It tells a path on the client's machine from one on the nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// Text in a Compose file or an env file.
+    #[default]
+    Literal,
+    /// A bind source in the project that has been made absolute.
+    Project,
+    /// The variable `PWD`.
+    WorkingDir,
+    /// Another variable of the caller's environment.
+    Caller,
 }
 
 #[derive(Clone, Debug)]
@@ -63,7 +76,7 @@ impl Node {
         let scalar = Scalar {
             text: text.into(),
             plain,
-            was_relative: false,
+            origin: Origin::Literal,
         };
         Self {
             at,

@@ -3,10 +3,7 @@
 //! Each included file is loaded independently, with its own directory and variables; the caller's variables
 //! take precedence. A name defined in both files must have the same definition.
 
-use super::{
-    sources::{FileContext, FileResolver},
-    variables,
-};
+use super::sources::{FileContext, FileResolver};
 use crate::{
     chain::{self, StepCheck},
     keys, merge, paths,
@@ -98,8 +95,11 @@ impl FileResolver<'_, '_> {
             .dir
             .clone()
             .unwrap_or_else(|| paths::parent_dir(first).to_owned());
-        let env_files = (included.env_files.as_deref(), dir.as_str());
-        let environment = variables::environment(self.reader, self.files, context.environment, env_files);
+        let mut environment = context.environment.clone();
+        match &included.env_files {
+            Some(paths) => environment.add_files(self.reader, self.files, paths, true),
+            None => environment.add_default_file(self.reader, self.files, &dir),
+        }
         let inner = FileContext {
             environment: &environment,
             dir: &dir,
@@ -123,7 +123,7 @@ impl FileResolver<'_, '_> {
         }
         let mut merged = merged?;
         merge::drop_resets(&mut merged);
-        fill_environment(&mut merged, &environment);
+        fill_environment(&mut merged, &environment.values);
         self.rebase(&mut merged, &dir, context.dir);
         self.charge(field, &merged).then_some(merged)
     }

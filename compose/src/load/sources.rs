@@ -3,7 +3,7 @@
 //! Relative paths from files in other directories are made absolute. The number of referenced files, the
 //! length of chains and the data they add are bounded.
 
-use super::{Files, file_error_message, parse_file, read_text, variables};
+use super::{Files, environment::Environment, file_error_message, parse_file, read_text, variables};
 use crate::{
     parse::{MAX_ALIASED_BYTES, MAX_NODES, TreeSize, tree_size},
     paths,
@@ -22,7 +22,7 @@ pub(super) type Services = BTreeMap<String, Node>;
 /// The variables and directory with which a file is loaded.
 #[derive(Clone, Copy)]
 pub(super) struct FileContext<'a> {
-    pub(super) environment: &'a BTreeMap<String, String>,
+    pub(super) environment: &'a Environment,
     /// Base directory for relative paths.
     pub(super) dir: &'a str,
 }
@@ -30,8 +30,6 @@ pub(super) struct FileContext<'a> {
 pub(super) struct FileResolver<'a, 'r> {
     pub(super) reader: &'a mut Reader<'r>,
     pub(super) files: &'a mut dyn Files,
-    /// The stack's name, for `COMPOSE_PROJECT_NAME`.
-    pub(super) project: Option<String>,
     pub(super) skip_interpolation: bool,
     /// Cache of files used by `extends`, keyed by path and by the referring file's directory.
     pub(super) extended: BTreeMap<(String, String), Option<Rc<Services>>>,
@@ -48,13 +46,9 @@ impl FileResolver<'_, '_> {
         self.include_all(tree, context, chain)
     }
 
-    pub(super) fn interpolate(&mut self, mut tree: Node, environment: &BTreeMap<String, String>) -> Node {
+    pub(super) fn interpolate(&mut self, mut tree: Node, environment: &Environment) -> Node {
         if !self.skip_interpolation {
-            let lookup = |name: &str| match environment.get(name) {
-                None if name == super::PROJECT_NAME => self.project.clone(),
-                value => value.cloned(),
-            };
-            variables::substitute(self.reader, &mut tree, &lookup);
+            variables::substitute(self.reader, &mut tree, environment);
         }
         tree
     }

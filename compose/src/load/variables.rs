@@ -1,60 +1,22 @@
-//! Collects variables from the caller and env files, and substitutes them in a tree.
+//! Substitutes variables in a tree, and reports the problems of env files.
 //!
 //! Substitution runs on each file before merging. An unset variable expands to the empty string, with a
 //! warning.
 
-use super::{FileError, Files, file_error_message, file_location, read_text};
+use super::{environment::Environment, file_location};
 use crate::{
     dotenv,
-    interpolate::{Lookup, interpolate},
+    interpolate::{Interpolated, MISPAIRED, interpolate},
     reader::Reader,
     tree::{Location, Node, Value},
 };
-use shoal_core::syntax::CommentStyle;
-use std::collections::BTreeMap;
-
-/// Returns the variables from the env files, overridden by the caller's.
-pub(super) fn environment(
-    reader: &mut Reader<'_>,
-    files: &mut dyn Files,
-    caller: &BTreeMap<String, String>,
-    (env_files, dir): (Option<&[String]>, &str),
-) -> BTreeMap<String, String> {
-    let mut environment = BTreeMap::new();
-    let default = [format!("{}/.env", dir.trim_end_matches('/'))];
-    let (paths, required) = match env_files {
-        Some(paths) => (paths, true),
-        None => (default.as_slice(), false),
-    };
-    for path in paths {
-        let text = match read_text(files, path, CommentStyle::Trailing) {
-            Ok(text) => text,
-            Err(FileError::NotFound) if !required => continue,
-            Err(error) => {
-                let at = file_location(reader, path);
-                reader
-                    .report
-                    .error(at, "", file_error_message("env file", path, &error));
-                continue;
-            }
-        };
-        let lookup = |name: &str| caller.get(name).cloned();
-        environment.extend(env_file(
-            reader,
-            path,
-            dotenv::parse_with_missing(&text, false, &lookup),
-        ));
-    }
-    environment.extend(caller.clone());
-    environment
-}
 
 /// Reports an env file's errors and warnings, and returns its variables.
 pub(crate) fn env_file(
     reader: &mut Reader<'_>,
     path: &str,
     read: Result<dotenv::ParsedEnvFile, dotenv::EnvFileError>,
-) -> BTreeMap<String, String> {
+) -> dotenv::ParsedEnvFile {
     match read {
         Ok(read) => {
             for (line, name) in &read.missing {
@@ -65,12 +27,16 @@ pub(crate) fn env_file(
                 );
                 reader.report.warn_about(at, ("", name), message);
             }
-            read.values
+            for (line, message) in &read.warnings {
+                let at = line_location(reader, path, *line);
+                reader.report.warn(at, "", *message);
+            }
+            read
         }
         Err(error) => {
             let at = line_location(reader, path, error.line);
             reader.report.error(at, "", error.message);
-            BTreeMap::new()
+            dotenv::ParsedEnvFile::default()
         }
     }
 }
@@ -91,9 +57,9 @@ fn unset_message(name: &str) -> String {
 const MAX_SUBSTITUTED_BYTES: usize = 16 << 20;
 
 /// Replaces the variables in `tree` with their values.
-pub(super) fn substitute(reader: &mut Reader<'_>, tree: &mut Node, lookup: &Lookup<'_>) {
+pub(super) fn substitute(reader: &mut Reader<'_>, tree: &mut Node, environment: &Environment) {
     let mut substitution = Substitution {
-        lookup,
+        environment,
         reader,
         added_bytes: 0,
     };
@@ -101,7 +67,7 @@ pub(super) fn substitute(reader: &mut Reader<'_>, tree: &mut Node, lookup: &Look
 }
 
 struct Substitution<'a, 'r> {
-    lookup: &'a Lookup<'a>,
+    environment: &'a Environment,
     reader: &'a mut Reader<'r>,
     added_bytes: usize,
 }
@@ -117,9 +83,10 @@ impl Substitution<'_, '_> {
     fn walk(&mut self, node: &mut Node, path: &str, is_text: bool) {
         match &mut node.value {
             Value::Scalar(scalar) if scalar.text.contains('$') => {
-                if let Some(text) = self.substitute_text(&scalar.text, node.at, path) {
+                if let Some(result) = self.substitute_text(&scalar.text, node.at, path) {
                     scalar.plain &= !is_text;
-                    scalar.text = text;
+                    scalar.origin = self.environment.origin(result.leading.as_deref());
+                    scalar.text = result.text;
                 }
             }
             Value::Scalar(_) => {}
@@ -139,15 +106,18 @@ impl Substitution<'_, '_> {
         }
     }
 
-    fn substitute_text(&mut self, text: &str, at: Location, path: &str) -> Option<String> {
+    fn substitute_text(&mut self, text: &str, at: Location, path: &str) -> Option<Interpolated> {
         let report = &mut *self.reader.report;
         if self.added_bytes > MAX_SUBSTITUTED_BYTES {
             return None;
         }
-        match interpolate(text, self.lookup) {
+        match interpolate(text, &|name| self.environment.values.get(name).cloned()) {
             Ok(result) => {
-                for name in result.missing {
-                    report.warn_about(at, (path, &name), unset_message(&name));
+                for name in &result.missing {
+                    report.warn_about(at, (path, name), unset_message(name));
+                }
+                if result.mispaired {
+                    report.warn(at, path, MISPAIRED);
                 }
                 self.added_bytes += result.text.len();
                 if self.added_bytes > MAX_SUBSTITUTED_BYTES {
@@ -157,7 +127,7 @@ impl Substitution<'_, '_> {
                         format!("variables add more than {MAX_SUBSTITUTED_BYTES} bytes"),
                     );
                 }
-                Some(result.text)
+                Some(result)
             }
             Err(error) => {
                 report.interpolation_error(at, path, error.to_string());

@@ -39,16 +39,22 @@ impl<'a> Environment<'a> {
     pub(super) fn finish(&self, reader: &mut Reader<'_>, scope: &mut Scope<'_>) -> BTreeMap<String, String> {
         let mut env = BTreeMap::new();
         let files = self.files.as_ref().map(|field| env_files(reader, field));
-        for file in files.unwrap_or_default() {
-            env.extend(read_pairs(reader, &file, scope));
+        let mut pairs = self
+            .pairs
+            .as_ref()
+            .map(|field| reader.pairs(field))
+            .unwrap_or_default();
+        for (name, value) in &mut pairs {
+            *value = value.take().or_else(|| scope.environment.get(name).cloned());
         }
-        if let Some(field) = &self.pairs {
-            for (name, value) in reader.pairs(field) {
-                match value.or_else(|| scope.environment.get(&name).cloned()) {
-                    Some(value) => env.insert(name, value),
-                    None => env.remove(&name),
-                };
-            }
+        for file in files.unwrap_or_default() {
+            env.extend(read_pairs(reader, &file, scope, (&pairs, &env)));
+        }
+        for (name, value) in pairs {
+            match value {
+                Some(value) => env.insert(name, value),
+                None => env.remove(&name),
+            };
         }
         if let Some(name) = env.keys().find(|name| name.is_empty() || name.contains('=')) {
             let name = name.clone();
@@ -78,7 +84,7 @@ pub(super) fn label_files(
                 raw: false,
                 field: item,
             };
-            labels.extend(read_pairs(reader, &file, scope));
+            labels.extend(read_pairs(reader, &file, scope, (&BTreeMap::new(), &labels)));
         }
     }
     labels
@@ -118,10 +124,13 @@ fn env_files<'a>(reader: &mut Reader<'_>, field: &Field<'a>) -> Vec<EnvFile<'a>>
     files
 }
 
+/// Reads a file, whose values can refer to the project's variables, then to the service's `environment`, then
+/// to the earlier lines and files.
 fn read_pairs(
     reader: &mut Reader<'_>,
     file: &EnvFile<'_>,
     scope: &mut Scope<'_>,
+    (own, earlier): (&BTreeMap<String, Option<String>>, &BTreeMap<String, String>),
 ) -> BTreeMap<String, String> {
     let path = super::mounts::absolute(&file.path, scope);
     let comments = if file.raw {
@@ -137,10 +146,17 @@ fn read_pairs(
             return BTreeMap::new();
         }
     };
-    let lookup = |name: &str| scope.environment.get(name).cloned();
+    let lookup = |name: &str| {
+        scope
+            .environment
+            .get(name)
+            .or_else(|| own.get(name)?.as_ref())
+            .cloned()
+    };
     env_file(
         reader,
         &path,
-        dotenv::parse_with_missing(&text, file.raw, &lookup),
+        dotenv::parse_after(&text, file.raw, &lookup, earlier),
     )
+    .values
 }

@@ -50,9 +50,12 @@ pub(super) fn read_key(
             continue;
         }
         if let MountSource::Bind { path, .. } = &mount.source
-            && paths::is_relative_bind(item.node)
+            && paths::is_project_bind(item.node)
         {
             scope.project_binds.borrow_mut().insert(path.clone());
+            if !mount.read_only && names_access(reader, &item) {
+                scope.writable_binds.borrow_mut().insert(path.clone());
+            }
         }
         let target = paths::absolute(&mount.target, "", "");
         // Rewrite the target only if it contains `..`. Normalizing other spellings, such as a trailing slash,
@@ -79,6 +82,15 @@ pub(super) fn read_key(
         }
     }
     true
+}
+
+/// Returns whether a mount has the key `read_only` or the option `rw`.
+fn names_access(reader: &mut Reader<'_>, item: &Field<'_>) -> bool {
+    if item.is_mapping() {
+        return item.node.get("read_only").is_some_and(|value| !value.is_null());
+    }
+    let text = reader.text(item).unwrap_or_default();
+    text.split([':', ',']).skip(2).any(|option| option == "rw")
 }
 
 /// Adds a note for binds of Docker's socket or data directory, where tools expect to find containers.
