@@ -156,6 +156,7 @@ pub(crate) mod network {
                 stack: None,
                 routes: Vec::new(),
                 canary: None,
+                single: false,
             };
             self.0.services.insert(service(number), described);
         }
@@ -233,6 +234,7 @@ pub(crate) mod network {
                 short_id: format!("id{number}"),
                 hostnames: vec![hostname.to_owned()],
                 stopping: false,
+                awaits_health: false,
             })
         }
 

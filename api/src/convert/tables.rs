@@ -64,6 +64,7 @@ wire_struct!(TableService <=> v1::TableService {
     stack,
     routes,
     canary,
+    single,
 });
 
 wire_struct!(TableServiceNetwork <=> v1::TableUse {
@@ -104,4 +105,5 @@ wire_struct!(TableNames <=> v1::TableNames {
     short_id,
     hostnames,
     stopping,
+    awaits_health,
 });

@@ -64,6 +64,7 @@ pub(super) fn table_names(view: &StoreView, context: TaskContext<'_>) -> Option<
         short_id,
         hostnames: hostname.into_iter().chain(qualified).collect(),
         stopping: task.desired >= DesiredState::Shutdown,
+        awaits_health: task.awaits_health(),
     })
 }
 

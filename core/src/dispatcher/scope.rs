@@ -125,6 +125,8 @@ pub(super) fn table_service(service: &Service) -> TableService {
         stack: service.stack.clone(),
         routes: routes::of_service(service).to_vec(),
         canary: canary::table_entry(service),
+        single: service.stack.is_some()
+            && service.spec.mode == (crate::model::Mode::Replicated { replicas: 1 }),
     }
 }
 

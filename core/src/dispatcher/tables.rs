@@ -74,6 +74,9 @@ pub struct TableNames {
     pub hostnames: Vec<String>,
     /// Whether the task is stopping. If so, its replacement takes over its names.
     pub stopping: bool,
+    /// Whether the task's process runs and has not passed its first health check yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_health: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,6 +143,9 @@ pub struct TableService {
     pub routes: Vec<HttpRoute>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub canary: Option<TableCanary>,
+    /// Whether this is a stack's service with one replica, whose name stands for that container as in Compose.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub single: bool,
 }
 
 /// How proxies treat a service's canary slots.

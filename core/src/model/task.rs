@@ -7,7 +7,7 @@
 
 use super::{
     Attachment, GenericResources, Meta, NodeId, RevisionKey, ServiceId, StopOptions, TaskId, Timestamp, Wait,
-    WallTime,
+    WaitCode, WallTime,
 };
 use serde::{Deserialize, Serialize};
 
@@ -72,6 +72,15 @@ impl Task {
             service: self.service.clone(),
             number: self.revision,
         }
+    }
+
+    /// Returns whether the task's process runs, its `post_start` hooks are done, and it has not been healthy yet.
+    pub fn awaits_health(&self) -> bool {
+        self.status.state == TaskState::Starting
+            && self
+                .wait
+                .as_ref()
+                .is_some_and(|wait| wait.code == WaitCode::Unhealthy)
     }
 
     /// Returns whether the task was never sent to a node.

@@ -413,7 +413,7 @@ fn endpoint(
         attachments,
         resolver: ResolverSpec {
             servers: task.spec.container.dns.servers.clone(),
-            first: translation.first_names(&task.service, &task.attachments),
+            first: translation.first_names((&task.id, &task.service), &task.attachments),
             last: translation.last_names(&task.service, &task.attachments),
             links: link_aliases(task),
         },

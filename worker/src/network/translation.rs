@@ -155,7 +155,11 @@ impl Translation {
             self.update_network(id);
         }
         for id in self.reconfigured_by(diff) {
-            self.update_layout(&id);
+            if self.update_layout(&id) {
+                for task in self.members.get(&id).cloned().unwrap_or_default() {
+                    self.update_own_names(&task);
+                }
+            }
             touched.insert(id);
         }
         self.publish(touched);
@@ -208,18 +212,23 @@ impl Translation {
         service: &ServiceId,
         attachments: &[model::Attachment],
     ) -> Vec<NetworkId> {
-        let of_stack = self.first_names(service, attachments);
+        let of_stack = self.stack_scopes(service, attachments);
         let networks = attachments.iter().map(|attachment| attachment.network.as_str());
         let all = of_stack.iter().map(NetworkId::as_str).chain(networks);
         all.filter_map(hosts::scope).collect()
     }
 
-    /// Returns the DNS scopes of a service's stack, which its containers search before their networks.
+    /// Returns the DNS scopes that a task searches before its networks: its own, then those of its stack.
     pub(crate) fn first_names(
         &self,
-        service: &ServiceId,
+        (task, service): (&TaskId, &ServiceId),
         attachments: &[model::Attachment],
     ) -> Vec<NetworkId> {
+        let own = hosts::own_scope(task).into_iter();
+        own.chain(self.stack_scopes(service, attachments)).collect()
+    }
+
+    fn stack_scopes(&self, service: &ServiceId, attachments: &[model::Attachment]) -> Vec<NetworkId> {
         let stack = self
             .source
             .services
@@ -262,6 +271,7 @@ impl Translation {
         change(self);
         let mut touched = BTreeSet::new();
         for (task, old) in tasks.iter().copied().zip(before) {
+            self.update_own_names(task);
             let new = self.entries_of(task);
             // A routed task has no entries on a node that lacks its networks.
             let services = [&old, &new].into_iter().flatten().map(|(id, _)| id);
@@ -292,6 +302,26 @@ impl Translation {
             }
         }
         touched
+    }
+
+    /// Updates the records by which a local task finds itself.
+    fn update_own_names(&mut self, task: &TaskId) {
+        let Ok(id) = format!("{task}/own").parse::<GroupId>() else {
+            return;
+        };
+        let named = self.named_task(task).filter(|named| named.is_local);
+        let records = named.and_then(|named| {
+            Some(
+                self.services
+                    .get(&named.names.service)?
+                    .layout()
+                    .own_records(named),
+            )
+        });
+        match records.and_then(|records| service::names_only(hosts::own_scope(task), &records)) {
+            Some(group) => drop(self.tables.groups.insert(id, Arc::new(group))),
+            None => drop(self.tables.groups.remove(&id)),
+        }
     }
 
     fn service_of(&self, task: &TaskId) -> Option<&ServiceId> {
@@ -373,16 +403,15 @@ impl Translation {
         }
     }
 
-    /// Rebuilds a service from all its tasks if its layout has changed.
-    fn update_layout(&mut self, id: &ServiceId) {
+    /// Rebuilds a service from all its tasks if its layout has changed. Returns whether it has.
+    fn update_layout(&mut self, id: &ServiceId) -> bool {
         let Some(service) = self.source.services.get(id) else {
-            self.services.remove(id);
-            return;
+            return self.services.remove(id).is_some();
         };
         let is_other_node = |address| self.tables.others.nodes.contains_key(&address);
         let layout = Layout::new(service, &self.source.networks, is_other_node);
         if self.services.get(id).map(ServiceTables::layout) == Some(&layout) {
-            return;
+            return false;
         }
         let mut service = ServiceTables::new(layout);
         for task in self.members.get(id).into_iter().flatten() {
@@ -393,6 +422,7 @@ impl Translation {
             );
         }
         self.services.insert(id.clone(), service);
+        true
     }
 
     /// Copies these services' entries to `tables`. All old entries are removed before any new one is added,
@@ -441,7 +471,9 @@ impl Translation {
             None if self.source.endpoints.contains_key(task) => Phase::Serving,
             None | Some(LocalState::Restarted) => Phase::Starting,
         };
+        let is_restarted = here && self.local_state(task) == Some(LocalState::Restarted);
         Some(NamedTask {
+            awaits_health: phase == Phase::Starting && (names.awaits_health || is_restarted),
             names,
             is_local: here,
             phase,

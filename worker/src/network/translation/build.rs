@@ -7,7 +7,7 @@ use super::hosts::{NamedTask, Phase};
 use shoal_core::dispatcher::{TableEndpoint, TableNetwork, TableService};
 use shoal_core::model::{self, PortMode, PublishedPort, Slot, StackId};
 use shoal_overlay_net::address::Addresses;
-use shoal_overlay_net::desired::{Name, NetworkId, Protocol};
+use shoal_overlay_net::desired::{Name, NetworkId, Protocol, Records};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
@@ -27,6 +27,8 @@ pub(super) struct Layout {
     pub(super) ports: Vec<PublishedPort>,
     /// The VIP of the ingress ports.
     pub(super) port_vip: Addresses,
+    /// Whether this is a stack's service with one replica.
+    single: bool,
 }
 
 /// A service's settings in one network.
@@ -52,6 +54,8 @@ pub(super) enum Entry {
         address: IpAddr,
         draining: bool,
     },
+    /// A task that gets the VIP's connections while there is no backend.
+    Fallback { network: usize, address: IpAddr },
     PortBackend {
         port: usize,
         address: SocketAddr,
@@ -113,6 +117,7 @@ impl Layout {
                 .copied()
                 .collect(),
             port_vip: ingress_vip(service, networks),
+            single: service.single,
         }
     }
 
@@ -124,7 +129,13 @@ impl Layout {
             let vips = network.vip.iter().flat_map(|vip| vip.iter());
             let addresses: Vec<_> = vips.map(Some).chain([None]).collect();
             let scope = (index, NameKind::Service, Phase::Serving);
-            entries.extend(network.records(scope, network.vip_names(), &addresses));
+            // Without a VIP, the empty record must not hide the tasks that are starting.
+            let phase = network.vip.map_or(Phase::Stopping, |_| Phase::Serving);
+            entries.extend(network.records(
+                (index, NameKind::Service, phase),
+                network.vip_names(),
+                &addresses,
+            ));
             entries.extend(network.records(scope, network.tasks_names(), &[None]));
         }
         entries
@@ -143,6 +154,9 @@ impl Layout {
             }
             if let Some(task) = named.filter(|task| task.is_local || !network.local) {
                 network.add_names(index, task, &mut entries);
+                if task.awaits_health && network.stack.is_some() {
+                    network.add_fallback(index, (task, self.single), &mut entries);
+                }
             }
         }
         for (index, port) in self.ports.iter().enumerate() {
@@ -160,9 +174,47 @@ impl Layout {
         }
         entries
     }
+
+    /// Returns the records by which a local task finds itself under its service's names: always if it is the only replica,
+    /// so that it can listen on them, and otherwise until it is healthy, so that its health check tests itself.
+    ///
+    /// Without a VIP, replicas use these names to discover each other, so they keep their meaning.
+    pub(super) fn own_records(&self, task: NamedTask<'_>) -> Records {
+        let (mut records, mut known) = (Records::default(), BTreeSet::new());
+        let attached = task.names.attachments.iter();
+        for network in attached.filter_map(|it| self.networks.iter().find(|network| network.id == it.network))
+        {
+            if !self.single && !(task.awaits_health && network.vip.is_some()) {
+                continue;
+            }
+            // As for other names, the first network that has a name answers.
+            let names = network.vip_names().filter(|name| known.insert(name.clone()));
+            let addresses = network.addresses(task.names.attachments.iter());
+            for entry in network.records((0, NameKind::Service, Phase::Serving), names, &addresses) {
+                if let Entry::Record(name, _, address) = entry {
+                    records.set((address, name.name), true);
+                }
+            }
+        }
+        records
+    }
 }
 
 impl NetworkLayout {
+    /// Lets other containers reach a stack's task before it is healthy, if the service has no healthy task. As in Compose, a
+    /// database may need a setup job or its peers to become healthy. The name of a VIP never resolves to the task, because
+    /// some clients resolve a name only once.
+    fn add_fallback(&self, network: usize, (task, single): (NamedTask<'_>, bool), entries: &mut Vec<Entry>) {
+        let addresses = self.addresses(task.names.attachments.iter());
+        if self.vip.is_none() {
+            let scope = (network, NameKind::Service, Phase::Starting);
+            entries.extend(self.records(scope, self.vip_names(), &addresses));
+        } else if single {
+            let addresses = addresses.into_iter().flatten();
+            entries.extend(addresses.map(|address| Entry::Fallback { network, address }));
+        }
+    }
+
     fn add_member(&self, network: usize, member: Member<'_>, entries: &mut Vec<Entry>) {
         let Member {
             endpoint, draining, ..

@@ -4,6 +4,7 @@
 //! equals a service name therefore never shadows it, and never adds an unhealthy task to its addresses.
 
 use shoal_core::dispatcher::TableNames;
+use shoal_core::model::TaskId;
 use shoal_overlay_net::desired::NetworkId;
 
 /// A task that has DNS names, whether or not it is healthy.
@@ -13,6 +14,8 @@ pub(super) struct NamedTask<'a> {
     /// Whether the task is on this node.
     pub(super) is_local: bool,
     pub(super) phase: Phase,
+    /// Whether its process runs and has not been healthy yet.
+    pub(super) awaits_health: bool,
 }
 
 /// A task's phase, in order of preference. If tasks share a host name, it resolves only to those in the most
@@ -38,4 +41,9 @@ impl NamedTask<'_> {
 /// Returns the DNS scope that holds the host names of a network, or of a stack in a network.
 pub(super) fn scope(network: &str) -> Option<NetworkId> {
     format!("{network}-hosts").parse().ok()
+}
+
+/// Returns the DNS scope that only this task searches, before all others.
+pub(super) fn own_scope(task: &TaskId) -> Option<NetworkId> {
+    format!("{task}-own").parse().ok()
 }

@@ -33,6 +33,7 @@ pub(super) struct ServiceTables {
 #[derive(Clone, Debug, Default)]
 struct NetworkEntries {
     backends: OrdSet<IpAddr>,
+    fallbacks: OrdSet<IpAddr>,
     draining: OrdSet<IpAddr>,
     service_names: Records,
     host_names: Records,
@@ -92,7 +93,10 @@ impl ServiceTables {
             let group = network.id.as_str().parse().ok().map(|overlay_id| Group {
                 network: overlay_id,
                 vip: network.vip.unwrap_or_default(),
-                backends: current.backends.clone(),
+                backends: match current.backends.is_empty() {
+                    true => current.fallbacks.clone(),
+                    false => current.backends.clone(),
+                },
                 draining: current.draining.clone(),
                 records: current.service_names.clone(),
             });
@@ -134,7 +138,7 @@ impl ServiceTables {
     fn set(&mut self, entry: &Entry, present: bool) {
         let preferred = match entry {
             Entry::Record(name, ..) => self.preferred_phase(name),
-            Entry::Backend { .. } | Entry::PortBackend { .. } => None,
+            Entry::Backend { .. } | Entry::Fallback { .. } | Entry::PortBackend { .. } => None,
         };
         match present {
             true => self.counts.insert(entry.clone(), 1),
@@ -153,6 +157,9 @@ impl ServiceTables {
                     &mut group.backends
                 };
                 set_member(set, *address, present);
+            }
+            Entry::Fallback { network, address } => {
+                set_member(&mut self.networks[*network].fallbacks, *address, present);
             }
             Entry::PortBackend {
                 port,
@@ -230,7 +237,7 @@ fn set_member<T: Ord + Clone>(set: &mut OrdSet<T>, member: T, present: bool) {
 }
 
 /// Returns a group that only has DNS records, or `None` if there are none.
-fn names_only(scope: Option<NetworkId>, records: &Records) -> Option<Group> {
+pub(super) fn names_only(scope: Option<NetworkId>, records: &Records) -> Option<Group> {
     Some(Group {
         network: scope.filter(|_| !records.is_empty())?,
         vip: Addresses::default(),

@@ -178,11 +178,14 @@ fn stack_names_are_searched_first() {
         described.stack = Some(model::StackId::mint(&mut ids));
     }
     let translation = Translation::new(node(1), side(), &tables, at(1));
-    // Returns the addresses of `web` in each DNS scope that a container of this service searches.
+    // Returns the addresses of `web` in each DNS scope that a container of this service searches after its own.
     let found = |number: u32| -> Vec<String> {
         let attachments = [attachment(NET, 1)];
-        let first = translation.first_names(&service(number), &attachments);
-        let scopes = first.into_iter().chain([network(NET).as_str().parse().unwrap()]);
+        let first = translation.first_names((&task(0), &service(number)), &attachments);
+        let scopes = first
+            .into_iter()
+            .skip(1)
+            .chain([network(NET).as_str().parse().unwrap()]);
         let in_scope = |scope: NetworkId| {
             let overlay = translation.tables();
             let groups = overlay.groups.values().filter(|group| group.network == scope);

@@ -170,6 +170,7 @@ impl ValueGen {
             stack: self.maybe(Self::stack_id),
             routes: self.list(Self::route),
             canary: self.maybe(Self::table_canary),
+            single: self.flag(),
         }
     }
 
@@ -210,6 +211,7 @@ impl ValueGen {
                 short_id: d.text(),
                 hostnames: d.list(Self::text),
                 stopping: d.flag(),
+                awaits_health: d.flag(),
             }),
         }
     }

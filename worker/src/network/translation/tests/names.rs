@@ -4,8 +4,12 @@ use super::*;
 
 /// Returns the last octet of each IPv4 address that a container of service 1 gets for a name.
 fn resolve(translation: &Translation, name: &str) -> Vec<u8> {
+    resolve_as(translation, 0, name)
+}
+
+fn resolve_as(translation: &Translation, asking_task: u32, name: &str) -> Vec<u8> {
     let (tables, attachments) = (translation.tables(), [attachment(NET, 1)]);
-    let mut scopes = translation.first_names(&service(1), &attachments);
+    let mut scopes = translation.first_names((&task(asking_task), &service(1)), &attachments);
     scopes.push(network(NET).as_str().parse().unwrap());
     scopes.extend(translation.last_names(&service(1), &attachments));
     let records = scopes.iter().map(|scope| {
@@ -96,4 +100,48 @@ fn host_name_never_shadows_service_and_prefers_own_stack() {
         resolve(&translation, "peer").is_empty(),
         "a bridge network ends at its node"
     );
+}
+
+#[test]
+fn stack_task_is_reachable_by_its_service_name_before_it_is_healthy() {
+    let mut sketch = TablesBuilder::new();
+    sketch.service(1, "db", &[NET], &[]);
+    sketch.named(1, 1, 1, node(1), "host").awaits_health = true;
+    // Returns the addresses of `db` for task 1 and for another container, and the number of the VIP's backends.
+    let observe = |sketch: &TablesBuilder, single: bool| {
+        let mut translation = translated_from(sketch);
+        let mut tables = sketch.tables();
+        let described = tables.services.get_mut(&service(1)).unwrap();
+        (described.stack, described.single) = (Some(model::StackId::LOWEST), single);
+        translation.update(at(2), &difference(&sketch.tables(), &full_diff(&tables)));
+        let overlay = translation.tables();
+        let backends = overlay.groups.values().flat_map(|group| group.backends.iter());
+        let backends = backends.filter(|address| address.is_ipv4()).count();
+        (
+            resolve_as(&translation, 1, "db"),
+            resolve(&translation, "db"),
+            backends,
+        )
+    };
+    assert_eq!(observe(&sketch, true), (vec![1], vec![101], 1));
+    assert_eq!(observe(&sketch, false), (vec![1], vec![101], 0));
+
+    sketch.named(2, 1, 1, node(2), "host");
+    sketch.endpoint(2, 1, Slot::Replica(1), node(2), false);
+    assert_eq!(
+        observe(&sketch, true),
+        (vec![1], vec![101], 1),
+        "only the healthy task is a backend"
+    );
+    sketch.named(1, 1, 1, node(1), "host");
+    sketch.endpoint(1, 1, Slot::Replica(1), node(1), false);
+    assert_eq!(observe(&sketch, true), (vec![1], vec![101], 2));
+    assert_eq!(observe(&sketch, false), (vec![101], vec![101], 2));
+
+    sketch.without_vip(1, NET);
+    sketch.remove_endpoint(1);
+    sketch.named(1, 1, 1, node(1), "host").awaits_health = true;
+    assert_eq!(observe(&sketch, false), (vec![2], vec![2], 1));
+    sketch.remove_endpoint(2);
+    assert_eq!(observe(&sketch, false), (vec![1], vec![1], 0));
 }

@@ -59,6 +59,7 @@ pub(crate) fn tables() -> Outcome<NetworkTables> {
             stack: None,
             routes: Vec::new(),
             canary: None,
+            single: false,
         };
         tables.services.insert(service_id(service), described);
         for number in 1..=ENDPOINTS {

@@ -140,6 +140,7 @@ fn task(number: u16, size: u16, stage: Stage) -> Outcome<TablesDiff> {
             short_id: format!("{number:012x}"),
             hostnames: Vec::new(),
             stopping: stage == Stage::Draining,
+            awaits_health: false,
         }),
     };
     let endpoint = TableEndpoint {
