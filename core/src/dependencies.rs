@@ -122,12 +122,14 @@ pub(crate) fn may_be_removed(view: &StoreView, removal: &Removal, now: Timestamp
 /// Returns whether a change of a task can affect the services that depend on the task's service. `old` is
 /// `None` on creation, `new` on deletion.
 pub(crate) fn affects_dependents(old: Option<&Task>, new: Option<&Task>) -> bool {
-    let has_started = |task: &Task| task.status.state >= TaskState::Running;
+    let has_started = |task: &Task| task.status.state >= TaskState::Running || task.awaits_health();
     match (old, new) {
         (_, None) => true,
         (None, Some(new)) => has_started(new),
         (Some(old), Some(new)) => {
-            (has_started(new) && old.status.state != new.status.state) || is_live(old) != is_live(new)
+            let has_advanced =
+                old.status.state != new.status.state || old.awaits_health() != new.awaits_health();
+            (has_started(new) && has_advanced) || is_live(old) != is_live(new)
         }
     }
 }
@@ -148,7 +150,8 @@ fn is_met(view: &StoreView, other: &Service, condition: StartCondition) -> bool 
     }
 }
 
-fn is_complete(view: &StoreView, other: &Service) -> bool {
+/// Returns whether every slot of the service has completed a task of the current revision.
+pub(crate) fn is_complete(view: &StoreView, other: &Service) -> bool {
     let complete = current_tasks(view, other).filter(|task| task.status.state == TaskState::Complete);
     let complete: BTreeSet<_> = complete.map(|task| &task.slot).collect();
     match other.spec.mode {
@@ -194,9 +197,11 @@ fn describe_wait(view: &StoreView, other: &Service, condition: StartCondition) -
     }
 }
 
-/// Returns whether the task has started. A short one may complete before it is reported as running.
+/// Returns whether the task's process has started, whatever its health. A short one may complete before it is reported as running.
 fn has_run(task: &Task) -> bool {
-    task.status.started.is_some() || matches!(task.status.state, TaskState::Running | TaskState::Complete)
+    task.status.started.is_some()
+        || task.awaits_health()
+        || matches!(task.status.state, TaskState::Running | TaskState::Complete)
 }
 
 fn current_tasks<'a>(view: &'a StoreView, service: &Service) -> impl Iterator<Item = &'a Task> {

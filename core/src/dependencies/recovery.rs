@@ -49,11 +49,13 @@ pub(crate) fn wait(
         return None;
     }
     let trusted_at = lost_at.after(heartbeat_period(view).saturating_mul(periods));
-    let runs = |task: &Task| {
+    let runs = |task: &Task, condition: StartCondition| {
         let is_ready =
             matches!(task_node(view, task), TaskNode::Up(node) if node.status.state == NodeState::Ready);
         let is_trusted = now >= trusted_at || task.status.at >= lost_at;
-        is_live(task) && task.status.state == TaskState::Running && is_ready && is_trusted
+        let is_up = task.status.state == TaskState::Running
+            || (condition == StartCondition::Started && task.awaits_health());
+        is_live(task) && is_up && is_ready && is_trusted
     };
     let (mut unmet, mut seen) = (Vec::new(), BTreeSet::new());
     let mut queue: Vec<_> = service.spec.depends_on.iter().rev().collect();
@@ -65,7 +67,10 @@ pub(crate) fn wait(
         if dependency.condition == StartCondition::Completed || !should_run(view, other) {
             // This dependency will not run again, so wait for its own dependencies instead.
             queue.extend(other.spec.depends_on.iter().rev());
-        } else if !view.tasks_of_service(&other.id).any(|task| runs(task)) {
+        } else if !view
+            .tasks_of_service(&other.id)
+            .any(|task| runs(task, dependency.condition))
+        {
             unmet.push(describe_wait(view, other, dependency.condition));
         }
     }

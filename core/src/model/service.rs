@@ -232,7 +232,7 @@ pub struct Dependency {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum StartCondition {
-    /// One of its tasks has started.
+    /// The process of one of its tasks has started.
     Started,
     /// One of its tasks is healthy, or runs if it has no health check.
     Healthy,
