@@ -91,7 +91,8 @@ pub(crate) fn restored(view: &StoreView, stack: &Stack, to: Option<u64>) -> Resu
     Ok(restored)
 }
 
-fn find(stack: &Stack, to: Option<u64>) -> Result<&StackRevision, Rejection> {
+/// Returns revision `to`, or the last one that did not fail.
+pub(crate) fn find(stack: &Stack, to: Option<u64>) -> Result<&StackRevision, Rejection> {
     let name = &stack.spec.name;
     let mut history = stack.history.iter();
     let found = match to {

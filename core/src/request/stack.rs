@@ -4,6 +4,8 @@
 //! manual changes since the last deploy. The compose file takes precedence.
 
 mod names;
+mod one_offs;
+mod payloads;
 
 use super::{
     Response, StackAction, StackChange, StackNetworkChange, endpoint, network, payload, service,
@@ -13,14 +15,15 @@ use super::{
 use crate::{
     dependencies, differences,
     model::{
-        Labels, Meta, Network, NetworkSpec, Payload, PayloadContent, PayloadKind, PayloadSpec, STACK_LABEL,
-        Service, ServiceSpec, Stack, StackId, StackNetwork, StackPayload, StackSpec,
+        Labels, Meta, Network, NetworkSpec, Payload, STACK_LABEL, Service, ServiceSpec, Stack, StackId,
+        StackNetwork, StackPayload, StackSpec, TaskSpec,
     },
     rejection::{Rejection, RejectionCode},
     resolve, rollback, stack_history,
     store::{ObjectKey, StoreView, format},
     validate,
 };
+use one_offs::Skip;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
@@ -32,7 +35,7 @@ pub(super) fn deploy(tx: &mut Transaction<'_>, spec: &StackSpec, prune: bool) ->
     }
     let mut stored = spec.clone();
     names::qualify(&mut stored);
-    apply(tx, stored, prune)
+    apply(tx, stored, prune, &BTreeMap::new())
 }
 
 pub(super) fn roll_back(
@@ -42,13 +45,20 @@ pub(super) fn roll_back(
     prune: bool,
 ) -> PlanResult<Response> {
     let stack = resolve::stack(tx.base(), reference)?;
-    let spec = stack_history::restored(tx.base(), stack, to)?;
+    let mut spec = stack_history::restored(tx.base(), stack, to)?;
+    let has_run = !stack_history::find(stack, to)?.failed;
+    let skipped = one_offs::skip_in_rollback(tx.base(), &mut spec, has_run);
     tx.skips_canaries = true;
-    apply(tx, spec, prune)
+    apply(tx, spec, prune, &skipped)
 }
 
 /// Deploys a valid spec whose object names already have the stack's prefix.
-fn apply(tx: &mut Transaction<'_>, mut stored: StackSpec, prune: bool) -> PlanResult<Response> {
+fn apply(
+    tx: &mut Transaction<'_>,
+    mut stored: StackSpec,
+    prune: bool,
+    skipped: &BTreeMap<String, Skip>,
+) -> PlanResult<Response> {
     volumes::check_backup_stores(tx.base(), &stored)?;
     let old = tx.base().stack_by_name(&stored.name).cloned();
     let id = old
@@ -58,6 +68,7 @@ fn apply(tx: &mut Transaction<'_>, mut stored: StackSpec, prune: bool) -> PlanRe
         old: old.as_ref().map(|stack| &stack.spec),
         id: &id,
         spec: &stored,
+        skipped,
         networks: Vec::new(),
         changes: Vec::new(),
     };
@@ -257,6 +268,8 @@ struct Deploy<'a> {
     id: &'a StackId,
     /// The new spec, with the stack's prefix added to its names.
     spec: &'a StackSpec,
+    /// The services that a rollback does not run, by their full names.
+    skipped: &'a BTreeMap<String, Skip>,
     networks: Vec<StackNetworkChange>,
     changes: Vec<StackChange>,
 }
@@ -323,82 +336,6 @@ impl Deploy<'_> {
         Ok(())
     }
 
-    fn payloads(&self, tx: &mut Transaction<'_>) -> PlanResult<()> {
-        for kind in [PayloadKind::Secret, PayloadKind::Config] {
-            for (name, declared) in self.spec.payloads(kind) {
-                let at = |rejection: Rejection| prefix_field(&format!("{}s.{name}", kind.name()), rejection);
-                match declared {
-                    StackPayload::Own { spec, content } => {
-                        self.own_payload(tx, spec, content.as_ref()).map_err(at)?;
-                    }
-                    StackPayload::External(stored) if tx.view.payload_by_name(kind, stored).is_none() => {
-                        let message = format!("there is no {} {stored:?}", kind.name());
-                        let hint = format!(
-                            "it is external to the stack: create it first with `shoal {} create`",
-                            kind.name()
-                        );
-                        return Err(at(
-                            Rejection::new(RejectionCode::NotFound, message).with_hint(hint)
-                        ));
-                    }
-                    StackPayload::External(_) => {}
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn own_payload(
-        &self,
-        tx: &mut Transaction<'_>,
-        spec: &PayloadSpec,
-        content: Option<&PayloadContent>,
-    ) -> PlanResult<()> {
-        let kind = spec.kind.name();
-        let Some(current) = tx.base().payload_by_name(spec.kind, &spec.name).cloned() else {
-            let Some(content) = content else {
-                let message = format!("expected the content of {kind} {:?}, found none", spec.name);
-                return Err(Rejection::new(RejectionCode::Invalid, message).with_field("content"));
-            };
-            return payload::insert(tx, spec, content, Some(self.id)).map(|_| ());
-        };
-        if current.stack.as_ref() != Some(self.id) {
-            let message = format!(
-                "there is already a {kind} {:?}, which does not belong to this stack",
-                spec.name
-            );
-            return Err(Rejection::new(RejectionCode::Conflict, message)
-                .with_hint("rename it, declare it external, or remove that one"));
-        }
-        payload::apply_update(tx, &current, spec, content);
-        Ok(())
-    }
-
-    /// With `prune`, deletes the stack's secrets and configs that are neither in the spec nor in use.
-    fn prune_payloads(&self, tx: &mut Transaction<'_>, prune: bool) {
-        if !prune {
-            return;
-        }
-        let declared = [PayloadKind::Secret, PayloadKind::Config]
-            .into_iter()
-            .flat_map(|kind| {
-                self.spec
-                    .payloads(kind)
-                    .values()
-                    .map(move |declared| match declared {
-                        StackPayload::Own { spec, .. } => (kind, &spec.name),
-                        StackPayload::External(name) => (kind, name),
-                    })
-            });
-        let named: BTreeSet<_> = declared.collect();
-        let in_use = payload::in_use(&tx.view);
-        for payload in own_payloads(tx.base(), self.id) {
-            if !named.contains(&(payload.spec.kind, &payload.spec.name)) && !in_use.contains(&payload.id) {
-                payload::delete(tx, &payload);
-            }
-        }
-    }
-
     /// Reports the stack's networks that are not in the spec. With `prune`, removes the unused ones.
     fn prune_networks(&mut self, tx: &mut Transaction<'_>, prune: bool) {
         let named: BTreeSet<_> = (self.spec.networks.values())
@@ -433,6 +370,8 @@ impl Deploy<'_> {
 
     fn service(&mut self, tx: &mut Transaction<'_>, name: &str, spec: &ServiceSpec) -> PlanResult<()> {
         let at = |rejection: Rejection| prefix_field(&format!("services.{name}"), rejection);
+        let skip = self.skipped.get(&spec.name).copied();
+        let mut details = Vec::from_iter(skip.map(|skip| skip.detail().to_owned()));
         let current = tx.base().service_by_name(&spec.name);
         let Some(current) = current.filter(|current| current.removal.is_none()) else {
             let id = service::insert(tx, spec.clone(), Some((self.id, self.spec))).map_err(at)?;
@@ -440,7 +379,7 @@ impl Deploy<'_> {
                 service: spec.name.clone(),
                 service_id: Some(id),
                 action: StackAction::Create,
-                details: Vec::new(),
+                details,
             });
             return Ok(());
         };
@@ -452,10 +391,20 @@ impl Deploy<'_> {
             return Err(at(Rejection::new(RejectionCode::Conflict, message)
                 .with_hint("rename the stack, or remove that service")));
         }
-        volumes::check_options(tx.base(), current, &spec.task.container).map_err(at)?;
         tx.pending.remove(&current.id);
-        let mut details = self.drift(name, current);
-        let update = service::ServiceUpdate { spec, force: false };
+        if skip == Some(Skip::Completed) {
+            self.changes.push(change(current, StackAction::Keep, details));
+            return Ok(());
+        }
+        volumes::check_options(tx.base(), current, &spec.task.container).map_err(at)?;
+        details.extend(self.drift(tx.base(), name, current));
+        let unchanged = TaskSpec {
+            force_update: current.spec.task.force_update,
+            ..spec.task.clone()
+        } == current.spec.task;
+        let force = unchanged && skip.is_none() && one_offs::has_failed(tx.base(), current);
+        details.extend(force.then(|| one_offs::RETRIED.to_owned()));
+        let update = service::ServiceUpdate { spec, force };
         let action = if service::apply_update(tx, current, &update, Some(self.spec)).map_err(at)? {
             let found = differences::between_specs(&current.spec, spec);
             let same_uses = current.spec.task.container.payloads == spec.task.container.payloads;
@@ -466,7 +415,7 @@ impl Deploy<'_> {
                     .is_some_and(|now| now.payloads != current.payloads)
             {
                 details.push(differences::CONTENT.to_owned());
-            } else if found.is_empty() {
+            } else if found.is_empty() && !force {
                 details.push(differences::OTHER.to_owned());
             }
             details.extend(found);
@@ -483,7 +432,8 @@ impl Deploy<'_> {
     /// deploy created or updated, transitively. Each service gets at most one new revision, so the loop ends.
     fn restart_dependents(&mut self, tx: &mut Transaction<'_>) -> PlanResult<()> {
         let mut dependents: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        for spec in self.spec.services.values() {
+        let services = self.spec.services.values();
+        for spec in services.filter(|spec| !self.skipped.contains_key(&spec.name)) {
             for other in spec.depends_on.iter().filter(|other| other.restart) {
                 dependents.entry(&other.service).or_default().push(&spec.name);
             }
@@ -519,7 +469,7 @@ impl Deploy<'_> {
     }
 
     /// Describes manual changes to the service since the last deploy.
-    fn drift(&self, name: &str, current: &Service) -> Vec<String> {
+    fn drift(&self, view: &StoreView, name: &str, current: &Service) -> Vec<String> {
         let Some(deployed) = self.old.and_then(|old| old.services.get(name)) else {
             return Vec::new();
         };
@@ -527,6 +477,8 @@ impl Deploy<'_> {
             (Some(was), Some(is)) if was != is && current.spec.automation.autoscale.is_none() => {
                 vec![format!("replicas: scaled by hand from {was} to {is}")]
             }
+            // A rollback leaves a completed service at its newer image.
+            _ if one_offs::has_completed(view, current) => Vec::new(),
             _ if deployed.task.container.image != current.spec.task.container.image => {
                 let how = match rollback::was_rolled_back(current) {
                     true => "rolled back",
