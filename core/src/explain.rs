@@ -11,8 +11,8 @@ use crate::{
     allocator::AddressAllocator,
     canary, dependencies,
     model::{
-        DesiredState, Mode, NodeId, RevisionKey, Service, Slot, Task, TaskId, TaskState, Timestamp,
-        UpdateState, WaitCode, WaitOwner,
+        DesiredState, Mode, NodeId, NodeState, PortMode, RestartCondition, RevisionKey, Service, Slot, Task,
+        TaskId, TaskState, Timestamp, UpdateState, WaitCode, WaitOwner,
     },
     orchestrator::{
         drain,
@@ -92,10 +92,19 @@ fn should_run(view: &StoreView, service: &Service, tasks: &[Arc<Task>]) -> bool 
     tasks.iter().any(|task| is_live(task)) || tasks.last().is_some_and(is_missing)
 }
 
-/// Returns the number of completed tasks in a job's current run, or 0 for other services.
+/// Returns the number of slots whose task has completed and is not restarted; for a job, in the current run.
 pub fn completed(view: &StoreView, service: &Service) -> u32 {
     if !service.spec.mode.is_job() {
-        return 0;
+        if service.spec.task.restart.condition == RestartCondition::Any {
+            return 0;
+        }
+        let is_done = |tasks: &&Vec<Arc<Task>>| {
+            state_of(view, tasks.iter()) == SlotState::Ended
+                && tasks
+                    .last()
+                    .is_some_and(|task| task.status.state == TaskState::Complete)
+        };
+        return count(by_slot(view, service).values().filter(is_done).count());
     }
     let complete = view
         .tasks_of_service(&service.id)
@@ -107,6 +116,7 @@ pub fn completed(view: &StoreView, service: &Service) -> u32 {
 pub fn service(view: &StoreView, service: &Service, now: Timestamp) -> ServiceExplanation {
     let (running, desired) = counts(view, service);
     let mut reasons = update_reason(view, service, now);
+    reasons.extend(unpublished_ports(view, service));
     let mut cache = DiagnosisCache::default();
     for tasks in by_slot(view, service).values() {
         reasons.extend(slot_reason(view, tasks, now, &mut cache));
@@ -171,6 +181,37 @@ fn update_reason(view: &StoreView, service: &Service, now: Timestamp) -> Vec<Wai
         age: now.since(update.since),
         detail: awaited.unwrap_or_else(|| update.message.clone()),
     }]
+}
+
+/// Returns a reason for each node that cannot bind one of the service's ingress ports, whether or not it has a task.
+fn unpublished_ports(view: &StoreView, service: &Service) -> Vec<WaitReason> {
+    let ports = || {
+        service
+            .endpoint
+            .ports
+            .iter()
+            .filter(|port| port.mode == PortMode::Ingress)
+    };
+    let nodes = view.nodes().filter(|node| node.status.state == NodeState::Ready);
+    let problems = nodes.flat_map(|node| {
+        node.description
+            .iter()
+            .flat_map(|it| &it.problems)
+            .map(move |it| (node, it))
+    });
+    let reasons = problems.filter_map(|(node, problem)| {
+        let reason = ports().find_map(|port| problem.about_port(port))?;
+        Some(WaitReason {
+            task: None,
+            slot: None,
+            node: Some(node.id.clone()),
+            code: WaitCode::PortTaken.name(),
+            owner: Some(WaitOwner::User),
+            age: Duration::ZERO,
+            detail: format!("on node {}, {reason}; {}", node.name(), problem.remedy),
+        })
+    });
+    reasons.take(MAX_REASONS).collect()
 }
 
 /// Caches the explanations of scheduling failures by revision, and also by node for tasks that are pinned to

@@ -38,6 +38,9 @@ mod node_containers;
 #[path = "planning/node_scope.rs"]
 mod node_scope;
 #[cfg(test)]
+#[path = "planning/one_offs.rs"]
+mod one_offs;
+#[cfg(test)]
 #[path = "planning/operators.rs"]
 mod operators;
 #[cfg(test)]

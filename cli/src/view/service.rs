@@ -21,7 +21,7 @@ pub(crate) struct Summary {
     pub(crate) service: Service,
     pub(crate) running: u32,
     pub(crate) desired: u32,
-    /// Completed tasks of a job's current run.
+    /// Tasks that have completed and are not restarted; for a job, in its current run.
     pub(crate) completed: u32,
     /// The revision of the service's previous spec.
     pub(crate) previous: Option<shoal_core::model::Revision>,
@@ -80,10 +80,11 @@ fn replicas(summary: &Summary) -> String {
     let text = format!("{}/{}", summary.running, summary.desired);
     let completed = summary.completed;
     let total = match summary.service.spec.mode {
-        Mode::Replicated { .. } | Mode::Global => None,
+        Mode::Replicated { .. } | Mode::Global if completed == 0 => None,
+        Mode::Replicated { replicas } => Some(replicas),
         Mode::ReplicatedJob { completions, .. } => Some(completions),
-        // For a global job, `desired` counts only the tasks that have yet to complete.
-        Mode::GlobalJob => Some(summary.desired.saturating_add(completed)),
+        // In a global mode, `desired` counts only the tasks that have yet to complete.
+        Mode::Global | Mode::GlobalJob => Some(summary.desired.saturating_add(completed)),
     };
     if let Some(total) = total {
         return format!("{text} ({completed}/{total} completed)");

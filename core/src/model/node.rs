@@ -4,13 +4,14 @@
 //! Heartbeats are not replicated; only the resulting `NodeState` is.
 
 use super::{
-    DataId, DataRecord, GenericResources, Labels, Meta, NodeId, PublicKey, Resources, Timestamp, WallTime,
+    DataId, DataRecord, GenericResources, Labels, Meta, NodeId, PublicKey, PublishedPort, Resources,
+    Timestamp, WallTime,
 };
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -171,6 +172,32 @@ pub struct NodeProblem {
     pub what: String,
     /// The command or setting that would fix it.
     pub remedy: String,
+}
+
+impl NodeProblem {
+    const UNPUBLISHED_PORT: &str = "a port is not published on this node: ";
+
+    /// Creates the problem of a published port that the node cannot bind. `reason` starts with the port, as in
+    /// `8080/tcp` or `127.0.0.1:8080/tcp`.
+    pub fn unpublished_port(reason: &str) -> Self {
+        Self {
+            what: format!("{}{reason}", Self::UNPUBLISHED_PORT),
+            remedy: "stop the program that holds the port, or publish another port".to_owned(),
+        }
+    }
+
+    /// Returns why the node cannot bind `port`, if that is the problem.
+    pub fn about_port(&self, port: &PublishedPort) -> Option<&str> {
+        let number = port.published;
+        let address = port.host_ip.map_or_else(
+            || number.to_string(),
+            |ip| SocketAddr::new(ip, number).to_string(),
+        );
+        let reason = self.what.strip_prefix(Self::UNPUBLISHED_PORT)?;
+        reason
+            .starts_with(&format!("{address}/{}", port.protocol.name()))
+            .then_some(reason)
+    }
 }
 
 /// Operating system and architecture, with OCI names (`linux`, `amd64`).

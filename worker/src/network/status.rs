@@ -63,7 +63,14 @@ impl PortConflicts {
 
 /// Formats a port conflict. `reason` names the port.
 fn unpublished(reason: &str) -> String {
-    format!("a port is not published on this node: {reason}")
+    NodeProblem::unpublished_port(reason).what
+}
+
+/// Returns the port conflicts as problems of the node. A port for an address that only some hosts have is no conflict.
+fn port_problems(status: &NetStatus) -> impl Iterator<Item = NodeProblem> {
+    let reasons = status.ports_taken.values();
+    let conflicts = reasons.filter(|reason| !reason.contains("does not have the address"));
+    conflicts.map(|reason| NodeProblem::unpublished_port(reason))
 }
 
 /// The host's problems and devices.
@@ -128,7 +135,10 @@ pub(crate) async fn update_description(
         } = host.borrow_and_update().clone();
         let (routes, problems, taken, (encryption_state, paths)) = {
             let now = status.borrow_and_update();
-            let problems = host_problems.into_iter().chain(problems(&now));
+            let problems = host_problems
+                .into_iter()
+                .chain(problems(&now))
+                .chain(port_problems(&now));
             (
                 routes(&now.routes),
                 problems.take(MAX_PROBLEMS).collect(),
@@ -350,7 +360,11 @@ mod tests {
             "the description is rate-limited"
         );
         described.changed().await.unwrap();
-        assert_eq!(described.borrow_and_update().problems.len(), 2);
+        assert_eq!(described.borrow_and_update().problems.len(), 3);
+        assert_eq!(
+            described.borrow().problems[2],
+            NodeProblem::unpublished_port("nginx")
+        );
         host.send_replace(HostState {
             problems: vec![unconfined()],
             devices: vec!["vendor.com/gpu=0".to_owned()],
@@ -358,7 +372,7 @@ mod tests {
         described.changed().await.unwrap();
         assert_eq!(described.borrow().devices, ["vendor.com/gpu=0"]);
         let problems = described.borrow().problems.clone();
-        assert_eq!((problems.len(), &problems[0]), (3, &unconfined()));
+        assert_eq!((problems.len(), &problems[0]), (4, &unconfined()));
         drop(network);
         updater.await.unwrap();
     }

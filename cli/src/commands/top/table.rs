@@ -193,10 +193,14 @@ fn describe_service(view: &StoreView, service: &Service) -> ([String; 4], Condit
         match update.filter(|state| !matches!(state, UpdateState::Completed | UpdateState::RolledBack)) {
             _ if service.removal.is_some() => ("removing".to_owned(), Condition::Ended),
             Some(state) => (state.name().to_owned(), Condition::Degraded),
-            None if service.spec.mode.is_job() => (
-                format!("{} completed", explain::completed(view, service)),
-                Condition::Normal,
-            ),
+            None if service.spec.mode.is_job()
+                || (running == 0 && explain::completed(view, service) >= desired.max(1)) =>
+            {
+                (
+                    format!("{} completed", explain::completed(view, service)),
+                    Condition::Normal,
+                )
+            }
             None if desired == 0 => ("stopped".to_owned(), Condition::Ended),
             None if running == 0 => ("down".to_owned(), Condition::Failed),
             None if running < desired => ("degraded".to_owned(), Condition::Degraded),
