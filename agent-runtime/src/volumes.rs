@@ -14,6 +14,7 @@ mod plugin;
 mod probe;
 mod record;
 mod replace;
+mod seed;
 mod spec;
 pub(crate) mod usage;
 
@@ -46,6 +47,7 @@ pub use observer::VolumeChange;
 pub use options::OptionsError;
 pub(crate) use plugin::{PluginMount, VolumeHold};
 pub use replace::{DataPlace, Destination, Staging};
+pub use seed::{SEEDED_DIGEST_LABEL, SeedSource};
 pub use spec::{Seed, VolumeSpec};
 
 /// Maximum length of a volume name. It must fit in one path component, even with `TEMP_PREFIX`.
@@ -315,22 +317,15 @@ impl Volumes {
             .unwrap_or(Err(PopulateError::Volume(VolumeError::Stopped)))
     }
 
-    /// Creates the volume with the contents of `path` in an image. An existing volume is left alone, even an
-    /// empty one.
+    /// Creates the volume with the contents of a directory in an image. The files of an existing volume are replaced if its
+    /// labels name another seed and no container has changed them.
     ///
     /// # Errors
-    /// Fails if `path` is not a directory, or on a disk error. No volume is created then.
-    pub async fn seed(
-        &self,
-        name: &str,
-        spec: VolumeSpec,
-        lowers: &[PathBuf],
-        path: &Path,
-    ) -> Result<(), PopulateError> {
+    /// Fails if the path is not a directory, or on a disk error. No volume is created then.
+    pub async fn seed(&self, name: &str, spec: VolumeSpec, source: SeedSource) -> Result<(), PopulateError> {
         check_name(name)?;
         let (shared, name) = (Arc::clone(&self.shared), name.to_owned());
-        let (lowers, path) = (lowers.to_vec(), path.to_owned());
-        blocking(move || shared.seed(&name, spec, &lowers, &path))
+        blocking(move || shared.seed(&name, spec, &source))
             .await
             .unwrap_or(Err(PopulateError::Volume(VolumeError::Stopped)))
     }
@@ -393,32 +388,22 @@ impl Shared {
             name: name.to_owned(),
             source,
         };
-        self.create(name, spec, disk, |_data| Ok(()))
+        self.create_from(name, VolumeRecord::now(spec), disk, |_data, _record| Ok(()))
     }
 
     /// Creates and fills the volume under a temporary name, then renames it atomically. The caller must hold
     /// the lock.
-    fn create<E>(
-        &self,
-        name: &str,
-        spec: VolumeSpec,
-        disk: impl Fn(DiskError) -> E,
-        fill: impl FnOnce(&Path) -> Result<(), E>,
-    ) -> Result<Volume, E> {
-        self.create_from(name, VolumeRecord::now(spec), disk, fill)
-    }
-
     fn create_from<E>(
         &self,
         name: &str,
-        record: VolumeRecord,
+        mut record: VolumeRecord,
         disk: impl Fn(DiskError) -> E,
-        fill: impl FnOnce(&Path) -> Result<(), E>,
+        fill: impl FnOnce(&Path, &mut VolumeRecord) -> Result<(), E>,
     ) -> Result<Volume, E> {
         let (temp_dir, final_dir) = (self.dir.join(format!("{TEMP_PREFIX}{name}")), self.dir.join(name));
         let data = temp_dir.join("_data");
         remove_tree(&temp_dir).map_err(&disk)?;
-        let publish = || {
+        let publish = |record: &VolumeRecord| {
             record.write(&temp_dir)?;
             step("volume.1-made");
             std::fs::rename(&temp_dir, &final_dir).on("create", &final_dir)?;
@@ -428,8 +413,8 @@ impl Shared {
             .and_then(|()| std::fs::create_dir(&data))
             .on("create", &temp_dir)
             .map_err(&disk)
-            .and_then(|()| fill(&data))
-            .and_then(|()| publish().map_err(&disk));
+            .and_then(|()| fill(&data, &mut record))
+            .and_then(|()| publish(&record).map_err(&disk));
         step("volume.2-visible");
         if outcome.is_err() {
             remove_tree(&temp_dir).map_err(&disk)?;

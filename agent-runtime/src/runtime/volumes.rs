@@ -18,7 +18,7 @@ use crate::container::spec::ContainerSpec;
 use crate::container::status::ContainerState;
 use crate::files::mounts::HostMount;
 use crate::plugins::plugin_name;
-use crate::volumes::VolumeError;
+use crate::volumes::{PopulateError, SeedSource, VolumeError};
 
 use super::create::CreateError;
 use super::list::ListError;
@@ -66,11 +66,13 @@ pub(super) async fn ensure(
         let volume_spec = spec.volumes.get(name).cloned().unwrap_or_default();
         if let (Some(seed), None) = (&volume_spec.seed, plugin_name(&volume_spec.driver)) {
             let image: Digest = seed.image.parse().map_err(|error| failed(&error))?;
-            let lowers = rootfs.mounted.get(&image).map_or(&[][..], Vec::as_slice);
-            let seeded = inner
-                .volumes
-                .seed(name, volume_spec.clone(), lowers, &seed.path)
-                .await;
+            let of_volume = spec.mounts.iter().filter(|other| other.source == *name);
+            let source = SeedSource {
+                lowers: rootfs.mounted.get(&image).cloned().unwrap_or_default(),
+                path: seed.path.clone(),
+                subpaths: of_volume.filter_map(subpath).map(Path::to_owned).collect(),
+            };
+            let seeded = inner.volumes.seed(name, volume_spec.clone(), source).await;
             seeded.map_err(|error| failed(&error))?;
         }
         let volume = inner.volumes.ensure(name, volume_spec.clone()).await;
@@ -83,6 +85,13 @@ pub(super) async fn ensure(
             // Record the mount at once, so that the monitor checks it.
             plugin_mounts::write(&inner.run_dir(&spec.id), &from_plugins).map_err(|error| failed(&error))?;
         } else {
+            if volume_spec.is_project && volume.options.is_empty() {
+                let (subpath, nested) = (subpath(mount).map(Path::to_owned), nested_targets(spec, mount));
+                let prepared = inner
+                    .volumes
+                    .prepare_project_mount(name, subpath.unwrap_or_default(), nested);
+                prepared.await.map_err(|error| failed(&error))?;
+            }
             // If the spec sets different options, update the volume. A spec without options uses it unchanged.
             if !volume_spec.options.is_empty() && volume_spec.options != volume.options {
                 let changed = inner.volumes.set_options(name, volume_spec).await;
@@ -90,21 +99,37 @@ pub(super) async fn ensure(
             }
             inner.volumes.mount(name).await.map_err(|error| failed(&error))?;
         }
-        if !mount.options.iter().any(|option| option == "nocopy") {
-            let (volumes, lowers) = (&inner.volumes, &rootfs.lowers);
-            let populated = match subpath(mount) {
-                Some(subpath) => {
-                    volumes
-                        .populate_subpath((name, subpath), lowers, &mount.target)
-                        .await
-                }
-                None => volumes.populate(name, lowers, &mount.target).await,
-            };
-            populated.map_err(|error| failed(&error))?;
-        }
+        populate(inner, mount, rootfs)
+            .await
+            .map_err(|error| failed(&error))?;
         directories.insert(name.clone(), volume.mountpoint);
     }
     Ok(directories)
+}
+
+/// Copies the image's files at the mount's target into its volume if that is empty, unless the mount has `nocopy`.
+async fn populate(inner: &Inner, mount: &Mount, rootfs: &Rootfs) -> Result<(), PopulateError> {
+    let (volumes, name, lowers) = (&inner.volumes, &mount.source, &rootfs.lowers);
+    match subpath(mount) {
+        _ if mount.options.iter().any(|option| option == "nocopy") => Ok(()),
+        Some(subpath) => {
+            volumes
+                .populate_subpath((name, subpath), lowers, &mount.target)
+                .await
+        }
+        None => volumes.populate(name, lowers, &mount.target).await,
+    }
+}
+
+/// Returns the targets of the container's other mounts that lie below `mount`, relative to it.
+fn nested_targets(spec: &ContainerSpec, mount: &Mount) -> Vec<PathBuf> {
+    let payloads = spec.payloads.iter().map(|file| &file.target);
+    let targets = spec.mounts.iter().map(|other| &other.target).chain(payloads);
+    let below = targets.filter_map(|target| target.strip_prefix(&mount.target).ok());
+    below
+        .filter(|path| !path.as_os_str().is_empty())
+        .map(Path::to_owned)
+        .collect()
 }
 
 /// Returns the host paths of a stopped container's binds and existing volumes, and mounts those volumes. The

@@ -25,7 +25,7 @@ use shoal_images::snapshot::view;
 use shoal_images::unpack::open_in_root;
 
 use super::crash_point::step;
-use super::{Shared, VolumeError, VolumeSpec, Volumes};
+use super::{Shared, VolumeError, Volumes};
 
 /// Maximum directory depth. Deeper trees are rejected.
 const MAX_DEPTH: usize = 200;
@@ -109,28 +109,6 @@ fn open_if_empty(data: &Path, subpath: &Path) -> Result<Option<OwnedFd>, Errno> 
 }
 
 impl Shared {
-    pub(super) fn seed(
-        &self,
-        name: &str,
-        spec: VolumeSpec,
-        lowers: &[PathBuf],
-        path: &Path,
-    ) -> Result<(), PopulateError> {
-        let _guard = self.lock();
-        if !matches!(self.read(name), Err(VolumeError::NotFound { .. })) {
-            return Ok(());
-        }
-        let disk = |source| PopulateError::Disk {
-            name: name.to_owned(),
-            source,
-        };
-        let fill = |data: &Path| {
-            copy_from_image(lowers, path, (data, data), &disk)?;
-            sync(data).map_err(disk)
-        };
-        self.create(name, spec, disk, fill).map(drop)
-    }
-
     pub(super) fn populate(&self, name: &str, lowers: &[PathBuf], path: &Path) -> Result<(), PopulateError> {
         let _guard = self.lock();
         let volume = self.read(name)?;
@@ -191,14 +169,14 @@ fn move_entries(copy: &Path, data: &Path) -> Result<(), DiskError> {
     remove_tree(copy)
 }
 
-fn sync(path: &Path) -> Result<(), DiskError> {
+pub(super) fn sync(path: &Path) -> Result<(), DiskError> {
     let handle = File::open(path).on("open", path)?;
     rustix::fs::syncfs(&handle).on("sync", path)
 }
 
 /// Copies the image's `path` to `destination`, for the volume whose directory is `data`. Returns `false` if
 /// the image lacks `path`.
-fn copy_from_image(
+pub(super) fn copy_from_image(
     lowers: &[PathBuf],
     path: &Path,
     (destination, data): (&Path, &Path),
@@ -356,7 +334,7 @@ impl Copier<'_> {
 }
 
 /// Copies owner, mode, xattrs and times, in an order in which no step undoes an earlier one.
-fn copy_metadata(from: &impl AsFd, to: &impl AsFd, stat: &Stat) -> std::io::Result<()> {
+pub(super) fn copy_metadata(from: &impl AsFd, to: &impl AsFd, stat: &Stat) -> std::io::Result<()> {
     let (uid, gid) = owners(stat);
     rustix::fs::fchown(to, uid, gid)?;
     rustix::fs::fchmod(to, Mode::from_raw_mode(stat.st_mode & 0o7777))?;

@@ -136,7 +136,7 @@ impl Volumes {
             let no_data = |data: &std::path::Path| std::fs::remove_dir(data).on("remove", data).map_err(disk);
             let mut record = VolumeRecord::now(spec);
             scope.clone_into(&mut record.scope);
-            shared.create_from(name, record, disk, no_data)
+            shared.create_from(name, record, disk, |data, _record| no_data(data))
         })
         .await
     }

@@ -26,6 +26,9 @@ pub struct VolumeSpec {
     /// The content with which the volume is created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seed: Option<Seed>,
+    /// Whether the volume stands for a folder that was bind-mounted, so that missing subpaths are created.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_project: bool,
 }
 
 /// A directory in an image on this node.

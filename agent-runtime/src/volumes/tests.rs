@@ -10,13 +10,13 @@ use super::*;
 use shoal_images::unpack::{UnpackLimits, unpack};
 use tar_builder::TarBuilder;
 
-async fn open(scratch: &tempfile::TempDir) -> Volumes {
+pub(super) async fn open(scratch: &tempfile::TempDir) -> Volumes {
     Volumes::open(&scratch.path().join("volumes"))
         .await
         .expect("open")
 }
 
-fn layer(scratch: &tempfile::TempDir, name: &str, archive: Vec<u8>) -> PathBuf {
+pub(super) fn layer(scratch: &tempfile::TempDir, name: &str, archive: Vec<u8>) -> PathBuf {
     let path = scratch.path().join(name);
     std::fs::create_dir(&path).expect("mkdir");
     unpack(&archive[..], &path, UnpackLimits::default()).expect("unpack");
@@ -174,29 +174,6 @@ async fn open_removes_crash_leftovers() {
             .count(),
         0
     );
-}
-
-#[tokio::test]
-async fn a_seed_fills_a_volume_only_when_it_is_created() {
-    let scratch = tempfile::tempdir().expect("temporary directory");
-    let volumes = open(&scratch).await;
-    let lowers = [layer(
-        &scratch,
-        "seed",
-        TarBuilder::new().file("content/rows", b"seed").end(),
-    )];
-    let seed = || volumes.seed("data", VolumeSpec::default(), &lowers, Path::new("content"));
-    seed().await.expect("seed");
-    let rows = volumes
-        .inspect("data")
-        .await
-        .expect("inspect")
-        .mountpoint
-        .join("rows");
-    assert_eq!(std::fs::read(&rows).expect("read"), b"seed");
-    std::fs::remove_file(&rows).expect("remove");
-    seed().await.expect("seed again");
-    assert!(!rows.exists());
 }
 
 #[tokio::test]

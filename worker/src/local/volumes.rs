@@ -29,6 +29,7 @@ impl LocalService {
             options: request.options.into_iter().collect(),
             labels: request.labels.into_iter().collect(),
             seed: None,
+            is_project: false,
         };
         if let Some(error) = shoal_core::limits::volume(&spec.labels, &spec.options) {
             return Err(status(

@@ -109,6 +109,7 @@ pub(super) fn volumes(files: &ContainerId, task: &AssignedTask) -> BTreeMap<Stri
                 driver: driver.clone(),
                 options: options.clone(),
                 labels: labels.clone(),
+                is_project: seed.is_some() || labels.contains_key(model::PROJECT_FOLDER_LABEL),
                 seed: seed.and_then(model::project_digest).map(|image| Seed {
                     image: image.to_owned(),
                     path: model::PROJECT_CONTENT.into(),
