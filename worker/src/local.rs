@@ -19,6 +19,7 @@ mod load;
 mod missing_data;
 mod network;
 mod operations;
+mod origin;
 mod progress;
 mod project;
 mod removal;
@@ -221,6 +222,15 @@ impl Local for LocalService {
         request: Request<v1::ProjectFilesFetchRequest>,
     ) -> RpcResult<v1::ProjectFilesFetchResponse> {
         self.fetch_project_files(&request.get_ref().image)
+            .await
+            .map(Response::new)
+    }
+
+    async fn project_volume_inspect(
+        &self,
+        request: Request<v1::ProjectVolumeInspectRequest>,
+    ) -> RpcResult<v1::ProjectVolumeInspectResponse> {
+        self.inspect_project_volume(request.get_ref())
             .await
             .map(Response::new)
     }

@@ -14,8 +14,15 @@ pub const PROJECT_CONTENT: &str = "content";
 /// such a volume.
 pub const PROJECT_FOLDER_LABEL: &str = "shoal.project.folder";
 
-/// Volume label with the project image that fills the volume when it is created.
+/// Volume label with the project image that fills the volume: when it is created, and again if the image changes
+/// while no task has changed the files.
 pub const PROJECT_SEED_LABEL: &str = "shoal.project.seed";
+
+/// Formats the identity of a file: the host name and boot ID of a machine, and the file's device and inode. A client and a
+/// node that compute the same identity for a path share that file.
+pub fn file_identity(hostname: &str, boot: &str, (device, inode): (u64, u64)) -> String {
+    format!("{}/{}/{device}/{inode}", hostname.trim(), boot.trim())
+}
 
 /// Returns whether the reference names an image of project files.
 pub fn is_project_image(reference: &str) -> bool {

@@ -10,10 +10,11 @@ use shoal_api::{
 use shoal_core::{
     model::{is_project_image, project_stack},
     store::StoreView,
+    user_scope,
 };
 use tonic::Status;
 
-/// Checks the first message of a call, which names its task or image.
+/// Checks the first message of a call, which names its task, image or volume.
 pub(super) fn check(scope: &CallScope, view: &StoreView, path: &str, message: &[u8]) -> Result<(), Status> {
     let is_own = |image: &str| {
         scope
@@ -37,6 +38,9 @@ pub(super) fn check(scope: &CallScope, view: &StoreView, path: &str, message: &[
         "/shoal.v1.Local/ProjectFilesFetch" => {
             decode::<v1::ProjectFilesFetchRequest>(message).is_some_and(|it| is_project_image(&it.image))
         }
+        "/shoal.v1.Local/ProjectVolumeInspect" => decode::<v1::ProjectVolumeInspectRequest>(message)
+            .zip(scope.rights())
+            .is_some_and(|(it, rights)| user_scope::volume_filter(view, rights)(&it.name)),
         _ => false,
     };
     let stacks = scope

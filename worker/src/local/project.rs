@@ -7,10 +7,13 @@ mod docker_volumes;
 use super::{LocalService, error_status};
 use crate::host_paths::{Action, PathProbe};
 use crate::storage::Storage;
+use shoal_agent_runtime::volumes::{SEEDED_DIGEST_LABEL, VolumeError};
 use shoal_api::convert::{Details, HINT_RETRY, status};
 use shoal_api::v1::{self, ErrorCode, HostPathAction};
-use shoal_core::model::MAX_HOST_PATHS;
+use shoal_core::model::{MAX_HOST_PATHS, PROJECT_SEED_LABEL, file_identity};
 use shoal_images::image::Progress;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
 use tonic::Status;
 
 impl LocalService {
@@ -30,6 +33,29 @@ impl LocalService {
     ) -> Result<v1::ProjectFilesRetainResponse, Status> {
         self.storage()?.project_files.retain(images.into_iter().collect());
         Ok(v1::ProjectFilesRetainResponse {})
+    }
+
+    pub(super) async fn inspect_project_volume(
+        &self,
+        request: &v1::ProjectVolumeInspectRequest,
+    ) -> Result<v1::ProjectVolumeInspectResponse, Status> {
+        let failed = |error: VolumeError| match error {
+            VolumeError::NotFound { .. } => error_status(ErrorCode::NotFound, &error),
+            _ => error_status(ErrorCode::Internal, &error),
+        };
+        let volumes = self.runtime.volumes();
+        let mut labels = volumes.inspect(&request.name).await.map_err(failed)?.labels;
+        let seed = labels.remove(PROJECT_SEED_LABEL).unwrap_or_default();
+        let current_digest =
+            match !request.expected_seed.is_empty() && seed.starts_with(&request.expected_seed) {
+                true => None,
+                false => volumes.digest(&request.name).await.map_err(failed)?,
+            };
+        Ok(v1::ProjectVolumeInspectResponse {
+            seed,
+            seeded_digest: labels.remove(SEEDED_DIGEST_LABEL).unwrap_or_default(),
+            current_digest: current_digest.unwrap_or_default(),
+        })
     }
 
     pub(super) async fn inspect_host_paths(
@@ -59,11 +85,13 @@ impl LocalService {
             let paths = statuses
                 .into_iter()
                 .zip(probes)
-                .map(|(found, probe)| v1::HostPathStatus {
+                .zip(&request.paths)
+                .map(|((found, probe), path)| v1::HostPathStatus {
                     state: v1::HostPath::from(found.state).into(),
                     on_network: found.on_network,
                     is_file: probe.exists && !probe.is_dir,
                     in_memory: probe.in_memory,
+                    identity: identity(path).unwrap_or_default(),
                 });
             v1::HostPathsInspectResponse {
                 paths: paths.collect(),
@@ -81,4 +109,11 @@ impl LocalService {
             status(Details::new(ErrorCode::Unavailable, message).with_hint(HINT_RETRY))
         })
     }
+}
+
+fn identity(path: &str) -> std::io::Result<String> {
+    let metadata = fs::metadata(path)?;
+    let hostname = fs::read_to_string("/proc/sys/kernel/hostname")?;
+    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
+    Ok(file_identity(&hostname, &boot, (metadata.dev(), metadata.ino())))
 }

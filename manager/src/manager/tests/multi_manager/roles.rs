@@ -226,6 +226,7 @@ fn request(path: &str, stack: &str, task: &str) -> Value {
         "Attach" => json!({"attach": {"task": task}}),
         "ForwardPort" => json!({"task": task, "port": 80}),
         "ListBackups" => json!({"volume": name}),
+        "ProjectVolumeInspect" => json!({"name": name}),
         "ImageImport" => json!({"options": {"reference": files}}),
         "ImageResolve" => json!({"reference": files}),
         // The rest name no stack.
