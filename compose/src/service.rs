@@ -66,6 +66,8 @@ pub(crate) struct Scope<'a> {
     pub(crate) backup_hooks: BTreeMap<String, BackupHooks>,
     /// Collects the sources of binds that were written as relative paths.
     pub(crate) project_binds: &'a RefCell<BTreeSet<String>>,
+    /// Collects those of them that are explicitly writable.
+    pub(crate) writable_binds: &'a RefCell<BTreeSet<String>>,
 }
 
 /// The values read from a service's keys so far.
@@ -240,7 +242,7 @@ fn finish(
 }
 
 /// Resolves `image` and `build`. Without `image`, the image is named `<stack>-<service>`, as by `docker
-/// compose build`. With both keys, the image is built only if it cannot be found, as in Docker.
+/// compose build`. With both keys, an image that can be found need not be built, as in Docker.
 fn resolve_image(
     reader: &mut Reader<'_>,
     draft: &mut Draft<'_>,
@@ -326,6 +328,18 @@ fn resolve_restart(
 /// task.
 pub(crate) fn has_template(text: &str) -> bool {
     text.split_once("{{").is_some_and(|(_, rest)| rest.contains("}}"))
+}
+
+/// Returns the names of the services that have `deploy.update_config`.
+pub(crate) fn with_update_config(services: &[(&str, Field<'_>)]) -> BTreeSet<String> {
+    let configured = services.iter().filter(|(_, service)| {
+        let config = service
+            .node
+            .get("deploy")
+            .and_then(|deploy| deploy.get("update_config"));
+        config.is_some_and(|config| !config.is_null())
+    });
+    configured.map(|(name, _)| (*name).to_owned()).collect()
 }
 
 /// Indexes the file's services by name, including those in inactive profiles.

@@ -224,6 +224,11 @@ impl TaskFlags {
 }
 
 impl TaskFlags {
+    /// Returns whether any `--update-*` flag is given.
+    pub(crate) fn sets_update(&self) -> bool {
+        self.update.sets_update()
+    }
+
     fn apply_mode(&self, mode: &mut Mode) -> Result<(), String> {
         if let Some(count) = self.replicas {
             match mode {

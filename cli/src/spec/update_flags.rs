@@ -52,6 +52,16 @@ pub(super) struct UpdateFlags {
 }
 
 impl UpdateFlags {
+    /// Returns whether any `--update-*` flag is given.
+    pub(super) fn sets_update(&self) -> bool {
+        self.update_parallelism.is_some()
+            || self.update_delay.is_some()
+            || self.update_monitor.is_some()
+            || self.update_failure_action.is_some()
+            || self.update_max_failure_ratio.is_some()
+            || self.update_order.is_some()
+    }
+
     pub(super) fn apply(&self, spec: &mut ServiceSpec) {
         let UpdateConfig {
             parallelism,

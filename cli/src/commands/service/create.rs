@@ -108,6 +108,9 @@ fn build_spec(
     }
     args.lists.apply(&mut spec, local_env)?;
     args.flags.apply(&mut spec)?;
+    if !args.flags.sets_update() {
+        crate::spec::set_default_update(&mut spec);
+    }
     Ok(spec)
 }
 

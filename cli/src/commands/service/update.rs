@@ -129,6 +129,8 @@ fn apply_flags(
     mut spec: ServiceSpec,
     local_env: &dyn Fn(&str) -> Option<String>,
 ) -> Result<ServiceSpec, String> {
+    let default = crate::spec::default_update(&spec);
+    let has_defaults = spec.update == default && !args.flags.sets_update();
     let container = &mut spec.task.container;
     if let Some(image) = args.image {
         container.image = image;
@@ -141,6 +143,9 @@ fn apply_flags(
     args.lists.apply(&mut spec, local_env)?;
     let mode = spec.mode;
     args.flags.apply(&mut spec)?;
+    if has_defaults && crate::spec::default_update(&spec) != default {
+        crate::spec::set_default_update(&mut spec);
+    }
     if spec.automation.autoscale.is_some() && spec.mode != mode {
         return Err("--replicas: the autoscaler sets the count; use --autoscale-min, --autoscale-max or --no-autoscale".to_owned());
     }
