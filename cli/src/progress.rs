@@ -6,6 +6,8 @@
 mod change_log;
 mod failure;
 mod follow;
+mod last_output;
+mod omissions;
 mod removal;
 mod screen;
 mod service;
@@ -15,6 +17,7 @@ mod watch;
 
 pub(crate) use change_log::without_digits;
 pub(crate) use follow::{FollowOptions, follow};
+pub(crate) use omissions::Omissions;
 pub(crate) use removal::{RemovalArgs, wait_for_removal};
 pub(crate) use screen::Screen;
 pub(crate) use watch::{Watch, WatchEvent, watch_service};

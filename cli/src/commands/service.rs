@@ -2,7 +2,7 @@
 //!
 //! A service is identified by name, ID or ID prefix.
 
-mod create;
+pub(crate) mod create;
 mod history;
 mod inspect;
 mod logs;
@@ -27,6 +27,7 @@ pub(crate) use why::explain;
 
 use super::Client;
 use crate::args::examples;
+use crate::progress::Omissions;
 use anyhow::Result;
 
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -111,14 +112,32 @@ impl WaitArgs {
         connection: &crate::connect::Connection,
         services: Vec<String>,
     ) -> Result<()> {
+        self.wait_and_check(
+            connection,
+            services,
+            false,
+            std::future::ready(Omissions::default()),
+        )
+        .await
+    }
+
+    /// Like `wait`, and then reports the omissions that `check` finds. If `strict`, any omission is an error.
+    pub(crate) async fn wait_and_check(
+        self,
+        connection: &crate::connect::Connection,
+        services: Vec<String>,
+        strict: bool,
+        check: impl Future<Output = Omissions>,
+    ) -> Result<()> {
         if self.detach || services.is_empty() {
             return Ok(());
         }
         let follow = crate::progress::FollowOptions {
             services,
             quiet: self.quiet,
+            strict,
         };
-        crate::progress::follow(connection, follow).await
+        crate::progress::follow(connection, follow, check).await
     }
 }
 

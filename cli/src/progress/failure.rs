@@ -1,6 +1,6 @@
 //! Decides when waiting for a service has failed, and explains why.
 //!
-//! A service has failed when its update is paused or rolled back, a slot keeps failing, or it stays blocked
+//! A service has failed when it is removed, its update is paused or rolled back, a slot keeps failing, or it stays blocked
 //! on a problem that only a user can fix.
 
 use super::{
@@ -9,7 +9,7 @@ use super::{
     task::{describe, is_done, wait_text},
 };
 use shoal_core::{
-    model::{Slot, Task, TaskState, UpdateState, WaitOwner},
+    model::{REMOVE_AT_END, Slot, Task, TaskId, TaskState, UpdateState, WaitOwner},
     restart,
 };
 use std::{
@@ -26,6 +26,25 @@ const MAX_REJECTIONS: usize = 3;
 const MAX_FAILURES: usize = 6;
 
 impl Progress {
+    /// Returns the name and ID of the task whose output best explains the failure, if a process has failed.
+    pub(super) fn failed_task(&self, now: Duration) -> Option<(String, TaskId)> {
+        let watched = self
+            .services
+            .values()
+            .find(|watched| watched.failure(now).is_some())?;
+        let revision = watched.service.as_ref().filter(|_| !watched.removed)?.revision;
+        let failed = watched.tasks.values().filter(|task| {
+            // After a rollback, the failed tasks are those of the abandoned revision.
+            let has_failed = match task.status.state {
+                TaskState::Complete => watched.failures_seen.contains(&task.id),
+                state => state == TaskState::Failed && !restart::was_lost(task),
+            };
+            has_failed && (task.revision == revision || watched.rolled_back.is_some())
+        });
+        let task = failed.max_by_key(|task| task.status.at)?;
+        Some((watched.slot_name(&task.slot), task.id.clone()))
+    }
+
     /// Returns the hint to print after a failure.
     pub(super) fn failure_hint(&self) -> &'static str {
         let is_paused = |watched: &ServiceProgress| {
@@ -36,7 +55,9 @@ impl Progress {
             let states = [UpdateState::Paused, UpdateState::RollbackPaused];
             update.is_some_and(|update| states.contains(&update.state))
         };
-        if self
+        if self.services.values().any(ServiceProgress::was_removed) {
+            "Another command removed it or its stack. `shoal events --since 10m` shows when."
+        } else if self
             .services
             .values()
             .any(|watched| watched.rolled_back.is_some())
@@ -51,8 +72,8 @@ impl Progress {
             .values()
             .any(|watched| watched.final_failure().is_some())
         {
-            "The change is stored. See `shoal service logs` and `shoal service ps` for details; `shoal \
-             service update --force` starts it again."
+            "The change is stored. See `shoal service logs` and `shoal service ps` for details; the next \
+             deploy or `shoal service update --force` starts it again."
         } else {
             "The change is stored and the cluster keeps retrying. See `shoal service ps` and `shoal \
              service why` for details."
@@ -63,6 +84,12 @@ impl Progress {
 impl ServiceProgress {
     /// Returns why waiting for the service has failed, if it has.
     pub(super) fn failure(&self, now: Duration) -> Option<String> {
+        if self.was_removed() {
+            return Some(format!(
+                "{} was removed while this command waited for it",
+                self.name()
+            ));
+        }
         let service = self.service.as_ref()?;
         let name = &service.spec.name;
         let update = service.update.as_ref();
@@ -102,6 +129,12 @@ impl ServiceProgress {
         (now >= self.blocked_deadline()?).then(|| self.blocked_reason().unwrap_or_default())
     }
 
+    /// Returns whether the service was removed, other than by its own `--rm`.
+    fn was_removed(&self) -> bool {
+        let service = self.service.as_ref().or(self.earlier.as_ref());
+        self.removed && !service.is_some_and(|service| service.spec.labels.contains_key(REMOVE_AT_END))
+    }
+
     /// Records the task if it is a failed task of the current revision. Returns a message, unless its slot
     /// has failed in the same way before.
     pub(super) fn record_failure(&mut self, task: &Task) -> Option<String> {
@@ -117,6 +150,7 @@ impl ServiceProgress {
         let mut earlier = failures.iter().filter_map(|id| self.tasks.get(id));
         let is_repeat = earlier.any(|earlier| describe_failure(earlier) == text);
         failures.push(task.id.clone());
+        self.failures_seen.insert(task.id.clone());
         (!is_repeat).then(|| format!("{}: {text}", self.slot_name(&task.slot)))
     }
 

@@ -4,8 +4,9 @@
 //! Ctrl-C stops the waiting but not the rollout.
 
 use super::{
-    Outcome, Progress, Watch,
+    Omissions, Outcome, Progress, Watch,
     change_log::ChangeLog,
+    last_output, omissions,
     screen::Screen,
     status::{Phase, Status},
 };
@@ -33,10 +34,16 @@ pub(crate) struct FollowOptions {
     /// Service IDs.
     pub(crate) services: Vec<String>,
     pub(crate) quiet: bool,
+    /// Whether omissions are errors.
+    pub(crate) strict: bool,
 }
 
-/// Waits until the services converge, or returns the reason why they do not.
-pub(crate) async fn follow(connection: &Connection, follow: FollowOptions) -> Result<()> {
+/// Waits until the services converge, or returns the reason why they do not. `check` runs once they have.
+pub(crate) async fn follow(
+    connection: &Connection,
+    follow: FollowOptions,
+    check: impl Future<Output = Omissions>,
+) -> Result<()> {
     let request = v1::WatchRequest {
         kinds: vec![v1::Kind::Service.into(), v1::Kind::Task.into()],
         services: follow.services.clone(),
@@ -80,11 +87,20 @@ pub(crate) async fn follow(connection: &Connection, follow: FollowOptions) -> Re
             }
         }
     };
-    display.finish(&progress.statuses(start.elapsed()), &outcome);
-    match outcome {
-        Outcome::Converged => Ok(()),
-        Outcome::Failed(reason) => Err(hinted(reason, progress.failure_hint())),
+    let now = start.elapsed();
+    display.clear();
+    if let Outcome::Failed(reason) = outcome {
+        display.finish(&progress.statuses(now), false);
+        if let Some((name, task)) = progress.failed_task(now) {
+            last_output::print(connection, &name, &task).await;
+        }
+        return Err(hinted(reason, progress.failure_hint()));
     }
+    let mut omissions = omissions::of_services(connection, &progress).await;
+    omissions.0.extend(check.await.0);
+    let result = omissions.report(follow.strict, "The rest of the deploy has been applied.");
+    display.finish(&progress.statuses(now), result.is_ok());
+    result
 }
 
 /// Returns one line per service. If they do not all fit, converged services come last, where the screen
@@ -152,18 +168,22 @@ impl Display {
         }
     }
 
+    /// Removes the progress lines from a terminal.
+    fn clear(&mut self) {
+        if let Self::Terminal { screen, .. } = self {
+            draw(screen, &[]);
+        }
+    }
+
     /// Prints the summary of every service, however small the terminal is.
-    fn finish(self, statuses: &[Status], outcome: &Outcome) {
+    fn finish(self, statuses: &[Status], has_converged: bool) {
         let mut lines: Vec<_> = statuses.iter().map(Status::summary).collect();
-        let converged = (*outcome == Outcome::Converged).then(|| "Converged.".to_owned());
+        let converged = has_converged.then(|| "Converged.".to_owned());
         match self {
             Self::Quiet => return,
             // Scripts expect the summary last.
             Self::Pipe(_) => lines = converged.into_iter().chain(lines).collect(),
-            Self::Terminal { mut screen, .. } => {
-                draw(&mut screen, &[]);
-                lines.extend(converged);
-            }
+            Self::Terminal { .. } => lines.extend(converged),
         }
         lines.iter().for_each(|line| note_line(line));
     }

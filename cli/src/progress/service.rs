@@ -9,7 +9,10 @@ use shoal_core::{
     model::{DesiredState, Mode, Service, Slot, Task, TaskId, TaskState, Timestamp, UpdateState},
     restart,
 };
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// Minimum time that all tasks must run together, however short the monitor period is.
 const STABLE_FOR: Duration = Duration::from_secs(1);
@@ -17,10 +20,16 @@ const STABLE_FOR: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct ServiceProgress {
     pub(super) service: Option<Service>,
+    /// The service as it was before the watch reconnected.
+    pub(super) earlier: Option<Service>,
     pub(super) removed: bool,
+    /// Whether another request has replaced the watched revision.
+    pub(super) superseded: bool,
     pub(super) tasks: BTreeMap<TaskId, Task>,
     /// Tasks of the current revision that failed, by slot.
     pub(super) failures: BTreeMap<Slot, Vec<TaskId>>,
+    /// The failed tasks of all watched revisions.
+    pub(super) failures_seen: BTreeSet<TaskId>,
     /// Consecutive failures before the watch started, by slot. They count towards the failure limit only if
     /// the slot fails again.
     pub(super) failed_before: BTreeMap<Slot, usize>,
@@ -38,15 +47,18 @@ pub(super) struct ServiceProgress {
 }
 
 impl ServiceProgress {
-    /// Discards all state before a new snapshot, except the rollback reason, which snapshots do not contain.
+    /// Discards all state before a new snapshot, except the history, which snapshots do not contain.
     pub(super) fn reset(&mut self) {
         *self = Self {
             rolled_back: self.rolled_back.take(),
+            superseded: self.superseded,
+            earlier: self.service.take().or(self.earlier.take()),
             ..Self::default()
         };
     }
 
     pub(super) fn end_snapshot(&mut self, now: Duration, cluster_time: Timestamp) {
+        self.removed |= self.service.is_none();
         self.was_stable = self.is_complete() && self.all_stable_at(cluster_time);
         self.record_uptimes(now, cluster_time);
         self.failed_before = self.failure_streaks();
@@ -62,12 +74,21 @@ impl ServiceProgress {
             self.failures.clear();
             self.failed_before.clear();
         }
+        let known = self.service.as_ref().or(self.earlier.as_ref());
+        let is_replaced = known.is_some_and(|old| old.revision != service.revision);
+        self.removed |= service.removal.is_some();
         let service = self.service.insert(service);
         if service.is_scheduled() {
             self.tasks.clear();
         }
         let update = service.update.as_ref();
-        let rollback = update.filter(|update| update.state == UpdateState::RollingBack)?;
+        // A rollback may have finished while the watch reconnected.
+        let rollback = update.filter(|update| {
+            update.state == UpdateState::RollingBack
+                || (is_replaced && update.state == UpdateState::RolledBack)
+        });
+        self.superseded |= is_replaced && (rollback.is_none() || service.previous_revision.is_some());
+        let rollback = rollback?;
         self.is_rollback = true;
         // Only an automatic rollback is a failure, and it is reported once. A rollback that a user requested
         // can be told apart because it leaves `previous_revision` set.
@@ -106,9 +127,8 @@ impl ServiceProgress {
     }
 
     pub(super) fn name(&self) -> &str {
-        self.service
-            .as_ref()
-            .map_or("service", |service| &service.spec.name)
+        let service = self.service.as_ref().or(self.earlier.as_ref());
+        service.map_or("the service", |service| &service.spec.name)
     }
 
     pub(super) fn slot_name(&self, slot: &Slot) -> String {

@@ -2,6 +2,7 @@
 //!
 //! A `World` holds one service and delivers its tasks' states as the watch would.
 
+mod interference;
 mod output;
 
 use super::{Outcome, Progress, Status, WatchEvent};
