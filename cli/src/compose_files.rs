@@ -32,7 +32,7 @@ pub(crate) struct ComposeArgs {
     /// Base directory for relative paths (default: the Compose file's directory)
     #[arg(long, value_name = "FOLDER")]
     project_directory: Option<PathBuf>,
-    /// Treat unsupported options as errors instead of warnings
+    /// Fail on unsupported options, and on anything that a deploy would leave out
     #[arg(long)]
     pub(crate) strict: bool,
     /// Translate Traefik's labels into routes, and refuse those that have no equivalent

@@ -6,6 +6,7 @@ mod autolock;
 mod certificates;
 mod churn;
 mod dependencies;
+mod deploys;
 mod disks;
 mod durability;
 mod encrypted;

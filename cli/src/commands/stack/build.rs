@@ -11,6 +11,7 @@ use crate::{
     connect::Connection,
     failure::hinted,
     output::note_line,
+    progress::Omissions,
     response::rpc_error,
 };
 use anyhow::{Context, Result};
@@ -26,51 +27,99 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Builds each image that the node neither has nor can pull. With `all`, builds every image.
+/// Marks an image that a deploy has built although the file names it. Later deploys then build it again.
+const BUILT_LABEL: &str = "shoal.built-by-deploy";
+
+/// Which images a deploy builds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum BuildPolicy {
+    /// Those that an earlier deploy has built, and those that the node neither has nor can pull.
+    Auto,
+    All,
+    Never,
+}
+
+/// Builds the images of a stack. Returns those to pin to the node's copy, because their names resolve to other images on
+/// the leader.
 pub(super) async fn build_images(
     connection: &Connection,
     builds: BTreeMap<String, Build>,
-    never_pulled: &BTreeSet<String>,
-    all: bool,
-) -> Result<()> {
-    if builds.is_empty() {
-        return Ok(());
+    (policy, never_pulled): (BuildPolicy, &BTreeSet<String>),
+    omissions: &mut Omissions,
+) -> Result<BTreeSet<String>> {
+    let mut shadowed = BTreeSet::new();
+    if builds.is_empty() || policy == BuildPolicy::Never {
+        return Ok(shadowed);
     }
     if connection.is_confined().await {
-        anyhow::ensure!(
-            !all,
-            "only administrators may build images on the nodes: push the image to a registry instead"
-        );
-        note_line("Ignoring `build`: only administrators may build images on the nodes");
-        return Ok(());
+        return skip_builds(&builds, policy, omissions).map(|()| shadowed);
     }
     // Check that the daemon is a manager before building anything: a worker would reject the stack.
     let cluster = connection.control().get_cluster(v1::GetClusterRequest {}).await;
     cluster.map_err(rpc_error)?;
-    for (service, build) in builds {
-        if !all && !build.always && ensure_image(connection, &build.image, never_pulled).await? {
+    for (service, mut build) in builds {
+        let is_optional = policy == BuildPolicy::Auto && !build.always;
+        if is_optional && is_provided(connection, (&service, &build), never_pulled, omissions).await? {
             continue;
         }
-        note_line(&format!("Building {} for service {service}", build.image));
+        if !build.always {
+            build.labels.insert(BUILT_LABEL.to_owned(), "true".to_owned());
+        }
+        let reference = build.image.clone();
+        note_line(&format!("Building {reference} for service {service}"));
         let built = build_job(build)?.execute(connection, false).await;
         built.with_context(|| format!("the image of service {service} was not built"))?;
+        if is_shadowed(connection, &reference).await? {
+            shadowed.insert(reference);
+        }
+    }
+    Ok(shadowed)
+}
+
+/// Reports that an operator's images are not built.
+fn skip_builds(
+    builds: &BTreeMap<String, Build>,
+    policy: BuildPolicy,
+    omissions: &mut Omissions,
+) -> Result<()> {
+    anyhow::ensure!(
+        policy != BuildPolicy::All,
+        "only administrators may build images on the nodes: push the image to a registry instead"
+    );
+    note_line("Ignoring `build`: only administrators may build images on the nodes");
+    for (service, build) in builds.iter().filter(|(_, build)| build.always) {
+        omissions.push(format!(
+            "service {service} runs the existing image {}, without changes to its sources; push an image to a registry and \
+             name it as `image`, or pass --no-build",
+            build.image
+        ));
     }
     Ok(())
 }
 
-/// Pins images with `pull_policy: never` to their digests on the node, so that no registry is asked to
-/// resolve their tags. Other nodes fetch them from this node.
-pub(super) async fn pin_never_pulled(
+/// Returns whether the cluster resolves the name of an image that this node has built to another image.
+async fn is_shadowed(connection: &Connection, image: &str) -> Result<bool> {
+    let request = v1::ResolveImageRequest {
+        reference: image.to_owned(),
+    };
+    let resolved = connection.control().resolve_image(request).await;
+    let built = local_image(connection, image).await?.map(|image| image.digest);
+    Ok(resolved.is_ok_and(|resolved| Some(resolved.into_inner().digest) != built))
+}
+
+/// Pins these images, such as those with `pull_policy: never`, to their digests on the node, so that neither a registry
+/// nor another node resolves their tags. Other nodes fetch them from this node.
+pub(super) async fn pin_to_node(
     connection: &Connection,
     stack: &mut StackSpec,
-    never_pulled: &BTreeSet<String>,
+    images: &BTreeSet<String>,
 ) -> Result<()> {
     for (name, service) in &mut stack.services {
         let image = &mut service.task.container.image;
-        if !never_pulled.contains(image) {
+        if !images.contains(image) {
             continue;
         }
-        let Some(digest) = local_digest(connection, image).await? else {
+        let Some(v1::Image { digest, .. }) = local_image(connection, image).await? else {
             return Err(hinted(
                 format!("service {name} has pull_policy: never, and the node has no image {image}"),
                 "Add it with `shoal image pull`, `shoal image load` or `shoal build`. Nothing was \
@@ -84,32 +133,61 @@ pub(super) async fn pin_never_pulled(
     Ok(())
 }
 
-async fn local_digest(connection: &Connection, image: &str) -> Result<Option<String>> {
+async fn local_image(connection: &Connection, image: &str) -> Result<Option<v1::Image>> {
     let request = v1::ImageInspectRequest {
         reference: image.to_owned(),
     };
     match connection.local().image_inspect(request).await {
-        Ok(response) => Ok(response.into_inner().image.map(|image| image.digest)),
+        Ok(response) => Ok(response.into_inner().image),
         Err(status) if error_details(&status).code() == ErrorCode::NotFound => Ok(None),
         Err(status) => Err(rpc_error(status)),
     }
 }
 
-/// Returns whether the node has the image, pulling it first if the Compose file allows that.
-async fn ensure_image(connection: &Connection, image: &str, never_pulled: &BTreeSet<String>) -> Result<bool> {
-    if local_digest(connection, image).await?.is_some() {
-        return Ok(true);
-    }
-    if never_pulled.contains(image) {
-        return Ok(false);
-    }
-    match pull_image(connection, image).await {
-        Ok(()) => Ok(true),
-        Err(error) => {
-            note_line(&format!("{image} is built, since it cannot be pulled: {error:#}"));
-            Ok(false)
+/// Returns whether the service uses an image from elsewhere instead of a build, and reports that. Pulls the image if the
+/// Compose file allows it.
+async fn is_provided(
+    connection: &Connection,
+    (service, build): (&str, &Build),
+    never_pulled: &BTreeSet<String>,
+    omissions: &mut Omissions,
+) -> Result<bool> {
+    let (image, has_sources) = (&build.image, Path::new(&build.context).is_dir());
+    match local_image(connection, image).await? {
+        Some(found) if has_sources && found.labels.contains_key(BUILT_LABEL) => return Ok(false),
+        Some(_) => {}
+        None if never_pulled.contains(image) => return Ok(false),
+        None => {
+            if let Err(error) = pull_image(connection, image).await {
+                note_line(&format!("{image} is built, since it cannot be pulled: {error:#}"));
+                return Ok(false);
+            }
         }
     }
+    if has_sources && is_pulled(connection, image).await? {
+        note_line(&format!(
+            "Using {image} from its registry for service {service}; --build uses the sources instead"
+        ));
+    } else if has_sources {
+        omissions.push(format!(
+            "service {service} runs the node's image {image}, which may lack changes to its sources; pass --build to build it \
+             from now on, or --no-build to keep it"
+        ));
+    }
+    Ok(true)
+}
+
+async fn is_pulled(connection: &Connection, image: &str) -> Result<bool> {
+    let request = v1::ImageResolveRequest {
+        reference: image.to_owned(),
+    };
+    Ok(connection
+        .local()
+        .image_resolve(request)
+        .await
+        .map_err(rpc_error)?
+        .get_ref()
+        .pulled)
 }
 
 fn build_job(build: Build) -> Result<BuildJob> {

@@ -5,10 +5,12 @@
 
 use super::{
     Client,
-    project::{self, Policy},
+    build::{BuildPolicy, build_images, pin_to_node},
+    project::{self, Policy, Seeds},
 };
 use crate::{
     commands::{
+        node::list_nodes,
         request_id,
         route::warn_of_bad_certificates,
         service::{WaitArgs, print_warnings},
@@ -16,13 +18,16 @@ use crate::{
     complete::{Names, names},
     compose_files::{ComposeArgs, StackName},
     connect::Connection,
-    output::print,
+    output::{note_line, one_line, print},
+    progress::Omissions,
     registry_login,
     response::rpc_error,
+    spec::set_default_update,
 };
 use anyhow::{Context, Result};
 use shoal_api::v1::{self, StackAction};
-use shoal_core::model::is_project_image;
+use shoal_compose::Loaded;
+use shoal_core::model::{StackSpec, is_project_image};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct DeployArgs {
@@ -34,6 +39,9 @@ pub(crate) struct DeployArgs {
     /// Build the images of all services with `build:`, even if the node or a registry has them
     #[arg(long)]
     build: bool,
+    /// Build no image, and use the existing ones
+    #[arg(long, conflicts_with = "build")]
+    no_build: bool,
     /// Show the changes without applying them
     #[arg(long)]
     plan: bool,
@@ -61,23 +69,13 @@ pub(crate) async fn run(client: &Client, args: DeployArgs) -> Result<()> {
         explicit: args.stack.as_deref(),
         fallback: None,
     };
-    let loaded = args.compose.load(name, false)?;
-    let mut spec = loaded.stack.context("the compose file gave no stack")?;
+    let mut loaded = args.compose.load(name, false)?;
+    let mut spec = loaded.stack.take().context("the compose file gave no stack")?;
+    if !args.wait.quiet {
+        note_line(&format!("Read {}", one_line(&loaded.files_read.join(", "))));
+    }
     let connection = client.connect().await?;
-    // Build even with `--plan`: whether a service changes depends on its image.
-    super::build::build_images(&connection, loaded.builds, &loaded.never_pulled, args.build).await?;
-    super::build::pin_never_pulled(&connection, &mut spec, &loaded.never_pulled).await?;
-    let binds = project::BindOptions {
-        dir: &loaded.project_dir,
-        relative: &loaded.project_binds,
-        policy: match (args.host_paths, args.ship_files) {
-            (true, _) => Policy::Host,
-            (_, true) => Policy::Ship,
-            _ => Policy::Auto,
-        },
-        plan: args.plan,
-    };
-    let binds = project::prepare(&connection, &mut spec, binds).await?;
+    let (binds, seeds) = prepare(&connection, &args, &mut loaded, &mut spec).await?;
     // `--plan` must change nothing, including the credentials stored in the cluster.
     if args.with_registry_auth && !args.plan {
         let services = spec.services.values();
@@ -93,7 +91,7 @@ pub(crate) async fn run(client: &Client, args: DeployArgs) -> Result<()> {
         .any(|service| !service.routing.routes.is_empty());
     let request = v1::DeployStackRequest {
         spec: Some(spec.into()),
-        prune: args.prune,
+        prune: args.prune || loaded.remove_orphans,
         plan: args.plan,
         request_id: request_id(),
         no_resolve_image: args.resolve_image == "never",
@@ -114,15 +112,75 @@ pub(crate) async fn run(client: &Client, args: DeployArgs) -> Result<()> {
     if has_routes && !args.plan {
         warn_of_bad_certificates(&connection, &response.changes).await;
     }
-    report(&connection, response, args.plan, args.wait).await
+    report(
+        &connection,
+        response,
+        args.plan,
+        (args.wait, args.compose.strict),
+        seeds,
+    )
+    .await
 }
 
-/// Prints the changes of a deploy and, unless it is a plan, waits for its services.
+/// Builds the images, uploads the project's files and completes the spec. Warns of everything that the deploy leaves out.
+/// Returns the report of the binds, and the seeds of the running stack.
+async fn prepare(
+    connection: &Connection,
+    args: &DeployArgs,
+    loaded: &mut Loaded,
+    spec: &mut StackSpec,
+) -> Result<(String, Seeds)> {
+    let mut omissions = Omissions::default();
+    let needs_location = loaded.implicit_override.is_some() || !loaded.project_binds.is_empty();
+    let is_remote = needs_location && project::is_remote(connection, &loaded.project_dir).await;
+    if let Some(file) = loaded.implicit_override.as_ref().filter(|_| is_remote) {
+        omissions.push(format!(
+            "{file} is applied to a remote cluster, although such files are usually for development; name the files with -c \
+             or COMPOSE_FILE to leave it out or to confirm it"
+        ));
+    }
+    if !loaded.multi_node_warnings.is_empty() && list_nodes(connection).await?.len() > 1 {
+        omissions.0.append(&mut loaded.multi_node_warnings);
+    }
+    let policy = match (args.build, args.no_build) {
+        (true, _) => BuildPolicy::All,
+        (_, true) => BuildPolicy::Never,
+        _ => BuildPolicy::Auto,
+    };
+    // Build even with `--plan`: whether a service changes depends on its image.
+    let builds = std::mem::take(&mut loaded.builds);
+    let mut pinned = build_images(connection, builds, (policy, &loaded.never_pulled), &mut omissions).await?;
+    pinned.append(&mut loaded.never_pulled);
+    pin_to_node(connection, spec, &pinned).await?;
+    let binds = project::BindOptions {
+        dir: &loaded.project_dir,
+        relative: &loaded.project_binds,
+        writable: &loaded.writable_binds,
+        policy: match (args.host_paths, args.ship_files) {
+            (true, _) => Policy::Host,
+            (_, true) => Policy::Ship,
+            _ => Policy::Auto,
+        },
+        is_remote,
+        plan: args.plan,
+    };
+    let prepared = project::prepare(connection, spec, binds, &mut omissions).await?;
+    // Only the final mounts show whether a service has writable data.
+    let services = spec.services.iter_mut();
+    services
+        .filter(|(name, _)| !loaded.with_update_config.contains(*name))
+        .for_each(|(_, service)| set_default_update(service));
+    omissions.report(args.compose.strict, "The stack was not changed.")?;
+    Ok(prepared)
+}
+
+/// Prints the changes of a deploy and, unless it is a plan, waits for its services. `earlier` has the seeds from before.
 pub(super) async fn report(
     connection: &Connection,
     response: v1::DeployStackResponse,
     plan: bool,
-    wait: WaitArgs,
+    (wait, strict): (WaitArgs, bool),
+    earlier: Seeds,
 ) -> Result<()> {
     print_warnings(&response.warnings);
     print(&describe(&response, plan))?;
@@ -134,7 +192,8 @@ pub(super) async fn report(
     if plan {
         Ok(())
     } else {
-        wait.wait(connection, ids).await
+        let check = earlier.verify_replacements(connection, &response.id);
+        wait.wait_and_check(connection, ids, strict, check).await
     }
 }
 
@@ -173,7 +232,7 @@ fn describe_one(text: &mut String, action: StackAction, plan: bool, (subject, de
     };
     text.push_str(&format!("{verb} {subject}\n"));
     for detail in details {
-        text.push_str(&format!("    {}\n", crate::output::one_line(detail)));
+        text.push_str(&format!("    {}\n", one_line(detail)));
     }
 }
 

@@ -6,19 +6,25 @@
 //! that the scheduler places the tasks that use it there.
 
 mod binds;
+mod data_files;
+mod location;
 mod mounts;
 mod report;
+mod seeds;
 mod ship;
 #[cfg(test)]
 mod tests;
 mod tree;
 
 pub(super) use binds::Policy;
+pub(super) use location::is_remote;
+pub(super) use seeds::Seeds;
 
 use crate::{
     commands::{node::list_nodes, service::list_tasks},
     connect::Connection,
     output::note,
+    progress::Omissions,
     response::{rpc_error, service_summary},
 };
 use anyhow::{Context, Result};
@@ -50,26 +56,32 @@ pub(super) struct BindOptions<'a> {
     pub(super) dir: &'a str,
     /// The absolute sources of the binds that were written as relative paths.
     pub(super) relative: &'a BTreeSet<String>,
+    /// Those of them that are explicitly writable.
+    pub(super) writable: &'a BTreeSet<String>,
     pub(super) policy: Policy,
+    /// Whether the connected node lacks the project directory.
+    pub(super) is_remote: bool,
     /// Whether this is a dry run that uploads and changes nothing.
     pub(super) plan: bool,
 }
 
 /// Uploads the project's files and rewrites the bind mounts of `stack`. Returns a report with one line per
-/// bind source.
+/// bind source, and the seeds of the running stack.
 pub(super) async fn prepare(
     connection: &Connection,
     stack: &mut StackSpec,
     request: BindOptions<'_>,
-) -> Result<String> {
+    omissions: &mut Omissions,
+) -> Result<(String, Seeds)> {
     let mut project = Project {
         dir: request.dir.to_owned(),
         sources: sources(stack, request.relative),
+        data_files: BTreeSet::new(),
     };
     if project.sources.is_empty() {
-        return Ok(report::absolute_binds(stack, &project));
+        return Ok((report::absolute_binds(stack, &project), Seeds::default()));
     }
-    let cluster = fetch_cluster(connection, &stack.name).await?;
+    let cluster = fetch_cluster(connection, &stack.name, request.is_remote).await?;
     let is_supported = cluster.nodes.iter().all(|node| {
         let manager = node.manager.as_ref();
         manager.is_none_or(|manager| manager.entry_version >= format::HOST_PATHS)
@@ -83,14 +95,16 @@ pub(super) async fn prepare(
     if !is_confined && !cluster.is_one_machine() && matches!(policy, Policy::Auto | Policy::Ship) {
         find_network_paths(connection, &mut project).await?;
     }
+    project.data_files = data_files::find(stack, &project, &cluster, request.writable);
     let plans = binds::decide(stack, &project, &cluster, policy);
+    report::unused_copies(&project, &plans, &cluster, omissions);
     let images = Shipper::new(
         connection,
         &cluster,
         request.plan,
         is_confined.then_some(&stack.name),
     )
-    .send(stack, &project, &plans)
+    .send(stack, &project, &plans, omissions)
     .await?;
     if is_supported && !is_confined && !request.plan && cluster.nodes.len() > 1 {
         hold_data_dirs(connection, stack, &cluster, &plans).await?;
@@ -98,7 +112,7 @@ pub(super) async fn prepare(
     let lines = report::project_binds(stack, &project, (&plans, &images), &cluster);
     let lines = lines + &report::absolute_binds(stack, &project);
     mounts::rewrite(stack, &project, &plans, &images);
-    Ok(lines)
+    Ok((lines, Seeds::of(cluster.running.values())))
 }
 
 /// Returns the project paths that the stack binds, with their local file types.
@@ -116,10 +130,10 @@ fn sources(stack: &StackSpec, relative: &BTreeSet<String>) -> BTreeMap<String, S
     paths.map(|path| (path.clone(), source(path))).collect()
 }
 
-async fn fetch_cluster(connection: &Connection, stack: &str) -> Result<Cluster> {
+async fn fetch_cluster(connection: &Connection, stack: &str, is_remote: bool) -> Result<Cluster> {
     let nodes = list_nodes(connection).await?;
     Ok(Cluster {
-        is_remote: connection.is_remote(),
+        is_remote,
         local_node: nodes
             .iter()
             .find(|summary| summary.is_self)
@@ -141,8 +155,9 @@ async fn running_containers(connection: &Connection, stack: &str) -> Result<BTre
     };
     let mut containers = BTreeMap::new();
     for summary in services {
-        let spec = service_summary(summary)?.service.spec;
-        if let Some(name) = spec.name.strip_prefix(&format!("{stack}_")) {
+        let summary = service_summary(summary)?;
+        let (prefix, spec) = (format!("{}_", summary.stack), summary.service.spec);
+        if let Some(name) = spec.name.strip_prefix(&prefix) {
             containers.insert(name.to_owned(), spec.task.container);
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! It needs neither the Compose file nor a registry: the revision records the image digests.
 
-use super::{Client, deploy};
+use super::{Client, deploy, project::Seeds};
 use crate::{
     commands::{request_id, service::WaitArgs},
     complete::{Names, names},
@@ -31,6 +31,7 @@ pub(crate) struct RollbackArgs {
 
 pub(crate) async fn run(client: &Client, args: RollbackArgs) -> Result<()> {
     let connection = client.connect().await?;
+    let seeds = Seeds::of_stack(&connection, &args.stack).await?;
     let request = v1::RollbackStackRequest {
         reference: args.stack,
         to: args.to,
@@ -40,5 +41,5 @@ pub(crate) async fn run(client: &Client, args: RollbackArgs) -> Result<()> {
     };
     let result = connection.control().rollback_stack(request).await;
     let response = result.map_err(rpc_error)?.into_inner();
-    deploy::report(&connection, response, args.plan, args.wait).await
+    deploy::report(&connection, response, args.plan, (args.wait, false), seeds).await
 }

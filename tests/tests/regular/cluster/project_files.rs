@@ -5,7 +5,7 @@ use super::{cluster, finish, spread};
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{Host, Lan, WAIT_TIMEOUT, until};
 
-const FILE: &str = "/srv/shop/compose.yaml";
+pub(super) const FILE: &str = "/srv/shop/compose.yaml";
 
 const ALL: &str = "
 x-all: &all
@@ -16,7 +16,7 @@ x-all: &all
   deploy: {update_config: {monitor: 1ms}}
 ";
 
-fn write_project(host: &Host, services: &str) -> Result<()> {
+pub(super) fn write_project(host: &Host, services: &str) -> Result<()> {
     host.write_file(FILE, format!("{ALL}services:\n{services}"))
 }
 
@@ -24,7 +24,7 @@ fn deploy(client: &Host, flags: &[&str]) -> Result<String> {
     client.shoal(&[&["stack", "deploy", "-c", FILE], flags, &["shop"]].concat())
 }
 
-fn exec(client: &Host, service: &str, script: &str) -> Result<String> {
+pub(super) fn exec(client: &Host, service: &str, script: &str) -> Result<String> {
     client.shoal(&["exec", &format!("shop_{service}.1"), "sh", "-c", script])
 }
 
@@ -47,7 +47,7 @@ fn wait_why(manager: &Host, service: &str, expected: &str) -> Result<()> {
     })
 }
 
-fn laptop(lan: &Lan, manager: &Host) -> Result<Host> {
+pub(super) fn laptop(lan: &Lan, manager: &Host) -> Result<Host> {
     let laptop = lan.client("laptop")?;
     laptop.write_file(
         "/srv/prod.toml",
@@ -77,7 +77,7 @@ fn remote_project_ships_files_and_seeds_data_once() -> Result<()> {
     let printed = deploy()?;
     for line in [
         "Bind ./site: shipped",
-        "Bind ./data: data in volume shop_project_data, seeded once",
+        "Bind ./data: data in volume shop_project_data, seeded from",
     ] {
         ensure!(printed.contains(line), "{printed}");
     }

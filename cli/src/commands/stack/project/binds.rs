@@ -12,7 +12,11 @@ use shoal_core::{
         StackSpec,
     },
 };
-use std::{collections::BTreeMap, fs, io, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    path::Path,
+};
 
 /// Maximum number of characters of a directory's path used in its volume's name.
 const MAX_NAME_CHARS: usize = 64;
@@ -52,10 +56,13 @@ pub(super) struct Project {
     pub(super) dir: String,
     /// The bind sources, by absolute path.
     pub(super) sources: BTreeMap<String, Source>,
+    /// The sources that are files and hold data.
+    pub(super) data_files: BTreeSet<String>,
 }
 
 #[derive(Debug)]
 pub(super) struct Cluster {
+    /// Whether the connected node lacks the project directory.
     pub(super) is_remote: bool,
     /// The connected node.
     pub(super) local_node: Option<NodeId>,
@@ -157,8 +164,27 @@ impl Project {
             .to_owned()
     }
 
-    /// Returns the volume name for a data directory. It does not depend on where the project is checked out.
-    pub(super) fn volume_name(&self, stack: &str, dir: &str) -> String {
+    /// Returns the volume name for a data directory or file. It does not depend on where the project is checked out.
+    pub(super) fn volume_name(&self, stack: &str, path: &str) -> String {
+        match self.data_files.contains(path) {
+            true => self.file_volume_name(stack, path),
+            false => self.dir_volume_name(stack, path),
+        }
+    }
+
+    pub(super) fn file_volume_name(&self, stack: &str, path: &str) -> String {
+        self.dir_volume_name(stack, path) + ".file"
+    }
+
+    /// Returns the name that a data file has in its volume.
+    pub(super) fn data_file_name<'a>(&self, path: &'a str) -> Option<&'a str> {
+        Path::new(path)
+            .file_name()?
+            .to_str()
+            .filter(|_| self.data_files.contains(path))
+    }
+
+    fn dir_volume_name(&self, stack: &str, dir: &str) -> String {
         let relative = self.relative(dir);
         let plain = relative.strip_prefix("./").unwrap_or(&relative);
         let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '-';
@@ -189,12 +215,14 @@ impl Cluster {
 
     /// Returns a node that has the volume.
     pub(super) fn node_with_volume(&self, name: &str) -> Option<&Node> {
-        let has = |node: &&Node| {
-            node.description
-                .as_ref()
-                .is_some_and(|it| it.volumes.contains(name))
-        };
-        self.nodes.iter().find(has)
+        self.nodes
+            .iter()
+            .find(|node| super::seeds::has_volume(node, name))
+    }
+
+    /// Returns whether a node has the volume, or the running stack mounts it.
+    pub(super) fn has_volume(&self, name: &str) -> bool {
+        self.mount_of_volume(name).is_some() || self.node_with_volume(name).is_some()
     }
 
     /// Returns a mount of the volume in the running stack.
@@ -221,12 +249,13 @@ struct Decider<'a> {
 impl Decider<'_> {
     fn plan_for(&self, path: &str, source: Source) -> BindPlan {
         let host = |reason: &str| BindPlan::Host(reason.to_owned());
+        let is_data_file = self.project.data_files.contains(path);
         match self.policy {
             Policy::Host => {
                 let volume = self
                     .existing_volume(path)
                     .map(|root| self.project.volume_name(self.stack, root));
-                return match volume.filter(|_| source.kind != PathKind::File) {
+                return match volume.filter(|_| source.kind != PathKind::File || is_data_file) {
                     Some(name) => host(&format!(
                         "--host-paths; warning: its data is in volume {name}, which is not mounted"
                     )),
@@ -236,8 +265,8 @@ impl Decider<'_> {
             Policy::OldCluster => return host("upgrade all managers to ship project files"),
             Policy::Auto | Policy::Ship => {}
         }
-        let may_be_dir = matches!(source.kind, PathKind::Dir | PathKind::Missing);
-        let parent = self.data_above(path).filter(|_| may_be_dir);
+        let may_be_data = is_data_file || matches!(source.kind, PathKind::Dir | PathKind::Missing);
+        let parent = self.data_above(path).filter(|_| may_be_data);
         let is_data = parent.is_some() || self.is_written(path, source.kind);
         let existing = self.running_path(path, is_data);
         if let Some(existing) = existing.filter(|_| is_data || self.policy == Policy::Auto)
@@ -248,7 +277,7 @@ impl Decider<'_> {
         }
         // A directory that already has a volume keeps it even if no service writes to it any more, unless the
         // user passes `--ship-files`.
-        let was_data = may_be_dir && self.policy == Policy::Auto && !self.runs_shipped(path);
+        let was_data = may_be_data && self.policy == Policy::Auto && !self.runs_shipped(path);
         if let Some(root) = self
             .existing_volume(path)
             .filter(|_| (is_data || was_data) && existing.is_none())
@@ -260,12 +289,13 @@ impl Decider<'_> {
         if let Some(BindPlan::Volume { root }) = parent {
             return BindPlan::Volume { root: root.clone() };
         }
+        let ships_anyway = !is_data && (self.policy == Policy::Ship || self.runs_shipped(path));
         match source.kind {
-            _ if self.cluster.is_one_machine() => host("this machine is the only node"),
+            _ if self.cluster.is_one_machine() && !ships_anyway => host("this machine is the only node"),
             _ if source.on_network => host("on a network file system"),
             _ if self.propagates(path) => host("the mount uses bind propagation"),
             PathKind::Special => host("not a regular file or directory"),
-            _ if parent == Some(&BindPlan::LocalData) => BindPlan::LocalData,
+            _ if parent == Some(&BindPlan::LocalData) && !is_data_file => BindPlan::LocalData,
             _ if parent.is_some() => host("inside a data directory on the nodes"),
             _ if is_data => self.new_data(path),
             PathKind::File | PathKind::Dir => BindPlan::Shipped,
@@ -285,7 +315,7 @@ impl Decider<'_> {
             .nodes
             .iter()
             .find(is_local)
-            .filter(|node| self.can_run_users(node, path));
+            .filter(|node| self.can_run_users(node, path) && !self.project.data_files.contains(path));
         let holder = cluster
             .nodes
             .iter()
@@ -318,6 +348,7 @@ impl Decider<'_> {
     fn is_written(&self, path: &str, kind: PathKind) -> bool {
         let mut writers = self.uses_of(path).iter().filter(|(_, _, mount)| !mount.read_only);
         match kind {
+            _ if self.project.data_files.contains(path) => writers.next().is_some(),
             PathKind::Dir => writers.next().is_some(),
             PathKind::Missing => {
                 writers.any(|(_, _, mount)| matches!(mount.source, MountSource::Bind { create: true, .. }))
@@ -341,9 +372,10 @@ impl Decider<'_> {
 
     /// Returns the nearest directory, from `path` upwards, for which the cluster has a volume.
     fn existing_volume<'p>(&self, path: &'p str) -> Option<&'p str> {
-        Path::new(path).ancestors().filter_map(Path::to_str).find(|dir| {
-            let name = self.project.volume_name(self.stack, dir);
-            self.cluster.mount_of_volume(&name).is_some() || self.cluster.node_with_volume(&name).is_some()
+        let mut dirs = Path::new(path).ancestors().filter_map(Path::to_str);
+        dirs.find(|dir| {
+            self.cluster
+                .has_volume(&self.project.volume_name(self.stack, dir))
         })
     }
 

@@ -23,6 +23,8 @@ pub(super) struct Image {
     pub(super) reference: String,
     /// The size of the files, or `None` if the running stack already has them.
     pub(super) bytes: Option<u64>,
+    /// Whether it replaces the files of an existing volume.
+    pub(super) replaces: bool,
 }
 
 pub(super) fn rewrite(
@@ -154,7 +156,8 @@ impl Rewriter<'_> {
             name: Some(self.project.volume_name(self.stack, root)),
             // Like a bind, the volume must hide the image's files.
             no_copy: true,
-            subpath: Some(subpath.to_owned()).filter(|subpath| !subpath.is_empty()),
+            subpath: Some(self.project.data_file_name(root).unwrap_or(subpath).to_owned())
+                .filter(|subpath| !subpath.is_empty()),
             driver: VolumeDriver::default(),
             labels,
         }

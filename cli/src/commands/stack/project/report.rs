@@ -6,10 +6,14 @@ use super::{
     binds::{BindPlan, Cluster, PathKind, Project},
     mounts::{Images, per_node_volumes},
 };
-use crate::{output::one_line, units::human_size};
-use shoal_core::{host_paths, model::StackSpec};
+use crate::{output::one_line, progress::Omissions, units::human_size};
+use shoal_core::{
+    host_paths,
+    model::{MountSource, StackSpec},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fs,
     path::Path,
 };
 
@@ -32,6 +36,16 @@ pub(super) fn project_binds(
     cluster: &Cluster,
 ) -> String {
     let per_node = per_node_volumes(stack, plans);
+    let mounts = stack
+        .services
+        .values()
+        .flat_map(|service| &service.task.container.mounts);
+    let writable: BTreeSet<&String> = mounts
+        .filter_map(|mount| match &mount.source {
+            MountSource::Bind { path, .. } if !mount.read_only => Some(path),
+            _ => None,
+        })
+        .collect();
     let size = |path: &str| images.get(path).and_then(|image| image.bytes).map(human_size);
     let result = |path: &String, plan: &BindPlan| match plan {
         BindPlan::Host(reason) => format!("host path {path} ({reason})"),
@@ -62,27 +76,84 @@ pub(super) fn project_binds(
                 ),
                 None => String::new(),
             };
-            format!("shipped with the stack, read-only ({size}){copy}")
-        }
-        BindPlan::Volume { root } => {
-            let name = project.volume_name(&stack.name, root);
-            let location = match cluster.node_with_volume(&name) {
-                _ if per_node.contains(root) => " on each node".to_owned(),
-                Some(node) => format!(" on node {}", cluster.node_name(&node.id)),
-                None => String::new(),
+            let remedy = if writable.contains(path) {
+                "; add :rw if the application writes to it"
+            } else {
+                ""
             };
-            let content = match size(root) {
-                Some(size) => format!("seeded once from this directory ({size})"),
-                None if location.is_empty() && !images.contains_key(root) => "initially empty".to_owned(),
-                None => "existing contents are kept".to_owned(),
-            };
-            format!("data in volume {name}{location}, {content}")
+            format!("shipped with the stack, read-only ({size}){remedy}{copy}")
         }
+        BindPlan::Volume { root } => volume(
+            &project.volume_name(&stack.name, root),
+            root,
+            (project, images),
+            cluster,
+            per_node.contains(root),
+        ),
     };
     let lines = plans.iter();
     lines
         .map(|(path, plan)| line(&project.relative(path), &result(path, plan)))
         .collect()
+}
+
+fn volume(
+    name: &str,
+    root: &str,
+    (project, images): (&Project, &Images),
+    cluster: &Cluster,
+    is_per_node: bool,
+) -> String {
+    let location = match cluster.node_with_volume(name) {
+        _ if is_per_node => " on each node".to_owned(),
+        Some(node) => format!(" on node {}", cluster.node_name(&node.id)),
+        None => String::new(),
+    };
+    let noun = if project.data_files.contains(root) {
+        "file"
+    } else {
+        "directory"
+    };
+    let content = match images
+        .get(root)
+        .map(|image| (image.bytes.map(human_size), image.replaces))
+    {
+        Some((_, true)) => format!("replaced with this {noun}, since no task has changed it"),
+        Some((Some(size), false)) => format!("seeded from this {noun} ({size})"),
+        None if location.is_empty() => "initially empty".to_owned(),
+        Some((None, false)) | None => "existing contents are kept".to_owned(),
+    };
+    format!("data in volume {name}{location}, {content}")
+}
+
+/// Reports the local files that do not reach the tasks, because the stack mounts the copies on its nodes.
+pub(super) fn unused_copies(
+    project: &Project,
+    plans: &BTreeMap<String, BindPlan>,
+    cluster: &Cluster,
+    omissions: &mut Omissions,
+) {
+    let has_content = |path: &str| match fs::read_dir(path) {
+        Ok(mut entries) => entries.next().is_some(),
+        Err(_) => fs::metadata(path).is_ok_and(|metadata| metadata.len() > 0),
+    };
+    for (local, plan) in plans {
+        let BindPlan::Existing { path, is_data } = plan else {
+            continue;
+        };
+        let is_shared = project.sources.get(local).is_some_and(|source| source.on_network);
+        if (path == local && (!cluster.is_remote || is_shared)) || !has_content(local) {
+            continue;
+        }
+        let remedy = match is_data {
+            true => "change the files there, or bind it with :ro and pass --ship-files",
+            false => "pass --ship-files to upload it",
+        };
+        omissions.push(format!(
+            "{} is not deployed, since the running stack mounts {path} of its nodes; {remedy}",
+            project.relative(local)
+        ));
+    }
 }
 
 fn line(path: &str, result: &str) -> String {

@@ -6,16 +6,20 @@
 use super::{
     binds::{BindPlan, Cluster, PathKind, Project, descendants},
     mounts::{Image, Images, inner_data, per_node_volumes, relative_to},
-    tree::{Budget, Tree},
+    seeds::{self, Verdict},
+    tree::{Budget, Fingerprint, Tree},
 };
-use crate::{commands::archive::ChunkWriter, connect::Connection, output::note, response::rpc_error};
+use crate::{
+    commands::archive::ChunkWriter, connect::Connection, output::note, progress::Omissions,
+    response::rpc_error,
+};
 use anyhow::{Context, Result};
 use futures::future::join_all;
 use shoal_api::{
     limits::STREAM_CHUNKS,
     v1::{self, image_import_request::Request, image_progress::Progress},
 };
-use shoal_core::model::{MountSource, NodeState, PROJECT_REPOSITORY, Role, StackSpec};
+use shoal_core::model::{MountSource, NodeState, Role, StackSpec};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::{sync::mpsc, task::spawn_blocking};
 use tokio_stream::wrappers::ReceiverStream;
@@ -26,6 +30,46 @@ pub(super) struct Shipper<'a> {
     plan: bool,
     /// Ends the tags of an operator's files, which must name their stack.
     suffix: String,
+}
+
+/// A local path to upload.
+struct Upload {
+    path: String,
+    tree: Tree,
+    fingerprint: Fingerprint,
+    /// Set for the seed of an existing volume.
+    verdict: Option<Verdict>,
+}
+
+/// Reads local paths within the limits of one deploy.
+#[derive(Clone, Copy)]
+struct Scanner<'a> {
+    project: &'a Project,
+    plans: &'a BTreeMap<String, BindPlan>,
+    budget: Budget,
+}
+
+impl Scanner<'_> {
+    async fn scan(&mut self, path: &str) -> Result<Upload> {
+        let failed = || format!("cannot ship {}", self.project.relative(path));
+        let is_seed = self.plans.get(path) != Some(&BindPlan::Shipped);
+        let excluded = inner_data(self.plans, path).into_iter();
+        let excluded: Vec<&str> = excluded.map(|data| relative_to(data, path)).collect();
+        let parts = descendants(self.plans, path)
+            .filter(|(_, plan)| is_seed && matches!(plan, BindPlan::Volume { .. }));
+        let parts: Vec<&str> = parts.map(|(part, _)| relative_to(part, path)).collect();
+        let mut tree = Tree::scan(path, (&excluded, &parts), &mut self.budget).with_context(failed)?;
+        if let Some(name) = self.project.data_file_name(path).filter(|_| is_seed) {
+            tree = tree.in_directory(name);
+        }
+        let (fingerprint, tree) = spawn_blocking(move || (tree.fingerprint(), tree)).await?;
+        Ok(Upload {
+            path: path.to_owned(),
+            tree,
+            fingerprint: fingerprint.with_context(failed)?,
+            verdict: None,
+        })
+    }
 }
 
 impl<'a> Shipper<'a> {
@@ -43,30 +87,24 @@ impl<'a> Shipper<'a> {
         }
     }
 
-    /// Uploads the files to mount read-only and the initial contents ("seeds") of volumes, and returns their
-    /// images. The size limit is checked before anything is uploaded.
+    /// Uploads the files to mount read-only and the contents ("seeds") of volumes, and returns their images. The size limit
+    /// is checked before anything is uploaded.
     pub(super) async fn send(
         &self,
         stack: &StackSpec,
         project: &Project,
         plans: &BTreeMap<String, BindPlan>,
+        omissions: &mut Omissions,
     ) -> Result<Images> {
-        let (mut images, mut trees) = (Images::new(), Vec::new());
-        let mut budget = Budget::default();
-        let mut scan = |path: &str, dirs: &[&str]| -> Result<()> {
-            let excluded: Vec<&str> = inner_data(plans, path)
-                .into_iter()
-                .map(|data| relative_to(data, path))
-                .collect();
-            let tree = Tree::scan(path, (&excluded, dirs), &mut budget);
-            let tree = tree.with_context(|| format!("cannot ship {}", project.relative(path)))?;
-            trees.push((path.to_owned(), tree));
-            Ok(())
+        let (mut images, mut uploads, mut roots) = (Images::new(), Vec::new(), BTreeSet::new());
+        let mut scanner = Scanner {
+            project,
+            plans,
+            budget: Budget::default(),
         };
-        let mut roots = BTreeSet::new();
         for (path, bind_plan) in plans {
             match bind_plan {
-                BindPlan::Shipped => scan(path, &[])?,
+                BindPlan::Shipped => uploads.push(scanner.scan(path).await?),
                 BindPlan::Volume { root } => drop(roots.insert(root)),
                 BindPlan::Host(_) | BindPlan::Existing { .. } | BindPlan::LocalData => {}
             }
@@ -74,24 +112,30 @@ impl<'a> Shipper<'a> {
         let per_node = per_node_volumes(stack, plans);
         for root in roots {
             let name = project.volume_name(&stack.name, root);
-            // Reuse the seed image of the running stack: a different one would change the spec and needlessly
-            // replace the tasks.
             let running = self.cluster.mount_of_volume(&name).and_then(MountSource::seed);
-            if let Some(seed) = self.available(running).await {
-                images.insert(root.clone(), seed);
-            } else if per_node.contains(root) || self.cluster.node_with_volume(&name).is_none() {
-                let parts = descendants(plans, root)
-                    .filter(|(_, bind_plan)| matches!(bind_plan, BindPlan::Volume { .. }));
-                let parts: Vec<&str> = parts.map(|(path, _)| relative_to(path, root)).collect();
-                if !parts.is_empty() || PathKind::detect(root) == PathKind::Dir {
-                    scan(root, &parts)?;
-                }
+            // Keep the running seed unless the volume needs a new one, since a change replaces the tasks.
+            images.extend(self.available(running).await.map(|seed| (root.clone(), seed)));
+            let exists = self.cluster.node_with_volume(&name).is_some();
+            if PathKind::detect(root) == PathKind::Missing {
+                continue;
+            } else if !exists || (per_node.contains(root) && !images.contains_key(root)) {
+                uploads.push(scanner.scan(root).await?);
+                continue;
+            }
+            let mut trial = scanner;
+            let upload = trial.scan(root).await;
+            if let Some(upload) = self.review((stack, project), root, upload, omissions).await {
+                scanner = trial;
+                uploads.push(upload);
             }
         }
-        for (path, tree) in trees {
-            let image = self.ensure_image(tree).await;
-            let image = image.with_context(|| format!("cannot ship {}", project.relative(&path)))?;
-            images.insert(path, image);
+        for upload in uploads {
+            let image = self.ensure_image(upload.tree, upload.fingerprint.tag).await;
+            let mut image =
+                image.with_context(|| format!("cannot ship {}", project.relative(&upload.path)))?;
+            image.replaces = upload.verdict == Some(Verdict::Replaceable);
+            image.bytes = image.bytes.filter(|_| upload.verdict.is_none());
+            images.insert(upload.path, image);
         }
         if !self.plan {
             self.replicate(&images).await;
@@ -99,9 +143,62 @@ impl<'a> Shipper<'a> {
         Ok(images)
     }
 
-    async fn ensure_image(&self, tree: Tree) -> Result<Image> {
-        let (tree, hash) = spawn_blocking(move || tree.hash().map(|hash| (tree, hash))).await??;
-        let name = format!("{PROJECT_REPOSITORY}:{hash}");
+    /// Compares the folder `root` with each copy of its volume. Returns the upload if the stack should get it as its seed.
+    async fn review(
+        &self,
+        (stack, project): (&StackSpec, &Project),
+        root: &str,
+        upload: Result<Upload>,
+        omissions: &mut Omissions,
+    ) -> Option<Upload> {
+        let (name, path) = (project.volume_name(&stack.name, root), project.relative(root));
+        let mut upload = match upload {
+            Ok(upload) => upload,
+            Err(error) => {
+                let cause = error.root_cause();
+                omissions.push(format!(
+                    "{path} cannot be compared with volume {name}, which keeps its files: {cause}; move it away if it holds only \
+                     local data"
+                ));
+                return None;
+            }
+        };
+        let (tag, mount) = (&upload.fingerprint.tag, self.cluster.mount_of_volume(&name));
+        let running = mount.and_then(MountSource::seed).map(seeds::tag_of);
+        for node in self
+            .cluster
+            .nodes
+            .iter()
+            .filter(|node| seeds::has_volume(node, &name))
+        {
+            let subject = format!(
+                "changes to {path} are not deployed to volume {name} on node {}",
+                node.name()
+            );
+            let state = match node.status.state {
+                NodeState::Ready => seeds::inspect(self.connection, node, &name, tag).await,
+                NodeState::Down | NodeState::Unknown => Err(anyhow::anyhow!("the node is not ready")),
+            };
+            match state.map(|state| seeds::judge(&upload.fingerprint, &state)) {
+                Ok(Verdict::Replaceable) => upload.verdict = Some(Verdict::Replaceable),
+                Ok(Verdict::Seeded) if mount.is_none() || running.is_some() => {
+                    upload.verdict.get_or_insert(Verdict::Seeded);
+                }
+                Ok(Verdict::Seeded | Verdict::Data) => {}
+                Ok(Verdict::Blocked(reason)) => {
+                    omissions.push(format!("{subject}: {reason}. {}", remedy(project, root, &name)));
+                }
+                Err(_) if running == Some(tag) => {}
+                Err(error) => omissions.push(format!(
+                    "{subject}, which cannot be checked: {error}; deploy again later"
+                )),
+            }
+        }
+        upload.verdict.is_some().then_some(upload)
+    }
+
+    async fn ensure_image(&self, tree: Tree, name: String) -> Result<Image> {
+        let hash = name.rsplit(':').next().unwrap_or_default().to_owned();
         let mut running = self
             .cluster
             .running
@@ -126,6 +223,7 @@ impl<'a> Shipper<'a> {
         Ok(Image {
             reference: format!("{name}@{digest}"),
             bytes: Some(bytes),
+            replaces: false,
         })
     }
 
@@ -136,6 +234,7 @@ impl<'a> Shipper<'a> {
         exists.then_some(Image {
             reference,
             bytes: None,
+            replaces: false,
         })
     }
 
@@ -199,6 +298,21 @@ impl<'a> Shipper<'a> {
         });
         join_all(copies).await;
     }
+}
+
+/// Explains how to replace the files of a volume with the local ones, or to keep them without a warning.
+fn remedy(project: &Project, root: &str, volume: &str) -> String {
+    let (dir, member) = match project.data_file_name(root) {
+        Some(name) => (root.strip_suffix(name).unwrap_or(root), format!("./{name}")),
+        None => (root, ".".to_owned()),
+    };
+    let quote = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
+    format!(
+        "To replace its files, scale its services to 0, run `tar -C {} -c {} | shoal volume import --replace {volume}` and \
+         deploy again. To keep them without this warning, move the local copy away",
+        quote(dir),
+        quote(&member)
+    )
 }
 
 async fn fetch(connection: &Connection, image: &str) -> Result<()> {

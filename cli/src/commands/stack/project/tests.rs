@@ -11,7 +11,12 @@ use shoal_core::model::{
     Availability, HostPath, IdGen, Meta, Mode, Mount, MountSource, Node, NodeDescription, NodeId, NodeSpec,
     NodeState, NodeStatus, PROJECT_FOLDER_LABEL, Role, ServiceSpec, StackSpec, Timestamp, WallTime,
 };
-use std::{collections::BTreeMap, fs, os::unix::fs::PermissionsExt, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    os::unix::fs::PermissionsExt,
+    path::Path,
+};
 
 /// Builds the stack `shop` from services with binds such as `conf:ro`. Each is mounted at its own relative path.
 fn stack(services: &[(&str, &[&str])]) -> StackSpec {
@@ -52,6 +57,7 @@ fn project(stack: &StackSpec) -> Project {
     Project {
         dir: "/p".to_owned(),
         sources: binds.map(|(path, _)| (path.clone(), source(path))).collect(),
+        data_files: BTreeSet::new(),
     }
 }
 
@@ -196,6 +202,7 @@ fn nested_data_is_mounted_not_shipped() {
     let image = Image {
         reference: "shoal.invalid/project-files:a@sha256:b".to_owned(),
         bytes: None,
+        replaces: false,
     };
     rewrite(
         &mut stack,
@@ -258,7 +265,7 @@ fn scan(root: &Path, excluded: &[&str]) -> anyhow::Result<Tree> {
 fn hash_covers_contents_modes_and_symlinks_only() {
     let root = tempfile::tempdir().unwrap();
     let (file, link) = (root.path().join("run.sh"), root.path().join("link"));
-    let hash = || scan(root.path(), &["data"]).unwrap().hash().unwrap();
+    let hash = || scan(root.path(), &["data"]).unwrap().fingerprint().unwrap().tag;
     fs::write(&file, "one").unwrap();
     let mut seen = vec![hash()];
     fs::File::open(&file)
@@ -277,6 +284,49 @@ fn hash_covers_contents_modes_and_symlinks_only() {
         change().unwrap();
         assert!(!seen.contains(&hash()));
         seen.push(hash());
+    }
+}
+
+#[test]
+fn digest_matches_that_of_nodes() {
+    let root = tempfile::tempdir().unwrap();
+    fs::create_dir_all(root.path().join("a/empty")).unwrap();
+    fs::write(root.path().join("a/b"), "one").unwrap();
+    std::os::unix::fs::symlink("a/b", root.path().join("link")).unwrap();
+    let digest = scan(root.path(), &[]).unwrap().fingerprint().unwrap().digest;
+    assert_eq!(
+        digest,
+        "1a4333debe746e90ab6a0de8f34b01acf12fcd729b51d8d0c5b7d9a782cd64a1"
+    );
+}
+
+#[test]
+fn files_stay_shipped_on_one_machine() {
+    let (stack, mut cluster) = (stack(&[("web", &["a.conf", "data"])]), cluster(false, 1));
+    set_running(&mut cluster, &stack);
+    assert_eq!(plans(&stack, &cluster, Policy::Ship), ["shipped", "host"]);
+    cluster.running.get_mut("web").unwrap().mounts[0].source = MountSource::Image {
+        image: "shoal.invalid/project-files:a@sha256:b".to_owned(),
+        digest: None,
+        subpath: None,
+    };
+    assert_eq!(plans(&stack, &cluster, Policy::Auto), ["shipped", "host"]);
+}
+
+#[test]
+fn data_file_is_mounted_from_its_own_volume() {
+    for cluster in [cluster(true, 1), cluster(false, 3)] {
+        let mut stack = stack(&[("proxy", &["acme.json"])]);
+        let mut project = project(&stack);
+        project.data_files.insert("/p/acme.json".to_owned());
+        let plans = decide(&stack, &project, &cluster, Policy::Auto);
+        rewrite(&mut stack, &project, &plans, &Images::new());
+        let mount = &stack.services["proxy"].task.container.mounts[0];
+        let MountSource::Volume { name, subpath, .. } = &mount.source else {
+            panic!("{mount:?}");
+        };
+        assert_eq!(*name, Some(project.file_volume_name("shop", "/p/acme.json")));
+        assert_eq!((subpath.as_deref(), mount.read_only), (Some("acme.json"), false));
     }
 }
 

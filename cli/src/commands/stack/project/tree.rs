@@ -10,9 +10,10 @@ use crate::{
 };
 use anyhow::{Context, Result, ensure};
 use sha2::{Digest as _, Sha256};
-use shoal_core::model::PROJECT_CONTENT;
+use shoal_core::model::{PROJECT_CONTENT, PROJECT_REPOSITORY};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
+    ffi::OsStr,
     fs::{self, File, Metadata},
     io::{self, Write},
     mem::ManuallyDrop,
@@ -26,7 +27,7 @@ pub(super) const MAX_BYTES: u64 = 512 << 20;
 const MAX_ENTRIES: usize = 100_000;
 
 /// The total size of the trees scanned so far.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Budget {
     bytes: u64,
     entries: usize,
@@ -37,6 +38,15 @@ pub(super) struct Tree {
     /// The entries by name in the archive. `None` is an empty directory that is not read from disk.
     entries: BTreeMap<PathBuf, Option<(PathBuf, Metadata)>>,
     pub(super) bytes: u64,
+}
+
+/// The two hashes of a tree.
+#[derive(Clone, Debug)]
+pub(super) struct Fingerprint {
+    /// The name of its image.
+    pub(super) tag: String,
+    /// The digest of its files and symlinks alone, as nodes compute it for a volume.
+    pub(super) digest: String,
 }
 
 impl Budget {
@@ -104,18 +114,30 @@ impl Tree {
         Ok(tree)
     }
 
-    /// Returns the content hash in hexadecimal.
-    pub(super) fn hash(&self) -> Result<String> {
-        let mut hash = Sha256::new();
+    /// Moves a single file into a directory, under `name`.
+    pub(super) fn in_directory(mut self, name: &str) -> Self {
+        let content = PathBuf::from(PROJECT_CONTENT);
+        let file = self.entries.insert(content.clone(), None);
+        self.entries.insert(content.join(name), file.flatten());
+        self
+    }
+
+    pub(super) fn fingerprint(&self) -> Result<Fingerprint> {
+        let (mut hash, mut files) = (Sha256::new(), BTreeSet::new());
         for (name, entry) in &self.entries {
             hash.update(Sha256::digest(name.as_os_str().as_encoded_bytes()));
             let mut entry_hash = Sha256::new();
             if let Some((path, metadata)) = entry {
-                hash_entry(&mut entry_hash, path, metadata).with_context(|| read_error(path))?;
+                let file = hash_entry(&mut entry_hash, (name, path), metadata);
+                files.extend(file.with_context(|| read_error(path))?);
             }
             hash.update(entry_hash.finalize());
         }
-        Ok(format!("{:x}", hash.finalize()))
+        let digest = files.into_iter().fold(Sha256::new(), Sha256::chain_update);
+        Ok(Fingerprint {
+            tag: format!("{PROJECT_REPOSITORY}:{:x}", hash.finalize()),
+            digest: format!("{:x}", digest.finalize()),
+        })
     }
 
     /// Writes the archive. After an error the end marker is omitted, so that the daemon rejects it.
@@ -141,16 +163,40 @@ impl Tree {
     }
 }
 
-fn hash_entry(hash: &mut Sha256, path: &Path, metadata: &Metadata) -> io::Result<()> {
+/// Adds an entry to `hash`. Returns its part of the digest, unless it is a directory; the format is defined in
+/// `agent-runtime/src/volumes/seed/files.rs`.
+fn hash_entry(
+    hash: &mut Sha256,
+    (name, path): (&Path, &Path),
+    metadata: &Metadata,
+) -> io::Result<Option<[u8; 32]>> {
     let (user, group) = owner(metadata);
     let kind = (metadata.is_dir(), metadata.is_symlink());
     writeln!(hash, "{} {} {:o} {user} {group}", kind.0, kind.1, mode(metadata))?;
+    let parts: Vec<_> = name.iter().skip(1).map(OsStr::as_encoded_bytes).collect();
+    let mut part = Sha256::new_with_prefix(parts.join(&b'/'));
     if metadata.is_symlink() {
-        hash.update(fs::read_link(path)?.as_os_str().as_encoded_bytes());
+        let target = fs::read_link(path)?;
+        part.update(b"\0l");
+        BothHashes([hash, &mut part]).write_all(target.as_os_str().as_encoded_bytes())?;
     } else if metadata.is_file() {
-        io::copy(&mut File::open(path)?, hash)?;
+        part.update(b"\0f");
+        io::copy(&mut File::open(path)?, &mut BothHashes([hash, &mut part]))?;
     }
-    Ok(())
+    Ok((!metadata.is_dir()).then(|| part.finalize().into()))
+}
+
+struct BothHashes<'a>([&'a mut Sha256; 2]);
+
+impl Write for BothHashes<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.iter_mut().for_each(|hash| hash.update(bytes));
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 fn add_empty_dir(archive: &mut Builder<impl Write>, name: &Path) -> io::Result<()> {

@@ -1,0 +1,77 @@
+//! Finds the bound files that applications write to, such as `acme.json`.
+//!
+//! Most files are bound without `:ro` although they are only read. Treating those as data would tie their services to one
+//! node, so a file is data only if the Compose file or the file itself indicates it.
+
+use super::binds::{Cluster, PathKind, Project};
+use shoal_core::model::{MountSource, StackSpec};
+use std::{collections::BTreeSet, fs::File, io::Read, path::Path};
+
+const SQLITE_HEADER: &str = "SQLite format 3\0";
+const DATA_EXTENSIONS: [&str; 4] = ["db", "log", "sqlite", "sqlite3"];
+
+/// Returns the paths of the files that are data. `explicit` lists the binds that are declared writable.
+pub(super) fn find(
+    stack: &StackSpec,
+    project: &Project,
+    cluster: &Cluster,
+    explicit: &BTreeSet<String>,
+) -> BTreeSet<String> {
+    let (mut written, mut spread) = (BTreeSet::new(), BTreeSet::new());
+    for service in stack.services.values() {
+        let is_spread = service.mode.replicas() > Some(1) || service.automation.autoscale.is_some();
+        for mount in &service.task.container.mounts {
+            if let MountSource::Bind { path, .. } = &mount.source {
+                written.extend((!mount.read_only).then_some(path));
+                spread.extend(is_spread.then_some(path));
+            }
+        }
+    }
+    // A file stays data after it has been edited locally, and in a checkout that lacks it.
+    let has_volume = |path: &str| cluster.has_volume(&project.file_volume_name(&stack.name, path));
+    let files = project.sources.iter().filter(|(path, source)| match source.kind {
+        PathKind::File => {
+            explicit.contains(*path)
+                || has_volume(path)
+                || (written.contains(path) && !spread.contains(path) && looks_written(Path::new(path)))
+        }
+        PathKind::Missing => has_volume(path),
+        PathKind::Dir | PathKind::Special => false,
+    });
+    files.map(|(path, _)| path.clone()).collect()
+}
+
+/// Returns whether the file is a placeholder for the application to fill, a database or a log.
+fn looks_written(path: &Path) -> bool {
+    let mut start = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(16).read_to_end(&mut start));
+    let is_blank = read.is_ok_and(|length| length < 16) && matches!(start.trim_ascii(), b"" | b"{}" | b"[]");
+    is_blank
+        || start == SQLITE_HEADER.as_bytes()
+        || path.file_name().is_some_and(|name| name == "acme.json")
+        || path
+            .extension()
+            .is_some_and(|it| DATA_EXTENSIONS.iter().any(|data| it == *data))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn placeholders_databases_and_logs_look_written() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, content, expected) in [
+            ("state", "", true),
+            ("state.json", "{}\n", true),
+            ("acme.json", r#"{"le": null}"#, true),
+            ("notes", "SQLite format 3\0rows", true),
+            ("app.log", "started", true),
+            ("nginx.conf", "events {}", false),
+            ("padded.conf", "                  x", false),
+        ] {
+            std::fs::write(dir.path().join(name), content).unwrap();
+            assert_eq!(looks_written(&dir.path().join(name)), expected, "{name}");
+        }
+    }
+}
