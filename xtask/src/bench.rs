@@ -112,7 +112,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
             ..BuildArgs::default()
         })?
     };
-    image::run()?;
+    image::run(&image::ImageArgs::default())?;
     let mut report = Report::new()?;
     for benchmark in benchmarks {
         report.start_section(benchmark.section());

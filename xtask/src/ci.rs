@@ -8,7 +8,8 @@ use crate::{
     clients,
     command::{cargo, cargo_for_tests, run as run_command},
     hosts::{self, HostsArgs},
-    image, sim, tidy,
+    image::{self, ImageArgs},
+    sim, tidy,
 };
 use anyhow::{Context, Result};
 use clap::Args;
@@ -62,7 +63,7 @@ fn run_steps(args: &CiArgs, steps: &mut Steps) -> Result<()> {
         build::run(&build)
     })?;
     steps.run("unit and integration tests", || unit_tests(&programs))?;
-    steps.run("example images", image::run)?;
+    steps.run("example images", || image::run(&ImageArgs { all: args.all }))?;
     let simulation = if args.all {
         long_simulation
     } else {

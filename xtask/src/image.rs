@@ -1,16 +1,18 @@
 //! `cargo xtask image`: builds the example images, in the format of `docker save`.
 //!
-//! The demo image contains one static program from this tree. The images of `compose-examples/web-and-redis`
-//! and the tests' PostgreSQL use programs from Debian's packages. No registry is needed, and the archives are reproducible.
+//! The demo image contains one static program from this tree. The other images use programs from Debian's packages.
+//! No registry is needed, and the archives are reproducible.
 
 use crate::{arch::Arch, build::build_hello, command::root};
 use anyhow::{Context, Result};
+use clap::Args;
 use serde_json::{Value, json};
 use std::{
     fs,
     path::{Path, PathBuf},
 };
 
+mod applications;
 mod archive;
 mod debian;
 mod postgres;
@@ -26,7 +28,14 @@ const APPLETS: [&str; 21] = [
     "printf", "sed", "sleep", "stty", "tr", "true", "vi", "wget",
 ];
 
-pub(crate) fn run() -> Result<()> {
+#[derive(Args, Default)]
+pub(crate) struct ImageArgs {
+    /// Also build WordPress, MariaDB, etcd and Python, which only the slow tests use.
+    #[arg(long)]
+    pub(crate) all: bool,
+}
+
+pub(crate) fn run(args: &ImageArgs) -> Result<()> {
     demo(Arch::HOST)?;
     save("web.tar", "shoal-example/web:1", Arch::HOST, web()?)?;
     save("redis.tar", "shoal-example/redis:1", Arch::HOST, redis()?)?;
@@ -36,6 +45,9 @@ pub(crate) fn run() -> Result<()> {
         Arch::HOST,
         postgres::build()?,
     )?;
+    if args.all {
+        applications::save_all()?;
+    }
     Ok(())
 }
 

@@ -40,7 +40,7 @@ enum Task {
     /// Build the eight programs into target/dist/KIND.
     Build(build::BuildArgs),
     /// Build the example images as `docker save` archives in target/dist.
-    Image,
+    Image(image::ImageArgs),
     /// Simulate one cluster per seed.
     Sim(sim::SimArgs),
     /// Unpack the Docker clients and storage tools that the tests use.
@@ -64,7 +64,7 @@ fn main() -> anyhow::Result<()> {
         Task::Ci(args) => ci::run(&args),
         Task::Tidy => tidy::run(),
         Task::Build(args) => build::run(&args).map(|_| ()),
-        Task::Image => image::run(),
+        Task::Image(args) => image::run(&args),
         Task::Sim(args) => sim::run(&args),
         Task::Clients(args) => clients::run(&args),
         Task::Firewalls => firewalls::run(),

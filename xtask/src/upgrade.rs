@@ -51,7 +51,7 @@ pub(crate) fn run(args: UpgradeArgs) -> Result<()> {
 }
 
 fn build_tree() -> Result<PathBuf> {
-    image::run()?;
+    image::run(&image::ImageArgs::default())?;
     build::run(&BuildArgs {
         dev: true,
         ..BuildArgs::default()

@@ -1,4 +1,4 @@
-//! The PostgreSQL image, with which the host tests check backups and moves.
+//! The PostgreSQL image, with which the host tests check backups and moves. `compose-examples/alembic` uses it too.
 //!
 //! It has the server, pgbench and pg_amcheck from Debian's packages, but no JIT compiler, locales or time zones.
 
@@ -24,12 +24,14 @@ const APPLETS: [&str; 14] = [
     "sh", "cat", "cp", "echo", "env", "false", "id", "ls", "mkdir", "rm", "sleep", "stat", "touch", "true",
 ];
 
-/// Small WAL segments keep a new database small.
+/// Remote clients need a password only if `POSTGRES_PASSWORD_FILE` is set. Small WAL segments keep a new database small.
 const ENTRYPOINT: &str = r#"#!/bin/sh
 set -e
 if [ -z "$(ls -A "$PGDATA")" ]; then
-    initdb --auth=trust --no-locale --encoding=UTF8 --wal-segsize=1 --no-sync
-    echo "host all all all trust" >>"$PGDATA/pg_hba.conf"
+    initdb --auth=trust --no-locale --encoding=UTF8 --wal-segsize=1 --no-sync \
+        ${POSTGRES_PASSWORD_FILE:+"--pwfile=$POSTGRES_PASSWORD_FILE"}
+    method=${POSTGRES_PASSWORD_FILE:+scram-sha-256}
+    echo "host all all all ${method:-trust}" >>"$PGDATA/pg_hba.conf"
     printf '%s\n' "listen_addresses = '*'" "jit = off" >>"$PGDATA/postgresql.conf"
 fi
 exec "$@"
