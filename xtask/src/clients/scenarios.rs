@@ -9,7 +9,7 @@ use super::{
 };
 use crate::command::{root, run};
 use anyhow::Result;
-use std::path::PathBuf;
+use std::{path::PathBuf, process::Command};
 
 const PYTHON_PACKAGES: [&str; 7] = [
     "docker==7.1.0",
@@ -45,6 +45,18 @@ pub(crate) fn lint() -> Result<()> {
         let mut command = with_node(&clients().join(program))?;
         command.env("PYTHONPATH", clients().join("python/packages"));
         command.args(args).current_dir(sources());
+        run(command)?;
+    }
+    lint_example()
+}
+
+/// Lints the Alembic example. It is not type-checked, because only its image has its libraries.
+fn lint_example() -> Result<()> {
+    for args in [&["check"][..], &["format", "--check"]] {
+        let mut command = Command::new(clients().join("python/packages/bin/ruff"));
+        command.args(args).args(["--no-cache", "--config"]);
+        command.arg(sources().join("pyproject.toml"));
+        command.current_dir(root().join("compose-examples/alembic/app"));
         run(command)?;
     }
     Ok(())

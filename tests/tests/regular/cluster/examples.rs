@@ -1,7 +1,8 @@
 //! Deploys `compose-examples/` on three hosts.
 //!
 //! Every example gets a dry run (`stack deploy --plan`). `hello`, `web-and-redis`, `automation` and `batch` are
-//! also run, because their images can be built from this tree or from Debian packages.
+//! also run, because their images can be built from this tree or from Debian packages. The slow tests run
+//! `wordpress`, `etcd` and `alembic`.
 
 use super::{cluster, finish, spread};
 use anyhow::{Context, Result, ensure};
@@ -27,6 +28,10 @@ fn the_examples_run_on_three_hosts() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two", "three"])?;
     let manager = &hosts[0];
+    // A dry run builds and resolves images, so those of the slow tests need stand-ins.
+    for name in ["etcd", "mariadb", "postgres", "python", "wordpress"] {
+        manager.shoal(&["image", "tag", "busybox:1", &format!("shoal-example/{name}:1")])?;
+    }
     for entry in fs::read_dir(EXAMPLES)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
