@@ -1,5 +1,6 @@
 //! The host tests that take minutes each. `make test-all` runs them, except for `release`.
 
+mod applications;
 mod backup_faults;
 mod churn;
 mod clients;
