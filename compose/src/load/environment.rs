@@ -70,20 +70,16 @@ impl Environment {
             environment.add_files(reader, files, &paths, true);
             return environment;
         }
-        let first_dir = options
-            .working_dir
-            .as_ref()
-            .filter(|dir| **dir != options.project_dir);
-        for dir in first_dir.into_iter().chain([&options.project_dir]) {
-            if environment.is_enabled(DISABLE_ENV_FILE) {
-                break;
-            }
-            environment.add_default_file(reader, files, dir);
+        let first_dir = options.working_dir.as_ref().unwrap_or(&options.project_dir);
+        if !environment.is_enabled(DISABLE_ENV_FILE) {
+            environment.add_default_file(reader, files, first_dir);
         }
         if environment.is_enabled(DISABLE_ENV_FILE) {
             // A `.env` that disables itself still provides Compose's own settings.
             let is_kept = |name: &str| name.starts_with("COMPOSE_") || options.environment.contains_key(name);
             environment.values.retain(|name, _| is_kept(name));
+        } else if *first_dir != options.project_dir {
+            environment.add_default_file(reader, files, &options.project_dir);
         }
         environment
     }

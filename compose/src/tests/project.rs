@@ -92,11 +92,10 @@ fn variables_choose_the_env_files() {
         &["cwd", "dot", "app"],
         &["/cwd/.env", "/project/.env", "compose.yaml"],
     );
-    let loaded = load_with(
-        &options,
-        &[("/project/.env", "A=dot\nCOMPOSE_DISABLE_ENV_FILE=1")],
-    );
-    assert_eq!(values(&loaded), ["app"]);
+    for (path, expect) in [("/cwd/.env", &["app"][..]), ("/project/.env", &["dot", "app"])] {
+        let loaded = load_with(&options, &[(path, "A=dot\nCOMPOSE_DISABLE_ENV_FILE=1")]);
+        assert_eq!(values(&loaded), expect);
+    }
 }
 
 #[test]
