@@ -15,6 +15,7 @@ mod engine;
 mod events;
 mod execs;
 mod files;
+mod interpolation;
 mod lifecycles;
 mod networks;
 mod nodes;
