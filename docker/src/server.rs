@@ -4,6 +4,7 @@
 //! this program. After SIGTERM, open connections are served until they close.
 
 mod barrier;
+mod escape;
 
 use crate::{
     API_VERSION,
@@ -14,6 +15,7 @@ use crate::{
     revocation, tls,
 };
 use barrier::Barrier;
+use escape::EscapingStream;
 use http::{HeaderValue, Request, StatusCode};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -177,7 +179,7 @@ async fn serve_http(
         .timer(TokioTimer::new())
         // Scripts and hand-written clients match header names in Docker's letter case.
         .title_case_headers(true)
-        .serve_connection(TokioIo::new(stream), service)
+        .serve_connection(TokioIo::new(EscapingStream::new(stream)), service)
         .with_upgrades();
     if let Err(error) = serving.await {
         tracing::debug!(%error, "client disconnected");
