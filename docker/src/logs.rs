@@ -1,7 +1,7 @@
 //! Container logs in Docker's multiplexed stream format.
 //!
 //! Each frame has an eight-byte header with the stream and the length; TTY output is not framed. On request,
-//! each line is prefixed with its timestamp and attributes.
+//! each frame is prefixed with its timestamp and attributes.
 
 use crate::{
     calls::App,
@@ -15,7 +15,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures::{Stream, StreamExt, stream::BoxStream};
 use shoal_api::logs::LogReader;
 use shoal_api::v1::{self, Stdio, logs_request::Of, logs_response::Response};
-use std::{collections::BTreeSet, io};
+use std::{collections::BTreeMap, io};
 
 /// Query parameters of all log calls.
 pub(crate) const PARAMETERS: [&str; 8] = [
@@ -147,7 +147,7 @@ pub(crate) async fn byte_stream(
         timestamps: request.flag("timestamps"),
         details,
         tty,
-        partial: BTreeSet::new(),
+        partial: BTreeMap::new(),
     };
     Ok(encoder.encode_all(app.clone(), messages))
 }
@@ -172,13 +172,13 @@ fn has_tty(task: Option<v1::TaskSpec>) -> bool {
         .is_some_and(|container| container.tty)
 }
 
-/// Encodes log lines. A line that arrives in several parts gets its timestamp and attributes only once.
+/// Encodes log lines. As in Docker, every part of a long line has the attributes and the time of the first part.
 struct LineEncoder {
     timestamps: bool,
     details: Option<LogDetails>,
     tty: bool,
-    /// (task, stream) pairs whose last line is incomplete.
-    partial: BTreeSet<(String, i32)>,
+    /// The time of each incomplete line, by task and stream.
+    partial: BTreeMap<(String, i32), i64>,
 }
 
 impl LineEncoder {
@@ -216,13 +216,11 @@ impl LineEncoder {
         let attributes = self.attributes(&lines.node, &lines.task);
         for line in &lines.lines {
             let key = (lines.task.clone(), line.stdio);
-            let mut data = Vec::new();
-            if !self.partial.remove(&key) {
-                data = self.prefix(line.wall, &attributes);
-            }
+            let wall = self.partial.remove(&key).unwrap_or(line.wall);
+            let mut data = self.prefix(wall, &attributes);
             data.extend(&line.data);
             if !line.data.ends_with(b"\n") {
-                self.partial.insert(key);
+                self.partial.insert(key, wall);
             }
             self.put(&mut out, line.stdio(), &data);
         }
@@ -271,7 +269,7 @@ mod tests {
             timestamps,
             details: origin.map(|id| LogDetails::of_service(id.to_owned(), v1::ServiceSummary::default())),
             tty,
-            partial: BTreeSet::new(),
+            partial: BTreeMap::new(),
         };
         let line = |stdio: Stdio, data: &str| v1::LogLine {
             wall: 1_500_000_000,
@@ -300,9 +298,9 @@ mod tests {
     }
 
     #[test]
-    fn partial_line_is_prefixed_once() {
+    fn every_part_of_a_line_is_prefixed() {
         let text = String::from_utf8(encode(true, Some("s"), true)).unwrap();
         let prefix = "1970-01-01T00:00:01.500000000Z com.docker.swarm.node.id=n,com.docker.swarm.service.id=s,com.docker.swarm.task.id=t ";
-        assert_eq!(text, format!("{prefix}a{prefix}b\nc\n"));
+        assert_eq!(text, format!("{prefix}a{prefix}b\n{prefix}c\n"));
     }
 }
