@@ -10,7 +10,7 @@ use shoal_api::{
 };
 use shoal_core::{
     containers::{ContainerPhase, has_run, state},
-    model::{Service, ServiceId, TaskState, TaskStatus},
+    model::{Service, ServiceId, Task, TaskState, TaskStatus},
     store::{Event, EventKind, Object, StoreView},
 };
 use std::sync::Arc;
@@ -24,6 +24,8 @@ struct ObservedContainer {
     container: v1::OwnContainer,
     /// The sequence number of the first task whose exit counts as the next exit.
     from_task: u64,
+    /// The sequence number of the latest task that was seen to run or exit.
+    latest_run: u64,
 }
 
 /// Returns a stream that yields one response once the condition holds. The stream's headers are sent
@@ -38,12 +40,13 @@ pub(super) fn wait_for(
     }
     let view = handle.view();
     let last = state(&view, &service);
-    let is_terminal = |task: &shoal_core::model::Task| task.status.state.is_terminal();
+    let is_terminal = |task: &Task| task.status.state.is_terminal();
     let from_task = last
         .task
         .as_ref()
         .map_or(0, |task| task.sequence + u64::from(is_terminal(task)));
     let observed = ObservedContainer {
+        latest_run: latest_run(&view, &service.id),
         id: service.id.clone(),
         container: container_view(&view, &service),
         from_task,
@@ -92,6 +95,16 @@ fn has_exited(status: &TaskStatus) -> bool {
     status.state.is_terminal() && (has_run(status) || status.state != TaskState::Shutdown)
 }
 
+/// Returns whether a task is a run of its container, which an exit code belongs to.
+fn is_run(task: &Task) -> bool {
+    has_run(&task.status) || has_exited(&task.status)
+}
+
+fn latest_run(view: &StoreView, container: &ServiceId) -> u64 {
+    let runs = view.tasks_of_service(container).filter(|task| is_run(task));
+    runs.map(|task| task.sequence).max().unwrap_or(0)
+}
+
 impl ObservedContainer {
     /// Updates `container` from the store and returns whether the condition holds.
     fn check(&mut self, view: &StoreView, condition: Condition) -> bool {
@@ -99,6 +112,7 @@ impl ObservedContainer {
             return false;
         };
         self.container = container_view(view, service);
+        self.latest_run = latest_run(view, &self.id);
         let state = state(view, service);
         let task = state.task.as_ref();
         let ended = task.is_some_and(|task| task.status.state.is_terminal());
@@ -126,12 +140,11 @@ impl ObservedContainer {
     fn record_events(&mut self, events: &[Event]) -> bool {
         for event in events {
             match &event.object {
-                Object::Task(task) if task.service == self.id && task.status.state.is_terminal() => {
-                    self.container.exit_code = task.status.exit_code;
-                    self.container.error = task.status.error.clone().unwrap_or_default();
-                    self.container.finished_at = task.status.wall.0;
-                    self.container.phase = v1::ContainerPhase::Exited.into();
-                    self.container.task = Some(task.as_ref().clone().into());
+                // A removal deletes all of the container's tasks, in no particular order.
+                Object::Task(task)
+                    if task.service == self.id && is_run(task) && task.sequence >= self.latest_run =>
+                {
+                    self.record_run(task);
                 }
                 Object::Service(service) if service.id == self.id && event.kind == EventKind::Removed => {
                     self.container.removed = true;
@@ -140,5 +153,20 @@ impl ObservedContainer {
             }
         }
         self.container.removed
+    }
+
+    fn record_run(&mut self, task: &Task) {
+        let (container, status) = (&mut self.container, &task.status);
+        self.latest_run = task.sequence;
+        container.exit_code = status.exit_code;
+        container.error = status.error.clone().unwrap_or_default();
+        container.task = Some(task.clone().into());
+        if container.started_at == 0 && has_run(status) {
+            container.started_at = status.wall.0;
+        }
+        if status.state.is_terminal() {
+            container.finished_at = status.wall.0;
+            container.phase = v1::ContainerPhase::Exited.into();
+        }
     }
 }

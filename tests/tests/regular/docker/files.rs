@@ -56,3 +56,31 @@ fn cp_diff_export_and_commit() -> Result<()> {
     docker(&host, &["rm", "web"])?;
     host.finish()
 }
+
+/// A copy before the first start uses a task of its own, whose end is not the container's exit.
+#[test]
+fn a_copy_does_not_change_the_exit_code_of_a_removed_container() -> Result<()> {
+    let host = Host::with_busybox("copy-exit")?;
+    let file = host.dir().join("in");
+    fs::write(&file, "from outside")?;
+    // The tasks are deleted in the order of their random ids.
+    for _ in 0..6 {
+        let id = docker(
+            &host,
+            &[
+                "create",
+                "--rm",
+                "--network=none",
+                "busybox:1",
+                "sh",
+                "-c",
+                "exit 3",
+            ],
+        )?;
+        let target = format!("{}:/in", id.trim());
+        docker(&host, &["cp", &file.display().to_string(), &target])?;
+        let output = docker_output(&host, &["start", "-a", id.trim()], b"")?;
+        ensure!(output.status.code() == Some(3), "{output:?}");
+    }
+    host.finish()
+}
