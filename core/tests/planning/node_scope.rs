@@ -182,6 +182,34 @@ fn worker_runs_its_own_containers_in_bridge_and_attachable_networks() {
 }
 
 #[test]
+fn worker_reads_the_network_of_its_task_but_cannot_join_it() {
+    let mut f = Fixture::new();
+    std::mem::swap(&mut f.own, &mut f.other);
+    let view = node_scope::view(f.world.view(), &f.own);
+    assert!(view.network_by_name("private").is_some());
+    assert_eq!((view.service_count(), view.task_count()), (0, 0));
+    let mut spec = container("app", &f.own, 1);
+    spec.task.networks = vec![network_use("private")];
+    f.as_node(create(spec)).unwrap_err();
+}
+
+#[test]
+fn wildcard_port_is_published_on_both_families_until_format_18() {
+    let wildcard = Some(std::net::Ipv4Addr::UNSPECIFIED.into());
+    for (version, expect) in [(17, None), (18, wildcard)] {
+        let mut f = Fixture::new();
+        f.world.version = version;
+        let mut spec = container("app", &f.own, 0);
+        spec.ports = vec![PublishedPort {
+            host_ip: wildcard,
+            ..port(80, PortMode::Host)
+        }];
+        let id = f.create(spec);
+        assert_eq!(f.world.view().service(&id).unwrap().spec.ports[0].host_ip, expect);
+    }
+}
+
+#[test]
 fn worker_cannot_use_options_that_reach_beyond_its_node() {
     let mut f = Fixture::new();
     let (own, other) = (f.own.clone(), f.other.clone());

@@ -59,19 +59,32 @@ fn ports(fields: &mut Fields, ports: &mut Vec<PublishedPort>) -> Result<(), ApiE
             let address = get("HostIp");
             let invalid =
                 |_error| ApiError::bad_request(format!("{path}: expected an address, found {address:?}"));
+            // `parse_host_address` takes a wildcard for both IP families, and Docker for its own.
+            let wildcard = address.trim_matches(['[', ']']).parse().ok();
             let port = PublishedPort {
                 published: first,
                 published_last: last,
-                host_ip: parse_host_address(address).map_err(invalid)?,
+                host_ip: parse_host_address(address).map_err(invalid)?.or(wildcard),
                 ..host_port(target, protocol)
             };
-            // Bindings on `0.0.0.0` and on `::` are one port, which Shoal publishes in both families.
-            if first == 0 || ports.last() != Some(&port) {
-                ports.push(port);
-            }
+            add_port(ports, port);
         }
     }
     Ok(())
+}
+
+/// Adds a port. Bindings of one host port on `0.0.0.0` and on `::` become one port for both IP families.
+fn add_port(ports: &mut Vec<PublishedPort>, port: PublishedPort) {
+    let on_all = |port: PublishedPort| PublishedPort {
+        host_ip: port.host_ip.filter(|address| !address.is_unspecified()),
+        ..port
+    };
+    let same = ports.iter_mut().find(|other| on_all(**other) == on_all(port));
+    match same.filter(|_| port.published != 0) {
+        Some(other) if *other == port => {}
+        Some(other) => other.host_ip = None,
+        None => ports.push(port),
+    }
 }
 
 /// Parses `8080` or `8000-8010` into (first, last). `last` is 0 for a single port.
@@ -187,4 +200,31 @@ fn parse_link(text: &str) -> (String, String) {
     let (target, name) = text.split_once(':').unwrap_or((text, text));
     let name = name.rsplit('/').next().unwrap_or(name);
     (name.to_owned(), target.trim_start_matches('/').to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wildcards_of_both_families_become_one_port() {
+        let addresses = |given: &[(&str, u16)]| {
+            let mut ports = Vec::new();
+            for (address, published) in given {
+                let port = PublishedPort {
+                    published: *published,
+                    host_ip: address.parse().ok(),
+                    ..host_port(80, shoal_core::model::Protocol::Tcp)
+                };
+                add_port(&mut ports, port);
+            }
+            let texts = ports
+                .iter()
+                .map(|port| port.host_ip.map_or("all".to_owned(), |ip| ip.to_string()));
+            texts.collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(addresses(&[("0.0.0.0", 81), ("0.0.0.0", 81)]), "0.0.0.0");
+        assert_eq!(addresses(&[("0.0.0.0", 81), ("::1", 82), ("::", 81)]), "all ::1");
+        assert_eq!(addresses(&[("0.0.0.0", 0), ("::", 0)]), "0.0.0.0 ::");
+    }
 }

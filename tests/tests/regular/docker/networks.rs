@@ -217,3 +217,32 @@ fn check_service_on_host_network(host: &Host) -> Result<()> {
     );
     Ok(())
 }
+
+#[test]
+fn a_port_on_the_ipv4_wildcard_is_not_published_on_ipv6() -> Result<()> {
+    let host = Host::with_busybox("wildcard")?;
+    let run = "run -d --name web --stop-signal KILL -p 0.0.0.0:8080:80 -p 8081:80 busybox:1 httpd -f -h /etc";
+    docker(&host, &run.split(' ').collect::<Vec<_>>())?;
+    let ports = docker(&host, &["port", "web", "80"])?;
+    let mut ports: Vec<_> = ports.lines().collect();
+    ports.sort_unstable();
+    ensure!(
+        ports == ["0.0.0.0:8080", "0.0.0.0:8081", "[::]:8081"],
+        "{ports:?}"
+    );
+    let responds = |address: &str| {
+        let url = format!("http://{address}/passwd");
+        let output = host.command("curl").args(["-gfs", "-m", "5", &url]).output();
+        output.is_ok_and(|output| output.status.success())
+    };
+    until("the ports to respond", WAIT_TIMEOUT, || {
+        ensure!(
+            responds("127.0.0.1:8080") && responds("[::1]:8081"),
+            "no response"
+        );
+        Ok(())
+    })?;
+    ensure!(!responds("[::1]:8080"), "the port is open on IPv6");
+    docker(&host, &["rm", "-f", "web"])?;
+    host.finish()
+}
