@@ -3,12 +3,14 @@
 //! This includes containers that mount the host's `/run`. The host is checked for each new container, since
 //! Docker may be installed later.
 
-use shoal_agent_runtime::{Mount, MountKind};
+use shoal_agent_runtime::{Mount, MountKind, Runtime};
+use shoal_core::error_chain;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
+use tokio::sync::{RwLock, RwLockReadGuard};
 
 const NAME: &str = "docker.sock";
 
@@ -17,6 +19,10 @@ const DOCKER_SOCKET_PATHS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.soc
 
 /// The host directory that contains Docker's socket. `/var/run` is a symlink to it.
 const RUN: &str = "/run";
+
+/// Guards the host's `/run/docker.sock`. Held for reading while a container that needs it is being created, because
+/// removing a mount point detaches the mounts on it.
+static PLACEHOLDER_LOCK: RwLock<()> = RwLock::const_new(());
 
 /// Shoal's Docker API socket, which exists unless it is disabled.
 #[derive(Clone, Debug)]
@@ -35,18 +41,25 @@ impl DockerSocket {
     }
 
     /// Replaces Docker's socket in a container's mounts, and adds Shoal's to each bind of the host's `/run`.
-    pub(crate) fn substitute(&self, mounts: &mut Vec<Mount>) {
+    /// The caller holds the returned guard until the container exists.
+    pub(crate) async fn substitute(&self, mounts: &mut Vec<Mount>) -> Option<RwLockReadGuard<'static, ()>> {
         let source = self.0.display().to_string();
         for mount in mounts.iter_mut() {
             if mount.kind == MountKind::Bind && self.substitutes_for(Path::new(&mount.source)) {
                 mount.source.clone_from(&source);
             }
         }
-        if !self.substitutes_for(&placeholder()) {
-            return;
+        if !needs_placeholder(mounts) || !self.substitutes_for(&placeholder()) {
+            return None;
         }
-        let has_socket = mounts.iter().any(|mount| mount.target.ends_with(NAME));
-        let run_binds = mounts.iter().filter(|mount| binds(mount, RUN));
+        let guard = PLACEHOLDER_LOCK.read().await;
+        if let Err(error) = self.create_placeholder() {
+            tracing::warn!(%error, "cannot create /run/docker.sock as a mount point");
+            return None;
+        }
+        let run_binds = mounts
+            .iter()
+            .filter(|mount| binds(mount, RUN) && !has_socket(mounts));
         let added: Vec<Mount> = run_binds
             .map(|run| Mount {
                 kind: MountKind::Bind,
@@ -56,15 +69,26 @@ impl DockerSocket {
                 options: Vec::new(),
             })
             .collect();
-        let needs_mount_point =
-            !added.is_empty() || has_socket && mounts.iter().any(|mount| binds(mount, "/"));
-        if !needs_mount_point {
+        mounts.extend(added);
+        Some(guard)
+    }
+
+    /// Removes the mount point `/run/docker.sock` if no container needs it any more.
+    pub(crate) async fn release_placeholder(&self, runtime: &Runtime) {
+        if !self.owns_placeholder().unwrap_or(false) {
             return;
         }
-        match self.create_placeholder() {
-            Ok(()) if has_socket => {}
-            Ok(()) => mounts.extend(added),
-            Err(error) => tracing::warn!(%error, "cannot create /run/docker.sock as a mount point"),
+        // A container that is being created needs it, and releases it later.
+        let Ok(_guard) = PLACEHOLDER_LOCK.try_write() else {
+            return;
+        };
+        let removed = match runtime.active_mounts().await {
+            Ok(active) if active.iter().any(|mounts| needs_placeholder(mounts)) => Ok(()),
+            Ok(_) => self.remove_placeholder().map_err(|error| error_chain(&error)),
+            Err(error) => Err(error_chain(&error)),
+        };
+        if let Err(error) = removed {
+            tracing::warn!(error, "cannot remove the mount point /run/docker.sock");
         }
     }
 
@@ -80,10 +104,26 @@ impl DockerSocket {
 
     /// Removes the mount point `/run/docker.sock` if this node created it.
     pub fn remove_placeholder(&self) -> io::Result<()> {
-        let path = placeholder();
-        let is_ours = path.is_file() && fs::read(&path)? == self.0.as_os_str().as_bytes();
-        if is_ours { fs::remove_file(path) } else { Ok(()) }
+        match self.owns_placeholder()? {
+            true => fs::remove_file(placeholder()),
+            false => Ok(()),
+        }
     }
+
+    fn owns_placeholder(&self) -> io::Result<bool> {
+        let path = placeholder();
+        Ok(path.is_file() && fs::read(&path)? == self.0.as_os_str().as_bytes())
+    }
+}
+
+/// Returns whether a container with these mounts may have a socket mounted on the host's `/run/docker.sock`.
+fn needs_placeholder(mounts: &[Mount]) -> bool {
+    let is_bound = |directory| mounts.iter().any(|mount| binds(mount, directory));
+    is_bound(RUN) || has_socket(mounts) && is_bound("/")
+}
+
+fn has_socket(mounts: &[Mount]) -> bool {
+    mounts.iter().any(|mount| mount.target.ends_with(NAME))
 }
 
 fn placeholder() -> PathBuf {

@@ -294,17 +294,19 @@ impl TaskRuntime for NodeRuntime {
             let declared = translate::image_volumes(&translate::files_id(id, task), task, &config.volumes);
             spec.mounts.extend(declared);
         }
-        self.docker.substitute(&mut spec.mounts);
         if !task.spec.container.cdi.is_empty() {
             let present = self.runtime.cdi_devices().await;
             spec.cdi_devices = translate::cdi_devices(task, &present)?;
         }
+        let placeholder = self.docker.substitute(&mut spec.mounts).await;
         spec.payloads = payloads::files(task);
         let payloads = self.payloads.get(id, task);
         let creating = Box::pin(self.runtime.create_with(spec, payloads.as_deref()));
         let created = self.creations.run(creating).await;
-        if created.is_ok() {
-            ledger.record_mounts(task).await;
+        drop(placeholder);
+        match created.is_ok() {
+            true => ledger.record_mounts(task).await,
+            false => self.docker.release_placeholder(&self.runtime).await,
         }
         created.map_err(|error| Failure {
             message: error_chain(&error),
@@ -382,6 +384,7 @@ impl TaskRuntime for NodeRuntime {
         let exit = self.runtime.wait(id).await.map_err(|error| to_failure(&error))?;
         // Unmount before the exit is reported, because the replacement may start on another node at once.
         self.runtime.release_plugin_volumes(id).await;
+        self.docker.release_placeholder(&self.runtime).await;
         self.runtime
             .lost_volume(id)
             .map_or(Ok(exit), |reason| Err(Failure::new(reason)))
@@ -438,6 +441,7 @@ impl TaskRuntime for NodeRuntime {
         };
         let removed = self.removals.run(Box::pin(self.runtime.remove(id))).await;
         removed.map_err(|error| to_failure(&error))?;
+        self.docker.release_placeholder(&self.runtime).await;
         let volumes = match volumes {
             Some(volumes) => volumes,
             None => self.find_anonymous_volumes(id).await,

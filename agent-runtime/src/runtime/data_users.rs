@@ -80,6 +80,19 @@ impl Runtime {
         Ok(users.collect())
     }
 
+    /// Returns the mounts of each container that has not exited.
+    ///
+    /// # Errors
+    /// Fails if the containers cannot be listed.
+    pub async fn active_mounts(&self) -> Result<Vec<Vec<Mount>>, ListError> {
+        let statuses = self.list().await?.into_iter();
+        let active = statuses.filter(|status| !matches!(status.state, ContainerState::Exited(_)));
+        let specs = active.flat_map(|status| {
+            bundle::read_json::<ContainerSpec>(&self.inner.run_dir(&status.id).join(layout::SPEC))
+        });
+        Ok(specs.map(|spec| spec.mounts).collect())
+    }
+
     /// Freezes a running container for at most `limit`.
     ///
     /// # Errors

@@ -176,6 +176,15 @@ fn a_bind_of_run_contains_the_docker_socket() -> Result<()> {
         let args = format!("run --rm --network none {mounts} busybox:1 test -S {socket}");
         host.shoal(&args.split(' ').collect::<Vec<_>>())?;
     }
+    let args = "run -d --name monitor --network none -v /run:/host/run busybox:1 sleep 1000";
+    host.shoal(&args.split(' ').collect::<Vec<_>>())?;
+    host.shoal(&["run", "--rm", "--network", "none", "busybox:1", "true"])?;
+    host.shoal(&["exec", "monitor", "test", "-S", "/host/run/docker.sock"])?;
+    host.shoal(&["rm", "--force", "monitor"])?;
+    until("the mount point to go with its last user", WAIT_TIMEOUT, || {
+        ensure!(host.read_file("/run/docker.sock").is_err(), "it exists");
+        Ok(())
+    })?;
     let args = "run --rm --network none -v /etc:/site:ro -v data:/site/missing busybox:1 true";
     let output = host.shoal_output(&args.split(' ').collect::<Vec<_>>())?;
     let error = String::from_utf8(output.stderr)?;
