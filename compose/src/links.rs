@@ -9,7 +9,11 @@ use crate::{
     service::did_you_mean,
     tree::Value,
 };
-use shoal_core::model::{NetworkMode, ServiceSpec, StackSpec};
+use shoal_core::{
+    model::{NetworkMode, ServiceSpec, StackSpec},
+    task_labels::CONTAINER_NAME_LABEL,
+    validate::is_container_name,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maps each (network, DNS name) pair to the services that have that name in that network.
@@ -83,7 +87,8 @@ pub(crate) fn container_names(services: &[(&str, Field<'_>)]) -> BTreeMap<String
     named.collect()
 }
 
-/// Adds each service's `container_name` and `hostname` as aliases.
+/// Adds each service's `container_name` and `hostname` as aliases. The former also becomes a label of the service,
+/// from which Docker's API names its tasks.
 pub(crate) fn add_container_aliases(
     reader: &mut Reader<'_>,
     services: &[(&str, Field<'_>)],
@@ -91,6 +96,17 @@ pub(crate) fn add_container_aliases(
 ) {
     let mut names = NameIndex::from_stack(stack);
     for (name, service) in services {
+        if let Some(Value::Scalar(container)) = service
+            .node
+            .get("container_name")
+            .filter(|node| !node.is_null())
+            .map(|node| &node.value)
+            && let Some(spec) = stack.services.get_mut(*name)
+            && is_container_name(&container.text)
+        {
+            spec.labels
+                .insert(CONTAINER_NAME_LABEL.to_owned(), container.text.clone());
+        }
         for key in ["container_name", "hostname"] {
             let Some(node) = service.node.get(key).filter(|node| !node.is_null()) else {
                 continue;

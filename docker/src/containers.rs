@@ -20,6 +20,7 @@ mod resources;
 mod sharing;
 mod stats;
 mod task_lifecycle;
+mod task_names;
 mod update;
 pub(crate) mod users;
 pub(crate) mod view;
@@ -45,7 +46,8 @@ use resolve::{ResolvedContainer, SELF, local_reference};
 use serde_json::{Value, json};
 use shoal_api::v1::{self, logs_request::Of};
 use shoal_core::model::Service;
-use view::{ContainerView, Phase};
+pub(crate) use task_names::is_compose;
+use view::{ContainerView, Phase, TaskSurroundings};
 
 /// Snapshot of this node's containers and the objects that they refer to.
 struct Inventory {
@@ -54,6 +56,8 @@ struct Inventory {
     services: Vec<(Service, v1::ServiceSummary)>,
     tasks: Vec<TaskSummary>,
     networks: Vec<NetworkSummary>,
+    /// This node's id, if it has tasks.
+    node: String,
     /// Whether no manager was available, so that `local` also stands for the standalone containers.
     is_offline: bool,
 }
@@ -77,22 +81,25 @@ impl Inventory {
             services: Vec::new(),
             tasks: Vec::new(),
             networks: networks::all(app).await?,
+            node: String::new(),
             is_offline: false,
         };
-        // No manager is available. Use the node's own list of containers and their specs.
-        let Some(standalone) = try_list_standalone(app).await? else {
-            inventory.local = resolve::list_with_specs(app, true).await?;
-            inventory.is_offline = true;
+        let standalone = try_list_standalone(app).await?;
+        inventory.is_offline = standalone.is_none();
+        inventory.standalone = standalone.unwrap_or_default();
+        if !inventory.is_offline && inventory.local.iter().all(|container| !container.own.is_empty()) {
             return Ok(inventory);
-        };
-        inventory.standalone = standalone;
-        let has_tasks = inventory.local.iter().any(|container| container.own.is_empty());
-        if has_tasks && app.shoald.is_worker().await? {
-            inventory.local.retain(|container| !container.own.is_empty());
-            inventory
-                .local
-                .extend(resolve::list_with_specs(app, false).await?);
-        } else if has_tasks {
+        }
+        // Without a manager, the node's own list also stands for the standalone containers.
+        let detailed = resolve::list_with_specs(app, inventory.is_offline).await?;
+        networks::add_task_networks(app, &mut inventory.networks, &detailed).await?;
+        inventory
+            .local
+            .retain(|container| !inventory.is_offline && !container.own.is_empty());
+        inventory.local.extend(detailed);
+        let status = app.shoald.status().await?;
+        inventory.node.clone_from(&status.node_id);
+        if !inventory.is_offline && status.role() != v1::Role::Worker {
             inventory.services = services::all(app).await?;
             let rpc = v1::ListTasksRequest {
                 node: SELF.to_owned(),
@@ -152,9 +159,27 @@ impl Inventory {
         let earlier = summary
             .zip(owner)
             .and_then(|(summary, owner)| summary.earlier_owner(owner));
-        let task = summary.map(|summary| &summary.task);
-        let mut view =
-            ContainerView::from_task(container, earlier.as_ref().or(owner), (task, &self.networks));
+        let around = TaskSurroundings {
+            owner: earlier.as_ref().or(owner),
+            task: summary.map(|summary| &summary.task),
+            networks: &self.networks,
+            node: if container.origin.is_some() {
+                &self.node
+            } else {
+                ""
+            },
+            neighbours: &self.local,
+        };
+        let mut view = ContainerView::from_task(container, around);
+        // A standalone container keeps its name.
+        let mut specs = self
+            .standalone
+            .iter()
+            .filter_map(|it| it.service.as_ref()?.spec.as_ref());
+        if !view.other_names.is_empty() && specs.any(|spec| spec.name == view.name) {
+            view.name = resolve::local_name(container);
+            view.other_names.clear();
+        }
         if !container.own.is_empty() {
             view.id = resolve::local_id(container).to_owned();
             view.name = resolve::local_name(container);

@@ -205,10 +205,12 @@ fn task_container_json(objects: &Objects, networks: &[NetworkSummary]) -> Value 
         ..v1::ServiceSummary::default()
     };
     let owner = (objects.service.clone(), summary);
-    let view = ContainerView::from_task(
-        &local_container(objects),
-        Some(&owner),
-        (Some(&objects.task), networks),
-    );
+    let around = crate::containers::view::TaskSurroundings {
+        owner: Some(&owner),
+        task: Some(&objects.task),
+        networks,
+        ..Default::default()
+    };
+    let view = ContainerView::from_task(&local_container(objects), around);
     view.details(&context(objects))
 }

@@ -77,7 +77,7 @@ impl TryFrom<v1::NetworkSummary> for NetworkSummary {
         let network = Network::try_from(summary.network.unwrap_or_default())?;
         let has_members = summary.services > 0 || summary.tasks > 0;
         Ok(Self {
-            is_unused: !has_members && summary.stack_name.is_empty() && !network.spec.ingress,
+            is_unused: !has_members && network.stack.is_none() && !network.spec.ingress,
             stack: summary.stack_name,
             host_gateway: None,
             network,
@@ -138,6 +138,42 @@ pub(crate) async fn all(app: &App) -> Result<Vec<NetworkSummary>, ApiError> {
     }
     networks.retain(|summary| !summary.network.status.removed);
     Ok(networks)
+}
+
+/// Like `all`, but with the networks of this node's tasks even if no manager is available.
+async fn all_with_task_networks(app: &App) -> Result<Vec<NetworkSummary>, ApiError> {
+    let mut networks = all(app).await?;
+    if networks.is_empty() || app.shoald.is_worker().await? {
+        let containers = crate::containers::resolve::list_with_specs(app, false).await?;
+        add_task_networks(app, &mut networks, &containers).await?;
+    }
+    Ok(networks)
+}
+
+/// Marks the networks of this node's tasks as used, and adds those that no manager has listed.
+pub(crate) async fn add_task_networks(
+    app: &App,
+    networks: &mut Vec<NetworkSummary>,
+    containers: &[v1::Container],
+) -> Result<(), ApiError> {
+    let origins = containers
+        .iter()
+        .filter_map(|container| container.origin.as_ref());
+    for network in origins.flat_map(|origin| &origin.networks) {
+        match networks
+            .iter_mut()
+            .find(|known| known.network.id.as_str() == network.id)
+        {
+            Some(known) => known.is_unused = false,
+            None => networks.push(NetworkSummary {
+                network: network.clone().try_into()?,
+                stack: String::new(),
+                host_gateway: host_gateway(app).await?,
+                is_unused: false,
+            }),
+        }
+    }
+    Ok(())
 }
 
 /// Looks up a network that is not predefined, by id, name or id prefix.

@@ -10,6 +10,7 @@ use shoal_core::model::{
     Attachment, ContainerIdFormat, DataId, DesiredState, Labels, LiveLimits, MacAddress, NetworkId,
     NetworkMode, NetworkUse, PublishedPort, ServiceId, Slot, TaskId, TaskSpec, TaskState, container_id,
 };
+use shoal_core::task_labels::CONTAINER_NAME_LABEL;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -71,6 +72,7 @@ pub struct TaskProgress {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LiveSettings {
     pub service_name: String,
+    pub container_name: Option<String>,
     pub stop_grace: Option<Duration>,
     pub stop_signal: Option<String>,
     pub limits: LiveLimits,
@@ -109,6 +111,7 @@ impl AssignedTask {
         let container = &self.spec.container;
         LiveSettings {
             service_name: self.service_name.clone(),
+            container_name: self.container_name().cloned(),
             stop_grace: container.stop_grace,
             stop_signal: container.stop_signal.clone(),
             limits: LiveLimits::of(container),
@@ -124,6 +127,7 @@ impl AssignedTask {
     /// Applies changed settings.
     pub fn set_live_settings(&mut self, to: LiveSettings) {
         self.service_name = to.service_name;
+        self.set_container_name(to.container_name);
         self.spec.container.stop_grace = to.stop_grace;
         self.spec.container.stop_signal = to.stop_signal;
         to.limits.apply_to(&mut self.spec.container);
@@ -141,6 +145,17 @@ impl AssignedTask {
             Slot::Replica(number) => format!("{}.{number}", self.service_name),
             Slot::Node(node) => format!("{}.{node}", self.service_name),
         }
+    }
+
+    /// Returns the `container_name` that the service has in its compose file.
+    pub fn container_name(&self) -> Option<&String> {
+        self.service_labels.get(CONTAINER_NAME_LABEL)
+    }
+
+    fn set_container_name(&mut self, name: Option<String>) {
+        self.service_labels.remove(CONTAINER_NAME_LABEL);
+        let label = name.map(|name| (CONTAINER_NAME_LABEL.to_owned(), name));
+        self.service_labels.extend(label);
     }
 
     /// Returns the user-specified MAC address, if any, of the interface for `attachments[link]`.
@@ -336,6 +351,7 @@ fn carry_over(task: &mut AssignedTask, old: &AssignedTask) {
     if task.service_name.is_empty() {
         task.service_name.clone_from(&old.service_name);
         task.stack_name.clone_from(&old.stack_name);
+        task.set_container_name(old.container_name().cloned());
     }
 }
 

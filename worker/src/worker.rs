@@ -192,6 +192,7 @@ impl Worker {
             network: network.status(),
             steps: network.steps(),
             network_admin: network.admin(),
+            network_hub: Arc::downgrade(&network),
             pauses,
             storage,
             disk: disk_problem,

@@ -26,7 +26,10 @@ pub(super) async fn list(app: App, request: Request) -> Result<HttpResponse, Api
     let limit = limit
         .and_then(|limit| usize::try_from(limit).ok())
         .filter(|limit| *limit > 0);
-    let views = Inventory::gather(&app).await?.views()?;
+    let mut views = Inventory::gather(&app).await?.views()?;
+    if super::is_compose(&request.headers) {
+        views.retain(|view| !view.is_task);
+    }
     let filter = ListFilter::new(&filters, request.flag("all") || limit.is_some())?;
     let selected = filter.select(&views)?;
     let mut ancestors = Vec::new();

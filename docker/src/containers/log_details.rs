@@ -7,7 +7,7 @@ use super::{
     inspect::{image_of, view_of},
     kernel,
     resolve::ResolvedContainer,
-    view::{self, ContainerView, InspectContext},
+    view::{self, ContainerView, InspectContext, TaskSurroundings},
 };
 use crate::{calls::App, error::ApiError};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -114,7 +114,11 @@ async fn task_attributes(
         owner.0.spec.task = revision.task;
         owner.0.spec.docker_spec = revision.docker_spec;
     }
-    let view = ContainerView::from_task(&view::ended_container(&response), Some(&owner), (None, &[]));
+    let around = TaskSurroundings {
+        owner: Some(&owner),
+        ..TaskSurroundings::default()
+    };
+    let view = ContainerView::from_task(&view::ended_container(&response), around);
     Some(select(app, &view, response.task?.node_name).await)
 }
 

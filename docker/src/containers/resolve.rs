@@ -1,7 +1,9 @@
 //! Resolves a client's container reference to a standalone container or a service task.
 //!
-//! A task can be referred to by the container name or id that Swarm would give it, or by `SERVICE.SLOT`.
+//! A task can be referred to by the container name or id that Swarm would give it, or by `SERVICE.SLOT`. On its
+//! own node, it can also be referred to by its `container_name`.
 
+use super::task_names;
 use crate::{calls::App, error::ApiError, shoald::Route};
 use http::StatusCode;
 use shoal_api::v1;
@@ -11,12 +13,15 @@ use std::{cmp::Reverse, collections::BTreeSet};
 pub(crate) enum ResolvedContainer {
     Standalone(Box<v1::OwnContainer>),
     Task(Box<v1::GetTaskResponse>),
-    /// A container as a worker knows it: a service's task, or any container while no manager is available.
+    /// A container as its node knows it: a service's task, or any container while no manager is available.
     Local(Box<v1::Container>),
 }
 
 /// Node reference for the node that receives the request.
 pub(crate) const SELF: &str = "self";
+
+/// The length of the ids that `docker ps` shows.
+const SHORT_ID_LENGTH: usize = 12;
 
 pub(crate) fn local_reference(container: &str) -> v1::ContainerReference {
     v1::ContainerReference {
@@ -27,9 +32,22 @@ pub(crate) fn local_reference(container: &str) -> v1::ContainerReference {
 
 impl ResolvedContainer {
     pub(crate) async fn get(app: &App, reference: &str) -> Result<Self, ApiError> {
-        let mut containers = app.shoald.containers();
-        let unavailable = match containers.get_container(local_reference(reference)).await {
-            Ok(response) => return Ok(Self::Standalone(Box::new(response.into_inner()))),
+        let response = app
+            .shoald
+            .containers()
+            .get_container(local_reference(reference))
+            .await;
+        let response = response.map(|response| Self::Standalone(Box::new(response.into_inner())));
+        let name = reference.trim_start_matches('/');
+        // As in Docker, a name takes precedence over the prefix of an id.
+        let is_exact = |found: &Self| found.name() == name || name.len() >= SHORT_ID_LENGTH;
+        if !response.as_ref().is_ok_and(is_exact)
+            && let Some(task) = Self::get_named_task(app, name).await?
+        {
+            return Ok(task);
+        }
+        let unavailable = match response {
+            Ok(found) => return Ok(found),
             Err(status) if status.code() == tonic::Code::NotFound => None,
             Err(status) if status.code() == tonic::Code::Unavailable => Some(ApiError::from(status)),
             Err(status) => return Err(status.into()),
@@ -46,6 +64,19 @@ impl ResolvedContainer {
             // A container that the node does not know may still exist, if it has never been started.
             Some(error) => Self::get_local(list_with_specs(app, true).await?, reference).or(Err(error)),
         }
+    }
+
+    /// Resolves the `container_name` of one of this node's tasks.
+    async fn get_named_task(app: &App, name: &str) -> Result<Option<Self>, ApiError> {
+        let containers = list_with_specs(app, true).await?;
+        if containers
+            .iter()
+            .any(|it| !it.own.is_empty() && it.service_name == name)
+        {
+            return Ok(None);
+        }
+        let task = task_names::find(&containers, name)?;
+        Ok(task.map(|task| Self::Local(Box::new(task.clone()))))
     }
 
     fn get_local(containers: Vec<v1::Container>, reference: &str) -> Result<Self, ApiError> {
@@ -201,9 +232,9 @@ impl ResolvedContainer {
     }
 }
 
-/// Lists this node's task containers with their specs, for which a worker has no other source. With
+/// Lists this node's task containers with their specs and origins. With
 /// `standalone`, adds the latest run of each standalone container.
-pub(super) async fn list_with_specs(app: &App, standalone: bool) -> Result<Vec<v1::Container>, ApiError> {
+pub(crate) async fn list_with_specs(app: &App, standalone: bool) -> Result<Vec<v1::Container>, ApiError> {
     let rpc = v1::ContainerListRequest {
         all: true,
         mounts: true,

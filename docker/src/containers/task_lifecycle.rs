@@ -105,8 +105,11 @@ pub(super) fn wait(app: &App, task: &ResolvedContainer) -> HttpResponse {
 pub(super) fn reject_task_id(resolved: &ResolvedContainer, reference: &str) -> Result<(), ApiError> {
     let is_task_id = resolved.task_id().is_some_and(|task| task.starts_with(reference));
     let is_standalone = matches!(resolved, ResolvedContainer::Standalone(_));
+    let is_name = matches!(resolved, ResolvedContainer::Local(local)
+        if local.origin.as_ref().is_some_and(|origin| origin.container_name == reference));
     match is_task_id
         && !is_standalone
+        && !is_name
         && !resolved.id().starts_with(reference)
         && resolved.name() != reference
     {

@@ -10,14 +10,14 @@ pub(crate) mod network;
 mod ports;
 mod spec;
 
-use super::resolve::{task_container_id, task_container_name};
+use super::{resolve::task_container_id, task_names};
 use crate::{networks::NetworkSummary, time::seconds};
-use network::{EndpointView, task_endpoints};
+use network::{EndpointView, assigned_endpoints, task_endpoints};
 use serde_json::{Value, json};
 use shoal_api::v1::{self, ContainerPhase};
-use shoal_core::model::{ContainerSpec, DEFAULT_BRIDGE, PublishedPort, Service, ServiceSpec, Task};
+use shoal_core::model::{ContainerSpec, DEFAULT_BRIDGE, PublishedPort, Service, ServiceSpec, Slot, Task};
 use shoal_core::syntax::RestartMode;
-use shoal_docker_json::with_stack_label;
+use shoal_core::task_labels::TaskOrigin;
 use std::collections::BTreeMap;
 
 /// Docker's exit code for a container whose exit was not recorded, for example because the node lost power.
@@ -45,14 +45,54 @@ pub(crate) struct ContainerView {
     pub(crate) health: String,
     pub(crate) ports: Vec<PublishedPort>,
     pub(crate) endpoints: Vec<EndpointView>,
-    /// The names of links to this container, as `/CONTAINER/ALIAS`.
-    pub(crate) link_names: Vec<String>,
+    /// Further names: Swarm's name of a task that has a `container_name`, and links as `/CONTAINER/ALIAS`.
+    pub(crate) other_names: Vec<String>,
     /// Body of the create request.
     pub(crate) created_with: Value,
     /// The service whose task this is, if the managers listed it.
     pub(crate) service: Option<Box<ServiceSpec>>,
     pub(crate) restart: Value,
     pub(crate) is_task: bool,
+}
+
+/// The objects around a task's container.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TaskSurroundings<'a> {
+    /// The task's service, whose summary has the stack name. Only a manager knows it.
+    pub(crate) owner: Option<&'a (Service, v1::ServiceSummary)>,
+    /// The task as the managers see it.
+    pub(crate) task: Option<&'a Task>,
+    pub(crate) networks: &'a [NetworkSummary],
+    /// The id of the task's node, unless `task` has it.
+    pub(crate) node: &'a str,
+    /// The containers of that node.
+    pub(crate) neighbours: &'a [v1::Container],
+}
+
+impl TaskSurroundings<'_> {
+    /// Returns Swarm's name for the task's container, and adds the labels that identify it.
+    fn identify(&self, local: &v1::Container, labels: &mut BTreeMap<String, String>) -> String {
+        let (service, stack_name) = match (&local.origin, self.owner) {
+            (Some(origin), _) => (origin.service.as_str(), origin.stack_name.as_str()),
+            (None, Some((service, summary))) => (service.id.as_str(), summary.stack_name.as_str()),
+            (None, None) => ("", ""),
+        };
+        let slot = local.slot.clone().and_then(|slot| slot.try_into().ok());
+        let node = self.task.and_then(|task| task.node.as_ref());
+        let origin = TaskOrigin {
+            task: &local.task,
+            slot: &slot.unwrap_or(Slot::Replica(0)),
+            node: node.map_or(self.node, |node| node.as_str()),
+            service,
+            service_name: &local.service_name,
+            stack_name,
+        };
+        origin.add_swarm_labels(labels);
+        if task_names::is_current(local, self.neighbours) {
+            origin.add_compose_labels(labels);
+        }
+        origin.swarm_name()
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -123,7 +163,7 @@ impl ContainerView {
             health: local.map(|local| local.health.clone()).unwrap_or_default(),
             ports: service.endpoint.ports.clone(),
             endpoints: task_endpoints(service, &attachments, networks),
-            link_names: Vec::new(),
+            other_names: Vec::new(),
             created_with,
             service: None,
             restart,
@@ -131,38 +171,30 @@ impl ContainerView {
         }
     }
 
-    /// Creates the view of a service task. `owner` is its service, whose summary has the stack name.
-    pub(crate) fn from_task(
-        local: &v1::Container,
-        owner: Option<&(Service, v1::ServiceSummary)>,
-        (task, networks): (Option<&Task>, &[NetworkSummary]),
-    ) -> Self {
-        let spec = owner.map(|(service, _)| service.spec.task.container.clone());
-        let mut spec = spec
-            .or_else(|| local.spec.clone()?.try_into().ok())
-            .unwrap_or_default();
+    /// Creates the view of a service task.
+    pub(crate) fn from_task(local: &v1::Container, around: TaskSurroundings<'_>) -> Self {
+        let TaskSurroundings {
+            owner,
+            task,
+            networks,
+            ..
+        } = around;
+        // The node's spec has its templates expanded.
+        let spec = local.spec.clone().and_then(|spec| spec.try_into().ok());
+        let spec = spec.or_else(|| owner.map(|(service, _)| service.spec.task.container.clone()));
+        let mut spec: ContainerSpec = spec.unwrap_or_default();
         spec.image.clone_from(&local.image);
-        let name = task_container_name(&local.service_name, local.slot.as_ref(), &local.task);
         let mut labels = spec.labels.clone();
-        if let Some((service, summary)) = owner {
-            labels = with_stack_label(labels, &summary.stack_name);
-            labels.insert("com.docker.swarm.service.id".to_owned(), service.id.to_string());
-        }
-        if let Some(node) = task.and_then(|task| task.node.as_ref()) {
-            labels.insert("com.docker.swarm.node.id".to_owned(), node.to_string());
-        }
-        for (key, value) in [
-            ("service.name", local.service_name.clone()),
-            ("task", String::new()),
-            ("task.id", local.task.clone()),
-            ("task.name", name.clone()),
-        ] {
-            labels.insert(format!("com.docker.swarm.{key}"), value);
-        }
+        let swarm_name = around.identify(local, &mut labels);
+        let (name, other_names) = match task_names::container_name(local, around.neighbours) {
+            Some(name) => (name.to_owned(), vec![format!("/{swarm_name}")]),
+            None => (swarm_name, Vec::new()),
+        };
         let has_ended = local.finished_at > 0 || local.exit_code.is_some();
         Self {
             id: local.id.clone(),
             name,
+            other_names,
             labels,
             created_at: local.created_at,
             phase: match (local.pid, has_ended) {
@@ -185,7 +217,7 @@ impl ContainerView {
                 .collect(),
             endpoints: match (owner, task) {
                 (Some((service, _)), Some(task)) => task_endpoints(service, &task.attachments, networks),
-                _ => Vec::new(),
+                _ => assigned_endpoints(local, &spec, networks),
             },
             spec,
             service: owner.map(|(service, _)| Box::new(service.spec.clone())),
@@ -226,7 +258,7 @@ impl ContainerView {
         let command: Vec<String> = document.command().into_iter().enumerate().map(quoted).collect();
         json!({
             "Id": self.id,
-            "Names": ([&[format!("/{}", self.name)], self.link_names.as_slice()].concat()),
+            "Names": ([&[format!("/{}", self.name)], self.other_names.as_slice()].concat()),
             "Image": document.config["Image"],
             "ImageID": self.image_id_in(context),
             "Command": command.join(" "),
@@ -310,7 +342,7 @@ mod tests {
                 ..v1::Container::default()
             };
             assert_eq!(
-                ContainerView::from_task(&local, None, (None, &[])).exit_code,
+                ContainerView::from_task(&local, TaskSurroundings::default()).exit_code,
                 expect
             );
         }

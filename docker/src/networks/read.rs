@@ -1,6 +1,6 @@
 //! Lists and inspects networks.
 
-use super::{NetworkSummary, PREDEFINED, all, gateway_of, get, not_found};
+use super::{NetworkSummary, PREDEFINED, all, all_with_task_networks, gateway_of, get, not_found};
 use crate::{
     calls::App,
     containers::{self, view::network::endpoint_id},
@@ -25,7 +25,7 @@ pub(super) async fn list(app: App, request: Request) -> Result<HttpResponse, Api
     if let Some(kind) = kinds.find(|kind| !["builtin", "custom"].contains(&kind.as_str())) {
         return Err(ApiError::bad_request(format!("invalid filter: 'type'='{kind}'")));
     }
-    let networks = all(&app).await?;
+    let networks = all_with_task_networks(&app).await?;
     let builtin = PREDEFINED.map(|entry| (predefined(entry, &networks), "builtin", false));
     // Docker has `ingress` only in a swarm, and clients that clean up would try to remove it.
     let is_implicit = app.shoald.status().await?.implicit;
@@ -68,7 +68,7 @@ pub(super) async fn inspect(app: App, request: Request) -> Result<HttpResponse, 
             details
         }
         None => {
-            let summary = get(&app, &name).await?;
+            let summary = get_known(&app, &name).await?;
             let mut details = summary.details();
             balancer = load_balancer(&summary);
             if request.flag("verbose") && summary.network.spec.node.is_none() {
@@ -88,6 +88,21 @@ pub(super) async fn inspect(app: App, request: Request) -> Result<HttpResponse, 
         members.extend(balancer);
     }
     Ok(json(&details))
+}
+
+/// Looks up a network, among those of this node's tasks if no manager is available.
+async fn get_known(app: &App, reference: &str) -> Result<NetworkSummary, ApiError> {
+    let error = match get(app, reference).await {
+        Ok(summary) => return Ok(summary),
+        Err(error) if error.status == http::StatusCode::SERVICE_UNAVAILABLE => error,
+        Err(error) => return Err(error),
+    };
+    let mut networks = Vec::new();
+    let tasks = containers::resolve::list_with_specs(app, false).await?;
+    super::add_task_networks(app, &mut networks, &tasks).await?;
+    let is_named =
+        |it: &NetworkSummary| it.network.spec.name == reference || it.network.id.as_str() == reference;
+    networks.into_iter().find(is_named).ok_or(error)
 }
 
 /// Returns the entry of `Containers` for an overlay network's load balancer, which in Shoal is the node's router.

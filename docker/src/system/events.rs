@@ -36,6 +36,7 @@ pub(super) async fn events(app: App, request: Request) -> Result<HttpResponse, A
         resume: None,
     };
     let (hides_commands, execs) = (app.is_read_only, app.execs.clone());
+    let hides_tasks = crate::containers::is_compose(&request.headers);
     // Subscribe before responding: clients rely on receiving every event after the headers.
     let reader = JournalReader::open(app, rpc).await?;
     let pages = futures::stream::unfold(reader, |mut reader| async move {
@@ -50,7 +51,8 @@ pub(super) async fn events(app: App, request: Request) -> Result<HttpResponse, A
         if hides_commands {
             hide_command(&mut event);
         }
-        let line = filter.matches(&event).then(|| format!("{}\n", to_json(&event)));
+        let is_hidden = hides_tasks && event.attributes.contains_key("com.docker.swarm.task.id");
+        let line = (!is_hidden && filter.matches(&event)).then(|| format!("{}\n", to_json(&event)));
         std::future::ready(line.map(|line| Ok(Bytes::from(line))))
     });
     Ok(stream(JSON, lines))

@@ -25,6 +25,7 @@ mod portainer;
 mod remote;
 mod service_specs;
 mod shapes;
+mod stack_tasks;
 mod strict_clients;
 mod suite;
 mod tools;

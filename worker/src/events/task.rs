@@ -15,7 +15,8 @@ use crate::task::{ExistingContainer, Input, Origin, Step};
 use crate::translate;
 use shoal_agent_runtime::{ContainerId, Exit, Mount, MountKind, Signal};
 use shoal_core::dispatcher::TableNetwork;
-use shoal_core::model::{AWAITS_CLIENT, NetworkDriver, NetworkMode, STACK_LABEL, WallTime};
+use shoal_core::model::{AWAITS_CLIENT, NetworkDriver, NetworkMode, WallTime};
+use shoal_core::task_labels::TaskOrigin;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
@@ -368,7 +369,7 @@ fn awaited(task: &AssignedTask, attempt: u32, has_ended: bool) -> AwaitedStatus 
     }
 }
 
-/// Returns a container's attributes. A service's task has the name and the labels that Swarm would give it.
+/// Returns a container's attributes. A service's task has the name and the labels that Docker's API shows.
 fn container_info(task: &AssignedTask, node: &str) -> ContainerInfo {
     let mut info = ContainerInfo {
         name: task.name(),
@@ -380,18 +381,17 @@ fn container_info(task: &AssignedTask, node: &str) -> ContainerInfo {
     if task.own {
         return info;
     }
-    info.name = format!("{}.{}", info.name, task.id);
-    if !task.stack_name.is_empty() {
-        let stack = info.labels.entry(STACK_LABEL.to_owned());
-        stack.or_insert_with(|| task.stack_name.clone());
-    }
-    info.labels.extend(attributes(&[
-        ("com.docker.swarm.node.id", node),
-        ("com.docker.swarm.service.id", task.service.as_str()),
-        ("com.docker.swarm.service.name", &task.service_name),
-        ("com.docker.swarm.task", ""),
-        ("com.docker.swarm.task.id", task.id.as_str()),
-        ("com.docker.swarm.task.name", &info.name),
-    ]));
+    let origin = TaskOrigin {
+        task: task.id.as_str(),
+        slot: &task.slot,
+        node,
+        service: task.service.as_str(),
+        service_name: &task.service_name,
+        stack_name: &task.stack_name,
+    };
+    let name = task.container_name().cloned();
+    info.name = name.unwrap_or_else(|| origin.swarm_name());
+    origin.add_swarm_labels(&mut info.labels);
+    origin.add_compose_labels(&mut info.labels);
     info
 }

@@ -33,6 +33,7 @@ impl LocalService {
             if request.mounts {
                 container.mounts = self.mounts(posted).await;
                 container.spec = Some(posted.task.spec.container.clone().into());
+                container.origin = self.origin(&posted.task);
             }
             containers.push(container);
         }

@@ -2,13 +2,13 @@
 
 use super::NodeFacts;
 use crate::board::Board;
-use crate::network::{BuildNetwork, NetworkAdmin};
+use crate::network::{BuildNetwork, NetworkAdmin, NetworkHub};
 use crate::pauses::PausedContainers;
 use crate::session::Contact;
 use crate::storage::Storage;
 use shoal_core::model::{NodeDescription, NodeProblem};
 use shoal_overlay_net::NetStatus;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use tokio::sync::watch;
 
 /// The parts of a running worker that the local service uses.
@@ -23,6 +23,8 @@ pub struct WorkerView {
     /// Provides build steps with network egress.
     pub(crate) steps: BuildNetwork,
     pub(crate) network_admin: NetworkAdmin,
+    /// Weak, so that a view does not keep the network of a stopped worker alive.
+    pub(crate) network_hub: Weak<NetworkHub>,
     pub(crate) pauses: Arc<PausedContainers>,
     pub(crate) storage: Storage,
     /// The current problem with the worker's disk, if any.

@@ -49,6 +49,20 @@ fn every_job_change_starts_new_run() {
 }
 
 #[test]
+fn container_name_does_not_start_new_run() {
+    let mut world = World::new();
+    world.execute(&Request::CreateService { spec: job(1) });
+    let version = world.store.view().service_by_name("web").unwrap().meta.version.0;
+    let name = |spec: &mut ServiceSpec| {
+        let label = crate::task_labels::CONTAINER_NAME_LABEL.to_owned();
+        spec.labels.insert(label, "migration".to_owned());
+    };
+    let update = world.update(version, name, false);
+    world.execute(&update);
+    assert_eq!(world.store.view().service_by_name("web").unwrap().revision, 1);
+}
+
+#[test]
 fn jobs_need_entry_format_5() {
     let world = World::new();
     let in_stack = StackSpec {

@@ -88,12 +88,14 @@ impl<'a> ListFilter<'a> {
             .map(|name| log_pattern(name).ok())
             .collect();
         let has_name = |view: &ContainerView| {
-            let name = format!("/{}", view.name);
-            let mut patterns = names.iter().flatten();
+            let matches = |name: &str| {
+                let spellings = [name, name.trim_start_matches('/')];
+                let mut patterns = names.iter().flatten();
+                patterns.any(|pattern| spellings.iter().any(|name| pattern.is_match(name.as_bytes())))
+            };
             names.is_empty()
-                || patterns.any(|pattern| {
-                    pattern.is_match(name.as_bytes()) || pattern.is_match(view.name.as_bytes())
-                })
+                || matches(&format!("/{}", view.name))
+                || view.is_task && view.other_names.iter().any(|name| matches(name))
         };
         let candidates = views.get(first..end).unwrap_or_default().iter();
         Ok(candidates

@@ -9,10 +9,12 @@ use crate::{
 };
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
+use shoal_api::v1;
 use shoal_core::model::{
-    Addresses, Attachment, DEFAULT_BRIDGE, INGRESS, MacAddress, NetworkDriver, NetworkMode, NetworkUse,
-    Service, short_container_id,
+    Addresses, Attachment, ContainerSpec, DEFAULT_BRIDGE, INGRESS, MacAddress, NetworkDriver, NetworkMode,
+    NetworkUse, Service, short_container_id,
 };
+use shoal_core::task_labels::name_in_stack;
 use shoal_docker_json::{extend, network::cidr_addresses};
 use std::net::IpAddr;
 
@@ -40,17 +42,7 @@ pub(super) fn task_endpoints(
     networks: &[NetworkSummary],
 ) -> Vec<EndpointView> {
     let task = &service.spec.task;
-    let named = |name: &str| NetworkUse {
-        network: name.to_owned(),
-        ..NetworkUse::default()
-    };
-    let uses = match task.container.network {
-        NetworkMode::Host => vec![named("host")],
-        NetworkMode::None => vec![named("none")],
-        NetworkMode::Service => Vec::new(),
-        NetworkMode::Networks if task.networks.is_empty() => vec![named(INGRESS)],
-        NetworkMode::Networks => task.networks.clone(),
-    };
+    let uses = effective_uses(task.container.network, task.networks.clone());
     // The resolved networks are in the spec's order, but a stopped container lacks those that are gone.
     let is_complete = uses.len() == service.endpoint.networks.len();
     let mut resolved = service.endpoint.networks.iter().peekable();
@@ -71,6 +63,53 @@ pub(super) fn task_endpoints(
     endpoints
 }
 
+/// Returns the endpoints of a service's task from its node's assignment. `spec` is the task's container spec.
+pub(super) fn assigned_endpoints(
+    local: &v1::Container,
+    spec: &ContainerSpec,
+    networks: &[NetworkSummary],
+) -> Vec<EndpointView> {
+    let Some(origin) = local.origin.clone() else {
+        return Vec::new();
+    };
+    let uses = origin.uses.into_iter().flat_map(NetworkUse::try_from);
+    let attachments = origin.attachments.into_iter().flat_map(Attachment::try_from);
+    let (uses, attachments): (Vec<_>, Vec<_>) = (uses.collect(), attachments.collect());
+    let short_name = name_in_stack(&local.service_name, &origin.stack_name).filter(|_| !uses.is_empty());
+    let mut endpoints = Vec::new();
+    for (index, mut settings) in effective_uses(spec.network, uses).into_iter().enumerate() {
+        settings.aliases = unique(settings.aliases.into_iter().chain(short_name.map(str::to_owned)));
+        settings.mac_address = settings.mac_address.or(spec.mac_address.filter(|_| index == 0));
+        let summary = match attachments.get(index) {
+            Some(held) => networks.iter().find(|it| it.network.id == held.network),
+            // A task that has ended has released its attachments.
+            None => [
+                format!("{}_{}", origin.stack_name, settings.network),
+                settings.network.clone(),
+            ]
+            .iter()
+            .find_map(|name| networks.iter().find(|it| it.network.spec.name == *name)),
+        };
+        endpoints.push(EndpointView::new(settings, summary, &attachments));
+    }
+    endpoints
+}
+
+/// Returns the networks of a container in this mode, given those that its spec names.
+fn effective_uses(mode: NetworkMode, uses: Vec<NetworkUse>) -> Vec<NetworkUse> {
+    let named = |name: &str| NetworkUse {
+        network: name.to_owned(),
+        ..NetworkUse::default()
+    };
+    match mode {
+        NetworkMode::Host => vec![named("host")],
+        NetworkMode::None => vec![named("none")],
+        NetworkMode::Service => Vec::new(),
+        NetworkMode::Networks if uses.is_empty() => vec![named(INGRESS)],
+        NetworkMode::Networks => uses,
+    }
+}
+
 /// Returns the id of a container's endpoint in a network, 64 hexadecimal digits.
 pub(crate) fn endpoint_id(container: &str, network: &str) -> String {
     let digest = Sha256::digest(format!("{container}/{network}"));
@@ -85,7 +124,7 @@ pub(crate) fn add_link_names(views: &mut [ContainerView]) {
     });
     for (target, name) in links.collect::<Vec<_>>() {
         if let Some(view) = views.iter_mut().find(|view| view.name == target) {
-            view.link_names.push(name);
+            view.other_names.push(name);
         }
     }
 }
