@@ -177,9 +177,16 @@ fn disable_create_for_files(stack: &mut StackSpec) {
     let services = stack.services.values_mut();
     for mount in services.flat_map(|service| &mut service.task.container.mounts) {
         if let MountSource::Bind { path, create, .. } = &mut mount.source {
-            *create &= !fs::metadata(path).is_ok_and(|metadata| !metadata.is_dir());
+            *create &= !fs::metadata(path.as_str()).is_ok_and(|metadata| is_bound_file(path, &metadata));
         }
     }
+}
+
+/// Returns whether a bind source is a file. A regular file in place of Docker's socket does not count: it is a mount
+/// point that exists only while a container uses it, and must not change the spec of the next deploy.
+fn is_bound_file(path: &str, metadata: &fs::Metadata) -> bool {
+    let is_mount_point = metadata.is_file() && matches!(path, "/var/run/docker.sock" | "/run/docker.sock");
+    !metadata.is_dir() && !is_mount_point
 }
 
 fn read_source(path: &str) -> Result<SourceFile> {
@@ -333,5 +340,12 @@ mod tests {
             args.load(StackName::default(), false).unwrap().files_read.len(),
             1
         );
+    }
+
+    #[test]
+    fn mount_point_of_docker_socket_is_not_a_bound_file() {
+        let file = tempfile::tempfile().unwrap().metadata().unwrap();
+        assert!(!is_bound_file("/var/run/docker.sock", &file));
+        assert!(is_bound_file("/srv/site.conf", &file));
     }
 }
