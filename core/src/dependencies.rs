@@ -57,6 +57,16 @@ pub(crate) fn transitive(view: &StoreView, service: &Service) -> BTreeSet<String
     names
 }
 
+/// Returns whether another service of its stack waits for this one to complete, as for a migration.
+pub(crate) fn is_awaited(view: &StoreView, service: &Service) -> bool {
+    let others = service
+        .stack
+        .iter()
+        .flat_map(|stack| view.services_of_stack(stack));
+    let mut dependencies = others.flat_map(|other| &other.spec.depends_on);
+    dependencies.any(|it| it.condition == StartCondition::Completed && it.service == service.spec.name)
+}
+
 /// Computes the stop order of services that are removed together. Returns a `Removal` for each one that has
 /// dependents.
 ///

@@ -5,6 +5,7 @@
 //! kept, and the others are quarantined.
 
 use crate::{
+    dependencies,
     model::{
         FailureAction, RestartCondition, RevisionKey, Service, Task, TaskState, UpdateState, UpdateStatus,
     },
@@ -31,6 +32,9 @@ pub(crate) fn has_run(view: &StoreView, service: &Service) -> bool {
     let mut current = tasks()
         .filter(|task| task.revision == service.revision)
         .peekable();
+    if current.peek().is_some() && dependencies::is_awaited(view, service) {
+        return dependencies::is_complete(view, service);
+    }
     let any_ran = current.peek().is_none() || current.any(|task| ran_well(view, service, task));
     let config = &service.spec.update;
     match service.update.as_ref().map(|update| update.state) {

@@ -10,14 +10,14 @@ mod stage;
 pub(crate) use progress::UpdateProgress;
 
 use crate::{
-    canary,
+    canary, dependencies,
     draft::Draft,
     model::{
-        Availability, DesiredState, FailureAction, Service, Slot, TaskState, Timestamp, UpdateConfig,
+        Availability, DesiredState, FailureAction, Service, Slot, TaskId, TaskState, Timestamp, UpdateConfig,
         UpdateOrder, UpdateState, UpdateStatus,
     },
     orchestrator::{
-        slot::{current_task, is_desired, is_updating},
+        slot::{current_task, has_failed, is_desired, is_updating},
         tasks::{InheritedState, create, has_unschedulable_node, slot_tasks, stop},
     },
     rollback,
@@ -169,7 +169,12 @@ fn failure(
     progress: &UpdateProgress,
     config: &UpdateConfig,
 ) -> Option<String> {
-    let failed = progress.too_many_failures(config);
+    // A migration may fail as often as its restart policy allows.
+    let is_final = |id: &&TaskId| {
+        let slot = view.task(id).map(|task| &task.slot);
+        !dependencies::is_awaited(view, service) || slot.is_some_and(|slot| has_failed(view, service, slot))
+    };
+    let failed = progress.too_many_failures(config).filter(is_final);
     let Some(id) = failed.or(progress.image_probe().failure()) else {
         let (_, canary) = service.unpromoted_canary()?;
         return canary
@@ -192,6 +197,10 @@ fn fail(draft: &mut Draft<'_>, service: &Service, config: &UpdateConfig, reason:
     }
     let message = match config.failure_action {
         FailureAction::Pause | FailureAction::Continue => format!("update paused {reason}"),
+        // The old migration would complete, and so release the services that wait for the new one.
+        FailureAction::Rollback if dependencies::is_awaited(draft.view(), service) => {
+            format!("update paused {reason}")
+        }
         FailureAction::Rollback => match roll_back(draft, service, format!("update rolled back {reason}")) {
             Ok(next) => return draft.put_service(next),
             Err(error) => format!("update paused, since {error}, {reason}"),

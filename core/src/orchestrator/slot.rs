@@ -177,6 +177,14 @@ pub(crate) fn slot_state(view: &StoreView, service: &Service, slot: &Slot) -> Sl
     state_of(view, tasks.iter())
 }
 
+/// Returns whether the slot's task of the current revision has ended without success, and is not restarted.
+pub(crate) fn has_failed(view: &StoreView, service: &Service, slot: &Slot) -> bool {
+    let tasks = job::current_run_tasks(view, service, slot);
+    let last = tasks.last().filter(|task| task.revision == service.revision);
+    state_of(view, tasks.iter()) == SlotState::Ended
+        && last.is_some_and(|task| task.status.state != TaskState::Complete)
+}
+
 /// Returns a slot's state given its tasks, oldest first.
 pub(crate) fn state_of<'a>(
     view: &StoreView,

@@ -104,6 +104,9 @@ fn apply(
         networks, changes, ..
     } = deploy;
     clear_contents(&mut stored);
+    // A forced update is an event. Storing it would make the next deploy of the same file look like a change.
+    let services = stored.services.values_mut();
+    services.for_each(|service| service.task.force_update = 0);
     if !tx.is_empty() || old.as_ref().is_none_or(|old| old.spec != stored) {
         let replaced = old.as_ref().filter(|_| tx.version >= format::STACK_HISTORY);
         let history = replaced.map(|old| stack_history::after_deploy((tx.base(), old), (&tx.view, &stored)));
@@ -474,11 +477,11 @@ impl Deploy<'_> {
             return Vec::new();
         };
         match (deployed.mode.replicas(), current.spec.mode.replicas()) {
+            // A rollback leaves a completed service as it is.
+            _ if one_offs::has_completed(view, current) => Vec::new(),
             (Some(was), Some(is)) if was != is && current.spec.automation.autoscale.is_none() => {
                 vec![format!("replicas: scaled by hand from {was} to {is}")]
             }
-            // A rollback leaves a completed service at its newer image.
-            _ if one_offs::has_completed(view, current) => Vec::new(),
             _ if deployed.task.container.image != current.spec.task.container.image => {
                 let how = match rollback::was_rolled_back(current) {
                     true => "rolled back",

@@ -95,6 +95,38 @@ fn rollback_never_runs_the_earlier_migration() {
 }
 
 #[test]
+fn update_of_a_migration_allows_its_retries_and_never_rolls_back() {
+    for (last, web, state) in [
+        (TaskState::Complete, 2, UpdateState::Completed),
+        (TaskState::Failed, 1, UpdateState::Paused),
+    ] {
+        let mut world = cluster();
+        deploy(&mut world, 1, ONE);
+        end_migration(&mut world, TaskState::Complete);
+        let mut spec = shop(2, ONE, StartCondition::Completed);
+        let migrate = spec.services.get_mut("migrate").unwrap();
+        migrate.update.failure_action = FailureAction::Rollback;
+        migrate.update.monitor = Duration::from_secs(20);
+        migrate.task.restart.condition = RestartCondition::OnFailure;
+        migrate.task.restart.max_attempts = Some(1);
+        apply(&mut world, &Request::DeployStack { spec, prune: true });
+        end_migration(&mut world, TaskState::Failed);
+        assert_eq!(
+            (running(&world, "migrate"), running(&world, "web")),
+            (Some(2), Some(1))
+        );
+        end_migration(&mut world, last);
+        run(&mut world);
+        assert_eq!(
+            (running(&world, "migrate"), running(&world, "web")),
+            (None, Some(web))
+        );
+        let update = &world.view().service_by_name("shop_migrate").unwrap().update;
+        assert_eq!(update.as_ref().unwrap().state, state);
+    }
+}
+
+#[test]
 fn why_names_a_node_that_cannot_bind_an_ingress_port() {
     let mut world = cluster();
     let mut spec = service("web", ONE);

@@ -6,10 +6,7 @@
 use crate::{
     dependencies,
     model::{Mode, RestartCondition, Service, ServiceSpec, Slot, StackSpec, StartCondition, TaskState},
-    orchestrator::{
-        job::current_run_tasks,
-        slot::{SlotState, state_of},
-    },
+    orchestrator::slot,
     store::StoreView,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,13 +37,10 @@ pub(super) fn has_failed(view: &StoreView, service: &Service) -> bool {
         .tasks_of_service(&service.id)
         .map(|task| &task.slot)
         .collect();
-    let has_failed = |slot: &Slot| {
-        let tasks = current_run_tasks(view, service, slot);
-        let last = tasks.last().filter(|task| task.revision == service.revision);
-        state_of(view, tasks.iter()) == SlotState::Ended
-            && last.is_some_and(|task| task.status.state != TaskState::Complete)
-    };
-    !service.is_scheduled() && slots.into_iter().any(has_failed)
+    !service.is_scheduled()
+        && slots
+            .into_iter()
+            .any(|slot| slot::has_failed(view, service, slot))
 }
 
 /// Returns the services that a rollback to `target` must not run, by their full names, and removes the replicas of those
