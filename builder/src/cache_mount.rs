@@ -95,6 +95,7 @@ impl StageBuilder<'_> {
         let resolved = tree::resolve(&root, Path::new(path))?;
         tree::open_directory(&root, &resolved).map_err(tree::file_error("fill a cache from", path))?;
         Ok(Some(Seed {
+            chosen_at: None,
             image: self.source_stage(from).await?.image.to_string(),
             path: Path::new("/").join(resolved),
         }))

@@ -76,8 +76,8 @@ pub use payload::{
     Payload, PayloadContent, PayloadKey, PayloadKind, PayloadSpec, PayloadUse, PayloadVersion,
 };
 pub use project::{
-    PROJECT_CONTENT, PROJECT_FOLDER_LABEL, PROJECT_REPOSITORY, PROJECT_SEED_LABEL, file_identity,
-    is_project_image, project_digest, project_stack,
+    PROJECT_CHOSEN_LABEL, PROJECT_CONTENT, PROJECT_FOLDER_LABEL, PROJECT_REPOSITORY, PROJECT_SEED_LABEL,
+    file_identity, is_project_image, project_digest, project_stack,
 };
 pub use resources::{CpuNanos, Resources};
 pub use rights::{PortGrant, SharedKind, SharedObject, UserRights, UserRole};

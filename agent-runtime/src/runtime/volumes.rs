@@ -70,6 +70,7 @@ pub(super) async fn ensure(
             let source = SeedSource {
                 lowers: rootfs.mounted.get(&image).cloned().unwrap_or_default(),
                 path: seed.path.clone(),
+                chosen_at: seed.chosen_at,
                 subpaths: of_volume.filter_map(subpath).map(Path::to_owned).collect(),
             };
             let seeded = inner.volumes.seed(name, volume_spec.clone(), source).await;

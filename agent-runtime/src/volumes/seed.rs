@@ -4,6 +4,7 @@
 //! inside the volume's directory, as an editor would, so that nothing that a running container writes later is lost.
 
 mod files;
+mod history;
 mod replacement;
 #[cfg(test)]
 mod tests;
@@ -21,9 +22,7 @@ use super::copy::{copy_from_image, sync};
 use super::record::VolumeRecord;
 use super::{PopulateError, Shared, VolumeError, VolumeSpec, Volumes, is_mounted};
 use files::Files;
-
-/// Volume label with the digest of the files as they were seeded.
-pub const SEEDED_DIGEST_LABEL: &str = "shoal.project.digest";
+pub use history::SEEDED_DIGEST_LABEL;
 
 /// Volume label with a JSON list of the paths that the runtime has created as mount points.
 const MOUNT_POINTS_LABEL: &str = "shoal.project.mount-points";
@@ -40,6 +39,8 @@ pub struct SeedSource {
     /// The image's layers, topmost first.
     pub lowers: Vec<PathBuf>,
     pub path: PathBuf,
+    /// When this image became the seed, in nanoseconds since the Unix epoch.
+    pub chosen_at: Option<u64>,
     /// The subpaths that the container mounts. A file among them keeps its inode.
     pub subpaths: Vec<PathBuf>,
 }
@@ -100,15 +101,13 @@ impl Shared {
             source,
         };
         let (dir, staging) = (self.dir.join(name), self.dir.join(name).join(STAGING));
-        let record = match self.read_record(name) {
+        let mut record = match self.read_record(name) {
             Ok(record) => record,
             Err(VolumeError::NotFound { .. }) => {
                 let fill = |data: &Path, record: &mut VolumeRecord| {
                     copy_from_image(&source.lowers, &source.path, (data, data), &disk)?;
-                    set_digest(
-                        record,
-                        Files::scan(data, &BTreeSet::new()).map_err(disk)?.as_ref(),
-                    );
+                    let files = Files::scan(data, &BTreeSet::new()).map_err(disk)?;
+                    history::set_seeded(record, files.as_ref(), source.chosen_at);
                     sync(data).map_err(disk)
                 };
                 return self
@@ -117,12 +116,12 @@ impl Shared {
             }
             Err(_reported_when_mounted) => return Ok(()),
         };
-        // The labels name the seed.
-        if spec
-            .labels
-            .iter()
-            .all(|(key, value)| record.labels.get(key) == Some(value))
-        {
+        let labels = record.labels.clone();
+        let is_new = history::review(&mut record, &spec, source.chosen_at);
+        if record.labels != labels {
+            record.write(&dir).map_err(disk)?;
+        }
+        if !is_new {
             return Ok(());
         }
         remove_tree(&staging).map_err(disk)?;
@@ -132,7 +131,7 @@ impl Shared {
             (&staging, &dir.join("_data")),
             &disk,
         ) {
-            Ok(true) => self.reseed(name, (record, spec), &source.subpaths).map_err(disk),
+            Ok(true) => self.reseed(name, (record, spec), source).map_err(disk),
             other => other.map(drop),
         };
         remove_tree(&staging).map_err(disk).and(outcome)
@@ -143,7 +142,7 @@ impl Shared {
         &self,
         name: &str,
         (mut record, spec): (VolumeRecord, VolumeSpec),
-        subpaths: &[PathBuf],
+        source: &SeedSource,
     ) -> Result<(), DiskError> {
         let dir = self.dir.join(name);
         let (staging, data) = (dir.join(STAGING), dir.join("_data"));
@@ -153,14 +152,13 @@ impl Shared {
         let (Some(new), Some(old)) = (new, self.current_files(name, &record)?) else {
             return Ok(());
         };
-        let seeded = record.labels.get(SEEDED_DIGEST_LABEL);
-        if old != new && !seeded.map_or(old.is_empty(), |seeded| *seeded == old.digest()) {
+        if !history::may_replace(&record, &old, &new) {
             return Ok(());
         }
-        replacement::replace((&staging, &new), (&data, &old), subpaths).on("update", &data)?;
+        replacement::replace((&staging, &new), (&data, &old), &source.subpaths).on("update", &data)?;
         sync(&data)?;
         record.labels.extend(spec.labels);
-        set_digest(&mut record, Some(&new));
+        history::set_seeded(&mut record, Some(&new), source.chosen_at);
         record.write(&dir)
     }
 
@@ -179,11 +177,6 @@ fn disk_error(name: &str) -> impl Fn(DiskError) -> VolumeError {
         name: name.to_owned(),
         source,
     }
-}
-
-fn set_digest(record: &mut VolumeRecord, files: Option<&Files>) {
-    let label = files.map(|files| (SEEDED_DIGEST_LABEL.to_owned(), files.digest()));
-    record.labels.extend(label);
 }
 
 fn mount_points(record: &VolumeRecord) -> BTreeSet<PathBuf> {

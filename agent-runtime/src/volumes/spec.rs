@@ -37,6 +37,9 @@ pub struct Seed {
     /// The image's digest.
     pub image: String,
     pub path: PathBuf,
+    /// When this image became the seed, in nanoseconds since the Unix epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chosen_at: Option<u64>,
 }
 
 impl VolumeSpec {

@@ -10,8 +10,9 @@ use crate::{
     devices::is_device_name,
     model::{
         AWAITS_CLIENT, ContainerSpec, DataId, DesiredState, GenericAmount, GenericResources, Labels,
-        LiveLimits, NodeId, PayloadContent, PayloadKey, PublishedPort, ResolvedNetworkUse, Task, TaskId,
-        TaskSpec, TaskState, Timestamp,
+        LiveLimits, MountSource, NodeId, PROJECT_CHOSEN_LABEL, PROJECT_SEED_LABEL, PayloadContent,
+        PayloadKey, PublishedPort, ResolvedNetworkUse, Task, TaskId, TaskSpec, TaskState, Timestamp,
+        WallTime,
     },
     rejection::{Rejection, RejectionCode},
     store::StoreView,
@@ -113,6 +114,12 @@ pub(super) fn build(view: &StoreView, task: &Task, now: Timestamp) -> Option<Tas
     if let Some(service) = service.filter(|_| standalone.is_some()) {
         LiveLimits::of(&service.spec.task.container).apply_to(container);
     }
+    let update = service.and_then(|service| service.update.as_ref());
+    let update = update.filter(|update| update.revision == task.revision);
+    date_seeds(
+        container,
+        update.map_or(revision.meta.created_at, |it| it.started_at),
+    );
     container.stop_grace = task.stop.grace.or(container.stop_grace);
     container.stop_signal = task.stop.signal.clone().or(container.stop_signal.take());
     Some(TaskAssignment {
@@ -131,6 +138,16 @@ pub(super) fn build(view: &StoreView, task: &Task, now: Timestamp) -> Option<Tas
         standalone: standalone.is_some(),
         depends_on: service.map_or_else(BTreeSet::new, |service| dependencies::transitive(view, service)),
     })
+}
+
+fn date_seeds(container: &mut ContainerSpec, chosen_at: WallTime) {
+    for mount in &mut container.mounts {
+        if let MountSource::Volume { labels, .. } = &mut mount.source
+            && labels.contains_key(PROJECT_SEED_LABEL)
+        {
+            labels.insert(PROJECT_CHOSEN_LABEL.to_owned(), chosen_at.0.to_string());
+        }
+    }
 }
 
 /// Exposes generic resources as environment variables, as Swarm does. A resource named like a CDI device also

@@ -18,6 +18,10 @@ pub const PROJECT_FOLDER_LABEL: &str = "shoal.project.folder";
 /// while no task has changed the files.
 pub const PROJECT_SEED_LABEL: &str = "shoal.project.seed";
 
+/// Added to a seeded mount in a task's assignment: the [`WallTime`](super::WallTime) at which a deploy or a rollback chose
+/// the seed. Of several services that share a volume, the one that was changed last decides its files.
+pub const PROJECT_CHOSEN_LABEL: &str = "shoal.project.chosen-at";
+
 /// Formats the identity of a file: the host name and boot ID of a machine, and the file's device and inode. A client and a
 /// node that compute the same identity for a path share that file.
 pub fn file_identity(hostname: &str, boot: &str, (device, inode): (u64, u64)) -> String {

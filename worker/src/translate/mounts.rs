@@ -105,14 +105,17 @@ pub(super) fn volumes(files: &ContainerId, task: &AssignedTask) -> BTreeMap<Stri
                 name: driver,
                 options,
             } = driver;
+            let mut labels = labels.clone();
+            let chosen_at = labels.remove(model::PROJECT_CHOSEN_LABEL);
             let spec = VolumeSpec {
                 driver: driver.clone(),
                 options: options.clone(),
-                labels: labels.clone(),
                 is_project: seed.is_some() || labels.contains_key(model::PROJECT_FOLDER_LABEL),
+                labels,
                 seed: seed.and_then(model::project_digest).map(|image| Seed {
                     image: image.to_owned(),
                     path: model::PROJECT_CONTENT.into(),
+                    chosen_at: chosen_at.and_then(|text| text.parse().ok()),
                 }),
             };
             (name, spec)

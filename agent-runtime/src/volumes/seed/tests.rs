@@ -21,6 +21,10 @@ impl Fixture {
 
     /// Applies the seed with this name. The container mounts the subpath `pinned`.
     async fn seed(&self, name: &str, files: &[(&str, &str)]) {
+        self.seed_at(name, files, None).await;
+    }
+
+    async fn seed_at(&self, name: &str, files: &[(&str, &str)], chosen_at: Option<u64>) {
         let layer = self.scratch.path().join(name);
         for (path, content) in files {
             write(&layer.join("content").join(path), content);
@@ -32,9 +36,24 @@ impl Fixture {
         let source = SeedSource {
             lowers: vec![layer],
             path: "content".into(),
+            chosen_at,
             subpaths: vec!["pinned".into()],
         };
         self.volumes.seed("conf", spec, source).await.expect("seed");
+    }
+
+    /// Changes the labels as an operation that installs other files does.
+    fn mark(&self, mark: fn(&mut VolumeSpec)) {
+        let mut record = self.volumes.shared.read_record("conf").expect("record");
+        let mut spec = VolumeSpec {
+            labels: record.labels,
+            ..VolumeSpec::default()
+        };
+        mark(&mut spec);
+        record.labels = spec.labels;
+        record
+            .write(&self.volumes.shared.dir.join("conf"))
+            .expect("write");
     }
 
     fn path(&self, path: &str) -> PathBuf {
@@ -102,6 +121,53 @@ async fn changed_volume_is_never_merged_into() {
                 "old"
             );
         }
+    }
+}
+
+#[tokio::test]
+async fn seed_that_was_chosen_last_decides() {
+    let fixture = Fixture::new().await;
+    for (seed, chosen_at, expected) in [
+        ("1", 10, "1"),
+        ("2", 20, "2"),
+        // One service is rolled back, and a task of another one restarts.
+        ("1", 30, "1"),
+        ("2", 20, "1"),
+        ("1", 50, "1"),
+        ("2", 40, "1"),
+        ("2", u64::MAX, "2"),
+        ("3", 60, "3"),
+    ] {
+        fixture.seed_at(seed, &[("a", seed)], Some(chosen_at)).await;
+        assert_eq!(fixture.read("a").as_deref(), Some(expected), "{chosen_at}");
+    }
+}
+
+#[tokio::test]
+async fn restore_is_not_undone_by_the_running_seed() {
+    for (running, expected) in [("old", "later"), ("new", "old")] {
+        let fixture = Fixture::new().await;
+        fixture.seed("old", &[("a", "old")]).await;
+        fixture.mark(VolumeSpec::mark_restored);
+        fixture.seed(running, &[("a", running)]).await;
+        assert_eq!(fixture.read("a").as_deref(), Some("old"));
+        fixture.seed("later", &[("a", "later")]).await;
+        assert_eq!(fixture.read("a").as_deref(), Some(expected));
+    }
+}
+
+#[tokio::test]
+async fn written_files_become_a_seed_only_by_an_import() {
+    for (is_imported, expected) in [(false, "order"), (true, "junk")] {
+        let fixture = Fixture::new().await;
+        fixture.seed("old", &[("a", "")]).await;
+        write(&fixture.path("a"), "order");
+        if is_imported {
+            fixture.mark(VolumeSpec::mark_imported);
+        }
+        fixture.seed("copy", &[("a", "order")]).await;
+        fixture.seed("edited", &[("a", "junk")]).await;
+        assert_eq!(fixture.read("a").as_deref(), Some(expected));
     }
 }
 

@@ -174,9 +174,9 @@ impl NodeData {
         archive: impl Read + Send + 'static,
     ) -> JobResult<Vec<String>> {
         let volumes = self.runtime.volumes();
-        let staging = volumes
-            .stage(operation, vec![source.destination(replaces)])
-            .await?;
+        let mut destination = source.destination(replaces);
+        destination.spec.mark_imported();
+        let staging = volumes.stage(operation, vec![destination]).await?;
         let (copy, previous) = (
             staging.paths.first().cloned().unwrap_or_default(),
             source.dir.clone(),

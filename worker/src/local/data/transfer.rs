@@ -54,7 +54,9 @@ impl DataJob {
             let Outcome::Restored { description } = self.execute(&job).await? else {
                 return Err(JobFailure("shoal-data did not describe the backup".to_owned()));
             };
-            destinations.push(self.destination(volume, &description, true).await?);
+            let mut destination = self.destination(volume, &description, true).await?;
+            destination.spec.mark_restored();
+            destinations.push(destination);
         }
         let staging = self
             .runtime
