@@ -62,7 +62,7 @@ impl ComposeArgs {
         }
         let mut implicit_override = None;
         if paths.is_empty() {
-            paths = default_files()?;
+            paths = default_files(self.project_directory.as_deref())?;
             implicit_override = paths.get(1).cloned();
         }
         options.files = paths
@@ -212,10 +212,11 @@ fn read_bounded(input: impl Read) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Returns the default Compose file in the current directory or its nearest parent, and its override file.
-fn default_files() -> Result<Vec<String>> {
+/// Returns the default Compose file in `project_dir`, or else in the current directory or its nearest parent, and its
+/// override file.
+fn default_files(project_dir: Option<&Path>) -> Result<Vec<String>> {
     let cwd = env::current_dir().context("cannot determine the current directory")?;
-    for dir in cwd.ancestors() {
+    for dir in project_dir.into_iter().chain(cwd.ancestors()) {
         let Some(index) = DEFAULT_FILES.iter().position(|name| dir.join(name).is_file()) else {
             continue;
         };

@@ -133,6 +133,8 @@ pub struct Loaded {
     pub implicit_override: Option<String>,
     /// Whether `COMPOSE_REMOVE_ORPHANS` asks to remove the services that the files no longer define.
     pub remove_orphans: bool,
+    /// The services that are left out because none of their profiles is active.
+    pub inactive_services: BTreeSet<String>,
     /// Warnings that apply only if the cluster has more than one node.
     pub multi_node_warnings: Vec<String>,
     pub diagnostics: Vec<Diagnostic>,
@@ -392,6 +394,8 @@ fn read_stack(
     stack.backups = backups::of_stack(reader, fields.get(keys::EXTENSION), &volumes, scope.backup_hooks);
     loaded.project_binds = project_binds.take();
     loaded.writable_binds = writable_binds.take();
+    let names = services.iter().map(|(name, _)| (*name).to_owned());
+    loaded.inactive_services = names.filter(|name| !stack.services.contains_key(name)).collect();
     loaded.with_update_config = service::with_update_config(&services);
     loaded.never_pulled = service::pull_policy::resolve(reader, &services, &stack, &mut loaded.builds);
     links::add_container_aliases(reader, &services, &mut stack);

@@ -112,13 +112,8 @@ impl WaitArgs {
         connection: &crate::connect::Connection,
         services: Vec<String>,
     ) -> Result<()> {
-        self.wait_and_check(
-            connection,
-            services,
-            false,
-            std::future::ready(Omissions::default()),
-        )
-        .await
+        self.wait_and_check(connection, services, false, async |_| Omissions::default())
+            .await
     }
 
     /// Like `wait`, and then reports the omissions that `check` finds. If `strict`, any omission is an error.
@@ -127,7 +122,7 @@ impl WaitArgs {
         connection: &crate::connect::Connection,
         services: Vec<String>,
         strict: bool,
-        check: impl Future<Output = Omissions>,
+        check: impl AsyncFnOnce(bool) -> Omissions,
     ) -> Result<()> {
         if self.detach || services.is_empty() {
             return Ok(());

@@ -38,11 +38,12 @@ pub(crate) struct FollowOptions {
     pub(crate) strict: bool,
 }
 
-/// Waits until the services converge, or returns the reason why they do not. `check` runs once they have.
+/// Waits until the services converge, or returns the reason why they do not. `check` runs at the end, and learns
+/// whether they have failed.
 pub(crate) async fn follow(
     connection: &Connection,
     follow: FollowOptions,
-    check: impl Future<Output = Omissions>,
+    check: impl AsyncFnOnce(bool) -> Omissions,
 ) -> Result<()> {
     let request = v1::WatchRequest {
         kinds: vec![v1::Kind::Service.into(), v1::Kind::Task.into()],
@@ -94,10 +95,11 @@ pub(crate) async fn follow(
         if let Some((name, task)) = progress.failed_task(now) {
             last_output::print(connection, &name, &task).await;
         }
+        check(true).await.report(false, "")?;
         return Err(hinted(reason, progress.failure_hint()));
     }
     let mut omissions = omissions::of_services(connection, &progress).await;
-    omissions.0.extend(check.await.0);
+    omissions.0.extend(check(false).await.0);
     let result = omissions.report(follow.strict, "The rest of the deploy has been applied.");
     display.finish(&progress.statuses(now), result.is_ok());
     result

@@ -450,8 +450,11 @@ impl Control for ControlService {
             &self.handle.view(),
             [(request.get_ref().reference.as_str(), None)],
         )?;
-        let digest = self.images.digest(&request.into_inner().reference).await?;
-        Ok(Response::new(v1::ResolveImageResponse { digest }))
+        let reference = request.into_inner().reference;
+        Ok(Response::new(v1::ResolveImageResponse {
+            digest: self.images.digest(&reference).await?,
+            built_or_loaded: self.images.is_built_or_loaded(&reference).await,
+        }))
     }
 
     async fn version(&self, _request: Request<v1::VersionRequest>) -> RpcResult<v1::VersionResponse> {

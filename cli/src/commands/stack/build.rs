@@ -39,20 +39,21 @@ pub(super) enum BuildPolicy {
     Never,
 }
 
-/// Builds the images of a stack. Returns those to pin to the node's copy, because their names resolve to other images on
-/// the leader.
+/// Builds the images of a stack. Returns their names.
 pub(super) async fn build_images(
     connection: &Connection,
     builds: BTreeMap<String, Build>,
     (policy, never_pulled): (BuildPolicy, &BTreeSet<String>),
     omissions: &mut Omissions,
 ) -> Result<BTreeSet<String>> {
-    let mut shadowed = BTreeSet::new();
+    let mut images = BTreeSet::new();
     if builds.is_empty() || policy == BuildPolicy::Never {
-        return Ok(shadowed);
+        return Ok(images);
     }
     if connection.is_confined().await {
-        return skip_builds(&builds, policy, omissions).map(|()| shadowed);
+        return skip_builds(connection, &builds, policy, omissions)
+            .await
+            .map(|()| images);
     }
     // Check that the daemon is a manager before building anything: a worker would reject the stack.
     let cluster = connection.control().get_cluster(v1::GetClusterRequest {}).await;
@@ -69,15 +70,14 @@ pub(super) async fn build_images(
         note_line(&format!("Building {reference} for service {service}"));
         let built = build_job(build)?.execute(connection, false).await;
         built.with_context(|| format!("the image of service {service} was not built"))?;
-        if is_shadowed(connection, &reference).await? {
-            shadowed.insert(reference);
-        }
+        images.insert(reference);
     }
-    Ok(shadowed)
+    Ok(images)
 }
 
 /// Reports that an operator's images are not built.
-fn skip_builds(
+async fn skip_builds(
+    connection: &Connection,
     builds: &BTreeMap<String, Build>,
     policy: BuildPolicy,
     omissions: &mut Omissions,
@@ -87,7 +87,16 @@ fn skip_builds(
         "only administrators may build images on the nodes: push the image to a registry instead"
     );
     note_line("Ignoring `build`: only administrators may build images on the nodes");
-    for (service, build) in builds.iter().filter(|(_, build)| build.always) {
+    for (service, build) in builds {
+        let has_sources = Path::new(&build.context).is_dir();
+        let request = v1::ResolveImageRequest {
+            reference: build.image.clone(),
+        };
+        // The deploy itself reports an image that cannot be resolved.
+        let resolved = connection.control().resolve_image(request).await;
+        if !build.always && !(has_sources && resolved.is_ok_and(|it| it.get_ref().built_or_loaded)) {
+            continue;
+        }
         omissions.push(format!(
             "service {service} runs the existing image {}, without changes to its sources; push an image to a registry and \
              name it as `image`, or pass --no-build",
@@ -98,7 +107,7 @@ fn skip_builds(
 }
 
 /// Returns whether the cluster resolves the name of an image that this node has built to another image.
-async fn is_shadowed(connection: &Connection, image: &str) -> Result<bool> {
+pub(super) async fn is_shadowed(connection: &Connection, image: &str) -> Result<bool> {
     let request = v1::ResolveImageRequest {
         reference: image.to_owned(),
     };

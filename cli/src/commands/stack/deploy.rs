@@ -5,7 +5,7 @@
 
 use super::{
     Client,
-    build::{BuildPolicy, build_images, pin_to_node},
+    build::{BuildPolicy, build_images, is_shadowed, pin_to_node},
     project::{self, Policy, Seeds},
 };
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
         node::list_nodes,
         request_id,
         route::warn_of_bad_certificates,
-        service::{WaitArgs, print_warnings},
+        service::{WaitArgs, list_services, print_warnings},
     },
     complete::{Names, names},
     compose_files::{ComposeArgs, StackName},
@@ -89,9 +89,10 @@ pub(crate) async fn run(client: &Client, args: DeployArgs) -> Result<()> {
         .services
         .values()
         .any(|service| !service.routing.routes.is_empty());
+    let prune = args.prune || removes_orphans(&connection, &loaded, &spec.name).await?;
     let request = v1::DeployStackRequest {
         spec: Some(spec.into()),
-        prune: args.prune || loaded.remove_orphans,
+        prune,
         plan: args.plan,
         request_id: request_id(),
         no_resolve_image: args.resolve_image == "never",
@@ -122,6 +123,26 @@ pub(crate) async fn run(client: &Client, args: DeployArgs) -> Result<()> {
     .await
 }
 
+/// Returns whether `COMPOSE_REMOVE_ORPHANS` prunes the stack. A service of an inactive profile is no orphan.
+async fn removes_orphans(connection: &Connection, loaded: &Loaded, stack: &str) -> Result<bool> {
+    if !loaded.remove_orphans || loaded.inactive_services.is_empty() {
+        return Ok(loaded.remove_orphans);
+    }
+    let prefix = format!("{stack}_");
+    let services = list_services(connection, String::new()).await?;
+    let inactive = services.iter().find(|summary| {
+        let name = summary.service.spec.name.strip_prefix(&prefix);
+        summary.stack == stack && name.is_some_and(|name| loaded.inactive_services.contains(name))
+    });
+    if let Some(summary) = inactive {
+        note_line(&format!(
+            "COMPOSE_REMOVE_ORPHANS removes nothing, since service {} belongs to an inactive profile",
+            summary.service.spec.name
+        ));
+    }
+    Ok(inactive.is_none())
+}
+
 /// Builds the images, uploads the project's files and completes the spec. Warns of everything that the deploy leaves out.
 /// Returns the report of the binds, and the seeds of the running stack.
 async fn prepare(
@@ -131,17 +152,7 @@ async fn prepare(
     spec: &mut StackSpec,
 ) -> Result<(String, Seeds)> {
     let mut omissions = Omissions::default();
-    let needs_location = loaded.implicit_override.is_some() || !loaded.project_binds.is_empty();
-    let is_remote = needs_location && project::is_remote(connection, &loaded.project_dir).await;
-    if let Some(file) = loaded.implicit_override.as_ref().filter(|_| is_remote) {
-        omissions.push(format!(
-            "{file} is applied to a remote cluster, although such files are usually for development; name the files with -c \
-             or COMPOSE_FILE to leave it out or to confirm it"
-        ));
-    }
-    if !loaded.multi_node_warnings.is_empty() && list_nodes(connection).await?.len() > 1 {
-        omissions.0.append(&mut loaded.multi_node_warnings);
-    }
+    let is_remote = review_target(connection, args, (loaded, spec), &mut omissions).await?;
     let policy = match (args.build, args.no_build) {
         (true, _) => BuildPolicy::All,
         (_, true) => BuildPolicy::Never,
@@ -149,8 +160,13 @@ async fn prepare(
     };
     // Build even with `--plan`: whether a service changes depends on its image.
     let builds = std::mem::take(&mut loaded.builds);
-    let mut pinned = build_images(connection, builds, (policy, &loaded.never_pulled), &mut omissions).await?;
-    pinned.append(&mut loaded.never_pulled);
+    let mut pinned = loaded.never_pulled.clone();
+    for image in build_images(connection, builds, (policy, &loaded.never_pulled), &mut omissions).await? {
+        // Otherwise the service would keep or get an older image of the same name.
+        if args.resolve_image != "always" || is_shadowed(connection, &image).await? {
+            pinned.insert(image);
+        }
+    }
     pin_to_node(connection, spec, &pinned).await?;
     let binds = project::BindOptions {
         dir: &loaded.project_dir,
@@ -174,6 +190,36 @@ async fn prepare(
     Ok(prepared)
 }
 
+/// Reports the parts of the project that do not suit this cluster. Returns whether the cluster is remote, if that matters.
+async fn review_target(
+    connection: &Connection,
+    args: &DeployArgs,
+    (loaded, spec): (&Loaded, &StackSpec),
+    omissions: &mut Omissions,
+) -> Result<bool> {
+    let mut unsent = project::local_absolute_binds(spec, &loaded.project_dir, &loaded.project_binds);
+    unsent.retain(|_| !args.host_paths);
+    let matters =
+        loaded.implicit_override.is_some() || !loaded.project_binds.is_empty() || !unsent.is_empty();
+    let is_remote = matters && project::is_remote(connection, &loaded.project_dir).await;
+    if let Some(file) = loaded.implicit_override.as_ref().filter(|_| is_remote) {
+        omissions.push(format!(
+            "{file} is applied to a remote cluster, although such files are usually for development; name the files with -c \
+             or COMPOSE_FILE to leave it out or to confirm it"
+        ));
+    }
+    for path in unsent.iter().filter(|_| is_remote) {
+        omissions.push(format!(
+            "{path} is a path on the nodes, so this machine's files there are not deployed; write it as a relative path to send \
+             them, or confirm it with --host-paths"
+        ));
+    }
+    if !loaded.multi_node_warnings.is_empty() && list_nodes(connection).await?.len() > 1 {
+        omissions.0.extend_from_slice(&loaded.multi_node_warnings);
+    }
+    Ok(is_remote)
+}
+
 /// Prints the changes of a deploy and, unless it is a plan, waits for its services. `earlier` has the seeds from before.
 pub(super) async fn report(
     connection: &Connection,
@@ -192,7 +238,11 @@ pub(super) async fn report(
     if plan {
         Ok(())
     } else {
-        let check = earlier.verify_replacements(connection, &response.id);
+        let check = async |has_failed| {
+            earlier
+                .verify_replacements(connection, &response.id, has_failed)
+                .await
+        };
         wait.wait_and_check(connection, ids, strict, check).await
     }
 }

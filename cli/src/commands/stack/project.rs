@@ -9,6 +9,7 @@ mod binds;
 mod data_files;
 mod location;
 mod mounts;
+mod replaced_files;
 mod report;
 mod seeds;
 mod ship;
@@ -18,6 +19,7 @@ mod tree;
 
 pub(super) use binds::Policy;
 pub(super) use location::is_remote;
+pub(super) use report::local_absolute_binds;
 pub(super) use seeds::Seeds;
 
 use crate::{
@@ -111,6 +113,8 @@ pub(super) async fn prepare(
     }
     let lines = report::project_binds(stack, &project, (&plans, &images), &cluster);
     let lines = lines + &report::absolute_binds(stack, &project);
+    let lines = lines
+        + &replaced_files::restart_users(connection, stack, (&project, &plans, &images), &cluster).await?;
     mounts::rewrite(stack, &project, &plans, &images);
     Ok((lines, Seeds::of(cluster.running.values())))
 }

@@ -72,6 +72,11 @@ impl ImagePinner {
         Ok(self.find(reference, "reference").await?.digest)
     }
 
+    pub(super) async fn is_built_or_loaded(&self, reference: &str) -> bool {
+        let copies = self.others.resolve_everywhere(reference).await;
+        copies.iter().any(|(_, found)| !found.pulled)
+    }
+
     /// Fails if the changes of a rollback need an image that no node and no registry provides.
     pub(super) async fn check_rollback(&self, changes: &[shoal_core::store::Change]) -> Result<(), Status> {
         crate::images::registries::check_rollback(self.local.as_ref(), &self.others, changes).await

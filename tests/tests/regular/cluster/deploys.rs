@@ -156,3 +156,19 @@ fn bad_release_shows_its_output_and_taken_port_is_reported() -> Result<()> {
     laptop.finish_bare()?;
     finish(hosts)
 }
+
+#[test]
+fn file_that_an_editor_replaced_reaches_a_task_on_the_same_machine() -> Result<()> {
+    let host = Host::with_cluster("replaced-file")?;
+    host.load_busybox()?;
+    write_project(&host, "  web: {<<: *all, volumes: ['./web.conf:/web.conf:ro']}\n")?;
+    host.write_file("/srv/shop/web.conf", "old\n")?;
+    let deploy = || host.shoal(&["stack", "deploy", "-c", FILE, "shop"]);
+    ensure!(deploy()?.contains("this machine is the only node"));
+    host.run("sed", "-i s/old/new/ /srv/shop/web.conf")?;
+    ensure!(exec(&host, "web", "cat /web.conf")? == "old\n");
+    deploy()?;
+    ensure!(exec(&host, "web", "cat /web.conf")? == "new\n");
+    ensure!(deploy()?.contains("Keeping service shop_web"));
+    host.finish()
+}

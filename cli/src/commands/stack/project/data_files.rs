@@ -8,6 +8,7 @@ use shoal_core::model::{MountSource, StackSpec};
 use std::{collections::BTreeSet, fs::File, io::Read, path::Path};
 
 const SQLITE_HEADER: &str = "SQLite format 3\0";
+const KEEPERS: [&str; 4] = [".gitignore", ".gitkeep", ".keep", ".DS_Store"];
 const DATA_EXTENSIONS: [&str; 4] = ["db", "log", "sqlite", "sqlite3"];
 
 /// Returns the paths of the files that are data. `explicit` lists the binds that are declared writable.
@@ -41,13 +42,26 @@ pub(super) fn find(
     files.map(|(path, _)| path.clone()).collect()
 }
 
+/// Returns whether the file has no content, or serves only to keep its directory in version control.
+pub(super) fn is_placeholder(path: &Path) -> bool {
+    is_blank(path) || KEEPERS.iter().any(|name| path.ends_with(name))
+}
+
+fn is_blank(path: &Path) -> bool {
+    let whole = first_bytes(path).filter(|start| start.len() < SQLITE_HEADER.len());
+    whole.is_some_and(|content| matches!(content.trim_ascii(), b"" | b"{}" | b"[]"))
+}
+
+fn first_bytes(path: &Path) -> Option<Vec<u8>> {
+    let mut start = Vec::new();
+    let mut file = File::open(path).ok()?.take(SQLITE_HEADER.len() as u64);
+    file.read_to_end(&mut start).ok().map(|_| start)
+}
+
 /// Returns whether the file is a placeholder for the application to fill, a database or a log.
 fn looks_written(path: &Path) -> bool {
-    let mut start = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(16).read_to_end(&mut start));
-    let is_blank = read.is_ok_and(|length| length < 16) && matches!(start.trim_ascii(), b"" | b"{}" | b"[]");
-    is_blank
-        || start == SQLITE_HEADER.as_bytes()
+    is_blank(path)
+        || first_bytes(path).is_some_and(|start| start == SQLITE_HEADER.as_bytes())
         || path.file_name().is_some_and(|name| name == "acme.json")
         || path
             .extension()

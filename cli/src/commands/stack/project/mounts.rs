@@ -5,7 +5,7 @@
 
 use super::binds::{BindPlan, Project, descendants};
 use shoal_core::model::{
-    Labels, Mount, MountSource, PROJECT_CONTENT, PROJECT_FOLDER_LABEL, PROJECT_SEED_LABEL, StackSpec,
+    Labels, Mount, MountSource, NodeId, PROJECT_CONTENT, PROJECT_FOLDER_LABEL, PROJECT_SEED_LABEL, StackSpec,
     VolumeDriver,
 };
 use std::{
@@ -23,8 +23,8 @@ pub(super) struct Image {
     pub(super) reference: String,
     /// The size of the files, or `None` if the running stack already has them.
     pub(super) bytes: Option<u64>,
-    /// Whether it replaces the files of an existing volume.
-    pub(super) replaces: bool,
+    /// The nodes on which it replaces the files of an existing volume.
+    pub(super) replaces_on: BTreeSet<NodeId>,
 }
 
 pub(super) fn rewrite(

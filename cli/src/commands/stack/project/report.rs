@@ -13,8 +13,8 @@ use shoal_core::{
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
-    path::Path,
+    env, fs,
+    path::{Path, PathBuf},
 };
 
 pub(super) fn absolute_binds(stack: &StackSpec, project: &Project) -> String {
@@ -116,7 +116,7 @@ fn volume(
     };
     let content = match images
         .get(root)
-        .map(|image| (image.bytes.map(human_size), image.replaces))
+        .map(|image| (image.bytes.map(human_size), !image.replaces_on.is_empty()))
     {
         Some((_, true)) => format!("replaced with this {noun}, since no task has changed it"),
         Some((Some(size), false)) => format!("seeded from this {noun} ({size})"),
@@ -133,10 +133,6 @@ pub(super) fn unused_copies(
     cluster: &Cluster,
     omissions: &mut Omissions,
 ) {
-    let has_content = |path: &str| match fs::read_dir(path) {
-        Ok(mut entries) => entries.next().is_some(),
-        Err(_) => fs::metadata(path).is_ok_and(|metadata| metadata.len() > 0),
-    };
     for (local, plan) in plans {
         let BindPlan::Existing { path, is_data } = plan else {
             continue;
@@ -153,6 +149,31 @@ pub(super) fn unused_copies(
             "{} is not deployed, since the running stack mounts {path} of its nodes; {remedy}",
             project.relative(local)
         ));
+    }
+}
+
+/// Returns the bind sources that are host paths, although they name the user's own files: in the project or the home
+/// directory.
+pub(crate) fn local_absolute_binds(
+    stack: &StackSpec,
+    dir: &str,
+    relative: &BTreeSet<String>,
+) -> BTreeSet<String> {
+    let own = [Some(PathBuf::from(dir)), env::home_dir()].into_iter().flatten();
+    let own: Vec<_> = own.filter(|dir| dir.parent().is_some()).collect();
+    let containers = stack.services.values().map(|service| &service.task.container);
+    let paths = containers.flat_map(host_paths::binds).map(|(path, _)| path);
+    paths
+        .filter(|path| !relative.contains(*path) && own.iter().any(|dir| Path::new(path).starts_with(dir)))
+        .filter(|path| has_content(path))
+        .cloned()
+        .collect()
+}
+
+fn has_content(path: &str) -> bool {
+    match fs::read_dir(path) {
+        Ok(mut entries) => entries.next().is_some(),
+        Err(_) => fs::metadata(path).is_ok_and(|metadata| metadata.len() > 0),
     }
 }
 

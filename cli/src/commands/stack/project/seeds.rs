@@ -45,12 +45,18 @@ impl Seeds {
     }
 
     /// Reports the volumes whose seed has changed since `self`, and that a task changed before their files were replaced.
-    pub(crate) async fn verify_replacements(self, connection: &Connection, stack: &str) -> Omissions {
+    /// After a failure it checks all volumes, since a service may have been rolled back to its earlier seed.
+    pub(crate) async fn verify_replacements(
+        self,
+        connection: &Connection,
+        stack: &str,
+        has_failed: bool,
+    ) -> Omissions {
         let mut omissions = Omissions::default();
         let verify = async {
             let Some(before) = self.0 else { return Ok(()) };
             let mut changed = Self::of_stack(connection, stack).await?.0.unwrap_or_default();
-            changed.retain(|name, seed| before.get(name) != Some(seed));
+            changed.retain(|name, seed| has_failed || before.get(name) != Some(seed));
             if changed.is_empty() {
                 return Ok(());
             }
@@ -66,8 +72,8 @@ impl Seeds {
                     // An unchanged volume gets its files when a task next starts there.
                     if !state.seed.starts_with(tag) && !is_unchanged(&state) {
                         omissions.push(format!(
-                            "volume {name} on node {} keeps its files, since a task has changed them; see `shoal volume \
-                             import --help` to replace them",
+                            "volume {name} on node {} keeps the files of another release, since a task has changed them; see \
+                             `shoal volume import --help` to replace them",
                             node.name()
                         ));
                     }
@@ -113,24 +119,22 @@ pub(super) async fn inspect(
 }
 
 pub(super) fn judge(local: &Fingerprint, volume: &VolumeState) -> Verdict {
-    let is_empty = local.digest == EMPTY_DIGEST;
+    let is_equal = volume.current_digest == local.digest;
     if volume.seed.starts_with(&local.tag) {
         Verdict::Seeded
-    } else if volume.current_digest == local.digest && !is_empty {
-        Verdict::Replaceable
-    } else if is_empty && is_unchanged(volume) && volume.current_digest != EMPTY_DIGEST {
+    } else if local.is_blank && is_unchanged(volume) && !is_equal && volume.current_digest != EMPTY_DIGEST {
         // A checkout that lacks the files must not delete what may be their only other copy.
-        Verdict::Blocked("the folder is empty here")
-    } else if is_empty {
+        Verdict::Blocked("it is empty here")
+    } else if local.is_blank {
         Verdict::Data
-    } else if is_unchanged(volume) {
+    } else if is_unchanged(volume) || (is_equal && volume.seeded_digest.is_empty()) {
         Verdict::Replaceable
-    } else if volume.seeded_digest == local.digest {
+    } else if is_equal || volume.seeded_digest == local.digest {
         Verdict::Data
     } else if volume.seeded_digest.is_empty() {
         Verdict::Blocked("tasks may have changed it, so it is data")
     } else {
-        Verdict::Blocked("a task has changed it, so it is data")
+        Verdict::Blocked("a task or a restore has changed it, so it is data")
     }
 }
 
@@ -147,7 +151,7 @@ mod tests {
 
     #[test]
     fn only_unchanged_volumes_are_replaced() {
-        let changed = Verdict::Blocked("a task has changed it, so it is data");
+        let changed = Verdict::Blocked("a task or a restore has changed it, so it is data");
         let unknown = Verdict::Blocked("tasks may have changed it, so it is data");
         for (local, (seed, seeded, current), expected) in [
             ("b", ("r:b-shop@d", "b", ""), Verdict::Seeded),
@@ -159,6 +163,9 @@ mod tests {
             ("b", ("r:a@d", "a", ""), changed),
             ("b", ("r:a@d", "", "a"), unknown.clone()),
             ("b", ("r:a@d", "", EMPTY_DIGEST), unknown),
+            // The local folder is a copy of the data.
+            ("b", ("r:a@d", "a", "b"), Verdict::Data),
+            ("keep", ("r:a@d", "a", "a"), Verdict::Blocked("it is empty here")),
             // Only owners or modes differ, as between two checkouts.
             ("b", ("r:a@d", "b", "rows"), Verdict::Data),
             (EMPTY_DIGEST, ("r:a@d", "a", "rows"), Verdict::Data),
@@ -166,12 +173,13 @@ mod tests {
             (
                 EMPTY_DIGEST,
                 ("r:a@d", "a", "a"),
-                Verdict::Blocked("the folder is empty here"),
+                Verdict::Blocked("it is empty here"),
             ),
         ] {
             let local = Fingerprint {
                 tag: format!("r:{local}"),
                 digest: local.to_owned(),
+                is_blank: local == EMPTY_DIGEST || local == "keep",
             };
             let volume = VolumeState {
                 seed: seed.to_owned(),

@@ -19,7 +19,7 @@ use shoal_api::{
     limits::STREAM_CHUNKS,
     v1::{self, image_import_request::Request, image_progress::Progress},
 };
-use shoal_core::model::{MountSource, NodeState, Role, StackSpec};
+use shoal_core::model::{MountSource, NodeId, NodeState, Role, StackSpec};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::{sync::mpsc, task::spawn_blocking};
 use tokio_stream::wrappers::ReceiverStream;
@@ -37,8 +37,8 @@ struct Upload {
     path: String,
     tree: Tree,
     fingerprint: Fingerprint,
-    /// Set for the seed of an existing volume.
-    verdict: Option<Verdict>,
+    /// Set for the seed of an existing volume: the nodes on which it replaces the files.
+    replaces_on: Option<BTreeSet<NodeId>>,
 }
 
 /// Reads local paths within the limits of one deploy.
@@ -67,7 +67,7 @@ impl Scanner<'_> {
             path: path.to_owned(),
             tree,
             fingerprint: fingerprint.with_context(failed)?,
-            verdict: None,
+            replaces_on: None,
         })
     }
 }
@@ -133,8 +133,8 @@ impl<'a> Shipper<'a> {
             let image = self.ensure_image(upload.tree, upload.fingerprint.tag).await;
             let mut image =
                 image.with_context(|| format!("cannot ship {}", project.relative(&upload.path)))?;
-            image.replaces = upload.verdict == Some(Verdict::Replaceable);
-            image.bytes = image.bytes.filter(|_| upload.verdict.is_none());
+            image.bytes = image.bytes.filter(|_| upload.replaces_on.is_none());
+            image.replaces_on = upload.replaces_on.unwrap_or_default();
             images.insert(upload.path, image);
         }
         if !self.plan {
@@ -180,13 +180,16 @@ impl<'a> Shipper<'a> {
                 NodeState::Down | NodeState::Unknown => Err(anyhow::anyhow!("the node is not ready")),
             };
             match state.map(|state| seeds::judge(&upload.fingerprint, &state)) {
-                Ok(Verdict::Replaceable) => upload.verdict = Some(Verdict::Replaceable),
+                Ok(Verdict::Replaceable) => {
+                    upload.replaces_on.get_or_insert_default().insert(node.id.clone());
+                }
                 Ok(Verdict::Seeded) if mount.is_none() || running.is_some() => {
-                    upload.verdict.get_or_insert(Verdict::Seeded);
+                    upload.replaces_on.get_or_insert_default();
                 }
                 Ok(Verdict::Seeded | Verdict::Data) => {}
                 Ok(Verdict::Blocked(reason)) => {
-                    omissions.push(format!("{subject}: {reason}. {}", remedy(project, root, &name)));
+                    let remedy = remedy(project, root, (&name, node.name()));
+                    omissions.push(format!("{subject}: {reason}. {remedy}"));
                 }
                 Err(_) if running == Some(tag) => {}
                 Err(error) => omissions.push(format!(
@@ -194,7 +197,7 @@ impl<'a> Shipper<'a> {
                 )),
             }
         }
-        upload.verdict.is_some().then_some(upload)
+        upload.replaces_on.is_some().then_some(upload)
     }
 
     async fn ensure_image(&self, tree: Tree, name: String) -> Result<Image> {
@@ -223,7 +226,7 @@ impl<'a> Shipper<'a> {
         Ok(Image {
             reference: format!("{name}@{digest}"),
             bytes: Some(bytes),
-            replaces: false,
+            replaces_on: BTreeSet::new(),
         })
     }
 
@@ -234,7 +237,7 @@ impl<'a> Shipper<'a> {
         exists.then_some(Image {
             reference,
             bytes: None,
-            replaces: false,
+            replaces_on: BTreeSet::new(),
         })
     }
 
@@ -301,17 +304,19 @@ impl<'a> Shipper<'a> {
 }
 
 /// Explains how to replace the files of a volume with the local ones, or to keep them without a warning.
-fn remedy(project: &Project, root: &str, volume: &str) -> String {
+fn remedy(project: &Project, root: &str, (volume, node): (&str, &str)) -> String {
     let (dir, member) = match project.data_file_name(root) {
         Some(name) => (root.strip_suffix(name).unwrap_or(root), format!("./{name}")),
         None => (root, ".".to_owned()),
     };
     let quote = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
     format!(
-        "To replace its files, scale its services to 0, run `tar -C {} -c {} | shoal volume import --replace {volume}` and \
-         deploy again. To keep them without this warning, move the local copy away",
+        "To set aside all its files, including those that tasks wrote, stop its services (`service scale`, or `service rm` for \
+         a global one), run `tar -C {} -c {} | shoal volume import --replace {volume} --node {}` and deploy again. To keep \
+         them without this warning, move the local copy away",
         quote(dir),
-        quote(&member)
+        quote(&member),
+        quote(node)
     )
 }
 

@@ -202,7 +202,7 @@ fn nested_data_is_mounted_not_shipped() {
     let image = Image {
         reference: "shoal.invalid/project-files:a@sha256:b".to_owned(),
         bytes: None,
-        replaces: false,
+        replaces_on: BTreeSet::new(),
     };
     rewrite(
         &mut stack,

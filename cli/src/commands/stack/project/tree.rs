@@ -4,6 +4,7 @@
 //! checkout changes nothing. The archive keeps them, because caches such as a web server's `ETag` depend on
 //! them.
 
+use super::data_files::is_placeholder;
 use crate::{
     commands::archive::{Ownership, append_file, mode, owner},
     failure::hinted,
@@ -47,6 +48,8 @@ pub(super) struct Fingerprint {
     pub(super) tag: String,
     /// The digest of its files and symlinks alone, as nodes compute it for a volume.
     pub(super) digest: String,
+    /// Whether it has nothing but placeholders, as a data directory has in a fresh checkout.
+    pub(super) is_blank: bool,
 }
 
 impl Budget {
@@ -137,6 +140,11 @@ impl Tree {
         Ok(Fingerprint {
             tag: format!("{PROJECT_REPOSITORY}:{:x}", hash.finalize()),
             digest: format!("{:x}", digest.finalize()),
+            is_blank: self
+                .entries
+                .values()
+                .flatten()
+                .all(|(path, metadata)| metadata.is_dir() || (metadata.is_file() && is_placeholder(path))),
         })
     }
 
