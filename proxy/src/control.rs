@@ -92,7 +92,7 @@ impl Proxy {
             ));
             *lock(&self.table) = Arc::clone(&new);
             let removed = old.pools.iter().filter(|(key, _)| !new.pools.contains_key(key));
-            removed.for_each(|(_, pool)| pool.close());
+            removed.for_each(|(_, pool)| pool.close(new.successor(&old, pool)));
         }
         if has_config {
             self.configured.cancel();

@@ -14,7 +14,7 @@ use shoal_http_protocol::{CanaryCount, RoutedService};
 use std::{
     collections::HashMap,
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
 use tokio::{
@@ -42,6 +42,8 @@ pub(crate) struct Pool {
     changed: Notify,
     /// Closed when the pool has no route any more.
     held: Semaphore,
+    /// Takes over the held requests after the routes have moved to another port.
+    successor: OnceLock<Arc<Self>>,
     pub(crate) requests: InFlight,
     starved: Arc<Notify>,
 }
@@ -71,6 +73,7 @@ impl Pool {
             members: Mutex::default(),
             changed: Notify::new(),
             held: Semaphore::new(MAX_HELD),
+            successor: OnceLock::new(),
             requests: InFlight::default(),
             starved,
         }
@@ -131,8 +134,11 @@ impl Pool {
         self.changed.notify_waiters();
     }
 
-    /// Refuses the held requests, and lets the others finish.
-    pub(crate) fn close(&self) {
+    /// Passes the held requests to `successor` or refuses them, and lets the others finish.
+    pub(crate) fn close(&self, successor: Option<Arc<Self>>) {
+        if let Some(successor) = successor.filter(|it| it.protocol == self.protocol) {
+            self.successor.get_or_init(|| successor);
+        }
         self.held.close();
         lock(&self.members)
             .by_address
@@ -156,13 +162,19 @@ impl Pool {
         let (start, mut place) = (Instant::now(), None);
         let (mut now, mut deadline) = (start, start + MAX_HOLD);
         while now < deadline {
+            if let Some(successor) = self.successor.get() {
+                return Box::pin(successor.lease(cookie, is_repeatable)).await;
+            }
             let selected = lock(&self.members).select(cookie, now);
             if let Some(backend) = selected {
                 if let Some(lease) = backend.lease(is_repeatable, now).await {
                     return Ok(lease);
                 }
             } else if self.held.is_closed() {
-                break;
+                // The pool may have been closed since the check above.
+                if self.successor.get().is_none() {
+                    break;
+                }
             } else {
                 if place.is_none() {
                     place = Some(self.hold()?);

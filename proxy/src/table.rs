@@ -133,6 +133,19 @@ impl Table {
         self.sites.values().flat_map(|site| &site.routes)
     }
 
+    /// Returns the pool that serves all routes which `pool` served in `old`, if they still lead to the same service.
+    pub(crate) fn successor(&self, old: &Self, pool: &Arc<Pool>) -> Option<Arc<Pool>> {
+        let is_same = |it: Option<&Arc<Pool>>, pool: &Arc<Pool>| it.is_some_and(|it| Arc::ptr_eq(it, pool));
+        let served = old.routes().filter(|route| is_same(route.pool.as_ref(), pool));
+        let mut successors = served.map(|old| {
+            let mut routes = self.sites.get(&old.spec.host)?.routes.iter();
+            let route = routes.find(|it| it.spec.path == old.spec.path && it.service == old.service)?;
+            route.pool.as_ref()
+        });
+        let first = successors.next()??;
+        successors.all(|it| is_same(it, first)).then(|| Arc::clone(first))
+    }
+
     fn users(&self, spec: &HttpRoute, before: Option<&Arc<Users>>) -> Option<Arc<Users>> {
         let mut file = spec.has_basic_auth().then(|| spec.basic_auth_users.join("\n"))?;
         if let Some(name) = &spec.basic_auth {

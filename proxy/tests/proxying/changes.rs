@@ -121,3 +121,19 @@ fn a_request_waits_longer_for_a_stopping_task_than_for_a_closed_port() -> Result
     assert_has(&read_message(&mut waiting)?, &["1.1 200"]);
     Ok(())
 }
+
+#[test]
+fn a_held_request_follows_its_route_back_to_the_earlier_port() -> Result<()> {
+    let mut rig = Rig::new(&["localhost:PORT"])?;
+    let port = std::mem::replace(&mut rig.service.routes[0].port, 1);
+    rig.apply()?;
+    let mut waiting = rig.send("GET / HTTP/1.1\nHost: localhost\n\n")?;
+    until("the request to be held", TIMEOUT, || {
+        ensure!(!rig.apply()?.waiting.is_empty());
+        Ok(())
+    })?;
+    rig.service.routes[0].port = port;
+    rig.apply()?;
+    assert_has(&read_message(&mut waiting)?, &["1.1 200"]);
+    Ok(())
+}
