@@ -91,7 +91,7 @@ fn tasks_reach_themselves_and_each_other_before_they_are_healthy() -> Result<()>
         format!(
             "  {name}:
     <<: *all
-    command: [httpd, -f, -h, /etc, -p, '{name}:80']
+    command: [sh, -c, 'exec httpd -f -h /etc -p $$(nslookup {name} | sed -n \"s/^Address: //p\"):80']
     deploy: {{update_config: {{monitor: 1ms}}, placement: {{constraints: [node.hostname=={node}]}}}}
     healthcheck: {{test: 'wget -qO- {name}/passwd {peer}/passwd', interval: 1s, start_period: 1m, start_interval: 200ms}}
 "
