@@ -43,6 +43,9 @@ const TIMED_TESTS: [&str; 5] = [
 /// The module of the slow program that only `--release` runs.
 const RELEASE_TESTS: &str = "release::";
 
+/// The module of the slow program that has the random operator.
+pub(crate) const EXPLORE_TESTS: &str = "soak::explore::";
+
 #[derive(Args, Default)]
 pub(crate) struct HostsArgs {
     /// Also run the slow tests and the soak.

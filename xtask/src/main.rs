@@ -14,6 +14,7 @@ mod build;
 mod ci;
 mod clients;
 mod command;
+mod explore;
 mod firewalls;
 mod hosts;
 mod image;
@@ -51,6 +52,8 @@ enum Task {
     Hosts(hosts::HostsArgs),
     /// Read and write on real hosts while members of the cluster fail.
     Soak(soak::SoakArgs),
+    /// Deploy, back up, move and reboot at random on real hosts, and check the result against a model.
+    Explore(explore::ExploreArgs),
     /// Upgrade and downgrade clusters of the last release node by node, under load.
     Upgrade(upgrade::UpgradeArgs),
     /// Run the demo and a smoke test on a second kernel, in an emulated machine.
@@ -70,6 +73,7 @@ fn main() -> anyhow::Result<()> {
         Task::Firewalls => firewalls::run(),
         Task::Hosts(args) => hosts::run(&args),
         Task::Soak(args) => soak::run(&args),
+        Task::Explore(args) => explore::run(&args),
         Task::Upgrade(args) => upgrade::run(args),
         Task::Vm(args) => vm::run(&args),
         Task::Bench(args) => bench::run(&args),

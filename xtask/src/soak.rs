@@ -28,7 +28,7 @@ pub(crate) fn run(args: &SoakArgs) -> Result<()> {
         ..BuildArgs::default()
     })?;
     let mut test = hosts::tests("slow");
-    test.args(["soak::", "--nocapture"])
+    test.args(["soak::", "--skip", hosts::EXPLORE_TESTS, "--nocapture"])
         .env("SHOAL_SOAK_SECONDS", args.minutes.saturating_mul(60).to_string())
         .env("SHOAL_SOAK_SEED", args.seed.to_string());
     run_command(test)

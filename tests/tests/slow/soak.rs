@@ -2,8 +2,9 @@
 //!
 //! No acknowledged write may be lost, all operations must be linearizable, and the members must end with the
 //! same state. `SHOAL_SOAK_SECONDS` sets the duration and `SHOAL_SOAK_SEED` the random seed; `cargo xtask
-//! soak` sets both.
+//! soak` sets both. `explore` tests an operator's commands in the same way.
 
+mod explore;
 mod faults;
 mod history;
 mod users;
@@ -51,7 +52,7 @@ fn acknowledged_writes_outlast_the_faults_of_members() -> Result<()> {
         .and_then(|()| wait_for_agreement(&hosts))
         .and_then(|()| history.check());
     if let Err(error) = outcome {
-        let dir = save_artifacts(&hosts, &history)?;
+        let dir = save_artifacts("soak", &hosts, &history.text())?;
         return Err(error.context(format!(
             "seed {seed}; the history and the daemons' logs are in {}",
             dir.display()
@@ -103,12 +104,12 @@ fn wait_for_agreement(hosts: &[Host]) -> Result<()> {
     })
 }
 
-/// Saves the history and the daemons' logs to a directory that outlives the hosts.
-fn save_artifacts(hosts: &[Host], history: &History) -> Result<PathBuf> {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/soak");
+/// Saves the history and the daemons' logs to a directory below `target`, which outlives the hosts.
+fn save_artifacts(name: &str, hosts: &[Host], history: &str) -> Result<PathBuf> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target").join(name);
     fs::create_dir_all(&dir)?;
     let dir = dir.canonicalize()?;
-    fs::write(dir.join("history.txt"), history.text())?;
+    fs::write(dir.join("history.txt"), history)?;
     for host in hosts {
         fs::write(dir.join(format!("{}.log", host.name())), host.daemon_log())?;
     }

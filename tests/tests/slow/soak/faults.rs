@@ -131,7 +131,7 @@ pub(crate) fn inject(hosts: &mut [Host], history: &History, seconds: u64, seed: 
 }
 
 #[expect(clippy::print_stdout, reason = "progress output for long manual runs")]
-fn report(text: &str) {
+pub(crate) fn report(text: &str) {
     println!("{text}");
 }
 

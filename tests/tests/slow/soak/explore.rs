@@ -1,0 +1,136 @@
+//! A random operator works on a generated compose project with the real CLI, while a model checks the result from outside.
+//!
+//! A round takes its cluster, project and steps from one seed. `cargo xtask explore` sets `SHOAL_EXPLORE_SEED`, and
+//! `SHOAL_EXPLORE_SECONDS` for rounds with consecutive seeds or `SHOAL_EXPLORE_SCRIPT` for one round with the given steps.
+//! Without them, the test runs `FIXED_ROUNDS`.
+
+mod checks;
+mod model;
+mod operator;
+mod project;
+mod records;
+mod steps;
+mod testbed;
+mod workload;
+
+use super::{faults::report, save_artifacts, setting, wait_for_agreement};
+use anyhow::{Context, Result, ensure};
+use operator::Operator;
+use project::Project;
+use shoal_tests::Dice;
+use std::{
+    env,
+    time::{Duration, Instant},
+};
+use steps::Step;
+use testbed::Testbed;
+
+/// The seeds and step counts of `make test`.
+const FIXED_ROUNDS: [(u64, usize); 2] = [(1, 5), (2, 5)];
+
+/// Steps in a round of a timed run. Longer rounds reach more states, but give longer scripts.
+const STEPS: usize = 20;
+
+#[test]
+fn a_random_operator_loses_no_record_and_gets_the_reported_version() -> Result<()> {
+    let first = setting("SHOAL_EXPLORE_SEED", 1)?;
+    if let Ok(script) = env::var("SHOAL_EXPLORE_SCRIPT") {
+        let mut round = Round::generate(first, 0);
+        round.steps = steps::parse(&script, &round.project)?;
+        return round.run();
+    }
+    let duration = Duration::from_secs(setting("SHOAL_EXPLORE_SECONDS", 0)?);
+    if duration.is_zero() {
+        let mut rounds = FIXED_ROUNDS.into_iter();
+        return rounds.try_for_each(|(seed, count)| Round::generate(seed, count).run());
+    }
+    let started = Instant::now();
+    let mut failures = Vec::new();
+    for seed in (first..).take_while(|_| started.elapsed() < duration) {
+        if let Err(error) = Round::generate(seed, STEPS).run() {
+            report(&format!("{error:?}"));
+            failures.push(error.to_string());
+        }
+    }
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
+}
+
+/// Everything that a seed decides. None of it depends on the cluster's behaviour.
+#[derive(Debug, PartialEq)]
+struct Round {
+    seed: u64,
+    managers: usize,
+    project: Project,
+    steps: Vec<Step>,
+}
+
+impl Round {
+    fn generate(seed: u64, count: usize) -> Self {
+        let mut dice = Dice::new(seed);
+        let managers = pick(&mut dice, &[1, 3]);
+        let project = Project::generate(&mut dice);
+        let steps = steps::generate(&mut dice, &project, count);
+        Self {
+            seed,
+            managers,
+            project,
+            steps,
+        }
+    }
+
+    fn run(&self) -> Result<()> {
+        let seed = self.seed;
+        report(&format!("seed {seed}, managers: {}", self.managers));
+        let mut testbed =
+            Testbed::start(self.managers).with_context(|| format!("seed {seed}: no cluster"))?;
+        let mut begun = 0;
+        if let Err(error) = self.operate(&mut testbed, &mut begun) {
+            testbed.record_state();
+            let dir = save_artifacts(&format!("explore/{seed}"), &testbed.hosts, &testbed.transcript())?;
+            return Err(error.context(format!(
+                "seed {seed} failed; the commands and the daemons' logs are in {}. To repeat it:\n\
+                 cargo xtask explore --seed {seed} --script '{}'",
+                dir.display(),
+                steps::format(&self.steps[..begun])
+            )));
+        }
+        testbed
+            .finish()
+            .with_context(|| format!("seed {seed}: no clean shutdown"))
+    }
+
+    /// Runs the steps, and counts in `begun` those that a script needs to repeat a failure.
+    fn operate(&self, testbed: &mut Testbed, begun: &mut usize) -> Result<()> {
+        let started = Instant::now();
+        let mut operator = Operator::start(testbed, self.project.clone()).context("the first deploy")?;
+        for step in &self.steps {
+            *begun += 1;
+            let outcome = operator
+                .perform(*step)
+                .with_context(|| format!("step {begun}: {step}"))?;
+            let time = started.elapsed().as_secs_f64();
+            report(&format!("{time:>6.1} s: {step}: {outcome}"));
+        }
+        report(&operator.finish().context("the final checks")?);
+        wait_for_agreement(&testbed.hosts[..self.managers])
+    }
+}
+
+fn pick<T: Copy>(dice: &mut Dice, choices: &[T]) -> T {
+    choices[dice.roll(choices.len())]
+}
+
+#[test]
+fn a_seed_repeats_its_round_and_its_script_repeats_the_steps() -> Result<()> {
+    for seed in 0..200 {
+        let round = Round::generate(seed, STEPS);
+        assert_eq!(round, Round::generate(seed, STEPS));
+        assert_eq!(round.project, Round::generate(seed, 0).project);
+        assert_eq!(
+            steps::parse(&steps::format(&round.steps), &round.project)?,
+            round.steps
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,280 @@
+//! Observes the services and backups from outside, and compares them with the model.
+//!
+//! A service has a deadline to come back. Lost records, or a wrong version after a reported success, fail at first sight.
+
+use super::{
+    model::check_migration_order,
+    operator::Operator,
+    project::{DATABASE, STACK, Service},
+    records::{Period, Records},
+    steps::Role,
+    testbed::{NODES, Outcome, address},
+    workload::{Page, parse_words},
+};
+use anyhow::{Context, Result, ensure};
+use shoal_tests::{is_running, text, until};
+use std::{
+    collections::BTreeSet,
+    fs::File,
+    io,
+    path::Path,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+/// The time for a service to come back. It covers an election, the detection of a lost node and a rolling update.
+pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// Requests in one attempt to reach every replica. The proxy chooses among them at random.
+const MAX_SAMPLES: usize = 30;
+
+/// A row of `backup ls`.
+#[derive(Clone, Debug)]
+pub(super) struct Backup {
+    pub(super) id: String,
+    time: String,
+}
+
+impl Backup {
+    /// Returns whether a command's output names this backup.
+    pub(super) fn is_named_in(&self, outcome: &Outcome) -> bool {
+        self.id.get(..8).is_some_and(|id| outcome.stdout.contains(id))
+    }
+}
+
+impl Operator<'_> {
+    /// Waits for the services that must run. `has_converged` means that the last command has reported that all do.
+    pub(super) fn check_services(&mut self, has_converged: bool) -> Result<()> {
+        let is_degraded = self.testbed.is_degraded() && !has_converged;
+        let since = SystemTime::now();
+        let mut are_all_checked = true;
+        for service in self.model.expected.services.clone() {
+            if self.model.must_run(&service, is_degraded) {
+                self.wait_for_service(&service, since)?;
+            } else {
+                are_all_checked = false;
+                let start = SystemTime::now();
+                let node = address(self.testbed.active_after(0));
+                if let Ok(page) = Page::fetch(&self.testbed.lan.net, &node, service.name) {
+                    self.check_page(&service, &page, Period::since(start))?;
+                }
+            }
+        }
+        self.model.is_updating &= !are_all_checked;
+        if self.model.expected.has_job {
+            let runs = self.testbed.list(&format!("job history {STACK}_job"))?;
+            let newest = runs.first().map_or(Ok(0), |run| text(run, "Run").parse())?;
+            self.model.check_executions(newest)?;
+        }
+        Ok(())
+    }
+
+    fn wait_for_service(&mut self, service: &Service, since: SystemTime) -> Result<()> {
+        let description = format!("{} replicas of {} to serve", service.replicas, service.name);
+        until(&description, RECOVERY_TIMEOUT, || {
+            let mut pages = Vec::new();
+            let sampled = self.sample(service, &mut pages);
+            let verdict = pages
+                .iter()
+                .try_for_each(|(page, period)| self.check_page(service, page, *period));
+            if verdict.is_ok() {
+                sampled?;
+                self.expect_converged(service, &pages, since)?;
+            }
+            Ok(verdict)
+        })?
+    }
+
+    /// Requests the page through every node, until all replicas have responded.
+    fn sample(&self, service: &Service, pages: &mut Vec<(Page, Period)>) -> Result<()> {
+        let (nodes, mut tasks) = (self.testbed.powered(), BTreeSet::new());
+        for node in nodes.iter().cycle().take(MAX_SAMPLES) {
+            if service.replicas == 0 || (pages.len() >= nodes.len() && tasks.len() >= service.replicas) {
+                break;
+            }
+            let start = SystemTime::now();
+            let page = Page::fetch(&self.testbed.lan.net, &address(*node), service.name);
+            let page = page.with_context(|| format!("through node {}", NODES[*node]))?;
+            tasks.insert(page.task.clone());
+            pages.push((page, Period::since(start)));
+        }
+        ensure!(tasks.len() == service.replicas, "these tasks respond: {tasks:?}");
+        Ok(())
+    }
+
+    /// Checks what must hold for every response.
+    fn check_page(&mut self, service: &Service, page: &Page, period: Period) -> Result<()> {
+        if !self.model.is_updating {
+            self.model.check_version(service.name, page)?;
+        }
+        if let Some(writer) = self.writers.get(service.name) {
+            let verdict = writer.ledger().check(&page.records, period);
+            verdict.with_context(|| format!("task {} of {}", page.task, service.name))?;
+        }
+        self.model.executions.extend(page.executions.iter().cloned());
+        check_migration_order(page)
+    }
+
+    /// Checks what must hold by the deadline.
+    fn expect_converged(&self, service: &Service, pages: &[(Page, Period)], since: SystemTime) -> Result<()> {
+        for (page, _) in pages {
+            self.model.check_version(service.name, page)?;
+            if service.name == DATABASE {
+                self.model.check_migrated(page)?;
+            }
+        }
+        if let Some(writer) = self.writers.get(service.name).filter(|_| service.replicas > 0) {
+            ensure!(writer.ledger().has_write_since(since), "no write is acknowledged");
+        }
+        let nodes = self.task_nodes(service.name)?;
+        let is_unavailable = |node: &usize| [self.testbed.off, self.testbed.drained].contains(&Some(*node));
+        ensure!(
+            nodes.len() == service.replicas && !nodes.iter().any(is_unavailable),
+            "`service ps` lists running tasks on {:?}",
+            nodes.iter().map(|node| NODES[*node]).collect::<Vec<_>>()
+        );
+        Ok(())
+    }
+
+    /// Returns the node of each running task, in the order of `service ps`.
+    pub(super) fn task_nodes(&self, service: &str) -> Result<Vec<usize>> {
+        let mut tasks = self.testbed.list(&format!("service ps {STACK}_{service}"))?;
+        tasks.retain(|task| is_running(task) && text(task, "DesiredState") == "Running");
+        tasks.iter().map(|task| node_index(&text(task, "Node"))).collect()
+    }
+
+    /// Returns the node that has a volume. There must be exactly one.
+    pub(super) fn volume_node(&self, volume: &str) -> Result<usize> {
+        let mut rows = self.testbed.list("volume ls --cluster")?;
+        rows.retain(|row| text(row, "Name") == volume);
+        ensure!(rows.len() == 1, "expected one volume {volume}, found {rows:?}");
+        node_index(&text(&rows[0], "Node"))
+    }
+
+    /// Waits until the scheduled job is executed once more, if the database is there to show it.
+    pub(super) fn wait_for_job(&mut self) -> Result<()> {
+        let known = self.model.executions.len();
+        let database = self.model.expected.service(DATABASE)?.clone();
+        if !self.model.expected.has_job || database.replicas == 0 || !self.model.must_run(&database, false) {
+            return Ok(());
+        }
+        until("the scheduled job to run", RECOVERY_TIMEOUT, || {
+            let page = Page::fetch(&self.testbed.lan.net, &address(0), DATABASE)?;
+            self.model.executions.extend(page.executions);
+            ensure!(
+                self.model.executions.len() > known,
+                "it was executed {known} times"
+            );
+            Ok(())
+        })
+    }
+
+    /// Restores each listed backup as a copy. Unless `repeats` is set, it skips those that it has restored before.
+    pub(super) fn check_backups(&mut self, repeats: bool) -> Result<()> {
+        for service in self.model.expected.services.clone() {
+            let Some(volume) = service.volume() else { continue };
+            for backup in self.list_backups(&volume)? {
+                if repeats || !self.model.backups.contains_key(&backup.id) {
+                    self.check_backup(&service, &backup, UNIX_EPOCH)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a volume's backups, oldest first.
+    pub(super) fn list_backups(&self, volume: &str) -> Result<Vec<Backup>> {
+        let rows = self.testbed.list(&format!("backup ls --no-trunc {volume}"))?;
+        let ids: Vec<_> = rows.iter().filter_map(|row| row["ID"].as_str()).collect();
+        self.model.check_listed(volume, &ids)?;
+        let backups = rows.iter().map(|row| Backup {
+            id: text(row, "ID"),
+            time: text(row, "Time"),
+        });
+        Ok(backups.collect())
+    }
+
+    /// Checks that a backup restores all records up to its listed time, and up to `requested`.
+    pub(super) fn check_backup(
+        &mut self,
+        service: &Service,
+        backup: &Backup,
+        requested: SystemTime,
+    ) -> Result<()> {
+        let volume = service.volume().context("the service has no data")?;
+        let millis = self
+            .testbed
+            .client
+            .run("date", &format!("-d {} +%s%3N", backup.time))?;
+        let period = Period::since(requested.max(UNIX_EPOCH + Duration::from_millis(millis.trim().parse()?)));
+        let description = format!("backup {} of {volume}, made at {}", backup.id, backup.time);
+        let Some(found) = self
+            .read_backup(&volume, &backup.id)
+            .context(description.clone())?
+        else {
+            return Ok(());
+        };
+        self.writers[service.name]
+            .ledger()
+            .check(&found, period)
+            .context(description)?;
+        self.model.add_backup(&backup.id, &found)
+    }
+
+    /// Returns the records in a backup, or `None` if it has expired meanwhile.
+    fn read_backup(&mut self, volume: &str, id: &str) -> Result<Option<Records>> {
+        self.copies += 1;
+        let (copy, node) = (
+            format!("copy{}", self.copies),
+            NODES[self.testbed.active_after(self.copies % NODES.len())],
+        );
+        let restore = format!("volume restore {volume} --backup {id} --as {copy} --node {node}");
+        let outcome = self.run_on_volume(Role::Admin, &restore)?;
+        if !outcome.has_succeeded {
+            let is_listed = self.list_backups(volume)?.iter().any(|backup| backup.id == id);
+            ensure!(
+                !is_listed,
+                "it is listed, but cannot be restored: {}",
+                outcome.stderr
+            );
+            return Ok(None);
+        }
+        let archive = self.testbed.client.dir().join(format!("{copy}.tar"));
+        let export = format!("volume export {copy} --node {node} -o {}", archive.display());
+        let outcome = self.testbed.run(Role::Admin, &export)?;
+        ensure!(
+            outcome.has_succeeded,
+            "its copy cannot be exported: {}",
+            outcome.stderr
+        );
+        read_records(&archive).map(Some)
+    }
+
+    /// Runs a volume command. A volume has one operation at a time, so this waits for the end of a scheduled backup.
+    pub(super) fn run_on_volume(&self, role: Role, line: &str) -> Result<Outcome> {
+        until(
+            "the volume's other operation to end",
+            RECOVERY_TIMEOUT,
+            || match self.testbed.run(role, line) {
+                Ok(outcome) if !outcome.has_succeeded && outcome.stderr.contains("volume cancel") => {
+                    Err(anyhow::Error::msg(outcome.stderr))
+                }
+                result => Ok(result),
+            },
+        )?
+    }
+}
+
+fn node_index(name: &str) -> Result<usize> {
+    let index = NODES.iter().position(|node| *node == name);
+    index.with_context(|| format!("unknown node {name:?}"))
+}
+
+fn read_records(archive: &Path) -> Result<Records> {
+    for entry in tar::Archive::new(File::open(archive)?).entries()? {
+        let entry = entry?;
+        if entry.path()?.ends_with("records") {
+            return parse_words(&io::read_to_string(entry)?);
+        }
+    }
+    Ok(Records::new())
+}

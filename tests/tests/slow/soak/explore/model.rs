@@ -1,0 +1,262 @@
+//! The model of the stack: what the manual promises after the commands so far. It shares no code with Shoal.
+
+use super::{
+    project::{Bind, Project, Service},
+    records::Records,
+    workload::Page,
+};
+use anyhow::{Context, Result, ensure};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Debug)]
+pub(super) struct Model {
+    /// The services as they must run.
+    pub(super) expected: Project,
+    /// Whether an update may still be in progress, so that earlier versions may be served.
+    pub(super) is_updating: bool,
+    /// The project of each revision in `stack history`.
+    revisions: BTreeMap<u64, Project>,
+    newest_migration: Option<u32>,
+    /// The migration that the database must have. A restore or rollback ends that promise.
+    pub(super) due_migration: Option<u32>,
+    /// All executions of the scheduled job that the database has ever shown.
+    pub(super) executions: BTreeSet<String>,
+    /// The records of each backup that has been restored, by its ID.
+    pub(super) backups: BTreeMap<String, Records>,
+    /// The volume and ID of each backup that was made by hand. These do not expire for a week.
+    pub(super) manual_backups: Vec<(String, String)>,
+}
+
+impl Model {
+    pub(super) fn new(expected: Project) -> Self {
+        Self {
+            expected,
+            is_updating: false,
+            revisions: BTreeMap::new(),
+            newest_migration: None,
+            due_migration: None,
+            executions: BTreeSet::new(),
+            backups: BTreeMap::new(),
+            manual_backups: Vec::new(),
+        }
+    }
+
+    /// Records the end of a deploy, after which the stack is at `revision`.
+    pub(super) fn deploy(&mut self, project: &Project, revision: u64, has_succeeded: bool) -> Result<()> {
+        if self.apply(project, revision, has_succeeded)? && project.migration > self.newest_migration {
+            self.newest_migration = project.migration;
+            self.due_migration = project.migration.filter(|_| project.broken != Some("migrate"));
+        }
+        Ok(())
+    }
+
+    /// Records the end of a rollback to `target`, after which the stack is at `revision`.
+    pub(super) fn roll_back(
+        &mut self,
+        target: Option<u64>,
+        revision: u64,
+        has_succeeded: bool,
+    ) -> Result<()> {
+        let Some(target) = target else {
+            ensure!(!has_succeeded, "a rollback succeeded without an earlier revision");
+            return Ok(());
+        };
+        let project = self.revisions.get(&target).cloned();
+        let project = project.with_context(|| format!("no command has created revision {target}"))?;
+        ensure!(
+            project.broken.is_none(),
+            "revision {target} was bad, but is not listed as failed"
+        );
+        if self.apply(&project, revision, has_succeeded)? {
+            self.due_migration = None;
+        }
+        Ok(())
+    }
+
+    /// Makes `project` the expected one, unless the command was refused. Returns whether it did.
+    fn apply(&mut self, project: &Project, revision: u64, has_succeeded: bool) -> Result<bool> {
+        ensure!(
+            !has_succeeded || project.broken.is_none(),
+            "a bad release was reported as a success"
+        );
+        if !has_succeeded && self.revisions.contains_key(&revision) {
+            return Ok(false);
+        }
+        self.revisions.insert(revision, project.clone());
+        let before = std::mem::replace(&mut self.expected, project.clone());
+        if let Some(broken) = project.broken.and_then(|name| before.service(name).ok()) {
+            self.expected.service_mut(broken.name)?.version = broken.version;
+        }
+        self.is_updating = !has_succeeded;
+        Ok(true)
+    }
+
+    /// Returns whether all replicas of a service must run. `is_degraded` means that a node is off or drained.
+    pub(super) fn must_run(&self, service: &Service, is_degraded: bool) -> bool {
+        let services = &self.expected.services;
+        if is_degraded {
+            let has_data = service.data.is_some() || service.bind == Bind::WritableFolder;
+            let is_tied = service.near.is_some() || services.iter().any(|it| it.near == Some(service.name));
+            return !has_data && !is_tied && !self.is_updating;
+        }
+        let mut neighbours = services.iter().filter(|it| service.near == Some(it.name));
+        neighbours.all(|it| it.replicas > 0 && self.must_run(it, false))
+    }
+
+    pub(super) fn check_version(&self, service: &str, page: &Page) -> Result<()> {
+        let expected = self.expected.service(service)?.version;
+        ensure!(
+            page.version == expected,
+            "task {} of {service} serves {:?}, expected {expected:?}",
+            page.task,
+            page.version
+        );
+        Ok(())
+    }
+
+    /// Checks that the database has the newest migration.
+    pub(super) fn check_migrated(&self, page: &Page) -> Result<()> {
+        let (due, found) = (self.due_migration, &page.migrations);
+        ensure!(
+            due.is_none_or(|due| found.contains(&due)),
+            "expected migration {due:?}, found {found:?}"
+        );
+        Ok(())
+    }
+
+    /// Checks that the job has not been executed more often than its history has runs.
+    pub(super) fn check_executions(&self, runs: usize) -> Result<()> {
+        let count = self.executions.len();
+        ensure!(count <= runs, "the job was executed {count} times in {runs} runs");
+        Ok(())
+    }
+
+    /// Checks that no backup of the volume has expired too early.
+    pub(super) fn check_listed(&self, volume: &str, listed: &[&str]) -> Result<()> {
+        for (_, id) in self.manual_backups.iter().filter(|(name, _)| name == volume) {
+            ensure!(
+                listed.contains(&id.as_str()),
+                "backup {id} of {volume} is no longer listed"
+            );
+        }
+        Ok(())
+    }
+
+    /// Records what a backup restores, and checks that this has not changed.
+    pub(super) fn add_backup(&mut self, id: &str, found: &Records) -> Result<()> {
+        let known = self.backups.entry(id.to_owned()).or_insert_with(|| found.clone());
+        ensure!(
+            known == found,
+            "backup {id} restored {known:?} first, and now {found:?}"
+        );
+        Ok(())
+    }
+}
+
+/// Checks that each migration has run once, and none after a newer one.
+pub(super) fn check_migration_order(page: &Page) -> Result<()> {
+    let found = &page.migrations;
+    ensure!(
+        found.is_sorted_by(|a, b| a < b),
+        "a migration ran again: {found:?}"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Model, Page, Project, Records, check_migration_order};
+    use anyhow::Result;
+    use shoal_tests::Dice;
+
+    fn release(version: u32) -> Project {
+        let mut project = Project::generate(&mut Dice::new(1));
+        project.migration = Some(version);
+        for service in &mut project.services {
+            (service.version.variable, service.version.file) = (version, version);
+            service.near = None;
+        }
+        project
+    }
+
+    fn deployed() -> Result<Model> {
+        let mut model = Model::new(release(1));
+        model.deploy(&release(1), 1, true)?;
+        model.deploy(&release(2), 2, true)?;
+        Ok(model)
+    }
+
+    fn page(variable: u32, file: u32, migrations: &str) -> Result<Page> {
+        Page::parse(&format!("task\n{variable}\n{file}\n\n{migrations}\n\nend\n"))
+    }
+
+    #[test]
+    fn an_outdated_variable_or_file_is_found() -> Result<()> {
+        let mut model = deployed()?;
+        model.check_version("web", &page(2, 2, "")?)?;
+        assert!(model.check_version("web", &page(1, 2, "")?).is_err());
+        assert!(model.check_version("web", &page(2, 1, "")?).is_err());
+        model.roll_back(Some(1), 3, true)?;
+        assert!(model.check_version("web", &page(2, 2, "")?).is_err());
+        model.check_version("web", &page(1, 1, "")?)
+    }
+
+    #[test]
+    fn a_refused_deploy_changes_nothing_and_an_unfinished_one_continues() -> Result<()> {
+        let mut model = deployed()?;
+        model.deploy(&release(3), 2, false)?;
+        assert!(model.check_version("web", &page(3, 3, "")?).is_err() && !model.is_updating);
+        model.deploy(&release(3), 3, false)?;
+        assert!(model.check_version("web", &page(2, 2, "")?).is_err() && model.is_updating);
+        Ok(())
+    }
+
+    #[test]
+    fn a_bad_release_neither_succeeds_nor_stays_nor_returns() -> Result<()> {
+        let (mut model, mut bad) = (deployed()?, release(3));
+        bad.broken = Some("web");
+        assert!(model.deploy(&bad, 3, true).is_err());
+        model.deploy(&bad, 3, false)?;
+        model.check_version("db", &page(3, 3, "")?)?;
+        model.check_version("web", &page(2, 2, "")?)?;
+        assert!(model.check_version("web", &page(2, 3, "")?).is_err());
+        assert!(model.roll_back(Some(3), 4, false).is_err());
+        assert!(model.roll_back(None, 4, true).is_err());
+        Ok(())
+    }
+
+    #[test]
+    fn only_an_absent_node_or_neighbour_excuses_a_service() -> Result<()> {
+        let mut model = deployed()?;
+        model.expected.service_mut("db")?.near = Some("cache");
+        let db = model.expected.service("db")?.clone();
+        assert!(model.must_run(&db, false) && !model.must_run(&db, true));
+        model.expected.service_mut("cache")?.replicas = 0;
+        assert!(!model.must_run(&db, false));
+        Ok(())
+    }
+
+    #[test]
+    fn missing_and_repeated_work_is_found() -> Result<()> {
+        let mut model = deployed()?;
+        model.check_migrated(&page(2, 2, "1 2")?)?;
+        assert!(model.check_migrated(&page(2, 2, "1")?).is_err());
+        check_migration_order(&page(2, 2, "1 2")?)?;
+        assert!(check_migration_order(&page(2, 2, "1 2 2")?).is_err());
+        assert!(check_migration_order(&page(2, 2, "1 2 1")?).is_err());
+        model.executions.extend(["a", "b"].map(str::to_owned));
+        assert!(model.check_executions(1).is_err());
+        model.check_executions(2)
+    }
+
+    #[test]
+    fn a_backup_that_vanishes_or_changes_is_found() -> Result<()> {
+        let mut model = deployed()?;
+        model.manual_backups.push(("db".to_owned(), "a".to_owned()));
+        model.check_listed("db", &["a", "b"])?;
+        assert!(model.check_listed("db", &["b"]).is_err());
+        model.add_backup("a", &Records::from([1, 2]))?;
+        assert!(model.add_backup("a", &Records::from([1])).is_err());
+        Ok(())
+    }
+}

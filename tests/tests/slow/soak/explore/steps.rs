@@ -1,0 +1,243 @@
+//! Generates the operator's steps, and converts them to and from a script.
+//!
+//! A script is a list of `[operator] ACTION [SERVICE]`, separated by semicolons. It stays valid if steps are deleted. A step
+//! for a node names a service on that node, so that it has the same effect wherever the scheduler has placed the service.
+
+use super::{pick, project::Project};
+use anyhow::{Context, Result, ensure};
+use shoal_tests::Dice;
+use std::{collections::BTreeSet, fmt, iter::repeat_n};
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Step {
+    pub(super) role: Role,
+    pub(super) action: Action,
+    /// Empty if the action concerns no single service.
+    pub(super) service: &'static str,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Role {
+    Admin,
+    Operator,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Action {
+    Deploy(Edit),
+    BadRelease,
+    BadMigration,
+    /// Returns to the earlier good revision with this index, newest first.
+    Rollback(usize),
+    Scale(usize),
+    Prune,
+    /// Backs up with this `--consistency`.
+    Backup(&'static str),
+    Restore(Restore),
+    Move,
+    Drain,
+    DrainWithVolumes,
+    Reboot,
+    RebootAll,
+    PowerOff,
+    /// Powers on and activates all nodes.
+    Repair,
+}
+
+/// The change to the project before a deploy.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Edit {
+    Nothing,
+    Variable,
+    File,
+    Replicas,
+    Policy,
+    DataFolder,
+    /// A new version of all services and of the migration.
+    Release,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Restore {
+    Newest,
+    Oldest,
+    OnAnotherNode,
+}
+
+/// The services that an action applies to.
+#[derive(Clone, Copy, PartialEq)]
+enum Target {
+    Nothing,
+    Any,
+    Stateless,
+    Stateful,
+}
+
+/// Each action with its name in a script, its target and its relative frequency.
+const ACTIONS: [(Action, &str, Target, usize); 27] = [
+    (Action::Deploy(Edit::Nothing), "deploy", Target::Nothing, 2),
+    (Action::Deploy(Edit::Variable), "edit-variable", Target::Any, 2),
+    (Action::Deploy(Edit::File), "edit-file", Target::Any, 4),
+    (
+        Action::Deploy(Edit::Replicas),
+        "edit-replicas",
+        Target::Stateless,
+        1,
+    ),
+    (Action::Deploy(Edit::Policy), "edit-policy", Target::Stateful, 1),
+    (
+        Action::Deploy(Edit::DataFolder),
+        "edit-data-folder",
+        Target::Nothing,
+        1,
+    ),
+    (Action::Deploy(Edit::Release), "release", Target::Nothing, 3),
+    (Action::BadRelease, "bad-release", Target::Any, 4),
+    (Action::BadMigration, "bad-migration", Target::Nothing, 1),
+    (Action::Rollback(0), "rollback", Target::Nothing, 4),
+    (Action::Rollback(1), "rollback-further", Target::Nothing, 2),
+    (Action::Scale(0), "scale-to-0", Target::Any, 2),
+    (Action::Scale(1), "scale-to-1", Target::Any, 1),
+    (Action::Scale(3), "scale-to-3", Target::Stateless, 2),
+    (Action::Prune, "prune", Target::Nothing, 3),
+    (Action::Backup("pause"), "backup", Target::Stateful, 2),
+    (Action::Backup("stop"), "backup-stopped", Target::Stateful, 1),
+    (Action::Restore(Restore::Newest), "restore", Target::Stateful, 2),
+    (
+        Action::Restore(Restore::Oldest),
+        "restore-oldest",
+        Target::Stateful,
+        2,
+    ),
+    (
+        Action::Restore(Restore::OnAnotherNode),
+        "restore-elsewhere",
+        Target::Stateful,
+        2,
+    ),
+    (Action::Move, "move", Target::Stateful, 4),
+    (Action::Drain, "drain", Target::Any, 2),
+    (
+        Action::DrainWithVolumes,
+        "drain-with-volumes",
+        Target::Stateful,
+        2,
+    ),
+    (Action::Reboot, "reboot", Target::Any, 3),
+    (Action::RebootAll, "reboot-all", Target::Nothing, 1),
+    (Action::PowerOff, "power-off", Target::Any, 3),
+    (Action::Repair, "repair", Target::Nothing, 0),
+];
+
+impl Action {
+    /// Returns whether the manual reserves the action for administrators.
+    pub(super) fn needs_admin(self) -> bool {
+        matches!(
+            self,
+            Self::Prune
+                | Self::Backup(_)
+                | Self::Restore(_)
+                | Self::Move
+                | Self::Drain
+                | Self::DrainWithVolumes
+        )
+    }
+}
+
+impl Target {
+    fn services(self, project: &Project) -> Vec<&'static str> {
+        if self == Self::Nothing {
+            return vec![""];
+        }
+        let services = project.services.iter();
+        let matching =
+            services.filter(|it| self == Self::Any || it.data.is_some() == (self == Self::Stateful));
+        matching.map(|service| service.name).collect()
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let role = if self.role == Role::Operator {
+            "operator "
+        } else {
+            ""
+        };
+        let (_, name, ..) = ACTIONS
+            .iter()
+            .find(|row| row.0 == self.action)
+            .ok_or(fmt::Error)?;
+        f.write_str(format!("{role}{name} {}", self.service).trim_end())
+    }
+}
+
+pub(super) fn generate(dice: &mut Dice, project: &Project, count: usize) -> Vec<Step> {
+    let weighted = ACTIONS.map(|(action, _, target, weight)| repeat_n((action, target), weight));
+    let weighted: Vec<_> = weighted.into_iter().flatten().collect();
+    let (mut is_degraded, mut backed_up) = (false, BTreeSet::new());
+    let mut steps = Vec::new();
+    for _ in 0..count {
+        let (mut action, mut target) = pick(dice, &weighted);
+        // A bad release is only rolled back if its tasks can start.
+        if is_degraded && (dice.roll(3) == 0 || matches!(action, Action::BadRelease | Action::BadMigration)) {
+            (action, target) = (Action::Repair, Target::Nothing);
+        }
+        let service = pick(dice, &target.services(project));
+        if matches!(action, Action::Restore(_)) && !backed_up.contains(service) {
+            action = Action::Backup("pause");
+        }
+        let is_operator = match action {
+            Action::Reboot | Action::RebootAll | Action::PowerOff | Action::Repair => false,
+            _ if action.needs_admin() => dice.roll(10) == 0,
+            _ => dice.roll(2) == 0,
+        };
+        match action {
+            _ if is_operator => {}
+            Action::Backup(_) => backed_up.extend([service]),
+            Action::Drain | Action::DrainWithVolumes | Action::PowerOff => is_degraded = true,
+            Action::Repair => is_degraded = false,
+            _ => {}
+        }
+        let role = if is_operator { Role::Operator } else { Role::Admin };
+        steps.push(Step {
+            role,
+            action,
+            service,
+        });
+    }
+    steps
+}
+
+pub(super) fn format(steps: &[Step]) -> String {
+    steps.iter().map(Step::to_string).collect::<Vec<_>>().join("; ")
+}
+
+pub(super) fn parse(script: &str, project: &Project) -> Result<Vec<Step>> {
+    let lines = script
+        .split([';', '\n'])
+        .map(str::trim)
+        .filter(|line| !line.is_empty());
+    lines
+        .map(|line| parse_step(line, project).with_context(|| format!("step {line:?}")))
+        .collect()
+}
+
+fn parse_step(line: &str, project: &Project) -> Result<Step> {
+    let mut words = line.split_whitespace().peekable();
+    let role = words
+        .next_if_eq(&"operator")
+        .map_or(Role::Admin, |_| Role::Operator);
+    let (name, service) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    ensure!(words.next().is_none(), "expected [operator] ACTION [SERVICE]");
+    let row = ACTIONS.into_iter().find(|row| row.1 == name);
+    let (action, _, target, _) =
+        row.with_context(|| format!("expected one of {:?}", ACTIONS.map(|row| row.1)))?;
+    let services = target.services(project);
+    let found = services.iter().copied().find(|it| *it == service);
+    let service = found.with_context(|| format!("expected one of the services {services:?}"))?;
+    Ok(Step {
+        role,
+        action,
+        service,
+    })
+}

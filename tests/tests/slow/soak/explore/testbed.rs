@@ -1,0 +1,205 @@
+//! Three nodes, a backup store and a client machine with its own files, on which all commands run.
+
+use super::{
+    project::{Project, STACK},
+    steps::Role,
+};
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+use shoal_tests::{Host, Lan, cluster, finish, folder_store, json_lines, until};
+use std::{
+    cell::RefCell,
+    fmt,
+    fs::{self, File},
+    time::{Duration, Instant},
+};
+
+pub(super) const NODES: [&str; 3] = ["one", "two", "three"];
+
+/// The project's directory on the client.
+pub(super) const PROJECT: &str = "/srv/shop";
+
+/// A command that takes longer hangs. The slowest ones replace three replicas, one at a time.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
+
+pub(super) struct Testbed {
+    pub(super) hosts: Vec<Host>,
+    pub(super) client: Host,
+    pub(super) lan: Lan,
+    pub(super) managers: usize,
+    /// The index of the node that is powered off.
+    pub(super) off: Option<usize>,
+    /// The index of the node that is drained.
+    pub(super) drained: Option<usize>,
+    transcript: RefCell<Vec<String>>,
+    started: Instant,
+}
+
+/// The result of a command that succeeded or failed with an error message.
+#[derive(Debug)]
+pub(super) struct Outcome {
+    pub(super) has_succeeded: bool,
+    pub(super) stdout: String,
+    pub(super) stderr: String,
+}
+
+impl Outcome {
+    /// Returns the outcome of a step that runs no command.
+    pub(super) fn done() -> Self {
+        Self {
+            has_succeeded: true,
+            stdout: String::new(),
+            stderr: String::new(),
+        }
+    }
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.has_succeeded {
+            return f.write_str("ok");
+        }
+        let mut lines = self.stderr.lines();
+        let error = lines.clone().find(|line| line.starts_with("shoal: "));
+        f.write_str(error.or(lines.next_back()).unwrap_or_default())
+    }
+}
+
+impl Testbed {
+    pub(super) fn start(managers: usize) -> Result<Self> {
+        let lan = Lan::new()?;
+        let hosts = cluster(&lan, &NODES[..managers], &NODES[managers..])?;
+        folder_store(&hosts)?;
+        let client = lan.client("client")?;
+        let create = format!("user create operator --role operator --stack {STACK} --host *.{STACK}.test");
+        hosts[0].shoal(&create.split(' ').collect::<Vec<_>>())?;
+        for user in ["admin", "operator"] {
+            let context = hosts[0].shoal(&["cluster", "client-cert", "--name", user])?;
+            client.write_file("/srv/context.toml", context)?;
+            client.shoal(&["context", "import", user, "/srv/context.toml"])?;
+        }
+        Ok(Self {
+            hosts,
+            client,
+            lan,
+            managers,
+            off: None,
+            drained: None,
+            transcript: RefCell::default(),
+            started: Instant::now(),
+        })
+    }
+
+    pub(super) fn is_degraded(&self) -> bool {
+        self.off.or(self.drained).is_some()
+    }
+
+    /// Returns the indexes of the nodes that have power.
+    pub(super) fn powered(&self) -> Vec<usize> {
+        (0..NODES.len()).filter(|node| Some(*node) != self.off).collect()
+    }
+
+    /// Returns the first node after `node` that is powered and active.
+    pub(super) fn active_after(&self, node: usize) -> usize {
+        let mut others = (1..NODES.len()).map(|distance| (node + distance) % NODES.len());
+        let found = others.find(|other| ![self.off, self.drained].contains(&Some(*other)));
+        found.unwrap_or(node)
+    }
+
+    pub(super) fn write_project(&self, project: &Project) -> Result<()> {
+        for (path, content) in project.files() {
+            self.client.write_file(format!("{PROJECT}/{path}"), content)?;
+        }
+        self.client
+            .run("chmod", &format!("-R 755 {PROJECT}/app"))
+            .map(drop)
+    }
+
+    /// Runs `shoal` and records it in the transcript. A hang, a crash or a failure without a message is an error.
+    pub(super) fn run(&self, role: Role, line: &str) -> Result<Outcome> {
+        self.note(&format!("{role:?}$ shoal {line}"));
+        let outcome = self.execute(role, line)?;
+        self.note(&format!("{outcome}\n{}{}", outcome.stdout, outcome.stderr));
+        Ok(outcome)
+    }
+
+    /// Runs a listing as administrator, which must succeed, and returns its rows.
+    pub(super) fn list(&self, line: &str) -> Result<Vec<Value>> {
+        let outcome = self.execute(Role::Admin, &format!("{line} --format json"))?;
+        ensure!(outcome.has_succeeded, "shoal {line}: {}", outcome.stderr);
+        json_lines(&outcome.stdout)
+    }
+
+    fn execute(&self, role: Role, line: &str) -> Result<Outcome> {
+        let context = if role == Role::Admin { "admin" } else { "operator" };
+        let args: Vec<_> = ["--context", context]
+            .into_iter()
+            .chain(line.split_whitespace())
+            .collect();
+        let [stdout, stderr] = ["stdout", "stderr"].map(|name| self.client.dir().join(name));
+        let mut command = self.client.shoal_command(&args);
+        command
+            .stdout(File::create(&stdout)?)
+            .stderr(File::create(&stderr)?);
+        let mut child = command.spawn()?;
+        let status = until("the command to end", COMMAND_TIMEOUT, || {
+            child.try_wait()?.context("it hangs")
+        });
+        if status.is_err() {
+            child.kill()?;
+            child.wait()?;
+        }
+        let (stdout, stderr) = (fs::read_to_string(stdout)?, fs::read_to_string(stderr)?);
+        let status = status.with_context(|| format!("shoal {line}\n{stdout}{stderr}"))?;
+        let is_refusal = status.code() == Some(1) && !stderr.trim().is_empty();
+        ensure!(
+            status.success() || is_refusal,
+            "shoal {line}: {status}\n{stdout}{stderr}"
+        );
+        Ok(Outcome {
+            has_succeeded: status.success(),
+            stdout,
+            stderr,
+        })
+    }
+
+    pub(super) fn note(&self, text: &str) {
+        let time = self.started.elapsed().as_secs_f64();
+        self.transcript.borrow_mut().push(format!("[{time:.1} s] {text}"));
+    }
+
+    /// Adds the compose file and the cluster's own view to the transcript.
+    pub(super) fn record_state(&self) {
+        let services = self.list("service ls").unwrap_or_default();
+        let names = services.iter().filter_map(|row| row["Name"].as_str());
+        let tasks = format!("stack ps --no-trunc {STACK}");
+        let lines = ["node ls", "volume ls --cluster", &tasks].map(str::to_owned);
+        for line in lines
+            .into_iter()
+            .chain(names.map(|name| format!("service why {name}")))
+        {
+            // The cluster may be too broken to respond.
+            drop(self.run(Role::Admin, &line));
+        }
+        self.note(
+            &self
+                .client
+                .read_file(format!("{PROJECT}/compose.yaml"))
+                .unwrap_or_default(),
+        );
+    }
+
+    pub(super) fn transcript(&self) -> String {
+        self.transcript.borrow().join("\n")
+    }
+
+    pub(super) fn finish(self) -> Result<()> {
+        self.client.finish_bare()?;
+        finish(self.hosts)
+    }
+}
+
+/// Returns a node's address on the switch.
+pub(super) fn address(node: usize) -> String {
+    format!("198.51.100.{}", 11 + node)
+}

@@ -1,0 +1,195 @@
+//! The application in the containers, and its clients, which reach it through the routes of the nodes.
+
+use super::{
+    project::{STACK, Version},
+    records::{Ledger, Period, Records},
+};
+use anyhow::{Context, Result, bail, ensure};
+use shoal_tests::Netns;
+use std::{
+    io::{Read, Write},
+    str::FromStr,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        mpsc::{self, RecvTimeoutError},
+    },
+    thread::{self, JoinHandle},
+    time::{Duration, SystemTime},
+};
+
+/// The files of the project's folder `app`. A record is synced before it is acknowledged.
+pub(super) const SCRIPTS: [(&str, &str); 5] = [
+    (
+        "serve",
+        "#!/bin/sh -e\ntest -z \"$BROKEN\"\nexec httpd -f -p 8000 -h /app\n",
+    ),
+    (
+        "migrate",
+        "#!/bin/sh -e\ntest -z \"$BROKEN\"\necho $VERSION >>/data/migrations\nsync /data/migrations /data\n",
+    ),
+    (
+        "job",
+        "#!/bin/sh -e\ncat /proc/sys/kernel/random/uuid >>/data/executions\nsleep 3\n",
+    ),
+    (
+        "cgi-bin/write",
+        r#"#!/bin/sh -e
+read -r number
+echo "$number" >>/data/records
+sync /data/records /data
+printf 'Content-Type: text/plain\r\n\r\nstored %s\n' "$number"
+"#,
+    ),
+    (
+        "cgi-bin/page",
+        r#"#!/bin/sh
+printf 'Content-Type: text/plain\r\n\r\n%s\n%s\n' "$(hostname)" "$VERSION"
+for file in /conf/version /data/records /data/migrations /data/executions; do
+    echo $(test -e $file && cat $file)
+done
+echo end
+"#,
+    ),
+];
+
+/// The pause between two writes, which leaves the CPU to the cluster.
+const WRITE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Far more than the records of a round.
+const MAX_RESPONSE_BYTES: u64 = 1 << 20;
+
+/// What a task reports about itself and its data.
+#[derive(Debug)]
+pub(super) struct Page {
+    pub(super) task: String,
+    pub(super) version: Version,
+    pub(super) records: Records,
+    pub(super) migrations: Vec<u32>,
+    pub(super) executions: Vec<String>,
+}
+
+impl Page {
+    pub(super) fn fetch(net: &Netns, address: &str, service: &str) -> Result<Self> {
+        Self::parse(&request(net, address, service, "GET /cgi-bin/page", "")?)
+    }
+
+    pub(super) fn parse(body: &str) -> Result<Self> {
+        let lines: Vec<_> = body.lines().collect();
+        let [task, variable, file, records, migrations, executions, "end"] = lines[..] else {
+            bail!("incomplete page {body:?}");
+        };
+        Ok(Self {
+            task: task.to_owned(),
+            // No release has version 0, so a missing file counts as a wrong version.
+            version: Version {
+                variable: variable.parse().unwrap_or(0),
+                file: file.parse().unwrap_or(0),
+            },
+            records: parse_words(records)?,
+            migrations: parse_words(migrations)?,
+            executions: parse_words(executions)?,
+        })
+    }
+}
+
+pub(super) fn parse_words<T: FromStr, C: FromIterator<T>>(text: &str) -> Result<C> {
+    let words = text.split_whitespace();
+    words
+        .map(|word| {
+            word.parse()
+                .ok()
+                .with_context(|| format!("damaged entry {word:?}"))
+        })
+        .collect()
+}
+
+/// A client that writes records to one service until it is dropped.
+pub(super) struct Writer {
+    shared: Arc<Shared>,
+    thread: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
+}
+
+#[derive(Default)]
+struct Shared {
+    ledger: Mutex<Ledger>,
+    /// Locked during each write.
+    turn: Mutex<()>,
+}
+
+impl Writer {
+    /// Starts writing through each of the addresses in turn.
+    pub(super) fn start(net: Netns, addresses: Vec<String>, service: &'static str) -> Self {
+        let shared = Arc::new(Shared::default());
+        let (stop, stopped) = mpsc::channel();
+        let state = Arc::clone(&shared);
+        let thread = thread::spawn(move || {
+            let is_running =
+                |_: &&String| stopped.recv_timeout(WRITE_INTERVAL) == Err(RecvTimeoutError::Timeout);
+            for address in addresses.iter().cycle().take_while(is_running) {
+                state.write(&net, address, service);
+            }
+        });
+        Self {
+            shared,
+            thread: Some((stop, thread)),
+        }
+    }
+
+    pub(super) fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        lock(&self.shared.ledger)
+    }
+
+    /// Waits for the current write, and runs `work` before the next one.
+    pub(super) fn paused<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _turn = lock(&self.shared.turn);
+        work()
+    }
+}
+
+impl Shared {
+    fn write(&self, net: &Netns, address: &str, service: &str) {
+        let _turn = lock(&self.turn);
+        let (start, number) = (SystemTime::now(), lock(&self.ledger).begin_write());
+        let response = request(
+            net,
+            address,
+            service,
+            "POST /cgi-bin/write",
+            &format!("{number}\n"),
+        );
+        if response.is_ok_and(|body| body == format!("stored {number}\n")) {
+            lock(&self.ledger).acknowledge(number, Period::since(start));
+        }
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.thread.take() {
+            drop(stop);
+            drop(thread.join());
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Returns the body of a successful response. HTTP/1.0 rules out a chunked one.
+fn request(net: &Netns, address: &str, service: &str, line: &str, body: &str) -> Result<String> {
+    let mut stream = net.connect(&format!("{address}:80"))?;
+    let length = body.len();
+    let request =
+        format!("{line} HTTP/1.0\r\nHost: {service}.{STACK}.test\r\nContent-Length: {length}\r\n\r\n{body}");
+    stream.write_all(request.as_bytes())?;
+    let mut response = String::new();
+    let read = stream.take(MAX_RESPONSE_BYTES).read_to_string(&mut response);
+    read.context("no response")?;
+    let (head, body) = response.split_once("\r\n\r\n").context("no response")?;
+    ensure!(
+        head.split(' ').nth(1) == Some("200"),
+        "unexpected response {response:?}"
+    );
+    Ok(body.to_owned())
+}

@@ -1,0 +1,41 @@
+//! `cargo xtask explore`: runs a random operator on real hosts, and checks the result against a model.
+//!
+//! The `soak::explore` test in `shoal-tests` does the work and defines failure. This command only sets its seed, and its
+//! duration or script.
+
+use crate::{
+    build::{self, BuildArgs},
+    command::run as run_command,
+    hosts,
+};
+use anyhow::Result;
+use clap::{Args, value_parser};
+
+#[derive(Args)]
+pub(crate) struct ExploreArgs {
+    /// Seed of the first round's cluster, project and steps. Each further round uses the next seed
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Minutes after which no further round starts
+    #[arg(long, default_value_t = 10, value_parser = value_parser!(u64).range(1..))]
+    minutes: u64,
+    /// Run one round with these steps, as a failure prints them
+    #[arg(long, conflicts_with = "minutes")]
+    script: Option<String>,
+}
+
+pub(crate) fn run(args: &ExploreArgs) -> Result<()> {
+    build::run(&BuildArgs {
+        dev: true,
+        ..BuildArgs::default()
+    })?;
+    let seconds = args.minutes.saturating_mul(60);
+    let mut test = hosts::tests("slow");
+    test.args([hosts::EXPLORE_TESTS, "--nocapture"])
+        .env("SHOAL_EXPLORE_SEED", args.seed.to_string())
+        .env("SHOAL_EXPLORE_SECONDS", seconds.to_string());
+    if let Some(script) = &args.script {
+        test.env("SHOAL_EXPLORE_SCRIPT", script);
+    }
+    run_command(test)
+}
