@@ -3,6 +3,8 @@
 //!
 //! Each is a plausible mistake that the checks must detect within a bounded number of seeds.
 
+mod scheduling;
+
 use shoal_core::{
     allocator::TableProgress,
     dispatcher::TaskReport,
@@ -58,6 +60,11 @@ planted! {
     "read-not-confirmed" => ReadNotConfirmed,
     "read-not-repeated" => ReadNotRepeated,
     "members-forgotten" => MembersForgotten,
+    "job-retried" => JobRetried,
+    "run-time-not-recorded" => RunTimeNotRecorded,
+    "data-ignored" => DataIgnored,
+    "placement-not-found" => PlacementNotFound,
+    "same-spec-rolled-out" => SameSpecRolledOut,
 }
 
 impl PlantedBug {
@@ -95,6 +102,11 @@ impl PlantedBug {
             | Self::GapNotForgiven
             | Self::AddressGivenTwice
             | Self::StaleTablesAccepted
+            | Self::JobRetried
+            | Self::RunTimeNotRecorded
+            | Self::DataIgnored
+            | Self::PlacementNotFound
+            | Self::SameSpecRolledOut
             | Self::MembersForgotten => return None,
         })
     }
@@ -291,7 +303,8 @@ impl<P: Planning> Planning for BuggyPlanner<P> {
 
     fn turn(&mut self, view: &StoreView, ctx: TurnContext<'_>) -> Plan {
         let mut plan = self.inner.turn(view, ctx);
-        if self.bug.is_some() {
+        if let Some(bug) = self.bug {
+            scheduling::corrupt(bug, view, &mut plan.changes, &mut self.ids);
             self.corrupt_plan(view, &mut plan);
         }
         plan

@@ -1,11 +1,14 @@
-//! Simulated users. They issue writes of every kind, each with a request id, and retry until they get a
+//! Simulated users. They issue writes, each with a request id, and retry until they get a
 //! definite result.
 //!
 //! Updates are based on an arbitrary member's state, which may be stale. A stale update must be rejected.
 
 mod networks;
 
-use super::rng::Rng;
+use super::{
+    operator::{self, Operator},
+    rng::Rng,
+};
 use shoal_core::{
     model::{
         AddressPools, AutomationSpec, Availability, Bytes, Cluster, ClusterId, ClusterSpec, ClusterStatus,
@@ -29,6 +32,8 @@ pub(super) struct Client {
     number: u64,
     /// The number of objects created so far, used for unique names.
     created: u64,
+    /// Generates this user's requests, if the user is the operator.
+    pub(super) operator: Option<Operator>,
 }
 
 /// A pending write.
@@ -56,6 +61,7 @@ impl Client {
             script: VecDeque::new(),
             pending: None,
             created: 0,
+            operator: None,
         }
     }
 
@@ -99,7 +105,10 @@ impl Client {
         let request = match self.script.pop_front() {
             Some(request) => request,
             None if calm => return None,
-            None => self.random_request(view, rng)?,
+            None => match &self.operator {
+                Some(operator) => operator.next(view, &mut self.ids, rng)?,
+                None => self.random_request(view, rng)?,
+            },
         };
         let operation = Operation {
             id: RequestId::mint(&mut self.ids),
@@ -142,6 +151,11 @@ impl Client {
         }
     }
 
+    /// Queues requests, which are sent even after the faults have stopped.
+    pub(super) fn queue(&mut self, requests: impl IntoIterator<Item = Request>) {
+        self.script.extend(requests);
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.pending.is_none() && self.script.is_empty()
     }
@@ -178,7 +192,7 @@ impl Client {
     }
 
     fn random_request(&mut self, view: &StoreView, rng: &mut Rng) -> Option<Request> {
-        let services: Vec<_> = view.services().collect();
+        let services: Vec<_> = view.services().filter(|it| !operator::is_managed(it)).collect();
         let service = rng.pick(&services).map(|service| Service::clone(service));
         match rng.between(0, 100) {
             0..30 if services.len() < 8 => Some(Request::CreateService {
@@ -259,7 +273,7 @@ fn dependencies(part: u64) -> Vec<Dependency> {
     part.checked_sub(1).map(dependency).into_iter().collect()
 }
 
-fn random_u32(rng: &mut Rng, low: u64, high: u64) -> u32 {
+pub(super) fn random_u32(rng: &mut Rng, low: u64, high: u64) -> u32 {
     u32::try_from(rng.between(low, high)).unwrap_or(1)
 }
 

@@ -4,6 +4,7 @@
 //! A test sums them over many seeds and requires all to be nonzero, since a fault that never occurs proves
 //! nothing.
 
+use crate::RequestKind;
 use shoal_core::model::WaitCode;
 use std::collections::BTreeMap;
 
@@ -43,6 +44,7 @@ faults! {
     LeaderCrashed,
     WorkerRestarted,
     WorkerCut,
+    WorkerRebooted,
     SessionBroken,
     StaleProposal,
     SnapshotInstalled,
@@ -59,6 +61,8 @@ faults! {
 pub struct Counters {
     pub faults: BTreeMap<Fault, u64>,
     pub waits: BTreeMap<WaitCode, u64>,
+    /// The requests that were accepted.
+    pub requests: BTreeMap<RequestKind, u64>,
     /// Successful user writes.
     pub acknowledged: u64,
     pub refused: u64,
@@ -86,6 +90,9 @@ impl Counters {
         for (code, count) in &other.waits {
             *self.waits.entry(*code).or_default() += count;
         }
+        for (kind, count) in &other.requests {
+            *self.requests.entry(*kind).or_default() += count;
+        }
         self.acknowledged += other.acknowledged;
         self.refused += other.refused;
         self.outcome_unknown += other.outcome_unknown;
@@ -101,6 +108,12 @@ impl Counters {
             .copied()
             .filter(|fault| !self.faults.contains_key(fault))
             .collect()
+    }
+
+    /// Returns the kinds of request that were never accepted.
+    pub fn missing_requests(&self) -> Vec<RequestKind> {
+        let kinds = RequestKind::ALL.iter().copied();
+        kinds.filter(|kind| !self.requests.contains_key(kind)).collect()
     }
 
     /// Returns the wait codes that were never seen.

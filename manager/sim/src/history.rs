@@ -3,7 +3,7 @@
 //! The first member to apply an index defines the history there, and every other member must reach the same
 //! state. The checks read only committed events and the resulting state.
 
-use super::{addresses, counters::Counters};
+use super::{addresses, counters::Counters, promises};
 use shoal_core::{
     dispatcher::Position,
     model::{
@@ -105,6 +105,9 @@ impl History {
         let (mut slots, mut nodes) = (BTreeSet::new(), BTreeSet::new());
         for event in &new {
             check_event(event)?;
+            if event.index == view.index() {
+                promises::check_event(view, event)?;
+            }
             if let Object::Task(task) = &event.object {
                 slots.insert((task.service.clone(), task.slot.clone()));
                 nodes.extend(task.node.clone());
@@ -215,7 +218,14 @@ fn check_slot(view: &StoreView, service: &ServiceId, slot: &Slot) -> Result<(), 
     };
     let replaced = match live[..] {
         [a, b] if a.revision != b.revision => starts_first || is_held,
-        [a, b] => is_move(a, b) || is_move(b, a),
+        // A replica that moves to a chosen node keeps its old task until that node has accepted the new one.
+        [a, b] => {
+            is_move(a, b)
+                || is_move(b, a)
+                || live
+                    .iter()
+                    .any(|task| task.status.state < TaskState::Assigned || is_held)
+        }
         _ => false,
     };
     if live.len() <= 1 || replaced {

@@ -10,8 +10,11 @@ mod codec;
 mod counters;
 mod disk;
 mod history;
+mod kinds;
 mod network;
+mod operator;
 mod placements;
+mod promises;
 mod rng;
 #[cfg(test)]
 mod tests;
@@ -21,6 +24,7 @@ mod world;
 
 pub use bugs::PlantedBug;
 pub use counters::{Counters, Fault};
+pub use kinds::RequestKind;
 pub use placements::{Fleet, PlacementBench};
 pub use world::Trial;
 
@@ -39,6 +43,8 @@ pub struct Options {
     pub faults: bool,
     /// Whether most faults are injected during leader elections.
     pub contested: bool,
+    /// Whether an operator runs stacks with volumes, placement rules, schedules, autoscaling and canaries.
+    pub operator: bool,
     /// A failure scenario from which the cluster must recover in time.
     pub trial: Option<Trial>,
     pub bug: Option<PlantedBug>,
@@ -68,6 +74,7 @@ impl Options {
             duration: 40_000 * MS,
             faults: true,
             contested: cycle_index(seed, 5) == 0,
+            operator: cycle_index(seed / 3, 2) == 1,
             // The index is out of range for one seed in four, which therefore has no trial.
             trial: Trial::ALL.get(cycle_index(seed / 10, 4)).copied(),
             bug: None,

@@ -173,8 +173,13 @@ fn run_seeds(arguments: &Arguments) -> io::Result<bool> {
     )?;
     print_counters(&mut out, &counters)?;
     let (faults, waits) = (counters.missing_faults(), counters.missing_waits());
-    writeln!(out, "never struck: {faults:?}; never waited: {waits:?}")?;
-    let covered = seeds < MIN_SEEDS_FOR_COVERAGE || (faults.is_empty() && waits.is_empty());
+    let requests = counters.missing_requests();
+    writeln!(
+        out,
+        "never struck: {faults:?}; never waited: {waits:?}; never accepted: {requests:?}"
+    )?;
+    let covered =
+        seeds < MIN_SEEDS_FOR_COVERAGE || (faults.is_empty() && waits.is_empty() && requests.is_empty());
     Ok(failed.is_empty() && covered)
 }
 
@@ -190,6 +195,9 @@ fn print_counters(out: &mut io::Stdout, counters: &Counters) -> io::Result<()> {
     writeln!(out, "network tables compared: {}", counters.tables)?;
     for (fault, count) in &counters.faults {
         writeln!(out, "fault {fault:?}: {count}")?;
+    }
+    for (kind, count) in &counters.requests {
+        writeln!(out, "request {kind:?}: {count}")?;
     }
     for (code, count) in &counters.waits {
         writeln!(out, "wait {}: {count}", code.name())?;

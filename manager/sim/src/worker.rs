@@ -4,15 +4,19 @@
 //! Like the real worker, it rejects stale assignments, requests a resync when a diff does not apply, resends
 //! unacknowledged reports, and keeps its tasks and assignments across a restart.
 
+mod fake_disk;
 mod fake_task;
 mod fake_volume;
 
-use super::{counters::Counters, network::MS, rng::Rng};
+pub(super) use fake_task::Process;
+
+use super::{counters::Counters, network::MS, operator::DiskAction, rng::Rng};
+use fake_disk::FakeDisk;
 use fake_task::FakeTask;
 use fake_volume::FakeVolume;
 use ipnet::{IpNet, Ipv4Net};
 use shoal_core::{
-    dispatcher::{Assignments, NetworkTables, Position, TablesDiff, TaskReport},
+    dispatcher::{Assignments, NetworkTables, Position, TablesDiff, TaskAssignment, TaskReport},
     model::{
         Bytes, CpuNanos, DesiredState, Labels, NodeDescription, NodeEncryption, NodeId, Platform, PublicKey,
         Resources, TaskId,
@@ -46,6 +50,9 @@ pub(super) struct Worker {
     unassigned: BTreeSet<TaskId>,
     dirty: BTreeSet<TaskId>,
     volume: FakeVolume,
+    disk: FakeDisk,
+    /// The processes that have started since the world last checked.
+    pub(super) started: Vec<Process>,
     sequence: u64,
     next_heartbeat: u64,
     /// A planted bug: stale assignments are accepted.
@@ -69,6 +76,7 @@ pub(super) struct Session {
 #[derive(Clone, Debug)]
 pub(super) enum WorkerMessage {
     Open(Box<NodeDescription>),
+    Described(Box<NodeDescription>),
     /// Carries the log position up to which the worker has applied network changes.
     Heartbeat(Position),
     Reports {
@@ -132,6 +140,8 @@ impl Worker {
             unassigned: BTreeSet::new(),
             dirty: BTreeSet::new(),
             volume: FakeVolume::new(number),
+            disk: FakeDisk::new(number),
+            started: Vec::new(),
             sequence: 0,
             next_heartbeat: 0,
             accepts_stale: false,
@@ -151,7 +161,33 @@ impl Worker {
             opened: false,
         });
         self.dirty.extend(self.tasks.keys().cloned());
-        vec![WorkerMessage::Open(Box::new(self.description.clone()))]
+        vec![WorkerMessage::Open(self.describe())]
+    }
+
+    fn describe(&mut self) -> Box<NodeDescription> {
+        let mut description = Box::new(self.description.clone());
+        self.disk.describe(&mut description);
+        self.disk.has_changed = false;
+        description
+    }
+
+    /// Stops the machine. Its containers are lost.
+    pub(super) fn power_off(&mut self) {
+        self.restart();
+        self.running = false;
+        self.tasks.values_mut().for_each(FakeTask::lose);
+    }
+
+    /// Carries out a job of the leader, if the node is connected.
+    pub(super) fn run_job(&mut self, action: DiskAction) {
+        if self.running && self.session.as_ref().is_some_and(|session| session.opened) {
+            self.disk.apply(action);
+        }
+    }
+
+    /// Returns the processes that are running.
+    pub(super) fn processes(&self) -> impl Iterator<Item = &Process> {
+        self.tasks.values().filter_map(FakeTask::running_process)
     }
 
     /// Restarts the process. Containers and persisted assignments survive.
@@ -223,7 +259,7 @@ impl Worker {
                 ));
             }
             let hold = u64::try_from(assignment.hold.as_nanos()).unwrap_or(u64::MAX);
-            self.assign(&task.id, task.desired, now.saturating_add(hold), now)?;
+            self.assign(assignment, now.saturating_add(hold), now)?;
         }
         for id in &assignments.removed {
             self.forget(id);
@@ -259,13 +295,8 @@ impl Worker {
         Ok(())
     }
 
-    fn assign(
-        &mut self,
-        id: &TaskId,
-        desired: DesiredState,
-        hold_until: u64,
-        now: u64,
-    ) -> Result<(), String> {
+    fn assign(&mut self, assignment: &TaskAssignment, hold_until: u64, now: u64) -> Result<(), String> {
+        let (id, desired) = (&assignment.task.id, assignment.task.desired);
         if self.unassigned.contains(id) {
             return Err(format!("task {id} was assigned again after it was unassigned"));
         }
@@ -280,7 +311,7 @@ impl Worker {
             return Ok(());
         }
         self.tasks
-            .insert(id.clone(), FakeTask::new(desired, hold_until, now));
+            .insert(id.clone(), FakeTask::new(assignment, hold_until, now));
         Ok(())
     }
 
@@ -295,15 +326,26 @@ impl Worker {
     pub(super) fn advance(&mut self, now: u64, rng: &mut Rng, counters: &mut Counters) -> Vec<WorkerMessage> {
         let connected = self.session.as_ref().is_some_and(|session| session.opened);
         for (id, held) in &mut self.tasks {
-            if held.next_move <= now && held.advance(now, connected, self.fails_tasks, (rng, counters)) {
+            let was_running = held.running_process().is_some();
+            if held.next_move <= now
+                && held.advance(
+                    now,
+                    (connected, self.fails_tasks),
+                    &mut self.disk,
+                    (rng, counters),
+                )
+            {
                 self.dirty.insert(id.clone());
+                self.started
+                    .extend(held.running_process().filter(|_| !was_running).cloned());
             }
         }
         self.due_messages(now)
     }
 
     fn due_messages(&mut self, now: u64) -> Vec<WorkerMessage> {
-        let mut messages = Vec::new();
+        let is_outdated = self.disk.has_changed && self.session.is_some();
+        let mut messages = Vec::from_iter(is_outdated.then(|| WorkerMessage::Described(self.describe())));
         let Some(session) = &mut self.session else {
             return messages;
         };

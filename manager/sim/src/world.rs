@@ -20,6 +20,8 @@ use super::{
     counters::Counters,
     history::History,
     network::{MS, Network},
+    operator::Operator,
+    promises::Executions,
     rng::Rng,
     trace::Trace,
     worker::{ManagerMessage, Worker, WorkerMessage},
@@ -41,6 +43,10 @@ use trials::TrialState;
 
 /// The time allowed for the cluster to converge after faults stop.
 const CONVERGENCE_TIMEOUT: u64 = 200_000 * MS;
+
+/// In a run with an operator, the users that play the operator and the leader's work on volumes.
+const OPERATOR: usize = 1;
+const VOLUME_RUNNER: usize = 2;
 
 #[derive(Debug)]
 enum Event {
@@ -135,6 +141,7 @@ pub(super) struct World {
     users: Vec<Client>,
     network: Network,
     history: History,
+    executions: Executions,
     /// The history of user reads and writes.
     registers: Registers<&'static str, u64>,
     counters: Counters,
@@ -160,16 +167,7 @@ impl World {
             })
             .collect();
         let nodes: Vec<NodeId> = workers.iter().map(|worker| worker.node.clone()).collect();
-        let users = (0..3)
-            .map(|number| {
-                let ids = IdGen::from_number(options.seed.wrapping_mul(31).wrapping_add(number + 1_000_000));
-                if number == 0 {
-                    Client::bootstrapping(ids, &nodes)
-                } else {
-                    Client::new(ids, number)
-                }
-            })
-            .collect();
+        let users = users(&options, &nodes, &mut rng);
         let members = vec![SimMember::new(0, &options, &mut rng)];
         let sizes = options.sizes.clone();
         let mut world = Self {
@@ -189,6 +187,7 @@ impl World {
             users,
             network: Network::default(),
             history: History::default(),
+            executions: Executions::default(),
             registers: Registers::default(),
             counters: Counters::default(),
             trace: Trace::default(),
@@ -327,4 +326,16 @@ impl World {
             self.failure = Some(format!("at {:.3} s: {reason}", self.now as f64 / 1e9));
         }
     }
+}
+
+fn users(options: &Options, nodes: &[NodeId], rng: &mut Rng) -> Vec<Client> {
+    let ids =
+        |number: u64| IdGen::from_number(options.seed.wrapping_mul(31).wrapping_add(number + 1_000_000));
+    let mut users = vec![
+        Client::bootstrapping(ids(0), nodes),
+        Client::new(ids(1), 1),
+        Client::new(ids(2), 2),
+    ];
+    users[OPERATOR].operator = options.operator.then(|| Operator::new(rng));
+    users
 }

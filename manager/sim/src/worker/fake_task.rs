@@ -2,14 +2,19 @@
 //!
 //! The worker advances it periodically. Its reports match those of a real worker.
 
+use super::fake_disk::{FakeDisk, VolumeMount};
 use crate::{
     counters::{Counters, Fault},
     network::MS,
+    operator::{BAD_IMAGE, DURATION_VARIABLE},
     rng::Rng,
 };
 use shoal_core::{
-    dispatcher::TaskReport,
-    model::{DesiredState, TaskId, TaskState, TaskStatus, Timestamp, Wait, WaitCode, WallTime},
+    dispatcher::{TaskAssignment, TaskReport},
+    model::{
+        CONTAINER_LOST, DesiredState, RestartCondition, ServiceId, Slot, TaskId, TaskState, TaskStatus,
+        Timestamp, Wait, WaitCode, WallTime,
+    },
 };
 
 #[derive(Clone, Debug)]
@@ -22,18 +27,60 @@ pub(crate) struct FakeTask {
     healthy_after: u64,
     /// The network problem that the task has or will have.
     network_wait: Option<WaitCode>,
+    process: Process,
+    mount: Option<VolumeMount>,
+    is_bad_release: bool,
+    /// How long the process runs, if it ends by itself.
+    duration: Option<u64>,
+    was_lost: bool,
+}
+
+/// The work that a task's process does.
+#[derive(Clone, Debug)]
+pub(crate) struct Process {
+    pub(crate) service: ServiceId,
+    pub(crate) slot: Slot,
+    /// The number of a scheduled job's run, or 0.
+    pub(crate) run: u64,
+    pub(crate) restart: RestartCondition,
 }
 
 impl FakeTask {
-    pub(super) fn new(desired: DesiredState, hold_until: u64, now: u64) -> Self {
+    pub(super) fn new(assignment: &TaskAssignment, hold_until: u64, now: u64) -> Self {
+        let (task, container) = (&assignment.task, &assignment.spec.container);
+        let duration = container
+            .env
+            .get(DURATION_VARIABLE)
+            .and_then(|text| text.parse::<u64>().ok());
         Self {
-            desired,
+            desired: task.desired,
             state: TaskState::Assigned,
             attempt: 0,
             hold_until,
             next_move: now,
             healthy_after: 0,
             network_wait: None,
+            process: Process {
+                service: task.service.clone(),
+                slot: task.slot.clone(),
+                run: task.run,
+                restart: assignment.spec.restart.condition,
+            },
+            mount: VolumeMount::of(assignment),
+            is_bad_release: container.image == BAD_IMAGE,
+            duration: duration.map(|milliseconds| milliseconds * MS),
+            was_lost: false,
+        }
+    }
+
+    pub(super) fn running_process(&self) -> Option<&Process> {
+        matches!(self.state, TaskState::Starting | TaskState::Running).then_some(&self.process)
+    }
+
+    /// Records that the container did not survive a reboot.
+    pub(super) fn lose(&mut self) {
+        if self.state >= TaskState::Ready && !self.state.is_terminal() {
+            (self.state, self.was_lost) = (TaskState::Failed, true);
         }
     }
 
@@ -41,8 +88,8 @@ impl FakeTask {
     pub(super) fn advance(
         &mut self,
         now: u64,
-        connected: bool,
-        fails: bool,
+        (connected, fails): (bool, bool),
+        disk: &mut FakeDisk,
         world: (&mut Rng, &mut Counters),
     ) -> bool {
         let (rng, counters) = world;
@@ -72,13 +119,19 @@ impl FakeTask {
                 TaskState::Preparing
             }
             TaskState::Preparing if fails && rng.chance(10) => TaskState::Rejected,
-            TaskState::Preparing => TaskState::Ready,
+            TaskState::Preparing if self.mount.as_ref().is_none_or(|mount| disk.mount(mount)) => {
+                TaskState::Ready
+            }
             TaskState::Ready if self.desired == DesiredState::Running && now >= self.hold_until => {
                 self.healthy_after = now + rng.between(0, 400 * MS);
                 TaskState::Starting
             }
+            TaskState::Starting if fails && self.is_bad_release => TaskState::Failed,
             TaskState::Starting if now >= self.healthy_after => TaskState::Running,
             TaskState::Running if fails && rng.chance(6) => self.fail(connected, counters),
+            TaskState::Running if self.duration.is_some_and(|it| now >= self.healthy_after + it) => {
+                TaskState::Complete
+            }
             same => same,
         };
         before != self.state
@@ -96,7 +149,7 @@ impl FakeTask {
 
     fn fail(&mut self, connected: bool, counters: &mut Counters) -> TaskState {
         counters.fault(Fault::TaskFailed);
-        if connected {
+        if connected || self.process.restart == RestartCondition::None {
             return TaskState::Failed;
         }
         // Without a manager to create a replacement, the task restarts in place.
@@ -118,10 +171,16 @@ impl FakeTask {
                 state: self.state,
                 attempt: self.attempt,
                 message: String::new(),
-                error: matches!(self.state, TaskState::Failed | TaskState::Rejected)
-                    .then(|| "simulated failure".to_owned()),
+                error: matches!(self.state, TaskState::Failed | TaskState::Rejected).then(|| {
+                    if self.was_lost {
+                        CONTAINER_LOST
+                    } else {
+                        "simulated failure"
+                    }
+                    .to_owned()
+                }),
                 exit_code: (self.state == TaskState::Failed).then_some(1),
-                container: None,
+                container: (self.state >= TaskState::Ready).then(|| format!("{id}-{}", self.attempt)),
                 pid: (self.state == TaskState::Starting).then_some(1),
                 at: Timestamp::ZERO,
                 wall: WallTime(i64::try_from(now).unwrap_or(0)),

@@ -1,11 +1,18 @@
 //! The end of a run: faults stop, and the cluster must converge to the desired state before a deadline.
 
 use super::{CONVERGENCE_TIMEOUT, Event, World};
-use crate::{client::Client, network::MS};
+use crate::{
+    client::Client,
+    network::MS,
+    operator::{Operator, STACK_PREFIX},
+    promises::placement,
+};
 use shoal_core::{
     dependencies,
     model::{DesiredState, Mode, NodeState, Service, Task, TaskState, UpdateState, WaitCode, WaitOwner},
+    restart,
     store::StoreView,
+    volumes::chores,
 };
 
 impl World {
@@ -18,6 +25,7 @@ impl World {
         if self.users.iter().all(Client::is_idle) {
             let view = self.history.view.clone();
             self.users[0].activate_nodes(&view);
+            self.users[0].queue(Operator::settle(&view));
         }
         let reads = self.check_reads();
         match self.check_converged().and(reads) {
@@ -61,8 +69,21 @@ impl World {
                 ));
             }
         }
+        if let Some(chore) = chores::urgent(view).first() {
+            let operations: Vec<_> = view.volume_operations().filter(|it| !it.is_finished()).collect();
+            return Err(format!(
+                "{chore:?} is still due in format {}: {operations:?}",
+                view.version()
+            ));
+        }
         for service in view.services() {
             check_service(view, service)?;
+        }
+        for stack in view
+            .stacks()
+            .filter(|stack| stack.spec.name.starts_with(STACK_PREFIX))
+        {
+            placement::check(view, stack)?;
         }
         if let Some(task) = view.tasks().find(|task| view.service(&task.service).is_none()) {
             return Err(format!("task {} of a removed service is still there", task.id));
@@ -159,7 +180,22 @@ fn check_service(view: &StoreView, service: &Service) -> Result<(), String> {
     // An update may also be blocked by an unmet dependency. That is checked separately, because the old tasks
     // keep running and report no wait.
     let held = service.awaits_dependencies && dependencies::describe_unmet(view, service).is_some();
-    if updating && !held && !live.iter().any(|task| waits_for_user(task)) {
+    let awaits_promotion = service
+        .unpromoted_canary()
+        .is_some_and(|(spec, status)| spec.promote_after.is_none() && status.healthy_since.is_some());
+    // Nothing would end a wait for a service that is scaled to zero.
+    let target = service
+        .spec
+        .task
+        .container
+        .shares_with()
+        .and_then(|name| view.service_by_name(name));
+    let target_sleeps = target.is_some_and(|target| target.spec.mode.replicas() == Some(0));
+    if updating
+        && !held
+        && !awaits_promotion
+        && (target_sleeps || !live.iter().any(|task| waits_for_user(task)))
+    {
         return Err(format!(
             "service {name} is still updating: {:?}, {live:?}",
             service.update
@@ -173,6 +209,9 @@ fn check_service(view: &StoreView, service: &Service) -> Result<(), String> {
             "a task of {name} is neither running nor waiting for the user: {task:?}"
         ));
     }
+    if service.automation.job.active_run().is_some() && !live.iter().any(|task| waits_for_user(task)) {
+        return Err(format!("the run of {name} has not ended: {live:?}"));
+    }
     if let Mode::Replicated { replicas } = service.spec.mode {
         let ended = completed_slots(view, service);
         if live.len() + ended < usize::try_from(replicas).unwrap_or(0) {
@@ -182,7 +221,7 @@ fn check_service(view: &StoreView, service: &Service) -> Result<(), String> {
     Ok(())
 }
 
-/// Counts the slots whose task completed and is not restarted under the restart policy.
+/// Counts the slots whose task has ended and is not restarted under the restart policy.
 fn completed_slots(view: &StoreView, service: &Service) -> usize {
     use shoal_core::model::RestartCondition;
     if service.spec.task.restart.condition == RestartCondition::Any {
@@ -190,7 +229,7 @@ fn completed_slots(view: &StoreView, service: &Service) -> usize {
     }
     let ended: std::collections::BTreeSet<_> = view
         .tasks_of_service(&service.id)
-        .filter(|task| task.status.state == TaskState::Complete)
+        .filter(|task| task.status.state.is_terminal() && restart::is_final(&service.spec.task.restart, task))
         .map(|task| &task.slot)
         .collect();
     ended.len()

@@ -39,6 +39,13 @@ impl World {
             self.disrupt_election();
             return;
         }
+        if self.options.operator && self.rng.chance(250) {
+            return if self.rng.chance(500) {
+                self.reboot_worker()
+            } else {
+                self.cut_worker()
+            };
+        }
         match self.rng.between(0, 100) {
             0..4 => self.crash(member),
             4..12 => self.members[member].crash_on_write = true,
@@ -277,6 +284,16 @@ impl World {
         self.workers[worker].restart();
         self.workers[worker].running = false;
         let time = self.rng.between(50 * MS, 9000 * MS);
+        self.schedule_after(time, Event::Undo(Undo::RestartWorker(worker)));
+    }
+
+    /// Powers a worker off, usually for long enough to be declared down.
+    fn reboot_worker(&mut self) {
+        let worker = self.rng.index(self.workers.len());
+        self.counters.fault(Fault::WorkerRebooted);
+        self.break_session(worker);
+        self.workers[worker].power_off();
+        let time = self.rng.between(2000 * MS, 12_000 * MS);
         self.schedule_after(time, Event::Undo(Undo::RestartWorker(worker)));
     }
 

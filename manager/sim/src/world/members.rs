@@ -473,6 +473,7 @@ impl World {
                 self.record_seen(index, &node);
                 Input::SessionOpened { node, description }
             }
+            WorkerMessage::Described(description) => Input::DescriptionChanged { node, description },
             WorkerMessage::Heartbeat(position) => {
                 self.record_seen(index, &node);
                 Input::Heartbeat {

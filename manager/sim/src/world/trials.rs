@@ -79,6 +79,16 @@ impl World {
                 }
                 self.schedule_after(POLL_INTERVAL, Event::Trial);
             }
+            // A leader cannot notice that its disk hangs before it writes.
+            Some(TrialState::Running(running))
+                if running.trial == Trial::DiskHangs
+                    && self.members[running.member].disk.newest_pending().is_none() =>
+            {
+                let deadline = self.now + POLL_INTERVAL + RECOVERY_TIMEOUT;
+                let has_time = deadline < self.options.duration && self.members[running.member].disk.hung;
+                self.trial = has_time.then_some(TrialState::Running(RunningTrial { deadline, ..running }));
+                self.schedule_after(POLL_INTERVAL, Event::Trial);
+            }
             Some(TrialState::Running(running)) if self.now >= running.deadline => {
                 self.trial = None;
                 let result = self.check_trial(running);

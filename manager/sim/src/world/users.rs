@@ -1,10 +1,12 @@
 //! Delivers user requests and replies. A user contacts any member, and retries after a timeout or a retryable
 //! error.
 
-use super::{Event, World};
+use super::{Event, VOLUME_RUNNER, World};
 use crate::{
     client::{Operation, Verdict},
+    kinds::RequestKind,
     network::{Endpoint, MS},
+    operator, promises,
 };
 use shoal_core::request::Response;
 use shoal_machine::ProposeError;
@@ -17,7 +19,10 @@ const READ_PERMILLE: u32 = 400;
 
 impl World {
     pub(super) fn user_turn(&mut self, index: usize) {
-        let delay = self.rng.between(50 * MS, 700 * MS);
+        let runs_volumes = self.options.operator && index == VOLUME_RUNNER;
+        let delay = self
+            .rng
+            .between(50 * MS, if runs_volumes { 200 * MS } else { 700 * MS });
         self.schedule_after(delay, Event::UserTurn(index));
         if self.rng.chance(READ_PERMILLE) {
             let member = self.any_member();
@@ -32,6 +37,9 @@ impl World {
             let operation = pending.clone();
             self.send_write(index, operation);
             return;
+        }
+        if runs_volumes {
+            return self.run_chore();
         }
         // Users read from any member, which may be behind.
         let member = self.any_member();
@@ -48,6 +56,22 @@ impl World {
                 self.users[index].next(&view, &mut self.rng, self.now, self.faults_stopped)
         {
             self.send_write(index, operation);
+        }
+    }
+
+    /// Takes one step of the leader's work on volumes.
+    fn run_chore(&mut self) {
+        let view = self.history.view.clone();
+        let (request, job) = operator::next_chore(&view, &mut self.rng);
+        if let Some((node, action)) = job
+            && let Some(worker) = self.worker_of.get(&node)
+        {
+            self.workers[*worker].run_job(action);
+        }
+        let runner = &mut self.users[VOLUME_RUNNER];
+        runner.queue(request);
+        if let Some(operation) = runner.next(&view, &mut self.rng, self.now, true) {
+            self.send_write(VOLUME_RUNNER, operation);
         }
     }
 
@@ -136,6 +160,9 @@ impl World {
             Ok(verdict) => verdict,
             Err(reason) => return self.check(Err(reason)),
         };
+        if let Err(ProposeError::Refused(refusal)) = result {
+            self.check(promises::check_refusal(&self.history.view, &refusal.message));
+        }
         if *result == Err(ProposeError::OutcomeUnknown) {
             self.counters.outcome_unknown += 1;
         }
@@ -149,6 +176,10 @@ impl World {
         match verdict {
             Verdict::Done => {
                 self.counters.acknowledged += 1;
+                match RequestKind::of(&operation.request) {
+                    Ok(kind) => *self.counters.requests.entry(kind).or_default() += 1,
+                    Err(reason) => self.check(Err(format!("{operation:?} is listed as excluded: {reason}"))),
+                }
                 self.record_write(&operation.id, operation.issued_at);
                 self.users[user].pending = None;
             }

@@ -29,6 +29,12 @@ impl World {
             self.send_to_manager(index, messages);
         }
         let messages = self.workers[index].advance(self.now, &mut self.rng, &mut self.counters);
+        for process in std::mem::take(&mut self.workers[index].started) {
+            let result = self
+                .executions
+                .check_start(&self.history.view, &process, &self.workers);
+            self.check(result);
+        }
         self.send_to_manager(index, messages);
     }
 

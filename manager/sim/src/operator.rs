@@ -1,0 +1,177 @@
+//! A simulated administrator who runs two stacks with all scheduling features, and the leader's background work for them.
+//!
+//! Each stack keeps its structure for a whole run, and deploys differ in their release. Rollbacks, canaries and volume
+//! operations therefore meet each other within the few dozen requests of a run.
+
+mod project;
+mod volumes;
+
+pub(super) use project::{BAD_IMAGE, DURATION_VARIABLE, STACK_PREFIX};
+pub(super) use volumes::{DiskAction, next_chore};
+
+use crate::rng::Rng;
+use project::Project;
+use shoal_core::{
+    autoscaler,
+    model::{IdGen, Labels, PayloadKind, PayloadSpec, Service},
+    request::{AutomationChange, JobAction, Request, RoutingChange, UpdateTarget},
+    store::StoreView,
+};
+use std::sync::Arc;
+
+#[derive(Debug)]
+pub(super) struct Operator {
+    projects: [Project; 2],
+}
+
+/// Returns whether the service belongs to the operator.
+pub(super) fn is_managed(service: &Service) -> bool {
+    service.spec.name.starts_with(STACK_PREFIX)
+}
+
+impl Operator {
+    pub(super) fn new(rng: &mut Rng) -> Self {
+        Self {
+            projects: [0, 1].map(|number| Project::generate(number, rng)),
+        }
+    }
+
+    pub(super) fn next(&self, view: &StoreView, ids: &mut IdGen, rng: &mut Rng) -> Option<Request> {
+        let project = rng.pick(&self.projects)?;
+        let Some(stack) = view.stack_by_name(&project.name) else {
+            return Some(project.deploy(rng));
+        };
+        if let Some(request) = volumes::urgent_request(view, ids, rng) {
+            return Some(request);
+        }
+        let services: Vec<_> = view.services_of_stack(&stack.id).collect();
+        let reference = project.name.clone();
+        match rng.between(0, 100) {
+            0..18 => Some(project.deploy(rng)),
+            18..25 => Some(Request::RollbackStack {
+                reference,
+                to: None,
+                prune: rng.chance(500),
+            }),
+            25 => Some(Request::RemoveStack { reference }),
+            26..50 => volumes::request(view, ids, rng),
+            50..80 => {
+                let automated = services
+                    .iter()
+                    .filter(|it| it.is_scheduled() || !it.spec.routing.routes.is_empty());
+                let automated: Vec<_> = automated.copied().collect();
+                automation_request(rng.pick(&automated).or(rng.pick(&services))?, rng)
+            }
+            80..93 => update_request(rng.pick(&services)?, rng),
+            93..98 => Some(payload_request(view, rng)),
+            _ => cluster_request(view, rng),
+        }
+    }
+
+    /// Returns the requests that let the cluster come to rest: no job may start further runs.
+    pub(super) fn settle(view: &StoreView) -> Vec<Request> {
+        let jobs = view
+            .services()
+            .filter(|it| it.is_scheduled() && !it.automation.job.suspended);
+        jobs.map(|job| job_request(job, JobAction::Suspend)).collect()
+    }
+}
+
+fn job_request(job: &Service, action: JobAction) -> Request {
+    Request::ChangeAutomation(AutomationChange::Job {
+        reference: job.spec.name.clone(),
+        action,
+    })
+}
+
+/// Returns a request of a user, the autoscaler or a proxy that suits the service's features.
+fn automation_request(service: &Arc<Service>, rng: &mut Rng) -> Option<Request> {
+    let reference = service.spec.name.clone();
+    if service.is_scheduled() {
+        let actions = [
+            JobAction::Run,
+            JobAction::Stop,
+            JobAction::Suspend,
+            JobAction::Resume,
+            JobAction::Resume,
+        ];
+        return Some(job_request(service, *rng.pick(&actions)?));
+    }
+    if service.unpromoted_canary().is_some() && rng.chance(600) {
+        let failure = RoutingChange::FailCanary {
+            service: service.id.clone(),
+            since: service.update.as_ref()?.since,
+            reason: "simulated errors".to_owned(),
+        };
+        return Some(Request::ChangeRouting(match rng.chance(600) {
+            true => RoutingChange::Promote { reference },
+            false => failure,
+        }));
+    }
+    let change = match (autoscaler::wake(service), service.spec.automation.autoscale) {
+        (Some(wake), _) => rng.chance(300).then_some(wake)?,
+        (None, Some(spec)) => AutomationChange::Scale {
+            service: service.id.clone(),
+            from: service.spec.mode.replicas()?,
+            to: *rng.pick(&[spec.min, spec.min, spec.max])?,
+            reason: "simulated load".to_owned(),
+        },
+        (None, None) => AutomationChange::Rebalance { reference },
+    };
+    Some(Request::ChangeAutomation(change))
+}
+
+fn update_request(service: &Arc<Service>, rng: &mut Rng) -> Option<Request> {
+    let (reference, version) = (service.spec.name.clone(), service.meta.version);
+    Some(match rng.between(0, 4) {
+        0 => Request::RollbackService {
+            reference,
+            version,
+            to: None,
+        },
+        1 => Request::RestorePreviousSpec { reference, version },
+        _ => Request::PauseUpdate {
+            target: UpdateTarget::Service(service.update.as_ref().map(|_| reference)?),
+            resume: rng.chance(600),
+        },
+    })
+}
+
+/// Changes the config of a stack, which updates its users, or creates or removes an unused one.
+fn payload_request(view: &StoreView, rng: &mut Rng) -> Request {
+    let (kind, name) = (PayloadKind::Config, "unused".to_owned());
+    let content = rng.between(0, 3).to_string().into_bytes().into();
+    let payloads: Vec<_> = view.payloads().filter(|it| it.stack.is_some()).collect();
+    match rng.pick(&payloads).filter(|_| rng.chance(500)) {
+        Some(payload) => Request::UpdatePayload {
+            kind,
+            reference: payload.spec.name.clone(),
+            version: payload.meta.version,
+            labels: payload.spec.labels.clone(),
+            content: Some(content),
+        },
+        None if view.payload_by_name(kind, &name).is_some() => Request::RemovePayload {
+            kind,
+            reference: name,
+        },
+        None => Request::CreatePayload {
+            spec: PayloadSpec {
+                kind,
+                name,
+                labels: Labels::new(),
+                template: false,
+            },
+            content,
+        },
+    }
+}
+
+fn cluster_request(view: &StoreView, rng: &mut Rng) -> Option<Request> {
+    let cluster = view.cluster()?;
+    let mut spec = cluster.spec.clone();
+    spec.task_history_limit = *rng.pick(&[0, 1, 5])?;
+    Some(Request::UpdateCluster {
+        version: cluster.meta.version,
+        spec,
+    })
+}

@@ -1,0 +1,182 @@
+//! Checks the promises that the manual makes about data, jobs, canaries and updates.
+//!
+//! Committed events show what the managers decide. The processes that start and run come from the fake workers, which know
+//! the truth even while they are cut off.
+
+pub(super) mod placement;
+
+use crate::{
+    operator::STACK_PREFIX,
+    worker::{Process, Worker},
+};
+use shoal_core::{
+    model::{
+        DesiredState, MountSource, Overlap, RestartCondition, Revision, Service, ServiceId, Slot, Task,
+        TaskSpec, TaskState, UpdateState,
+    },
+    store::{Event, Object, StoreView},
+    volumes,
+};
+use std::collections::BTreeSet;
+
+/// The runs without a restart policy that have started a process.
+#[derive(Debug, Default)]
+pub(super) struct Executions(BTreeSet<(ServiceId, u64, Slot)>);
+
+impl Executions {
+    /// Checks a process that a worker has just started. `view` is the newest state.
+    pub(super) fn check_start(
+        &mut self,
+        view: &StoreView,
+        process: &Process,
+        workers: &[Worker],
+    ) -> Result<(), String> {
+        let Some(service) = view.service(&process.service).filter(|_| process.run > 0) else {
+            return Ok(());
+        };
+        let (name, run) = (&service.spec.name, process.run);
+        let key = (service.id.clone(), run, process.slot.clone());
+        if process.restart == RestartCondition::None && !self.0.insert(key) {
+            return Err(format!(
+                "run {run} of {name} has no restart policy and executed twice"
+            ));
+        }
+        let schedule = service.spec.automation.schedule.as_ref();
+        let is_exclusive = schedule.is_some_and(|it| it.overlap == Overlap::Skip && it.timeout.is_none());
+        // A user may start a run although an earlier one is unaccounted for.
+        let is_scheduled =
+            (service.automation.job.runs.iter()).any(|it| it.number == run && it.due.is_some());
+        let mut running = workers.iter().flat_map(Worker::processes);
+        match running.find(|other| other.service == service.id && other.run < run) {
+            Some(other) if is_exclusive && is_scheduled => {
+                Err(format!("run {run} of {name} overlaps run {}", other.run))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Checks an event. `view` is the state directly after it.
+pub(super) fn check_event(view: &StoreView, event: &Event) -> Result<(), String> {
+    match (&event.object, &event.old) {
+        (Object::Task(new), Some(Object::Task(old))) => {
+            check_stop(view, old, new).and(check_data(view, Some(old), new))
+        }
+        (Object::Task(new), _) if view.task(&new.id).is_some() => check_data(view, None, new),
+        (Object::Service(service), _) => check_runs(service).and(check_canary(service)),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that no move or restore is refused because of a `near` rule between two users of the same volume.
+pub(super) fn check_refusal(view: &StoreView, message: &str) -> Result<(), String> {
+    let Some((subject, rule)) = message
+        .split_once(" cannot run: ")
+        .filter(|(_, rule)| rule.contains("near "))
+    else {
+        return Ok(());
+    };
+    let volume = |text: &str| {
+        let mut names = text.rsplit([' ', '(', ')', ',']);
+        volume_of(&names.find_map(|name| view.service_by_name(name))?.spec.task)
+    };
+    match volume(subject).is_some() && volume(subject) == volume(rule) {
+        true => Err(format!(
+            "a volume's users keep each other from following it: {message}"
+        )),
+        false => Ok(()),
+    }
+}
+
+/// Returns the operator's volume that a task mounts.
+pub(super) fn volume_of(spec: &TaskSpec) -> Option<&String> {
+    spec.container
+        .mounts
+        .iter()
+        .find_map(|mount| match &mount.source {
+            MountSource::Volume { name, .. } => name.as_ref().filter(|name| name.starts_with(STACK_PREFIX)),
+            MountSource::Bind { .. } | MountSource::Tmpfs { .. } | MountSource::Image { .. } => None,
+        })
+}
+
+/// Checks that a task is assigned only to a node with the current copy of its volume, if there is one.
+fn check_data(view: &StoreView, old: Option<&Task>, task: &Task) -> Result<(), String> {
+    let is_new = task.status.state == TaskState::Assigned
+        && old.is_none_or(|old| old.status.state < TaskState::Assigned);
+    let name = view
+        .revision(&task.revision_key())
+        .and_then(|revision| volume_of(&revision.task));
+    let node = task.node.as_ref().and_then(|id| view.node(id));
+    let Some((name, node)) = name
+        .zip(node)
+        .filter(|(name, node)| is_new && !volumes::has(view, node, name))
+    else {
+        return Ok(());
+    };
+    let (id, here) = (&task.id, node.name());
+    match view.nodes().find(|other| volumes::has(view, other, name)) {
+        Some(other) => Err(format!(
+            "task {id} was assigned to {here}, but {name} is on {}",
+            other.name()
+        )),
+        None if volumes::reports(node, name) => {
+            Err(format!("task {id} was assigned to an outdated copy of {name}"))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Checks that no update replaces a running task with an identical one.
+fn check_stop(view: &StoreView, old: &Task, new: &Task) -> Result<(), String> {
+    let is_stopped = (old.desired, new.desired, new.status.state)
+        == (DesiredState::Running, DesiredState::Shutdown, TaskState::Running);
+    let service = view
+        .service(&new.service)
+        .filter(|it| is_stopped && it.revision != new.revision && !it.spec.mode.is_job());
+    let revisions = service.and_then(|it| {
+        view.revision(&it.revision_key())
+            .zip(view.revision(&new.revision_key()))
+    });
+    let is_same = |a: &Revision, b: &Revision| {
+        (&a.task, &a.ports, &a.networks, &a.payloads) == (&b.task, &b.ports, &b.networks, &b.payloads)
+    };
+    let is_update = new
+        .wait
+        .as_ref()
+        .is_some_and(|wait| wait.detail.contains("update"));
+    match revisions.filter(|(current, own)| is_update && is_same(current, own)) {
+        Some((current, _)) => Err(format!(
+            "task {} was replaced for {:?}, which changes nothing",
+            new.id, current.key
+        )),
+        None => Ok(()),
+    }
+}
+
+fn check_runs(service: &Service) -> Result<(), String> {
+    let mut times = BTreeSet::new();
+    let mut runs = service.automation.job.runs.iter();
+    match runs.find(|run| run.due.is_some_and(|due| !times.insert(due))) {
+        Some(run) => Err(format!(
+            "{} started a second run for the time {:?}",
+            service.spec.name, run.due
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Checks that canaries are never the only tasks, which would give them every request.
+fn check_canary(service: &Service) -> Result<(), String> {
+    let is_asleep = service.spec.automation.autoscale.is_some() && service.spec.mode.replicas() == Some(0);
+    let is_updating = service
+        .update
+        .as_ref()
+        .is_some_and(|it| it.state == UpdateState::Updating);
+    match is_asleep && is_updating && service.unpromoted_canary().is_some() {
+        true => Err(format!(
+            "only the canaries of {} serve its requests",
+            service.spec.name
+        )),
+        false => Ok(()),
+    }
+}

@@ -1,0 +1,101 @@
+//! The volumes that tasks create on a fake worker, and that operations install and set aside.
+
+use crate::operator::{DiskAction, STACK_PREFIX};
+use shoal_core::{
+    dispatcher::TaskAssignment,
+    model::{DataId, DataRecord, IdGen, MountSource, NodeDescription},
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Debug)]
+pub(super) struct FakeDisk {
+    ids: IdGen,
+    volumes: BTreeMap<String, DataRecord>,
+    released: BTreeSet<DataId>,
+    /// Whether the node's description lacks a change.
+    pub(super) has_changed: bool,
+}
+
+/// A volume that a task mounts.
+#[derive(Clone, Debug)]
+pub(super) struct VolumeMount {
+    name: String,
+    service: String,
+    /// The identity that the cluster has recorded on this node.
+    recorded: Option<DataId>,
+}
+
+impl VolumeMount {
+    pub(super) fn of(assignment: &TaskAssignment) -> Option<Self> {
+        assignment
+            .spec
+            .container
+            .mounts
+            .iter()
+            .find_map(|mount| match &mount.source {
+                MountSource::Volume { name: Some(name), .. } if name.starts_with(STACK_PREFIX) => {
+                    Some(Self {
+                        name: name.clone(),
+                        service: assignment.service_name.clone(),
+                        recorded: assignment.data.get(name).cloned(),
+                    })
+                }
+                _ => None,
+            })
+    }
+}
+
+impl FakeDisk {
+    pub(super) fn new(worker: usize) -> Self {
+        Self {
+            ids: IdGen::from_number(2_000_000 + worker as u64),
+            volumes: BTreeMap::new(),
+            released: BTreeSet::new(),
+            has_changed: false,
+        }
+    }
+
+    /// Mounts a volume, creating it unless the cluster has recorded one. Returns false if the task must wait for its data.
+    pub(super) fn mount(&mut self, mount: &VolumeMount) -> bool {
+        let found = self.volumes.get(&mount.name).map(|record| &record.id);
+        if mount.recorded.as_ref().is_some_and(|id| found != Some(id)) {
+            return false;
+        }
+        let record = self.volumes.entry(mount.name.clone());
+        let record = record.or_insert_with(|| new_record(DataId::mint(&mut self.ids)));
+        self.has_changed |= record.writers.insert(mount.service.clone(), 1).is_none();
+        true
+    }
+
+    pub(super) fn apply(&mut self, action: DiskAction) {
+        self.has_changed = true;
+        match action {
+            DiskAction::Install(copies) => {
+                for (name, id) in copies {
+                    // A cluster in an older format has no identities.
+                    let id = id.unwrap_or_else(|| DataId::mint(&mut self.ids));
+                    self.released.remove(&id);
+                    let old = self.volumes.insert(name, new_record(id.clone()));
+                    self.released
+                        .extend(old.map(|old| old.id).filter(|old| *old != id));
+                }
+            }
+            DiskAction::SetAside(name) => self.released.extend(self.volumes.remove(&name).map(|old| old.id)),
+        }
+    }
+
+    pub(super) fn describe(&self, description: &mut NodeDescription) {
+        description.volumes.extend(self.volumes.keys().cloned());
+        description.data.extend(self.volumes.clone());
+        description.released_data.clone_from(&self.released);
+    }
+}
+
+fn new_record(id: DataId) -> DataRecord {
+    DataRecord {
+        id,
+        missing: false,
+        filled: true,
+        writers: BTreeMap::new(),
+    }
+}
