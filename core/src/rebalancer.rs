@@ -8,7 +8,7 @@ mod moves;
 use crate::{
     draft::Draft,
     model::{
-        DesiredState, NodeId, RebalanceStatus, ReplicaMove, RunState, Service, Task, TaskId, TaskState,
+        DesiredState, NodeId, RebalanceStatus, ReplicaMove, RunState, Service, Slot, Task, TaskId, TaskState,
         Timestamp, UpdateState,
     },
     orchestrator::{
@@ -165,7 +165,7 @@ fn start_batch(
     for (node, step) in moves {
         status
             .moving
-            .extend(start_move(draft, service, &step, node).map(|task| (task, step)));
+            .extend(start_move(draft, service, &step.slot(), node).map(|task| (task, step)));
     }
     if status.moving.is_empty() {
         (status.state, status.since) = (RunState::Completed, draft.now);
@@ -182,11 +182,16 @@ fn obstacle(service: &Service, slots: &DrainSlots) -> Option<&'static str> {
 }
 
 /// Creates the replacement on `node`, and returns its ID.
-fn start_move(draft: &mut Draft<'_>, service: &Service, step: &ReplicaMove, node: NodeId) -> Option<TaskId> {
-    let tasks = slot_tasks(draft.view(), service, &step.slot());
+pub(crate) fn start_move(
+    draft: &mut Draft<'_>,
+    service: &Service,
+    slot: &Slot,
+    node: NodeId,
+) -> Option<TaskId> {
+    let tasks = slot_tasks(draft.view(), service, slot);
     let inherited = slot::inherited_on_move(draft.view(), service, slot::current_task(service, &tasks)?);
-    create(draft, service, &step.slot(), inherited);
-    let new = slot_tasks(draft.view(), service, &step.slot()).pop()?;
+    create(draft, service, slot, inherited);
+    let new = slot_tasks(draft.view(), service, slot).pop()?;
     draft.put_task(Task {
         node: Some(node),
         ..Task::clone(&new)

@@ -2,15 +2,17 @@
 //!
 //! Tasks of one revision are identical, so they are filtered and ranked as a group; if one finds no node,
 //! none does. Such a group is parked until a node changes in a way that could admit it. Called by the
-//! planner. A task is placed once; the rebalancer moves a replica by replacing its task.
+//! planner. A task is placed once; the rebalancer and `regroup` move a replica by replacing its task.
 
 pub(crate) mod affinity;
 pub(crate) mod filter;
 mod generic;
 mod rank;
+mod regroup;
 mod requirements;
 mod successor;
 pub(crate) mod table;
+pub(crate) mod transfer;
 pub(crate) mod volumes;
 
 pub(crate) use filter::Rejections;
@@ -52,6 +54,9 @@ pub(crate) struct Scheduler {
     /// Preassigned tasks whose node cannot accept them now.
     parked_on: BTreeMap<NodeId, BTreeSet<TaskId>>,
     by_volume: VolumeWaiters,
+    /// One task per service for which other replicas may have to move: it waits because of required rules, or has left
+    /// its followers behind.
+    ungrouped: BTreeMap<ServiceId, TaskId>,
 }
 
 #[derive(Debug)]
@@ -119,7 +124,10 @@ impl Scheduler {
     /// Returns whether `run` has anything to do.
     pub(crate) fn has_work(&self) -> bool {
         let again = self.by_volume.retry && self.any_waits();
-        !self.pending.is_empty() || again || (self.any_waits() && !self.stale.is_empty())
+        !self.pending.is_empty()
+            || !self.ungrouped.is_empty()
+            || again
+            || (self.any_waits() && !self.stale.is_empty())
     }
 
     fn any_waits(&self) -> bool {
@@ -137,7 +145,44 @@ impl Scheduler {
             used += self.run_group(draft, &key, tasks, budget - used);
             self.interrupted = (used >= budget).then_some(key);
         }
+        // Every task that has a node must get it first, or its place could be given away.
+        if used == 0
+            && let Some((_, task)) = self.ungrouped.pop_first()
+        {
+            self.regroup(draft, &task);
+            return 1 + self.table.len() / NODES_PER_STEP;
+        }
         used
+    }
+
+    fn regroup(&mut self, draft: &mut Draft<'_>, id: &TaskId) {
+        let view = draft.view();
+        let task = view.task(id).filter(|task| is_live(task));
+        let moves = task.and_then(|task| regroup::plan(view, &self.table, task, draft.now));
+        for task in moves.into_iter().flatten().filter_map(|it| it.start(draft)) {
+            self.task_changed(&task);
+            self.stale.extend(task.node);
+        }
+    }
+
+    /// Queues a task that the scheduler has just handled for `regroup`, if that may help it or its followers.
+    fn check_grouping(
+        &mut self,
+        view: &StoreView,
+        id: &TaskId,
+        requirements: &Requirements,
+        has_followers: bool,
+    ) {
+        let Some(task) = view.task(id) else { return };
+        let has_left =
+            || affinity::previous_node(view, task).is_some_and(|old| task.node.as_ref() != Some(&old));
+        let needs_moves = match task.is_unassigned() {
+            true => task.node.is_none() && requirements.affinity.has_required(),
+            false => has_followers && requirements.has_data && has_left(),
+        };
+        if needs_moves {
+            self.ungrouped.insert(task.service.clone(), id.clone());
+        }
     }
 
     fn next_group(&mut self, view: &StoreView) -> Option<(RevisionKey, BTreeSet<TaskId>)> {
@@ -282,6 +327,7 @@ impl Scheduler {
                 self.by_volume.add(&task);
             } else {
                 let rejections = selector.rejections(&self.table);
+                self.check_grouping(draft.view(), &id, &requirements, has_followers);
                 tasks.insert(id);
                 return used - 1
                     + self.park(draft, (key, tasks), (requirements, rejections), budget - used + 1);
@@ -289,6 +335,7 @@ impl Scheduler {
             if self.run_in_place(draft, &task.id, &requirements) {
                 selector = NodeSelector::new(&self.table, &requirements);
             }
+            self.check_grouping(draft.view(), &id, &requirements, has_followers);
         }
         tasks.extend(self.unpark(key));
         if !tasks.is_empty() {

@@ -82,6 +82,10 @@ impl AffinityRules {
         !self.required.is_empty()
     }
 
+    pub(super) fn repels(&self) -> bool {
+        self.required.iter().any(|rule| !rule.is_near)
+    }
+
     pub(crate) fn has_preferred(&self) -> bool {
         !self.preferred.is_empty()
     }
@@ -113,6 +117,16 @@ impl AffinityRules {
         self.required.get(index).map(Rule::describe).unwrap_or_default()
     }
 
+    /// Describes the first required rule that the node breaks, even if the `companions` go there too.
+    pub(super) fn describe_first_unmet(&self, node: &Node, companions: &[&Service]) -> Option<String> {
+        let follows = |rule: &Rule| rule.is_near && companions.iter().any(|it| it.spec.name == rule.other);
+        let unmet = self
+            .required
+            .iter()
+            .find(|rule| !rule.is_met(node) && !follows(rule));
+        unmet.map(Rule::describe)
+    }
+
     /// Describes the first required rule about another service that a task on this node breaks.
     pub(crate) fn describe_broken(&self, node: &Node) -> Option<String> {
         self.required
@@ -133,10 +147,7 @@ impl AffinityRules {
 
 impl Rule {
     fn domain<'a>(&self, node: &'a Node) -> &'a str {
-        let value = self.by.as_ref().map(|label| label_value(node, label));
-        value
-            .filter(|value| !value.is_empty())
-            .unwrap_or(node.id.as_str())
+        domain(self.by.as_ref(), node)
     }
 
     /// Returns the task's node if the task counts. One that is leaving still repels, but no longer attracts.
@@ -168,6 +179,13 @@ impl Rule {
     }
 }
 
+pub(super) fn domain<'a>(by: Option<&String>, node: &'a Node) -> &'a str {
+    let value = by.map(|label| label_value(node, label));
+    value
+        .filter(|value| !value.is_empty())
+        .unwrap_or(node.id.as_str())
+}
+
 /// Returns whether another service must or should be near this one.
 pub(crate) fn has_followers(view: &StoreView, service: &Service) -> bool {
     let name = &service.spec.name;
@@ -181,6 +199,6 @@ pub(crate) fn has_followers(view: &StoreView, service: &Service) -> bool {
 pub(super) fn previous_node(view: &StoreView, task: &Task) -> Option<NodeId> {
     let earlier = view
         .tasks_of_slot(&task.service, &task.slot)
-        .filter(|old| !old.is_unassigned());
+        .filter(|old| !old.is_unassigned() && old.id != task.id);
     earlier.max_by_key(|old| old.sequence)?.node.clone()
 }

@@ -3,7 +3,7 @@
 //! `crate::volumes` determines which nodes have a task's data.
 
 use super::{
-    AffinityRules, Requirements, Scheduler, assign, filter,
+    Requirements, Scheduler, assign, filter,
     filter::Filter,
     mark_pending,
     table::{NodeInfo, NodeTable},
@@ -13,7 +13,7 @@ use crate::{
     draft::Draft,
     model::{Availability, Node, NodeId, NodeState, RevisionKey, Task, TaskId, Timestamp, WaitCode},
     store::StoreView,
-    volumes::{self, DataLocation, creation, holds, unclaimed, usage::DataUser},
+    volumes::{self, DataLocation, creation, holds, unclaimed},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -103,37 +103,6 @@ pub(crate) fn diagnose(table: &NodeTable, view: &StoreView, task: &Task, now: Ti
         VolumePlacement::Wait(detail) => Some(detail),
         VolumePlacement::Node(_) | VolumePlacement::Any => None,
     }
-}
-
-/// Describes why the users of a volume could not follow it to the node, if they could not.
-pub(crate) fn obstacle(
-    view: &StoreView,
-    node: &Node,
-    users: &[&DataUser<'_>],
-    now: Timestamp,
-) -> Option<String> {
-    let mut table = NodeTable::default();
-    table.refresh(view, &node.id, now);
-    users.iter().find_map(|user| {
-        let (service, name) = (user.service, &user.service.spec.name);
-        let mut requirements = Requirements::of(view, view.revision(&service.revision_key())?);
-        requirements.affinity = AffinityRules::of(view, service, Some(&user.slot));
-        match filter::check(table.get(&node.id)?, &requirements) {
-            Err(Filter::Ready) => return Some("it is not active".to_owned()),
-            Err(Filter::HostPath) | Ok(()) => {}
-            Err(filter) => {
-                return Some(format!(
-                    "service {name} cannot run: {}",
-                    filter::describe_filter(filter, &requirements)
-                ));
-            }
-        }
-        let names =
-            |node: &NodeId| volumes::names(view, (&service.id, &user.slot), Some(node), &service.spec.task);
-        table.place(&node.id, &requirements);
-        let is_renamed = view.node(&user.node).is_some() && names(&node.id) != names(&user.node);
-        is_renamed.then(|| format!("service {name} mounts other volumes there"))
-    })
 }
 
 fn choose(

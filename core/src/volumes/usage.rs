@@ -35,7 +35,7 @@ pub(crate) fn users_on<'a>(view: &'a StoreView, node: &NodeId) -> Vec<DataUser<'
 }
 
 /// Returns the slots of a service that have data, whether or not they have a task at the moment.
-pub(super) fn users_of_service<'a>(view: &'a StoreView, service: &'a Arc<Service>) -> Vec<DataUser<'a>> {
+pub(crate) fn users_of_service<'a>(view: &'a StoreView, service: &'a Arc<Service>) -> Vec<DataUser<'a>> {
     if raw_names(&service.spec.task.container).next().is_none() {
         return Vec::new();
     }
@@ -116,6 +116,43 @@ pub(crate) fn group(users: &[DataUser<'_>], mut volumes: BTreeSet<String>) -> BT
     }
 }
 
+/// Adds to the users of one node the volumes of those that `near` rules keep on the same node, directly or through a
+/// single replica of another service.
+pub(crate) fn with_neighbours<'a>(view: &StoreView, mut users: Vec<DataUser<'a>>) -> Vec<DataUser<'a>> {
+    let is_single =
+        |service: &Service| host_paths::is_movable(service) && service.spec.mode.replicas() <= Some(1);
+    let mut by_anchor: BTreeMap<String, Vec<usize>> = BTreeMap::new();
+    let local: BTreeSet<&String> = users.iter().map(|user| &user.service.spec.name).collect();
+    for (index, user) in users
+        .iter()
+        .enumerate()
+        .filter(|(_, it)| host_paths::is_movable(it.service))
+    {
+        let (mut queue, mut seen) = (vec![user.service], BTreeSet::new());
+        while let Some(service) = queue.pop() {
+            let rules = &service.spec.automation.affinity;
+            if seen.insert(&service.spec.name) && rules.by.is_none() {
+                let anchors = rules.near.iter().filter_map(|name| view.service_by_name(name));
+                queue.extend(anchors.filter(|it| is_single(it) || local.contains(&it.spec.name)));
+            }
+        }
+        for name in seen {
+            by_anchor.entry(name.clone()).or_default().push(index);
+        }
+    }
+    // Replicas of one service on one node need not stay together.
+    let is_tie = |tied: &&Vec<usize>| {
+        tied.iter()
+            .any(|it| users[*it].service.id != users[tied[0]].service.id)
+    };
+    let ties: Vec<_> = by_anchor.values().filter(is_tie).collect();
+    for tied in ties {
+        let volumes: BTreeSet<String> = tied.iter().flat_map(|it| users[*it].volumes.clone()).collect();
+        users[tied[0]].volumes = volumes;
+    }
+    users
+}
+
 /// Splits volumes into the groups that must stay together.
 pub(crate) fn groups(users: &[DataUser<'_>], mut volumes: BTreeSet<String>) -> Vec<BTreeSet<String>> {
     let mut groups = Vec::new();
@@ -129,10 +166,18 @@ pub(crate) fn groups(users: &[DataUser<'_>], mut volumes: BTreeSet<String>) -> V
 
 /// Returns the groups of volumes that tie the replicas of services to the node.
 pub fn pinning_groups(view: &StoreView, node: &NodeId) -> Vec<BTreeSet<String>> {
-    let users = users_on(view, node);
+    pinned_by(&users_on(view, node))
+}
+
+/// Like [`pinning_groups`], but joins the groups that move together because of `near` rules.
+pub fn moving_groups(view: &StoreView, node: &NodeId) -> Vec<BTreeSet<String>> {
+    pinned_by(&with_neighbours(view, users_on(view, node)))
+}
+
+fn pinned_by(users: &[DataUser<'_>]) -> Vec<BTreeSet<String>> {
     let pinned = users.iter().filter(|user| host_paths::is_movable(user.service));
     groups(
-        &users,
+        users,
         pinned.flat_map(|user| user.volumes.iter().cloned()).collect(),
     )
 }

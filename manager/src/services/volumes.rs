@@ -320,7 +320,7 @@ impl Volumes for VolumesService {
         };
         let (view, mut response) = (self.handle.view(), v1::StartedOperations::default());
         let node = &resolve::node(&view, node).map_err(refusal_status)?.id;
-        for names in usage::pinning_groups(&view, node) {
+        for names in usage::moving_groups(&view, node) {
             let request = OperationRequest::Move {
                 names: names.clone(),
                 from: from.clone(),

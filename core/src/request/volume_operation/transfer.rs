@@ -3,13 +3,14 @@
 use super::{OperationPlan, check_no_container, check_ready, describe, progress};
 use crate::{
     host_paths,
-    model::{Backup, BackupPolicy, Node, NodeId, OperationKind, OperationVolume, Timestamp},
+    model::{Backup, BackupPolicy, Node, NodeId, OperationKind, OperationVolume},
     rejection::{Rejection, RejectionCode},
     request::{
         transaction::{PlanResult, Transaction},
         volume_record::{check_capacity, track, unused_number},
     },
-    resolve, scheduler,
+    resolve,
+    scheduler::transfer::Followers,
     store::{StoreView, format},
     volumes::{
         self, backups, holds,
@@ -43,7 +44,7 @@ pub(super) fn move_volumes(
 ) -> PlanResult<OperationPlan> {
     let view = tx.base();
     let users = usage::users_on(view, &from.id);
-    let names = moving_group(&users, names.clone())?;
+    let names = moving_group(&usage::with_neighbours(view, users.clone()), names.clone())?;
     let target = choose_target(tx, (&names, &users), Some(&from.id), to)?;
     if target.id == from.id {
         let message = format!("node {} already has {}", from.name(), describe(&names));
@@ -273,7 +274,7 @@ fn check_replaceable(view: &StoreView, target: &Node, names: &BTreeSet<String>) 
 }
 
 /// Returns the named node if the volumes' tasks can run there, or else one on which they can: the lost source's
-/// namesake, or the least loaded.
+/// namesake, or the least loaded of those for which the fewest other replicas must move.
 fn choose_target<'a>(
     tx: &Transaction<'a>,
     (names, users): (&BTreeSet<String>, &[DataUser<'_>]),
@@ -298,10 +299,11 @@ fn choose_target<'a>(
         .into_iter()
         .filter(|user| host_paths::is_movable(user.service))
         .collect();
-    let obstacle = |node: &Node| obstacle(view, node, (names, &followers), tx.now);
+    let followers = Followers::new(view, &followers, tx.now);
+    let cost = |node: &'a Node| obstacle(view, node, names).map_or_else(|| followers.cost(node), Err);
     if let Some(node) = named {
         check_ready(node)?;
-        return match obstacle(node) {
+        return match cost(node).err() {
             Some(reason) => Err(Rejection::new(
                 RejectionCode::InUse,
                 format!("node {} cannot take {}: {reason}", node.name(), describe(names)),
@@ -328,14 +330,14 @@ fn choose_target<'a>(
             incoming(node) + tasks.count(),
         )
     });
-    others
-        .iter()
-        .find(|node| obstacle(node).is_none())
-        .copied()
+    let eligible = others.iter().filter_map(|node| Some((cost(node).ok()?, *node)));
+    eligible
+        .min_by_key(|(cost, node)| (succession(view, node, names, source), *cost))
+        .map(|(_, node)| node)
         .ok_or_else(|| {
             let reason = others
                 .first()
-                .and_then(|node| Some(format!("on {}, {}", node.name(), obstacle(node)?)));
+                .and_then(|node| Some(format!("on {}, {}", node.name(), cost(node).err()?)));
             let reason =
                 reason.unwrap_or_else(|| "no other node is active and has no volume of that name".to_owned());
             Rejection::new(
@@ -374,13 +376,8 @@ fn succession(
     ranks.min().unwrap_or(Succession::None)
 }
 
-/// Describes why the node cannot take the volumes and their users, if it cannot.
-fn obstacle(
-    view: &StoreView,
-    node: &Node,
-    (names, users): (&BTreeSet<String>, &[&DataUser<'_>]),
-    now: Timestamp,
-) -> Option<String> {
+/// Describes why the node cannot take the volumes, if it cannot.
+fn obstacle(view: &StoreView, node: &Node, names: &BTreeSet<String>) -> Option<String> {
     if node
         .description
         .as_ref()
@@ -388,13 +385,10 @@ fn obstacle(
     {
         return Some("it runs an older version of Shoal".to_owned());
     }
-    match names
+    let name = names
         .iter()
-        .find(|name| !volumes::has(view, node, name) && volumes::reports(node, name))
-    {
-        Some(name) => Some(format!("an outdated copy of {name} there is not set aside yet")),
-        None => scheduler::volumes::obstacle(view, node, users, now),
-    }
+        .find(|name| !volumes::has(view, node, name) && volumes::reports(node, name))?;
+    Some(format!("an outdated copy of {name} there is not set aside yet"))
 }
 
 /// Rejects taking volumes away from a user that cannot follow them to another node.

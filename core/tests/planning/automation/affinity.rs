@@ -116,3 +116,30 @@ fn impossible_rules_are_refused() {
     run(&mut world, &stack(&["a 1 near=b by=zone", "b 1 apart=a on=n0"]));
     assert_eq!(spread(&world, "s_a"), [0, 1]);
 }
+
+#[test]
+fn replicas_without_data_make_way_for_a_task_that_has_no_choice() {
+    for (before, added, expected) in [
+        (&["a 1"][..], "app 1 near=a on=n1", [0, 1]),
+        // The whole chain moves, and so does another follower.
+        (&["a 1 near=b", "b 1", "c 1 near=b"], "app 1 near=a on=n1", [0, 1]),
+        (&["a 1"], "app 1 apart=a on=n0", [0, 1]),
+        // No rule that holds is broken.
+        (&["a 1", "b 1 near=a on=n0"], "app 1 near=a on=n1", [1, 0]),
+    ] {
+        let mut world = cluster("a");
+        run(&mut world, &stack(before));
+        join(&mut world, 'a');
+        run(&mut world, &stack(&[before, &[added]].concat()));
+        pass(&mut world, 5);
+        for line in before {
+            assert_eq!(
+                spread(&world, &format!("s_{}", &line[..1])),
+                expected,
+                "{before:?} {added}"
+            );
+        }
+        let running: usize = spread(&world, "s_app").iter().sum();
+        assert_eq!(running, expected[1], "{before:?} {added}");
+    }
+}
