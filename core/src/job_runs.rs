@@ -10,7 +10,10 @@ use crate::{
         JobRun, JobSchedule, JobStatus, Overlap, RunState, Service, SkippedRun, TaskState, Timestamp,
         WallTime,
     },
-    orchestrator::job::{JobSlots, current_run_tasks, in_current_run},
+    orchestrator::{
+        job::{JobSlots, current_run_tasks, in_current_run},
+        tasks::{TaskNode, task_node},
+    },
     store::StoreView,
 };
 use std::{collections::BTreeSet, time::Duration};
@@ -23,6 +26,9 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A run may be this late regardless of `catch_up`, so that an election loses none.
 const MIN_CATCH_UP: Duration = Duration::from_secs(30);
+
+/// How long a task on a node that is down is assumed to keep running, unless the schedule has a timeout.
+const LOST_RUN_DURATION: Duration = Duration::from_secs(3600);
 
 /// Advances the job's schedule, and returns when to do so again.
 ///
@@ -63,7 +69,8 @@ pub(crate) fn reconcile(
         if status.active_run().is_some() && now < reports_due {
             return Some(reports_due);
         }
-        handle_due(&mut status, schedule, &calendar, now, wall);
+        let overlapped = || overlapped_run(draft.view(), service, schedule, now);
+        handle_due(&mut status, (schedule, &calendar), overlapped, now, wall);
         Some(
             now.after(
                 calendar
@@ -110,8 +117,8 @@ impl JobStatus {
 /// Starts or skips the latest run that is due. Earlier ones are skipped.
 fn handle_due(
     status: &mut JobStatus,
-    schedule: &JobSchedule,
-    calendar: &Calendar,
+    (schedule, calendar): (&JobSchedule, &Calendar),
+    overlapped: impl FnOnce() -> Option<String>,
     now: Timestamp,
     wall: WallTime,
 ) {
@@ -123,15 +130,19 @@ fn handle_due(
     };
     let due = calendar.last_until(wall).map_or(first, |last| last.max(first));
     status.handled_until = due;
-    let reason = match status.active_run() {
+    let active = status
+        .active_run()
+        .map(|run| format!("run {} was still active", run.number));
+    let obstacle = (schedule.overlap == Overlap::Skip).then(|| active.or_else(overlapped));
+    let reason = match obstacle.flatten() {
         _ if wall.since(due) > schedule.catch_up.max(MIN_CATCH_UP) => {
             format!(
                 "missed by more than the catch-up period of {:?}",
                 schedule.catch_up
             )
         }
-        Some(run) if schedule.overlap == Overlap::Skip => format!("run {} was still active", run.number),
-        Some(_) | None => {
+        Some(reason) => reason,
+        None => {
             status.start_run(Some(due), now, wall);
             if due == first {
                 return;
@@ -143,6 +154,28 @@ fn handle_due(
         }
     };
     status.last_skipped = Some(SkippedRun { due: first, reason });
+}
+
+/// Describes an ended run whose task may still be running, because its node has not confirmed its end.
+fn overlapped_run(
+    view: &StoreView,
+    service: &Service,
+    schedule: &JobSchedule,
+    now: Timestamp,
+) -> Option<String> {
+    let tasks = view.tasks_of_service(&service.id);
+    let mut open =
+        tasks.filter(|task| task.status.state >= TaskState::Ready && !task.status.state.is_terminal());
+    open.find_map(|task| match task_node(view, task) {
+        TaskNode::Up(_) => Some(format!("run {} was still stopping", task.run)),
+        TaskNode::Down(node) if now.since(node.status.at) < schedule.timeout.unwrap_or(LOST_RUN_DURATION) => {
+            let (run, host) = (task.run, node.name());
+            Some(format!(
+                "run {run} may still be active on node {host}, which is down; `shoal node rm {host}` ends the wait"
+            ))
+        }
+        TaskNode::Down(_) | TaskNode::Gone => None,
+    })
 }
 
 /// Returns why a run whose tasks have all ended has not completed.

@@ -266,8 +266,9 @@ pub(super) fn relocate(draft: &mut Draft<'_>, service: &Service, task: &Task, ev
     // finished.
     let follows = service.spec.own.is_none() && is_desired(draft.view(), service, &task.slot);
     // Replace the task regardless of the restart policy if this is a move rather than a restart: a planned
-    // move, an operation on its volume, or a task that never ran.
-    let is_move = matches!(eviction, Eviction::PathMissing | Eviction::VolumeHeld)
+    // move, an operation on its volume, or a task that never ran. A job's task would repeat its work.
+    let is_move = eviction == Eviction::PathMissing
+        || (eviction == Eviction::VolumeHeld && !service.spec.mode.is_job())
         || job::is_unstarted(service, task)
         || (eviction.is_planned() && drain::is_movable(service));
     if follows && (is_move || !restart::is_final(&policy, task)) {

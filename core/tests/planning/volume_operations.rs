@@ -498,3 +498,27 @@ fn a_restore_prefers_the_node_with_the_lost_host_name() {
     let id = start(&mut world, restore(&["data", "log"])).unwrap();
     assert_eq!(world.view().volume_operation(&id).unwrap().node, namesake);
 }
+
+#[test]
+fn neighbours_follow_a_moved_volume_and_a_job_is_not_repeated() {
+    let (mut world, one, two) = cluster();
+    let mut job = service("job", 1, volume("data"));
+    job.task.restart.condition = RestartCondition::None;
+    job.mode = Mode::ReplicatedJob {
+        completions: 1,
+        concurrent: 1,
+    };
+    for mut spec in [
+        job,
+        super::world::service("web", Mode::Replicated { replicas: 1 }),
+    ] {
+        spec.automation.affinity.near.push("db".to_owned());
+        create(&mut world, spec);
+        world.run_workers();
+    }
+    assert_eq!(nodes_of(&world, "job"), [Some(one)]);
+    let id = start(&mut world, move_db(None)).unwrap();
+    install(&mut world, &id, &two);
+    assert_eq!(nodes_of(&world, "web"), [Some(two)]);
+    assert_eq!(nodes_of(&world, "job"), []);
+}

@@ -212,3 +212,16 @@ fn clock_jumps_catch_up_once_and_repeat_nothing() {
     run(&mut world, &action(JobAction::Resume));
     assert_eq!([jump(&mut world, 0), jump(&mut world, 24)], [0, 1]);
 }
+
+#[test]
+fn a_run_on_a_cut_node_is_not_overlapped_for_an_hour() {
+    let mut world = every_minute(ONE, JobSchedule::default());
+    pass(&mut world, 55);
+    let node = live(&world, "job")[0].node.clone().unwrap();
+    world.workers.get_mut(&node).unwrap().silent = true;
+    pass(&mut world, 180);
+    assert_eq!(states(&world), ["failed"]);
+    assert_explains(&world, "job", "run 1 may still be active on node");
+    pass(&mut world, 3600);
+    assert_eq!(states(&world), ["failed", "running"]);
+}
