@@ -6,7 +6,7 @@
 use super::FieldErrors;
 
 /// The maximum length of a DNS label, as in Swarm.
-const MAX_NAME: usize = 63;
+pub(super) const MAX_NAME: usize = 63;
 
 /// Maximum length of a standalone container's name. Docker sets none; this is the length of a path.
 const MAX_CONTAINER_NAME: usize = 4096;

@@ -3,7 +3,7 @@
 //!
 //! Dependencies need not exist: a missing one is ignored.
 
-use super::{FieldErrors, automation, container, labels, names, routing};
+use super::{FieldErrors, automation, container, labels, names, names::MAX_NAME, routing};
 use crate::{
     allocator::host_ips_overlap,
     constraint::{Constraint, ParseConstraintError},
@@ -41,6 +41,14 @@ pub(crate) fn service_of_stack(spec: &ServiceSpec, stack: Option<&str>) -> Vec<F
     if errors.list.is_empty() {
         match spec.own {
             Some(_) => names::check_container(&mut errors, "name", &spec.name),
+            None if stack.is_some() && spec.name.len() > MAX_NAME => {
+                let (name, excess) = (&spec.name, spec.name.len() - MAX_NAME);
+                let message = format!(
+                    "the full name {name:?} exceeds the limit of {MAX_NAME} characters by {excess}; shorten the name of the \
+                     stack or of the service"
+                );
+                errors.invalid("name", message);
+            }
             None => names::check_resolvable(&mut errors, "name", &spec.name),
         }
         body(&mut errors, spec, stack);
