@@ -8,6 +8,7 @@ mod meter;
 pub use meter::{LoadQuery, LoadSample, load_queries};
 
 use crate::{
+    canary,
     model::{AutoscaleSpec, CpuNanos, NodeId, Service, ServiceId, Timestamp},
     orchestrator::slot::is_updating,
     request::AutomationChange,
@@ -104,7 +105,7 @@ impl ScaleHistory {
         now: Timestamp,
     ) -> Option<AutomationChange> {
         let from = service.spec.mode.replicas()?;
-        let needed = needed_replicas(spec, load, from);
+        let needed = needed_replicas(spec, load, from).max(canary::shares_requests(service).into());
         let has_grown = self.counts.back().is_none_or(|(_, count)| *count < from);
         let floor = if has_grown || load.gap.is_some() { from } else { 0 };
         let (peak_at, peak) = self.recommend(spec.clamp(needed).max(floor), spec.down_after, now);

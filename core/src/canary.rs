@@ -30,6 +30,12 @@ pub(crate) fn awaits_user(service: &Service) -> bool {
         .is_some_and(|(spec, status)| spec.promote_after.is_none() && status.healthy_since.is_some())
 }
 
+/// Returns whether canaries get a share of the requests. They would get all of them if no replica ran.
+pub(crate) fn shares_requests(service: &Service) -> bool {
+    let state = service.update.as_ref().map(|update| update.state);
+    service.unpromoted_canary().is_some() && state == Some(UpdateState::Updating)
+}
+
 /// Returns the revision of a slot's next task if it must not be the service's current one.
 pub(crate) fn stable_revision(service: &Service, slot: &Slot) -> Option<u64> {
     service

@@ -98,6 +98,7 @@ pub use standalone::{
     LiveLimits, StandaloneSpec, StopOptions, anonymous_volume, is_anonymous_volume_of, uses_volume,
 };
 pub use task::HEALTHY;
+pub(crate) use task::SCALED_TO_ZERO;
 pub use task::{
     CONTAINER_LOST, DesiredState, KILLED_BY_USER, NODE_DOWN, OUT_OF_MEMORY, RestartHistory, Slot, Task,
     TaskState, TaskStatus, UNHEALTHY,

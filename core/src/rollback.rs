@@ -7,7 +7,8 @@
 use crate::{
     dependencies,
     model::{
-        FailureAction, RestartCondition, RevisionKey, Service, Task, TaskState, UpdateState, UpdateStatus,
+        FailureAction, RestartCondition, Revision, RevisionKey, Service, Task, TaskState, UpdateState,
+        UpdateStatus,
     },
     orchestrator::tasks::{has_unschedulable_node, is_live},
     rejection::{Rejection, RejectionCode},
@@ -83,6 +84,20 @@ fn ran_well(view: &StoreView, service: &Service, task: &Task) -> bool {
     end.since(started) > service.spec.update.monitor || (!has_failed && task.restarts.count == 0)
 }
 
+/// Returns a revision that has live tasks and the same contents as `wanted`. Using its number keeps those tasks.
+pub(crate) fn running_twin(view: &StoreView, wanted: &Revision) -> Option<u64> {
+    let id = &wanted.key.service;
+    let mut twins = view.revisions_of_service(id).filter(|it| {
+        (&it.task, &it.ports, &it.networks, &it.payloads)
+            == (&wanted.task, &wanted.ports, &wanted.networks, &wanted.payloads)
+    });
+    let is_used = |number: u64| {
+        view.tasks_of_service(id)
+            .any(|task| task.revision == number && is_live(task))
+    };
+    twins.find(|it| is_used(it.key.number)).map(|it| it.key.number)
+}
+
 /// Returns the service restored to the revision of `status`. The caller stores it.
 pub(crate) fn restore(
     ctx: &mut AllocationContext<'_>,
@@ -124,7 +139,10 @@ pub(crate) fn restore(
     }
     next.endpoint = build_resolved(ctx, &next.spec, revision.networks.clone(), Some(service))?;
     next.payloads.clone_from(&revision.payloads);
-    next.revision = number;
+    next.revision = running_twin(ctx.view, revision)
+        .filter(|_| !service.spec.mode.is_job())
+        .unwrap_or(number);
+    status.revision = next.revision;
     if number != service.revision {
         status.moved_routes = routes::retarget(
             &mut next.spec.routing.routes,
@@ -136,7 +154,7 @@ pub(crate) fn restore(
     let has_run = ctx
         .view
         .tasks_of_service(&service.id)
-        .any(|task| task.revision == number && task.status.started.is_some());
+        .any(|task| task.revision == next.revision && task.status.started.is_some());
     next.awaits_dependencies = service.awaits_dependencies && !has_run;
     Ok(next)
 }

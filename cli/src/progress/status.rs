@@ -149,6 +149,8 @@ impl ServiceProgress {
         let have_ended = new > 0 && done.iter().all(|task| task.status.state == TaskState::Complete);
         if old > 0 {
             format!("{new} of {desired} updated, {} running", new + old)
+        } else if new > 0 && done.iter().all(|task| task.is_dormant()) {
+            "not started, since the service that it joins is scaled to zero".to_owned()
         } else if service.spec.mode.is_job() || have_ended {
             format!("{new} of {desired} completed")
         } else {

@@ -10,7 +10,7 @@ pub(super) fn is_on_down_node(task: &Task) -> bool {
     task.desired > DesiredState::Running && task.wait.as_ref().is_some_and(|wait| wait.detail == NODE_DOWN)
 }
 
-/// Returns whether the task runs the current revision, or has completed as its restart policy allows. A job's
+/// Returns whether the task runs the current revision, is dormant, or has completed as its restart policy allows. A job's
 /// task must have completed.
 pub(super) fn is_done(task: &Task, service: &Service) -> bool {
     if task.revision != service.revision {
@@ -23,8 +23,8 @@ pub(super) fn is_done(task: &Task, service: &Service) -> bool {
             !unhealthy && task.desired == DesiredState::Running && !service.spec.mode.is_job()
         }
         TaskState::Complete => may_end,
-        TaskState::New
-        | TaskState::Pending
+        TaskState::New => task.is_dormant() && !service.spec.mode.is_job(),
+        TaskState::Pending
         | TaskState::Assigned
         | TaskState::Accepted
         | TaskState::Preparing

@@ -30,6 +30,9 @@ pub const KILLED_BY_USER: &str = "ended by a user's signal";
 /// Wait detail of a task that cannot be stopped because its node is down.
 pub const NODE_DOWN: &str = "its node is down";
 
+/// Ends the wait detail of a task that shares the namespaces of a service without replicas.
+pub(crate) const SCALED_TO_ZERO: &str = "; that service is scaled to zero";
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
     pub id: TaskId,
@@ -72,6 +75,15 @@ impl Task {
             service: self.service.clone(),
             number: self.revision,
         }
+    }
+
+    /// Returns whether the task has nothing to do, because the service whose namespaces it shares is scaled to zero.
+    pub fn is_dormant(&self) -> bool {
+        let wait = self
+            .wait
+            .as_ref()
+            .filter(|wait| wait.code == WaitCode::Dependency);
+        self.status.state == TaskState::New && wait.is_some_and(|wait| wait.detail.ends_with(SCALED_TO_ZERO))
     }
 
     /// Returns whether the task's process runs, its `post_start` hooks are done, and it has not been healthy yet.

@@ -5,7 +5,7 @@
 
 use super::{
     census::set_member,
-    slot::{SlotState, state_of},
+    slot::{SlotState, slot_state, state_of},
     tasks::{InheritedState, create, for_each_replica, is_live, slot_tasks, stop},
 };
 use crate::{
@@ -64,12 +64,23 @@ pub(crate) fn reconcile(
             *surplus = slots_to_remove(occupied(draft.view(), service), difference);
         }
         for number in surplus.drain(..surplus.len().min(budget)) {
-            for task in slot_tasks(draft.view(), service, &Slot::Replica(number)) {
-                stop(draft, &task, DesiredState::Remove, "its service was scaled down");
-            }
+            vacate(draft, service, &Slot::Replica(number));
         }
     }
     difference <= budget
+}
+
+/// Removes a slot's tasks. Those of an autoscaled service stay as history, because nobody could read their logs beforehand.
+fn vacate(draft: &mut Draft<'_>, service: &Service, slot: &Slot) {
+    let history = service.spec.automation.autoscale.map(|_| DesiredState::Shutdown);
+    for desired in history.into_iter().chain([DesiredState::Remove]) {
+        for task in slot_tasks(draft.view(), service, slot) {
+            stop(draft, &task, desired, "its service was scaled down");
+        }
+        if slot_state(draft.view(), service, slot) == SlotState::Vacant {
+            return;
+        }
+    }
 }
 
 /// Returns the slot numbers that are not in `taken`, in ascending order.

@@ -8,8 +8,8 @@ use super::tasks::{TaskNode, is_live, task_node};
 use crate::{
     draft::Draft,
     model::{
-        Availability, NodeId, Service, Slot, StandaloneSpec, Task, TaskId, TaskState, WaitCode,
-        service_of_container, task_of_container,
+        Availability, NodeId, SCALED_TO_ZERO, Service, Slot, StandaloneSpec, Task, TaskId, TaskState,
+        WaitCode, service_of_container, task_of_container,
     },
     store::StoreView,
     user_scope::stack_name,
@@ -113,9 +113,12 @@ pub(crate) fn assign_shared_container(draft: &Draft<'_>, task: &mut Task) {
         task.network_container = Some(container.to_owned());
         task.wait = Some(waiting::wait(task, WaitCode::Unscheduled, "", draft.now));
     } else {
+        let other = view.service_by_name(service).filter(|it| it.spec.own.is_none());
+        let is_asleep = other.is_some_and(|it| it.spec.mode.replicas() == Some(0));
         let detail = format!(
-            "waits for {service} to run, whose {} it shares",
-            namespace_name(view, task)
+            "waits for {service} to run, whose {} it shares{}",
+            namespace_name(view, task),
+            if is_asleep { SCALED_TO_ZERO } else { "" }
         );
         task.wait = Some(waiting::wait(task, WaitCode::Dependency, detail, draft.now));
     }

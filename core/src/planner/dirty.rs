@@ -347,6 +347,7 @@ impl DirtySet {
             self.updating.remove(&service.id);
         }
         self.wake_recovering(&service.spec.name);
+        self.sweep_sharers(service, []);
         self.services.insert(service.id.clone());
         self.revisions.insert(service.id.clone());
     }

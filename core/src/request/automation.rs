@@ -6,6 +6,7 @@ use super::{
     transaction::{PlanResult, Transaction},
 };
 use crate::{
+    canary,
     model::{
         AutomationStatus, JobSchedule, JobStatus, Mode, Overlap, RestartCondition, RunState, ScaleStep,
         Service, ServiceId, ServiceSpec, WallTime,
@@ -72,6 +73,7 @@ pub(super) fn change(tx: &mut Transaction<'_>, change: &AutomationChange) -> Pla
                     .automation
                     .autoscale
                     .is_some_and(|spec| spec.clamp(*to) == *to)
+                && (*to > 0 || !canary::shares_requests(service))
             {
                 let mut next = Service::clone(service);
                 next.spec.mode = Mode::Replicated { replicas: *to };
@@ -132,6 +134,12 @@ pub(super) fn wake_for_update(service: &mut Service, wall: WallTime) {
             reason: "the new revision is tested".to_owned(),
             at: wall,
         });
+    }
+}
+
+pub(super) fn wake_for_canaries(service: &mut Service, wall: WallTime) {
+    if canary::shares_requests(service) {
+        wake_for_update(service, wall);
     }
 }
 

@@ -42,10 +42,12 @@ pub(super) fn set(tx: &mut Transaction<'_>, target: &UpdateTarget, resume: bool)
             paused(service)
         };
         if update.is_some() {
-            tx.put(Service {
+            let mut next = Service {
                 update,
                 ..Service::clone(service)
-            });
+            };
+            super::automation::wake_for_canaries(&mut next, tx.wall);
+            tx.put(next);
         }
     }
     if !tx.is_empty() {

@@ -293,7 +293,14 @@ pub(super) fn apply_update_with(
         && next.endpoint.ports == service.endpoint.ports
         && next.payloads == service.payloads;
     next.spec = spec;
-    if !same {
+    let twin = (!same && !is_job).then(|| rollback::running_twin(&tx.view, &revision(&next)));
+    if let Some(number) = twin.flatten() {
+        // The tasks that an abandoned update has not reached stay.
+        next.revision = number;
+        next.update = Some(updating_status(number, tx));
+        next.awaits_dependencies = !next.spec.depends_on.is_empty();
+        next.previous_revision = Some(rollback::last_good(tx.base(), service)).filter(|it| *it != number);
+    } else if !same {
         // Continue after the highest stored revision, so that no number is reused.
         let last = tx
             .view
@@ -311,6 +318,7 @@ pub(super) fn apply_update_with(
     } else if let Some(update) = resumed_status(service, tx) {
         // As in Swarm, repeating an update resumes it if it is paused.
         next.update = Some(update);
+        automation::wake_for_canaries(&mut next, tx.wall);
     }
     if let Some(update) = next
         .update

@@ -136,7 +136,9 @@ fn stage(
             return (Stage::MaybePinned { task, was_idle }, false);
         }
         Stage::Unplaced
-    } else if (replaced.is_some() || !newest.is_unassigned()) && new.iter().any(|task| is_live(task)) {
+    } else if (replaced.is_some() || !newest.is_unassigned())
+        && new.iter().any(|task| is_live(task) && !task.is_dormant())
+    {
         Stage::InProgress
     } else {
         Stage::Unaffected

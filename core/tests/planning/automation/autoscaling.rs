@@ -164,3 +164,36 @@ fn a_broken_update_of_a_sleeping_service_is_rolled_back() {
     pass(world, 10);
     assert_eq!(live(world, "web")[0].revision, 1);
 }
+
+#[test]
+fn canaries_keep_a_replica_awake_and_their_rejection_restarts_none() {
+    let mut rig = Rig::new(0, 1);
+    let stable = live(&rig.world, "web");
+    update(&mut rig.world, "web", |spec| {
+        spec.routing.canary = Some(CanarySpec::default());
+        spec.task.container.env.insert("V".to_owned(), "2".to_owned());
+    });
+    assert_eq!((rig.load(400, 0, 0), live(&rig.world, "web").len()), (vec![], 2));
+    update(&mut rig.world, "web", |spec| spec.task.container.env.clear());
+    assert_eq!(live(&rig.world, "web"), stable);
+    assert_eq!(rig.load(400, 0, 0), [0]);
+    // Its log can still be read.
+    assert!(rig.world.view().task(&stable[0].id).is_some());
+}
+
+#[test]
+fn the_update_of_a_sleeping_service_s_sidecar_ends() {
+    let mut rig = Rig::new(0, 1);
+    create(&mut rig.world, "side", 1, |spec| {
+        spec.task.container.network_service = Some("web".to_owned());
+    });
+    assert_eq!(rig.load(400, 0, 0), [0]);
+    update(&mut rig.world, "side", |spec| spec.task.force_update += 1);
+    pass(&mut rig.world, 10);
+    let state = service(&rig.world, "side").update.as_ref().map(|it| it.state);
+    assert_eq!(state, Some(UpdateState::Completed));
+    assert!(live(&rig.world, "side")[0].is_dormant());
+    let wake = autoscaler::wake(&service(&rig.world, "web")).unwrap();
+    run(&mut rig.world, &Request::ChangeAutomation(wake));
+    assert_eq!(spread(&rig.world, "side"), [1]);
+}
