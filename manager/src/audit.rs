@@ -11,6 +11,7 @@ mod service;
 
 use crate::{driver::DriverHandle, transport::ManagerAddresses};
 pub(crate) use call::AuditedCall;
+pub(crate) use describe::reads_request;
 use files::AuditFiles;
 use shoal_api::{call::Managers, v1::AuditRecord};
 use shoal_core::model::NodeId;

@@ -13,7 +13,6 @@ use http::{HeaderValue, Request, Response, header::AUTHORIZATION};
 use rand::Rng;
 use shoal_api::{
     access::{Route, route},
-    audit::recorded_fields,
     convert::{Details, error_details, status},
 };
 use std::{
@@ -118,9 +117,9 @@ where
         .map_err(|details| status(*details));
     // The manager that received a forwarded call has recorded it.
     let audit = guard.audit.as_ref().filter(|_| caller.via.is_none());
-    let names_object = audit.is_some() && recorded_fields(&path).is_some_and(|fields| !fields.is_empty());
+    let is_described = audit.is_some() && crate::audit::reads_request(&path);
     let is_node_call = caller.scope.rights().is_some() && route(&path) == Some(Route::Node);
-    let message = match (names_object || is_node_call) && (verdict.is_ok() || caller.peer.user().is_some()) {
+    let message = match (is_described || is_node_call) && (verdict.is_ok() || caller.peer.user().is_some()) {
         true => peek_message(request.body_mut()).await,
         false => Bytes::new(),
     };

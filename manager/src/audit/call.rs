@@ -38,7 +38,7 @@ impl AuditLog {
         });
     }
 
-    /// Describes a call. `message` is its first message, if that names an object.
+    /// Describes a call. `message` is its first message, if `reads_request` asks for it.
     pub(crate) fn call(
         &self,
         path: &str,

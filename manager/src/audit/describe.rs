@@ -3,15 +3,17 @@
 //! Only the fields that are named here or in an RPC's `audit` option are recorded. Environment values, contents and the
 //! arguments of commands may be secret and are left out.
 
+mod settings;
+
 use crate::access::Peer;
 use shoal_api::{
-    audit::{decode, object_names},
+    audit::{decode, object_names, recorded_fields},
     identity::{Principal, client_name, key_digest},
     v1::{self, AuditRecord, StackAction, exec_request},
 };
 use shoal_core::{
     differences,
-    model::{NodeId, NodeSpec, ServiceSpec, Slot, UserRights, is_project_image},
+    model::{NodeId, ServiceSpec, Slot, UserRights, is_project_image},
     resolve,
     store::StoreView,
 };
@@ -29,6 +31,11 @@ const MAX_TEXT_BYTES: usize = 1000;
 
 /// Maximum number of records for one deploy, so that a few large deploys cannot rotate the log away.
 const MAX_DEPLOY_RECORDS: usize = 32;
+
+/// Returns whether the call's record needs its first message.
+pub(crate) fn reads_request(path: &str) -> bool {
+    path.ends_with(".Control/UpdateCluster") || recorded_fields(path).is_some_and(|fields| !fields.is_empty())
+}
 
 pub(super) fn caller(view: &StoreView, peer: &Peer) -> String {
     match peer {
@@ -79,10 +86,8 @@ pub(super) fn request(view: &StoreView, call: &str, message: &[u8]) -> Option<St
         "Automation/ChangeJob" => {
             Some(format!("{:?}", decode::<v1::ChangeJobRequest>(message)?.action()).to_lowercase())
         }
-        "Control/UpdateNode" => {
-            let spec = NodeSpec::try_from(decode::<v1::UpdateNodeRequest>(message)?.spec?).ok()?;
-            Some(format!("{:?}, {:?}", spec.role, spec.availability).to_lowercase())
-        }
+        "Control/UpdateNode" => settings::of_node(view, decode(message)?),
+        "Control/UpdateCluster" => settings::of_cluster(view, decode(message)?),
         "Users/SetUser" => Some(
             UserRights::try_from(decode::<v1::SetUserRequest>(message)?.rights?)
                 .ok()?

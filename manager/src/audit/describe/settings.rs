@@ -1,0 +1,89 @@
+//! Names the settings of the cluster or of a node that a request changes.
+//!
+//! The serialised forms are compared, so a new setting cannot be left out. Only switches and numbers show their values,
+//! because a text such as a URL may hold a password.
+
+use serde_json::{Value, to_value};
+use shoal_api::v1;
+use shoal_core::{
+    model::{ClusterSpec, NodeSpec},
+    resolve,
+    store::StoreView,
+};
+use std::collections::BTreeSet;
+
+pub(super) fn of_node(view: &StoreView, request: v1::UpdateNodeRequest) -> Option<String> {
+    let new = NodeSpec::try_from(request.spec?).ok()?;
+    let mut changes = vec![format!("{:?}, {:?}", new.role, new.availability).to_lowercase()];
+    if let Ok(old) = resolve::node(view, &request.reference) {
+        let (old, new) = (to_value(&old.spec.labels).ok()?, to_value(&new.labels).ok()?);
+        compare("labels", &old, &new, &mut changes);
+    }
+    Some(changes.join(", "))
+}
+
+pub(super) fn of_cluster(view: &StoreView, request: v1::UpdateClusterRequest) -> Option<String> {
+    let (old, spec) = (&view.cluster()?.spec, request.spec?);
+    let has_routing = spec.routing.is_some();
+    let mut new = ClusterSpec::try_from(spec).ok()?;
+    // The leader keeps the settings that a request omits.
+    if !has_routing {
+        new.routing = old.routing.clone();
+    }
+    if new.backup.is_none() && !request.remove_backup {
+        new.backup.clone_from(&old.backup);
+    }
+    let mut changes = Vec::new();
+    compare("", &to_value(old).ok()?, &to_value(new).ok()?, &mut changes);
+    Some(changes.join(", "))
+}
+
+fn compare(name: &str, old: &Value, new: &Value, changes: &mut Vec<String>) {
+    match (old, new) {
+        _ if old == new => {}
+        // A duration is serialised as an object too.
+        (Value::Object(old), Value::Object(new)) if !old.contains_key("nanos") => {
+            for key in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
+                let [old, new] = [old, new].map(|fields| fields.get(key).unwrap_or(&Value::Null));
+                let path = if name.is_empty() {
+                    key.clone()
+                } else {
+                    format!("{name}.{key}")
+                };
+                compare(&path, old, new, changes);
+            }
+        }
+        (Value::Null, _) => changes.push(format!("{name} added")),
+        (_, Value::Null) => changes.push(format!("{name} removed")),
+        (Value::Bool(_) | Value::Number(_), _) => changes.push(format!("{name}: {old} -> {new}")),
+        _ => changes.push(format!("{name} changed")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_changed_settings_without_their_texts() {
+        let old = ClusterSpec::default();
+        let mut new = ClusterSpec {
+            autolock: true,
+            labels: [("team".to_owned(), "secret".to_owned())].into(),
+            heartbeat_period: old.heartbeat_period * 2,
+            ..old.clone()
+        };
+        new.routing.acme = "https://user:secret@ca.test".to_owned();
+        let mut changes = Vec::new();
+        compare("", &to_value(old).unwrap(), &to_value(new).unwrap(), &mut changes);
+        assert_eq!(
+            changes,
+            [
+                "autolock: false -> true",
+                "heartbeat_period changed",
+                "labels.team added",
+                "routing.acme changed"
+            ]
+        );
+    }
+}
