@@ -10,6 +10,7 @@ mod transport;
 pub use inspect::route_certificates;
 
 use crate::driver::{DriverHandle, wall_now};
+use crate::leader_tasks::LeaderTask;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use order::Issuer;
 use shoal_core::{certificates, request::RoutingChange};
@@ -28,13 +29,14 @@ const ADVICE_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 /// Keeps the request rate far below the limits of public servers.
 const MAX_CONCURRENT: usize = 4;
 
-pub(crate) async fn run(handle: DriverHandle) {
-    let mut leader = handle.leader();
-    while leader.wait_for(|leader| leader.established).await.is_ok() {
-        tokio::select! {
-            _ = async { leader.wait_for(|leader| !leader.established).await.is_ok() } => {}
-            () = lead(&handle) => {}
-        }
+/// Orders and renews the certificates.
+pub(crate) struct Renewals(pub(crate) DriverHandle);
+
+impl LeaderTask for Renewals {
+    const NAME: &'static str = "certificates";
+
+    async fn lead(&self, _term: u64) {
+        lead(&self.0).await;
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Nodes measure only when they are asked, so a cluster without autoscaling does no work for it.
 
-use crate::{driver::DriverHandle, routing::NodeRouter};
+use crate::{driver::DriverHandle, leader_tasks::LeaderTask, routing::NodeRouter};
 use futures::future::join_all;
 use shoal_api::v1;
 use shoal_core::{
@@ -27,35 +27,10 @@ pub(crate) struct AutoscaleRunner {
     autoscaler: Arc<Mutex<Autoscaler>>,
 }
 
-impl AutoscaleRunner {
-    pub(crate) fn new(handle: DriverHandle, nodes: NodeRouter) -> Self {
-        Self {
-            handle,
-            nodes,
-            autoscaler: Arc::default(),
-        }
-    }
+impl LeaderTask for AutoscaleRunner {
+    const NAME: &'static str = "autoscaler";
 
-    pub(crate) async fn run(self) {
-        let mut leader = self.handle.leader();
-        while let Ok(term) = leader
-            .wait_for(|state| state.established)
-            .await
-            .map(|state| state.term)
-        {
-            tokio::select! {
-                () = self.lead() => {}
-                _ = leader.wait_for(|state| !state.established || state.term != term) => {}
-            }
-            *self.lock() = Autoscaler::default();
-        }
-    }
-
-    pub(crate) fn explain(&self, service: &ServiceId) -> Option<String> {
-        self.lock().explain(service).map(str::to_owned)
-    }
-
-    async fn lead(&self) {
+    async fn lead(&self, _term: u64) {
         let mut ticks = interval(SAMPLE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -77,6 +52,24 @@ impl AutoscaleRunner {
                 }
             }
         }
+    }
+
+    fn reset(&self) {
+        *self.lock() = Autoscaler::default();
+    }
+}
+
+impl AutoscaleRunner {
+    pub(crate) fn new(handle: DriverHandle, nodes: NodeRouter) -> Self {
+        Self {
+            handle,
+            nodes,
+            autoscaler: Arc::default(),
+        }
+    }
+
+    pub(crate) fn explain(&self, service: &ServiceId) -> Option<String> {
+        self.lock().explain(service).map(str::to_owned)
     }
 
     async fn sample(&self, node: NodeId, query: LoadQuery) -> Option<(NodeId, LoadSample)> {

@@ -16,6 +16,7 @@ mod dedicated;
 pub mod driver;
 mod images;
 mod joining;
+mod leader_tasks;
 pub mod manager;
 mod membership;
 mod node_events;

@@ -13,6 +13,7 @@ pub(crate) use open::{open, own_identity};
 
 use crate::{
     access::AccessGuard,
+    acme::Renewals,
     audit::{AuditLog, AuditMember},
     authority::CertificateAuthority,
     backup::{self, ClusterBackups, ImageCollector},
@@ -20,6 +21,7 @@ use crate::{
     dedicated::DedicatedThread,
     driver::{self, DriverConfig, DriverExit, DriverHandle},
     images::{CopyTargets, ImageFinder, ImageReplicator, retain_project_files},
+    leader_tasks::supervise,
     membership::{Announcer, Discovery, MembershipReconciler},
     resolver::ImageResolver,
     routing::{LeaderRouter, NodeRouter, RelayReceiver, Router},
@@ -213,7 +215,7 @@ impl Manager {
         );
         tasks.spawn(raft_thread.run(raft));
         tasks.spawn(backup_schedule);
-        tasks.spawn(crate::acme::run(components.handle.clone()));
+        tasks.spawn(supervise(&components.handle, Renewals(components.handle.clone())));
         Ok(Self {
             components,
             routes,
@@ -288,9 +290,17 @@ impl Manager {
     /// In-progress calls are completed, streams are asked to reconnect and leadership is handed over before
     /// the log is closed.
     pub async fn wait(mut self) -> DriverExit {
-        let early = tokio::select! {
-            () = self.shutdown.cancelled() => None,
-            exit = &mut self.driver => Some(exit),
+        let mut failure = None;
+        let early = loop {
+            tokio::select! {
+                () = self.shutdown.cancelled() => break None,
+                exit = &mut self.driver => break Some(exit),
+                // Without one of its tasks, the manager would only appear to work.
+                Some(ended) = self.tasks.join_next() => if let Err(error) = ended {
+                    failure = Some(error);
+                    break None;
+                },
+            }
         };
         self.shutdown.cancel();
         let exit = match early {
@@ -311,7 +321,7 @@ impl Manager {
             self.server.abort();
         }
         self.tasks.shutdown().await;
-        match exit {
+        match failure.map_or(exit, Err) {
             Ok(exit) => exit,
             Err(panic) => std::panic::resume_unwind(panic.into_panic()),
         }
@@ -409,7 +419,7 @@ impl Components {
         resolver: Arc<dyn ImageResolver>,
     ) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
-        tasks.spawn(self.membership.clone().run());
+        tasks.spawn(supervise(&self.handle, self.membership.clone()));
         tasks.spawn(
             self.discovery
                 .clone()
@@ -417,7 +427,7 @@ impl Components {
         );
         tasks.spawn(sync_roster(self.handle.clone(), roster));
         tasks.spawn(announcer.run());
-        tasks.spawn(self.volumes.clone().run());
+        tasks.spawn(supervise(&self.handle, self.volumes.clone()));
         let replicator = ImageReplicator {
             handle: self.handle.clone(),
             nodes: self.nodes.clone(),
@@ -425,7 +435,7 @@ impl Components {
             resolver,
             targets: self.copy_targets.clone(),
         };
-        tasks.spawn(replicator.run());
+        tasks.spawn(supervise(&self.handle, replicator));
         tasks.spawn(retain_project_files(self.handle.clone(), self.nodes.clone()));
         tasks
     }

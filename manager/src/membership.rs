@@ -16,6 +16,7 @@ pub(crate) use steps::check_quorum_after_removal;
 
 use crate::{
     driver::{DriverHandle, WriteError},
+    leader_tasks::LeaderTask,
     node_events::NodeEvents,
 };
 use shoal_core::request::Request;
@@ -39,6 +40,20 @@ pub(crate) struct MembershipReconciler {
     forced: Arc<Mutex<BTreeSet<u64>>>,
 }
 
+impl LeaderTask for MembershipReconciler {
+    const NAME: &'static str = "membership";
+
+    async fn lead(&self, _term: u64) {
+        let mut events = NodeEvents::new(self.handle.clone());
+        loop {
+            events.next().await;
+            while self.reconcile().await {
+                sleep(RETRY_INTERVAL).await;
+            }
+        }
+    }
+}
+
 impl MembershipReconciler {
     pub(crate) fn new(handle: DriverHandle) -> Self {
         Self {
@@ -50,33 +65,6 @@ impl MembershipReconciler {
     /// Allows removing this member even if that may lose quorum.
     pub(crate) fn force(&self, raft_id: u64) {
         self.forced().insert(raft_id);
-    }
-
-    /// Reconciles until the driver exits.
-    pub(crate) async fn run(self) {
-        let mut leader = self.handle.leader();
-        // The loop ends when the driver exits, which makes `wait_for` fail. If the driver exited as leader,
-        // the inner `wait_for` fails instead.
-        while leader.wait_for(|leader| leader.established).await.is_ok() {
-            tokio::select! {
-                () = self.lead() => {}
-                deposed = leader.wait_for(|leader| !leader.established) => {
-                    if deposed.is_err() {
-                        return;
-                    }
-                }
-            }
-        }
-    }
-
-    async fn lead(&self) {
-        let mut events = NodeEvents::new(self.handle.clone());
-        loop {
-            events.next().await;
-            while self.reconcile().await {
-                sleep(RETRY_INTERVAL).await;
-            }
-        }
     }
 
     /// Executes every step that is possible now. Returns true if some remain.

@@ -10,6 +10,7 @@ mod transfer;
 
 use crate::{
     driver::{DriverHandle, WriteError, wall_now},
+    leader_tasks::LeaderTask,
     streams::StreamBroker,
 };
 use jobs::NodeJobs;
@@ -59,43 +60,8 @@ pub(crate) struct TransferProgress {
     pub(crate) remaining: u64,
 }
 
-impl VolumeRunner {
-    pub(crate) fn new(handle: DriverHandle, broker: StreamBroker) -> Self {
-        Self {
-            handle,
-            broker,
-            transfers: Arc::default(),
-        }
-    }
-
-    /// Runs until it is dropped or the driver stops.
-    pub(crate) async fn run(self) {
-        let mut leader = self.handle.leader();
-        while let Ok(term) = leader
-            .wait_for(|state| state.established)
-            .await
-            .map(|state| state.term)
-        {
-            tokio::select! {
-                () = self.lead(term) => return,
-                _ = leader.wait_for(|state| !state.established || state.term != term) => {}
-            }
-        }
-    }
-
-    /// Returns a client for jobs that change no volume, and that any manager may therefore send.
-    pub(crate) fn jobs(&self) -> NodeJobs {
-        NodeJobs::new(self.handle.clone(), self.broker.clone(), None)
-    }
-
-    pub(crate) fn progress(&self, id: &OperationId) -> TransferProgress {
-        self.with_transfers(|transfers| transfers.get(id).copied().unwrap_or_default())
-    }
-
-    fn with_transfers<T>(&self, action: impl FnOnce(&mut BTreeMap<OperationId, TransferProgress>) -> T) -> T {
-        // Ignoring poisoning is safe: the entries are independent, and only displayed.
-        action(&mut self.transfers.lock().unwrap_or_else(PoisonError::into_inner))
-    }
+impl LeaderTask for VolumeRunner {
+    const NAME: &'static str = "volumes";
 
     async fn lead(&self, term: u64) {
         let leader = Position {
@@ -136,6 +102,30 @@ impl VolumeRunner {
                 return;
             }
         }
+    }
+}
+
+impl VolumeRunner {
+    pub(crate) fn new(handle: DriverHandle, broker: StreamBroker) -> Self {
+        Self {
+            handle,
+            broker,
+            transfers: Arc::default(),
+        }
+    }
+
+    /// Returns a client for jobs that change no volume, and that any manager may therefore send.
+    pub(crate) fn jobs(&self) -> NodeJobs {
+        NodeJobs::new(self.handle.clone(), self.broker.clone(), None)
+    }
+
+    pub(crate) fn progress(&self, id: &OperationId) -> TransferProgress {
+        self.with_transfers(|transfers| transfers.get(id).copied().unwrap_or_default())
+    }
+
+    fn with_transfers<T>(&self, action: impl FnOnce(&mut BTreeMap<OperationId, TransferProgress>) -> T) -> T {
+        // Ignoring poisoning is safe: the entries are independent, and only displayed.
+        action(&mut self.transfers.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     async fn perform(self, jobs: NodeJobs, chore: Chore) {

@@ -4,7 +4,10 @@
 //! leadership.
 
 use super::{ClusterBackups, Trigger, writable_store};
-use crate::driver::wall_now;
+use crate::{
+    driver::wall_now,
+    leader_tasks::{LeaderTask, supervise},
+};
 use shoal_core::{
     backup_schedule::CHECK_PERCENT,
     error_chain,
@@ -22,6 +25,14 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// otherwise be repeated at once.
 const UNRECORDED_PAUSE: Duration = Duration::from_secs(60);
 
+impl LeaderTask for ClusterBackups {
+    const NAME: &'static str = "cluster-backups";
+
+    async fn lead(&self, _term: u64) {
+        tokio::join!(self.run_due_jobs(), self.report_lateness());
+    }
+}
+
 impl ClusterBackups {
     /// Removes the staging directories of an earlier process, and then runs the schedule until it is dropped.
     pub(crate) fn run_schedule(self) -> impl Future<Output = ()> + Send {
@@ -30,16 +41,7 @@ impl ClusterBackups {
         {
             tracing::warn!(%error, "cannot remove the files of an interrupted backup");
         }
-        async move {
-            let mut leader = self.handle.leader();
-            while leader.wait_for(|leader| leader.established).await.is_ok() {
-                tokio::select! {
-                    _ = async { leader.wait_for(|leader| !leader.established).await.is_ok() } => {}
-                    () = self.run_due_jobs() => {}
-                    () = self.report_lateness() => {}
-                }
-            }
-        }
+        supervise(&self.handle.clone(), self)
     }
 
     /// Returns the schedule, unless there is none or it is suspended by a hold or a read-only store.

@@ -3,7 +3,7 @@
 //! It runs on the leader and keeps its state in memory. A new leader examines every image again.
 
 use super::{ImageFinder, is_ready, pulling_node, registries, running_nodes, tasks_using};
-use crate::{driver::DriverHandle, resolver::ImageResolver, routing::NodeRouter};
+use crate::{driver::DriverHandle, leader_tasks::LeaderTask, resolver::ImageResolver, routing::NodeRouter};
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use shoal_api::v1;
 use shoal_core::{
@@ -65,24 +65,10 @@ struct TrackedImage {
     due: Option<Instant>,
 }
 
-impl ImageReplicator {
-    /// Works whenever this manager is the leader. Runs until it is dropped.
-    pub(crate) async fn run(self) {
-        let mut leader = self.handle.leader();
-        while let Ok(term) = leader
-            .wait_for(|state| state.established)
-            .await
-            .map(|state| state.term)
-        {
-            tokio::select! {
-                () = self.lead() => {}
-                _ = leader.wait_for(|state| !state.established || state.term != term) => {}
-            }
-            self.targets.send_modify(BTreeMap::clear);
-        }
-    }
+impl LeaderTask for ImageReplicator {
+    const NAME: &'static str = "image-copies";
 
-    async fn lead(&self) {
+    async fn lead(&self, _term: u64) {
         let mut images: BTreeMap<String, TrackedImage> = BTreeMap::new();
         let (mut examinations, mut removals) = (FuturesUnordered::new(), FuturesUnordered::new());
         let (mut scanned, mut ready) = (None, BTreeSet::new());
@@ -115,6 +101,12 @@ impl ImageReplicator {
         }
     }
 
+    fn reset(&self) {
+        self.targets.send_modify(BTreeMap::clear);
+    }
+}
+
+impl ImageReplicator {
     /// Counts the image's copies, adds one if necessary, and schedules the next examination.
     async fn examine(&self, digest: String, mut image: TrackedImage) -> (String, TrackedImage) {
         image.holders = running_nodes(&self.handle.view(), &digest);

@@ -5,6 +5,7 @@ use crate::{
     access::CallScope,
     autoscaler::AutoscaleRunner,
     driver::{DriverHandle, wall_now},
+    leader_tasks::supervise,
     routing::NodeRouter,
 };
 use shoal_api::v1::{self, automation_server::Automation};
@@ -88,7 +89,7 @@ impl AutomationService {
     /// Creates the service, and runs the autoscaler until `shutdown`.
     pub(crate) fn new(handle: DriverHandle, nodes: NodeRouter, shutdown: CancellationToken) -> Self {
         let autoscaler = AutoscaleRunner::new(handle.clone(), nodes);
-        tokio::spawn(shutdown.run_until_cancelled_owned(autoscaler.clone().run()));
+        tokio::spawn(shutdown.run_until_cancelled_owned(supervise(&handle, autoscaler.clone())));
         Self { handle, autoscaler }
     }
 

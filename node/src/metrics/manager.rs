@@ -42,6 +42,10 @@ pub(super) fn add(page: &mut Page, handle: &DriverHandle) {
     page.counter("shoal_raft_applied_entries", help, number(applied));
     let help = "Duration of synchronised writes to the log";
     page.histogram("shoal_raft_disk_sync_seconds", help, &measures.disk_sync);
+    let help = "Restarts of the leader's background tasks after a panic";
+    let panics = measures.task_panics().into_iter();
+    let panics = panics.map(|(task, total)| (vec![("task", task.to_owned())], number(total)));
+    page.counters("shoal_manager_task_panics", help, panics);
 
     let members = view.nodes().filter(|node| node.manager.is_some()).count();
     page.gauge("shoal_raft_members", "Managers of the cluster", count(members));
