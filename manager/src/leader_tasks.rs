@@ -8,7 +8,7 @@ use std::{panic::AssertUnwindSafe, time::Duration};
 use tokio::{sync::watch, time::sleep};
 
 /// The pause before a failed task starts again, so that a lasting fault does not flood the log.
-const RESTART_DELAY: Duration = Duration::from_secs(5);
+const RESTART_DELAY: Duration = Duration::from_secs(2);
 
 /// Work that only the leader does. Its state is in the store, so it can be dropped at any point.
 pub(crate) trait LeaderTask: Send + Sync + 'static {
@@ -82,7 +82,7 @@ mod tests {
         }
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn task_starts_again_after_a_panic_and_in_each_term() {
         let state = |term| LeaderState {
             leader: Some(1),

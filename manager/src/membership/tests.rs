@@ -151,6 +151,9 @@ async fn loop_exits_when_driver_stops_as_leader() {
         ..LeaderState::default()
     };
     let (handle, _) = DriverHandle::stopped(state(&[]), leader_state);
-    let ended = tokio::time::timeout(TEST_TIMEOUT, MembershipReconciler::new(handle).run());
+    let ended = tokio::time::timeout(
+        TEST_TIMEOUT,
+        crate::leader_tasks::supervise(&handle.clone(), MembershipReconciler::new(handle)),
+    );
     ended.await.expect("the loop did not exit");
 }
