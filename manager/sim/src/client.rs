@@ -182,6 +182,15 @@ impl Client {
                     .field
                     .as_ref()
                     .is_some_and(|field| field.contains("ports[") || field.contains("subnets["));
+                // Such a stack would never exist, so its features would go untested.
+                let is_deploy = matches!(operation.request, Request::DeployStack { .. });
+                if is_deploy
+                    && refusal.code == RejectionCode::Invalid
+                    && refusal.field.is_some()
+                    && self.operator.is_some()
+                {
+                    return Err(format!("the operator's stack is invalid: {refusal}"));
+                }
                 if refusal.code == RejectionCode::Conflict && has_unique_name && !shared {
                     return Err(format!("request {} took effect twice: {refusal}", operation.id));
                 }

@@ -61,8 +61,12 @@ fn rules_filter_and_rank_nodes_and_zones_in_any_order_of_ids() {
 #[test]
 fn a_waiting_task_names_its_rule_and_starts_once_it_is_met_or_removed() {
     let mut world = cluster("aa");
-    run(&mut world, &stack(&["web 2 apart=db", "db 0", "side 1 near=db"]));
-    run(&mut world, &stack(&["web 2 apart=db", "db 1", "side 1 near=db"]));
+    for db in ["db 0", "db 1"] {
+        run(
+            &mut world,
+            &stack(&["web 2 apart=db apart=web", db, "side 1 near=db"]),
+        );
+    }
     assert_explains(&world, "s_db", "apart from s_web");
     assert_explains(&world, "s_side", "near s_db, which has no task");
     run(&mut world, &stack(&["web 2", "db 1", "side 1 near=db"]));

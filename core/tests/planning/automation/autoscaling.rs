@@ -185,6 +185,7 @@ fn canaries_keep_a_replica_awake_and_their_rejection_restarts_none() {
 fn the_update_of_a_sleeping_service_s_sidecar_ends() {
     let mut rig = Rig::new(0, 1);
     create(&mut rig.world, "side", 1, |spec| {
+        spec.task.container.network = NetworkMode::Service;
         spec.task.container.network_service = Some("web".to_owned());
     });
     assert_eq!(rig.load(400, 0, 0), [0]);

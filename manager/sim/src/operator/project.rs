@@ -119,7 +119,7 @@ fn relate(spec: &mut ServiceSpec, role: Role, (part, other): (u64, Role), rng: &
         matches!(other, Role::Cache | Role::Site | Role::Database),
     );
     if role == Role::Sidecar && keeps_running {
-        spec.task.container.network = NetworkMode::None;
+        spec.task.container.network = NetworkMode::Service;
         spec.task.container.network_service = Some(name);
         spec.task.placement = Placement::default();
         return;
