@@ -5,7 +5,7 @@
 use super::{
     model::check_migration_order,
     operator::Operator,
-    project::{DATABASE, STACK, Service},
+    project::{Bind, DATABASE, STACK, Service},
     records::{Period, Records},
     steps::Role,
     testbed::{NODES, Outcome, address},
@@ -181,6 +181,25 @@ impl Operator<'_> {
         Ok(())
     }
 
+    /// Restores each listed backup of the writable folders that hold a version, which the stack's policy covers too.
+    pub(super) fn check_version_backups(&mut self) -> Result<()> {
+        let services = self.model.expected.services.clone();
+        for service in services.iter().filter(|it| it.bind == Bind::WritableFolder) {
+            let volume = format!("{STACK}_project_{}conf", service.name);
+            for Backup { id, .. } in self.list_backups(&volume)? {
+                let description = format!("backup {id} of {volume}");
+                let found = self
+                    .read_backup(&volume, &id, "version")
+                    .context(description.clone())?;
+                ensure!(
+                    found.is_none_or(|versions| versions.len() == 1),
+                    "{description} has no version"
+                );
+            }
+        }
+        Ok(())
+    }
+
     /// Returns a volume's backups, oldest first.
     pub(super) fn list_backups(&self, volume: &str) -> Result<Vec<Backup>> {
         let rows = self.testbed.list(&format!("backup ls --no-trunc {volume}"))?;
@@ -208,7 +227,7 @@ impl Operator<'_> {
         let period = Period::since(requested.max(UNIX_EPOCH + Duration::from_millis(millis.trim().parse()?)));
         let description = format!("backup {} of {volume}, made at {}", backup.id, backup.time);
         let Some(found) = self
-            .read_backup(&volume, &backup.id)
+            .read_backup(&volume, &backup.id, "records")
             .context(description.clone())?
         else {
             return Ok(());
@@ -220,8 +239,8 @@ impl Operator<'_> {
         self.model.add_backup(&backup.id, &found)
     }
 
-    /// Returns the records in a backup, or `None` if it has expired meanwhile.
-    fn read_backup(&mut self, volume: &str, id: &str) -> Result<Option<Records>> {
+    /// Returns the numbers in one file of a backup, or `None` if it has expired meanwhile.
+    fn read_backup(&mut self, volume: &str, id: &str, file: &str) -> Result<Option<Records>> {
         self.copies += 1;
         let (copy, node) = (
             format!("copy{}", self.copies),
@@ -246,7 +265,7 @@ impl Operator<'_> {
             "its copy cannot be exported: {}",
             outcome.stderr
         );
-        read_records(&archive).map(Some)
+        read_numbers(&archive, file).map(Some)
     }
 
     /// Runs a volume command. A volume has one operation at a time, so this waits for the end of a scheduled backup.
@@ -269,10 +288,11 @@ fn node_index(name: &str) -> Result<usize> {
     index.with_context(|| format!("unknown node {name:?}"))
 }
 
-fn read_records(archive: &Path) -> Result<Records> {
+/// Returns the numbers in one file of an archive. A missing file has none.
+fn read_numbers(archive: &Path, file: &str) -> Result<Records> {
     for entry in tar::Archive::new(File::open(archive)?).entries()? {
         let entry = entry?;
-        if entry.path()?.ends_with("records") {
+        if entry.path()?.ends_with(file) {
             return parse_words(&io::read_to_string(entry)?);
         }
     }

@@ -74,6 +74,7 @@ impl<'a> Operator<'a> {
         self.repair()?;
         self.check_services(false)?;
         self.check_backups(true)?;
+        self.check_version_backups()?;
         self.wait_for_job()?;
         let records = self
             .writers
