@@ -43,7 +43,7 @@ const TIMED_TESTS: [&str; 5] = [
 /// The module of the slow program that only `--release` runs.
 const RELEASE_TESTS: &str = "release::";
 
-/// The module of the slow program that has the random operator.
+/// The module of the slow program that has the random operator. It also runs without `--all`.
 pub(crate) const EXPLORE_TESTS: &str = "soak::explore::";
 
 #[derive(Args, Default)]
@@ -114,6 +114,8 @@ fn passes(args: &HostsArgs) -> Result<Vec<Command>> {
             pass("regular", &SLOW_TESTS, &[]),
             pass("slow", &[], &[RELEASE_TESTS]),
         ]);
+    } else {
+        passes.push(pass("slow", &[EXPLORE_TESTS], &[]));
     }
     Ok(passes)
 }

@@ -1,4 +1,5 @@
 //! The host tests that take minutes each. `make test-all` runs them, except for `release`.
+//! `make test` runs only `soak::explore`.
 
 mod applications;
 mod backup_faults;
