@@ -22,13 +22,13 @@ pub(super) struct UpdateFlags {
     /// Duration after each task update to monitor for failure (default 5s)
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     update_monitor: Option<Duration>,
-    /// Action on update failure (default pause)
+    /// Action on update failure (default pause, or rollback with a route)
     #[arg(long, value_name = "ACTION", value_parser = one_of(FailureAction::NAMES))]
     update_failure_action: Option<FailureAction>,
     /// Failure rate to tolerate during an update (0 to 1; default 0)
     #[arg(long, value_name = "RATIO", value_parser = parse_permille)]
     update_max_failure_ratio: Option<u32>,
-    /// Update order (default stop-first)
+    /// Update order (default stop-first, or start-first with a route and no writable data)
     #[arg(long, value_name = "ORDER", value_parser = one_of(UpdateOrder::NAMES))]
     update_order: Option<UpdateOrder>,
     /// Maximum number of tasks rolled back simultaneously (0 to roll back all at once; default 1)

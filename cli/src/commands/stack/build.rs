@@ -94,7 +94,8 @@ async fn skip_builds(
         };
         // The deploy itself reports an image that cannot be resolved.
         let resolved = connection.control().resolve_image(request).await;
-        if !build.always && !(has_sources && resolved.is_ok_and(|it| it.get_ref().built_or_loaded)) {
+        let may_be_outdated = has_sources && resolved.is_ok_and(|it| it.get_ref().built_or_loaded);
+        if !build.always && !may_be_outdated {
             continue;
         }
         omissions.push(format!(

@@ -40,11 +40,11 @@ impl World {
             return;
         }
         if self.options.operator && self.rng.chance(250) {
-            return if self.rng.chance(500) {
-                self.reboot_worker()
-            } else {
-                self.cut_worker()
-            };
+            match self.rng.chance(500) {
+                true => self.reboot_worker(),
+                false => self.cut_worker(),
+            }
+            return;
         }
         match self.rng.between(0, 100) {
             0..4 => self.crash(member),

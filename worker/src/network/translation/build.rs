@@ -184,7 +184,8 @@ impl Layout {
         let attached = task.names.attachments.iter();
         for network in attached.filter_map(|it| self.networks.iter().find(|network| network.id == it.network))
         {
-            if !self.single && !(task.phase == Phase::Starting && network.vip.is_some()) {
+            let tests_itself = task.phase == Phase::Starting && network.vip.is_some();
+            if !self.single && !tests_itself {
                 continue;
             }
             // As for other names, the first network that has a name answers.

@@ -60,24 +60,9 @@ impl Seeds {
             if changed.is_empty() {
                 return Ok(());
             }
-            for node in list_nodes(connection)
-                .await?
-                .into_iter()
-                .map(|summary| summary.node)
-            {
-                let copies = changed.iter().filter(|(name, _)| has_volume(&node, name));
-                for (name, seed) in copies.filter(|_| node.status.state == NodeState::Ready) {
-                    let tag = tag_of(seed);
-                    let state = inspect(connection, &node, name, tag).await?;
-                    // An unchanged volume gets its files when a task next starts there.
-                    if !state.seed.starts_with(tag) && !is_unchanged(&state) {
-                        omissions.push(format!(
-                            "volume {name} on node {} keeps the files of another release, since a task has changed them; see \
-                             `shoal volume import --help` to replace them",
-                            node.name()
-                        ));
-                    }
-                }
+            let nodes = list_nodes(connection).await?.into_iter().map(|it| it.node);
+            for node in nodes.filter(|node| node.status.state == NodeState::Ready) {
+                report_kept(connection, &node, &changed, &mut omissions).await?;
             }
             anyhow::Ok(())
         };
@@ -88,6 +73,28 @@ impl Seeds {
         }
         omissions
     }
+}
+
+/// Reports the node's volumes that cannot get these seeds.
+async fn report_kept(
+    connection: &Connection,
+    node: &Node,
+    seeds: &BTreeMap<String, String>,
+    omissions: &mut Omissions,
+) -> Result<()> {
+    for (name, seed) in seeds.iter().filter(|(name, _)| has_volume(node, name)) {
+        let tag = tag_of(seed);
+        let state = inspect(connection, node, name, tag).await?;
+        // An unchanged volume gets its files when a task next starts there.
+        if !state.seed.starts_with(tag) && !is_unchanged(&state) {
+            omissions.push(format!(
+                "volume {name} on node {} keeps the files of another release, since a task has changed them; see `shoal volume \
+                 import --help` to replace them",
+                node.name()
+            ));
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn has_volume(node: &Node, name: &str) -> bool {
