@@ -21,7 +21,9 @@ pub(crate) use requirements::Requirements;
 
 use crate::{
     draft::Draft,
-    model::{GenericResources, NodeId, RevisionKey, ServiceId, Slot, Task, TaskId, TaskState, WaitCode},
+    model::{
+        GenericResources, NodeId, RevisionKey, Service, ServiceId, Slot, Task, TaskId, TaskState, WaitCode,
+    },
     orchestrator::{
         sharing::awaits_shared_container,
         tasks::{is_live, lacks_address},
@@ -189,10 +191,10 @@ impl Scheduler {
         let start = self.interrupted.take().map_or(Bound::Unbounded, Bound::Excluded);
         let mut groups = self.pending.range((start, Bound::Unbounded)).chain(&self.pending);
         let mut key = groups.next()?.0.clone();
-        // Place a service before those whose affinity rules name it. Preferred rules may form a cycle.
+        // Preferred rules may form a cycle.
         let mut visited = BTreeSet::from([key.service.clone()]);
         while let Some(first) = self
-            .named_groups(view, &key.service)
+            .earlier_groups(view, &key.service)
             .into_iter()
             .find(|it| visited.insert(it.service.clone()))
         {
@@ -201,14 +203,28 @@ impl Scheduler {
         self.pending.remove_entry(&key)
     }
 
-    /// Returns the pending groups of the services that this service's affinity rules name.
-    fn named_groups(&self, view: &StoreView, service: &ServiceId) -> Vec<RevisionKey> {
-        let names = view
-            .service(service)
-            .into_iter()
-            .flat_map(|it| it.spec.automation.affinity.services());
-        let others = names.filter_map(|name| view.service_by_name(name));
+    /// Returns the pending groups that come before this service: those that its affinity rules name, and those with rules
+    /// that share its data, since the first task decides where new data is created.
+    fn earlier_groups(&self, view: &StoreView, service: &ServiceId) -> Vec<RevisionKey> {
+        let Some(service) = view.service(service) else {
+            return Vec::new();
+        };
+        let (spec, has_rules) = (&service.spec, |it: &Service| {
+            it.spec.automation.affinity.services().next().is_some()
+        });
+        let names = spec.automation.affinity.services();
+        let mut others: Vec<_> = names.filter_map(|name| view.service_by_name(name)).collect();
+        if others.is_empty() && crate::volumes::has_data(view, &spec.task.container) {
+            let sharers = crate::volumes::sharers(view, service, &Slot::Replica(1), &spec.task);
+            others.extend(
+                sharers
+                    .into_iter()
+                    .map(|it| it.service)
+                    .filter(|it| has_rules(it)),
+            );
+        }
         others
+            .into_iter()
             .map(|other| other.revision_key())
             .filter(|key| self.pending.contains_key(key))
             .collect()

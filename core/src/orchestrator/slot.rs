@@ -94,6 +94,14 @@ pub(crate) fn reconcile(
             }
         }
         reconcile_live(draft, service, current, awaited, &mut waits);
+        if sees_abandoned_files(draft.view(), service, current) {
+            create(
+                draft,
+                service,
+                slot,
+                inherited_on_move(draft.view(), service, current),
+            );
+        }
     }
     let mut state = slot_state(draft.view(), service, slot);
     if state == SlotState::Vacant
@@ -118,6 +126,24 @@ pub(crate) fn reconcile(
     };
     waits.wake_at(reaper::reap_slot(draft, service, slot, keep));
     SlotOutcome { state, waits }
+}
+
+/// Returns whether the task has outlived an abandoned replacement that put other project files into their volume. Only a
+/// new task brings the earlier files back.
+fn sees_abandoned_files(view: &StoreView, service: &Service, task: &Task) -> bool {
+    if !is_updating(service) || task.revision != service.revision || task.status.state != TaskState::Running {
+        return false;
+    }
+    let seeds = |task: &Task| {
+        let mounts = &view.revision(&task.revision_key())?.task.container.mounts;
+        Some(Vec::from_iter(
+            mounts.iter().filter_map(|mount| mount.source.seed()),
+        ))
+    };
+    let last = view
+        .tasks_of_slot(&service.id, &task.slot)
+        .max_by_key(|it| it.sequence);
+    last.is_some_and(|last| !last.is_unassigned() && seeds(last) != seeds(task))
 }
 
 fn is_held(view: &StoreView, service: &Service, slot: &Slot) -> bool {

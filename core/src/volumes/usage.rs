@@ -116,8 +116,8 @@ pub(crate) fn group(users: &[DataUser<'_>], mut volumes: BTreeSet<String>) -> BT
     }
 }
 
-/// Adds to the users of one node the volumes of those that `near` rules keep on the same node, directly or through a
-/// single replica of another service.
+/// Adds to the users of one node the volumes of those that `near` rules keep on the same node, directly or through
+/// other services.
 pub(crate) fn with_neighbours<'a>(view: &StoreView, mut users: Vec<DataUser<'a>>) -> Vec<DataUser<'a>> {
     let is_single =
         |service: &Service| host_paths::is_movable(service) && service.spec.mode.replicas() <= Some(1);
@@ -128,15 +128,16 @@ pub(crate) fn with_neighbours<'a>(view: &StoreView, mut users: Vec<DataUser<'a>>
         .enumerate()
         .filter(|(_, it)| host_paths::is_movable(it.service))
     {
-        let (mut queue, mut seen) = (vec![user.service], BTreeSet::new());
+        let (mut queue, mut seen) = (vec![user.service], BTreeMap::new());
         while let Some(service) = queue.pop() {
             let rules = &service.spec.automation.affinity;
-            if seen.insert(&service.spec.name) && rules.by.is_none() {
-                let anchors = rules.near.iter().filter_map(|name| view.service_by_name(name));
-                queue.extend(anchors.filter(|it| is_single(it) || local.contains(&it.spec.name)));
+            if seen.insert(&service.spec.name, service).is_none() && rules.by.is_none() {
+                queue.extend(rules.near.iter().filter_map(|name| view.service_by_name(name)));
             }
         }
-        for name in seen {
+        // Replicas of the other services can run on both nodes.
+        seen.retain(|name, service| is_single(service) || local.contains(name));
+        for name in seen.into_keys() {
             by_anchor.entry(name.clone()).or_default().push(index);
         }
     }

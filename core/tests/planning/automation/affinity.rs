@@ -147,3 +147,26 @@ fn replicas_without_data_make_way_for_a_task_that_has_no_choice() {
         assert_eq!(running, expected[1], "{before:?} {added}");
     }
 }
+
+#[test]
+fn a_shared_volume_is_created_where_the_rules_of_its_users_allow() {
+    for seed in 2..8 {
+        let mut world = cluster("aaa");
+        world.ids = IdGen::from_number(seed);
+        let mut request = stack(&["cache 1 on=n2", "db 1 near=cache", "migrate 1"]);
+        if let Request::DeployStack { spec, .. } = &mut request {
+            for service in spec.services.values_mut().skip(1) {
+                service.task.container.mounts.push(Mount {
+                    source: MountSource::volume(Some("s_data".to_owned()), false),
+                    target: "/data".to_owned(),
+                    read_only: false,
+                });
+            }
+        }
+        run(&mut world, &request);
+        assert_eq!(
+            [spread(&world, "s_db"), spread(&world, "s_migrate")],
+            [[0, 0, 1]; 2]
+        );
+    }
+}

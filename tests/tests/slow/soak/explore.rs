@@ -25,9 +25,9 @@ use std::{
 use steps::Step;
 use testbed::Testbed;
 
-/// The seeds and step counts of `make test`: one round that is mostly about data, and one about releases. Choose them
+/// The seeds and step counts of `make test`: one round that is mostly about data, and two about releases. Choose them
 /// again if the generator changes.
-const FIXED_ROUNDS: [(u64, usize); 2] = [(888, 5), (2419, 4)];
+const FIXED_ROUNDS: [(u64, usize); 3] = [(888, 5), (2419, 4), (2015, 2)];
 
 /// Steps in a round of a timed run. Longer rounds reach more states, but give longer scripts.
 const STEPS: usize = 20;
