@@ -10,12 +10,13 @@ use crate::{
     worker::{Process, Worker},
 };
 use shoal_core::{
+    constraint,
     model::{
-        DesiredState, MountSource, Overlap, RestartCondition, Revision, Service, ServiceId, Slot, Task,
+        DesiredState, MountSource, Node, Overlap, RestartCondition, Revision, Service, ServiceId, Slot, Task,
         TaskSpec, TaskState, UpdateState,
     },
     store::{Event, Object, StoreView},
-    volumes,
+    volumes::{self, identity},
 };
 use std::collections::BTreeSet;
 
@@ -114,7 +115,19 @@ fn check_data(view: &StoreView, old: Option<&Task>, task: &Task) -> Result<(), S
         return Ok(());
     };
     let (id, here) = (&task.id, node.name());
-    match view.nodes().find(|other| volumes::has(view, other, name)) {
+    // A service that is constrained to other nodes gets a volume of its own, unless it has written to this one.
+    let is_meant = |other: &Node| {
+        let Some(spec) = view.service(&task.service).map(|service| &service.spec) else {
+            return false;
+        };
+        let constraints = constraint::parse_all(&spec.task.placement.constraints);
+        constraints.iter().all(|it| it.matches(other))
+            || identity::record(other, name).is_some_and(|it| it.writers.contains_key(&spec.name))
+    };
+    match view
+        .nodes()
+        .find(|other| volumes::has(view, other, name) && is_meant(other))
+    {
         Some(other) => Err(format!(
             "task {id} was assigned to {here}, but {name} is on {}",
             other.name()
