@@ -20,7 +20,7 @@ use crate::{
     orchestrator::{
         drain,
         slot::current_task,
-        tasks::{slot_tasks, stop},
+        tasks::{is_live, slot_tasks, stop},
     },
     rebalancer,
     store::StoreView,
@@ -195,7 +195,9 @@ impl<'a> Group<'a> {
         for slot in slots.into_iter().take(MAX_MEMBERS + 1) {
             let tasks = slot_tasks(view, service, slot);
             if let Some(node) = current_task(service, &tasks).and_then(|task| task.node.clone()) {
-                let mobility = if is_movable {
+                // A slot that is already being replaced must not get a third task.
+                let is_settled = tasks.iter().filter(|task| is_live(task)).count() == 1;
+                let mobility = if is_movable && is_settled {
                     Mobility::Movable
                 } else {
                     Mobility::Fixed
