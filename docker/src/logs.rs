@@ -126,6 +126,8 @@ pub(crate) async fn byte_stream(
         of: Some(source),
         options: Some(options),
         cursors: Default::default(),
+        // Docker's client inspects the task of each line, and fails if that is gone.
+        include_removed: false,
     };
     let messages = match route {
         Route::Manager => {

@@ -70,5 +70,7 @@ async fn lead(handle: &DriverHandle) {
                 jobs.push(issuer.run(host.to_owned(), is_due));
             }
         }
+        let has_failures = view.certificates().any(|it| it.failures > 0);
+        handle.metrics().record_task(Renewals::NAME, !has_failures);
     }
 }

@@ -42,6 +42,7 @@ impl LeaderTask for AutoscaleRunner {
                 samples.into_iter().flatten().collect(),
                 self.handle.now(),
             );
+            let mut has_succeeded = true;
             for change in changes {
                 if let Err(error) = self
                     .handle
@@ -49,8 +50,10 @@ impl LeaderTask for AutoscaleRunner {
                     .await
                 {
                     self.lock().record_failure(&change, &error.to_string());
+                    has_succeeded = false;
                 }
             }
+            self.handle.metrics().record_task(Self::NAME, has_succeeded);
         }
     }
 

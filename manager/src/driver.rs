@@ -12,6 +12,7 @@ mod inbox;
 mod lag;
 mod metrics;
 mod probes;
+mod removed_tasks;
 mod sessions;
 #[cfg(test)]
 mod tests;
@@ -19,7 +20,7 @@ mod tests;
 pub use events::{LiveEvents, NeedsResync, Subscription};
 pub use handle::{DriverHandle, LeaderState, SessionFeed, SessionMessage, WriteError};
 pub use history::{EventGap, EventPage};
-pub use metrics::ManagerMetrics;
+pub use metrics::{ManagerMetrics, TaskResults};
 
 use crate::{
     crash,

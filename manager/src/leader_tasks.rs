@@ -15,7 +15,7 @@ pub(crate) trait LeaderTask: Send + Sync + 'static {
     /// The task's name in logs and metrics.
     const NAME: &'static str;
 
-    /// Works until it is dropped. It may return if the manager stops.
+    /// Works until it is dropped, and calls `ManagerMetrics::record_task` after each round. It may return if the manager stops.
     fn lead(&self, term: u64) -> impl Future<Output = ()> + Send;
 
     /// Discards what an ended `lead` has left in memory.
@@ -30,21 +30,32 @@ pub(crate) fn supervise<T: LeaderTask>(
     run(handle.leader(), handle.metrics().clone(), task)
 }
 
+/// Runs work of the task `T`. If it panics, reports that and returns `None`.
+pub(crate) async fn catch_panic<T: LeaderTask, R>(
+    metrics: &ManagerMetrics,
+    work: impl Future<Output = R>,
+) -> Option<R> {
+    let result = AssertUnwindSafe(work).catch_unwind().await.ok();
+    if result.is_none() {
+        tracing::error!(
+            task = T::NAME,
+            "a task of the leader has panicked, and starts again"
+        );
+        metrics.update_task(T::NAME, |results| results.panics += 1);
+        metrics.record_task(T::NAME, false);
+    }
+    result
+}
+
 async fn run<T: LeaderTask>(mut leader: watch::Receiver<LeaderState>, metrics: ManagerMetrics, task: T) {
-    metrics.add_task_panics(T::NAME, 0);
+    metrics.update_task(T::NAME, |_| ());
     while let Ok(term) = leader
         .wait_for(|state| state.established)
         .await
         .map(|state| state.term)
     {
         let work = async {
-            if AssertUnwindSafe(task.lead(term)).catch_unwind().await.is_err() {
-                tracing::error!(
-                    task = T::NAME,
-                    "a task of the leader has panicked, and starts again"
-                );
-                metrics.add_task_panics(T::NAME, 1);
-            }
+            catch_panic::<T, _>(&metrics, task.lead(term)).await;
             sleep(RESTART_DELAY).await;
         };
         let is_deposed = |state: &LeaderState| !state.established || state.term != term;
@@ -105,7 +116,7 @@ mod tests {
         for expected in [None, Some(2)] {
             assert_eq!(events.recv().await, Some(expected));
         }
-        assert_eq!(metrics.task_panics(), [("faulty", 1)].into());
+        assert_eq!(metrics.tasks()["faulty"].panics, 1);
         drop(leader);
         supervisor.await.unwrap();
     }

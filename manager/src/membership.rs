@@ -50,6 +50,7 @@ impl LeaderTask for MembershipReconciler {
             while self.reconcile().await {
                 sleep(RETRY_INTERVAL).await;
             }
+            self.handle.metrics().record_task(Self::NAME, true);
         }
     }
 }

@@ -119,6 +119,7 @@ pub(crate) async fn show(
     let request = v1::LogsRequest {
         of: Some(source),
         cursors: Default::default(),
+        include_removed: true,
         options: Some(v1::LogOptions {
             follow: options.follow,
             tail: options.tail.0,

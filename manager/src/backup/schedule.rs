@@ -58,7 +58,12 @@ impl ClusterBackups {
             sleep(POLL_INTERVAL).await;
             // A backup that a user has requested may make the scheduled one unnecessary.
             drop(self.store_lock.lock().await);
-            let Some((policy, status, store)) = self.schedule() else {
+            let schedule = self.schedule();
+            let has_failed = schedule
+                .as_ref()
+                .is_some_and(|(_, status, _)| !status.error.is_empty());
+            self.handle.metrics().record_task(Self::NAME, !has_failed);
+            let Some((policy, status, store)) = schedule else {
                 continue;
             };
             if status.is_due(&policy, wall_now()) {

@@ -9,7 +9,7 @@ use super::{
 };
 use shoal_core::{
     dispatcher::{Assignments, Position, SessionStart, TaskReport},
-    model::{NodeDescription, NodeId, RequestId, Timestamp, WallTime},
+    model::{NodeDescription, NodeId, RequestId, ServiceId, Task, Timestamp, WallTime},
     request::{Request, Response},
     store::StoreView,
 };
@@ -235,6 +235,11 @@ impl DriverHandle {
     /// Returns a receiver for the index of the published state.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.events.applied()
+    }
+
+    /// Returns the tasks that scale-downs of the service have recently deleted.
+    pub(crate) fn removed_tasks(&self, service: &ServiceId) -> Vec<Arc<Task>> {
+        self.events.removed_tasks(service)
     }
 
     pub fn metrics(&self) -> &ManagerMetrics {

@@ -6,6 +6,7 @@ use prometheus_client::metrics::{
     counter::Counter,
     histogram::{Histogram, exponential_buckets},
 };
+use shoal_core::model::WallTime;
 use std::{
     collections::BTreeMap,
     sync::{
@@ -22,7 +23,18 @@ pub struct ManagerMetrics {
     /// The duration of each synced log write, in seconds.
     pub disk_sync: Histogram,
     committed: Arc<AtomicU64>,
-    task_panics: Arc<Mutex<BTreeMap<&'static str, u64>>>,
+    tasks: Arc<Mutex<BTreeMap<&'static str, TaskResults>>>,
+}
+
+/// What one of the leader's background tasks has done on this manager.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TaskResults {
+    pub panics: u64,
+    pub last_success: Option<WallTime>,
+    pub last_error: Option<WallTime>,
+    /// Makes the task panic when it next records a result.
+    #[cfg(test)]
+    pub(crate) must_panic: bool,
 }
 
 impl Default for ManagerMetrics {
@@ -32,7 +44,7 @@ impl Default for ManagerMetrics {
             // From 0.25 ms (a fast SSD) to 4 s (a failing disk).
             disk_sync: Histogram::new(exponential_buckets(0.000_25, 2.0, 15)),
             committed: Arc::default(),
-            task_panics: Arc::default(),
+            tasks: Arc::default(),
         }
     }
 }
@@ -43,17 +55,27 @@ impl ManagerMetrics {
         self.committed.load(Ordering::Relaxed)
     }
 
-    /// Returns how often each of the leader's tasks has panicked.
-    pub fn task_panics(&self) -> BTreeMap<&'static str, u64> {
-        self.task_panics
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+    /// Returns the results of the leader's tasks, by name.
+    pub fn tasks(&self) -> BTreeMap<&'static str, TaskResults> {
+        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn add_task_panics(&self, task: &'static str, count: u64) {
-        let mut panics = self.task_panics.lock().unwrap_or_else(PoisonError::into_inner);
-        *panics.entry(task).or_default() += count;
+    /// Records that one of the leader's tasks has finished a piece of work, or has found none.
+    pub(crate) fn record_task(&self, task: &'static str, has_succeeded: bool) {
+        #[cfg(test)]
+        assert!(
+            !self.update_task(task, |it| std::mem::take(&mut it.must_panic)),
+            "planted fault"
+        );
+        self.update_task(task, |results| match has_succeeded {
+            true => results.last_success = Some(super::wall_now()),
+            false => results.last_error = Some(super::wall_now()),
+        });
+    }
+
+    pub(crate) fn update_task<T>(&self, task: &'static str, change: impl FnOnce(&mut TaskResults) -> T) -> T {
+        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        change(tasks.entry(task).or_default())
     }
 
     pub(super) fn set_committed(&self, index: u64) {

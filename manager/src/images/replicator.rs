@@ -92,6 +92,8 @@ impl LeaderTask for ImageReplicator {
                         removals.push(self.remove(track(&mut images, &view)));
                         follow_nodes(&mut images, &mut ready, &view);
                     }
+                    let lacks_copies = images.values().any(|it| it.attempts > PATIENT_ATTEMPTS);
+                    self.handle.metrics().record_task(Self::NAME, !lacks_copies);
                 }
                 Some((digest, examined)) = examinations.next() => {
                     images.entry(digest).and_modify(|image| *image = examined);

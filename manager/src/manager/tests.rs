@@ -296,3 +296,39 @@ async fn full_disk_rejects_writes_serves_reads_and_recovers() {
     assert_eq!(names(&mut client).await, ["after", "before"]);
     manager.stop().await;
 }
+
+#[tokio::test]
+async fn every_leader_task_recovers_from_a_panic() {
+    let state = tempfile::tempdir().unwrap();
+    let manager = TestManager::bootstrap(state.path()).await;
+    let (handle, mut control) = (
+        manager.manager.handle().clone(),
+        control(&manager, state.path()).await,
+    );
+    let metrics = handle.metrics();
+    let names = [
+        "autoscaler",
+        "certificates",
+        "cluster-backups",
+        "image-copies",
+        "membership",
+        "volumes",
+    ];
+    for name in names {
+        metrics.update_task(name, |results| results.must_panic = true);
+    }
+    // These changes wake the tasks that have no timer.
+    control.create_service(create("web", 0)).await.unwrap();
+    let rotation = shoal_core::request::Request::RotateJoinToken {
+        role: shoal_core::model::Role::Worker,
+    };
+    handle.propose(rotation, None).await.unwrap();
+    let has_recovered = |it: &driver::TaskResults| it.panics == 1 && it.last_success > it.last_error;
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while !metrics.tasks().values().all(has_recovered) {
+        assert!(Instant::now() < deadline, "{:?}", metrics.tasks());
+        sleep(POLL_INTERVAL).await;
+    }
+    assert!(metrics.tasks().into_keys().eq(names));
+    manager.stop().await;
+}

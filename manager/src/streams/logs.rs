@@ -66,7 +66,12 @@ impl Logs for LogsService {
 
     async fn stream(&self, request: Request<LogsRequest>) -> Result<Response<Self::StreamStream>, Status> {
         let scope = CallScope::of(&request);
-        let LogsRequest { of, options, cursors } = request.into_inner();
+        let LogsRequest {
+            of,
+            options,
+            cursors,
+            include_removed,
+        } = request.into_inner();
         let options = options.unwrap_or_default();
         check_options(&options)?;
         let reference = match of {
@@ -100,7 +105,12 @@ impl Logs for LogsService {
                 tokio::spawn(async move { reader.drain().await });
             }
             LogTarget::Service(service) => {
-                for task in log_target::tasks_with_logs(&view, &service.id) {
+                let removed = include_removed.then(|| self.handle.removed_tasks(&service.id));
+                let removed = removed
+                    .into_iter()
+                    .flatten()
+                    .filter(|it| log_target::is_readable(&view, it));
+                for task in removed.chain(log_target::tasks_with_logs(&view, &service.id)) {
                     reader.add_task(&view, task);
                 }
                 let (handle, id) = (self.handle.clone(), service.id.clone());
@@ -153,6 +163,7 @@ impl LogReader {
             source: Arc::clone(&self.source),
             head: batch_header(view, &task, self.options.details),
             cursor: self.cursors.remove(task.id.as_str()),
+            is_removed: view.task(&task.id).is_none(),
             task,
             options: self.options.clone(),
             output: self.output.clone(),

@@ -3,7 +3,7 @@
 //! Every manager reports the same tasks and nodes, so a sum over managers counts them several times.
 
 use super::page::{Page, count, number};
-use shoal_core::model::{Cluster, NodeState, TaskState};
+use shoal_core::model::{Cluster, NodeState, TaskState, WallTime};
 use shoal_manager::driver::DriverHandle;
 use std::collections::BTreeMap;
 
@@ -42,10 +42,7 @@ pub(super) fn add(page: &mut Page, handle: &DriverHandle) {
     page.counter("shoal_raft_applied_entries", help, number(applied));
     let help = "Duration of synchronised writes to the log";
     page.histogram("shoal_raft_disk_sync_seconds", help, &measures.disk_sync);
-    let help = "Restarts of the leader's background tasks after a panic";
-    let panics = measures.task_panics().into_iter();
-    let panics = panics.map(|(task, total)| (vec![("task", task.to_owned())], number(total)));
-    page.counters("shoal_manager_task_panics", help, panics);
+    add_leader_tasks(page, handle);
 
     let members = view.nodes().filter(|node| node.manager.is_some()).count();
     page.gauge("shoal_raft_members", "Managers of the cluster", count(members));
@@ -124,4 +121,23 @@ fn count_by_state(
         .into_iter()
         .map(|(state, number)| (label(state), count(number)))
         .collect()
+}
+
+fn add_leader_tasks(page: &mut Page, handle: &DriverHandle) {
+    let tasks = handle.metrics().tasks();
+    let labelled = || {
+        tasks
+            .iter()
+            .map(|(name, it)| (vec![("task", (*name).to_owned())], it))
+    };
+    let seconds = |time: WallTime| number(u64::try_from(time.0 / 1_000_000_000).unwrap_or(0));
+    let help = "Restarts of the leader's background tasks after a panic";
+    let panics = labelled().map(|(labels, it)| (labels, number(it.panics)));
+    page.counters("shoal_manager_task_panics", help, panics);
+    let help = "When a background task of the leader last finished a round without an error";
+    let times = labelled().filter_map(|(labels, it)| Some((labels, seconds(it.last_success?))));
+    page.gauges("shoal_manager_task_last_success_timestamp_seconds", help, times);
+    let help = "When a background task of the leader last had an error";
+    let times = labelled().filter_map(|(labels, it)| Some((labels, seconds(it.last_error?))));
+    page.gauges("shoal_manager_task_last_error_timestamp_seconds", help, times);
 }

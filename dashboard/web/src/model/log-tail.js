@@ -64,7 +64,7 @@ export function followLog(service, request, onChange) {
   const timer = setInterval(flush, FLUSH_MS);
   const stop = follow(
     "Logs/Stream",
-    () => ({ ...request, cursors: Object.fromEntries(cursors) }),
+    () => ({ ...request, includeRemoved: true, cursors: Object.fromEntries(cursors) }),
     onMessage,
     (error) => {
       [isDirty, tail.error] = [true, error === DISCONNECTED ? undefined : error];

@@ -24,6 +24,8 @@ pub(super) struct TaskLog {
     pub(super) handle: DriverHandle,
     pub(super) source: Arc<LogSource>,
     pub(super) task: Arc<Task>,
+    /// Whether the task was already deleted, so that its node may have discarded the log.
+    pub(super) is_removed: bool,
     /// The fields that precede every batch of lines.
     pub(super) head: TaskLines,
     pub(super) options: LogOptions,
@@ -49,6 +51,7 @@ impl TaskLog {
             match result {
                 Ok(()) => {}
                 Err(StreamError::ClientGone) => return,
+                Err(StreamError::Failed(_)) if self.is_removed => return,
                 Err(StreamError::Failed(message)) => return self.notify(message).await,
                 Err(StreamError::Interrupted(message)) => {
                     self.end = None;

@@ -55,3 +55,33 @@ fn followed_logs_resume_after_restarts_of_the_worker_and_the_manager() -> Result
     })?;
     finish(hosts)
 }
+
+#[test]
+fn logs_of_scaled_down_replicas_stay_readable() -> Result<()> {
+    let lan = Lan::new()?;
+    let hosts = cluster(&lan, &["one"], &[])?;
+    let flags = ["--replicas", "2", "--env", "SLOT={{.Task.Slot}}", "--init"];
+    hosts[0].create(
+        "greeter",
+        &flags,
+        &["sh", "-c", "echo replica $SLOT; exec sleep 600"],
+    )?;
+    let check = || {
+        let logs = hosts[0].shoal(&["service", "logs", "--raw", "greeter"])?;
+        ensure!(logs.contains("replica 1") && logs.contains("replica 2"), "{logs}");
+        Ok(())
+    };
+    until("both replicas to write", WAIT_TIMEOUT, check)?;
+    hosts[0].shoal(&["service", "scale", "greeter=0"])?;
+    until("the tasks to be deleted", WAIT_TIMEOUT, || {
+        ensure!(
+            hosts[0]
+                .shoal(&["service", "ps", "-q", "greeter"])?
+                .trim()
+                .is_empty()
+        );
+        Ok(())
+    })?;
+    check()?;
+    finish(hosts)
+}
