@@ -13,6 +13,7 @@ pub mod history;
 pub mod holds;
 pub mod identity;
 pub(crate) mod owners;
+pub mod replacement;
 mod sharing;
 pub(crate) mod unclaimed;
 pub mod usage;

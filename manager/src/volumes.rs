@@ -10,7 +10,7 @@ mod transfer;
 
 use crate::{
     driver::{DriverHandle, WriteError, wall_now},
-    leader_tasks::LeaderTask,
+    leader_tasks::{LeaderTask, catch_panic},
     streams::StreamBroker,
 };
 use jobs::NodeJobs;
@@ -96,6 +96,7 @@ impl LeaderTask for VolumeRunner {
                 && view.cluster_volumes().next().is_none()
                 && view.volume_operations().next().is_none();
             drop(view);
+            self.handle.metrics().record_task(Self::NAME, true);
             sleep(if is_idle { IDLE_INTERVAL } else { MIN_INTERVAL }).await;
             let wait = if is_idle { Duration::MAX } else { SCHEDULE_INTERVAL };
             if let Ok(Err(_stopped)) = timeout(wait, applied.changed()).await {
@@ -129,10 +130,19 @@ impl VolumeRunner {
     }
 
     async fn perform(self, jobs: NodeJobs, chore: Chore) {
-        let result = match &chore {
-            Chore::Run(id) => Box::pin(operation::run(&self, &jobs, id)).await,
-            Chore::Discard(id) => self.discard(&jobs, id).await,
-            Chore::SetAside { name, node, reason } => set_aside(&jobs, name, node, *reason).await,
+        let result = catch_panic::<Self, _>(self.handle.metrics(), self.attempt(&jobs, &chore)).await;
+        if let Err(error) = result.unwrap_or_else(|| Err("it panicked".to_owned())) {
+            tracing::warn!(?chore, error, "work on a volume failed and will be tried again");
+            self.handle.metrics().record_task(Self::NAME, false);
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn attempt(&self, jobs: &NodeJobs, chore: &Chore) -> Result<(), String> {
+        match chore {
+            Chore::Run(id) => Box::pin(operation::run(self, jobs, id)).await,
+            Chore::Discard(id) => self.discard(jobs, id).await,
+            Chore::SetAside { name, node, reason } => set_aside(jobs, name, node, *reason).await,
             Chore::Start(request) => {
                 let id = OperationId::mint(&mut IdGen::new(rand::random()));
                 self.propose(VolumeChange::Start {
@@ -142,10 +152,6 @@ impl VolumeRunner {
                 .await
             }
             Chore::Propose(change) => self.propose(change.clone()).await,
-        };
-        if let Err(error) = result {
-            tracing::warn!(?chore, error, "work on a volume failed and will be tried again");
-            sleep(RETRY_DELAY).await;
         }
     }
 

@@ -13,17 +13,16 @@ use shoal_core::{
     },
     request::{OperationProgress, VolumeChange},
     store::StoreView,
-    volumes::{backups, holds},
+    volumes::{
+        backups, holds,
+        replacement::{STOP_ERROR, STOP_TIMEOUT},
+    },
 };
 use std::{
     collections::BTreeSet,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
 };
 use tokio::{sync::watch, time::timeout};
-
-/// How long an operation waits for tasks to stop. Their grace period is usually ten seconds.
-const STOP_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// One attempt at an operation.
 pub(super) struct Attempt<'a> {
@@ -40,6 +39,8 @@ pub(super) struct Attempt<'a> {
 pub(super) enum AttemptError {
     /// The operation has failed, for this reason.
     Failed(String),
+    /// Contact with a node was lost, so its job may have had its effect.
+    Lost(String),
     /// The operation is to be tried again.
     Interrupted(String),
 }
@@ -80,7 +81,7 @@ pub(super) async fn run(runner: &VolumeRunner, jobs: &NodeJobs, id: &OperationId
             let warning = Vec::from_iter(attempt.warnings().iter().cloned()).join("; ");
             OperationProgress::Complete { backups, warning }
         }
-        Err(AttemptError::Failed(error)) => {
+        Err(AttemptError::Failed(error) | AttemptError::Lost(error)) => {
             let (kind, volume) = (
                 before.kind.name(),
                 before.volumes.first().map(|volume| &volume.name),
@@ -227,25 +228,20 @@ impl Attempt<'_> {
             .map_err(AttemptError::Interrupted)
     }
 
-    /// Stops the tasks that use the volumes, and keeps them stopped until the operation leaves that step.
-    pub(super) async fn stop_tasks(&self) -> Result<(), AttemptError> {
-        self.enter(OperationStep::Stopping).await?;
-        let stopped = timeout(
-            STOP_TIMEOUT,
-            self.jobs.until(|view| holds::is_quiet(view, &self.operation)),
-        )
-        .await;
-        stopped.or(Err(AttemptError::Failed(
-            "the tasks that use the volume did not stop within 15 minutes".to_owned(),
-        )))
-    }
-
-    /// Answers a job that is ready for its last pass.
-    pub(super) async fn quiesce(&self, input: &JobInput, remaining: u64) -> Result<(), AttemptError> {
+    pub(super) fn report_remaining(&self, remaining: u64) {
         self.runner.with_transfers(|transfers| {
             transfers.entry(self.operation.id.clone()).or_default().remaining = remaining;
         });
-        self.stop_tasks().await?;
+    }
+
+    /// Answers a backup that is ready for its last pass. The tasks stay stopped until the operation leaves that step.
+    pub(super) async fn quiesce(&self, input: &JobInput, remaining: u64) -> Result<(), AttemptError> {
+        self.report_remaining(remaining);
+        self.enter(OperationStep::Stopping).await?;
+        let stopped = self.jobs.until(|view| holds::is_quiet(view, &self.operation));
+        timeout(STOP_TIMEOUT, stopped)
+            .await
+            .or(Err(AttemptError::Failed(STOP_ERROR.to_owned())))?;
         input.send(Request::Quiesced(v1::NoParameters {})).await;
         Ok(())
     }
@@ -253,6 +249,9 @@ impl Attempt<'_> {
 
 impl From<JobError> for AttemptError {
     fn from(error: JobError) -> Self {
-        Self::Failed(error.to_string())
+        match error {
+            JobError::Failed { .. } => Self::Failed(error.to_string()),
+            JobError::Lost { .. } => Self::Lost(error.to_string()),
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! The steps of a restore or move: stage a copy on the target, stop the tasks, and install the copy.
+//! Carries out the steps of a restore or move that `shoal_core::volumes::replacement` decides on.
 //!
 //! The data of a move passes through the leader, so the two nodes need no connection to each other.
 
@@ -12,46 +12,94 @@ use shoal_api::v1::{
 };
 use shoal_core::{
     host_paths,
-    model::{HostPath, NodeId, NodeState, OperationKind, OperationStep, VolumeOperation},
+    model::{HostPath, NodeId, VolumeOperation},
     store::StoreView,
-    volumes,
+    volumes::{
+        self,
+        replacement::{Action as Next, Ending, Job, Replacement},
+    },
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
+    pin::{Pin, pin},
+    sync::Arc,
     time::Duration,
 };
-use tokio::time::timeout;
+use tokio::{sync::Notify, time::timeout};
 
-/// How long a node may take to report a volume that it has installed.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often a waiting operation checks its time limit.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Divides the one stream of a move into its two passes.
+#[derive(Default)]
+struct Passes {
+    first_has_ended: Notify,
+    last_may_begin: Notify,
+}
 
 impl Attempt<'_> {
     pub(super) async fn replace(&self) -> Result<(), AttemptError> {
-        let source = self
-            .operation
-            .volumes
-            .iter()
-            .find_map(|volume| volume.source.as_ref());
-        if self.operation.step != OperationStep::Installing {
-            self.fetch_images().await?;
-            match source.filter(|_| self.operation.kind == OperationKind::Move) {
-                Some(source) => tokio::select! {
-                    result = self.transfer(source) => result?,
-                    error = self.jobs.node_lost(source) => return Err(error.into()),
-                    error = self.jobs.node_lost(&self.operation.node) => return Err(error.into()),
+        let handle = &self.runner.handle;
+        let mut steps = Replacement::new(Arc::clone(&self.operation), handle.now());
+        let (source, passes, mut applied) = (steps.source().cloned(), Passes::default(), handle.applied());
+        let mut transfer = pin!(self.transfer(source.as_ref(), &passes));
+        let ending = loop {
+            applied.mark_unchanged();
+            let action = steps.next(&handle.view(), handle.now());
+            let result = match action {
+                Next::Run(job) => tokio::select! {
+                    result = self.run_step(job, transfer.as_mut(), &passes) => result,
+                    () = self.jobs.until(|view| steps.interruption(view).is_some()) => {
+                        let ending = steps.interruption(&handle.view());
+                        break ending.unwrap_or_else(|| Ending::Retry("a node was down".to_owned()));
+                    }
                 },
-                None => {
-                    self.simple(Action::Restore(v1::NoParameters {})).await?;
-                    self.stop_tasks().await?;
-                }
+                Next::Record(step) => self.enter(step).await,
+                Next::Wait => match timeout(POLL_INTERVAL, applied.changed()).await {
+                    Ok(Err(_stopped)) => break Ending::Retry("the manager is stopping".to_owned()),
+                    Ok(Ok(())) | Err(_) => continue,
+                },
+                Next::End(ending) => break ending,
+            };
+            match result {
+                Ok(()) => steps.advance(handle.now()),
+                Err(AttemptError::Lost(error)) => break steps.lose_contact(&handle.view(), error),
+                Err(error) => return Err(error),
             }
-            self.enter(OperationStep::Installing).await?;
+        };
+        match ending {
+            Ending::Complete => Ok(()),
+            Ending::Fail(error) => Err(AttemptError::Failed(error)),
+            Ending::Retry(error) => Err(AttemptError::Interrupted(error)),
         }
-        self.install(source == Some(&self.operation.node)).await
     }
 
-    /// Has the target fetch the images of the running tasks, so that these are not stopped in vain or for longer.
+    async fn run_step(
+        &self,
+        job: Job,
+        transfer: Pin<&mut impl Future<Output = Result<(), AttemptError>>>,
+        passes: &Passes,
+    ) -> Result<(), AttemptError> {
+        match job {
+            Job::FetchImages => self.fetch_images().await?,
+            Job::Download => drop(self.simple(Action::Restore(v1::NoParameters {})).await?),
+            Job::FirstPass => tokio::select! {
+                () = passes.first_has_ended.notified() => {}
+                result = transfer => result?,
+            },
+            Job::LastPass => {
+                passes.last_may_begin.notify_one();
+                transfer.await?;
+            }
+            Job::Install => {
+                let time = self.operation.meta.created_at.0;
+                self.simple(Action::Install(v1::InstallJob { time })).await?;
+            }
+        }
+        Ok(())
+    }
+
     async fn fetch_images(&self) -> Result<(), JobError> {
         let images: BTreeMap<String, String> = {
             let view = self.runner.handle.view();
@@ -67,35 +115,6 @@ impl Attempt<'_> {
                 .await?;
         }
         Ok(())
-    }
-
-    async fn install(&self, is_in_place: bool) -> Result<(), AttemptError> {
-        let node = &self.operation.node;
-        // The node may have replaced only some of its volumes, so the tasks must wait for it to finish.
-        if is_in_place {
-            self.jobs
-                .until(|view| {
-                    view.node(node)
-                        .is_none_or(|node| node.status.state == NodeState::Ready)
-                })
-                .await;
-        }
-        let action = Action::Install(v1::InstallJob {
-            time: self.operation.meta.created_at.0,
-        });
-        match self.simple(action).await {
-            Err(error @ JobError::Lost { .. })
-                if is_in_place && self.runner.handle.view().node(node).is_some() =>
-            {
-                return Err(AttemptError::Interrupted(error.to_string()));
-            }
-            result => drop(result?),
-        }
-        let is_reported = |view: &StoreView| volumes::backups::is_installed(view, &self.operation);
-        let reported = timeout(REPORT_TIMEOUT, self.jobs.until(is_reported)).await;
-        reported.or(Err(AttemptError::Failed(
-            "the node did not report the volume; it reports only the first 500 on its own disks".to_owned(),
-        )))
     }
 
     /// Fails if the target lacks a host path that the tasks mount and that does not move with them.
@@ -125,7 +144,8 @@ impl Attempt<'_> {
         }
     }
 
-    async fn transfer(&self, source: &NodeId) -> Result<(), AttemptError> {
+    async fn transfer(&self, source: Option<&NodeId>, passes: &Passes) -> Result<(), AttemptError> {
+        let source = source.ok_or_else(|| AttemptError::Failed("no node has the volume".to_owned()))?;
         self.check_host_paths(source).await?;
         let mut sender = self
             .jobs
@@ -143,21 +163,30 @@ impl Attempt<'_> {
         let mut receiver = self.jobs.start(&self.operation.node, job).await?;
         let (to_sender, to_receiver) = (sender.input.clone(), receiver.input.clone());
         tokio::try_join!(
-            self.relay(&mut sender, &to_receiver, true),
-            self.relay(&mut receiver, &to_sender, false)
+            self.relay(&mut sender, &to_receiver, Some(passes)),
+            self.relay(&mut receiver, &to_sender, None)
         )?;
         Ok(())
     }
 
-    /// Passes one side's data to the other until its job is done.
-    async fn relay(&self, from: &mut JobCall, to: &JobInput, is_sender: bool) -> Result<(), AttemptError> {
-        let mut has_stopped_tasks = !is_sender;
+    /// Passes one side's data to the other until its job is done. Only the sender has `passes`.
+    async fn relay(
+        &self,
+        from: &mut JobCall,
+        to: &JobInput,
+        passes: Option<&Passes>,
+    ) -> Result<(), AttemptError> {
+        let mut has_stopped_tasks = passes.is_none();
         loop {
             match from.next().await? {
                 Event::Data(bytes) => to.send(Request::Data(bytes)).await,
-                Event::Progress(progress) if is_sender => self.report(progress),
-                Event::Ready(remaining) if is_sender => {
-                    self.quiesce(&from.input, remaining).await?;
+                Event::Progress(progress) if passes.is_some() => self.report(progress),
+                Event::Ready(remaining) => {
+                    let Some(passes) = passes else { continue };
+                    self.report_remaining(remaining);
+                    passes.first_has_ended.notify_one();
+                    passes.last_may_begin.notified().await;
+                    from.input.send(Request::Quiesced(v1::NoParameters {})).await;
                     has_stopped_tasks = true;
                 }
                 Event::Done(_) if has_stopped_tasks => return Ok(()),
