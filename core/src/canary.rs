@@ -6,8 +6,11 @@
 use crate::{
     dispatcher::TableCanary,
     draft::Draft,
-    model::{CANARY_SLOT_BASE, CanaryStatus, DesiredState, Service, Slot, TaskState, Timestamp, UpdateState},
-    orchestrator::tasks::{InheritedState, create, is_live, slot_tasks, stop},
+    model::{CANARY_SLOT_BASE, CanaryStatus, Service, Slot, TaskState, Timestamp, UpdateState},
+    orchestrator::{
+        replicated,
+        tasks::{InheritedState, create, is_live, slot_tasks},
+    },
 };
 use std::collections::BTreeSet;
 
@@ -63,15 +66,14 @@ pub(crate) fn reconcile_slots(draft: &mut Draft<'_>, service: &Service, occupied
     for number in desired.difference(occupied) {
         create(draft, service, &Slot::Replica(*number), InheritedState::default());
     }
+    // The tasks show why their update was abandoned.
+    let is_abandoned = service
+        .update
+        .as_ref()
+        .is_some_and(|it| it.state != UpdateState::Completed);
     for number in occupied.difference(&desired) {
-        for task in slot_tasks(draft.view(), service, &Slot::Replica(*number)) {
-            stop(
-                draft,
-                &task,
-                DesiredState::Remove,
-                "the canary is no longer needed",
-            );
-        }
+        let reason = "the canary is no longer needed";
+        replicated::vacate(draft, service, &Slot::Replica(*number), is_abandoned, reason);
     }
 }
 

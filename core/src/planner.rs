@@ -154,10 +154,14 @@ impl Planner {
 
     /// Returns when the next turn is due even if nothing changes.
     pub fn next_deadline(&self) -> Option<Timestamp> {
-        [self.dirty.next_timer(), self.liveness.next_deadline()]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            self.dirty.next_timer(),
+            self.liveness.next_deadline(),
+            self.scheduler.next_deadline(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Returns the heartbeat period to send to workers in `Welcome`.
@@ -188,6 +192,7 @@ impl Planner {
         self.dirty.nodes.extend(nodes.into_iter().chain(changed));
         self.mark_touched(&mut draft, ChangeSource::Other);
         self.dirty.fire(ctx.now);
+        self.scheduler.fire(ctx.now);
         let mut left = ctx.budget.saturating_sub(used);
         while left > 0 && !self.is_on_hold {
             let used = self.step(&mut draft, left, batch);

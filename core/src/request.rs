@@ -387,6 +387,7 @@ pub fn plan(
         )
         .with_hint("split it into smaller requests"));
     }
+    automation_warnings::note_sidecars(&mut response, view, &after);
     automation_warnings::add(&mut response, view, &after, &changes);
     Ok((changes, response))
 }

@@ -7,8 +7,8 @@
 use crate::{
     dependencies,
     model::{
-        FailureAction, RestartCondition, Revision, RevisionKey, Service, Task, TaskState, UpdateState,
-        UpdateStatus,
+        FailureAction, PayloadKey, RestartCondition, Revision, RevisionKey, Service, Task, TaskState,
+        UpdateState, UpdateStatus,
     },
     orchestrator::tasks::{has_unschedulable_node, is_live},
     rejection::{Rejection, RejectionCode},
@@ -16,6 +16,7 @@ use crate::{
     restart, routes,
     store::StoreView,
 };
+use std::collections::BTreeSet;
 
 /// Returns the rollback target for an update that starts now: the current revision if it has run
 /// successfully, and otherwise the previous rollback target, if there is one.
@@ -84,18 +85,49 @@ fn ran_well(view: &StoreView, service: &Service, task: &Task) -> bool {
     end.since(started) > service.spec.update.monitor || (!has_failed && task.restarts.count == 0)
 }
 
-/// Returns a revision that has live tasks and the same contents as `wanted`. Using its number keeps those tasks.
+/// Returns a revision that is in use and has the same contents as `wanted`. Using its number keeps its tasks.
 pub(crate) fn running_twin(view: &StoreView, wanted: &Revision) -> Option<u64> {
     let id = &wanted.key.service;
     let mut twins = view.revisions_of_service(id).filter(|it| {
         (&it.task, &it.ports, &it.networks, &it.payloads)
             == (&wanted.task, &wanted.ports, &wanted.networks, &wanted.payloads)
     });
+    // Until canaries are promoted, the other slots get their tasks from this revision.
+    let service = view.service(id).filter(|it| it.spec.routing.canary.is_some());
+    let stable = service.map(|service| last_good(view, service));
     let is_used = |number: u64| {
-        view.tasks_of_service(id)
-            .any(|task| task.revision == number && is_live(task))
+        let mut tasks = view.tasks_of_service(id);
+        stable == Some(number) || tasks.any(|task| task.revision == number && is_live(task))
     };
     twins.find(|it| is_used(it.key.number)).map(|it| it.key.number)
+}
+
+/// Returns the versions of secrets and configs that tasks of the service have, if their contents equal those of `wanted`.
+/// Otherwise returns `wanted`. Going back to an earlier content creates a new version, which need not replace those tasks.
+pub(crate) fn running_payloads(
+    view: &StoreView,
+    service: &Service,
+    wanted: Vec<PayloadKey>,
+) -> Vec<PayloadKey> {
+    let contents = |keys: &[PayloadKey]| {
+        let versions = keys.iter().map(|key| view.payload_version(key));
+        Option::<Vec<_>>::from_iter(
+            versions.map(|it| it.map(|it| (&it.key.payload, &it.content, it.template))),
+        )
+    };
+    let Some(expected) = contents(&wanted).filter(|_| wanted != service.payloads) else {
+        return wanted;
+    };
+    let live = view.tasks_of_service(&service.id).filter(|task| is_live(task));
+    let revisions = BTreeSet::from_iter(live.map(|task| task.revision_key()));
+    let running = revisions
+        .iter()
+        .filter_map(|key| Some(&view.revision(key)?.payloads));
+    let mut known = [&service.payloads].into_iter().chain(running);
+    known
+        .find(|keys| contents(keys).as_ref() == Some(&expected))
+        .cloned()
+        .unwrap_or(wanted)
 }
 
 /// Returns the service restored to the revision of `status`. The caller stores it.

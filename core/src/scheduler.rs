@@ -22,7 +22,8 @@ pub(crate) use requirements::Requirements;
 use crate::{
     draft::Draft,
     model::{
-        GenericResources, NodeId, RevisionKey, Service, ServiceId, Slot, Task, TaskId, TaskState, WaitCode,
+        GenericResources, NodeId, RevisionKey, Service, ServiceId, Slot, Task, TaskId, TaskState, Timestamp,
+        WaitCode,
     },
     orchestrator::{
         sharing::awaits_shared_container,
@@ -38,7 +39,7 @@ use std::{
     ops::Bound,
 };
 use successor::{predecessor, predecessor_stopping};
-use table::NodeTable;
+use table::{FAILURE_WINDOW, NodeTable};
 use volumes::VolumeWaiters;
 
 /// Examining this many nodes costs about as much as placing one task.
@@ -59,6 +60,8 @@ pub(crate) struct Scheduler {
     /// One task per service for which other replicas may have to move: it waits because of required rules, or has left
     /// its followers behind.
     ungrouped: BTreeMap<ServiceId, TaskId>,
+    /// When the failures have expired that may have kept such replicas from moving.
+    regroup_at: Option<Timestamp>,
 }
 
 #[derive(Debug)]
@@ -123,6 +126,18 @@ impl Scheduler {
         }
     }
 
+    pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
+        self.regroup_at
+    }
+
+    /// Tries the waiting tasks again if the deadline has passed.
+    pub(crate) fn fire(&mut self, now: Timestamp) {
+        if self.regroup_at.take_if(|at| *at <= now).is_some() {
+            self.stale.extend(self.table.failing().cloned());
+            self.by_volume.retry = true;
+        }
+    }
+
     /// Returns whether `run` has anything to do.
     pub(crate) fn has_work(&self) -> bool {
         let again = self.by_volume.retry && self.any_waits();
@@ -161,6 +176,9 @@ impl Scheduler {
         let view = draft.view();
         let task = view.task(id).filter(|task| is_live(task));
         let moves = task.and_then(|task| regroup::plan(view, &self.table, task, draft.now));
+        if task.is_some_and(|task| task.is_unassigned()) && self.table.failing().next().is_some() {
+            self.regroup_at.get_or_insert(draft.now.after(FAILURE_WINDOW));
+        }
         for task in moves.into_iter().flatten().filter_map(|it| it.start(draft)) {
             self.task_changed(&task);
             self.stale.extend(task.node);
@@ -179,6 +197,7 @@ impl Scheduler {
         let has_left =
             || affinity::previous_node(view, task).is_some_and(|old| task.node.as_ref() != Some(&old));
         let needs_moves = match task.is_unassigned() {
+            true if task.network_container.is_some() => requirements.has_data,
             true => task.node.is_none() && requirements.affinity.has_required(),
             false => has_followers && requirements.has_data && has_left(),
         };
@@ -443,10 +462,8 @@ impl Scheduler {
         node: &NodeId,
         requirements: &Requirements,
     ) {
-        let view = draft.view();
-        if let Some(detail) = view
-            .node(node)
-            .and_then(|node| crate::volumes::creation::obstacle(view, task, node))
+        if let Some(detail) =
+            volumes::preassigned_obstacle(&self.table, draft.view(), (task, node), draft.now)
         {
             mark_pending(draft, &task.id, WaitCode::VolumeNode, detail);
             return self.by_volume.add(task);

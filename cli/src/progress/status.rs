@@ -125,6 +125,9 @@ impl ServiceProgress {
         if let Some((canary, _)) = service.unpromoted_canary() {
             let promotion = match canary.promote_after {
                 Some(delay) => format!("promotion after {}", human_duration(delay).to_lowercase()),
+                None if u32::try_from(done.len()).is_ok_and(|count| count < canary.replicas) => {
+                    "waiting for them".to_owned()
+                }
                 None => format!("continue with `shoal service promote {}`", service.spec.name),
             };
             return format!(

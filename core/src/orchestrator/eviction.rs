@@ -9,7 +9,7 @@ use super::{
 use crate::{
     allocator::reserved,
     constraint, host_paths,
-    model::{Availability, NODE_DOWN, Task},
+    model::{Availability, NODE_DOWN, Slot, Task},
     store::{StoreView, held_by_task},
     volumes::holds,
 };
@@ -66,7 +66,10 @@ pub(crate) fn eviction_reason(view: &StoreView, task: &Task) -> Option<Eviction>
         Availability::Drain if !is_standalone => return Some(Eviction::Drain),
         Availability::Drain | Availability::Active | Availability::Pause => {}
     }
-    if !is_standalone && holds::is_task_held(view, task) {
+    // The replacement of such a task would get the same node. The scheduler holds it back instead.
+    let awaits_scheduler =
+        task.is_unassigned() && task.network_container.is_some() && matches!(task.slot, Slot::Replica(_));
+    if !is_standalone && !awaits_scheduler && holds::is_task_held(view, task) {
         return Some(Eviction::VolumeHeld);
     }
     if task.network_container.is_some() {

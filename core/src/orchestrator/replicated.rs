@@ -64,18 +64,32 @@ pub(crate) fn reconcile(
             *surplus = slots_to_remove(occupied(draft.view(), service), difference);
         }
         for number in surplus.drain(..surplus.len().min(budget)) {
-            vacate(draft, service, &Slot::Replica(number));
+            // Nobody could look at the tasks of an autoscaled service beforehand.
+            let keeps_history = service.spec.automation.autoscale.is_some();
+            vacate(
+                draft,
+                service,
+                &Slot::Replica(number),
+                keeps_history,
+                "its service was scaled down",
+            );
         }
     }
     difference <= budget
 }
 
-/// Removes a slot's tasks. Those of an autoscaled service stay as history, because nobody could read their logs beforehand.
-fn vacate(draft: &mut Draft<'_>, service: &Service, slot: &Slot) {
-    let history = service.spec.automation.autoscale.map(|_| DesiredState::Shutdown);
+/// Empties a slot. With `keeps_history`, its tasks stay listed with their logs, if the slot is vacant all the same.
+pub(crate) fn vacate(
+    draft: &mut Draft<'_>,
+    service: &Service,
+    slot: &Slot,
+    keeps_history: bool,
+    reason: &str,
+) {
+    let history = keeps_history.then_some(DesiredState::Shutdown);
     for desired in history.into_iter().chain([DesiredState::Remove]) {
         for task in slot_tasks(draft.view(), service, slot) {
-            stop(draft, &task, desired, "its service was scaled down");
+            stop(draft, &task, desired, reason);
         }
         if slot_state(draft.view(), service, slot) == SlotState::Vacant {
             return;

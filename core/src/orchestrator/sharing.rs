@@ -2,7 +2,7 @@
 //!
 //! Such a task waits until a task of the other service runs, is placed on that task's node, and is replaced
 //! when that task's container stops or is about to. A task that shares the network namespace has no addresses
-//! of its own.
+//! of its own. If it has data, the scheduler brings the other service to that data's node.
 
 use super::tasks::{TaskNode, is_live, task_node};
 use crate::{
@@ -13,10 +13,10 @@ use crate::{
     },
     store::StoreView,
     user_scope::stack_name,
-    volumes::owners::has_prefix,
+    volumes::{self, owners::has_prefix},
     waiting,
 };
-use std::{cmp::Reverse, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 /// Returns the name of the service whose namespaces the task shares.
 fn target_service<'a>(view: &'a StoreView, task: &Task) -> Option<&'a str> {
@@ -45,6 +45,51 @@ pub(crate) fn target<'a>(
     let is_node_scoped = sharer.is_some_and(|sharer| sharer.node_scoped);
     let found = on_node.or_else(|| Some((view.service_by_name(name)?, None)));
     found.filter(|(other, _)| !is_node_scoped || other.spec.own.is_some())
+}
+
+/// Returns the services whose namespaces this one shares, directly or through others. The last one determines its node.
+pub(crate) fn chain<'a>(view: &'a StoreView, service: &Service) -> Vec<&'a Arc<Service>> {
+    let mut chain: Vec<&Arc<Service>> = Vec::new();
+    let mut next = service
+        .spec
+        .task
+        .container
+        .shares_with()
+        .filter(|_| service.spec.own.is_none());
+    while let Some(other) = next.and_then(|name| view.service_by_name(name))
+        && chain.iter().all(|known| known.id != other.id)
+    {
+        chain.push(other);
+        next = other.spec.task.container.shares_with();
+    }
+    chain
+}
+
+/// Returns the service that must run on the node of this one's data, because this one shares its namespaces.
+pub(crate) fn data_anchor<'a>(view: &'a StoreView, service: &Service) -> Option<&'a Arc<Service>> {
+    let anchor = chain(view, service).pop()?;
+    (!service.spec.mode.is_global() && volumes::has_data(view, &service.spec.task.container))
+        .then_some(anchor)
+}
+
+/// Returns the services of the same stack whose `data_anchor` is this service.
+pub(crate) fn data_followers<'a>(view: &'a StoreView, service: &Service) -> Vec<&'a Arc<Service>> {
+    let others = service
+        .stack
+        .iter()
+        .flat_map(|stack| view.services_of_stack(stack));
+    others
+        .filter(|other| data_anchor(view, other).is_some_and(|anchor| anchor.id == service.id))
+        .collect()
+}
+
+/// Returns the nodes that have the task's data.
+fn data_nodes(view: &StoreView, task: &Task) -> Vec<NodeId> {
+    let has_data = view
+        .service(&task.service)
+        .is_some_and(|it| data_anchor(view, it).is_some());
+    let locations = has_data.then(|| volumes::locations(view, task));
+    locations.into_iter().flatten().map(|it| it.node).collect()
 }
 
 /// Returns the task's container if others can currently join its namespaces.
@@ -94,21 +139,46 @@ pub(crate) fn awaits_shared_container(task: &Task) -> bool {
     task.status.state == TaskState::New && code == Some(WaitCode::Dependency)
 }
 
-/// Assigns a new task the node and container whose namespaces it shares, or records that it is waiting for
-/// one. Prefers the other service's task in the same slot.
+/// Chooses the task whose namespaces `task` joins: one on the node with its data, one that no other replica has joined, and
+/// the one in the same slot. Returns `None` if none runs, or if a better one is about to.
+fn choose<'a>(view: &'a StoreView, service: &str, task: &Task) -> Option<(&'a NodeId, &'a str)> {
+    let fits = |node: &NodeId| match &task.slot {
+        Slot::Replica(_) => true,
+        Slot::Node(slot_node) => slot_node == node,
+    };
+    let siblings = view
+        .tasks_of_service(&task.service)
+        .filter(|it| is_live(it) && it.slot != task.slot);
+    let taken: BTreeSet<_> = siblings
+        .filter_map(|it| it.network_container.as_deref())
+        .collect();
+    let homes = data_nodes(view, task);
+    let running = candidates(view, service, task).filter(|(_, node, _)| fits(node));
+    let (chosen, node, container) = running.min_by_key(|(other, node, container)| {
+        let rank = (
+            !homes.contains(node),
+            taken.contains(container),
+            other.slot != task.slot,
+        );
+        (rank, &other.slot, Reverse(other.sequence))
+    })?;
+    let mut starting = view.tasks_of_service(&chosen.service).filter(|it| {
+        is_live(it) && it.status.state < TaskState::Running && it.slot != chosen.slot && !it.slot.is_canary()
+    });
+    let is_better = |other: &Arc<Task>| {
+        let is_partner = other.slot == task.slot && !other.is_unassigned() && !homes.contains(node);
+        is_partner || taken.contains(container)
+    };
+    (matches!(task.slot, Slot::Node(_)) || !starting.any(is_better)).then_some((node, container))
+}
+
+/// Assigns a new task the node and container whose namespaces it shares, or records that it is waiting for one.
 pub(crate) fn assign_shared_container(draft: &Draft<'_>, task: &mut Task) {
     let view = draft.view();
     let Some(service) = target_service(view, task) else {
         return;
     };
-    let fits = |node: &NodeId| match &task.slot {
-        Slot::Replica(_) => true,
-        Slot::Node(slot_node) => slot_node == node,
-    };
-    let found = candidates(view, service, task)
-        .filter(|(_, node, _)| fits(node))
-        .min_by_key(|(other, _, _)| (other.slot != task.slot, &other.slot, Reverse(other.sequence)));
-    if let Some((_, node, container)) = found {
+    if let Some((node, container)) = choose(view, service, task) {
         task.node = Some(node.clone());
         task.network_container = Some(container.to_owned());
         task.wait = Some(waiting::wait(task, WaitCode::Unscheduled, "", draft.now));
@@ -135,12 +205,20 @@ fn namespace_name(view: &StoreView, task: &Task) -> &'static str {
     }
 }
 
-/// Returns whether the container whose namespaces the task shares has stopped or is stopping.
+/// Returns whether the container whose namespaces the task shares has stopped or is stopping, or whether the task still
+/// waits and could join one on the node with its data instead.
 pub(crate) fn has_lost_shared_container(view: &StoreView, task: &Task) -> bool {
     let Some(container) = task.network_container.as_deref() else {
         return false;
     };
-    let service = target_service(view, task);
-    !service
-        .is_some_and(|service| candidates(view, service, task).any(|(_, _, joinable)| joinable == container))
+    let mut all = target_service(view, task)
+        .into_iter()
+        .flat_map(|service| candidates(view, service, task));
+    let has_better = || {
+        let homes = data_nodes(view, task);
+        let better = target_service(view, task).and_then(|service| choose(view, service, task));
+        task.node.as_ref().is_some_and(|node| !homes.contains(node))
+            && better.is_some_and(|(node, _)| homes.contains(node))
+    };
+    all.all(|(_, _, joinable)| joinable != container) || (task.is_unassigned() && has_better())
 }

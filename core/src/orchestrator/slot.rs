@@ -358,7 +358,8 @@ fn promote(
         waits.wake_at(Some(draft.now.after(POLL_INTERVAL)));
     }
     if sharing::awaits_shared_container(task) {
-        match volumes::holds::wait_reason(draft.view(), task, &[]) {
+        // The scheduler holds replicas back.
+        match volumes::holds::wait_reason(draft.view(), task, &[]).filter(|_| service.spec.mode.is_global()) {
             Some(_) => waits.wake_at(Some(draft.now.after(POLL_INTERVAL))),
             None => sharing::assign_shared_container(draft, &mut next),
         }

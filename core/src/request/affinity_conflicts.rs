@@ -1,4 +1,4 @@
-//! Rejects affinity rules that name no service, form a cycle of `near`, or contradict each other.
+//! Rejects affinity rules that name no service, form a cycle of `near`, contradict each other, or wait for a sleeping service.
 //!
 //! They are checked on a request's result, so one deploy can create services that name each other.
 
@@ -24,6 +24,7 @@ pub(super) fn check(before: &StoreView, after: &StoreView, changes: &[Change]) -
             .map_or(&none, |old| &old.spec.automation.affinity);
         let new = &service.spec.automation.affinity;
         has_changed |= new != old;
+        check_sleepers(before, after, service)?;
         if [&new.near, &new.prefer_near, &new.prefer_apart]
             .iter()
             .any(|names| names.contains(&service.spec.name))
@@ -60,6 +61,26 @@ pub(super) fn check(before: &StoreView, after: &StoreView, changes: &[Change]) -
                 .with_hint("remove one of the rules, or make it a preference")
             })
         })
+}
+
+/// Rejects a new pair of a `near` rule and a service that scales to zero. Only requests wake that service.
+fn check_sleepers(before: &StoreView, after: &StoreView, service: &Service) -> PlanResult<()> {
+    let (name, near) = (&service.spec.name, &service.spec.automation.affinity.near);
+    let followers = after.services_with_affinity_to(name);
+    let mut pairs = (near.iter().map(|other| (name, other))).chain(followers.map(|it| (&it.spec.name, name)));
+    let holds = |view: &StoreView, (follower, target): (&String, &String)| {
+        let automation = |name: &String| view.service_by_name(name).map(|it| &it.spec.automation);
+        automation(follower).is_some_and(|it| it.affinity.near.contains(target))
+            && automation(target).is_some_and(|it| it.autoscale.is_some_and(|scale| scale.min == 0))
+    };
+    let Some((follower, target)) = pairs.find(|pair| holds(after, *pair) && !holds(before, *pair)) else {
+        return Ok(());
+    };
+    let message = format!(
+        "service {follower:?} must be near {target}, which scales to zero, so it could not start while that sleeps"
+    );
+    Err(Rejection::new(RejectionCode::Invalid, message)
+        .with_hint("use `prefer_near`, or set the minimum of replicas to 1"))
 }
 
 fn check_service(view: &StoreView, service: &Service) -> Result<(), String> {

@@ -1,12 +1,14 @@
 //! Warns of schedules, autoscaling targets and affinity rules that are valid, but probably not intended.
 
-use super::Response;
+use super::{Response, StackAction};
 use crate::{
-    model::{RestartCondition, Service},
-    orchestrator::tasks::is_live,
+    constraint,
+    model::{Node, RestartCondition, Service},
+    orchestrator::{sharing, tasks::is_live},
     scheduler::{affinity::AffinityRules, filter::cores, label_value},
     store::{Change, Object, StoreView},
 };
+use std::sync::Arc;
 
 /// Adds the warnings about the changed services to a request's response.
 pub(super) fn add(response: &mut Response, before: &StoreView, after: &StoreView, changes: &[Change]) {
@@ -24,6 +26,7 @@ pub(super) fn add(response: &mut Response, before: &StoreView, after: &StoreView
                 left_asleep(before, service),
                 unused_label(after, service),
                 broken_rule(after, service),
+                no_room_for_canaries(after, service),
             ];
             warnings.extend(
                 found
@@ -109,4 +112,48 @@ fn broken_rule(view: &StoreView, service: &Service) -> Option<String> {
             node.name(), rules.describe_broken(node)?, service.spec.name
         ))
     })
+}
+
+fn no_room_for_canaries(view: &StoreView, service: &Service) -> Option<String> {
+    let (spec, canaries) = (&service.spec, service.spec.routing.canary?.replicas);
+    let per_node = match spec.automation.affinity.apart.contains(&spec.name) {
+        true => 1,
+        false => Some(spec.task.placement.max_replicas_per_node).filter(|limit| *limit > 0)?,
+    };
+    let constraints = constraint::parse_all(&spec.task.placement.constraints);
+    let is_eligible = |node: &&Arc<Node>| node.is_active() && constraints.iter().all(|it| it.matches(node));
+    let places = view
+        .nodes()
+        .filter(is_eligible)
+        .map(|_| u64::from(per_node))
+        .sum::<u64>();
+    (u64::from(spec.mode.replicas()?) + u64::from(canaries) > places).then(|| {
+        format!(
+            "its placement allows {places} tasks, which leaves no node for its canaries, so updates will wait; lower the \
+             replicas, or turn canaries off with `--canary-replicas 0`"
+        )
+    })
+}
+
+/// Says in a deploy's list of changes that an unchanged service gets new tasks, because those that it has joined are replaced.
+pub(super) fn note_sidecars(response: &mut Response, before: &StoreView, after: &StoreView) {
+    let Response::Stack { changes, .. } = response else {
+        return;
+    };
+    let is_replaced = |it: &&Arc<Service>| {
+        before
+            .service(&it.id)
+            .is_some_and(|old| old.revision != it.revision)
+    };
+    for change in changes.iter_mut().filter(|it| it.action == StackAction::Keep) {
+        let chain = after
+            .service_by_name(&change.service)
+            .map(|it| sharing::chain(after, it));
+        if let Some(other) = chain.into_iter().flatten().find(is_replaced) {
+            let name = &other.spec.name;
+            change.details.push(format!(
+                "its tasks are replaced with those of {name}, whose namespaces they share"
+            ));
+        }
+    }
 }

@@ -281,7 +281,11 @@ pub(super) fn apply_update_with(
     next.endpoint = endpoint::build(tx, &spec, stack, Some(service))?;
     next.payloads = match payloads {
         Some(kept) => kept,
-        None => payload::resolve_versions(&tx.view, &spec, stack, &[])?,
+        None => rollback::running_payloads(
+            &tx.view,
+            service,
+            payload::resolve_versions(&tx.view, &spec, stack, &[])?,
+        ),
     };
     // Each revision of a job without a schedule is one run, and any change to its spec starts a new run.
     let is_job = spec.mode.is_job();

@@ -457,7 +457,11 @@ impl Deploy<'_> {
                     spec: &service.spec,
                     force: true,
                 };
+                // A restart of the proven revision has nothing that a canary could test.
+                let skipped = tx.skips_canaries;
+                tx.skips_canaries |= rollback::last_good(tx.base(), &service) == service.revision;
                 service::apply_update(tx, &service, &update, Some(self.spec))?;
+                tx.skips_canaries = skipped;
                 causes.insert(*name, cause);
                 replaced.push_back(name);
             }

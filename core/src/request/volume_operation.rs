@@ -50,6 +50,8 @@ pub enum OperationRequest {
         names: BTreeSet<String>,
         from: Option<String>,
         to: Option<String>,
+        /// Whether all data leaves the node, so that no other replica should move there to make room.
+        empties_node: bool,
     },
     Check {
         name: String,
@@ -89,9 +91,17 @@ pub(super) fn start(
             backup(tx, names, node, (store.as_deref(), *consistency), *is_scheduled)?
         }
         OperationRequest::Restore { volumes, to } => transfer::restore(tx, volumes, to.as_deref())?,
-        OperationRequest::Move { names, from, to } => {
-            transfer::move_volumes(tx, names, find_node(view, names, from.as_deref())?, to.as_deref())?
-        }
+        OperationRequest::Move {
+            names,
+            from,
+            to,
+            empties_node,
+        } => transfer::move_volumes(
+            tx,
+            names,
+            (find_node(view, names, from.as_deref())?, *empties_node),
+            to.as_deref(),
+        )?,
         OperationRequest::Check {
             name,
             replica,

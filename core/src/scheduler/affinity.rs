@@ -5,7 +5,10 @@
 use super::rank::label_value;
 use crate::{
     model::{Availability, Node, NodeId, Service, Slot, Task},
-    orchestrator::tasks::{TaskNode, is_live, is_stopped, task_node},
+    orchestrator::{
+        sharing,
+        tasks::{TaskNode, is_live, is_stopped, task_node},
+    },
     store::StoreView,
 };
 use std::collections::BTreeSet;
@@ -193,6 +196,7 @@ pub(crate) fn has_followers(view: &StoreView, service: &Service) -> bool {
         .services_with_affinity_to(name)
         .map(|other| &other.spec.automation.affinity);
     rules.any(|rules| rules.near.contains(name) || rules.prefer_near.contains(name))
+        || !sharing::data_followers(view, service).is_empty()
 }
 
 /// Returns the node of the slot's previous task.

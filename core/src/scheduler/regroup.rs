@@ -2,7 +2,7 @@
 //!
 //! Tasks are placed one at a time, so a replica without data can take a node that leaves none for a task with data or
 //! constraints. This searches for a few moves that repair that. It moves only replicas of the same stack that have no data,
-//! and breaks no rule that holds.
+//! and breaks no rule that holds. A service that has data and shares namespaces counts as near their owner.
 
 use super::{
     AffinityRules, Requirements,
@@ -18,7 +18,7 @@ use crate::{
         Timestamp, UpdateOrder,
     },
     orchestrator::{
-        drain,
+        drain, sharing,
         slot::current_task,
         tasks::{is_live, slot_tasks, stop},
     },
@@ -46,6 +46,8 @@ pub(super) struct Move {
 #[derive(Clone, Debug)]
 struct Member<'a> {
     service: &'a Service,
+    /// The name of the service's `data_anchor`.
+    anchor: Option<&'a String>,
     slot: Slot,
     node: &'a Node,
     mobility: Mobility,
@@ -79,19 +81,24 @@ pub(super) struct Group<'a> {
     /// The rules that were broken before. They need no repair, unless their member moves.
     tolerated: BTreeSet<Conflict<'a>>,
     /// Whether a service that has no replica on any node will follow later, as when its data is restored next.
-    pub(super) excuses_absent: bool,
+    excuses_absent: bool,
+    /// A node that is about to be drained.
+    leaving: Option<&'a NodeId>,
 }
 
 /// Returns the moves that let a waiting task run, or that bring the followers of a moved task near it again.
 pub(super) fn plan(view: &StoreView, table: &NodeTable, task: &Task, now: Timestamp) -> Option<Vec<Move>> {
     let service = view.service(&task.service)?.as_ref();
     let mut group = Group::of(view, &[service], now)?;
-    if task.node.is_some() {
+    if task.node.is_some() && !task.is_unassigned() {
         group.reunite(&[service]);
         return group.solve(table, Vec::new());
     }
     let locations = volumes::locations(view, task);
     if holds::wait_reason(view, task, &locations).is_some() {
+        return None;
+    }
+    if task.node.is_some() && locations.is_empty() {
         return None;
     }
     let mut nodes = group.candidates(table, service, &task.slot);
@@ -133,6 +140,7 @@ impl<'a> Group<'a> {
             members: Vec::new(),
             tolerated: BTreeSet::new(),
             excuses_absent: false,
+            leaving: None,
         };
         let (mut queue, mut seen) = (services.to_vec(), BTreeSet::new());
         while let Some(service) = queue.pop() {
@@ -149,7 +157,10 @@ impl<'a> Group<'a> {
             let naming = view
                 .services_with_affinity_to(name)
                 .filter(|it| rules(it).near.contains(name) || rules(it).apart.contains(name));
-            queue.extend(named.chain(naming).map(|it| &**it));
+            let sharers = sharing::data_followers(view, service)
+                .into_iter()
+                .chain(sharing::data_anchor(view, service));
+            queue.extend(named.chain(naming).chain(sharers).map(|it| &**it));
         }
         group.tolerated = conflicts(&group.members).collect();
         Some(group)
@@ -164,11 +175,37 @@ impl<'a> Group<'a> {
     ) -> Option<Vec<Move>> {
         let arriving = replicas.iter().map(|(service, slot)| Member {
             service,
+            anchor: anchor_name(self.view, service),
             slot: (*slot).clone(),
             node,
             mobility: Mobility::Arriving,
         });
         self.solve(table, arriving.collect())
+    }
+
+    /// Prepares the group for a move of data, which must also leave a node to the replicas that have no task at the moment.
+    pub(super) fn for_transfer(mut self, leaving: Option<&'a NodeId>) -> Self {
+        for member in self.members.iter_mut().filter(|it| it.mobility == Mobility::Idle) {
+            member.mobility = Mobility::Fixed;
+        }
+        self.tolerated = conflicts(&self.members).collect();
+        (self.excuses_absent, self.leaving) = (true, leaving);
+        self
+    }
+
+    /// Returns another service that cannot leave the node and must be apart from this one.
+    pub(super) fn repeller(&self, service: &Service, node: &Node) -> Option<&'a String> {
+        let repels = |a: &Service, b: &Service, there: &Node| {
+            let by = rules(a).by.as_ref();
+            rules(a).apart.contains(&b.spec.name) && domain(by, there) == domain(by, node)
+        };
+        let mut fixed = self
+            .members
+            .iter()
+            .filter(|it| it.mobility == Mobility::Fixed && it.service.id != service.id);
+        let found =
+            fixed.find(|it| repels(service, it.service, it.node) || repels(it.service, service, it.node))?;
+        Some(&found.service.spec.name)
     }
 
     /// Stops tolerating that replicas are far from these services.
@@ -194,7 +231,10 @@ impl<'a> Group<'a> {
             .collect();
         for slot in slots.into_iter().take(MAX_MEMBERS + 1) {
             let tasks = slot_tasks(view, service, slot);
-            if let Some(node) = current_task(service, &tasks).and_then(|task| task.node.clone()) {
+            // A task that waits beside a container of another service does not get that node if its data is elsewhere.
+            let task = current_task(service, &tasks)
+                .filter(|it| !it.is_unassigned() || it.network_container.is_none());
+            if let Some(node) = task.and_then(|task| task.node.clone()) {
                 // A slot that is already being replaced must not get a third task.
                 let is_settled = tasks.iter().filter(|task| is_live(task)).count() == 1;
                 let mobility = if is_movable && is_settled {
@@ -209,6 +249,7 @@ impl<'a> Group<'a> {
             let node = view.node(&node).filter(|node| !holds::is_lost(view, &node.id));
             self.members.extend(node.map(|node| Member {
                 service,
+                anchor: anchor_name(view, service),
                 slot,
                 node,
                 mobility,
@@ -302,7 +343,7 @@ impl<'a> Group<'a> {
         let Some(requirements) = requirements_without_rules(self.view, service, slot) else {
             return Vec::new();
         };
-        let accepts = |id: &&NodeId| table.accepts(id, &requirements);
+        let accepts = |id: &&NodeId| Some(*id) != self.leaving && table.accepts(id, &requirements);
         let emptiest = table
             .by_load()
             .iter()
@@ -365,6 +406,10 @@ fn destination(view: &StoreView, user: &usage::DataUser<'_>) -> NodeId {
     moving.map_or(&user.node, |it| &it.node).clone()
 }
 
+fn anchor_name<'a>(view: &'a StoreView, service: &Service) -> Option<&'a String> {
+    sharing::data_anchor(view, service).map(|anchor| &anchor.spec.name)
+}
+
 fn rules(service: &Service) -> &Affinity {
     &service.spec.automation.affinity
 }
@@ -381,6 +426,7 @@ fn conflicts<'a, 'b>(members: &'b [Member<'a>]) -> impl Iterator<Item = Conflict
         let far = own
             .near
             .iter()
+            .chain(member.anchor)
             .filter(move |name| neighbours().all(|(_, it)| it.service.spec.name != **name));
         let together = neighbours().filter(move |(other, it)| {
             let has_tasks = ![member.mobility, it.mobility].contains(&Mobility::Idle);

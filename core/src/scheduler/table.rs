@@ -25,7 +25,7 @@ use std::{
 /// A node on which a revision failed this many times within the window is ranked last. Both values are
 /// Swarm's.
 const FAILURE_THRESHOLD: u32 = 5;
-const FAILURE_WINDOW: Duration = Duration::from_secs(5 * 60);
+pub(super) const FAILURE_WINDOW: Duration = Duration::from_secs(5 * 60);
 
 #[derive(Debug, Default)]
 pub(crate) struct NodeTable {
@@ -170,6 +170,15 @@ impl NodeTable {
         self.get(node).is_some_and(|entry| {
             entry.repeated_failures(&requirements.key) == 0 && filter::check(entry, requirements).is_ok()
         })
+    }
+
+    /// Returns the nodes that `accepts` rejects for some revision because of failures.
+    pub(super) fn failing(&self) -> impl Iterator<Item = &NodeId> {
+        let fails = |entry: &NodeInfo| entry.failures.values().any(|count| *count >= FAILURE_THRESHOLD);
+        self.nodes
+            .iter()
+            .filter(move |(_, it)| fails(it))
+            .map(|(id, _)| id)
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -8,6 +8,7 @@ use super::{
 };
 use crate::{
     model::{Node, NodeId, Service, Timestamp},
+    orchestrator::{sharing, tasks::is_live},
     store::StoreView,
     volumes::{self, usage::DataUser},
 };
@@ -23,9 +24,14 @@ pub(crate) struct Followers<'a> {
 }
 
 impl<'a> Followers<'a> {
-    pub(crate) fn new(view: &'a StoreView, users: &'a [&'a DataUser<'a>], now: Timestamp) -> Self {
-        let mut group = Group::of(view, &services(users), now);
-        group.iter_mut().for_each(|group| group.excuses_absent = true);
+    /// No replica may take the node `leaving`, which is about to be drained.
+    pub(crate) fn new(
+        view: &'a StoreView,
+        users: &'a [&'a DataUser<'a>],
+        leaving: Option<&'a NodeId>,
+        now: Timestamp,
+    ) -> Self {
+        let group = Group::of(view, &services(users), now).map(|group| group.for_transfer(leaving));
         Self {
             view,
             users,
@@ -41,7 +47,14 @@ impl<'a> Followers<'a> {
         let companions = services(self.users);
         let broken = self.users.iter().find_map(|user| {
             let rule = AffinityRules::of(self.view, user.service, Some(&user.slot))
-                .describe_first_unmet(node, &companions)?;
+                .describe_first_unmet(node, &companions)
+                .or_else(|| self.absent_anchor(user.service, &companions, node))
+                .or_else(|| {
+                    Some(format!(
+                        "apart from {}, whose data is there",
+                        self.group.as_ref()?.repeller(user.service, node)?
+                    ))
+                })?;
             Some(format!("service {} cannot run: {rule}", user.service.spec.name))
         });
         let Some(group) = &self.group else {
@@ -60,6 +73,19 @@ impl<'a> Followers<'a> {
             // Rules apply only when a task is placed, so a follower that stays behind is no obstacle.
             None => broken.map_or(Ok(usize::MAX), Err),
         }
+    }
+
+    /// Describes a service whose namespaces this one shares, if it neither runs on the node nor moves with the data.
+    fn absent_anchor(&self, service: &Service, companions: &[&Service], node: &Node) -> Option<String> {
+        let anchor = sharing::data_anchor(self.view, service)?;
+        let mut tasks = self.view.tasks_of_service(&anchor.id);
+        let is_there = tasks.any(|task| is_live(task) && task.node.as_ref() == Some(&node.id));
+        (!is_there && companions.iter().all(|it| it.id != anchor.id)).then(|| {
+            format!(
+                "it shares the namespaces of {}, which cannot move there",
+                anchor.spec.name
+            )
+        })
     }
 
     /// Describes an obstacle other than `near` and `apart` rules.

@@ -12,6 +12,7 @@ use crate::{
     constraint,
     draft::Draft,
     model::{Availability, Node, NodeId, NodeState, RevisionKey, Task, TaskId, Timestamp, WaitCode},
+    orchestrator::sharing,
     store::StoreView,
     volumes::{self, DataLocation, creation, holds, unclaimed},
 };
@@ -93,7 +94,7 @@ impl Scheduler {
 /// Describes why the task's volumes keep it from being scheduled, if they do.
 pub(crate) fn diagnose(table: &NodeTable, view: &StoreView, task: &Task, now: Timestamp) -> Option<String> {
     if let Some(node) = &task.node {
-        return creation::obstacle(view, task, view.node(node)?);
+        return preassigned_obstacle(table, view, (task, node), now);
     }
     let revision = view.revision(&task.revision_key())?;
     if !volumes::has_data(view, &revision.task.container) {
@@ -103,6 +104,42 @@ pub(crate) fn diagnose(table: &NodeTable, view: &StoreView, task: &Task, now: Ti
         VolumePlacement::Wait(detail) => Some(detail),
         VolumePlacement::Node(_) | VolumePlacement::Any => None,
     }
+}
+
+/// Describes why the task's data keeps it from the node that it must run on.
+pub(super) fn preassigned_obstacle(
+    table: &NodeTable,
+    view: &StoreView,
+    (task, node): (&Task, &NodeId),
+    now: Timestamp,
+) -> Option<String> {
+    let node = view.node(node)?;
+    let Some(anchor) = view
+        .service(&task.service)
+        .and_then(|it| sharing::data_anchor(view, it))
+    else {
+        return creation::obstacle(view, task, node);
+    };
+    let locations = volumes::locations(view, task);
+    let elsewhere = locations
+        .first()
+        .filter(|_| locations.iter().all(|it| it.node != node.id));
+    let Some(DataLocation {
+        node: there, volume, ..
+    }) = elsewhere
+    else {
+        return holds::wait_reason(view, task, &locations).or_else(|| creation::obstacle(view, task, node));
+    };
+    let requirements = Requirements::of(view, view.revision(&task.revision_key())?);
+    if let VolumePlacement::Wait(detail) = choose(table, view, task, (&requirements, now)) {
+        return Some(detail);
+    }
+    let (kind, here, there) = (volumes::noun(volume), node.name(), view.node(there)?.name());
+    Some(format!(
+        "{kind} {volume} is on node {there}, but {}, whose namespaces the task shares, runs on node {here}: let that run on \
+         {there}, or move the {kind} (shoal volume --node {there} move {volume} --to {here})",
+        anchor.spec.name
+    ))
 }
 
 fn choose(

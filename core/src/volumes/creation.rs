@@ -55,6 +55,24 @@ pub(super) fn has_written(
     number == Some(&identity::writer_number(slot)) && has(view, node, name)
 }
 
+/// Returns the node on which the same replica of another service of the stack has the data, if this one may run there.
+pub(super) fn shared_node<'a>(
+    view: &'a StoreView,
+    (service, slot): (&Service, &Slot),
+    name: &str,
+) -> Option<&'a Node> {
+    let Slot::Replica(number) = slot else { return None };
+    let others = view
+        .services_of_stack(service.stack.as_ref()?)
+        .filter(|it| it.id != service.id);
+    let mut records = others.filter_map(|other| other.volume_nodes.get(number));
+    records.find_map(|record| {
+        let node = view.node(&record.node)?;
+        let is_there = record.volumes.iter().any(|it| it == name) && has(view, node, name);
+        (is_there && super::is_allowed(node, &service.spec.task)).then_some(node.as_ref())
+    })
+}
+
 /// Describes data of a replica that is on another node than the rest of its data.
 fn left_behind(
     view: &StoreView,
@@ -75,7 +93,9 @@ fn left_behind(
     };
     let other = view
         .nodes()
-        .find(|other| has_written(view, (service, slot), other, name) || is_prepared(other))?;
+        .find(|other| has_written(view, (service, slot), other, name) || is_prepared(other))
+        .map(AsRef::as_ref)
+        .or_else(|| shared_node(view, (service, slot), name))?;
     let (kind, here, there) = (noun(name), node.name(), other.name());
     Some(format!(
         "{kind} {name} is on node {there}, but the task's other data is on node {here}: move it (shoal volume --node \

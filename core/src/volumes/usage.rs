@@ -48,6 +48,7 @@ pub(crate) fn users_of_service<'a>(view: &'a StoreView, service: &'a Arc<Service
         if let Some(node) = task
             .node
             .as_ref()
+            .filter(|_| !task.is_unassigned() || task.network_container.is_none())
             .filter(|_| is_active || !host_paths::is_movable(service))
         {
             *slots.entry((task.slot.clone(), node)).or_default() |= is_active;
@@ -116,8 +117,8 @@ pub(crate) fn group(users: &[DataUser<'_>], mut volumes: BTreeSet<String>) -> BT
     }
 }
 
-/// Adds to the users of one node the volumes of those that `near` rules keep on the same node, directly or through
-/// other services.
+/// Adds to the users of one node the volumes of those that `near` rules or shared namespaces keep on the same node,
+/// directly or through other services.
 pub(crate) fn with_neighbours<'a>(view: &StoreView, mut users: Vec<DataUser<'a>>) -> Vec<DataUser<'a>> {
     let is_single =
         |service: &Service| host_paths::is_movable(service) && service.spec.mode.replicas() <= Some(1);
@@ -132,7 +133,9 @@ pub(crate) fn with_neighbours<'a>(view: &StoreView, mut users: Vec<DataUser<'a>>
         while let Some(service) = queue.pop() {
             let rules = &service.spec.automation.affinity;
             if seen.insert(&service.spec.name, service).is_none() && rules.by.is_none() {
-                queue.extend(rules.near.iter().filter_map(|name| view.service_by_name(name)));
+                let near = rules.near.iter().map(String::as_str);
+                let names = near.chain(service.spec.task.container.shares_with());
+                queue.extend(names.filter_map(|name| view.service_by_name(name)));
             }
         }
         // Replicas of the other services can run on both nodes.
@@ -170,7 +173,7 @@ pub fn pinning_groups(view: &StoreView, node: &NodeId) -> Vec<BTreeSet<String>> 
     pinned_by(&users_on(view, node))
 }
 
-/// Like [`pinning_groups`], but joins the groups that move together because of `near` rules.
+/// Like [`pinning_groups`], but joins the groups that move together because of `near` rules or shared namespaces.
 pub fn moving_groups(view: &StoreView, node: &NodeId) -> Vec<BTreeSet<String>> {
     pinned_by(&with_neighbours(view, users_on(view, node)))
 }

@@ -177,6 +177,7 @@ fn a_folder_moves_with_the_users_of_its_subfolders() {
     let id = OperationId::mint(&mut world.ids);
     let move_to = |node: &str| {
         let request = OperationRequest::Move {
+            empties_node: false,
             names: ["/app/data".to_owned()].into(),
             from: None,
             to: Some(node.to_owned()),

@@ -130,6 +130,8 @@ fn a_canary_that_fails_after_the_monitor_period_rolls_the_update_back() {
     crash(&mut world, 2);
     assert_eq!(tasks(&world), before[..2]);
     assert_eq!(web(&world).revision, 1);
+    let mut history = world.view().tasks().filter(|task| task.slot.is_canary());
+    assert!(history.any(|task| task.status.state == TaskState::Failed));
 }
 
 #[test]
@@ -323,4 +325,86 @@ fn the_dashboards_key_is_new_and_reaches_only_managers() {
     assert_eq!(keys(&world), [0, 0]);
     run(&mut world, &issue);
     assert_eq!(keys(&world), [1, 0]);
+}
+
+/// Returns a stack whose `web` has canaries and a secret, and restarts with `db`.
+fn shop(password: &str, db_image: &str) -> Request {
+    let (mut db, mut web) = (
+        world::service("db", Mode::Replicated { replicas: 1 }),
+        routed("web", "a.test:80"),
+    );
+    db_image.clone_into(&mut db.task.container.image);
+    web.routing.canary = Some(CanarySpec::default());
+    web.depends_on.push(Dependency {
+        service: "db".to_owned(),
+        condition: StartCondition::Started,
+        restart: true,
+    });
+    web.task.container.payloads.push(PayloadUse {
+        kind: PayloadKind::Secret,
+        source: "key".to_owned(),
+        target: "/key".to_owned(),
+        uid: 0,
+        gid: 0,
+        mode: 0o444,
+    });
+    let secret = StackPayload::Own {
+        spec: PayloadSpec {
+            kind: PayloadKind::Secret,
+            name: String::new(),
+            labels: Labels::new(),
+            template: false,
+        },
+        content: Some(password.as_bytes().to_vec().into()),
+    };
+    let spec = StackSpec {
+        name: "s".to_owned(),
+        services: [("db".to_owned(), db), ("web".to_owned(), web)].into(),
+        secrets: [("key".to_owned(), secret)].into(),
+        ..StackSpec::default()
+    };
+    Request::DeployStack { spec, prune: true }
+}
+
+#[test]
+fn a_rejected_secret_keeps_the_replicas_and_a_restart_replaces_them() {
+    let mut world = World::new(1);
+    add_node(&mut world, "n1");
+    let mut revisions_after = |request: Request| {
+        run(&mut world, &request);
+        (0..6).for_each(|_| pass(&mut world, 10));
+        let tasks = world
+            .view()
+            .tasks_of_service(&world.view().service_by_name("s_web").unwrap().id);
+        Vec::from_iter(
+            tasks
+                .filter(|it| it.desired <= DesiredState::Running)
+                .map(|it| it.revision),
+        )
+    };
+    assert_eq!(revisions_after(shop("old", "a")), [1, 1]);
+    assert_eq!(revisions_after(shop("new", "a")), [1, 1, 2]);
+    let rollback = Request::RollbackStack {
+        reference: "s".to_owned(),
+        to: None,
+        prune: false,
+    };
+    assert_eq!(revisions_after(rollback), [1, 1]);
+    assert_eq!(revisions_after(shop("old", "a")), [1, 1]);
+    assert_eq!(revisions_after(shop("old", "b")), [3, 3]);
+}
+
+#[test]
+fn canaries_without_a_node_are_announced() {
+    let mut world = World::new(1);
+    add_node(&mut world, "n1");
+    for (limit, is_warned) in [(2, true), (3, false)] {
+        let mut spec = routed(&format!("web{limit}"), &format!("a{limit}.test:80"));
+        (spec.routing.canary, spec.task.placement.max_replicas_per_node) =
+            (Some(CanarySpec::default()), limit);
+        let Ok(Response::Service { warnings, .. }) = world.request(&Request::CreateService { spec }) else {
+            panic!("expected a service");
+        };
+        assert_eq!(warnings.concat().contains("no node for its canaries"), is_warned);
+    }
 }

@@ -1,5 +1,7 @@
 //! Tests of backups, restores and moves in the planner: which tasks stop, and where they start again.
 
+#[path = "volume_operations/groups.rs"]
+mod groups;
 #[path = "volume_operations/histories.rs"]
 mod histories;
 
@@ -63,6 +65,7 @@ fn complete(backups: usize) -> OperationProgress {
 
 fn move_db(to: Option<&str>) -> OperationRequest {
     OperationRequest::Move {
+        empties_node: false,
         names: names(&["data"]),
         from: None,
         to: to.map(str::to_owned),

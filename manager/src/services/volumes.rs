@@ -313,6 +313,7 @@ impl Volumes for VolumesService {
                         names: names.into_iter().collect(),
                         from,
                         to,
+                        empties_node: false,
                     },
                     &request_id,
                 )
@@ -325,6 +326,7 @@ impl Volumes for VolumesService {
                 names: names.clone(),
                 from: from.clone(),
                 to: to.clone(),
+                empties_node: true,
             };
             let result = self
                 .start_part(request, &request_id, names.first().map_or("", String::as_str))

@@ -39,13 +39,13 @@ pub struct RestoredVolume {
 pub(super) fn move_volumes(
     tx: &mut Transaction<'_>,
     names: &BTreeSet<String>,
-    from: &Node,
+    (from, is_leaving): (&Node, bool),
     to: Option<&str>,
 ) -> PlanResult<OperationPlan> {
     let view = tx.base();
     let users = usage::users_on(view, &from.id);
     let names = moving_group(&usage::with_neighbours(view, users.clone()), names.clone())?;
-    let target = choose_target(tx, (&names, &users), Some(&from.id), to)?;
+    let target = choose_target(tx, (&names, &users), (Some(&from.id), is_leaving), to)?;
     if target.id == from.id {
         let message = format!("node {} already has {}", from.name(), describe(&names));
         return Err(Rejection::new(RejectionCode::Conflict, message));
@@ -172,7 +172,7 @@ pub(super) fn restore(
     let in_place = source
         .filter(|node| !holds::is_lost(view, node))
         .map(NodeId::as_str);
-    let target = choose_target(tx, (&names, &users), source, to.or(in_place))?;
+    let target = choose_target(tx, (&names, &users), (source, false), to.or(in_place))?;
     if source == Some(&target.id) {
         check_no_container(&users, &names)?;
     } else {
@@ -278,7 +278,7 @@ fn check_replaceable(view: &StoreView, target: &Node, names: &BTreeSet<String>) 
 fn choose_target<'a>(
     tx: &Transaction<'a>,
     (names, users): (&BTreeSet<String>, &[DataUser<'_>]),
-    source: Option<&NodeId>,
+    (source, is_leaving): (Option<&NodeId>, bool),
     reference: Option<&str>,
 ) -> PlanResult<&'a Arc<Node>> {
     let view = tx.base();
@@ -299,7 +299,7 @@ fn choose_target<'a>(
         .into_iter()
         .filter(|user| host_paths::is_movable(user.service))
         .collect();
-    let followers = Followers::new(view, &followers, tx.now);
+    let followers = Followers::new(view, &followers, source.filter(|_| is_leaving), tx.now);
     let cost = |node: &'a Node| obstacle(view, node, names).map_or_else(|| followers.cost(node), Err);
     if let Some(node) = named {
         check_ready(node)?;
@@ -393,10 +393,7 @@ fn obstacle(view: &StoreView, node: &Node, names: &BTreeSet<String>) -> Option<S
 
 /// Rejects taking volumes away from a user that cannot follow them to another node.
 fn check_followers(users: &[&DataUser<'_>]) -> PlanResult<()> {
-    let stays = |user: &&&DataUser<'_>| {
-        !host_paths::is_movable(user.service) || user.service.spec.task.container.shares_with().is_some()
-    };
-    let Some(user) = users.iter().find(stays) else {
+    let Some(user) = users.iter().find(|user| !host_paths::is_movable(user.service)) else {
         return Ok(());
     };
     let kind = if user.service.spec.own.is_some() {

@@ -6,8 +6,9 @@
 use super::{DataReview, Survey, mounts::DataMount, subject};
 use crate::{
     constraint, host_paths,
-    model::{Availability, HostPath, MountSource, Node, Service},
-    volumes::{identity, is_path, project_volumes},
+    model::{Availability, HostPath, MountSource, Node, Service, Slot},
+    store::StoreView,
+    volumes::{creation, has, identity, is_path, names, project_volumes},
 };
 use std::{collections::BTreeSet, path::Path};
 
@@ -42,7 +43,35 @@ pub(super) fn warnings(review: &DataReview<'_>, survey: &Survey) -> Vec<String> 
             warnings.push(describe(location, &users));
         }
     }
+    warnings.extend(
+        review
+            .services
+            .iter()
+            .filter_map(|it| scattered(review.after, it)),
+    );
     warnings
+}
+
+/// Describes a service that mounts the data of other services, which is on different nodes.
+fn scattered(view: &StoreView, service: &Service) -> Option<String> {
+    let slot = Slot::Replica(1);
+    let own = service.volume_nodes.get(&1).and_then(|it| view.node(&it.node));
+    let names = names(view, (&service.id, &slot), None, &service.spec.task);
+    let mut places = names.iter().filter_map(|name| {
+        let own = own.filter(|node| has(view, node, name)).map(AsRef::as_ref);
+        Some((
+            name,
+            own.or_else(|| creation::shared_node(view, (service, &slot), name))?,
+        ))
+    });
+    let (first, here) = places.next().filter(|_| !service.spec.mode.is_global())?;
+    let (second, there) = places.find(|(_, node)| node.id != here.id)?;
+    let (here, there) = (here.name(), there.name());
+    Some(format!(
+        "{} mounts {first} on node {here} and {second} on node {there}, so its tasks wait until both are on one node; use \
+         `shoal volume --node {there} move {second} --to {here}`",
+        service.spec.name
+    ))
 }
 
 /// The mounts of local data in a stack.
