@@ -118,18 +118,20 @@ fn unit_tests(programs: &Path) -> Result<()> {
 }
 
 fn short_simulation() -> Result<()> {
-    simulate(SHORT_SEEDS, false)
+    simulate(1, SHORT_SEEDS, false)
 }
 
 fn long_simulation() -> Result<()> {
-    simulate(LONG_SEEDS, false)?;
-    simulate(PLANTED_BUG_SEEDS, true)
+    // Each day has seeds of its own, so the weekly run covers new ones. A failure prints its seed.
+    let day = std::time::UNIX_EPOCH.elapsed()?.as_secs() / (24 * 3600);
+    simulate(day * LONG_SEEDS, LONG_SEEDS, false)?;
+    simulate(1, PLANTED_BUG_SEEDS, true)
 }
 
-fn simulate(seeds: u64, planted: bool) -> Result<()> {
+fn simulate(start: u64, seeds: u64, planted: bool) -> Result<()> {
     sim::run(&sim::SimArgs {
         seeds,
-        start: 1,
+        start,
         planted,
         rest: Vec::new(),
     })

@@ -151,6 +151,8 @@ pub struct MachineConfig {
     pub digest_every: u64,
     /// Work budget of one planner run (a turn).
     pub turn_steps: usize,
+    /// The newest entry format that this member writes. The simulator lowers it to play an older release.
+    pub newest_format: u32,
     /// The logger for the Raft library.
     pub logger: slog::Logger,
     pub bugs: BugSelection,
@@ -167,6 +169,7 @@ impl MachineConfig {
             snapshot_pause: Duration::from_secs(10),
             digest_every: 1024,
             turn_steps: TURN_STEPS,
+            newest_format: shoal_core::store::ENTRY_VERSION,
             logger: slog::Logger::root(slog::Discard, slog::o!()),
             bugs: BugSelection::none(),
         }

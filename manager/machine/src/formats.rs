@@ -54,6 +54,7 @@ impl StateMachine {
         let oldest = others.map(|id| member_version(view, id)).min();
         oldest
             .unwrap_or(ENTRY_VERSION)
+            .min(self.config.newest_format)
             .clamp(view.version(), ENTRY_VERSION)
     }
 }

@@ -65,6 +65,8 @@ planted! {
     "data-ignored" => DataIgnored,
     "placement-not-found" => PlacementNotFound,
     "same-spec-rolled-out" => SameSpecRolledOut,
+    "change-not-listed" => ChangeNotListed,
+    "finalized-early" => FinalizedEarly,
 }
 
 impl PlantedBug {
@@ -107,6 +109,8 @@ impl PlantedBug {
             | Self::DataIgnored
             | Self::PlacementNotFound
             | Self::SameSpecRolledOut
+            | Self::ChangeNotListed
+            | Self::FinalizedEarly
             | Self::MembersForgotten => return None,
         })
     }
@@ -294,7 +298,11 @@ impl<P: Planning> Planning for BuggyPlanner<P> {
             };
             return self.inner.request(view, &request, ctx);
         }
-        self.inner.request(view, request, ctx)
+        let mut result = self.inner.request(view, request, ctx);
+        if let Ok((changes, response)) = &mut result {
+            scheduling::corrupt_request(self.bug, changes, response);
+        }
+        result
     }
 
     fn has_work(&self) -> bool {

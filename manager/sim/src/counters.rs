@@ -42,6 +42,7 @@ faults! {
     MemberSlow,
     MemberStopped,
     LeaderCrashed,
+    ReleaseChanged,
     WorkerRestarted,
     WorkerCut,
     WorkerRebooted,

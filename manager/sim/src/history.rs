@@ -53,6 +53,16 @@ impl History {
         self.states.get(&position)
     }
 
+    /// Returns the states before and after a request's entry, if both were observed.
+    pub(super) fn around(&self, request: &RequestId) -> Option<(&StoreView, &StoreView)> {
+        let (epoch, index) = (self.view.epoch(), self.view.request_outcome(request)?.index);
+        self.at(Position {
+            epoch,
+            index: index - 1,
+        })
+        .zip(self.at(Position { epoch, index }))
+    }
+
     pub(super) fn record_leader(&mut self, term: u64, member: u64) -> Result<(), String> {
         let leader = *self.leaders.entry(term).or_insert(member);
         if leader == member {

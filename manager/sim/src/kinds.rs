@@ -55,15 +55,19 @@ kinds! {
         Job: Request::ChangeAutomation(AutomationChange::Job { .. }),
         Rebalance: Request::ChangeAutomation(AutomationChange::Rebalance { .. }),
         Autoscale: Request::ChangeAutomation(AutomationChange::Scale { .. }),
+        CreateContainer: Request::CreateContainer { .. },
+        ChangeContainer: Request::ChangeContainer { .. },
+        AsNode: Request::AsNode { .. },
+        ChangeUser: Request::ChangeUser(_),
+        AsUser: Request::AsUser { .. },
+        Announce: Request::Announce { .. },
+        Retire: Request::Retire { .. },
+        RemoveNode: Request::RemoveNode { .. },
+        FinalizeUpgrade: Request::FinalizeUpgrade,
     }
     excluded {
-        Request::CreateContainer { .. } | Request::ChangeContainer { .. } | Request::AsNode { .. } | Request::ImportContainers(_)
-            => "fake workers have no standalone containers",
-        Request::RemoveNode { .. } | Request::ConvertCluster { .. } => "fake workers cannot leave and join again",
-        Request::Announce { .. } | Request::Retire { .. } | Request::FinalizeUpgrade
-            => "simulated members are not nodes, and all have the newest format",
+        Request::ImportContainers(_) | Request::ConvertCluster { .. } => "a run has one cluster, so no node can change clusters",
         Request::ResumeCluster => "the simulator does not restore cluster backups",
-        Request::ChangeUser(_) | Request::AsUser { .. } => "an operator's request is planned like an administrator's",
         Request::ChangeVolumes(VolumeChange::Forget { .. }) => "it gives up data, which the checks would report as lost",
         Request::ChangeVolumes(VolumeChange::Configure { .. } | VolumeChange::MarkLate { .. } | VolumeChange::RemoveOperations(_))
             => "it takes effect only after longer than a run lasts",

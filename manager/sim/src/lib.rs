@@ -4,6 +4,7 @@
 //! Planted bugs demonstrate that the checks work.
 
 mod addresses;
+mod administrator;
 mod bugs;
 mod client;
 mod codec;
@@ -45,6 +46,8 @@ pub struct Options {
     pub contested: bool,
     /// Whether an operator runs stacks with volumes, placement rules, schedules, autoscaling and canaries.
     pub operator: bool,
+    /// Whether the machines start with the last release and are upgraded, beside standalone containers and a confined user.
+    pub upgrade: bool,
     /// A failure scenario from which the cluster must recover in time.
     pub trial: Option<Trial>,
     pub bug: Option<PlantedBug>,
@@ -75,6 +78,7 @@ impl Options {
             faults: true,
             contested: cycle_index(seed, 5) == 0,
             operator: cycle_index(seed / 3, 2) == 1,
+            upgrade: cycle_index(seed, 7) == 6,
             // The index is out of range for one seed in four, which therefore has no trial.
             trial: Trial::ALL.get(cycle_index(seed / 10, 4)).copied(),
             bug: None,

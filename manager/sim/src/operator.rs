@@ -4,12 +4,13 @@
 //! operations therefore meet each other within the few dozen requests of a run.
 
 mod project;
+mod runner;
 mod volumes;
 
 pub(super) use project::{BAD_IMAGE, DURATION_VARIABLE, STACK_PREFIX};
-pub(super) use volumes::{DiskAction, next_chore};
+pub(super) use runner::{DiskAction, VolumeRunner};
 
-use crate::rng::Rng;
+use crate::{administrator::OPERATOR_NAME, rng::Rng};
 use project::Project;
 use shoal_core::{
     autoscaler,
@@ -36,7 +37,19 @@ impl Operator {
         }
     }
 
+    /// Returns the next request. If the cluster has a user for the stacks, some requests have only that user's rights.
     pub(super) fn next(&self, view: &StoreView, ids: &mut IdGen, rng: &mut Rng) -> Option<Request> {
+        let request = self.choose(view, ids, rng)?;
+        Some(match view.user(OPERATOR_NAME).is_some() && rng.chance(300) {
+            true => Request::AsUser {
+                name: OPERATOR_NAME.to_owned(),
+                request: Box::new(request),
+            },
+            false => request,
+        })
+    }
+
+    fn choose(&self, view: &StoreView, ids: &mut IdGen, rng: &mut Rng) -> Option<Request> {
         let project = rng.pick(&self.projects)?;
         let Some(stack) = view.stack_by_name(&project.name) else {
             return Some(project.deploy(rng));

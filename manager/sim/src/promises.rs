@@ -4,6 +4,7 @@
 //! the truth even while they are cut off.
 
 pub(super) mod placement;
+pub(super) mod plan;
 
 use crate::{
     operator::STACK_PREFIX,

@@ -167,6 +167,9 @@ impl Worker {
     fn describe(&mut self) -> Box<NodeDescription> {
         let mut description = Box::new(self.description.clone());
         self.disk.describe(&mut description);
+        if self.is_outdated() {
+            (description.data, description.released_data) = Default::default();
+        }
         self.disk.has_changed = false;
         description
     }
@@ -178,11 +181,24 @@ impl Worker {
         self.tasks.values_mut().for_each(FakeTask::lose);
     }
 
-    /// Carries out a job of the leader, if the node is connected.
-    pub(super) fn run_job(&mut self, action: DiskAction) {
-        if self.running && self.session.as_ref().is_some_and(|session| session.opened) {
+    /// Carries out a job of the leader. Returns false if the node is not connected.
+    pub(super) fn run_job(&mut self, action: DiskAction) -> bool {
+        let is_connected = self.running && self.session.as_ref().is_some_and(|session| session.opened);
+        if is_connected {
             self.disk.apply(action);
         }
+        is_connected
+    }
+
+    /// Returns whether the worker runs the last release.
+    pub(super) fn is_outdated(&self) -> bool {
+        self.description.model_version < shoal_core::store::ENTRY_VERSION
+    }
+
+    /// Restarts the process with the release whose newest format is given.
+    pub(super) fn install(&mut self, format: u32) {
+        self.description.model_version = format;
+        self.restart();
     }
 
     /// Returns the processes that are running.

@@ -10,6 +10,7 @@ mod membership;
 mod outputs;
 mod reads;
 mod trials;
+mod upgrade;
 mod users;
 mod workers;
 
@@ -20,7 +21,7 @@ use super::{
     counters::Counters,
     history::History,
     network::{MS, Network},
-    operator::Operator,
+    operator::{Operator, VolumeRunner},
     promises::Executions,
     rng::Rng,
     trace::Trace,
@@ -41,12 +42,15 @@ use std::collections::BTreeMap;
 pub use trials::Trial;
 use trials::TrialState;
 
-/// The time allowed for the cluster to converge after faults stop.
-const CONVERGENCE_TIMEOUT: u64 = 200_000 * MS;
+/// The time allowed for the cluster to converge after faults stop. The scheduler avoids a node for five minutes after failures.
+const CONVERGENCE_TIMEOUT: u64 = 400_000 * MS;
 
 /// In a run with an operator, the users that play the operator and the leader's work on volumes.
 const OPERATOR: usize = 1;
 const VOLUME_RUNNER: usize = 2;
+
+/// In a run with an upgrade, the user that plays the administrator and the daemons.
+const ADMINISTRATOR: usize = 3;
 
 #[derive(Debug)]
 enum Event {
@@ -142,6 +146,7 @@ pub(super) struct World {
     network: Network,
     history: History,
     executions: Executions,
+    volume_runner: VolumeRunner,
     /// The history of user reads and writes.
     registers: Registers<&'static str, u64>,
     counters: Counters,
@@ -188,6 +193,7 @@ impl World {
             network: Network::default(),
             history: History::default(),
             executions: Executions::default(),
+            volume_runner: VolumeRunner::default(),
             registers: Registers::default(),
             counters: Counters::default(),
             trace: Trace::default(),
@@ -203,10 +209,12 @@ impl World {
     }
 
     fn schedule_initial_events(&mut self) {
+        let format = self.installed_format();
         for member in 0..self.members.len() {
             self.start_member(member);
         }
         for worker in 0..self.workers.len() {
+            self.workers[worker].install(format);
             let at = self.rng.between(0, 300 * MS);
             self.schedule_at(at, Event::WorkerTurn(worker));
         }
@@ -337,5 +345,6 @@ fn users(options: &Options, nodes: &[NodeId], rng: &mut Rng) -> Vec<Client> {
         Client::new(ids(2), 2),
     ];
     users[OPERATOR].operator = options.operator.then(|| Operator::new(rng));
+    users.extend(options.upgrade.then(|| Client::new(ids(3), 3)));
     users
 }

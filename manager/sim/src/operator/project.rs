@@ -65,7 +65,7 @@ impl Project {
                 .unwrap_or(&Cache);
             let mut spec = service(format!("{name}_part{part}"), role, rng);
             let volume = format!("{name}_volume{}", rng.between(0, 2));
-            if role == Database || (matches!(role, ScheduledJob | Migration) && rng.chance(600)) {
+            if role == Database || (matches!(role, ScheduledJob | Migration | Sidecar) && rng.chance(600)) {
                 spec.task.container.mounts.push(Mount {
                     source: MountSource::volume(Some(volume), false),
                     target: "/data".to_owned(),

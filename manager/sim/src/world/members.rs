@@ -16,7 +16,7 @@ use crate::{
 use raft::eraftpb::Message;
 use shoal_core::{
     model::{IdGen, NodeId, NodeState, Timestamp, WallTime},
-    store::{Event as StoreEvent, Object},
+    store::{ENTRY_VERSION, Event as StoreEvent, Object},
 };
 use shoal_machine::{
     BugSelection, CorePlanning, Input, MachineConfig, Now, Output, PeerMessage, StateMachine, Token, restore,
@@ -39,6 +39,8 @@ pub(super) struct SimMember {
     pub(super) lost_at: Option<u64>,
     pub(super) machine: Option<StateMachine>,
     pub(super) incarnation: u64,
+    /// The newest entry format of the release that the member runs.
+    pub(super) newest_format: u32,
     pub(super) disk: Disk,
     pub(super) disk_free_at: u64,
     /// The disk is reported as full, but writes still succeed.
@@ -94,6 +96,7 @@ impl SimMember {
             lost_at: None,
             machine: None,
             incarnation: 0,
+            newest_format: ENTRY_VERSION,
             disk,
             disk_free_at: 0,
             nearly_full: false,
@@ -154,6 +157,7 @@ impl SimMember {
             snapshot_pause: std::time::Duration::ZERO,
             digest_every: 8,
             turn_steps: self.turn_steps,
+            newest_format: self.newest_format,
             bugs: bug_selection(self.bug),
             ..MachineConfig::new(self.id, seed, IdGen::from_number(seed))
         }
@@ -167,6 +171,9 @@ fn bug_selection(bug: Option<PlantedBug>) -> BugSelection {
 
 impl World {
     pub(super) fn start_member(&mut self, index: usize) {
+        if self.members[index].incarnation == 0 {
+            self.members[index].newest_format = self.installed_format();
+        }
         let member = &mut self.members[index];
         if member.machine.is_some() || !member.active || member.lost_at.is_some() {
             return;
@@ -362,6 +369,13 @@ impl World {
         };
         let (view, digest) = (machine.view(), machine.digest());
         self.trace.add(digest);
+        if view.version() > self.members[index].newest_format {
+            self.check(Err(format!(
+                "member {} cannot read format {}",
+                index + 1,
+                view.version()
+            )));
+        }
         for output in outputs {
             if let Output::Events(events) = output {
                 let result = self.history.check_events(events, &view, &mut self.counters);

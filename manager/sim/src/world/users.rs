@@ -1,14 +1,14 @@
 //! Delivers user requests and replies. A user contacts any member, and retries after a timeout or a retryable
 //! error.
 
-use super::{Event, VOLUME_RUNNER, World};
+use super::{ADMINISTRATOR, Event, VOLUME_RUNNER, World};
 use crate::{
     client::{Operation, Verdict},
     kinds::RequestKind,
     network::{Endpoint, MS},
-    operator, promises,
+    promises,
 };
-use shoal_core::request::Response;
+use shoal_core::{model::Timestamp, request::Response};
 use shoal_machine::ProposeError;
 
 /// A user retries after this long without a reply.
@@ -38,8 +38,16 @@ impl World {
             self.send_write(index, operation);
             return;
         }
-        if runs_volumes {
-            return self.run_chore();
+        if runs_volumes || index == ADMINISTRATOR {
+            match runs_volumes {
+                true => self.run_chore(),
+                false => self.administer(),
+            }
+            if let Some(operation) = self.users[index].next(&self.history.view, &mut self.rng, self.now, true)
+            {
+                self.send_write(index, operation);
+            }
+            return;
         }
         // Users read from any member, which may be behind.
         let member = self.any_member();
@@ -61,18 +69,25 @@ impl World {
 
     /// Takes one step of the leader's work on volumes.
     fn run_chore(&mut self) {
-        let view = self.history.view.clone();
-        let (request, job) = operator::next_chore(&view, &mut self.rng);
-        if let Some((node, action)) = job
-            && let Some(worker) = self.worker_of.get(&node)
-        {
-            self.workers[*worker].run_job(action);
-        }
-        let runner = &mut self.users[VOLUME_RUNNER];
-        runner.queue(request);
-        if let Some(operation) = runner.next(&view, &mut self.rng, self.now, true) {
-            self.send_write(VOLUME_RUNNER, operation);
-        }
+        let Some(leader) = self
+            .established_leader()
+            .and_then(|it| self.members[it].machine.as_ref())
+        else {
+            return;
+        };
+        let (view, workers) = (&self.history.view, &mut self.workers);
+        let mut run = |node: &_, action| {
+            self.worker_of
+                .get(node)
+                .is_some_and(|it| workers[*it].run_job(action))
+        };
+        let request = self.volume_runner.step(
+            view,
+            (leader.term(), Timestamp(self.now)),
+            &mut self.rng,
+            &mut run,
+        );
+        self.users[VOLUME_RUNNER].queue(request);
     }
 
     fn send_write(&mut self, user: usize, operation: Operation) {
@@ -129,7 +144,10 @@ impl World {
         operation: Operation,
         result: Result<Response, ProposeError>,
     ) {
-        if result.is_ok() {
+        if let Ok(response) = &result {
+            if let Some(states) = self.history.around(&operation.id) {
+                self.check(promises::plan::check(states, &operation.request, response));
+            }
             let acknowledged = self.history.acknowledge(&operation.id);
             self.check(acknowledged);
         }
