@@ -17,12 +17,16 @@ use crate::{
         UpdateOrder, UpdateState, UpdateStatus,
     },
     orchestrator::{
+        sharing,
         slot::{current_task, has_failed, is_desired, is_updating},
         tasks::{InheritedState, create, has_unschedulable_node, slot_tasks, stop},
     },
     rollback,
     store::StoreView,
 };
+
+/// How often an update checks the sidecars that it waits for. Their changes do not wake it.
+const SIDECAR_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(500);
 
 /// Advances a service's update, replacing at most `budget` slots. Returns when to run again even if nothing
 /// changes.
@@ -31,7 +35,7 @@ use crate::{
 /// - Too many new tasks failed while monitored: pause until the user updates again, or roll back.
 /// - Canaries wait for their promotion: replace only their slots.
 /// - An automatic rollback has not prepared a task yet: replace only slots that run nothing, and pause if they fail.
-/// - The slots in progress or in their delay use up the parallelism: wait.
+/// - The slots in progress, in their delay or with a starting sidecar use up the parallelism: wait.
 /// - A slot is still old. With stop-first, stop its task and create the new one, which is held until the old
 ///   one has stopped. With start-first, create the new one; the slot orchestrator stops the old one once it
 ///   runs.
@@ -83,9 +87,11 @@ pub(crate) fn reconcile(
         }
         return None;
     }
-    let retry_at = progress.delay_ends_after(draft.now).next();
+    let sidecars = sharing::starting_sidecars(draft.view(), service, draft.now);
+    let poll_at = (sidecars > 0).then(|| draft.now.after(SIDECAR_POLL_INTERVAL));
+    let retry_at = poll_at.or(progress.delay_ends_after(draft.now).next());
     let delayed = progress.delay_ends_after(draft.now).count();
-    let free = parallelism(config).saturating_sub(in_progress + delayed);
+    let free = parallelism(config).saturating_sub(in_progress + delayed.max(sidecars));
     let slots: Vec<&Slot> = match progress.image_probe().allowed() {
         Some(allowed) => allowed.take(free.min(budget)).collect(),
         None => progress.old().take(free.min(budget)).collect(),

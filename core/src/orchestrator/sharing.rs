@@ -4,12 +4,15 @@
 //! when that task's container stops or is about to. A task that shares the network namespace has no addresses
 //! of its own. If it has data, the scheduler brings the other service to that data's node.
 
-use super::tasks::{TaskNode, is_live, task_node};
+use super::{
+    drain,
+    tasks::{TaskNode, is_live, task_node},
+};
 use crate::{
     draft::Draft,
     model::{
-        Availability, NodeId, SCALED_TO_ZERO, Service, Slot, StandaloneSpec, Task, TaskId, TaskState,
-        WaitCode, service_of_container, task_of_container,
+        Availability, NodeId, RestartCondition, SCALED_TO_ZERO, Service, Slot, StandaloneSpec, Task, TaskId,
+        TaskState, Timestamp, WaitCode, service_of_container, task_of_container,
     },
     store::StoreView,
     user_scope::stack_name,
@@ -186,7 +189,12 @@ pub(crate) fn assign_shared_container(draft: &Draft<'_>, task: &mut Task) {
         let other = view.service_by_name(service).filter(|it| it.spec.own.is_none());
         let is_asleep = other.is_some_and(|it| it.spec.mode.replicas() == Some(0));
         let detail = format!(
-            "waits for {service} to run, whose {} it shares{}",
+            "waits for {service} to run{}, whose {} it shares{}",
+            if matches!(task.slot, Slot::Node(_)) {
+                " on this node"
+            } else {
+                ""
+            },
             namespace_name(view, task),
             if is_asleep { SCALED_TO_ZERO } else { "" }
         );
@@ -205,8 +213,8 @@ fn namespace_name(view: &StoreView, task: &Task) -> &'static str {
     }
 }
 
-/// Returns whether the container whose namespaces the task shares has stopped or is stopping, or whether the task still
-/// waits and could join one on the node with its data instead.
+/// Returns whether the container whose namespaces the task shares has stopped or is stopping, or whether the task should
+/// join another: one on the node with its data, or one that has no replica of its service.
 pub(crate) fn has_lost_shared_container(view: &StoreView, task: &Task) -> bool {
     let Some(container) = task.network_container.as_deref() else {
         return false;
@@ -220,5 +228,46 @@ pub(crate) fn has_lost_shared_container(view: &StoreView, task: &Task) -> bool {
         task.node.as_ref().is_some_and(|node| !homes.contains(node))
             && better.is_some_and(|(node, _)| homes.contains(node))
     };
-    all.all(|(_, _, joinable)| joinable != container) || (task.is_unassigned() && has_better())
+    all.all(|(_, _, joinable)| joinable != container)
+        || (task.is_unassigned() && has_better())
+        || is_redundant(view, task)
+}
+
+/// Returns whether an earlier replica has joined the same container, while a replica of the other service has none.
+fn is_redundant(view: &StoreView, task: &Task) -> bool {
+    let siblings = || view.tasks_of_service(&task.service).filter(|it| is_live(it));
+    let is_replaceable = view.revision(&task.revision_key()).is_some_and(|it| {
+        it.task.restart.condition == RestartCondition::Any && !volumes::has_data(view, &it.task.container)
+    });
+    if !is_replaceable
+        || !view
+            .service(&task.service)
+            .is_some_and(|it| drain::is_movable(it))
+        || !siblings().any(|it| it.slot < task.slot && it.network_container == task.network_container)
+    {
+        return false;
+    }
+    let taken = BTreeSet::from_iter(siblings().filter_map(|it| it.network_container.as_deref()));
+    let better = target_service(view, task).and_then(|service| choose(view, service, task));
+    better.is_some_and(|(_, container)| !taken.contains(container))
+}
+
+/// Returns how many replicas of a service are incomplete, because a sidecar of the same stack is still starting in them.
+pub(crate) fn starting_sidecars(view: &StoreView, service: &Service, now: Timestamp) -> usize {
+    let others = service
+        .stack
+        .iter()
+        .flat_map(|stack| view.services_of_stack(stack));
+    // A sidecar that waits for its dependencies may be waiting for this service's update.
+    let sidecars = others.filter(|it| {
+        it.spec.task.container.shares_with() == Some(&service.spec.name) && !it.awaits_dependencies
+    });
+    let starting = sidecars
+        .flat_map(|it| view.tasks_of_service(&it.id))
+        .filter(|task| {
+            is_live(task)
+                && task.status.state < TaskState::Running
+                && drain::awaited_until(task, now).is_some()
+        });
+    BTreeSet::from_iter(starting.filter_map(|task| task.network_container.as_ref())).len()
 }

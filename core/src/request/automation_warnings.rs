@@ -27,6 +27,8 @@ pub(super) fn add(response: &mut Response, before: &StoreView, after: &StoreView
                 unused_label(after, service),
                 broken_rule(after, service),
                 no_room_for_canaries(after, service),
+                unmatched_by_canaries(after, service),
+                global_sidecar(after, service),
             ];
             warnings.extend(
                 found
@@ -132,6 +134,36 @@ fn no_room_for_canaries(view: &StoreView, service: &Service) -> Option<String> {
             "its placement allows {places} tasks, which leaves no node for its canaries, so updates will wait; lower the \
              replicas, or turn canaries off with `--canary-replicas 0`"
         )
+    })
+}
+
+/// Describes the services of the same stack that do not take part in this one's canaries.
+fn unmatched_by_canaries(view: &StoreView, service: &Service) -> Option<String> {
+    service.spec.routing.canary?;
+    let name = &service.spec.name;
+    let effects = view
+        .services_of_stack(service.stack.as_ref()?)
+        .filter_map(|other| {
+            let spec = &other.spec;
+            if spec.task.container.shares_with() == Some(name) {
+                return Some(format!("its canaries get requests but no sidecar {}", spec.name));
+            }
+            let restarts = spec.depends_on.iter().any(|it| it.restart && it.service == *name);
+            restarts.then(|| {
+                format!(
+                    "{} restarts when its canaries start, not when they are promoted",
+                    spec.name
+                )
+            })
+        });
+    let effects = Vec::from_iter(effects).join(", and ");
+    (!effects.is_empty()).then(|| format!("{effects}; if that matters, remove its `canary` setting"))
+}
+
+fn global_sidecar(view: &StoreView, service: &Service) -> Option<String> {
+    let other = &sharing::chain(view, service).first()?.spec;
+    (service.spec.mode.is_global() && !other.mode.is_global()).then(|| {
+        format!("it is global, so it waits on each node that has no task of {}; give both the same number of replicas", other.name)
     })
 }
 

@@ -20,7 +20,10 @@ const MAX_DOCKER_SPEC_BYTES: usize = 256 << 10;
 /// Stores the spec of `old` as the previous spec of `next`, if the two differ.
 pub(super) fn record(tx: &Transaction<'_>, old: &Service, next: &mut Service) {
     let is_changed = next.spec != old.spec || next.revision != old.revision;
-    if is_changed && next.spec.own.is_none() {
+    if old.unpromoted_canary().is_some() {
+        // A rollback skips the canaries, so it must never lead to a spec that only they have run.
+        next.previous_spec.clone_from(&old.previous_spec);
+    } else if is_changed && next.spec.own.is_none() {
         next.previous_spec = (tx.version >= format::DOCKER_SPECS).then(|| PreviousSpec::of(old));
     }
 }
@@ -83,7 +86,7 @@ fn roll_back_to(
         ..spec
     };
     if revision != current.revision {
-        next.previous_revision = Some(current.revision);
+        next.previous_revision = current.unpromoted_canary().is_none().then_some(current.revision);
     }
     record(tx, current, &mut next);
     tx.put(next);

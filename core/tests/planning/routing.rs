@@ -408,3 +408,52 @@ fn canaries_without_a_node_are_announced() {
         assert_eq!(warnings.concat().contains("no node for its canaries"), is_warned);
     }
 }
+
+#[test]
+fn dockers_rollback_never_leads_to_an_unpromoted_revision() {
+    let mut world = with_canary(CanarySpec::default(), FailureAction::Pause);
+    for image in ["web:2", "web:3"] {
+        update(&mut world, false, |spec| {
+            image.clone_into(&mut spec.task.container.image)
+        });
+    }
+    for _ in 0..2 {
+        let (reference, version) = ("web".to_owned(), web(&world).meta.version);
+        run(&mut world, &Request::RestorePreviousSpec { reference, version });
+        (0..6).for_each(|_| pass(&mut world, 10));
+        assert_eq!(revisions(&world), [1, 1]);
+    }
+}
+
+#[test]
+fn a_deploy_warns_of_services_that_canaries_leave_out() {
+    let Request::DeployStack { mut spec, prune } = shop("old", "a") else {
+        panic!("expected a deploy")
+    };
+    let (mut side, mut client) = (
+        world::service("side", Mode::Global),
+        world::service("client", Mode::Global),
+    );
+    (side.task.container.network, side.task.container.network_service) =
+        (NetworkMode::Service, Some("web".to_owned()));
+    client.depends_on.push(Dependency {
+        service: "web".to_owned(),
+        condition: StartCondition::Started,
+        restart: true,
+    });
+    spec.services
+        .extend([side, client].map(|it| (it.name.clone(), it)));
+    let response = format!(
+        "{:?}",
+        World::new(1)
+            .request(&Request::DeployStack { spec, prune })
+            .unwrap()
+    );
+    for warning in [
+        "no sidecar s_side",
+        "s_client restarts when",
+        "has no task of s_web",
+    ] {
+        assert!(response.contains(warning), "{response}");
+    }
+}

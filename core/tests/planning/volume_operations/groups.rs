@@ -252,6 +252,42 @@ fn each_sidecar_joins_another_replica() {
     }
 }
 
+/// Returns the number of different containers that the running tasks of `s_side` have joined.
+fn joined(world: &World) -> usize {
+    let view = world.view();
+    let tasks = view.tasks_of_service(&view.service_by_name("s_side").unwrap().id);
+    let running =
+        tasks.filter(|it| (it.desired, it.status.state) == (DesiredState::Running, TaskState::Running));
+    BTreeSet::from_iter(running.map(|it| &it.network_container)).len()
+}
+
+#[test]
+fn sidecars_spread_over_later_replicas_and_pace_their_update() {
+    let (mut world, ..) = on_first_node(&["web", "side replicas=3 joins=web"]);
+    assert_eq!(joined(&world), 1);
+    deploy(&mut world, &["web replicas=3", "side replicas=3 joins=web"]).unwrap();
+    assert_eq!(joined(&world), 3);
+
+    let web = world.view().service_by_name("s_web").unwrap().clone();
+    let update = Request::UpdateService {
+        reference: "s_web".to_owned(),
+        version: web.meta.version,
+        spec: web.spec.clone(),
+        force: true,
+    };
+    world.request(&update).unwrap();
+    for _ in 0..100 {
+        world.step_workers();
+        world.pass(Duration::from_secs(1));
+        assert!(joined(&world) >= 2);
+    }
+    let web = world.view().service(&web.id).unwrap();
+    assert_eq!(
+        (joined(&world), web.update.as_ref().unwrap().state),
+        (3, UpdateState::Completed)
+    );
+}
+
 #[test]
 fn near_a_service_that_scales_to_zero_is_refused() {
     let (mut world, ..) = on_first_node(&["web min=1", "cache near=web"]);
