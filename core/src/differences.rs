@@ -4,6 +4,8 @@
 
 pub(crate) mod settings;
 
+pub use settings::between_policies;
+
 use crate::{
     container_fields,
     model::{

@@ -149,6 +149,12 @@ fn backup_parts(
     default.chain(volumes).chain(hooks).collect()
 }
 
+/// Describes the change of a backup policy with its values, or returns `None` if there is none.
+pub fn between_policies(old: Option<&BackupPolicy>, new: Option<&BackupPolicy>) -> Option<String> {
+    let [was, is] = [old, new].map(|policy| policy.map(policy_fields).unwrap_or_default());
+    (old != new).then(|| format!("backup policy ({})", changed_fields(&was, &is).join(", ")))
+}
+
 /// Returns the settings that differ from their defaults, and `keep`, by their compose keys.
 fn policy_fields(policy: &BackupPolicy) -> Fields {
     let BackupPolicy {

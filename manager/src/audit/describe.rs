@@ -88,6 +88,8 @@ pub(super) fn request(view: &StoreView, call: &str, message: &[u8]) -> Option<St
         }
         "Control/UpdateNode" => settings::of_node(view, decode(message)?),
         "Control/UpdateCluster" => settings::of_cluster(view, decode(message)?),
+        "Volumes/SetVolumeSettings" => settings::of_volume(view, decode(message)?),
+        "Volumes/MoveVolumes" => Some(format!("to {}", decode::<v1::MoveVolumesRequest>(message)?.to?)),
         "Users/SetUser" => Some(
             UserRights::try_from(decode::<v1::SetUserRequest>(message)?.rights?)
                 .ok()?

@@ -1,4 +1,4 @@
-//! Names the settings of the cluster or of a node that a request changes.
+//! Names the settings of the cluster, a node or a volume that a request changes.
 //!
 //! The serialised forms are compared, so a new setting cannot be left out. Only switches and numbers show their values,
 //! because a text such as a URL may hold a password.
@@ -6,6 +6,7 @@
 use serde_json::{Value, to_value};
 use shoal_api::v1;
 use shoal_core::{
+    differences::between_policies,
     model::{ClusterSpec, NodeSpec},
     resolve,
     store::StoreView,
@@ -33,9 +34,25 @@ pub(super) fn of_cluster(view: &StoreView, request: v1::UpdateClusterRequest) ->
     if new.backup.is_none() && !request.remove_backup {
         new.backup.clone_from(&old.backup);
     }
-    let mut changes = Vec::new();
+    let policy = std::mem::replace(&mut new.backup, old.backup.clone());
+    let mut changes = Vec::from_iter(between_policies(old.backup.as_ref(), policy.as_ref()));
     compare("", &to_value(old).ok()?, &to_value(new).ok()?, &mut changes);
     Some(changes.join(", "))
+}
+
+pub(super) fn of_volume(view: &StoreView, request: v1::SetVolumeSettingsRequest) -> Option<String> {
+    let old = view.cluster_volume(&request.name).cloned().unwrap_or_default();
+    let policy = request.policy.map(TryInto::try_into).transpose().ok()?;
+    let hooks = (old.hooks != request.hooks.unwrap_or_default().try_into().ok()?)
+        .then(|| "backup hooks changed".to_owned());
+    Some(
+        Vec::from_iter(
+            between_policies(old.policy.as_ref(), policy.as_ref())
+                .into_iter()
+                .chain(hooks),
+        )
+        .join(", "),
+    )
 }
 
 fn compare(name: &str, old: &Value, new: &Value, changes: &mut Vec<String>) {
@@ -84,6 +101,19 @@ mod tests {
                 "labels.team added",
                 "routing.acme changed"
             ]
+        );
+    }
+
+    #[test]
+    fn a_volumes_policy_is_recorded_with_its_values() {
+        let request = v1::SetVolumeSettingsRequest {
+            policy: Some(shoal_core::model::BackupPolicy::new("far".to_owned()).into()),
+            ..Default::default()
+        };
+        let details = of_volume(&StoreView::default(), request).unwrap();
+        assert!(
+            details.contains("to: unset -> far") && !details.contains("hooks"),
+            "{details}"
         );
     }
 }
