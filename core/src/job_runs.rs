@@ -196,9 +196,13 @@ fn failure(view: &StoreView, service: &Service) -> Option<String> {
         .error
         .as_ref()
         .or(task.wait.as_ref().map(|wait| &wait.detail));
+    let eviction = match task.network_container {
+        Some(_) => "it was stopped with the container whose namespaces it shares",
+        None => "it was evicted from its node",
+    };
     Some(format!(
         "task {:.12}: {:.500}",
         task.id.as_str(),
-        reason.map_or("it was evicted from its node", String::as_str)
+        reason.map_or(eviction, String::as_str)
     ))
 }

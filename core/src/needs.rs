@@ -289,7 +289,9 @@ impl NeededSpec<'_> {
         let is_elsewhere = |id: &NodeId| *id != node.id && !volumes::holds::is_lost(view, id);
         let is_spare_copy = recorded().next().is_some() && recorded().all(|it| is_elsewhere(&it.node));
         let constraints = constraint::parse_all(&self.task.placement.constraints);
-        (is_scheduled || automation.autoscale.is_some())
+        let owner = crate::orchestrator::sharing::chain(view, service).pop();
+        let follows_sleeper = owner.is_some_and(|it| it.spec.automation.autoscale.is_some());
+        (is_scheduled || automation.autoscale.is_some() || follows_sleeper)
             && node.spec.availability != Availability::Drain
             && constraints.iter().all(|constraint| constraint.matches(node))
             && !is_spare_copy

@@ -369,6 +369,7 @@ pub fn plan(
     let mut tx = Transaction::new(view, ctx);
     let mut response = write(&mut tx, request)?;
     volume_owners::record(&mut tx)?;
+    automation::wake_for_sidecars(&mut tx);
     ended_backups::record(&mut tx, &mut response);
     let (version, after) = (tx.version, tx.view.clone());
     let changes = tx.finish();

@@ -156,7 +156,12 @@ fn choose<'a>(view: &'a StoreView, service: &str, task: &Task) -> Option<(&'a No
         .filter_map(|it| it.network_container.as_deref())
         .collect();
     let homes = data_nodes(view, task);
-    let running = candidates(view, service, task).filter(|(_, node, _)| fits(node));
+    // A sidecar in a canary would be missing from a replica. A user's container may name any task.
+    let is_standalone = view
+        .service(&task.service)
+        .is_some_and(|it| it.spec.own.is_some());
+    let running = candidates(view, service, task)
+        .filter(|(other, node, _)| fits(node) && (!other.slot.is_canary() || is_standalone));
     let (chosen, node, container) = running.min_by_key(|(other, node, container)| {
         let rank = (
             !homes.contains(node),

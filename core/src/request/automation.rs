@@ -11,9 +11,11 @@ use crate::{
         AutomationStatus, JobSchedule, JobStatus, Mode, Overlap, RestartCondition, RunState, ScaleStep,
         Service, ServiceId, ServiceSpec, WallTime,
     },
+    orchestrator::sharing,
     rebalancer,
     rejection::{Rejection, RejectionCode},
     resolve,
+    store::{Change, Object},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,6 +136,31 @@ pub(super) fn wake_for_update(service: &mut Service, wall: WallTime) {
             reason: "the new revision is tested".to_owned(),
             at: wall,
         });
+    }
+}
+
+/// Starts the sleeping services whose sidecars the transaction updates, for the same reason.
+pub(super) fn wake_for_sidecars(tx: &mut Transaction<'_>) {
+    let owners = tx.changes().filter_map(|change| {
+        let Change::Put(Object::Service(new)) = change else {
+            return None;
+        };
+        let is_updated = tx
+            .base()
+            .service(&new.id)
+            .is_some_and(|old| old.revision != new.revision)
+            && !new.spec.mode.is_job();
+        sharing::chain(&tx.view, new)
+            .pop()
+            .filter(|owner| is_updated && owner.stack == new.stack)
+            .cloned()
+    });
+    for owner in Vec::from_iter(owners) {
+        let mut next = Service::clone(&owner);
+        wake_for_update(&mut next, tx.wall);
+        if next != *owner {
+            tx.put(next);
+        }
     }
 }
 

@@ -180,6 +180,7 @@ pub(super) fn note_sidecars(response: &mut Response, before: &StoreView, after: 
     for change in changes.iter_mut().filter(|it| it.action == StackAction::Keep) {
         let chain = after
             .service_by_name(&change.service)
+            .filter(|it| !it.spec.mode.is_job())
             .map(|it| sharing::chain(after, it));
         if let Some(other) = chain.into_iter().flatten().find(is_replaced) {
             let name = &other.spec.name;

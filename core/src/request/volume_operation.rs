@@ -96,12 +96,10 @@ pub(super) fn start(
             from,
             to,
             empties_node,
-        } => transfer::move_volumes(
-            tx,
-            names,
-            (find_node(view, names, from.as_deref())?, *empties_node),
-            to.as_deref(),
-        )?,
+        } => {
+            let from = find_node(view, names, from.as_deref())?;
+            transfer::move_volumes(tx, names, (from, *empties_node), to.as_deref())?
+        }
         OperationRequest::Check {
             name,
             replica,

@@ -423,11 +423,11 @@ fn conflicts<'a, 'b>(members: &'b [Member<'a>]) -> impl Iterator<Item = Conflict
                 domain(own.by.as_ref(), it.node) == domain(own.by.as_ref(), member.node)
             })
         };
-        let far = own
-            .near
-            .iter()
-            .chain(member.anchor)
-            .filter(move |name| neighbours().all(|(_, it)| it.service.spec.name != **name));
+        let far = own.near.iter().chain(member.anchor).filter(move |name| {
+            neighbours().all(|(_, it)| {
+                it.service.spec.name != **name || (it.slot.is_canary() && member.anchor == Some(*name))
+            })
+        });
         let together = neighbours().filter(move |(other, it)| {
             let has_tasks = ![member.mobility, it.mobility].contains(&Mobility::Idle);
             *other != index && has_tasks && own.apart.contains(&it.service.spec.name)

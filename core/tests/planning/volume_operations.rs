@@ -89,6 +89,11 @@ fn cluster_in(mut world: World) -> (World, NodeId, NodeId) {
     create(&mut world, spec);
     world.run_workers();
     let two = add_node(&mut world, "n2");
+    add_store(&mut world);
+    (world, one, two)
+}
+
+fn add_store(world: &mut World) {
     let store = BackupStore {
         name: "far".to_owned(),
         meta: Meta::default(),
@@ -99,7 +104,6 @@ fn cluster_in(mut world: World) -> (World, NodeId, NodeId) {
     world
         .request(&Request::ChangeBackupStore(StoreChange::Create(store)))
         .unwrap();
-    (world, one, two)
 }
 
 fn schedule(world: &mut World) {

@@ -172,15 +172,21 @@ pub(super) fn restore(
     let in_place = source
         .filter(|node| !holds::is_lost(view, node))
         .map(NodeId::as_str);
+    let named = to.or(in_place).map(|it| resolve::node(view, it)).transpose()?;
+    if named.map(|node| &node.id) != source {
+        // A recovery restores the neighbours' volumes too, in operations of their own.
+        let is_recovery = restored.iter().any(|volume| volume.source.is_some());
+        let tied = if is_recovery {
+            users.clone()
+        } else {
+            usage::with_neighbours(view, users.clone())
+        };
+        check_whole_group(&tied, &names, in_place.is_some())?;
+    }
     let target = choose_target(tx, (&names, &users), (source, false), to.or(in_place))?;
     if source == Some(&target.id) {
         check_no_container(&users, &names)?;
     } else {
-        let left = &usage::group(&users, names.clone()) - &names;
-        if !left.is_empty() {
-            let message = format!("the tasks of {} also need {}", describe(&names), describe(&left));
-            return Err(Rejection::new(RejectionCode::InUse, message).with_hint("restore them together"));
-        }
         check_replaceable(view, target, &names)?;
     }
     for volume in &mut planned {
@@ -192,6 +198,21 @@ pub(super) fn restore(
         }
     }
     Ok((OperationKind::Restore, target.id.clone(), planned))
+}
+
+/// Rejects a restore on another node that would leave volumes of the same or of tied services behind.
+fn check_whole_group(users: &[DataUser<'_>], names: &BTreeSet<String>, is_source_up: bool) -> PlanResult<()> {
+    let left = &usage::group(users, names.clone()) - names;
+    if left.is_empty() {
+        return Ok(());
+    }
+    let message = format!("the tasks of {} also need {}", describe(names), describe(&left));
+    Err(
+        Rejection::new(RejectionCode::InUse, message).with_hint(match is_source_up {
+            true => "restore them together, or restore without --node and then use `shoal volume move`",
+            false => "restore them together, or use `shoal volume recover`",
+        }),
+    )
 }
 
 fn restored_volume(view: &StoreView, volume: &RestoredVolume) -> PlanResult<OperationVolume> {

@@ -316,3 +316,49 @@ fn a_sidecar_waits_while_its_volume_is_held() {
     calm(&mut world);
     assert_eq!(hosts(&world, "s_side"), ["n1"]);
 }
+
+#[test]
+fn a_restore_on_another_node_leaves_no_tied_volume_behind() {
+    for (tie, is_lost) in [("near", false), ("joins", false), ("near", true)] {
+        let (mut world, one, _) =
+            on_first_node(&["cache volume=log", &format!("db volume=data {tie}=cache")]);
+        add_store(&mut world);
+        world.workers.get_mut(&one).unwrap().silent = is_lost;
+        calm(&mut world);
+        let mut restore_on_n2 = |names| {
+            let OperationRequest::Restore { volumes, .. } = restore(names) else {
+                panic!("expected a restore")
+            };
+            start(
+                &mut world,
+                OperationRequest::Restore {
+                    volumes,
+                    to: Some("n2".to_owned()),
+                },
+            )
+        };
+        let rejection = restore_on_n2(&["data"]).unwrap_err();
+        assert!(rejection.message.contains("also need volume log"), "{rejection}");
+        restore_on_n2(&["data", "log"]).unwrap();
+    }
+}
+
+#[test]
+fn a_sleeping_sidecar_keeps_its_volume_and_wakes_for_its_update() {
+    let (mut world, one, _) = on_first_node(&["web min=0", "side joins=web volume=data"]);
+    let service = world.view().service_by_name("s_web").unwrap().id.clone();
+    let sleep = shoal_core::request::AutomationChange::Scale {
+        service,
+        from: 1,
+        to: 0,
+        reason: String::new(),
+    };
+    world.request(&Request::ChangeAutomation(sleep)).unwrap();
+    calm(&mut world);
+    assert!(hosts(&world, "s_side").is_empty());
+    let needs = shoal_core::needs::of(world.view())
+        .volumes_on(world.view().node(&one).unwrap(), &["data".to_owned()].into());
+    assert!(needs["data"].blocks_removal);
+    deploy(&mut world, &["web min=0", "side joins=web volume=data image=b"]).unwrap();
+    assert_eq!(hosts(&world, "s_side"), ["n1"]);
+}

@@ -52,9 +52,18 @@ fn action(before: Option<&Arc<Service>>, after: Option<&Arc<Service>>) -> StackA
     match (before, after) {
         (None, Some(_)) => StackAction::Create,
         (Some(_), None) => StackAction::Remove,
-        (Some(old), Some(new)) if old.spec != new.spec || state(old) != state(new) => StackAction::Update,
+        (Some(old), Some(new)) if !has_same_spec(old, new) || state(old) != state(new) => StackAction::Update,
         (Some(_), Some(_)) | (None, None) => StackAction::Keep,
     }
+}
+
+/// Compares the specs except for an autoscaled count, which is no setting: the update of a sidecar wakes its service.
+fn has_same_spec(old: &Service, new: &Service) -> bool {
+    let mut spec = new.spec.clone();
+    if spec.automation.autoscale.is_some() {
+        spec.mode = old.spec.mode;
+    }
+    spec == old.spec
 }
 
 /// Returns what a user sees of the response. It has no ids, which differ between a plan and its deploy.
